@@ -58,6 +58,8 @@ pub const FORMAT_CELL_REMOVAL: u32 = 6;
 pub const FORMAT_DEFAULT_SHARDS: u32 = 6;
 /// The first format in which the remembered replies to neighbouring request ids share a record.
 pub(crate) const FORMAT_REPLY_BLOCKS: u32 = 6;
+/// The first format with [`AccessMark::Muted`](crate::AccessMark::Muted).
+pub const FORMAT_MUTES: u32 = 6;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

@@ -11,12 +11,12 @@ use switchboard_device::{Offline, new_message_id};
 use switchboard_messenger::{self as native, Update};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
-pub use self::files::{FileOptions, TransferProgress};
+pub use self::files::{FileOptions, QueuedFile, TransferProgress};
 use crate::{
     error::{MessengerError, TransferError, parse_user},
     event::{
-        AccessList, AccessPolicy, Conversation, ConversationSettings, Convert as _, Event,
-        HistoryPage, Message, MessageDetails, RecoveryStatus, ReportSummary, Upload,
+        AccessList, AccessPolicy, Conversation, ConversationSettings, Convert as _, DeviceName,
+        Event, HistoryPage, Message, MessageDetails, RecoveryStatus, ReportSummary, Upload,
     },
     options::{MessengerOptions, TokenProvider},
     runtime::{run_transfer, with_runtime},
@@ -92,7 +92,8 @@ impl Messenger {
     }
 
     /// The number that two users compare, to make sure that the server has not replaced their keys.
-    /// There is none before their first message.
+    /// There is none while either has no keys. The device first asks for the present key of `user`;
+    /// `has_current_key` says whether it got an answer.
     pub async fn safety_number(&self, user: String) -> Result<Option<String>, MessengerError> {
         let number = with_runtime(self.native()?.safety_number(parse_user(&user)?)).await?;
         Ok(number.map(|number| number.to_string()))
@@ -104,7 +105,8 @@ impl Messenger {
     }
 
     /// Turns recovery on, or brings the backup up to date. Returns the recovery key when the server has
-    /// the backup. With `new_key`, the previous key no longer opens it.
+    /// the backup. With `new_key`, the previous key no longer opens it. Without, the call fails rather
+    /// than replace a backup whose key this device has never had: see `has_other_backup`.
     #[uniffi::method(default(new_key = false))]
     pub async fn back_up(&self, new_key: bool) -> Result<String, TransferError> {
         match new_key {
@@ -195,7 +197,7 @@ macro_rules! export_calls {
     }};
     (@reads $native:ident $name:ident $($argument:expr),*) => {
         with_runtime($native.read_store(async move |store| {
-            calls::$name(store, str::to_lowercase, $($argument),*).await
+            calls::$name(store, native::decompose, $($argument),*).await
         })).await??
     };
 }

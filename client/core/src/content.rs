@@ -2,7 +2,7 @@
 //!
 //! | kind | form |
 //! |---|---|
-//! | reply | a variant of `MessageDetails` in `api/definition.rs`, sent as JSON |
+//! | reply, forwarded message | a variant of `MessageDetails` in `api/definition.rs`, sent as JSON |
 //! | attachment, content of the application | a field of [`Extras`] |
 //! | reaction, edit, deletion, settings | an [`Amendment`]: it changes something else |
 //!
@@ -12,6 +12,8 @@ mod amendment;
 mod attachment;
 mod chunks;
 mod kinds;
+pub mod picture;
+mod timer;
 
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -21,6 +23,7 @@ pub(crate) use self::{
     amendment::{Amendment, Amendments},
     kinds::{
         AmendmentDraft, AmendmentKind, DELETED_TEXT, DELETION_TEXT, EDIT_PREFIX, Scope, Target,
+        describe_timer,
     },
 };
 pub use self::{
@@ -121,7 +124,7 @@ pub enum ContentError {
     TooLong,
     #[error("invalid kind or media type: use 1 to 255 bytes")]
     InvalidKind,
-    #[error("invalid file name: use 1 to 255 bytes, without a path")]
+    #[error("invalid file name: use one that is not empty, without a path")]
     InvalidFileName,
     #[error(
         "the data has the form of an edit or a deletion: send it as content of the application"
@@ -131,6 +134,17 @@ pub enum ContentError {
     FileTooLarge,
     #[error("the upload was cancelled")]
     Cancelled,
+    #[error("a change of the timer cannot be deleted for everyone: set the timer again")]
+    TimerNotice,
+    #[error("invalid name of a device: use up to 64 bytes, without control characters")]
+    InvalidDeviceName,
+    #[error("no such device: only a linked device of this user can have a name")]
+    NoSuchDevice,
+    #[error(
+        "the picture is damaged or larger than 256 MiB, so its location cannot be removed: send it \
+         as a file"
+    )]
+    UncleanablePicture,
 }
 
 macro_rules! define_details {

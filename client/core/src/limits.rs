@@ -41,6 +41,13 @@ pub const MISSING_PER_USER_MAX: usize = 4_096;
 /// Messages of one sender that wait for a newer release. Further ones count as missing.
 pub const UNSUPPORTED_PER_USER_MAX: usize = 256;
 
+/// The cost of the messages of one stranger that are missing or wait for a newer release. A message
+/// costs 1, and 1 more for each full KiB. A stranger is a user to whom this user has not written.
+pub const STRANGER_UNREADABLE_COST_MAX: usize = 256;
+
+/// The same for all strangers together.
+pub const STRANGERS_UNREADABLE_COST_MAX: usize = 2_048;
+
 /// How often a device repeats one message for the devices of its recipient.
 pub const REPEATS_PER_MESSAGE_MAX: u32 = 4 * DEVICES_PER_USER_MAX as u32;
 
@@ -118,6 +125,11 @@ pub(crate) const HEAD_SEARCH_ROWS_MAX: usize = 50_000;
 /// Row ids that stay free before a gap, so that its messages appear in their place.
 pub(crate) const GAP_ROWS_MAX: u64 = 1 << 16;
 
+/// The newest rows of a conversation among which a late message finds its place.
+pub(crate) const SORTED_ROWS_MAX: usize = 2 * MISSING_PER_USER_MAX;
+/// The same for a user to whom this user has never written.
+pub(crate) const SORTED_ROWS_OF_STRANGER_MAX: usize = SCANNED_MESSAGES_MAX;
+
 /// The longest time for which the store keeps a message. A message that is still not delivered is
 /// repeated, and fails after this time again.
 pub const DELIVERY_WAIT_MS: u64 = 30 * 24 * HOUR_MS;
@@ -184,8 +196,18 @@ pub const UNSENT_SIGNALS_MAX: usize = 64;
 pub const SIGNAL_CLOCK_SKEW_MAX_MS: u64 = 5 * 60 * 1000;
 
 /// A messenger is called at least once a minute. If its clock has moved more than this between two
-/// calls, the clock was set.
+/// calls, the device has slept or the clock was set.
 pub const CLOCK_STEP_MAX_MS: u64 = 5 * 60 * 1000;
+
+/// How often a device with running timers looks at its clock. The timers of a platform stand still
+/// during a sleep, so they cannot wait for the next expiry.
+pub(crate) const TIMER_CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// How often a device with running timers stores how much time has passed.
+pub(crate) const TIMER_CLOCK_STORE_INTERVAL_MS: u64 = 60_000;
+
+/// The shortest life of a message of release 0.3 whose timer has to be estimated.
+pub(crate) const ESTIMATED_LIFE_MIN_MS: u64 = 60_000;
 
 /// Interval between the typing signals that a device sends while its user types.
 pub const TYPING_INTERVAL_MS: u64 = 3_000;
@@ -204,8 +226,12 @@ pub const WATCHED_USERS_MAX: usize = 16;
 
 /// The longest reaction. Emoji of several people have up to 35 bytes.
 pub const REACTION_BYTES_MAX: usize = 64;
-/// The longest name or media type of a file, and the longest kind of an application.
+/// The longest media type of a file, and the longest kind of an application.
 pub const NAME_BYTES_MAX: usize = 255;
+/// The longest name of a device.
+pub const DEVICE_NAME_BYTES_MAX: usize = 64;
+/// Settings of the account that a device keeps. Beyond that, it forgets the oldest name.
+pub(crate) const ACCOUNT_SETTINGS_MAX: usize = 16 * DEVICES_PER_USER_MAX;
 /// The largest preview of an attachment.
 pub const THUMBNAIL_BYTES_MAX: usize = 32 * 1024;
 /// Messages that one deletion names.
@@ -215,10 +241,21 @@ pub(crate) const DELETED_IDS_MAX: usize = 2_048;
 pub const TRANSIENT_LIFE_MS: u64 = 60_000;
 /// Unfinished uploads that a device remembers. A further one replaces the oldest.
 pub(crate) const UPLOADS_MAX: usize = 256;
-/// Chunks in flight on a fast connection. On a slow one there is one.
-pub const CHUNKS_IN_FLIGHT_MAX: usize = 8;
-/// A chunk that takes longer than this halves the number of chunks in flight.
-pub(crate) const CHUNK_DELAY_MAX: Duration = Duration::from_millis(250);
+/// Chunks in flight on a fast connection. On a slow one there is one. Two devices together stay
+/// within the requests that a gateway allows their user.
+pub const CHUNKS_IN_FLIGHT_MAX: usize = 16;
+/// A chunk that waits longer than this behind others halves the number of chunks in flight.
+pub(crate) const CHUNK_QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
+/// No distance explains a longer time for one chunk, so the link is slow.
+pub(crate) const CHUNK_DISTANCE_DELAY_MAX: Duration = Duration::from_secs(2);
+/// On a slow link, this many chunks travel alone before a second one is tried again.
+pub(crate) const CHUNKS_BETWEEN_PROBES: u32 = 16;
+/// The largest picture whose metadata is removed. It is in memory twice for that.
+pub(crate) const PICTURE_BYTES_MAX: u64 = 256 << 20;
+/// Decoders skip stray bytes between the segments of a JPEG. With more, it counts as damaged.
+pub(crate) const JPEG_STRAY_BYTES_MAX: usize = 64;
+/// The levels of boxes in a HEIC or AVIF picture that are searched for metadata.
+pub(crate) const HEIF_DEPTH_MAX: usize = 8;
 /// The shortest time between two updates of the backup.
 pub(crate) const BACKUP_INTERVAL_MS: u64 = 30_000;
 /// The same after a failure.

@@ -16,10 +16,12 @@
 //! | `receiving` | holds, decrypts and stores received messages; disappearing messages |
 //! | `repair` | notices lost messages, requests them, and answers such requests |
 //! | `sending` | the outbox, undelivered messages, read notices, signals, uploads and reports |
+//! | `account_settings` | read receipts and the names of devices |
 //! | `account` | the keys of this device, and the list of its user's devices |
 //! | `contacts` | the devices and keys of each user, and the work that a user may cause |
 //! | `access` | who may write to this user |
 //! | `io` | the time, the state of the connection, and the output of the current call |
+//! | `clock` | how much time has passed, whatever the clock of the device says |
 //! | `output`, `local_message` | what the caller has to do, and the messages that it stores |
 //!
 //! Invariants:
@@ -29,7 +31,9 @@
 
 mod access;
 mod account;
+mod account_settings;
 mod backup;
+mod clock;
 mod contacts;
 mod io;
 mod linking;

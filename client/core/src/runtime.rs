@@ -14,8 +14,10 @@ mod content_call;
 mod effects;
 mod gaps;
 mod input;
+mod late_messages;
 mod read_receipts;
 mod row_changes;
+mod settings;
 mod ticks;
 
 use std::{
@@ -28,7 +30,9 @@ pub use self::{
     effects::{Effects, RuntimeEvent, UnreadableMessage},
     input::Input,
 };
-use self::{gaps::GapChanges, ticks::Ticks};
+use self::{
+    gaps::GapChanges, late_messages::LateMessages, settings::SettingsRepairs, ticks::Ticks,
+};
 pub use crate::content::{ContentCall, NewUpload};
 use crate::{
     encryption::{Stamp, StoredRecord},
@@ -37,7 +41,7 @@ use crate::{
         Action, Change, HeldMessages, LocalMessage, MessageBody, MessageKey, MessageState,
         MessengerEvent, MessengerOutput, MessengerState, RowWork,
     },
-    store::{Placement, Rows, Store},
+    store::{Rows, Store},
 };
 
 /// The states of the messages that [`MessengerState::restore`] needs.
@@ -54,7 +58,9 @@ pub struct Runtime {
     reported: HashMap<[u8; 16], Vec<u8>>,
     /// Whether the database may have shown messages that `reported` lacks.
     has_unreported_reads: bool,
+    late_messages: LateMessages,
     ticks: Ticks,
+    settings_repairs: SettingsRepairs,
     /// Whether the mailbox has arrived, and [`RuntimeEvent::Drained`] is still to come.
     is_draining: bool,
     /// Whether the application has chosen no number for the device.
@@ -98,7 +104,9 @@ impl Runtime {
             inputs: Vec::new(),
             reported: HashMap::new(),
             has_unreported_reads: true,
+            late_messages: LateMessages::default(),
             ticks: Ticks::default(),
+            settings_repairs: SettingsRepairs::default(),
             is_draining: false,
             undo: None,
             now_ms,
@@ -107,7 +115,7 @@ impl Runtime {
             deferred_actions: Vec::new(),
         };
         runtime.messenger.set_time(now_ms);
-        if is_new || runtime.messenger.next_expiry_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+        if is_new || runtime.messenger.expiry_due_after_ms(now_ms) == Some(0) {
             // The first tick of a messenger returns its keys. No read may see an expired message.
             runtime.transact(store, Vec::new(), Vec::new(), false, now_ms).await?;
             runtime.deferred_actions = runtime.commit().actions;
@@ -138,7 +146,7 @@ impl Runtime {
     pub fn wake_after(&self, now_ms: u64) -> Duration {
         let signals_ms = self.messenger.signals_wake_at_ms().map(|at| at.saturating_sub(now_ms));
         let pause_ms = self.ticks.due_after_ms(now_ms).min(signals_ms.unwrap_or(u64::MAX));
-        let expiry_ms = self.messenger.next_expiry_at_ms().map(|at| at.saturating_sub(now_ms));
+        let expiry_ms = self.messenger.expiry_due_after_ms(now_ms);
         let pause_ms = pause_ms.min(expiry_ms.unwrap_or(u64::MAX));
         match &self.undo {
             Some(_) if self.is_retrying() => STORAGE_RETRY_PAUSE,
@@ -169,7 +177,7 @@ impl Runtime {
             let (records, unfinished) =
                 (store.records().await?, store.unfinished(&RESTORED_STATES).await?);
             if let Some((held, was_draining)) = failed {
-                self.is_draining = was_draining;
+                (self.is_draining, self.settings_repairs) = (was_draining, <_>::default());
                 self.messenger.reload(records, unfinished, held)?;
             } else if R::IS_SHARED {
                 self.messenger.refresh(records, &unfinished)?;
@@ -195,7 +203,10 @@ impl Runtime {
             let output = self.messenger.poll_signals(now_ms);
             self.store_output(store, output).await?;
         }
+        self.create_due_recovery_key(store).await?;
+        self.place_late_messages(store).await?;
         self.report_shown_messages(store).await?;
+        self.check_mutes(store).await?;
         self.follow_row_changes(store).await?;
         if self.is_draining && !self.messenger.is_receiving() && !self.messenger.is_sending() {
             self.is_draining = false;
@@ -237,9 +248,9 @@ impl Runtime {
         output: MessengerOutput,
     ) -> Result<(), R::Error> {
         let mut outputs = VecDeque::from([(output, self.messenger.take_row_work())]);
-        while let Some((output, RowWork { stamps, tasks, blocked })) = outputs.pop_front() {
+        while let Some((output, RowWork { stamps, tasks, blocked, late })) = outputs.pop_front() {
             let (MessengerOutput { changes, mut actions, events }, now_ms) = (output, self.now_ms);
-            let mut gaps = GapChanges::default();
+            let mut gaps = GapChanges::new(late);
             self.store_changes(store, changes, stamps, events, &mut gaps).await?;
             for user in &blocked {
                 read_receipts::dismiss_unread(store, user).await?;
@@ -257,6 +268,8 @@ impl Runtime {
             for action in actions {
                 let output = match action {
                     Action::LoadSent { request_id, message_id } => {
+                        // After a sleep, the request may come in the same transaction as the expiry.
+                        self.remove_expired(store).await?;
                         let from_user = self.messenger.user().to_vec();
                         let sent =
                             store.find_stamped(&MessageKey { from_user, message_id }).await?;
@@ -309,13 +322,8 @@ impl Runtime {
                     added.extend(self.add_message(store, message, stamp, gaps).await?);
                 }
                 Change::AddHistory { position, message } => {
-                    let (stamp, key) = (take_stamp(&mut stamps, &message.key), message.key.clone());
-                    let is_missing = message.state == MessageState::Missing;
-                    let row =
-                        store.add_stamped(message, stamp, Placement::History(position)).await?;
-                    if is_missing && row.is_none() && self.has_text(store, &key).await? {
-                        gaps.closed.push(key);
-                    }
+                    let stamp = take_stamp(&mut stamps, &message.key);
+                    self.add_history(store, (message, stamp), position, gaps).await?;
                 }
                 Change::Refuse { message, reason } => {
                     if store.refuse(&message, reason).await? {

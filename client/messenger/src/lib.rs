@@ -23,7 +23,7 @@ mod update;
 mod worker;
 
 pub use database::{
-    ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage, Timeline,
+    ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage, Timeline, decompose,
 };
 pub use error::{ConversationError, MessengerError};
 pub use messenger::{FileOptions, Messenger};
@@ -39,4 +39,4 @@ pub use switchboard_core::{
     store::{Mark, MarkKind},
 };
 pub use switchboard_device::DeviceOptions;
-pub use update::Update;
+pub use update::{QueuedFile, Update};

@@ -113,7 +113,35 @@ test("a picture appears inline, and its copy is deleted with the message", async
   await expectEqual(countCopies, 0);
 });
 
-test("files are chosen, pasted and dropped; one beyond the quota returns to the draft", async (t) => {
+test("a photo leaves without its location and keeps its rotation, unless it goes as a file", async (t) => {
+  const paula = await meet(t, "paula");
+  const drawn = await page.evaluate(() => {
+    const canvas = Object.assign(document.createElement("canvas"), { width: 64, height: 48 });
+    return canvas.toDataURL("image/jpeg").split(",")[1];
+  });
+  const exif = "MM\0*\0\0\0\x08\0\x01\x01\x12\0\x03\0\0\0\x01\0\x06\0\0\0\0\0\x0052.52N";
+  const start = Buffer.from(`\xff\xd8\xff\xe1\0\x28Exif\0\0${exif}`, "latin1");
+  const photo = Buffer.concat([start, Buffer.from(drawn, "base64").subarray(2)]);
+  for (const name of ["cleaned.jpg", "original.jpg"])
+    await chat.attach({ name, mimeType: "image/jpeg", buffer: photo });
+  await page.getByRole("checkbox", { name: "As a file" }).last().check();
+  await chat.checkAccessibility();
+  await chat.press("Send");
+  await expectEqual(() => fileNamesOf(paula), ["cleaned.jpg", "original.jpg"]);
+  const [cleaned, original] = await Promise.all(
+    (await messagesOf(paula)).map(({ file }) => buffer(paula.readFile(file))),
+  );
+  assert.deepEqual([cleaned.includes("52.52N"), original], [false, photo]);
+  const measure = (it) => [it.naturalWidth, it.naturalHeight];
+  const decoded = await page.evaluate(async (bytes) => {
+    const { width, height } = await createImageBitmap(new Blob([new Uint8Array(bytes)]));
+    return [width, height];
+  }, Array.from(cleaned));
+  assert.deepEqual(decoded, [48, 64]);
+  await expectEqual(() => items.getByAltText("cleaned.jpg").evaluate(measure), [48, 64]);
+});
+
+test("files are chosen, pasted and dropped; one beyond the quota is named", async (t) => {
   const erin = await meet(t, "erin");
   await chat.attach({ name: "chosen.png", mimeType: "image/png", buffer: PICTURE });
   await field.evaluate((field) => {
@@ -143,11 +171,12 @@ test("files are chosen, pasted and dropped; one beyond the quota returns to the 
   await page.getByText(/Not sent.*quota/).waitFor();
   await chat.checkAccessibility();
   await chat.press("Remove large");
+  await expectEqual(() => field.inputValue(), "too much");
   await chat.press("Send");
   await chat.expect(["caption", "", "", "too much"]);
 });
 
-test("an upload is stopped, and one that a reload has interrupted continues", async (t) => {
+test("an upload is stopped, and files that a reload has interrupted leave by themselves", async (t) => {
   const ivan = await meet(t, "ivan");
   const file = { name: "notes.txt", mimeType: "text/plain", buffer: Buffer.from("notes") };
   const countUploads = () =>
@@ -164,22 +193,21 @@ test("an upload is stopped, and one that a reload has interrupted continues", as
     WebSocket.prototype.send = () => undefined;
   });
   await chat.attach(file);
-  for (const [name, count] of [
-    ["Send", 1],
-    ["Stop", 0],
-    ["Send", 1],
-  ]) {
-    if (name === "Send") await button("Remove notes.txt").waitFor();
-    await chat.press(name);
-    await expectEqual(countUploads, count);
-  }
-  page.once("dialog", (dialog) => dialog.accept());
-  await page.reload();
-  await page.getByText("Unfinished").waitFor();
-  await chat.attach(file);
+  await chat.write("please sign");
+  await expectEqual(countUploads, 1);
+  await chat.press("Stop");
+  await expectEqual(countUploads, 0);
+  await button("Remove notes.txt").waitFor();
+  await chat.attach({ ...file, name: "second.txt" }, { ...file, name: "third.txt" });
   await chat.press("Send");
-  await expectEqual(() => fileNamesOf(ivan), ["notes.txt"]);
-  await page.getByText("Unfinished").waitFor({ state: "hidden" });
+  const listCopies = async () => (await window.shared.queuedFiles()).map((it) => it.copy);
+  await expectEqual(() => page.evaluate(listCopies), ["kept", "kept", "kept"]);
+  await page.getByText("please sign").waitFor();
+  await chat.checkAccessibility();
+  await page.reload();
+  await expectEqual(() => fileNamesOf(ivan), ["notes.txt", "second.txt", "third.txt"]);
+  await chat.expect(["please sign", "", ""]);
+  await button("Stop").waitFor({ state: "hidden" });
 });
 
 test("SVG and HTML can only be saved, whichever type they claim", async (t) => {

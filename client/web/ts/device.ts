@@ -9,6 +9,7 @@ import {
   OwnerChangedError,
   reasonOf,
 } from "./errors.js";
+import { FileQueue } from "./file_queue.js";
 import { type AnyEvent, fromCoreEvent } from "./listeners.js";
 import { DeviceCore, type Task } from "./switchboard_web.js";
 import type { MessengerOptions, Status, Upload } from "./types.js";
@@ -19,6 +20,8 @@ const CALLS_PER_TRANSACTION_MAX = 64;
 /** How long a call waits for the present keys of a user. Then it uses those that are known. */
 const LOOK_UP_TIMEOUT_MS = 5_000;
 const LOOK_UP_CHECK_INTERVAL_MS = 20;
+/** The state until the first attempt to connect has ended. */
+const CONNECTING = { online: false, reason: "connecting", stopped: false, tokenRefused: false };
 
 /** What differs between browsers and Node.js. */
 export interface Platform {
@@ -44,6 +47,7 @@ export class Device {
   readonly #database: Database;
   readonly #connection: Connection;
   readonly #onEvent: (event: AnyEvent) => void;
+  readonly #files: FileQueue;
   readonly #watched = new WatchedUsers();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #isTimerDue = false;
@@ -57,9 +61,7 @@ export class Device {
   #isRunning = false;
   #isClosed = false;
   #hasStorageFailed = false;
-  #status: Status = {
-    connection: { online: false, reason: "connecting", stopped: false, tokenRefused: false },
-  };
+  #status: Status = { connection: CONNECTING };
   /**
    * Called when the device has ended by itself, because another tab has taken it over, or because
    * of an error.
@@ -85,6 +87,11 @@ export class Device {
       },
       onEvent: (event) => this.#emit(event),
     });
+    this.#files = new FileQueue(database, {
+      user: options.user,
+      call: (name, args) => this.call(name, args),
+      onChange: (files) => onEvent({ type: "queuedFilesChanged", detail: { files } }),
+    });
     database.onLost = (reason) => {
       onEvent({ type: "storageFailed", detail: { reason } });
       this.#end(new Error(reason));
@@ -106,6 +113,7 @@ export class Device {
       });
       const device = new Device(core, platform, options, onEvent);
       if (pushToken !== undefined) device.#usePushToken(pushToken);
+      await device.#files.start();
       device.#connection.reconnect();
       return device;
     } catch (error) {
@@ -132,6 +140,7 @@ export class Device {
   close(): Promise<void> {
     this.#isClosed = true;
     clearTimeout(this.#timer);
+    this.#files.close();
     this.#connection.close();
     for (const call of this.#calls.splice(0)) call.reject(new OwnerChangedError());
     for (const settle of this.#transfers.values()) settle(new OwnerChangedError());
@@ -175,13 +184,17 @@ export class Device {
     },
     step: (name, argument, id) =>
       this.#store(() => this.#core.step(name, argument, id)) as Promise<Upload | undefined>,
-    transfer: (file, operation, index, chunk = new Uint8Array()) =>
+    transfer: (file, operation, index, chunk = new Uint8Array(), mayHold = false) =>
       new Promise((resolve, reject) => {
         const number = ++this.#lastTransfer;
         this.#transfers.set(number, (it) => (it instanceof Error ? reject(it) : resolve(it)));
-        this.#core.transfer(number, file, operation, index, chunk);
+        this.#core.transfer(number, file, operation, index, chunk, mayHold);
         this.#connection.flush();
       }),
+    queueFile: (...args) => this.#files.add(...args),
+    queuedFiles: () => this.#files.list(),
+    retryFile: (id) => this.#files.retry(id),
+    cancelFile: (id) => this.#files.cancel(id),
     ask: (name, args) => this.#read(() => this.#core.call(name, args, "")),
     read: (name, args) =>
       this.#database.read((rows) => runTask(this.#core.call(name, args, "") as Task, rows)),
@@ -210,9 +223,13 @@ export class Device {
   /** Reads after the store has named the present devices and key of a user. */
   async #lookUp<T>(user: string, read: () => T): Promise<T> {
     const deadline = performance.now() + LOOK_UP_TIMEOUT_MS;
+    const waitWhile = async (isWaiting: () => boolean) => {
+      while ((await this.#read(isWaiting)) && performance.now() < deadline)
+        await new Promise((resolve) => setTimeout(resolve, LOOK_UP_CHECK_INTERVAL_MS));
+    };
+    await waitWhile(() => this.#status.connection === CONNECTING);
     await this.#store(() => this.#core.lookUp(user));
-    while ((await this.#read(() => this.#core.isLookingUp(user))) && performance.now() < deadline)
-      await new Promise((resolve) => setTimeout(resolve, LOOK_UP_CHECK_INTERVAL_MS));
+    await waitWhile(() => this.#core.isLookingUp(user));
     return this.#read(read);
   }
 

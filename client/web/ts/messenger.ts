@@ -3,13 +3,15 @@ import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
 import type { DeviceCalls, Promised, StepName } from "./device_calls.js";
 import { MessengerError, TransferError, toMessengerError } from "./errors.js";
 import {
+  checkBlob,
   download,
   type FileOptions,
-  hashBlob,
+  nameOf,
   passiveType,
+  type QueueOptions,
+  sendFile,
   type Transfer,
   type TransferOptions,
-  upload,
 } from "./files.js";
 import type { Listeners } from "./listeners.js";
 import init from "./switchboard_web.js";
@@ -20,12 +22,14 @@ import type {
   Attachment,
   Conversation,
   ConversationSettings,
+  DeviceName,
   Listener,
   Message,
   MessageDetails,
   MessengerEvents,
   MessengerOptions,
   Page,
+  QueuedFile,
   RecoveryStatus,
   ReportSummary,
   Status,
@@ -35,7 +39,8 @@ import { WATCHED_USERS_MAX } from "./watched_users.js";
 
 /** The limit of the gateway. */
 const PUSH_TOKEN_BYTES_MAX = 4_096;
-const RECOVERY_CHECK_INTERVAL_MS = 50;
+/** How often a long call asks whether its work has ended. */
+const CHECK_INTERVAL_MS = 50;
 
 /** Passes calls to a device, which may run in another tab. */
 export interface DeviceHost {
@@ -177,12 +182,13 @@ export class BaseMessenger implements CoreMethods {
     return this.#change("deleteForMe", author, id);
   }
 
-  /** Like `deleteForMe`, for all messages that this device has with `user`. */
-  deleteConversation(user: string): Promise<void> {
+  /** Like `deleteForMe`, for all messages that this device has with `user`, and queued files. */
+  async deleteConversation(user: string): Promise<void> {
+    for (const { id, to } of await this.queuedFiles()) if (to === user) await this.cancelFile(id);
     return this.#change("deleteConversation", user);
   }
 
-  /** Lets new messages of both users disappear this long after they were written; 0: never. */
+  /** Lets new messages of both users disappear this long after they were sent or shown; 0: never. */
   async setTimer(user: string, seconds: number): Promise<string> {
     if (seconds !== seconds >>> 0) throw new MessengerError("invalid", "invalid timer: use whole seconds");
     return this.#change("setTimer", user, seconds);
@@ -208,20 +214,38 @@ export class BaseMessenger implements CoreMethods {
    * a restart, a call with the same recipient, name and content resumes the upload.
    */
   async sendFile(to: string, blob: Blob, options: FileOptions = {}): Promise<string> {
-    const { signal, onProgress, details, ...fields } = options;
-    const digest = await hashBlob(blob, signal);
-    const name = fields.name ?? (blob as File).name ?? "file";
-    const mediaType = blob.type || "application/octet-stream";
-    const begin = { ...fields, details: withoutProxies(details), to, name, mediaType, digest, bytes: blob.size };
-    const { id, file } = (await this.#host.call("step", ["beginUpload", begin, newMessageId()])) as Upload;
-    try {
-      await upload(this.#transfer, file, blob, { signal, onProgress });
-    } catch (error) {
-      if (signal?.aborted) await this.cancelUpload(id);
-      throw error;
-    }
-    await this.#call("step", "finishUpload", undefined, id);
+    const details = withoutProxies(options.details) as MessageDetails | undefined;
+    return sendFile(this.#host, newMessageId(), to, blob, { ...options, details });
+  }
+
+  /**
+   * Like `send`, for a file of up to 2 GiB. Resolves with the id of its message when it is stored on
+   * this device. It is sent as soon as possible, also after a restart.
+   */
+  async queueFile(to: string, blob: Blob, options: QueueOptions = {}): Promise<string> {
+    checkUser(to);
+    checkBlob(blob);
+    const fields = { ...options, name: nameOf(blob, options), details: withoutProxies(options.details) };
+    const id = (await this.#host.call("queueFile", [newMessageId(), to, blob, fields])) as string;
+    // One long call would make this tab replace the one that runs the device.
+    while ((await this.queuedFiles()).some((it) => it.id === id && it.copy === "storing"))
+      await new Promise((resolve) => setTimeout(resolve, CHECK_INTERVAL_MS));
     return id;
+  }
+
+  /** The files that wait on this device, oldest first. See the event `queuedFilesChanged`. */
+  queuedFiles(): Promise<QueuedFile[]> {
+    return this.#call("queuedFiles");
+  }
+
+  /** Sends a queued file again that has failed. */
+  retryFile(id: string): Promise<void> {
+    return this.#call("retryFile", id);
+  }
+
+  /** Removes a file from the queue. Does nothing if its message is written already. */
+  cancelFile(id: string): Promise<void> {
+    return this.#call("cancelFile", id);
   }
 
   /** The files that are being uploaded, or whose upload was interrupted. */
@@ -234,7 +258,10 @@ export class BaseMessenger implements CoreMethods {
     return this.#change("cancelUpload", id);
   }
 
-  /** Yields the authentic bytes of an attachment from `offset` on. It waits for a connection. */
+  /**
+   * Yields the authentic bytes of an attachment from `offset` on. It waits for a connection. Without
+   * an offset, it checks the file's digest before the last bytes.
+   */
   readFile(
     file: Attachment,
     options: TransferOptions & { offset?: number } = {},
@@ -255,7 +282,8 @@ export class BaseMessenger implements CoreMethods {
 
   /**
    * Turns recovery on, or brings the backup up to date. Resolves with the recovery key when the
-   * server has the backup. With `newKey`, the previous key no longer opens it.
+   * server has the backup. With `newKey`, the previous key no longer opens it. Without, the call
+   * fails rather than replace a backup whose key this device has never had.
    */
   async backUp({ newKey = false } = {}): Promise<string> {
     const key = await this.#recover("backUp", newKey);
@@ -273,6 +301,24 @@ export class BaseMessenger implements CoreMethods {
     await this.#recover("restore", recoveryKey);
   }
 
+  /**
+   * Whether this device is new, and its user has a backup. Then ask for the recovery key before
+   * `resetAccount`. The event `recoveryChanged` says when to ask again.
+   */
+  hasBackupToRestore(): Promise<boolean> {
+    return this.#ask("hasBackupToRestore");
+  }
+
+  /** Whether this device is new, and the account has a device that could link it. */
+  canBeLinked(): Promise<boolean> {
+    return this.#ask("canBeLinked");
+  }
+
+  /** Whether `backUp` has failed because the user has a backup with an unknown key. */
+  hasOtherBackup(): Promise<boolean> {
+    return this.#ask("hasOtherBackup");
+  }
+
   /** The event `recoveryChanged` says when to ask again. */
   recoveryStatus(): Promise<RecoveryStatus> {
     return this.#ask("recoveryStatus");
@@ -284,7 +330,7 @@ export class BaseMessenger implements CoreMethods {
       const { busy, failure, key } = await this.recoveryStatus();
       if (failure) throw new TransferError("recovery", failure);
       if (!busy) return key;
-      await new Promise((resolve) => setTimeout(resolve, RECOVERY_CHECK_INTERVAL_MS));
+      await new Promise((resolve) => setTimeout(resolve, CHECK_INTERVAL_MS));
     }
   }
 
@@ -304,6 +350,22 @@ export class BaseMessenger implements CoreMethods {
     return this.#change("markShown", from, ids);
   }
 
+  /** The user has passed these messages without seeing them. Their sender is not told. */
+  async markSkipped(from: string, ids: string[]): Promise<void> {
+    checkUser(from);
+    return this.#change("markSkipped", from, ids);
+  }
+
+  /** Sets whether senders learn that this user has read their messages, on all devices. */
+  setReadReceipts(enabled: boolean): Promise<void> {
+    return this.#change("setReadReceipts", enabled);
+  }
+
+  /** On by default. The event `settingsChanged` says when to ask again. */
+  sendsReadReceipts(): Promise<boolean> {
+    return this.#ask("sendsReadReceipts");
+  }
+
   /** The newest messages of a conversation, or those before an earlier page. */
   async history(
     user: string,
@@ -319,7 +381,15 @@ export class BaseMessenger implements CoreMethods {
     return this.#read("conversations");
   }
 
-  /** The newest messages that contain a text in any letter case, newest first. */
+  /** Like `search`, for the names of the users in `conversations`. */
+  searchContacts(text: string): Promise<string[]> {
+    return this.#read("searchContacts", text);
+  }
+
+  /**
+   * The newest messages that contain a text, also in the name of their file, newest first. Letter
+   * case and accents do not matter.
+   */
   search(text: string, count = 50): Promise<Message[]> {
     return this.#read("search", text, count);
   }
@@ -362,10 +432,26 @@ export class BaseMessenger implements CoreMethods {
 
   /**
    * The number that two users compare, to make sure that nobody reads their messages. A connected
-   * device first asks for the present key of the user.
+   * or starting device first asks for the present key of the user.
    */
   safetyNumber(user: string): Promise<string | undefined> {
     return this.#call("safetyNumber", user);
+  }
+
+  /** False if the last `safetyNumber` got no answer, so that it may be that of a replaced key. */
+  hasCurrentKey(user: string): Promise<boolean> {
+    return this.#ask("hasCurrentKey", user);
+  }
+
+  /** Names a linked device of this user, with up to 64 bytes. An empty name removes the name. */
+  async setDeviceName(device: number, name: string): Promise<void> {
+    checkDevice(device);
+    return this.#change("setDeviceName", device, name);
+  }
+
+  /** The event `settingsChanged` says when to ask again. */
+  deviceNames(): Promise<DeviceName[]> {
+    return this.#ask("deviceNames");
   }
 
   /** The known devices of a user. */

@@ -1,6 +1,8 @@
 //! Remembers what people have written and seen, and checks the promises against their screens.
 
-use std::collections::{BTreeSet, HashMap};
+mod wake_ups;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use switchboard_core::{
     messenger::{MessageState, MessengerEvent},
@@ -34,6 +36,8 @@ struct DeviceFacts {
     /// The users that the device did not know when it said that it may have missed messages.
     unknown_at_loss: BTreeSet<&'static str>,
     has_seen_restore: bool,
+    /// Whether a receipt has come since the device last had nothing to send.
+    has_new_receipt: bool,
     has_reported_old_copy: bool,
     /// Whether the device was started from a backup, or another one from a backup of it.
     has_copy: bool,
@@ -87,6 +91,10 @@ pub(crate) struct Oracle {
     shown: BTreeSet<(&'static str, [u8; 16])>,
     /// The first message that had two ticks before a device of its recipient showed it.
     early_receipt: Option<String>,
+    /// How often each device was due for a wake-up.
+    wake_ups: BTreeMap<DeviceIndex, usize>,
+    /// The first wake-up that had nothing to show.
+    empty_wake_up: Option<String>,
 }
 
 /// The states of the messages that a device shows, by conversation and id.
@@ -171,6 +179,7 @@ impl Oracle {
                     self.shown.insert((device.user, message.key.message_id));
                 }
                 MessengerEvent::State { message_id, state: MessageState::Delivered, .. } => {
+                    facts.has_new_receipt = true;
                     let message = self.messages.iter().find(|it| it.id == *message_id);
                     let early = message.filter(|it| !self.shown.contains(&(it.to, it.id)));
                     self.early_receipt =
@@ -179,6 +188,7 @@ impl Oracle {
                 _ => {}
             }
         }
+        facts.has_new_receipt &= device.state().is_sending();
         facts.events.extend(events);
     }
 
@@ -189,6 +199,7 @@ impl Oracle {
                 "`{text}` had two ticks before a device of the recipient showed it"
             ));
         }
+        self.check_wake_ups()?;
         let alarmed = self.devices.iter().filter(|it| it.has_reported_old_copy && !it.has_copy);
         let (written, false_alarms) = (self.messages.len() as u64, alarmed.count() as u64);
         let mut tally = Tally { written, false_alarms, ..Tally::default() };

@@ -75,6 +75,8 @@ define_amendment_kinds! {
     RecoveryKey = 7: Nothing, is_private;
     /// Replaces a deleted text, so that the chain of messages has no gap.
     Tombstone = 8: Nothing;
+    ReadReceipts = 14: Nothing, is_private;
+    DeviceName = 15: Nothing, is_private;
 }
 
 /// A call that writes content. A user is the other user of a conversation. An id without a
@@ -89,6 +91,8 @@ pub enum ContentCall {
     DeleteConversation(Vec<u8>),
     SetTimer(Vec<u8>, u32),
     SetMuted(Vec<u8>, bool),
+    SetReadReceipts(bool),
+    SetDeviceName(u16, String),
     SendCustom {
         to_user: Vec<u8>,
         content: CustomContent,
@@ -138,6 +142,14 @@ pub(crate) struct AmendmentDraft {
 /// The text of a deletion, for clients that do not know the kind.
 pub(crate) const DELETION_TEXT: &str = "(deleted a message)";
 
+/// The text of a message that changes the timer.
+pub(crate) fn describe_timer(seconds: u32) -> String {
+    match seconds {
+        0 => "(turned disappearing messages off)".to_owned(),
+        _ => format!("(set messages to disappear after {seconds} s)"),
+    }
+}
+
 impl ContentCall {
     /// The amendment that the call writes. `None` for the calls that the runtime handles one by
     /// one.
@@ -162,10 +174,7 @@ impl ContentCall {
                 (Kind::DeleteForMe, Target::Message(key), Vec::new(), DELETION_TEXT.into())
             }
             Self::SetTimer(user, seconds) => {
-                let text = match seconds {
-                    0 => "(turned disappearing messages off)".to_owned(),
-                    _ => format!("(set messages to disappear after {seconds} s)"),
-                };
+                let text = describe_timer(seconds);
                 (Kind::Timer, Target::Conversation(user), seconds.to_le_bytes().into(), text)
             }
             Self::SetMuted(user, is_muted) => (
@@ -175,6 +184,8 @@ impl ContentCall {
                 "(changed a setting)".into(),
             ),
             Self::DeleteConversation(_)
+            | Self::SetReadReceipts(_)
+            | Self::SetDeviceName(..)
             | Self::SendCustom { .. }
             | Self::BeginUpload(_)
             | Self::FinishUpload
@@ -207,7 +218,8 @@ pub struct Annotations {
     pub is_deleted: bool,
     /// At most one of each user.
     pub reactions: Vec<Reaction>,
-    /// When the message disappears, Unix milliseconds by the servers' clock.
+    /// When the message disappears, Unix milliseconds by the servers' clock. Until the message is
+    /// sent or shown, it stays, and this is only the earliest time.
     pub expires_at_ms: Option<u64>,
 }
 
@@ -233,9 +245,10 @@ impl Annotations {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConversationSettings {
-    /// Whether the application should show no notifications. The other user is not told.
+    /// Whether messages wake no device, and the application should show no notifications. The
+    /// other user is not told.
     pub is_muted: bool,
-    /// New messages of both users disappear this long after they were written; 0: never.
+    /// New messages of both users disappear this long after they were sent or shown; 0: never.
     pub timer_seconds: u32,
 }
 
@@ -256,6 +269,7 @@ impl MessageDetails {
     pub(crate) fn check(&self) -> Result<(), InvalidDetails> {
         let checked = match self {
             Self::Reply { user, id } => parse_reply(user, id).map(drop),
+            Self::Forwarded {} => Ok(()),
         };
         checked.map_err(InvalidDetails)
     }
@@ -270,7 +284,6 @@ impl MessageDetails {
     /// kind.
     #[must_use]
     pub fn replies_to(&self) -> Option<MessageKey> {
-        #[allow(irrefutable_let_patterns, reason = "later releases may add kinds")]
         let Self::Reply { user, id } = self else { return None };
         parse_reply(user, id).ok()
     }

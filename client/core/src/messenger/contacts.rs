@@ -185,13 +185,17 @@ impl Contacts {
         io: &mut MessengerIo,
     ) -> Stamp {
         let contact = self.entry(user);
-        let stamp = contact.keys.stamp(message_id, contact.key_prefix(), io.now_ms());
+        let stamp = contact.keys.stamp(message_id, contact.key_prefix(), io.server_time_ms());
         io.put_record(contact.keys.to_record(user));
         stamp
     }
 
     pub(crate) fn has_written_to(&self, user: &[u8]) -> bool {
         self.recipients.contains(user)
+    }
+
+    pub(crate) fn is_stranger(&self, user: &[u8]) -> bool {
+        user != self.own_user && !self.has_written_to(user)
     }
 
     /// Remembers the recipient of a message, if this user has written it.

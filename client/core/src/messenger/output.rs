@@ -1,11 +1,13 @@
 //! What the caller of a [`MessengerState`](super::MessengerState) has to do after each call.
 
+use std::collections::HashSet;
+
 use switchboard_api::device::v1::key_request;
 
 use super::local_message::{LocalMessage, MessageKey, MessageState, SendAttempt};
 use crate::{
     content::Annotations,
-    encryption::{Stamp, StoredRecord},
+    encryption::{Stamp, StoredRecord, TimerSetting},
 };
 
 /// The result of a call. First store all changes in one transaction, then carry out the actions in
@@ -312,6 +314,13 @@ pub enum MessengerEvent {
     Transient(LocalMessage),
     /// The [`RecoveryStatus`](super::RecoveryStatus) has changed.
     RecoveryChanged,
+    /// This device is new, and its user has a backup: ask for the recovery key. [`Self::NotLinked`]
+    /// follows.
+    BackupFound {
+        /// Whether the account has devices that could link this one. If not, this device waits
+        /// until it is restored, or until the account is reset.
+        has_devices: bool,
+    },
     /// The server has all reports of this device about a user.
     Reported {
         /// The reported user.
@@ -337,6 +346,8 @@ pub(crate) struct RowWork {
     pub(crate) tasks: Vec<RowTask>,
     /// The users who have just been blocked.
     pub(crate) blocked: Vec<Vec<u8>>,
+    /// The messages of the output that may belong before others that are stored already.
+    pub(crate) late: HashSet<MessageKey>,
 }
 
 /// A user and the number of a device.
@@ -349,6 +360,8 @@ pub(crate) enum RowTask {
     Unreadable { seq: u64, key: MessageKey, from_device: u16 },
     /// The sender has given up on a message.
     Withdraw { key: MessageKey, stamp: Option<Stamp> },
+    /// This device gives up on a message without text.
+    Discard { key: MessageKey },
     /// Another device has reported a failure or a retry.
     MergeAttempt { key: MessageKey, attempt: SendAttempt },
     /// Finds the ids that precede a message in its chain, for `send_earlier_ids`.
@@ -359,4 +372,6 @@ pub(crate) enum RowTask {
     FindHeads { asker: DeviceAddress },
     /// Leaves a gap for each of these messages that is not stored.
     AddHeads { sender: DeviceAddress, missing: Vec<LocalMessage> },
+    /// This user has named the timer of the conversation.
+    AdoptTimer { user: Vec<u8>, timer: TimerSetting },
 }

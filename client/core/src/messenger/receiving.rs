@@ -16,9 +16,10 @@ use super::{
     output::{Action, Change, MessengerEvent, RowTask},
     repair::MissingMessages,
 };
+use crate::content::AmendmentKind;
 use crate::encryption::{
-    Content, DeviceIdentity, Extension, FrankingTag, MessageHeader, OpenError, Stamp, encode_proof,
-    is_envelope,
+    Content, DeviceIdentity, Extension, FrankingTag, MessageHeader, OpenError, Stamp, TimerSetting,
+    encode_proof, is_envelope,
 };
 
 /// A message from the mailbox of this device.
@@ -106,11 +107,11 @@ impl ReceivedMessage {
         let mut error = OpenError::NoSession;
         for (sender, is_sender_verified) in senders.chain(unconfirmed.map(|it| (it, false))) {
             match account.keyring_mut().open_extended(&header, &self.body, &sender, &own_user) {
-                Ok((content, mut extension, franking_key)) => {
+                Ok((content, mut extension, keys)) => {
                     if *from_user != own_user {
-                        let proof = franking_key
-                            .zip(tag)
-                            .map(|(key, tag)| encode_proof(&key, stored_at_ms, &tag));
+                        let proof = keys.zip(tag).map(|(keys, tag)| {
+                            (encode_proof(&keys.franking_key, stored_at_ms, &tag), keys.file_seed)
+                        });
                         extension.stamp = self.sanitize_stamp(extension.stamp, proof, access);
                     }
                     return Ok(DecryptedMessage { content, extension, sender, is_sender_verified });
@@ -128,17 +129,21 @@ impl ReceivedMessage {
     fn sanitize_stamp(
         &self,
         stamp: Option<Stamp>,
-        proof: Option<Vec<u8>>,
+        proof: Option<(Vec<u8>, Vec<u8>)>,
         access: &AccessState,
     ) -> Option<Stamp> {
         let stamp = stamp.or_else(|| proof.is_some().then(Stamp::default))?;
+        let (proof, file_proof) = proof.unwrap_or_default();
         let previous = stamp
             .previous_for(false)
             .filter(|_| !access.is_before_unblock(&self.from_user, stamp.previous_at_ms));
         Some(Stamp {
             previous: previous.map(Vec::from).unwrap_or_default(),
-            proof: proof.unwrap_or_default(),
+            proof,
+            file_proof,
             expires_at_ms: stamp.expires_at_ms,
+            timer: stamp.timer,
+            sent_at_ms: stamp.sent_at_ms,
             ..Stamp::default()
         })
     }
@@ -184,10 +189,18 @@ impl ReceivedMessage {
     }
 
     /// Keeps a message of a newer release for a later update, if there is room.
-    pub(crate) fn store_unsupported(self, missing: &mut MissingMessages, io: &mut MessengerIo) {
-        let from_user = self.from_user.clone();
-        if missing.has_room_for_unsupported(&from_user) || self.seq == 0 {
-            missing.add_unsupported(self.store_unreadable(MessageState::Unsupported, io).key, io);
+    pub(crate) fn store_unsupported(
+        self,
+        missing: &mut MissingMessages,
+        contacts: &Contacts,
+        access: &AccessState,
+        io: &mut MessengerIo,
+    ) {
+        let (from_user, bytes) = (self.from_user.clone(), self.body.len());
+        if self.seq == 0
+            || missing.has_room_for_unsupported(&from_user, bytes, contacts, access, io)
+        {
+            missing.add_unsupported(&self.store_unreadable(MessageState::Unsupported, io), io);
         } else {
             self.acknowledge_unreadable(io);
         }
@@ -201,17 +214,27 @@ fn to_body(bytes: Vec<u8>) -> MessageBody {
 }
 
 /// Stores the stamp of a decrypted message, and learns from it which key the message was written
-/// for.
+/// for. `stored_at_ms` is when the store got the message.
 pub(crate) fn accept_stamp(
     message: &LocalMessage,
     stamp: Option<Stamp>,
+    stored_at_ms: u64,
     contacts: &mut Contacts,
     io: &mut MessengerIo,
 ) {
     let LocalMessage { key, conversation, .. } = message;
     io.learn_attempt(key, SendAttempt::new(stamp.as_ref(), None));
     // The first text with this key stays, and must not get the proof of another one.
-    let Some(stamp) = stamp.filter(|_| !io.has_emitted_message(key)) else { return };
+    let Some(mut stamp) = stamp.filter(|_| !io.has_emitted_message(key)) else { return };
+    // No time of the sender decides when the message disappears here.
+    let deadline_ms = std::mem::take(&mut stamp.expires_at_ms);
+    if message.amendment().is_some_and(|it| it.kind() != AmendmentKind::Tombstone) {
+        stamp.timer = None;
+    } else if stamp.timer.is_none() && deadline_ms != 0 {
+        let written_at_ms = message.written_at_ms;
+        stamp.timer = Some(TimerSetting::from_deadline(deadline_ms, written_at_ms, stored_at_ms));
+    }
+    stamp.rewind_timer(io.server_time_ms());
     if key.from_user == io.user()
         && contacts.learn_written_for(conversation, &stamp.user_key, false, io)
     {
@@ -261,14 +284,14 @@ pub(crate) fn accept_read_notice(
     }
 }
 
-/// Marks messages as shown, and sends their read receipts unless the sender is blocked.
+/// Marks messages as shown, and sends their read receipts if `is_reported`.
 pub(crate) fn report_read(
     from_user: &[u8],
     message_ids: Vec<[u8; 16]>,
-    access: &AccessState,
+    is_reported: bool,
     io: &mut MessengerIo,
 ) {
-    if access.is_blocked(from_user) {
+    if !is_reported {
         return io.raise_received_state(from_user, &message_ids, MessageState::ReadReported);
     }
     io.raise_received_state(from_user, &message_ids, MessageState::Shown);

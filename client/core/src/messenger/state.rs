@@ -4,16 +4,22 @@
 //! |---|---|
 //! | this one | the connection, ticks, the responses of the store, and the access list |
 //! | `account` | devices and keys, linking |
+//! | `account_settings` | read receipts and the names of devices |
 //! | `sending` | writing, the gateway's answers, signals, uploads and reports |
 //! | `receiving` | received messages and receipts, showing |
-//! | `repair` | notices, requests and repeats; the backup |
+//! | `repair` | notices, requests and repeats |
+//! | `recovery` | the backup |
+//! | `settings` | timers of messages, and muted conversations |
 //! | `loading` | the state from the database |
 
 mod account;
+mod account_settings;
 mod loading;
 mod receiving;
+mod recovery;
 mod repair;
 mod sending;
+mod settings;
 
 use switchboard_api::{
     device::v1::{error::Code, key_response::Response},
@@ -24,7 +30,8 @@ use switchboard_api::{
 use super::{
     access::{AccessChange, AccessList, AccessState},
     account::Account,
-    backup::{Backup, Recovery},
+    account_settings::AccountSettings,
+    backup::{Backup, BackupSearch, Recovery},
     contacts::Contacts,
     io::{KeyRequestPurpose, MessengerIo},
     linking::DeviceSetups,
@@ -33,8 +40,8 @@ use super::{
     receiving::{Expiries, HeldMessages},
     repair::{CatchUp, MissingMessages, ResendRequests},
     sending::{
-        Outbox, ReadNotices, SignalChannel, SignalState, UndeliveredMessages, UnsentReports,
-        Uploads,
+        FileDeletions, Outbox, ReadNotices, SignalChannel, SignalState, UndeliveredMessages,
+        UnsentReports, Uploads,
     },
 };
 use crate::protocol::{KeyStatus, Login};
@@ -46,11 +53,13 @@ pub struct MessengerState {
     access: AccessState,
     contacts: Contacts,
     account: Account,
+    account_settings: AccountSettings,
     outbox: Outbox,
     undelivered: UndeliveredMessages,
     read_notices: ReadNotices,
     signals: SignalState,
     uploads: Uploads,
+    file_deletions: FileDeletions,
     reports: UnsentReports,
     catch_up: CatchUp,
     missing: MissingMessages,
@@ -59,6 +68,7 @@ pub struct MessengerState {
     expiries: Expiries,
     setups: DeviceSetups,
     backup: Backup,
+    backup_search: BackupSearch,
     recovery: Recovery,
 }
 
@@ -79,7 +89,10 @@ impl MessengerState {
     /// [`WrongClock`](super::MessengerEvent::WrongClock) if the clock of this device differs. Call
     /// it on `Event::Online`, before [`Self::connected`].
     pub fn compare_clocks(&mut self, server_time_ms: u64, now_ms: u64) -> MessengerOutput {
-        self.call(now_ms, |this| this.io.compare_clocks(server_time_ms))
+        self.call(now_ms, |this| {
+            this.io.compare_clocks(server_time_ms);
+            this.expiries.compare_clocks(server_time_ms, &mut this.io);
+        })
     }
 
     /// Marks the device as online, and resumes pending requests and sends. Call it when the device
@@ -117,6 +130,7 @@ impl MessengerState {
         self.io.note_drained();
         self.call(now_ms, |this| {
             this.look_up_undelivered();
+            this.drop_surplus_of_strangers();
             this.continue_setups();
         })
     }
@@ -139,7 +153,9 @@ impl MessengerState {
         }
         self.continue_access();
         self.reports.send_next(&mut self.io);
+        self.file_deletions.send_next(&mut self.io);
         self.continue_recovery();
+        self.backup_search.begin(&self.backup, &self.account, &mut self.io);
         self.account.check_keys(&mut self.contacts, &mut self.io);
         self.change_device_list();
         self.contacts.retry_missing_keys();
@@ -147,6 +163,7 @@ impl MessengerState {
         self.continue_catch_up();
         self.catch_up.continue_answers(&mut self.outbox, &mut self.io);
         self.look_up_undelivered();
+        self.drop_surplus_of_strangers();
         self.resends.load_messages(&self.contacts, &mut self.io);
         self.read_notices.queue_next(&mut self.outbox, &self.io);
         self.send_all_waiting();
@@ -180,7 +197,7 @@ impl MessengerState {
             Ok(Response::Error(error)) => Err(error.message),
             other => other,
         };
-        let Self { io, access, contacts, account, backup, missing, .. } = self;
+        let Self { io, access, contacts, account, .. } = self;
         match purpose {
             KeyRequestPurpose::Devices { user } => match response {
                 Ok(Response::Devices(response)) => self.receive_devices(id, &user, response),
@@ -216,22 +233,12 @@ impl MessengerState {
                 self.apply_access();
             }
             KeyRequestPurpose::Report(id) => self.reports.receive_result(id, response, io),
-            KeyRequestPurpose::Backup => {
-                backup.receive_response(id, response, account, contacts, io)
+            KeyRequestPurpose::Backup => self.receive_backup_response(id, response),
+            KeyRequestPurpose::BackupSearch => {
+                self.backup_search.receive_response(response, contacts, io)
             }
-            KeyRequestPurpose::Recovery => {
-                if self.recovery.receive_response(
-                    (id, response),
-                    backup,
-                    missing,
-                    account,
-                    contacts,
-                    io,
-                ) {
-                    self.continue_recovery();
-                }
-            }
-            KeyRequestPurpose::DeleteFile => {}
+            KeyRequestPurpose::Recovery => self.receive_recovery_response(id, response),
+            KeyRequestPurpose::DeleteFile(name) => self.file_deletions.end(name, io),
         }
     }
 
@@ -311,6 +318,7 @@ impl MessengerState {
 
     pub(crate) fn set_time(&mut self, now_ms: u64) {
         self.io.set_time(now_ms);
+        self.expiries.set_time(now_ms);
     }
 
     /// Runs one call, and returns what its caller has to do.
@@ -325,6 +333,9 @@ impl MessengerState {
         self.handle_setbacks();
         if self.contacts.take_is_changed() {
             self.backup.note_change();
+        }
+        if self.access.take_has_new_unblock() {
+            self.backup.note_urgent_change();
         }
         self.backup.store_changes(&mut self.io);
         let (signals, mut channel) = self.signal_parts();

@@ -8,6 +8,7 @@ use crate::{
         Amendment, AmendmentDraft, AmendmentKind, ContentCall, ContentError, DELETION_TEXT, Extras,
         MessageDetails, Scope, Target,
     },
+    encryption::random_bytes,
     limits::{DELETED_IDS_MAX, NAME_BYTES_MAX, TRANSIENT_LIFE_MS},
     messenger::{MessageBody, Upload, WriteError},
     store::{Rows, Store, settings_key},
@@ -37,10 +38,8 @@ impl Runtime {
         if store.find(&self.messenger.own_key(message_id)).await?.is_some() {
             return Ok(Ok(()));
         }
-        let life_ms = u64::from(store.settings(to_user).await?.timer_seconds) * 1_000;
-        let expires = life_ms != 0 && body.extras().amendment.is_none();
-        let expires_at_ms = if expires { self.messenger.server_time_ms() + life_ms } else { 0 };
-        match self.messenger.send_expiring(message_id, to_user, body, expires_at_ms, self.now_ms) {
+        let timer = store.timer(to_user).await?.filter(|_| body.extras().amendment.is_none());
+        match self.messenger.send_with_timer(message_id, to_user, body, timer, self.now_ms) {
             Ok(output) => self.store_output(store, output).await.map(Ok),
             Err(error) => Ok(Err(error)),
         }
@@ -97,6 +96,14 @@ impl Runtime {
         let messenger = &mut self.messenger;
         Ok(match call {
             ContentCall::DeleteConversation(user) => Draft::Deletions(user),
+            ContentCall::SetReadReceipts(are_sent) => {
+                let change = messenger.draft_read_receipts(are_sent);
+                self.draft_account_setting(change)
+            }
+            ContentCall::SetDeviceName(device, name) => {
+                let change = messenger.draft_device_name(device, &name)?;
+                self.draft_account_setting(change)
+            }
             ContentCall::SendCustom { to_user, content, fallback } => {
                 if !(1..=NAME_BYTES_MAX).contains(&content.kind.len()) {
                     return Err(ContentError::InvalidKind);
@@ -135,6 +142,30 @@ impl Runtime {
         })
     }
 
+    /// Turns recovery on, once it is known that this replaces no backup by mistake.
+    pub(super) async fn create_due_recovery_key<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+    ) -> Result<(), R::Error> {
+        if self.messenger.is_recovery_key_due() {
+            let (id, call) = (self.new_message_id(), ContentCall::BackUp { new_key: true });
+            // The message with the key is too short to be refused.
+            let _ = self.handle_content_call(store, id, call).await?;
+        }
+        Ok(())
+    }
+
+    /// For a message that no call of the application has asked for.
+    pub(super) fn new_message_id(&self) -> [u8; 16] {
+        let random = random_bytes().first_chunk().copied().unwrap_or_default();
+        uuid::Builder::from_unix_timestamp_millis(self.now_ms, &random).into_uuid().into_bytes()
+    }
+
+    fn draft_account_setting(&self, change: Amendment) -> Draft {
+        let (to_user, body) = self.address(change, "(changed a setting)");
+        Draft::Message(to_user, body)
+    }
+
     fn draft_recovery_key(&mut self, is_on: bool, new_key: bool) -> Draft {
         let Some(amendment) = self.messenger.request_backup(is_on, new_key) else {
             return Draft::Nothing;
@@ -167,6 +198,10 @@ impl Runtime {
                     _ => ContentError::NoSuchMessage,
                 }));
             };
+            let is_notice = message.amendment().is_some_and(|it| it.timer_seconds().is_some());
+            if is_notice && kind == AmendmentKind::DeleteForEveryone {
+                return Ok(Err(ContentError::TimerNotice));
+            }
             if annotations.is_deleted && kind != AmendmentKind::DeleteForMe {
                 return Ok(Err(ContentError::NoSuchMessage));
             }

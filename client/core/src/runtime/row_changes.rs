@@ -7,36 +7,72 @@ use crate::{
 };
 
 impl Runtime {
+    pub(super) async fn remove_expired<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+    ) -> Result<(), R::Error> {
+        for key in self.messenger.take_expired() {
+            store.expire(&key).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn follow_row_changes<R: Rows>(
         &mut self,
         store: &Store<'_, R>,
     ) -> Result<(), R::Error> {
         let mut amended = Vec::new();
         loop {
-            for key in self.messenger.take_expired() {
-                store.expire(&key).await?;
-            }
+            self.remove_expired(store).await?;
             let changes = store.take_changes();
             if changes.is_empty() {
                 break;
             }
+            let mut timers = Vec::<(Vec<u8>, bool)>::new();
             for change in changes {
                 match change {
                     RowChange::Written(id) => self.messenger.note_written_row(id),
-                    RowChange::Expires(key, at_ms) => self.messenger.add_expiry(key, at_ms),
+                    RowChange::Timer { conversation, is_changed } => {
+                        match timers.iter_mut().find(|it| it.0 == conversation) {
+                            Some((_, was_changed)) => *was_changed |= is_changed,
+                            None => timers.push((conversation, is_changed)),
+                        }
+                    }
+                    RowChange::TimerStarts(key) => {
+                        let now_ms = self.messenger.server_time_ms();
+                        if let Some(life_ms) = store.start_timer(&key, now_ms).await? {
+                            self.messenger.start_timer(key, life_ms);
+                        }
+                    }
+                    RowChange::Expires { key, at_ms, life_ms } => {
+                        // The other device may have started the timer by a wrong clock.
+                        let now_ms = self.messenger.server_time_ms();
+                        let latest_ms = now_ms.saturating_add(life_ms.unwrap_or(u64::MAX));
+                        self.messenger.resume_timer(key, at_ms.min(latest_ms));
+                    }
+                    RowChange::Mute(user) => self.share_mute(store, &user).await?,
                     RowChange::Unsent(tombstone) => self.messenger.replace_unsent(&tombstone),
                     RowChange::FileDeleted(file) => self.messenger.delete_file(&file),
                     RowChange::RecoveryKey(it) => {
                         self.messenger.adopt_recovery_key(it.version, it.value)
                     }
+                    RowChange::AccountSetting(it) => self.messenger.adopt_account_setting(it),
                     RowChange::Settings(conversation) => {
                         self.report(MessengerEvent::SettingsChanged { conversation })
                     }
                     RowChange::Forbidden(from_user) => {
                         self.report(MessengerEvent::Forged { from_user })
                     }
-                    RowChange::Amended(conversation, key) => amended.push((conversation, key)),
+                    RowChange::Amended(conversation, key) => {
+                        let change = (conversation, key);
+                        if amended.last() != Some(&change) {
+                            amended.push(change);
+                        }
+                    }
                 }
+            }
+            for (conversation, is_changed) in timers {
+                self.announce_timer(store, &conversation, is_changed).await?;
             }
         }
         let mut events = Vec::new();

@@ -5,6 +5,7 @@ use switchboard_core::{
     messenger::{LocalMessage, MessageKey, MessageState},
     store::{Mark, Page},
 };
+use unicode_normalization::UnicodeNormalization as _;
 
 use super::{Database, DatabaseError, complete};
 
@@ -48,6 +49,11 @@ impl Database {
     pub fn unread(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
         // The index of unfinished messages in SQLite has this state too.
         complete(self.store().unfinished(&[MessageState::Unread]))
+    }
+
+    /// Oldest first, with edits, deletions and other messages that no page has.
+    pub(crate) fn unsent(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
+        complete(self.store().unfinished(&[MessageState::Waiting]))
     }
 
     /// The message with this key.
@@ -98,11 +104,28 @@ impl Database {
         Ok(found.map(|(newest, unread)| ConversationSummary { newest, unread }).collect())
     }
 
-    /// The newest messages that contain a text in any letter case, at most `count`, newest first.
+    /// The newest messages that contain a text, also in the name of their file; at most `count`,
+    /// newest first. Letter case and accents do not matter.
     ///
     /// # Errors
     /// See [`DatabaseError`].
     pub fn search(&self, text: &str, count: usize) -> Result<Vec<LocalMessage>, DatabaseError> {
-        complete(self.store().search(text, count, str::to_lowercase))
+        complete(self.store().search(text, count, decompose))
     }
+
+    /// The other users of the conversations whose names contain a text. Letter case and accents do
+    /// not matter.
+    ///
+    /// # Errors
+    /// See [`DatabaseError`].
+    pub fn search_contacts(&self, text: &str) -> Result<Vec<Vec<u8>>, DatabaseError> {
+        complete(self.store().search_contacts(text, decompose))
+    }
+}
+
+/// See [`switchboard_core::store::Decompose`].
+#[doc(hidden)]
+#[must_use]
+pub fn decompose(text: &str) -> String {
+    text.nfkd().flat_map(char::to_lowercase).collect()
 }

@@ -4,6 +4,9 @@
 //! commands that share the directory.
 
 mod content;
+mod details;
+mod typed_path;
+mod unsent;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,8 +23,8 @@ use super::{
     super::access::{AccessAction, AccessCommand},
     super::chat::{ChatMessage, Console, Conversation, DatabaseCommand},
     EncryptedDevice,
-    messages::WAITING_ADVICE,
     notice::key_changed_notice,
+    queued_files::describe_unsent,
 };
 
 /// Number of messages shown at the start and by each `/history`.
@@ -47,7 +50,11 @@ pub(crate) struct EncryptedConversation {
     progress_at: Instant,
     /// Whether the user has changed a block or made a report in this chat.
     has_protected: bool,
-    /// Uploads and downloads. Each ends with a notice.
+    /// The files that the user has sent in this chat.
+    own_files: Vec<[u8; 16]>,
+    /// The progress of uploads, as of `progress_at`.
+    sent_bytes: u64,
+    /// Downloads. Each ends with a notice.
     transfers: JoinSet<String>,
     /// Whether a command has written a message.
     has_changed: bool,
@@ -69,6 +76,8 @@ impl EncryptedDevice {
             earlier: None,
             is_stalled: false,
             has_protected: false,
+            own_files: Vec::new(),
+            sent_bytes: 0,
             transfers: JoinSet::new(),
             has_changed: false,
             progress_at: Instant::now(),
@@ -98,7 +107,7 @@ impl Conversation for EncryptedConversation {
             while let Some(mark) = marks.next_if(is_next) {
                 console.notify(format_mark(mark))?;
             }
-            if console.show(&ChatMessage::earlier(message))? {
+            if console.show(&self.describe(message, ChatMessage::earlier).await?)? {
                 self.mark_as_read(message).await?;
             }
         }
@@ -106,6 +115,10 @@ impl Conversation for EncryptedConversation {
         others.iter().for_each(|user| self.device.notify(unread_notice(user)));
         if self.messenger().has_changed_key(&self.with[..]).await? {
             self.device.notify(key_changed_notice(&self.with));
+        }
+        self.notify_of_similar_name().await?;
+        for file in self.queued_files().await? {
+            self.device.notify(describe_unsent(&file));
         }
         self.notify_of_block().await?;
         self.show_notices(console)?;
@@ -135,11 +148,16 @@ impl Conversation for EncryptedConversation {
                 let unread = self.messenger().unread().await?;
                 self.load_newest_messages(unread, console).await?.messages
             }
+            Update::FileFailed(file) => {
+                self.device.notify(describe_unsent(&file));
+                Vec::new()
+            }
             _ => Vec::new(),
         };
         self.show_notices(console)?;
         for message in &messages {
-            if console.show(&ChatMessage::stored(message))? {
+            let quoting = self.add_quote(ChatMessage::stored(message), message).await?;
+            if console.show(&quoting)? {
                 self.mark_as_read(message).await?;
             }
         }
@@ -163,14 +181,9 @@ impl Conversation for EncryptedConversation {
             DatabaseCommand::History => self.load_earlier_messages().await?,
             DatabaseCommand::Search(text) => {
                 let found = self.messenger().search(text, FOUND_SHOWN).await?;
-                found.iter().map(|message| ChatMessage::found(message).format()).collect()
+                self.format_all(&found, ChatMessage::found).await?
             }
-            DatabaseCommand::Safety => {
-                match self.messenger().safety_number(&self.with[..]).await? {
-                    Some(number) => vec![format!("  safety number: {number}")],
-                    None => vec!["  no safety number before the first message".to_owned()],
-                }
-            }
+            DatabaseCommand::Safety => self.format_safety_number().await?,
             DatabaseCommand::Confirm
                 if self.messenger().has_changed_key(&self.with[..]).await? =>
             {
@@ -184,32 +197,25 @@ impl Conversation for EncryptedConversation {
                 for id in &failed {
                     self.messenger().retry(*id).await?;
                 }
-                vec![format!("  messages that are sent again: {}", failed.len())]
+                let mut files = self.queued_files().await?;
+                files.retain(|it| it.failure.is_some());
+                for file in &files {
+                    self.messenger().retry_file(file.message_id).await?;
+                    self.own_files.push(file.message_id);
+                }
+                vec![format!("  messages that are sent again: {}", failed.len() + files.len())]
             }
             DatabaseCommand::Cancel => {
+                for file in self.queued_files().await? {
+                    self.messenger().cancel_file(file.message_id).await?;
+                }
                 for id in self.find_recent(MessageState::Waiting).await? {
                     self.messenger().cancel(id).await?;
                 }
                 let left = self.find_recent(MessageState::Waiting).await?.len();
                 vec![format!("  messages that are on their way and cannot be cancelled: {left}")]
             }
-            DatabaseCommand::Devices => {
-                let mut lines = Vec::new();
-                for user in [self.messenger().user(), &self.with[..]] {
-                    let devices = self.messenger().devices(user).await?;
-                    let devices: Vec<String> = devices.iter().map(u16::to_string).collect();
-                    lines.push(format!("  {}: {}", format_user(user), devices.join(", ")));
-                }
-                let unlinked = self.messenger().unlinked_devices().await?;
-                let unlinked: Vec<String> = unlinked.iter().map(u16::to_string).collect();
-                if !unlinked.is_empty() {
-                    lines.push(format!(
-                        "  logged in as you, but not linked: {}",
-                        unlinked.join(", ")
-                    ));
-                }
-                lines
-            }
+            DatabaseCommand::Devices => self.format_devices().await?,
             DatabaseCommand::Link(code) => {
                 let device = self.messenger().link(code).await?;
                 vec![format!("  device {device} is being added")]
@@ -233,11 +239,15 @@ impl Conversation for EncryptedConversation {
         Ok(command.format(&command.store(self.messenger()).await?))
     }
 
+    async fn has_unsent(&mut self) -> Result<bool, CommandError> {
+        self.find_unsent().await
+    }
+
     fn give_up_at(&self, quit_at: Instant) -> Option<Instant> {
         Some(if self.is_stalled { quit_at } else { self.progress_at.max(quit_at) + END_TIMEOUT })
     }
 
-    async fn close(mut self, unsent: usize) -> Result<(), CommandError> {
+    async fn close(mut self, _: usize) -> Result<(), CommandError> {
         if self.has_protected {
             self.device.reconnects = false;
             for is_report in [false, true] {
@@ -246,11 +256,7 @@ impl Conversation for EncryptedConversation {
         }
         self.finish_content_commands().await?;
         self.messenger().shutdown().await;
-        match unsent {
-            0 => Ok(()),
-            count => Err(CommandError::new(format!("messages that were not sent: {count}"))
-                .with_help(WAITING_ADVICE)),
-        }
+        self.check_all_sent().await
     }
 }
 
@@ -289,7 +295,7 @@ impl EncryptedConversation {
             let timeline = self.messenger().timeline(&self.with[..], self.earlier, HISTORY_SHOWN);
             let Timeline { page, marks, .. } = timeline.await?;
             self.earlier = page.before;
-            lines.extend(page.messages.iter().map(|it| ChatMessage::earlier(it).format()));
+            lines = self.format_all(&page.messages, ChatMessage::earlier).await?;
             marks.iter().rev().for_each(|it| lines.insert(it.position, format_mark(it).to_owned()));
         }
         Ok(if lines.is_empty() { vec!["  no earlier messages".to_owned()] } else { lines })

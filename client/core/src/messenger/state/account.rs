@@ -11,7 +11,7 @@ use crate::{
     messenger::{
         account::{LinkCodeError, RemoveDeviceError},
         backup::Join,
-        linking::{import_messages, report_history},
+        linking::{PartSource, import_messages, report_history},
         local_message::{LocalMessage, StampedMessage},
         output::{MessengerEvent, MessengerOutput},
     },
@@ -38,6 +38,20 @@ impl MessengerState {
     #[must_use]
     pub fn is_only_device(&self) -> bool {
         self.account.is_only_device(&self.contacts)
+    }
+
+    /// Whether this device is new, and the account has a device that could link it.
+    #[must_use]
+    pub fn can_be_linked(&self) -> bool {
+        self.account.awaits_link()
+    }
+
+    pub(crate) fn is_sending_history(&self) -> bool {
+        !self.setups.is_empty()
+    }
+
+    pub(crate) fn has_written_to(&self, user: &[u8]) -> bool {
+        self.contacts.has_written_to(user)
     }
 
     /// The known devices of a user.
@@ -80,8 +94,10 @@ impl MessengerState {
     /// Asks the store for the present devices and key of a user. Does nothing while offline.
     pub fn look_up(&mut self, user: &[u8], now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |this| {
-            // A look-up of a user without keys would tell the back end that a message waits.
-            if this.io.is_online() && !this.contacts.devices(user).is_empty() {
+            this.contacts.doubt_list(user);
+            // A login fetches the first list of this user.
+            let is_due = user != this.user() || !this.contacts.own_devices().is_empty();
+            if this.io.is_online() && is_due {
                 this.contacts.look_up(user, &mut this.io);
             }
         })
@@ -91,6 +107,19 @@ impl MessengerState {
     #[must_use]
     pub fn is_looking_up(&self, user: &[u8]) -> bool {
         self.io.is_online() && self.contacts.is_looking_up(user)
+    }
+
+    /// Whether the store has named the key of a user since the last [`Self::look_up`]. Otherwise
+    /// the safety number may be that of a replaced key.
+    #[must_use]
+    pub fn has_current_key(&self, user: &[u8]) -> bool {
+        self.contacts.has_fresh_list(user)
+    }
+
+    /// Whether the device is connected to a gateway.
+    #[must_use]
+    pub fn is_online(&self) -> bool {
+        self.io.is_online()
     }
 
     pub(crate) fn keys_unreachable(&mut self, user: &[u8], now_ms: u64) -> MessengerOutput {
@@ -157,7 +186,9 @@ impl MessengerState {
         }
         match self.recovery.decide_join(list.as_ref(), backup, account, io) {
             Join::No => {
-                if account.reconcile_list(list, contacts, io) {
+                if self.backup_search.admits_list(list.is_some(), backup, account, io)
+                    && account.reconcile_list(list, contacts, io)
+                {
                     self.missing.request_again_soon(io.user());
                 }
             }
@@ -392,7 +423,7 @@ impl MessengerState {
     pub(super) fn receive_history(&mut self, part: &HistoryPart, source: u16) {
         let Self { io, contacts, account, outbox, catch_up, missing, .. } = self;
         part.contacts.iter().for_each(|contact| contacts.import(contact.clone(), io));
-        import_messages(part, false, missing, contacts, io);
+        import_messages(part, PartSource::LinkingDevice, missing, contacts, io);
         if part.is_last {
             account.stop_awaiting_history();
             // Another device may have reported a failure before it knew this device, and `source`

@@ -3,10 +3,11 @@
 
 use super::MessengerState;
 use crate::{
-    encryption::{Keyring, StoredRecord, StoredStateError},
+    encryption::{Keyring, StoredRecord, StoredStateError, has_unknown_version},
     messenger::{
         access::AccessState,
         account::{Account, StoredAccount},
+        account_settings::AccountSettings,
         backup::Backup,
         contacts::Contacts,
         io::MessengerIo,
@@ -14,7 +15,9 @@ use crate::{
         local_message::{LocalMessage, MessageState},
         receiving::{Expiries, HeldMessages, ReceivedMessage},
         repair::{CatchUp, MissingMessages, ResendRequests},
-        sending::{ReadNotices, SignalState, UndeliveredMessages, UnsentReports, Uploads},
+        sending::{
+            FileDeletions, ReadNotices, SignalState, UndeliveredMessages, UnsentReports, Uploads,
+        },
     },
 };
 
@@ -33,13 +36,15 @@ type Loader = fn(&mut MessengerState, &StoredRecord) -> Option<()>;
 type RecordFilter = fn(&StoredRecord) -> bool;
 
 /// Which part owns which records.
-const LOADERS: [(RecordFilter, Loader); 12] = [
+const LOADERS: &[(RecordFilter, Loader)] = &[
     (AccessState::matches_record, |this, it| this.access.add_record(it)),
+    (AccountSettings::matches_record, |this, it| this.account_settings.add_record(it)),
     (Contacts::matches_record, |this, it| this.contacts.add_record(it)),
     (UndeliveredMessages::matches_record, |this, it| this.undelivered.add_record(it)),
     (ReadNotices::matches_record, |this, it| this.read_notices.add_record(it)),
     (SignalState::matches_record, |this, it| this.signals.add_record(it)),
     (Uploads::matches_record, |this, it| this.uploads.add_record(it)),
+    (FileDeletions::matches_record, |this, it| this.file_deletions.add_record(it)),
     (UnsentReports::matches_record, |this, it| this.reports.add_record(it)),
     (CatchUp::matches_record, |this, it| this.catch_up.add_record(it)),
     (ResendRequests::matches_record, |this, it| this.resends.add_record(it)),
@@ -65,11 +70,13 @@ impl MessengerState {
             access: <_>::default(),
             contacts: Contacts::new(account.user().to_vec()),
             account,
+            account_settings: <_>::default(),
             outbox: <_>::default(),
             undelivered: <_>::default(),
             read_notices: <_>::default(),
             signals: <_>::default(),
             uploads: <_>::default(),
+            file_deletions: <_>::default(),
             reports: <_>::default(),
             catch_up: <_>::default(),
             missing: <_>::default(),
@@ -78,6 +85,7 @@ impl MessengerState {
             expiries: <_>::default(),
             setups: <_>::default(),
             backup: <_>::default(),
+            backup_search: <_>::default(),
             recovery: <_>::default(),
         }
     }
@@ -106,7 +114,11 @@ impl MessengerState {
             match message.state {
                 MessageState::Missing => {}
                 MessageState::Unsupported => {
-                    if let Some(message) = ReceivedMessage::from_unsupported(message) {
+                    // Another attempt costs a request for the sender's devices, and a write.
+                    if let Some(message) = ReceivedMessage::from_unsupported(message)
+                        && !(contacts.is_stranger(&message.from_user)
+                            && has_unknown_version(&message.body))
+                    {
                         held.hold(message, None, contacts, access, io);
                     }
                 }
@@ -165,7 +177,9 @@ impl MessengerState {
         std::mem::swap(&mut loaded.io, &mut self.io);
         std::mem::swap(&mut loaded.access, &mut self.access);
         std::mem::swap(&mut loaded.signals, &mut self.signals);
+        std::mem::swap(&mut loaded.expiries, &mut self.expiries);
         loaded.io.roll_back();
+        loaded.expiries.refresh(std::mem::take(&mut self.expiries));
         loaded.access.refresh(std::mem::take(&mut self.access));
         loaded.signals.refresh(&self.signals);
         loaded.signals.report_again();
@@ -194,16 +208,18 @@ impl MessengerState {
         self.access.refresh(loaded.access);
         self.contacts.refresh(loaded.contacts);
         self.account.refresh(loaded.account);
+        self.account_settings = loaded.account_settings;
         self.undelivered = loaded.undelivered;
         self.outbox.refresh(unfinished, &self.undelivered, &self.io);
         self.read_notices.refresh(loaded.read_notices);
         self.signals.refresh(&loaded.signals);
         self.uploads = loaded.uploads;
+        self.file_deletions = loaded.file_deletions;
         self.reports.refresh(loaded.reports);
         self.catch_up.refresh(loaded.catch_up);
         self.missing.load(unfinished, requests);
         self.resends.refresh(loaded.resends);
-        self.expiries = loaded.expiries;
+        self.expiries.refresh(loaded.expiries);
         self.setups.refresh(loaded.setups);
         self.backup.refresh(loaded.backup);
         Ok(())

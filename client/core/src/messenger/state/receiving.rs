@@ -198,7 +198,7 @@ impl MessengerState {
                 io.emit(MessengerEvent::Forged { from_user: message.from_user });
             }
             Err(OpenError::Version { .. } | OpenError::Content) => {
-                message.store_unsupported(missing, io)
+                message.store_unsupported(missing, contacts, access, io)
             }
         }
         None
@@ -206,9 +206,12 @@ impl MessengerState {
 
     fn accept_decrypted(&mut self, message: ReceivedMessage, decrypted: DecryptedMessage) {
         let DecryptedMessage { content, extension, sender, is_sender_verified } = decrypted;
+        let sent_at_ms = extension.stamp.as_ref().map(|it| it.sent_at_ms).filter(|it| *it != 0);
         if let Some(message_id) = content.repeats
             && let key = (MessageKey { from_user: message.from_user.clone(), message_id })
-            && self.access.is_before_unblock(&key.from_user, content.written_at_ms)
+            && self
+                .access
+                .is_before_unblock(&key.from_user, sent_at_ms.unwrap_or(content.written_at_ms))
             && !self.missing.has_arrived_unreadable(&key)
         {
             message.acknowledge_unreadable(&mut self.io);
@@ -263,6 +266,7 @@ impl MessengerState {
     ) {
         let Self { io, contacts, account, missing, .. } = self;
         message.acknowledge(io);
+        let stored_at_ms = message.stored_at_ms;
         let Content { to_user, written_at_ms, repeats, kind } = content;
         let (user, device) = (&message.from_user, message.from_device);
         let is_own = user == io.user();
@@ -303,7 +307,10 @@ impl MessengerState {
             refusal: None,
             body,
         };
-        accept_stamp(&message, extension.stamp, contacts, io);
+        if repeats.is_some() {
+            io.note_late(&message.key);
+        }
+        accept_stamp(&message, extension.stamp, stored_at_ms, contacts, io);
         store_message(message, missing, contacts, io);
     }
 
@@ -330,13 +337,25 @@ impl MessengerState {
         message_ids: Vec<[u8; 16]>,
         now_ms: u64,
     ) -> MessengerOutput {
+        self.mark_on_all_devices(from_user, message_ids, self.reports_reads_to(from_user), now_ms)
+    }
+
+    /// Ends the state `Unread` on all devices of this user. The sender gets read receipts if
+    /// `is_reported`.
+    pub(crate) fn mark_on_all_devices(
+        &mut self,
+        from_user: &[u8],
+        message_ids: Vec<[u8; 16]>,
+        is_reported: bool,
+        now_ms: u64,
+    ) -> MessengerOutput {
         self.call(now_ms, |this| {
             for device in this.other_own_devices() {
                 this.read_notices.add(device, from_user, &message_ids, &mut this.io);
             }
             this.read_notices.queue_next(&mut this.outbox, &this.io);
             this.send_to_own_devices();
-            report_read(from_user, message_ids, &this.access, &mut this.io);
+            report_read(from_user, message_ids, is_reported, &mut this.io);
         })
     }
 
@@ -348,7 +367,8 @@ impl MessengerState {
         message_ids: Vec<[u8; 16]>,
         now_ms: u64,
     ) -> MessengerOutput {
-        self.call(now_ms, |this| report_read(from_user, message_ids, &this.access, &mut this.io))
+        let is_reported = self.reports_reads_to(from_user);
+        self.call(now_ms, |this| report_read(from_user, message_ids, is_reported, &mut this.io))
     }
 
     /// Marks messages as `ReadReported`. Call it when the store has accepted their read receipts.
@@ -389,17 +409,5 @@ impl MessengerState {
     #[must_use]
     pub fn is_present(&self, user: &[u8]) -> bool {
         self.signals.is_present(user)
-    }
-
-    pub(crate) fn add_expiry(&mut self, key: MessageKey, at_ms: u64) {
-        self.expiries.add(key, at_ms, &mut self.io);
-    }
-
-    pub(crate) fn next_expiry_at_ms(&self) -> Option<u64> {
-        self.expiries.next_at_ms(&self.io)
-    }
-
-    pub(crate) fn take_expired(&mut self) -> Vec<MessageKey> {
-        self.expiries.take_due(&mut self.io)
     }
 }

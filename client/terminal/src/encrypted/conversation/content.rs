@@ -1,7 +1,5 @@
 //! The commands of a chat that are about its last message, or about a file.
 
-use std::path::{Path, PathBuf};
-
 use switchboard_messenger::{FileOptions, LocalMessage, MessageBody, MessageDetails};
 use switchboard_output::CommandError;
 use switchboard_process::telemetry;
@@ -9,6 +7,7 @@ use switchboard_process::telemetry;
 use super::{
     super::{super::chat::ContentCommand, files::unused_path},
     EncryptedConversation, RECENT_MESSAGES,
+    typed_path::parse_path,
 };
 
 impl EncryptedConversation {
@@ -51,19 +50,15 @@ impl EncryptedConversation {
             ContentCommand::Delete => {
                 _ = messenger.delete_for_everyone(self.find_last(own).await?).await?
             }
-            ContentCommand::File => {
-                let path = PathBuf::from(argument);
-                self.transfers.spawn(async move {
-                    match messenger.send_file(with, &path, FileOptions::default(), |_, _| {}).await
-                    {
-                        Ok(_) => format!("uploaded {}", path.display()),
-                        Err(error) => format!("{} was not sent: {error}", path.display()),
-                    }
-                });
+            ContentCommand::File | ContentCommand::AsFile => {
+                let mut options = FileOptions::default();
+                options.as_file = command == ContentCommand::AsFile;
+                let id = self.device.queue_file(with, &parse_path(argument), options).await?;
+                self.own_files.push(id);
             }
             ContentCommand::Save => {
                 let file = self.find_last(|it| it.body.file()).await?;
-                let path = unused_path(Path::new(argument), &file.name)?;
+                let path = unused_path(&parse_path(argument), &file.name)?;
                 self.transfers.spawn(async move {
                     match messenger.save_file(&file, &path, |_, _| {}).await {
                         Ok(()) => format!("saved {}", path.display()),
@@ -75,7 +70,7 @@ impl EncryptedConversation {
         Ok(())
     }
 
-    /// Waits for the transfers, and for the messages that commands have written.
+    /// Waits for the downloads, and for the messages that commands have written.
     pub(super) async fn finish_content_commands(&mut self) -> Result<(), CommandError> {
         self.device.reconnects = false;
         while !self.transfers.is_empty() {
