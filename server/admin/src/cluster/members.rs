@@ -263,8 +263,10 @@ impl Members {
         let as_of = self.replicas.meta().shard().applied().map_or(0, |log_id| log_id.index);
         let current = self.peers.membership();
         let members = self.replicas.raft().known_nodes();
-        let own = self.replicas.node_id();
-        let is_member = members.iter().any(|member| member.node_id == own);
+        // With a new disk, a node replays states from before its readmission. Their addresses and
+        // disks may be so old that it would reach and accept nobody.
+        let own = (self.replicas.node_id(), self.replicas.raft().disk_id());
+        let is_member = members.iter().any(|member| (member.node_id, member.disk_id) == own);
         if !is_member || (current.is_none() && members.len() < 2) {
             return None;
         }

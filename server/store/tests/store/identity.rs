@@ -174,6 +174,42 @@ async fn a_cluster_is_told_new_addresses_while_one_node_is_down() {
     nodes.shutdown().await;
 }
 
+/// Gives the last node an empty disk, and waits until it is ready again.
+async fn replace_last_disk(nodes: &mut TestStores) {
+    let (stopped, empty) = (stop(nodes, 2).await, tempfile::tempdir().unwrap());
+    let node = Some(v1::NodeInfo { node_id: 3, address: stopped.listen.to_string() });
+    let config = StoreConfig { data: empty.path().into(), ..stopped };
+    nodes.stores.push(start_configured(config).await.unwrap());
+    nodes.dirs[2] = empty;
+    let add = v1::AddNodeRequest { node, lost_disk: true, ..Default::default() };
+    retry_unavailable(async || nodes.stores[0].cluster.add_node(add.clone()).await).await;
+    let ready = nodes.stores[2].server.ready();
+    tokio::time::timeout(DEADLINE, ready).await.expect("the node is ready");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_new_disk_ignores_the_old_addresses_in_the_log() {
+    let mut nodes = TestStores::start().await;
+    send(&mut nodes.stores[0], "bob", 1).await;
+    let mut taken = Vec::new();
+    for at in [2, 1, 0] {
+        taken.push(std::net::TcpListener::bind(stop(&mut nodes, at).await.listen));
+    }
+    let mut peers = Vec::new();
+    for (node_id, dir) in (1..).zip(&nodes.dirs) {
+        let store = start_configured(member_config(dir.path(), node_id)).await.unwrap();
+        let address = address(&store.server, "store-grpc").to_string();
+        peers.push(v1::NodeInfo { node_id, address });
+        nodes.stores.push(store);
+    }
+    let request = v1::InitClusterRequest { peers, shards: 0 };
+    retry_unavailable(async || nodes.stores[0].cluster.init_cluster(request.clone()).await).await;
+    replace_last_disk(&mut nodes).await;
+    replace_last_disk(&mut nodes).await;
+    assert_eq!(fetch_message_ids(&mut nodes.stores[2], "bob").await, [1]);
+    nodes.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_an_older_release_are_not_told_new_addresses() {
     let older = Formats { newest: FORMAT_DISK_HISTORY - 1, ..Formats::OF_THIS_BUILD };
