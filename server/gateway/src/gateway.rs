@@ -4,7 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use switchboard_api::v1::{DeviceRef, ItemStatus, SessionInfo};
 use switchboard_process::tasks::spawn_tracked;
-use switchboard_sdk::{Client, Lease};
+use switchboard_sdk::{Alarms, Client, Lease};
 use switchboard_transport::InProcessNetwork;
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -32,6 +32,7 @@ pub(crate) struct Gateway {
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) chat_streams: Arc<ChatStreams>,
     pub(crate) store: Arc<StoreRequests>,
+    pub(crate) alarms: Alarms,
     pub(crate) cells: Arc<CellHealth>,
     pub(crate) files: Arc<FileService>,
     pub(crate) ack_schedule: AckSchedule,
@@ -76,6 +77,7 @@ impl Gateway {
             reports: ChatReports::start(chat_streams.clone(), stop),
             chat_streams,
             store: Arc::new(StoreRequests::start(client.clone(), ack_schedule.store_wait(), stop)),
+            alarms: client.alarms(),
             notices: ReplacementNotifier::start(client, stop.clone()),
             signals: SignalRelay::start(
                 client,

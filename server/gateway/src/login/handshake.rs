@@ -145,9 +145,10 @@ async fn claim_session(
             ..claim_request::Item::default()
         },
     };
+    let arrived_at_ms = unix_ms();
     let claimed = claim_with_push_token(gateway, claim, hello.push_token, hello.forget_push_token);
     let result = claimed.await.ok_or(CloseReason::DeviceGone)?;
-    let epoch = check_claim_result(gateway, &result, token)?;
+    let epoch = check_claim_result(gateway, &result, token, arrived_at_ms)?;
     handle.set_epoch(epoch);
     if result.refuses_direct_receipts {
         handle.set_accepts_direct_receipts(false);
@@ -242,13 +243,16 @@ fn check_claim_result(
     gateway: &Gateway,
     result: &claim_response::Result,
     token: TokenGrant,
+    arrived_at_ms: u64,
 ) -> Result<u64, CloseReason> {
     match result.status() {
         ItemStatus::Ok => Ok(result.epoch),
         ItemStatus::UnknownGateway => Err(lease_lost_reason(&gateway.connections)),
         ItemStatus::Fenced => {
             GatewayMetrics::count_refused_token(TokenRefusal::Revoked.reason());
-            Err(token_refused_reason(token.refusal_if_revoked(unix_ms())))
+            let is_clock_right = !gateway.alarms.names().contains(&"clock");
+            let refusal = token.refusal_if_revoked(is_clock_right.then_some(arrived_at_ms));
+            Err(token_refused_reason(refusal))
         }
         ItemStatus::Invalid => {
             let message = "the store refused this device; its user may have too many devices";

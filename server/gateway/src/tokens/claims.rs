@@ -48,8 +48,11 @@ impl TokenGrant {
     /// Returns the refusal for a token that the store reports as revoked. If `iat` is recent and
     /// has whole seconds, the token may be from just after the revocation. The device is then told
     /// to retry, because a token from a later second will be accepted.
-    pub(crate) fn refusal_if_revoked(self, unix_ms: u64) -> TokenRefusal {
-        match self.has_whole_seconds && unix_ms < self.issued_at_ms + REVOCATION_DOUBT_MAX_MS {
+    ///
+    /// `arrived_at_ms` is `None` if the clock of this gateway is wrong.
+    pub(crate) fn refusal_if_revoked(self, arrived_at_ms: Option<u64>) -> TokenRefusal {
+        let is_recent = |at_ms| at_ms < self.issued_at_ms + REVOCATION_DOUBT_MAX_MS;
+        match self.has_whole_seconds && arrived_at_ms.is_none_or(is_recent) {
             true => TokenRefusal::RevokedJustNow,
             false => TokenRefusal::Revoked,
         }

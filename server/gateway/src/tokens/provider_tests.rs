@@ -259,12 +259,14 @@ async fn a_new_token_with_whole_seconds_may_be_replaced_after_a_revocation() {
     let checker = checker_with_file("auth_secret_file", SECRET, "");
     let now = unix_ms() / 1_000;
     for (issued, after_s, code) in [
-        (json!(now), 1, Code::ExpiredToken),
-        (json!(now), 60, Code::Unauthenticated),
-        (json!(now as f64), 1, Code::Unauthenticated),
+        (json!(now), Some(1), Code::ExpiredToken),
+        (json!(now), Some(60), Code::Unauthenticated),
+        (json!(now), None, Code::ExpiredToken),
+        (json!(now as f64), Some(1), Code::Unauthenticated),
     ] {
         let grant = checker.check(&hello(&token_with(&json!({ "iat": issued })))).await.unwrap();
-        assert_eq!(grant.refusal_if_revoked((now + after_s) * 1_000).code(), code, "{issued}");
+        let arrived_at_ms = after_s.map(|after_s| (now + after_s) * 1_000);
+        assert_eq!(grant.refusal_if_revoked(arrived_at_ms).code(), code, "{issued}");
     }
 }
 
