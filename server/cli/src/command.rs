@@ -28,10 +28,14 @@ pub(crate) mod top;
 pub(crate) mod user;
 pub(crate) mod value;
 
+use std::num::NonZero;
+
 use switchboard_output::{CommandError, ErrorContext};
 use switchboard_process::event_loops::EventLoops;
 
 use crate::limits::RUNTIME_SHUTDOWN_TIMEOUT;
+
+const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 
 /// Runs a command to its end.
 pub(crate) fn block_on(
@@ -63,7 +67,7 @@ pub(crate) fn block_on_servers(
 pub(crate) fn block_on_store(
     servers: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
-    block_on_loops(std::env::var_os("TOKIO_WORKER_THREADS").is_none().into(), servers)
+    block_on_loops(std::env::var_os(THREADS_VARIABLE).is_none().into(), servers)
 }
 
 fn block_on_loops(
@@ -80,6 +84,12 @@ fn block_on_loops(
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
+    // Tokio would panic.
+    if let Some(threads) = std::env::var_os(THREADS_VARIABLE)
+        && threads.to_str().and_then(|it| it.parse::<NonZero<usize>>().ok()).is_none()
+    {
+        return Err(CommandError::usage(format!("{THREADS_VARIABLE} must be a number above 0")));
+    }
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
