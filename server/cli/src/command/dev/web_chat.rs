@@ -84,6 +84,8 @@ files! {
         "device.js",
         "errors.js",
         "exports.js",
+        "file_queue.js",
+        "file_rows.js",
         "files.js",
         "index.js",
         "listeners.js",
