@@ -50,6 +50,7 @@ export class FileQueue {
   /** Resolves when all changes so far have ended. They run one after the other. */
   #idle: Promise<unknown> = Promise.resolve();
   #reportedAt = 0;
+  #wasEmpty = true;
   #isClosed = false;
 
   constructor(database: Database, host: QueueHost) {
@@ -160,7 +161,9 @@ export class FileQueue {
       if (!entry.storing && !entry.cancellation.signal.aborted) entry.sending ??= this.#send(entry);
     }
     this.#reportedAt = performance.now();
-    this.#host.onChange(this.#entries.map(toQueuedFile));
+    const isEmpty = this.#entries.length === 0;
+    if (!(isEmpty && this.#wasEmpty)) this.#host.onChange(this.#entries.map(toQueuedFile));
+    this.#wasEmpty = isEmpty;
   }
 
   /** If the database has no room, the file is sent from memory. */
