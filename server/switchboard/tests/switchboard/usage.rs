@@ -206,3 +206,9 @@ fn only_an_unoptimized_binary_warns_before_a_benchmark() {
     let errors = text(&run(["bench", "replay", "no-such-file"]).stderr);
     assert_eq!(errors.contains("this binary is unoptimized"), cfg!(unoptimized), "{errors}");
 }
+
+#[test]
+fn a_number_of_threads_below_1_is_a_usage_error() {
+    let output = command(["shard", "list"]).env("TOKIO_WORKER_THREADS", "0").output().unwrap();
+    assert_eq!(output.status.code(), Some(2), "{}", text(&output.stderr));
+}
