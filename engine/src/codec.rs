@@ -225,6 +225,12 @@ impl ByteReader {
         u16::try_from(value).map_err(|_| DecodeError::Range { what, at: self.offset })
     }
 
+    /// Like [`Self::bytes`], but does not count a reference, which threads would contend for.
+    pub(crate) fn slice(&mut self, len: usize) -> Result<&[u8], DecodeError> {
+        let range = self.advance(len)?;
+        Ok(self.bytes.get(range).unwrap_or_default())
+    }
+
     /// Reads `len` bytes.
     pub fn bytes(&mut self, len: usize) -> Result<Bytes, DecodeError> {
         let range = self.advance(len)?;

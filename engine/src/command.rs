@@ -20,6 +20,7 @@ pub mod shard;
 pub mod split;
 mod table;
 pub mod value;
+mod value_batch;
 
 pub use crate::limits::ENTRY_HEAD_BYTES;
 pub use access::{
@@ -28,6 +29,7 @@ pub use access::{
 pub use api_key::{AddApiKey, ApiKeyId, RemoveApiKey};
 pub use cell::{CellCommand, CellGateways};
 pub use device_keys::{ClaimKey, EnqueueForDevices, PublishKeys, SetDeviceList, SetListedDevices};
+pub(crate) use entry::set_command_count;
 pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};
 pub use mailbox::{Ack, Enqueue, MessageKind, Purge, RecordHead, RecordRef};
 pub use meta::{EndIncarnation, GatewayKind, InitCluster, RaiseFormat, RegisterGateway, SetNode};
@@ -40,6 +42,7 @@ pub use session::{Claim, ForgetPushToken, NO_PUSH_TOKEN, Release, Sweep, Unregis
 pub use shard::{Init, Rules};
 pub use split::{HandOverCommand, SplitCommand};
 pub use value::{ValueCondition, ValueOperation, WriteValue};
+pub use value_batch::ValueBatch;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -51,6 +54,7 @@ use crate::{
         AckReply, ClaimReply, CommandStatus, EnqueueReply, EraseReply, KeyClaimReply, PurgeReply,
         RegisterReply, ReleaseReply, Reply, RevokeReply, SweepReply, UnregisterReply,
     },
+    value::Expiry,
 };
 
 // A new command gets a row here. The compiler then asks for its limits and for its arm in `apply`.
@@ -145,12 +149,45 @@ commands! {
         stores: matches!(c, AccessCommand::AddReport(..));
     /// Changes a value of the key-value store.
     40 WriteValue(c: WriteValue), shard: c.key.routing_key(), stores: c.stores_data();
+    /// Changes several values at once.
+    41 WriteBatch(c: ValueBatch), shard: c.routing_key(),
+        stores: c.writes.iter().any(WriteValue::stores_data);
     /// Takes a step in handing a shard's users, or half of them, over to a new group.
     4 HandOver(c: HandOverCommand);
     /// Begins, continues or aborts the doubling of the shards.
     60 Split(c: SplitCommand);
     /// Records the owners of the shards, or the gateways of another cell.
     61 Cell(c: CellCommand);
+}
+
+impl Command {
+    /// The writes of a `WriteValue` or a `WriteBatch`. Other commands have none.
+    #[must_use]
+    pub fn value_writes(&self) -> &[WriteValue] {
+        match self {
+            Self::WriteValue(write) => std::slice::from_ref(write),
+            Self::WriteBatch(batch) => &batch.writes,
+            _ => &[],
+        }
+    }
+
+    /// See [`Self::value_writes`].
+    pub fn value_writes_mut(&mut self) -> &mut [WriteValue] {
+        match self {
+            Self::WriteValue(write) => std::slice::from_mut(write),
+            Self::WriteBatch(batch) => &mut batch.writes,
+            _ => &mut [],
+        }
+    }
+
+    /// Adds an offset to each absolute expiry, which turns a date into log time.
+    pub fn shift_expiry_dates(&mut self, offset_ms: i64) {
+        for write in self.value_writes_mut() {
+            if let Expiry::AtMs(at_ms) = &mut write.expiry {
+                *at_ms = at_ms.saturating_add_signed(offset_ms);
+            }
+        }
+    }
 }
 
 /// Encodes an enum without fields as one byte, by implementing `to_u8` and `decode`. `$what` names

@@ -17,6 +17,7 @@
 //! | | the recipient in the hash of a message id |
 //! | 5 | `Access`, `EnqueueFromUser`, one-time keys in reserve, `WriteValue`, `Split`, `HandOver` |
 //! | 6 | `CorrectDate`, removed cells, the default number of shards, blocks of remembered replies |
+//! | | `WriteBatch`, the compact count of the values' memory |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -58,6 +59,10 @@ pub const FORMAT_CELL_REMOVAL: u32 = 6;
 pub const FORMAT_DEFAULT_SHARDS: u32 = 6;
 /// The first format in which the remembered replies to neighbouring request ids share a record.
 pub(crate) const FORMAT_REPLY_BLOCKS: u32 = 6;
+/// The first format with [`ValueBatch`](crate::ValueBatch).
+pub const FORMAT_BATCHES: u32 = 6;
+/// The first format with [`WriteValue::counts_compactly`](crate::WriteValue::counts_compactly).
+pub const FORMAT_COMPACT_VALUES: u32 = 6;
 /// The first format with [`AccessMark::Muted`](crate::AccessMark::Muted).
 pub const FORMAT_MUTES: u32 = 6;
 /// The first format in which body files are compressed.

@@ -17,6 +17,7 @@
 #[cfg(unix)]
 mod held_dir;
 pub(crate) mod map;
+mod read_only;
 mod real;
 pub mod sim;
 
@@ -27,7 +28,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use read_only::ReadOnlyFiles;
 pub use real::RealFiles;
+
+use crate::limits::FILE_SYNC_BYTES;
 
 #[allow(deprecated)]
 pub use crate::deprecated::fs::write_whole;
@@ -73,6 +77,12 @@ pub trait Files: Send + Sync + 'static {
     /// Locks a file exclusively until the returned lock is dropped. Creates the file if it is
     /// missing. Fails with [`io::ErrorKind::WouldBlock`] if the file is already locked.
     fn lock(&self, path: &Path) -> io::Result<FileLock>;
+
+    /// Like [`Self::lock`], but only excludes the holder of such a lock, and creates nothing. The
+    /// default takes the exclusive lock.
+    fn lock_shared(&self, path: &Path) -> io::Result<FileLock> {
+        self.lock(path)
+    }
 
     /// Returns how many more bytes an unprivileged process can write under `dir`.
     fn space_free(&self, dir: &Path) -> io::Result<u64>;
@@ -180,6 +190,13 @@ pub fn read_whole(files: &dyn Files, path: &Path, bytes_max: usize) -> io::Resul
     Ok(bytes)
 }
 
+/// Writes the next part of a large file, and syncs it after each [`FILE_SYNC_BYTES`].
+pub(crate) fn write_paced(file: &dyn FileHandle, bytes: &[u8], offset: u64) -> io::Result<()> {
+    file.write_at(bytes, offset)?;
+    let end = offset.saturating_add(bytes.len() as u64);
+    if end / FILE_SYNC_BYTES > offset / FILE_SYNC_BYTES { file.sync_data() } else { Ok(()) }
+}
+
 /// Reads or writes a file as a stream, from its start.
 pub(crate) struct FileCursor {
     handle: Arc<dyn FileHandle>,
@@ -202,7 +219,7 @@ impl Read for FileCursor {
 
 impl Write for FileCursor {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.handle.write_at(bytes, self.offset)?;
+        write_paced(&*self.handle, bytes, self.offset)?;
         self.offset = self.offset.saturating_add(bytes.len() as u64);
         Ok(bytes.len())
     }

@@ -55,8 +55,11 @@ pub use device::DeviceId;
 #[doc(hidden)]
 pub use state::BareUserMap;
 pub use store::{
-    AsyncStore, Durability, Options, Store, StoreError, StoreOpenError, ValueError, Values,
+    AsyncStore, AsyncValues, Batch, Durability, Options, Store, StoreError, StoreOpenError,
+    ValueError, Values,
 };
+#[doc(hidden)]
+pub use store::{BackendFuture, ValueBackend};
 pub use value::{Expiry, Value};
 
 #[doc(no_inline)]
@@ -75,7 +78,9 @@ pub mod types {
         },
         shard::{CheckpointError, ExportError, FetchError, Page, StoredMessage},
         state::{MailboxStat, SessionRecord, ShardStats, UserPresence},
-        store::{StoreRestoreError, ValueWatch},
+        store::{
+            AsyncValueWatch, StoreRestoreError, StoreUsage, ValueEvent, ValueIter, ValueWatch,
+        },
         value::{ValueChange, ValueInfo, ValueLimitError, ValueStats},
     };
 }
@@ -99,16 +104,16 @@ pub mod replication {
             MoveStep, NO_PUSH_TOKEN, NodeState, NoteMove, PublishKeys, Purge, PushError,
             RaiseFormat, ReadmitNode, RegisterGateway, Release, RemoveApiKey, ReplicaMove, Revoke,
             SetDeviceList, SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand,
-            Sweep, Unregister, ValueCondition, ValueOperation, WriteValue,
+            Sweep, Unregister, ValueBatch, ValueCondition, ValueOperation, WriteValue,
         },
         compaction::CompactionSchedule,
         dates::{Calendar, CorrectDate},
         format::{
-            FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_CELL_REMOVAL, FORMAT_CELLS, FORMAT_DATES,
-            FORMAT_DEFAULT_SHARDS, FORMAT_DEVICE_KEYS, FORMAT_DISK_HISTORY,
-            FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_MUTES, FORMAT_NEWEST,
-            FORMAT_NEWEST_MARK, FORMAT_OLDEST, FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS,
-            FORMAT_SPLITS, FORMAT_VALUES, Formats,
+            FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_BATCHES, FORMAT_CELL_REMOVAL, FORMAT_CELLS,
+            FORMAT_COMPACT_VALUES, FORMAT_DATES, FORMAT_DEFAULT_SHARDS, FORMAT_DEVICE_KEYS,
+            FORMAT_DISK_HISTORY, FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_MUTES,
+            FORMAT_NEWEST, FORMAT_NEWEST_MARK, FORMAT_OLDEST, FORMAT_PUSH_TOKENS,
+            FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
         },
         log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard},
         position::Position,

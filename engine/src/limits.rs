@@ -145,23 +145,35 @@ pub const USER_VALUES_MAX: u64 = 65_536;
 pub const VALUE_REPLY_LIFE_MS: u64 = 5 * 60 * 1000;
 /// A shard's values are divided into this many buckets.
 pub const VALUE_BUCKETS: usize = 1_024;
-/// The memory that is counted for a value's places in the indexes.
-pub(crate) const VALUE_OVERHEAD_BYTES: usize = 256;
+/// The memory that is counted for a value beyond its encoded length: its places in the indexes, and what
+/// the allocator adds.
+pub(crate) const VALUE_OVERHEAD_BYTES: usize = 56;
+pub(crate) const FORMAT_5_VALUE_OVERHEAD_BYTES: usize = 256;
+/// Maximum number of writes in a batch.
+pub const BATCH_WRITES_MAX: usize = 1_024;
+/// Maximum length of the keys and values of a [`Batch`](crate::Batch) together.
+pub const BATCH_BYTES_MAX: usize = 768 * 1024;
 /// Each entry frees this many expired values, and two more for each of its commands.
 pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 
 /// Default limit for the memory of all values.
 pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
-/// Maximum number of values that a scan collects under one lock.
+/// Maximum number of values that a scan collects at once.
 pub const VALUE_PAGE_MAX: usize = 1_024;
-/// A thread frees its replaced values in batches of this size. Each batch interrupts all cores.
-pub(crate) const RETIRED_VALUES_MAX: usize = 256;
+/// An iterator reads at most this many values ahead.
+pub(crate) const ITERATOR_PAGE_MAX: usize = 256;
 /// Maximum number of changes that wait for a watch of the embedded store.
 pub(crate) const WATCH_CHANGES_MAX: usize = 16_384;
 /// How often a waiting watch of the embedded store looks for expired values.
 pub(crate) const WATCH_EXPIRY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 /// Size of the log's mapped tail. A power cut never loses more than this.
-pub(crate) const MAPPED_TAIL_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) const MAPPED_TAIL_BYTES: usize = 2 * 1024 * 1024;
+/// The size that release 0.3.0 gave the mapped tail.
+pub(crate) const OLD_MAPPED_TAIL_BYTES: usize = 4 * 1024 * 1024;
+/// Mapped writes share a log entry up to this length.
+pub(crate) const OPEN_ENTRY_BYTES_MAX: usize = 128 * 1024;
+/// How long such an entry waits for further writes before the log syncs it.
+pub(crate) const OPEN_ENTRY_WAIT: std::time::Duration = std::time::Duration::from_millis(1);
 /// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
 pub(crate) const SPACE_CHECK_BYTES: usize = 256 * 1024;
 
@@ -277,6 +289,9 @@ pub const BODY_FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const LOAD_THREADS_MAX: usize = 8;
 /// Maximum number of body files per group.
 pub const BODY_FILES_MAX: usize = 100_000;
+/// A checkpoint or a body file is synced after this many bytes. A sync of the log waits for all that the
+/// disk has been given, so one sync at the end would stall it.
+pub(crate) const FILE_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// Approximate length of one write to a checkpoint, body file or id file.
 pub const FILE_WRITE_BYTES: usize = 1024 * 1024;
 /// Body files below this size are small. The next checkpoint merges them if there are more than
@@ -290,6 +305,9 @@ pub const REPLAY_READ_BYTES: usize = 4 * 1024 * 1024;
 const _: () = {
     assert!(VALUE_BYTES_MAX + COMMAND_BYTES_MAX < ENTRY_BYTES_MAX);
     assert!(2 * ENTRY_BYTES_MAX <= MAPPED_TAIL_BYTES);
+    // Besides its key and its value, a write has a user, a namespace and at most 64 other bytes.
+    let write_bytes = USER_BYTES_MAX + NAMESPACE_BYTES_MAX + 64;
+    assert!(BATCH_BYTES_MAX + (BATCH_WRITES_MAX + 1) * write_bytes < ENTRY_BYTES_MAX);
     // Body files have both, and are checked against the larger limit.
     assert!(RECORD_BYTES_MAX <= VALUE_BYTES_MAX);
     assert!(COMMAND_BYTES_MAX + ENTRY_HEAD_BYTES <= ENTRY_BYTES_MAX);

@@ -79,6 +79,7 @@ pub use record::Record;
 pub use stats::{LogStats, OldestSegment, Space, SpaceLevel};
 pub use writer::LogStep;
 
+pub(crate) use options::LogUse;
 pub(crate) use recovery::{missing_disk_id, read_disk_id};
 
 use self::append_queue::QueuedAppend;
@@ -136,7 +137,16 @@ impl Log {
         dir: &Path,
         options: LogOptions,
     ) -> Result<Self, LogOpenError> {
-        let (shared, writer) = recovery::open(files, dir, options)?;
+        Self::open_for(LogUse::Node, files, dir, options)
+    }
+
+    pub(crate) fn open_for(
+        log_use: LogUse,
+        files: Arc<dyn Files>,
+        dir: &Path,
+        options: LogOptions,
+    ) -> Result<Self, LogOpenError> {
+        let (shared, writer) = recovery::open(files, dir, options, log_use)?;
         let (writer, threads) = (Arc::new(Mutex::new(writer)), Mutex::new(None));
         let handle = LogHandle { shared, writer, threads };
         if handle.shared.options.writer == WriterMode::Thread {
@@ -214,6 +224,29 @@ impl Log {
         let known = append::append(self.shared(), records, Box::new(drop));
         self.shared().queue_changed.notify_all();
         known.map_or(Ok(()), |(_, result)| result)
+    }
+
+    /// If the log has room for an entry of about `wanted` bytes, returns how many it may have. The
+    /// caller can then [append it](Self::append_admitted) later, before any other entry.
+    pub(crate) fn admit_entry(&self, wanted: usize) -> Option<usize> {
+        let (shared, queue) = (self.shared(), self.shared().queue.lock());
+        let bytes = wanted.min(limits::payload_bytes_max(shared.options.segment_bytes) / 4);
+        let has_room = append::check_room(shared, &queue, bytes as u64, true).is_ok();
+        (has_room && queue.closed.is_none()).then_some(bytes)
+    }
+
+    /// Like [`Self::append_in_background`], for records that callers already rely on. A full disk
+    /// does not refuse them.
+    pub(crate) fn append_admitted(&self, records: Vec<Record>) -> Result<(), AppendError> {
+        let known =
+            append::append_checked(self.shared(), records, Box::new(drop), |_, _, _, _| Ok(()));
+        self.shared().queue_changed.notify_all();
+        known.map_or(Ok(()), |(_, result)| result)
+    }
+
+    /// From now on, the newest entries stay in memory. A node's log always does that.
+    pub(crate) fn keep_recent_entries(&self) {
+        self.shared().keeps_recent.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Appends records and waits until they are durable. If no other thread is writing, this thread

@@ -25,6 +25,8 @@ mod error;
 mod export;
 mod fetch;
 mod import;
+mod mapped_tail;
+mod mapped_writes;
 mod open;
 mod snapshot_writer;
 mod values;
@@ -38,7 +40,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use self::current_session_index::CurrentSessionIndex;
+use self::{current_session_index::CurrentSessionIndex, mapped_writes::MappedWriter};
 use crate::{
     ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, HandOver,
     LogId, MailboxStat, MetaState, PublishedKeyStatus, Reply, RevokedSessions, Rules,
@@ -57,6 +59,7 @@ pub use error::{
 };
 pub use fetch::{Page, PublishedKeys, StoredMessage};
 pub use import::{ExportHeader, Restoration};
+pub(crate) use mapped_tail::MappedTail;
 
 /// Options of [`Shard::open`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,11 +86,12 @@ pub struct Shard {
     /// takes this lock.
     body_file_usage: Mutex<BodyFileUsage>,
     checkpoint_files: CheckpointFiles,
-    /// Held while an entry is applied and while a snapshot begins.
-    apply_lock: Mutex<()>,
+    /// Held while an entry is applied and while a snapshot begins. It guards the mapped tail, if there
+    /// is one.
+    apply_lock: Mutex<Option<MappedWriter>>,
     /// Held by a checkpoint, an import or an export, so that only one of them runs.
     checkpoint_lock: Mutex<()>,
-    /// If true, checkpoints and imports are refused. Only the holder of `checkpoint_lock` sets it.
+    /// If true, checkpoints and imports are refused.
     is_being_removed: AtomicBool,
     imports: AtomicU64,
     checkpoint_meta: RwLock<Option<CheckpointMeta>>,
@@ -326,7 +330,7 @@ impl Shard {
     }
 
     fn snapshot(&self) -> StateSnapshot {
-        let _guard = self.apply_lock.lock();
+        let _guard = self.lock_between_entries();
         StateSnapshot::new(&self.state())
     }
 }

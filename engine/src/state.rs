@@ -24,6 +24,7 @@
 //! | `meta` | nodes, gateways and the placement of replicas |
 //! | `users` | the data of one user: devices, sessions and queued messages |
 //! | `user_map` | all users of a shard; session look-ups without a lock |
+//! | `seqlock` | lets readers without a lock detect a concurrent write |
 //! | `snapshot` | the state as of one entry, for checkpoints and exports |
 //!
 //! `apply` is a pure function of the state and the entry. It reads no clock, no randomness and no
@@ -44,6 +45,7 @@ mod mailboxes;
 mod meta;
 mod restore;
 mod revocations;
+mod seqlock;
 mod sessions;
 mod snapshot;
 mod user_map;
@@ -77,7 +79,7 @@ pub(crate) use users::{
     decode_users, encode_user, encode_user_count, put_location,
 };
 pub use users::{MailboxHistory, SessionRecord};
-pub(crate) use values::ValueSnapshot;
+pub(crate) use values::{ScanDirection, ValueSnapshot};
 pub use values::{ValuePage, ValueSubscription, parse_integer};
 
 use std::sync::{
@@ -211,7 +213,7 @@ impl ReplicatedState {
         let totals = self.users.totals();
         let records =
             (totals.users + totals.mailboxes.messages) * crate::limits::STORED_RECORD_BYTES;
-        records + totals.mailboxes.bytes + self.values.table.lock().stored_bytes
+        records + totals.mailboxes.bytes + self.values.table.lock().size.stored
     }
 
     pub(crate) fn expired_messages(&self) -> u64 {

@@ -15,48 +15,58 @@
 //! - After a failed write or sync, the store accepts nothing until it is opened again.
 
 mod async_store;
+mod async_values;
+mod batch;
 mod checkpointer;
 mod committer;
 mod error;
+mod iter;
+#[cfg(feature = "serde")]
+mod json;
 mod maintenance;
-mod mapped_tail;
+mod open;
+mod scope;
+mod threads;
 mod time;
 mod upkeep;
 mod values;
+mod watch;
 
 use std::{
-    path::Path,
+    path::PathBuf,
     sync::{Arc, atomic::AtomicU64},
 };
 
 use bytes::Bytes;
 
 pub use async_store::AsyncStore;
+pub use async_values::{AsyncValues, BackendFuture, ValueBackend};
+pub use batch::Batch;
 pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError};
-pub use values::ValueWatch;
+pub use iter::ValueIter;
+pub use maintenance::StoreUsage;
 pub use values::Values;
+pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
 
 use self::{
-    checkpointer::StoreCheckpointer,
-    committer::Committer,
-    mapped_tail::MappedTail,
-    upkeep::{StoreUpkeep, UpkeepThread},
+    committer::{CommitMode, Committer},
+    threads::StoreThreads,
+    upkeep::StoreUpkeep,
+    watch::WatchedCommitter,
 };
 
 use crate::{
     Ack, AckReply, CheckpointError, Claim, ClaimReply, Clock, Command, CommandStatus, DeviceId,
-    Enqueue, EnqueueReply, GroupId, Init, LogId, MailboxStat, Page, Purge, PurgeReply, Release,
-    Reply, Rules, SessionRecord, Shard, ShardOptions, ShardStats, SystemClock, Unregister,
-    UnregisterReply, UserPresence,
+    Enqueue, EnqueueReply, GroupId, LogId, MailboxStat, Page, Purge, PurgeReply, Release, Reply,
+    Rules, SessionRecord, Shard, ShardStats, SystemClock, Unregister, UnregisterReply,
+    UserPresence,
     fs::{Files, RealFiles},
-    group_of_shard, hold_data_dir,
-    limits::{STORE_CHECKPOINT_BYTES, VALUE_MEMORY_BYTES_MAX},
-    log::{AppendError, FileError, Log, LogOpenError, LogOptions, Record, WriterMode},
+    group_of_shard,
+    limits::STORE_CHECKPOINT_BYTES,
+    log::LogOptions,
 };
 
 const GROUP: GroupId = group_of_shard(0);
-/// An embedded store has no elections, so all its entries have the same term.
-const TERM: u64 = 1;
 
 /// What a write survives once its call has returned. It can differ each time that a store is
 /// opened.
@@ -141,68 +151,28 @@ impl std::fmt::Debug for Options {
 /// assert_eq!(store.stat(&bob)?.messages, 0);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Debug)]
 pub struct Store {
-    /// `None` with [`WriterMode::Stepped`].
-    upkeep_thread: Option<UpkeepThread>,
+    /// There are none with [`WriterMode::Stepped`](crate::log::WriterMode).
+    threads: StoreThreads,
     upkeep: Arc<StoreUpkeep>,
     shard: Arc<Shard>,
     committer: Arc<Committer>,
+    for_watches: WatchedCommitter,
     value_memory_bytes_max: AtomicU64,
+    files: Arc<dyn Files>,
+    dir: PathBuf,
+}
+
+impl std::fmt::Debug for Store {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Store({}, {:?})", self.dir.display(), self.committer.mode)
+    }
 }
 
 impl Store {
-    /// Opens the store in a directory, or creates a new store if there is none. Only one process
-    /// can have a store open.
-    ///
-    /// # Errors
-    /// See [`StoreOpenError`]. If a file is damaged, the error names the file and the offset.
-    /// Damaged files are not repaired.
-    pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<Self, StoreOpenError> {
-        Self::open_with(dir, options, Durability::Synced)
-    }
-
-    /// Like [`Self::open`], with a choice of durability.
-    pub fn open_with(
-        dir: impl AsRef<Path>,
-        options: Options,
-        durability: Durability,
-    ) -> Result<Self, StoreOpenError> {
-        let (files, dir) = hold_data_dir(&options.files, dir.as_ref())?;
-        let options = Options { files, ..options };
-        let (log, shard) = open_shard(&dir, &options)?;
-        log.mark_newest_segment().map_err(LogOpenError::from)?;
-        let checkpointer = StoreCheckpointer::new(log.clone(), shard.clone(), &options, durability);
-        let Options { rules, clock, files, .. } = options.clone();
-        let tail = match durability {
-            Durability::Synced => None,
-            Durability::Mapped => Some(MappedTail::create(&*files, &dir)?),
-        };
-        let committer: Arc<Committer> =
-            Committer::new(log, shard.clone(), clock, checkpointer, tail).into();
-        let upkeep = StoreUpkeep::new(shard.clone(), committer.clone(), &options).into();
-        let value_memory_bytes_max = VALUE_MEMORY_BYTES_MAX.into();
-        let mut store =
-            Self { upkeep_thread: None, upkeep, shard, committer, value_memory_bytes_max };
-        if !store.shard.is_initialized() {
-            store.initialize(&*files, rules)?;
-        }
-        if options.log.writer == WriterMode::Thread {
-            let failed = |e| LogOpenError::from(FileError::new("start a thread for", &dir, e));
-            store.upkeep_thread = Some(UpkeepThread::start(store.upkeep.clone()).map_err(failed)?);
-        }
-        Ok(store)
-    }
-
-    /// Initializes a new store by committing `Init`.
-    fn initialize(&self, files: &dyn Files, rules: Rules) -> Result<(), StoreOpenError> {
-        let mut dedup_key = [0; 16];
-        files.fill_random(&mut dedup_key).map_err(StoreOpenError::Random)?;
-        let init = Init { generation: 0, dedup_key, rules };
-        match self.commit(vec![Command::Init(init)])?.as_slice() {
-            [Reply::Done(CommandStatus::Ok)] => Ok(()),
-            _ => Err(StoreOpenError::Rules),
-        }
+    fn check_writable(&self) -> Result<(), StoreError> {
+        let refusal = StoreError::Refused { status: CommandStatus::Invalid };
+        if self.committer.mode == CommitMode::ReadOnly { Err(refusal) } else { Ok(()) }
     }
 
     /// Fails if the free disk space is less than the log's reserve. Methods that need disk space
@@ -370,13 +340,14 @@ impl Store {
 
     /// Waits until all earlier writes survive a power cut. Only [`Durability::Mapped`] needs it.
     pub fn sync(&self) -> Result<(), StoreError> {
-        Ok(self.committer.log.flush()?)
+        Ok(self.committer.sync()?)
     }
 
     /// Makes the state durable outside the log and purges the log. The store also takes checkpoints
     /// automatically as the log grows. If an automatic checkpoint fails, the log keeps its entries,
     /// and the store tries again after a pause. [`Store::checkpoint_error`] returns the reason.
     pub fn checkpoint(&self) -> Result<(), StoreError> {
+        self.check_writable()?;
         Ok(self.committer.checkpointer.checkpoint()?)
     }
 
@@ -413,32 +384,8 @@ impl Store {
     }
 
     fn commit(&self, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
+        self.check_writable()?;
         self.committer.commit(commands)
-    }
-}
-
-fn open_shard(dir: &Path, options: &Options) -> Result<(Log, Arc<Shard>), StoreOpenError> {
-    let files = &options.files;
-    let log = Log::open(Arc::clone(files), dir, options.log.clone())?;
-    mapped_tail::recover(&**files, dir, &log)?;
-    commit_last_entry(&log)?;
-    let shard_options = ShardOptions { purge_after_checkpoint: true };
-    let shard = Shard::open(log.clone(), Arc::clone(files), dir, GROUP, shard_options)?;
-    // After a restore, the log has to begin behind the restored state.
-    if let Some(upto) = shard.applied().filter(|_| log.group_state(GROUP).last.is_none()) {
-        log.append_wait(vec![Record::Purge { group: GROUP, upto }])?;
-    }
-    Ok((log, Arc::new(shard)))
-}
-
-/// Records in the log that its last entry is committed. After a crash, the entry may be durable
-/// while its `Committed` record is missing. Every durable entry is committed, because no other
-/// process writes this log.
-fn commit_last_entry(log: &Log) -> Result<(), AppendError> {
-    let state = log.group_state(GROUP);
-    match state.last.filter(|last| state.committed < Some(*last)) {
-        Some(log_id) => log.append_wait(vec![Record::Committed { group: GROUP, log_id }]),
-        None => Ok(()),
     }
 }
 

@@ -1,28 +1,65 @@
 //! What a program gives to and gets from the key-value store.
 
+mod block;
 mod key;
+pub(crate) mod parallel;
+mod range;
 mod record;
 
-use std::{ops::Deref, time::Duration};
+use std::{fmt, ops::Deref, time::Duration};
 
 use bytes::Bytes;
 
+pub(crate) use block::{BlockCell, BlockRef, EpochGuard, RecordBlock};
 pub use key::{ValueKey, ValueLimitError};
-pub(crate) use record::{FileLocation, NEVER, ValueRecord};
+pub(crate) use key::{bucket_of_name, is_reply_name};
+pub(crate) use range::NameRange;
+pub(crate) use record::{FileLocation, NEVER, RecordSize, ValueRecord};
 
-/// A stored value. It dereferences to its bytes, and a clone shares them.
-#[derive(Clone, Debug)]
+/// A stored value. It dereferences to its bytes, and a clone shares them. `Debug` prints neither
+/// them nor the key.
+#[derive(Clone)]
 pub struct Value {
     pub(crate) info: ValueInfo,
     /// The bytes of a value that is too large to be kept in memory.
     pub(crate) from_file: Option<Bytes>,
 }
 
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Value({:?})", self.info.0)
+    }
+}
+
 impl Value {
+    /// Builds a value that another node has read, for a [`ValueBackend`](crate::ValueBackend).
+    ///
+    /// # Errors
+    /// If `data` is longer than any value.
+    #[doc(hidden)]
+    pub fn from_remote(
+        key: &ValueKey,
+        version: u64,
+        expires_at_ms: Option<u64>,
+        data: Bytes,
+    ) -> Result<Self, ValueLimitError> {
+        ValueLimitError::check_data(&data)?;
+        let is_large = data.len() > crate::limits::SMALL_VALUE_BYTES_MAX;
+        let nowhere = is_large.then_some(FileLocation { crc: 0, file: 0, offset: 0 });
+        let record = ValueRecord::new(key, version, expires_at_ms.unwrap_or(NEVER), &data, nowhere);
+        Ok(Self { info: ValueInfo(record, 0), from_file: is_large.then_some(data) })
+    }
+
     /// The key, the version and the expiry.
     #[must_use]
     pub fn info(&self) -> &ValueInfo {
         &self.info
+    }
+
+    /// See [`ValueInfo::key`].
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        self.info.key()
     }
 
     /// See [`ValueInfo::version`].
@@ -35,6 +72,7 @@ impl Value {
 impl Deref for Value {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         self.from_file.as_deref().or(self.info.0.data()).unwrap_or_default()
     }
@@ -76,6 +114,7 @@ impl ValueInfo {
 
     /// Like [`Self::expires_at_ms`], in log time, which corrections of the clock do not change.
     #[must_use]
+    #[inline]
     pub fn expires_at_log_time_ms(&self) -> Option<u64> {
         Some(self.0.expires_at_ms()).filter(|at_ms| *at_ms != NEVER)
     }
@@ -87,6 +126,7 @@ impl ValueInfo {
     }
 
     /// The value, if it is small enough to be in memory. Otherwise returns `self`.
+    #[inline]
     pub fn into_small_value(self) -> Result<Value, Self> {
         if self.0.data().is_some() { Ok(Value { info: self, from_file: None }) } else { Err(self) }
     }

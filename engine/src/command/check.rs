@@ -52,6 +52,7 @@ impl Command {
             Self::Access(user, c) if c.is_valid() => check_user(user),
             Self::Access(..) => Err(CommandStatus::Invalid),
             Self::WriteValue(c) => c.check(),
+            Self::WriteBatch(c) => c.check(),
             Self::Ack(c) => {
                 check_device(&c.device)?;
                 check_at_most(c.seqs.len(), ACK_SEQS_MAX)
@@ -137,6 +138,7 @@ impl Command {
             }
             Self::Purge(c) => device_len(&c.device) + 2 + c.reason.len(),
             Self::WriteValue(c) => c.encoded_len(),
+            Self::WriteBatch(c) => c.encoded_len(),
             Self::Tick => 0,
             Self::CorrectDate(_) => 8,
             Self::InitCluster(_) => 16 + 4 + 1,

@@ -60,11 +60,10 @@ impl EntryBuilder {
 
     /// Begins an entry with memory for `capacity` bytes.
     pub fn with_capacity(stamp_ms: u64, capacity: usize) -> Self {
-        let mut bytes = BytesMut::with_capacity(capacity.clamp(ENTRY_HEAD_BYTES, ENTRY_BYTES_MAX));
-        bytes.put_u8(VERSION);
-        bytes.put_u64_le(stamp_ms);
-        bytes.put_u16_le(0);
-        Self { bytes, count: 0 }
+        let bytes = BytesMut::with_capacity(capacity.clamp(ENTRY_HEAD_BYTES, ENTRY_BYTES_MAX));
+        let mut builder = Self { bytes, count: 0 };
+        builder.restart(stamp_ms);
+        builder
     }
 
     /// Adds a command. Its body is copied once, into the entry.
@@ -103,10 +102,35 @@ impl EntryBuilder {
 
     /// Returns the payload for [`EntryPayload::Commands`](crate::EntryPayload::Commands).
     pub fn finish(mut self) -> Bytes {
-        if let Some(count) = self.bytes.get_mut(COUNT_OFFSET..ENTRY_HEAD_BYTES) {
-            count.copy_from_slice(&self.count.to_le_bytes());
-        }
+        self.encoded();
         self.bytes.freeze()
+    }
+
+    /// The entry with the commands so far.
+    pub(crate) fn encoded(&mut self) -> &[u8] {
+        set_command_count(&mut self.bytes, self.count);
+        &self.bytes
+    }
+
+    /// Begins another entry in the same memory.
+    pub(crate) fn restart(&mut self, stamp_ms: u64) {
+        self.bytes.clear();
+        self.bytes.put_u8(VERSION);
+        self.bytes.put_u64_le(stamp_ms);
+        self.bytes.put_u16_le(0);
+        self.count = 0;
+    }
+
+    /// Takes back the last command, which began at `offset`.
+    pub(crate) fn pop(&mut self, offset: usize) {
+        self.bytes.truncate(offset);
+        self.count -= 1;
+    }
+}
+
+pub(crate) fn set_command_count(entry: &mut [u8], count: u16) {
+    if let Some(field) = entry.get_mut(COUNT_OFFSET..ENTRY_HEAD_BYTES) {
+        field.copy_from_slice(&count.to_le_bytes());
     }
 }
 

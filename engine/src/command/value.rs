@@ -1,5 +1,7 @@
 //! The command that changes values. It needs [`FORMAT_VALUES`](crate::FORMAT_VALUES).
 
+use std::fmt;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{RecordRef, byte_tag};
@@ -9,6 +11,10 @@ use crate::{
     reply::CommandStatus,
     value::{Expiry, ValueKey},
 };
+
+/// The bits of the flags of an encoded write.
+const HAS_REQUEST: u8 = 1;
+const COUNTS_COMPACTLY: u8 = 2;
 
 /// Changes a value, if its conditions hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,10 +36,14 @@ pub struct WriteValue {
     pub request: Option<([u8; 16], u64)>,
     /// The shard's values do not grow beyond this memory.
     pub memory_bytes_max: u64,
+    /// True if the limit counts the memory that values take. It needs
+    /// [`FORMAT_COMPACT_VALUES`](crate::FORMAT_COMPACT_VALUES). Otherwise the limit counts as release
+    /// 0.3.0 did: 200 bytes and twice the key more for each value.
+    pub counts_compactly: bool,
 }
 
 /// What a [`WriteValue`] does.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ValueOperation {
     /// Creates or replaces the value.
@@ -46,6 +56,19 @@ pub enum ValueOperation {
     Increment(i64),
     /// Removes a user's values whose keys have the prefix. It takes no condition.
     DeleteAll,
+}
+
+/// Prints no value.
+impl fmt::Debug for ValueOperation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Put(data) => write!(f, "Put({} bytes)", data.len()),
+            Self::Delete => f.write_str("Delete"),
+            Self::Touch => f.write_str("Touch"),
+            Self::Increment(by) => write!(f, "Increment({by})"),
+            Self::DeleteAll => f.write_str("DeleteAll"),
+        }
+    }
 }
 
 /// What a [`WriteValue`] requires of the current value. All but `Always` require that it exists.
@@ -94,7 +117,14 @@ impl WriteValue {
             condition,
             request: None,
             memory_bytes_max,
+            counts_compactly: false,
         }
+    }
+
+    /// The bytes of a put that are too many to be kept in memory.
+    pub(crate) fn large_value(&self) -> Option<&[u8]> {
+        let ValueOperation::Put(data) = &self.operation else { return None };
+        (data.len() > SMALL_VALUE_BYTES_MAX).then_some(data)
     }
 
     pub(crate) fn stores_data(&self) -> bool {
@@ -142,7 +172,9 @@ impl WriteValue {
             out.put_u8(tag);
             number.into_iter().for_each(|number| put_varint(out, number));
         }
-        out.put_slice(&[self.condition.to_u8(), self.request.is_some().into()]);
+        let flags = self.request.map_or(0, |_| HAS_REQUEST);
+        let flags = if self.counts_compactly { flags | COUNTS_COMPACTLY } else { flags };
+        out.put_slice(&[self.condition.to_u8(), flags]);
         if let Some((id, sequence)) = &self.request {
             out.put_slice(id);
             put_varint(out, *sequence);
@@ -178,7 +210,13 @@ impl WriteValue {
         };
         let if_version = reader.optional("version flag", ByteReader::varint)?;
         let condition = ValueCondition::decode(reader)?;
-        let request = reader.optional("request flag", |it| Ok((it.array()?, it.varint()?)))?;
+        let (at, flags) = (reader.offset(), reader.u8()?);
+        if flags > HAS_REQUEST | COUNTS_COMPACTLY {
+            return Err(DecodeError::Tag { what: "flags of a write", tag: flags, at });
+        }
+        let counts_compactly = flags & COUNTS_COMPACTLY != 0;
+        let request =
+            if flags & HAS_REQUEST == 0 { None } else { Some((reader.array()?, reader.varint()?)) };
         let memory_bytes_max = reader.varint()?;
         let mut record = None;
         let operation = match (reader.offset(), reader.u8()?) {
@@ -195,8 +233,16 @@ impl WriteValue {
             (_, 4) => ValueOperation::DeleteAll,
             (at, tag) => return Err(DecodeError::Tag { what: "operation on a value", tag, at }),
         };
-        let write =
-            Self { key, operation, expiry, if_version, condition, request, memory_bytes_max };
+        let write = Self {
+            key,
+            operation,
+            expiry,
+            if_version,
+            condition,
+            request,
+            memory_bytes_max,
+            counts_compactly,
+        };
         Ok((write, record))
     }
 }

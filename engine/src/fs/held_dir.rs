@@ -12,7 +12,7 @@ use std::sync::Arc;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::real::{RealFile, lock_file};
+use super::real::{RealFile, lock_file, lock_file_shared};
 use super::{FileHandle, FileLock, Files, OpenMode, RealFiles};
 use crate::os;
 
@@ -35,7 +35,7 @@ impl HeldDir {
     }
 
     fn open_file(&self, path: &Path, flags: OFlags) -> io::Result<File> {
-        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
+        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o600));
         let open = || rustix::fs::openat(&self.dir, self.relative(path), flags, mode);
         Ok(rustix::io::retry_on_intr(open)?.into())
     }
@@ -49,7 +49,7 @@ impl Files for HeldDir {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let Some(parent) = dir.parent().filter(|_| dir != self.path) else { return Ok(()) };
         self.create_dir_all(parent)?;
-        match rustix::fs::mkdirat(&self.dir, self.relative(dir), Mode::from_raw_mode(0o777)) {
+        match rustix::fs::mkdirat(&self.dir, self.relative(dir), Mode::from_raw_mode(0o700)) {
             Ok(()) => self.sync_dir(parent),
             Err(Errno::EXIST) => Ok(()),
             Err(error) => Err(error.into()),
@@ -102,6 +102,10 @@ impl Files for HeldDir {
 
     fn lock(&self, path: &Path) -> io::Result<FileLock> {
         lock_file(self.open_file(path, OFlags::RDWR | OFlags::CREATE)?)
+    }
+
+    fn lock_shared(&self, path: &Path) -> io::Result<FileLock> {
+        lock_file_shared(self.open_file(path, OFlags::RDONLY)?)
     }
 
     fn space_free(&self, dir: &Path) -> io::Result<u64> {

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use super::{FileHandle, FileLock, Files, OpenMode, is_direct_aligned, map};
 use crate::os;
 
-/// The operating system's files.
+/// The operating system's files. On Unix, only the owner can read the files and directories that it
+/// creates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFiles;
 
@@ -47,6 +48,28 @@ pub(super) fn lock_file(file: File) -> io::Result<FileLock> {
     Ok(FileLock::new(LockedFile { file, process: std::process::id() }))
 }
 
+pub(super) fn lock_file_shared(file: File) -> io::Result<FileLock> {
+    os::try_lock_shared(&file)?;
+    Ok(FileLock::new(LockedFile { file, process: std::process::id() }))
+}
+
+/// Options that create a file for its owner only.
+fn private_options() -> OpenOptions {
+    #[cfg_attr(not(unix), expect(unused_mut))]
+    let mut options = OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options
+}
+
+fn create_private_dir(dir: &Path) -> io::Result<()> {
+    #[cfg_attr(not(unix), expect(unused_mut))]
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.create(dir)
+}
+
 impl Files for RealFiles {
     fn hold_dir(&self, dir: &Path) -> io::Result<Option<(Arc<dyn Files>, PathBuf)>> {
         self.create_dir_all(dir)?;
@@ -62,8 +85,9 @@ impl Files for RealFiles {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
         let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
-        for dir in missing.iter().rev() {
-            match fs::create_dir(dir) {
+        for (above, dir) in missing.iter().enumerate().rev() {
+            // Other programs may need the parents too.
+            match if above == 0 { create_private_dir(dir) } else { fs::create_dir(dir) } {
                 Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
                 _ => {}
             }
@@ -88,7 +112,7 @@ impl Files for RealFiles {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn FileHandle>> {
-        let mut options = OpenOptions::new();
+        let mut options = private_options();
         options.read(true);
         let file = match mode {
             OpenMode::Read => options.open(path),
@@ -115,8 +139,12 @@ impl Files for RealFiles {
         // The lock file is never removed. Otherwise a process could create a new file with the same
         // name and lock it, while another process still holds the lock of the removed file.
         let file =
-            OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+            private_options().read(true).write(true).create(true).truncate(false).open(path)?;
         lock_file(file)
+    }
+
+    fn lock_shared(&self, path: &Path) -> io::Result<FileLock> {
+        lock_file_shared(File::open(path)?)
     }
 
     fn space_free(&self, dir: &Path) -> io::Result<u64> {

@@ -13,6 +13,9 @@ use super::segment_pool::NextSegmentStatus;
 use super::shared::LogShared;
 use crate::GroupId;
 
+/// Gets the bytes of the records, and whether there are entries among them.
+pub(super) type RoomCheck = fn(&LogShared, &AppendQueue, u64, bool) -> Result<(), AppendError>;
+
 /// Queues `records`. Returns `None` if they have to be written first; the caller must then wake or
 /// run the writer. Returns `callback` and its argument if the result is known at once: the append
 /// is refused, or has only lazy (`Committed`) records.
@@ -20,6 +23,16 @@ pub(super) fn append(
     shared: &LogShared,
     records: Vec<Record>,
     callback: AppendCallback,
+) -> Option<(AppendCallback, Result<(), AppendError>)> {
+    append_checked(shared, records, callback, check_room)
+}
+
+/// Like [`append`], with a choice of the check for room.
+pub(super) fn append_checked(
+    shared: &LogShared,
+    records: Vec<Record>,
+    callback: AppendCallback,
+    check_room: RoomCheck,
 ) -> Option<(AppendCallback, Result<(), AppendError>)> {
     let payload_max = payload_bytes_max(shared.options.segment_bytes);
     let mut prepared: SmallVec<[PreparedRecord; 2]> = SmallVec::with_capacity(records.len());
@@ -32,7 +45,7 @@ pub(super) fn append(
     let all_lazy = !prepared.is_empty() && prepared.iter().all(PreparedRecord::is_lazy);
     let mut index = shared.index.write();
     let mut queue = shared.queue.lock();
-    if let Err(error) = check_append(shared, &index, &queue, &prepared) {
+    if let Err(error) = check_append(shared, &index, &queue, &prepared, check_room) {
         return Some((callback, Err(error)));
     }
     let records = prepared.into_iter().map(|record| add_to_index(&mut index, record));
@@ -59,11 +72,23 @@ fn check_append(
     index: &LogIndex,
     queue: &AppendQueue,
     records: &[PreparedRecord],
+    check_room: RoomCheck,
 ) -> Result<(), AppendError> {
     if let Some(closed) = &queue.closed {
         return Err(closed.clone());
     }
-    let bytes: u64 = records.iter().map(PreparedRecord::encoded_len).sum();
+    let has_entries =
+        records.iter().any(|record| matches!(record.change, GroupChange::Entry { .. }));
+    check_room(shared, queue, records.iter().map(PreparedRecord::encoded_len).sum(), has_entries)?;
+    check_order(index, records, groups_max(shared.options.segment_bytes))
+}
+
+pub(super) fn check_room(
+    shared: &LogShared,
+    queue: &AppendQueue,
+    bytes: u64,
+    has_entries: bool,
+) -> Result<(), AppendError> {
     let queued_bytes = queue.queued_bytes().saturating_add(bytes);
     let bytes_max = shared.options.queue_bytes_max;
     if queued_bytes > bytes_max as u64 {
@@ -72,21 +97,18 @@ fn check_append(
             bytes_max,
         });
     }
-    let has_entries =
-        records.iter().any(|record| matches!(record.change, GroupChange::Entry { .. }));
     if has_entries && queue.next_segment != NextSegmentStatus::Ready {
         // An eighth of the segment is reserved for other records, such as the purges that free
         // space. If the disk has no space for another segment, entries that would use this reserve
         // are refused. If they were accepted, they would wait in the queue and block a later purge.
-        let left_for_entries =
-            queue.active_bytes_left.saturating_sub(shared.options.segment_bytes / 8);
+        let left_for_entries = queue.active_bytes_left.saturating_sub(queue.active_bytes / 8);
         if frame_bytes(queued_bytes) > left_for_entries
             && let Err((needed_bytes, free_bytes)) = shared.segment_pool.check_space()
         {
             return Err(AppendError::DiskFull { needed_bytes, free_bytes });
         }
     }
-    check_order(index, records, groups_max(shared.options.segment_bytes))
+    Ok(())
 }
 
 /// Applies the records to copies of the group states, to find entries that are out of order.

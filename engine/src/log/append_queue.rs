@@ -74,6 +74,8 @@ pub(super) struct AppendQueue {
     /// The newest lazy (`Committed`) record of each group. A lazy record does not trigger a write;
     /// it is included in a later frame.
     lazy_records: BTreeMap<GroupId, QueuedRecord>,
+    /// The size of the active segment, but at most that of the options.
+    pub(super) active_bytes: u64,
     /// Unused bytes of the active segment.
     pub(super) active_bytes_left: u64,
     pub(super) next_segment: NextSegmentStatus,

@@ -152,7 +152,7 @@ mod tests {
     use std::time::Duration;
 
     use super::super::segment_pool::NextSegment;
-    use super::super::{LogOptions, recovery};
+    use super::super::{LogOptions, LogUse, recovery};
     use super::*;
     use crate::fs::sim::SimFiles;
 
@@ -166,7 +166,8 @@ mod tests {
             ..LogOptions::default()
         };
         let files = Arc::new(SimFiles::new(1));
-        let (shared, _writer) = recovery::open(files, Path::new("/log"), options).unwrap();
+        let (shared, _writer) =
+            recovery::open(files, Path::new("/log"), options, LogUse::Node).unwrap();
         let NextSegment::Ready(next) = shared.segment_pool.take_next() else {
             panic!("opening prepares the next segment")
         };

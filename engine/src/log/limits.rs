@@ -7,6 +7,8 @@ use crate::limits::ENTRY_BYTES_MAX;
 pub const BLOCK_BYTES: u64 = 4096;
 /// Default size of a segment.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
+/// The first segments of an embedded store. The largest entry fits into one.
+pub(super) const FIRST_SEGMENT_BYTES: u64 = 2 * 1024 * 1024;
 /// Smallest segment that the options accept, for tests.
 pub const SEGMENT_BYTES_MIN: u64 = 32 * 1024;
 /// Largest segment that the options accept: an offset within a segment has 32 bits.
@@ -78,6 +80,7 @@ const _: () = {
     assert!(VOTE_BYTES_MAX <= u16::MAX as usize);
     // A header with all groups takes at most a quarter of a default segment.
     assert!((GROUPS_MAX * GROUP_STATE_BYTES_MAX) as u64 + BLOCK_BYTES <= SEGMENT_BYTES / 4);
+    assert!(2 * PAYLOAD_BYTES_MAX as u64 <= FIRST_SEGMENT_BYTES);
     assert!(FILL_BYTES as u64 <= SEGMENT_BYTES);
 };
 

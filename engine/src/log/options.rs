@@ -18,6 +18,18 @@ pub enum WriterMode {
     Stepped,
 }
 
+/// Who opens a log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LogUse {
+    /// All segments have the full size, which the headers of many groups need.
+    Node,
+    /// Segments start small.
+    Store,
+    /// Opening changes no file. The log must be [stepped](WriterMode::Stepped), and appends stay in
+    /// memory.
+    ReadOnlyStore,
+}
+
 /// How frames are written; see ADR 0009.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WriteMethod {
@@ -37,7 +49,8 @@ pub enum WriteMethod {
 /// reopened.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// Size of new segments in bytes: 32 KiB to 1 GiB, a multiple of 4 KiB. Default: 64 MiB.
+    /// Size of new segments in bytes: 32 KiB to 1 GiB, a multiple of 4 KiB. Default: 64 MiB. An embedded
+    /// store begins with 2 MiB, and grows to this size.
     pub segment_bytes: u64,
     /// Idle timeout: after this time without an append, the log writes a frame to confirm that the
     /// last one is durable. Default: 10 ms.

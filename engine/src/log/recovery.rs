@@ -36,8 +36,9 @@ use self::torn_tail::LogEnd;
 use super::durable_groups::DurableGroups;
 use super::error::LogOpenError;
 use super::index::LogIndex;
+use super::limits::FIRST_SEGMENT_BYTES;
 use super::newest_mark::NewestMark;
-use super::options::{LogOptions, WriterMode};
+use super::options::{LogOptions, LogUse, WriterMode};
 use super::segment::SegmentFile;
 use super::segment_pool::SegmentPool;
 use super::shared::LogShared;
@@ -65,13 +66,15 @@ pub(super) fn open(
     files: Arc<dyn Files>,
     dir: &Path,
     options: LogOptions,
+    log_use: LogUse,
 ) -> Result<(Arc<LogShared>, FrameWriter), LogOpenError> {
     options.validate()?;
     let lock = directory::create_and_lock(&*files, dir)?;
     let reserved_bytes = options.reserve_bytes / 2;
     let mark = NewestMark::read(&*files, dir)?;
-    let segment_pool =
-        SegmentPool::new(files.clone(), dir, options.segment_bytes, reserved_bytes, mark);
+    let first_bytes = if log_use == LogUse::Node { u64::MAX } else { FIRST_SEGMENT_BYTES };
+    let sizes = first_bytes.min(options.segment_bytes)..=options.segment_bytes;
+    let segment_pool = SegmentPool::new(files.clone(), dir, sizes, reserved_bytes, mark);
     let disk_id = match read_disk_id(&*files, dir)? {
         Some(id) if options.disk_id.is_some_and(|expected| expected != id) => {
             return Err(LogOpenError::DiskId { dir: dir.to_path_buf() });
@@ -80,11 +83,13 @@ pub(super) fn open(
         None => new_log::create(&*files, dir, &options, &segment_pool)?,
     };
     let mut directory = LogDirectory::new(&*files, dir, disk_id);
-    if options.writer == WriterMode::Thread {
+    if log_use == LogUse::ReadOnlyStore {
+        directory = directory.read_only().with_threads();
+    } else if options.writer == WriterMode::Thread {
         directory = directory.with_threads();
     }
     let recovered = recover(&directory)?;
-    start::start(files, dir, options, disk_id, segment_pool, lock, recovered)
+    start::start(files, dir, (options, log_use), disk_id, segment_pool, lock, recovered)
 }
 
 /// Reads the whole log without changing it.

@@ -13,9 +13,10 @@
 //! A lack of space or of file descriptors passes, so the pool tries again. Any other error is final.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -82,7 +83,10 @@ pub(super) enum NextSegmentStatus {
 pub(super) struct SegmentPool {
     files: Arc<dyn Files>,
     dir: PathBuf,
-    segment_bytes: u64,
+    /// The sizes that segments may have.
+    pub(super) sizes: RangeInclusive<u64>,
+    /// The size of the next new segment.
+    next_bytes: AtomicU64,
     /// Bytes that must stay free on the disk after a new segment was made.
     reserved_bytes: u64,
     pub(super) mark: NewestMarkFile,
@@ -97,7 +101,7 @@ impl SegmentPool {
     pub(super) fn new(
         files: Arc<dyn Files>,
         dir: &Path,
-        segment_bytes: u64,
+        sizes: RangeInclusive<u64>,
         reserved_bytes: u64,
         mark: Option<NewestMark>,
     ) -> Self {
@@ -105,12 +109,23 @@ impl SegmentPool {
             mark: NewestMarkFile::new(files.clone(), dir, mark),
             files,
             dir: dir.to_path_buf(),
-            segment_bytes,
+            next_bytes: (*sizes.start()).into(),
+            sizes,
             reserved_bytes,
             lacks_descriptors: AtomicBool::new(false),
             state: Mutex::default(),
             changed: Condvar::new(),
         }
+    }
+
+    fn next_bytes(&self) -> u64 {
+        self.next_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sets the size of later segments, as far as [`Self::sizes`] allows.
+    pub(super) fn set_next_bytes(&self, bytes: u64) {
+        self.next_bytes
+            .store(bytes.clamp(*self.sizes.start(), *self.sizes.end()), Ordering::Relaxed);
     }
 
     /// Asks the pool to prepare the file for segment `sequence`.
@@ -157,7 +172,7 @@ impl SegmentPool {
         }
         drop(state);
         let free = self.files.space_free(&self.dir).unwrap_or(0);
-        let needed = self.segment_bytes.saturating_add(self.reserved_bytes);
+        let needed = self.next_bytes().saturating_add(self.reserved_bytes);
         if free < needed { Err((needed, free)) } else { Ok(()) }
     }
 
@@ -313,29 +328,33 @@ impl SegmentPool {
             let file = SegmentFile::new(&self.dir, sequence, old.handle, old.bytes);
             Ok(RenamedFile { file, previous })
         };
+        let bytes = self.next_bytes();
+        let has_room = || -> Result<bool, FileError> {
+            let free = self.files.space_free(&self.dir);
+            Ok(free.map_err(|e| FileError::new("stat", &self.dir, e))?
+                >= bytes.saturating_add(reserved))
+        };
         while let Some(unused) = self.take_unused() {
-            if unused.bytes == self.segment_bytes {
+            if unused.bytes == bytes || (self.sizes.contains(&unused.bytes) && !has_room()?) {
                 let previous = Some(unused.sequence);
                 return rename(unused, previous);
             }
             self.remove(&unused);
         }
-        let free =
-            self.files.space_free(&self.dir).map_err(|e| FileError::new("stat", &self.dir, e))?;
-        if free < self.segment_bytes.saturating_add(reserved) {
+        if !has_room()? {
             return Err(FileError::new("fill", &path, io::ErrorKind::StorageFull.into()));
         }
-        rename(self.create_filled(sequence)?, None)
+        rename(self.create_filled(sequence, bytes)?, None)
     }
 
-    fn create_filled(&self, sequence: u64) -> Result<SegmentFile, FileError> {
+    fn create_filled(&self, sequence: u64, bytes: u64) -> Result<SegmentFile, FileError> {
         let path = self.dir.join(UNFINISHED_NAME);
         let created = match self.files.remove(&path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
             _ => self.files.open(&path, OpenMode::CreateNew),
         };
         let handle = created.map_err(|e| FileError::new("create", &path, e))?;
-        let file = SegmentFile { sequence, path, handle, bytes: self.segment_bytes };
+        let file = SegmentFile { sequence, path, handle, bytes };
         // An incomplete segment would only occupy space.
         self.fill(&file).inspect_err(|_| self.remove(&file))?;
         Ok(file)

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -33,6 +33,8 @@ pub(super) struct LogShared {
     pub(super) checkpoint_reserve_bytes: AtomicU64,
     /// Whether writes of frames bypass the page cache.
     pub(super) writes_direct: bool,
+    /// False while no written entry is likely to be read, so that none stays in memory.
+    pub(super) keeps_recent: AtomicBool,
     pub(super) counters: LogCounters,
     /// Where recovery found the end of the log, as a [`position`].
     pub(super) position_at_open: u64,

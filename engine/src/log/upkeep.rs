@@ -83,7 +83,7 @@ impl Log {
         shared.retry_segment_if_stepped();
         let queue = shared.queue.lock();
         let left = queue.active_bytes_left.saturating_sub(queue.queued_bytes());
-        left < shared.options.segment_bytes / 2 && shared.segment_pool.waits_for_descriptor()
+        left < queue.active_bytes / 2 && shared.segment_pool.waits_for_descriptor()
     }
 
     /// Continues the log in a segment without old bytes. Each older segment is removed as soon as
@@ -102,6 +102,7 @@ impl Log {
         let wiped = pool.wipe_ready();
         shared.update_segment_status();
         let Some(sequence) = wiped else { return false };
+        pool.set_next_bytes(0);
         let mut writer = self.handle.writer.lock();
         if writer.sequence() < sequence
             && shared.queue.lock().closed.is_none()

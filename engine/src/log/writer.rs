@@ -109,7 +109,7 @@ impl FrameWriter {
             match batch {
                 NextBatch::Empty => return LogStep::Idle,
                 NextBatch::Appends(appends) => return self.commit(shared, appends),
-                NextBatch::NoRoom => match self.start_next_segment(shared) {
+                NextBatch::NoRoom => match self.start_larger_segment(shared) {
                     Ok(true) => {}
                     Ok(false) => return LogStep::Stalled,
                     Err(error) => {
@@ -222,7 +222,8 @@ impl FrameWriter {
                 );
             }
         }
-        index.evict(shared.options.recent_bytes_max);
+        let keeps_recent = shared.keeps_recent.load(Ordering::Relaxed);
+        index.evict(if keeps_recent { shared.options.recent_bytes_max } else { 0 });
     }
 
     /// Publishes `active_bytes_left` and `has_unconfirmed_frame` in the shared queue, and returns
@@ -230,6 +231,7 @@ impl FrameWriter {
     fn update_queue<'a>(&self, shared: &'a LogShared) -> MutexGuard<'a, AppendQueue> {
         let mut queue = shared.queue.lock();
         queue.active_bytes_left = self.bytes_left();
+        queue.active_bytes = self.active.file.bytes.min(shared.options.segment_bytes);
         queue.has_unconfirmed_frame = self.has_unconfirmed_frame;
         queue
     }
@@ -286,6 +288,12 @@ impl FrameWriter {
         }
         drop(self.update_queue(shared));
         Ok(())
+    }
+
+    /// Like [`Self::start_next_segment`]. A log that fills a segment gets larger ones.
+    fn start_larger_segment(&mut self, shared: &LogShared) -> Result<bool, FileError> {
+        shared.segment_pool.set_next_bytes(self.active.file.bytes.saturating_mul(4));
+        self.start_next_segment(shared)
     }
 
     /// Switches to the next segment from the pool. Returns false if that segment is not ready.

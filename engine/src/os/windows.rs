@@ -70,6 +70,10 @@ pub(crate) fn try_lock(file: &File) -> io::Result<()> {
     Ok(file.try_lock()?)
 }
 
+pub(crate) fn try_lock_shared(file: &File) -> io::Result<()> {
+    Ok(file.try_lock_shared()?)
+}
+
 pub(crate) fn unlock(file: &File) -> io::Result<()> {
     file.unlock()
 }

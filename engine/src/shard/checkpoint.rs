@@ -61,7 +61,7 @@ impl Shard {
         // The checkpoint now uses the space that was reserved for it.
         self.log.reserve_for_checkpoint(0);
         let (snapshot, live_bytes) = {
-            let _guard = self.apply_lock.lock();
+            let _guard = self.lock_between_entries();
             (StateSnapshot::new(&self.state()), self.live_bytes())
         };
         let at = snapshot.header.applied.ok_or(CheckpointError::Empty)?;

@@ -53,12 +53,17 @@ impl Shard {
                 self.write_records(&mut sections, &messages)?;
             }
         }
-        write_values(&mut sections, &snapshot.values, |record, location, out| {
-            let nowhere = FileLocation { file: 0, offset: 0, ..location };
-            out.put_slice(record.with_location(nowhere).encoded());
-            out.put_slice(&self.read_large_value(record)?.unwrap_or_default());
-            Ok::<_, ExportError>(())
-        })?;
+        write_values(
+            &mut sections,
+            &snapshot.values,
+            || Ok(()),
+            |record, location, out| {
+                let nowhere = FileLocation { file: 0, offset: 0, ..location };
+                record.with_location(nowhere).encode(out);
+                out.put_slice(&self.read_large_value(record)?.unwrap_or_default());
+                Ok::<_, ExportError>(())
+            },
+        )?;
         write_dedup(&mut sections, &snapshot.dedup)?;
         write_revocations(&mut sections, &snapshot.revocations)?;
         snapshot.access.encode(|part| sections.write(ACCESS, part))?;

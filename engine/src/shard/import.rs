@@ -105,7 +105,7 @@ impl Shard {
     ) -> Result<(ExportHeader, ShardStats, ValueStats), ImportError> {
         let state =
             reader::read_state(group, input, |_| Ok(()), |_, _, _| Ok(MessageLocation::Expired))?;
-        let values = state.values.table.lock().stats;
+        let values = state.values.table.lock().stats();
         Ok((ExportHeader::from_group_header(&state.header()), state.stats(), values))
     }
 

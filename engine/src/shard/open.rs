@@ -87,7 +87,7 @@ impl Shard {
             id_files,
             body_file_usage: Mutex::new(body_file_usage),
             checkpoint_files,
-            apply_lock: Mutex::new(()),
+            apply_lock: Mutex::new(None),
             checkpoint_lock: Mutex::new(()),
             imports: 0.into(),
             is_being_removed: AtomicBool::new(false),
@@ -152,6 +152,11 @@ impl Shard {
     /// the next replica of the group on this node. Blocks the calling thread.
     pub fn begin_removal(&self) {
         let _guard = self.checkpoint_lock.lock();
+        self.is_being_removed.store(true, Ordering::Release);
+    }
+
+    /// Like [`Self::begin_removal`], but lets a running checkpoint fail instead of waiting for it.
+    pub(crate) fn cancel_checkpoints(&self) {
         self.is_being_removed.store(true, Ordering::Release);
     }
 

@@ -121,7 +121,8 @@ impl<'a> SnapshotWriter<'a> {
     }
 
     fn write_values(&mut self, sections: &mut SectionWriter<'_>) -> Result<(), CheckpointError> {
-        write_values(sections, &self.snapshot.values, |record, mut location, out| {
+        let may_continue = || self.shard.check_not_being_removed();
+        write_values(sections, &self.snapshot.values, may_continue, |record, mut location, out| {
             if location.file == 0 || self.files_to_rewrite.contains(&location.file) {
                 let data = self.shard.read_large_value(record)?.unwrap_or_default();
                 let copy = self.body_writer.append(NEVER, &data, location.crc)?;
@@ -129,7 +130,7 @@ impl<'a> SnapshotWriter<'a> {
                 self.written.moved_values.push(record.with_location(location));
             }
             self.written.body_file_usage.add_value(location, record.data_len());
-            out.extend_from_slice(record.with_location(location).encoded());
+            record.with_location(location).encode(out);
             Ok(())
         })
     }

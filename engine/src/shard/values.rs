@@ -6,15 +6,18 @@ use bytes::Bytes;
 use super::{FetchError, Shard};
 use crate::{
     Position, ShardRange,
-    limits::{EXPIRED_VALUES_PER_ENTRY, VALUE_BUCKETS},
-    state::{ValuePage, ValueSubscription},
-    value::{FileLocation, Value, ValueChange, ValueInfo, ValueKey, ValueRecord, ValueStats},
+    limits::{EXPIRED_VALUES_PER_ENTRY, VALUE_PAGE_MAX},
+    state::{ScanDirection, ValuePage, ValueSubscription},
+    value::{
+        FileLocation, NameRange, Value, ValueChange, ValueInfo, ValueKey, ValueRecord, ValueStats,
+    },
 };
 
 impl Shard {
     /// Looks a value up without a lock. Compare its expiry with the current time, because log time
     /// stands still in an idle shard.
     #[must_use]
+    #[inline]
     pub fn find_value(&self, key: &ValueKey) -> Option<ValueInfo> {
         self.state.load().values.get(key)
     }
@@ -63,7 +66,11 @@ impl Shard {
         after: Option<&ValueKey>,
         max: usize,
     ) -> ValuePage {
-        self.state().values.table.lock().scan(prefix, after, max)
+        self.scan_range(&NameRange::of_page(prefix, after), ScanDirection::Forward, max)
+    }
+
+    pub(crate) fn scan_range(&self, range: &NameRange, to: ScanDirection, max: usize) -> ValuePage {
+        self.state.load().values.scan(range, to, max)
     }
 
     /// Like [`Self::scan_values`], for one of [`VALUE_BUCKETS`](crate::limits::VALUE_BUCKETS). A key is
@@ -76,40 +83,41 @@ impl Shard {
         after: Option<&ValueKey>,
         max: usize,
     ) -> ValuePage {
-        self.state().values.table.lock().scan_bucket(bucket, prefix, after, max)
+        self.state().values.scan_bucket(bucket, &NameRange::of_page(prefix, after), max)
     }
 
     /// The number of values with the user and the namespace of `key`, counted as in [`ValueStats`].
     #[must_use]
     pub fn count_values(&self, key: &ValueKey) -> u64 {
-        self.state().values.table.lock().count(key)
+        let values = &self.state().values;
+        match key.has_user() {
+            true => values.index.count(&NameRange::with_prefix(key.scope())),
+            false => values.table.lock().count_without_user(key),
+        }
     }
 
     /// The number of values under `prefix` that belong to `range`. It visits each of them.
     #[must_use]
     pub fn count_values_in(&self, range: ShardRange, prefix: &ValueKey) -> u64 {
-        let state = self.state();
-        let count = |bucket| {
-            let table = state.values.table.lock();
-            table
-                .range(bucket, prefix, None)
-                .filter(|it| range.contains(it.key().routing_key()))
-                .count() as u64
-        };
-        (0..VALUE_BUCKETS).map(count).sum()
+        let (mut rest, mut count) = (NameRange::with_prefix(prefix.name()), 0);
+        loop {
+            let page = self.scan_range(&rest, ScanDirection::Forward, VALUE_PAGE_MAX).values;
+            count += page.iter().filter(|it| range.contains(it.0.key().routing_key())).count();
+            let Some(last) = page.last() else { return count as u64 };
+            rest.start_after(last.0.name());
+        }
     }
 
     /// Totals of the values.
     #[must_use]
     pub fn value_stats(&self) -> ValueStats {
-        self.state().values.table.lock().stats
+        self.state().values.table.lock().stats()
     }
 
     /// Whether more values have expired by `now_ms` than one entry frees.
     #[must_use]
     pub fn has_expiry_backlog(&self, now_ms: u64) -> bool {
-        let due_ms = self.state().values.table.lock().nth_expiry_ms(EXPIRED_VALUES_PER_ENTRY);
-        due_ms.is_some_and(|due_ms| due_ms <= now_ms)
+        self.state().values.table.lock().has_more_expired(EXPIRED_VALUES_PER_ENTRY, now_ms)
     }
 
     /// Calls `on_change` for each change under `prefix`. It runs inside `apply`, so it must neither

@@ -10,8 +10,7 @@ use thiserror::Error;
 
 use super::{ReplicatedState, dedup::MessageIdHash, header::GroupHeader, users::DeviceRecord};
 use crate::{
-    AccessPolicy, DecodeError, EntryPayload, Expiry, FORMAT_LISTED_DEVICES, LogId, META_GROUP,
-    Position,
+    AccessPolicy, DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
     command::{
         Command, DecodedCommand, EnqueueForDevices, EnqueueFromUser, EntryReader, Init,
         RaiseFormat, RecordRef, Rules,
@@ -122,12 +121,9 @@ impl ReplicatedState {
         Ok(replies)
     }
 
-    fn apply_commands(
-        &self,
-        at: LogId,
-        stamp_ms: u64,
-        commands: Vec<DecodedCommand>,
-    ) -> Vec<Reply> {
+    /// Advances log time, and frees what has expired. Returns that time, and whether all expired values
+    /// are freed.
+    fn begin_entry(&self, stamp_ms: u64, writes: usize) -> (u64, bool) {
         let (previous_ms, now_ms, rules, format) = {
             let mut header = self.header.write();
             let previous_ms = header.log_time_ms;
@@ -139,7 +135,38 @@ impl ReplicatedState {
         self.dedup.lock().forget_old_slices(now_ms, &rules);
         self.forget_revocations(now_ms);
         self.drop_expired(previous_ms, now_ms, &rules, format);
-        self.values.begin_entry(now_ms, commands.len());
+        (now_ms, self.values.begin_entry(now_ms, writes))
+    }
+
+    /// Applies the command at `place` of an entry that is still being written. It must be a write of
+    /// a small value, without a request id.
+    ///
+    /// Also returns whether the entry may get more commands. A longer entry would free more expired
+    /// values at its start, so a replay ends in the same state only if none is left.
+    pub(crate) fn apply_next(
+        &self,
+        (at, place): (LogId, u16),
+        stamp_ms: u64,
+        command: Command,
+    ) -> (Reply, bool) {
+        let (now_ms, may_grow) =
+            if place == 0 { self.begin_entry(stamp_ms, 1) } else { (self.log_time_ms(), true) };
+        let decoded = DecodedCommand { command, record: None };
+        let reply = self.apply_command(at, place, now_ms, decoded, None);
+        if place == 0 {
+            self.header.write().applied = Some(at);
+        }
+        (reply, may_grow)
+    }
+
+    fn apply_commands(
+        &self,
+        at: LogId,
+        stamp_ms: u64,
+        commands: Vec<DecodedCommand>,
+    ) -> Vec<Reply> {
+        let writes = commands.iter().map(|it| it.command.value_writes().len().max(1)).sum();
+        let (now_ms, _) = self.begin_entry(stamp_ms, writes);
         let mut replies = Vec::with_capacity(commands.len());
         let (mut commands, was_copy) = (commands.into_iter(), self.is_unsealed_copy());
         while commands.len() > 0 {
@@ -180,7 +207,7 @@ impl ReplicatedState {
         }
         self.users.prefetch(commands.iter().filter_map(|decoded| user_of(&decoded.command)));
         if commands.len() > 1 && matches!(commands[0].command, Command::WriteValue(_)) {
-            self.values.table.lock().prefetch(commands.iter().filter_map(|it| match &it.command {
+            self.values.index.prefetch(commands.iter().filter_map(|it| match &it.command {
                 Command::WriteValue(write) => Some(&write.key),
                 _ => None,
             }));
@@ -229,7 +256,7 @@ impl ReplicatedState {
             message_id_hash,
             expired_messages,
         };
-        let DecodedCommand { command, record } = decoded;
+        let DecodedCommand { mut command, record } = decoded;
         // `EntryBuilder` has checked the command, but another program may have written the log.
         if let Err(status) = command.check() {
             return command.build_refusal(status);
@@ -237,6 +264,7 @@ impl ReplicatedState {
         if group == META_GROUP {
             return self.apply_meta(&context, &command);
         }
+        command.shift_expiry_dates(offset_ms);
         // The decoder has found the record of each command that has a body.
         let body = record.unwrap_or(RecordRef { offset: 0, len: 0, crc: 0 });
         let mut reply = match command {
@@ -275,11 +303,11 @@ impl ReplicatedState {
                 self.enqueue(&context, &c.enqueue, checks, body)
             }
             Command::PublishKeys(c) => Reply::Done(self.publish_keys(&context, &c, body)),
-            Command::WriteValue(mut c) => {
-                if let Expiry::AtMs(at_ms) = &mut c.expiry {
-                    *at_ms = at_ms.saturating_add_signed(offset_ms);
-                }
+            Command::WriteValue(c) => {
                 Reply::Value(self.values.table.lock().apply(&c, record, &context))
+            }
+            Command::WriteBatch(c) => {
+                Reply::Value(self.values.table.lock().apply_batch(&c, record, &context))
             }
             Command::InitCluster(_)
             | Command::SetNode(_)
@@ -312,7 +340,8 @@ impl ReplicatedState {
     }
 
     fn owns(&self, command: &Command) -> bool {
-        command.routing_key().is_none_or(|key| self.range().contains(key))
+        let further_keys = command.value_writes().iter().skip(1).map(|it| it.key.routing_key());
+        command.routing_key().into_iter().chain(further_keys).all(|key| self.range().contains(key))
             || planted::WRITE_AFTER_SEAL.is_planted()
     }
 

@@ -49,7 +49,7 @@ impl ReplicatedState {
         if let Ok(namespace) = ValueKey::new(b"", STORAGE_NAMESPACE, b"")
             && !planted::COPY_OWNS_FILES.is_planted()
         {
-            self.values.table.lock().remove_namespace(&namespace);
+            self.values.table.lock().remove_all(&namespace, 0);
         }
         let mut header = self.header.write();
         header.generation = generation;

@@ -106,9 +106,14 @@ impl StateSnapshot {
                 users = users.wrapping_add(xxh3_128(&buffer));
             });
         }
+        let values = self.values.take_records().map(|record| {
+            buffer.clear();
+            record.encode_replicated(&mut buffer);
+            xxh3_128(&buffer)
+        });
+        let sum = values.fold(users, u128::wrapping_add);
         buffer.clear();
-        let values = self.values.take_records().map(|it| xxh3_128(it.replicated_bytes()));
-        buffer.put_u128_le(values.fold(users, u128::wrapping_add));
+        buffer.put_u128_le(sum);
         self.header.encode_content(&mut buffer);
         encode_dedup(&mut buffer, &self.dedup);
         // Adds no bytes if there are no revocations. So builds that do not know revocations compute

@@ -16,7 +16,6 @@
 //! | module | content |
 //! |---|---|
 //! | `session_index` | the look-up without a lock |
-//! | `seqlock` | the protocol that lets readers detect a concurrent write |
 //! | `slot`, `slot_table` | a device in 48 bytes; the hash table of a bucket |
 //! | `arena`, `mapped_words` | memory that readers may access at any time |
 //! | `gateway_table` | short numbers for gateway incarnations |
@@ -32,7 +31,6 @@ mod bulk_load;
 mod gateway_table;
 mod mapped_words;
 mod prefetch;
-mod seqlock;
 mod session_index;
 mod side_table;
 mod slab;

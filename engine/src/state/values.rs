@@ -1,41 +1,50 @@
-//! The values of a shard (ADR 0052).
+//! The values of a shard (ADRs 0052 and 0063).
 //!
 //! ```text
-//!   get ─────────── no lock ──▶ hash index ──────────────────────────┐
-//!   apply, scans ── one lock ─▶ table: buckets in order of names, ───┴──▶ records, which never change
-//!                                      queue in order of expiry
+//!   get ───▶ hash tables, one for each bucket ───┐
+//!   scans ─▶ leaves in the order of names ───────┼─ ids ─▶ cells ─▶ blocks: name, value, expiry
+//!   apply ─▶ tree of the earliest expiries ──────┘
 //! ```
-//! A write replaces a whole record in all three. An expired record is hidden at once, and each log
-//! entry frees a bounded number of them.
+//! Each name has an id, the number of its cell. Only `apply` writes, and readers take no lock. A put
+//! of a known name changes only its cell, and a touch only its block. An expired record is hidden at
+//! once, and each log entry frees a bounded number of them.
 
+mod batch;
+mod cells;
+mod expiry_tree;
+mod index;
+mod name_hashes;
+mod name_order;
 mod replies;
 mod reply_block;
+mod snapshot;
 mod table;
+#[cfg(test)]
+mod tests;
 mod watchers;
 mod write;
 
 use std::sync::{
-    Arc, OnceLock,
+    Arc,
     atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
-use foldhash::fast::RandomState;
 use parking_lot::Mutex;
-use smallvec::SmallVec;
 
-use self::table::ValueTable;
+use self::{index::ValueIndex, table::ValueTable};
 use crate::{
-    limits::{EXPIRED_VALUES_PER_ENTRY, PREFETCH_COMMANDS, RETIRED_VALUES_MAX},
-    value::{ValueInfo, ValueKey, ValueRecord},
+    limits::{EXPIRED_VALUES_PER_ENTRY, VALUE_PAGE_MAX},
+    value::{NameRange, ValueInfo, ValueKey, ValueRecord},
 };
 
-pub use table::ValuePage;
+pub(crate) use name_order::ScanDirection;
+pub(crate) use snapshot::ValueSnapshot;
 pub use watchers::ValueSubscription;
 pub use write::parse_integer;
 
 pub(crate) struct ValueState {
-    index: Arc<HashIndex>,
-    /// Held for one command, one page or one bucket.
+    pub(crate) index: Arc<ValueIndex>,
+    /// Held for one command.
     pub(crate) table: Mutex<ValueTable>,
     /// A copy of the header's, which readers get without a lock.
     log_time_ms: AtomicU64,
@@ -49,9 +58,20 @@ impl std::fmt::Debug for ValueState {
     }
 }
 
+/// Values with a common prefix. It includes expired values, which bounds the work for one page; the
+/// caller leaves them out.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ValuePage {
+    /// At most 1,024.
+    pub values: Vec<ValueInfo>,
+    /// Whether the scan has to continue after the last of `values`.
+    pub more: bool,
+}
+
 impl ValueState {
     pub(super) fn new(log_time_ms: u64, date_offset_ms: i64) -> Self {
-        let index = Arc::new(HashIndex::default());
+        let index = Arc::new(ValueIndex::default());
         let table = Mutex::new(ValueTable::new(Arc::clone(&index)));
         let state =
             Self { index, table, log_time_ms: log_time_ms.into(), date_offset_ms: 0.into() };
@@ -69,98 +89,33 @@ impl ValueState {
     pub(crate) fn get(&self, key: &ValueKey) -> Option<ValueInfo> {
         // The time is read first. A later time could hide a record that was just given more time.
         let log_time_ms = self.log_time_ms.load(Ordering::Acquire);
-        let record = self.index.get(key).filter(|record| record.expires_at_ms() > log_time_ms)?;
+        let record = self.index.get(key);
+        self.index.wait_for_batch();
+        let record = record.filter(|record| record.expires_at_ms() > log_time_ms)?;
         Some(ValueInfo(record, self.date_offset_ms.load(Ordering::Relaxed)))
     }
 
-    /// A command adds at most two records, so expired ones are freed faster than new ones arrive.
-    pub(super) fn begin_entry(&self, now_ms: u64, commands: usize) {
+    pub(crate) fn scan(&self, range: &NameRange, to: ScanDirection, max: usize) -> ValuePage {
+        self.collect_page(max, |count| self.index.list(range, to, count))
+    }
+
+    pub(crate) fn scan_bucket(&self, bucket: usize, range: &NameRange, max: usize) -> ValuePage {
+        self.collect_page(max, |count| self.index.list_bucket(bucket, range, count))
+    }
+
+    fn collect_page(&self, max: usize, list: impl FnOnce(usize) -> Vec<ValueRecord>) -> ValuePage {
+        let max = max.clamp(1, VALUE_PAGE_MAX);
+        let records = list(max + 1);
+        self.index.wait_for_batch();
+        let (more, offset_ms) = (records.len() > max, self.date_offset_ms.load(Ordering::Relaxed));
+        let values = records.into_iter().take(max).map(|it| ValueInfo(it, offset_ms)).collect();
+        ValuePage { values, more }
+    }
+
+    /// Frees more expired records than single writes can add: each adds a value and a reply. Returns
+    /// whether all are freed.
+    pub(super) fn begin_entry(&self, now_ms: u64, writes: usize) -> bool {
         self.log_time_ms.store(now_ms, Ordering::Release);
-        self.table.lock().remove_expired(now_ms, EXPIRED_VALUES_PER_ENTRY + 2 * commands);
-    }
-}
-
-/// Finds a record by its name, without a lock. It is never iterated, so its random seed has no
-/// effect on the replicated state.
-///
-/// A shard without values allocates nothing.
-#[derive(Default)]
-struct HashIndex(OnceLock<papaya::HashMap<ValueKey, (ValueRecord, usize), RandomState>>);
-
-impl HashIndex {
-    #[inline]
-    fn get(&self, key: &ValueKey) -> Option<ValueRecord> {
-        self.0.get()?.pin().get(key).map(|(record, _)| record.clone())
-    }
-
-    /// Where the record is in its bucket.
-    fn slot_of(&self, key: &ValueKey) -> Option<usize> {
-        self.0.get()?.pin().get(key).map(|(_, slot)| *slot)
-    }
-
-    /// Like [`Self::slot_of`], and also loads the start of each record into the cache.
-    fn prefetch<'a>(
-        &self,
-        keys: impl Iterator<Item = &'a ValueKey>,
-    ) -> SmallVec<[(&'a ValueKey, usize); PREFETCH_COMMANDS]> {
-        let Some(map) = self.0.get().map(papaya::HashMap::pin) else { return SmallVec::new() };
-        let found: SmallVec<[_; PREFETCH_COMMANDS]> =
-            keys.filter_map(|key| Some((key, map.get(key)?))).collect();
-        // If the loaded values were not used, the compiler would remove the loads.
-        std::hint::black_box(found.iter().fold(0, |sum, (_, it)| sum ^ it.0.version()));
-        found.iter().map(|(key, it)| (*key, it.1)).collect()
-    }
-
-    fn insert(&self, record: ValueRecord, slot: usize) {
-        let map = self.0.get_or_init(|| {
-            let collector = seize::Collector::new().batch_size(RETIRED_VALUES_MAX);
-            papaya::HashMap::builder().hasher(RandomState::default()).collector(collector).build()
-        });
-        map.pin().insert(record.key(), (record, slot));
-    }
-
-    fn remove(&self, key: &ValueKey) {
-        if let Some(map) = self.0.get() {
-            map.pin().remove(key);
-        }
-    }
-}
-
-/// The values as of one entry, while `apply` continues. Beginning a snapshot copies nothing: the
-/// table keeps a replaced record until the snapshot has visited its bucket.
-#[derive(Debug)]
-pub(crate) struct ValueSnapshot {
-    state: Arc<ValueState>,
-    number: u64,
-}
-
-impl ValueSnapshot {
-    pub(crate) fn begin(state: &Arc<ValueState>) -> Self {
-        let table = &mut *state.table.lock();
-        let number = table.next_snapshot;
-        table.next_snapshot += 1;
-        table.snapshots.insert(number, vec![Vec::new(); table.buckets.len()]);
-        Self { state: Arc::clone(state), number }
-    }
-
-    /// Yields each record once, in no defined order. A second call yields nothing.
-    pub(crate) fn take_records(&self) -> impl Iterator<Item = ValueRecord> {
-        std::iter::from_fn(|| self.take_last_bucket()).flatten()
-    }
-
-    fn take_last_bucket(&self) -> Option<Vec<ValueRecord>> {
-        let table = &mut *self.state.table.lock();
-        let unvisited = table.snapshots.get_mut(&self.number)?;
-        let mut records = unvisited.pop()?;
-        let current = table.buckets[unvisited.len()].slots();
-        let unchanged = current.filter(|slot| slot.first_snapshot <= self.number);
-        records.extend(unchanged.map(|slot| slot.record.clone()));
-        Some(records)
-    }
-}
-
-impl Drop for ValueSnapshot {
-    fn drop(&mut self) {
-        self.state.table.lock().snapshots.remove(&self.number);
+        self.table.lock().remove_expired(now_ms, EXPIRED_VALUES_PER_ENTRY + 2 * writes)
     }
 }

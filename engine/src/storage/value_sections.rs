@@ -24,10 +24,12 @@ pub(crate) fn move_value(from: FileLocation, to: MessageLocation) -> FileLocatio
     }
 }
 
-/// Writes all records. `encode_large` appends those of large values.
+/// Writes all records. `encode_large` appends those of large values. `may_continue` is called after
+/// each section.
 pub(crate) fn write_values<E: From<io::Error>>(
     sections: &mut SectionWriter<'_>,
     values: &ValueSnapshot,
+    may_continue: impl Fn() -> Result<(), E>,
     mut encode_large: impl FnMut(&ValueRecord, FileLocation, &mut BytesMut) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut out = BytesMut::new();
@@ -35,20 +37,22 @@ pub(crate) fn write_values<E: From<io::Error>>(
     while let Some(record) = records.next() {
         match record.location() {
             Some(location) => encode_large(&record, location, &mut out)?,
-            None => out.extend_from_slice(record.encoded()),
+            None => record.encode(&mut out),
         }
         if out.len() >= USERS_SECTION_BYTES || records.peek().is_none() {
             sections.write(VALUES, &out)?;
             out.clear();
+            may_continue()?;
         }
     }
     Ok(())
 }
 
-/// Adds the records of the section at offset `at` to `state`. `locate_large` gets the length and the
+/// Adds the records of the section at offset `at` to `records`. `locate_large` gets the length and the
 /// stated location of each large value, and returns the location to keep.
-pub(crate) fn load_values<E: From<StateLoadError>>(
+pub(crate) fn decode_values<E: From<StateLoadError>>(
     state: &ReplicatedState,
+    records: &mut Vec<ValueRecord>,
     at: u64,
     payload: Bytes,
     mut locate_large: impl FnMut(usize, FileLocation, &mut ByteReader) -> Result<FileLocation, E>,
@@ -60,11 +64,21 @@ pub(crate) fn load_values<E: From<StateLoadError>>(
         if let Some(location) = record.location() {
             record = record.with_location(locate_large(record.data_len(), location, reader)?);
         }
-        let is_applied = (1..=last_position).contains(&record.version());
-        if !is_applied || !state.values.table.lock().insert(&record.key(), record) {
-            let reason = "a value occurs twice, or is newer than the last applied entry";
+        if !(1..=last_position).contains(&record.version()) {
+            let reason = "a value is newer than the last applied entry";
             return Err(StateLoadError::Inconsistent { at, reason }.into());
         }
+        records.push(record);
     }
     Ok(())
+}
+
+/// Gives `state` the records of all sections, which end at offset `at`.
+pub(crate) fn fill_values(
+    state: &ReplicatedState,
+    records: Vec<ValueRecord>,
+    at: u64,
+) -> Result<(), StateLoadError> {
+    let duplicate = StateLoadError::Inconsistent { at, reason: "a value occurs twice" };
+    (records.is_empty() || state.values.table.lock().fill(records)).then_some(()).ok_or(duplicate)
 }

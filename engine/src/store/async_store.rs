@@ -1,33 +1,54 @@
 //! The embedded store for async programs.
 
-use std::sync::Arc;
+use std::{ops::Deref, sync::Arc};
 
-use super::{Store, ValueError, Values};
-use crate::{Expiry, Value};
+use super::{
+    AsyncValueWatch, AsyncValues, BackendFuture, Store, StoreError, ValueBackend, ValueError,
+    Values, scope::ValueScope, values::check_reply,
+};
+use crate::{Command, Expiry, Value, ValueKey, ValueReply};
 
-/// A [`Store`] whose calls are futures, for any async runtime. Clones share the store.
-///
-/// A call that waits for the disk runs on a pool of threads, where concurrent writes share one sync. If
-/// its future is dropped, the call takes effect completely or not at all.
+/// A [`Store`] whose calls are futures, for any async runtime. Clones share the store. It has all calls
+/// of [`AsyncValues`].
 ///
 /// ```
 /// use switchboard_engine::{AsyncStore, ValueError};
 ///
 /// async fn count_visit(store: &AsyncStore) -> Result<i64, ValueError> {
 ///     store.put("last visitor", "alice", None).await?;
-///     store.run(|store| store.values().increment("visits", 1, None)).await
+///     store.increment("visits", 1, None).await
 /// }
 /// ```
 #[derive(Clone, Debug)]
 pub struct AsyncStore {
     store: Arc<Store>,
-    namespace: Arc<[u8]>,
-    user: Option<Arc<[u8]>>,
+    values: AsyncValues,
 }
 
 impl From<Store> for AsyncStore {
     fn from(store: Store) -> Self {
-        Self { store: Arc::new(store), namespace: Arc::default(), user: None }
+        let store = Arc::new(store);
+        Self { values: AsyncValues::new(Arc::new(EmbeddedBackend(store.clone()))), store }
+    }
+}
+
+impl From<AsyncStore> for AsyncValues {
+    fn from(store: AsyncStore) -> Self {
+        store.values
+    }
+}
+
+impl From<Store> for AsyncValues {
+    fn from(store: Store) -> Self {
+        AsyncStore::from(store).into()
+    }
+}
+
+impl Deref for AsyncStore {
+    type Target = AsyncValues;
+
+    fn deref(&self) -> &AsyncValues {
+        &self.values
     }
 }
 
@@ -35,16 +56,16 @@ impl AsyncStore {
     /// Selects the namespace for all methods but [`Self::run`].
     #[must_use]
     pub fn in_namespace(&self, namespace: impl AsRef<[u8]>) -> Self {
-        Self { namespace: namespace.as_ref().into(), ..self.clone() }
+        Self { store: self.store.clone(), values: self.values.in_namespace(namespace) }
     }
 
     /// Selects the user for all methods but [`Self::run`].
     #[must_use]
     pub fn of_user(&self, user: impl AsRef<[u8]>) -> Self {
-        Self { user: Some(user.as_ref().into()), ..self.clone() }
+        Self { store: self.store.clone(), values: self.values.of_user(user) }
     }
 
-    /// Makes any calls of [`Store`].
+    /// Makes any calls of [`Store`], on a pool of threads.
     pub async fn run<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Store) -> T + Send + 'static,
@@ -53,57 +74,103 @@ impl AsyncStore {
         blocking::unblock(move || call(&store)).await
     }
 
-    /// Makes any calls of [`Values`].
+    /// Makes any calls of [`Values`], such as those of its iterators, on a pool of threads.
     pub async fn with_values<T: Send + 'static>(
         &self,
         call: impl FnOnce(Values<'_>) -> T + Send + 'static,
     ) -> T {
         let this = self.clone();
-        blocking::unblock(move || call(this.values())).await
+        blocking::unblock(move || call(Values { store: &this.store, scope: this.values.scope() }))
+            .await
     }
 
-    /// See [`Values::get`]. A small value is read at once, on the calling thread.
+    /// See [`AsyncValues::get`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, ValueError> {
-        let Some(info) = self.values().find(key.as_ref())? else { return Ok(None) };
-        if !self.values().is_live(&info) {
-            let key = key.as_ref().to_vec();
-            return self.with_values(|values| values.get(key)).await;
-        }
-        match info.into_small_value() {
-            Ok(value) => Ok(Some(value)),
-            Err(info) => self.with_values(|values| values.load(info)).await,
-        }
+        self.values.get(key).await
     }
 
-    /// See [`Values::put`].
+    /// See [`AsyncValues::put`].
     pub async fn put(
         &self,
         key: impl Into<Vec<u8>>,
         value: impl Into<Vec<u8>>,
         expiry: impl Into<Expiry>,
     ) -> Result<u64, ValueError> {
-        let (key, value, expiry) = (key.into(), value.into(), expiry.into());
-        self.with_values(move |values| values.put(key, value, expiry)).await
+        self.values.put(key.into(), value.into(), expiry.into()).await
     }
 
-    /// See [`Values::touch`].
+    /// See [`AsyncValues::touch`].
     pub async fn touch(
         &self,
         key: impl Into<Vec<u8>>,
         expiry: impl Into<Expiry>,
     ) -> Result<bool, ValueError> {
-        let (key, expiry) = (key.into(), expiry.into());
-        self.with_values(move |values| values.touch(key, expiry)).await
+        self.values.touch(key.into(), expiry.into()).await
     }
 
-    /// See [`Values::delete`].
+    /// See [`AsyncValues::delete`].
     pub async fn delete(&self, key: impl Into<Vec<u8>>) -> Result<bool, ValueError> {
-        let key = key.into();
-        self.with_values(|values| values.delete(key)).await
+        self.values.delete(key.into()).await
     }
 
-    fn values(&self) -> Values<'_> {
-        let values = self.store.values().in_namespace(&self.namespace);
-        self.user.as_ref().map_or(values, |user| values.of_user(user))
+    /// See [`Store::close`]. While other clones exist, it only syncs, and the last of them closes the
+    /// store.
+    pub async fn close(self) -> Result<(), StoreError> {
+        let Self { store, values } = self;
+        drop(values);
+        blocking::unblock(|| Arc::try_unwrap(store).map_or_else(|it| it.sync(), Store::close)).await
+    }
+}
+
+struct EmbeddedBackend(Arc<Store>);
+
+impl EmbeddedBackend {
+    /// Makes a call that may wait for the disk, with the key alone.
+    fn unblock<T: Send + 'static>(
+        &self,
+        name: ValueKey,
+        call: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
+    ) -> BackendFuture<'_, T> {
+        let store = Arc::clone(&self.0);
+        Box::pin(blocking::unblock(move || {
+            let (user, namespace, key) = name.parts();
+            let scope = ValueScope { user: Some(user).filter(|it| !it.is_empty()), namespace };
+            call(Values { store: &store, scope }, key)
+        }))
+    }
+}
+
+impl ValueBackend for EmbeddedBackend {
+    fn get_now(&self, key: &ValueKey) -> Option<Option<Value>> {
+        let Some(info) = self.0.shard.find_value(key) else { return Some(None) };
+        self.0.is_live(&info).then(|| info.into_small_value().ok()).flatten().map(Some)
+    }
+
+    fn get(&self, key: ValueKey) -> BackendFuture<'_, Option<Value>> {
+        self.unblock(key, |values, key| values.get(key))
+    }
+
+    fn write(&self, command: Command) -> BackendFuture<'_, ValueReply> {
+        Box::pin(async move {
+            let (command, memory_bytes_max) = self.0.prepare_write(command)?;
+            check_reply(self.0.committer.write_async(command).await?, memory_bytes_max)
+        })
+    }
+
+    fn scan(
+        &self,
+        prefix: ValueKey,
+        after: Option<Vec<u8>>,
+        max: usize,
+    ) -> BackendFuture<'_, Vec<Value>> {
+        self.unblock(prefix, move |values, prefix| values.scan(prefix, after.as_deref(), max))
+    }
+
+    fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {
+        Box::pin(std::future::ready(Ok(AsyncValueWatch::of_shard(&self.0.shard, prefix))))
+    }
+
+    fn log_time_ms(&self, _: &ValueKey, _: &Value) -> Option<u64> {
+        Some(self.0.committer.time.read().log_time_ms)
     }
 }

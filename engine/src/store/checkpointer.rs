@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{Durability, GROUP, Options};
+use super::{GROUP, Options, committer::CommitMode};
 use crate::{
     CheckpointError, Clock, Shard,
     log::{AppendError, Log, Space, SpaceLevel},
@@ -21,6 +21,8 @@ use crate::{
 const LOW_SPACE_DIVISOR: u64 = 8;
 /// From this log size on, a synced store also writes its checkpoints in the background.
 const BACKGROUND_LOG_BYTES_MIN: u64 = 16 << 20;
+/// A smaller checkpoint takes a fraction of a second.
+const CANCELLED_BYTES_MIN: u64 = 64 << 20;
 /// Pause after a failed checkpoint. The cause may be temporary.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
@@ -57,17 +59,17 @@ impl CheckpointJob {
 }
 
 impl StoreCheckpointer {
-    pub(super) fn new(
-        log: Log,
-        shard: Arc<Shard>,
-        options: &Options,
-        durability: Durability,
-    ) -> Self {
+    pub(super) fn new(log: Log, shard: Arc<Shard>, options: &Options, mode: CommitMode) -> Self {
         let (clock, is_running) = (Arc::clone(&options.clock), AtomicBool::new(false));
         Self {
             log,
-            checkpoint_bytes: options.checkpoint_bytes,
-            runs_in_background: durability == Durability::Mapped,
+            // In a read-only store, no checkpoint is ever due.
+            checkpoint_bytes: if mode == CommitMode::ReadOnly {
+                u64::MAX
+            } else {
+                options.checkpoint_bytes
+            },
+            runs_in_background: mode == CommitMode::Mapped,
             thread: Mutex::new(None),
             job: Arc::new(CheckpointJob { shard, clock, is_running, failure: Mutex::new(None) }),
         }
@@ -81,10 +83,9 @@ impl StoreCheckpointer {
     pub(super) fn checkpoint_if_due(&self) {
         self.update_reserve();
         let log_bytes = self.log.retained_bytes(GROUP);
-        let due_bytes = self.checkpoint_bytes.max(self.job.shard.checkpoint_file_bytes());
         let is_due = log_bytes >= self.checkpoint_bytes / LOW_SPACE_DIVISOR
             && !self.job.is_paused()
-            && (log_bytes >= due_bytes || self.check_reserve().is_err());
+            && (log_bytes >= self.due_bytes() || self.check_reserve().is_err());
         if !is_due || self.job.is_running.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -94,6 +95,19 @@ impl StoreCheckpointer {
         if !((self.runs_in_background || is_long) && self.start_thread()) {
             self.job.run();
             self.update_reserve();
+        }
+    }
+
+    fn due_bytes(&self) -> u64 {
+        self.checkpoint_bytes.max(self.job.shard.checkpoint_file_bytes())
+    }
+
+    /// Keeps a large checkpoint from delaying the end of the store. An overdue one is finished, so that
+    /// the log of a program that only runs briefly does not grow without end.
+    pub(super) fn cancel_unless_overdue(&self) {
+        let is_large = self.job.shard.live_bytes() >= CANCELLED_BYTES_MIN;
+        if is_large && self.log.retained_bytes(GROUP) / 2 < self.due_bytes() {
+            self.job.shard.cancel_checkpoints();
         }
     }
 

@@ -1,76 +1,88 @@
-//! Group commit without a thread of its own: one of the waiting callers commits for all of them.
+//! Group commit: the calls that arrive during one sync share the next log entry.
 //!
-//! One lock and one condition variable guard the queue of commands. The first caller that finds no
-//! leader becomes the leader. It takes as many commands as fit into one log entry, appends and
-//! syncs the entry without holding the lock, applies it and distributes the replies. A caller stops
-//! leading when its own commands are done, and any waiting caller takes over.
+//! ```text
+//!   a call ─ nobody commits ─────────────────▶ its own thread ─┐
+//!          ├ another call commits, or async ─▶ queue ─▶ the commit thread ─┴─▶ entry, sync, apply
+//!          └ a mapped write of a small value ─▶ the shard's open entry
+//! ```
+//! A queued call waits for its replies, either on its thread or as a future.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+        mpsc::SyncSender,
     },
     time::Duration,
 };
 
 use bytes::Bytes;
-use foldhash::fast::FixedState;
-use parking_lot::{Condvar, Mutex};
+use crossbeam_queue::SegQueue;
+use parking_lot::Mutex;
 
-use super::{
-    GROUP, StoreError, TERM, checkpointer::StoreCheckpointer, mapped_tail::MappedTail,
-    time::StoreTime,
-};
+use super::{GROUP, StoreError, checkpointer::StoreCheckpointer, time::StoreTime};
 use crate::{
-    Clock, Command, EntryBuilder, EntryPayload, LogId, PushError, Reply, Shard,
+    Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard,
     limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
     log::{AppendError, Log, Record},
 };
 
+type CallResult = Result<Vec<Reply>, StoreError>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CommitMode {
+    Synced,
+    Mapped,
+    /// Only time passes, and only in memory.
+    ReadOnly,
+}
+
 pub(super) struct Committer {
-    /// `None` if each entry is synced before it is applied. Only the leader takes the lock. It is
-    /// dropped before the log unlocks the directory.
-    tail: Option<Mutex<MappedTail>>,
-    /// Bytes in the tail since the disk last had enough space.
+    pub(super) mode: CommitMode,
+    /// Bytes in the mapped tail since the disk last had enough space.
     unchecked_bytes: AtomicUsize,
     pub(super) checkpointer: StoreCheckpointer,
     pub(super) log: Log,
     shard: Arc<Shard>,
     pub(super) time: StoreTime,
-    queue: Mutex<CommandQueue>,
-    /// Notified when the leader has finished an entry.
-    entry_done: Condvar,
-}
-
-struct CommandQueue {
-    /// Commands that wait to be put into an entry, each with the id of the call that submitted it.
-    commands: VecDeque<(u64, Command)>,
-    /// The results of calls that have not returned yet, by call id.
-    results: HashMap<u64, CallResult, FixedState>,
-    next_call: u64,
-    has_leader: bool,
+    queue: SegQueue<QueuedCall>,
+    /// Held while calls are taken from the queue and committed.
+    commit_lock: Mutex<()>,
+    /// Wakes the commit thread. Without one, callers commit what they have queued.
+    on_queued: Option<SyncSender<()>>,
     /// Set when it is unknown whether an entry is durable. No call is accepted after that.
-    is_closed: bool,
-    last_log_id: Option<LogId>,
+    is_closed: AtomicBool,
 }
 
-/// The replies to a call so far. The commands of one call may be spread over several entries.
-#[derive(Default)]
-struct CallResult {
+/// The commands of one call may be spread over several entries.
+struct QueuedCall {
+    commands: std::vec::IntoIter<Command>,
     replies: Vec<Reply>,
-    /// Set if an entry with commands of this call was refused. Later commands of the call are not
-    /// tried.
-    refusal: Option<AppendError>,
+    /// True if the call is refused unless the disk has more space than the reserve.
+    needs_space: bool,
+    /// `None` for the call of the thread that commits.
+    caller: Option<async_channel::Sender<CallResult>>,
 }
 
-/// The commands of one log entry.
-struct CommandBatch {
-    log_id: LogId,
-    previous: Option<LogId>,
-    payload: Bytes,
-    /// The call id of each command, in order.
-    calls: Vec<u64>,
+impl QueuedCall {
+    fn new(commands: Vec<Command>) -> Self {
+        let replies = Vec::with_capacity(commands.len());
+        Self { commands: commands.into_iter(), replies, needs_space: false, caller: None }
+    }
+
+    /// Sends the result to the caller, or puts it into `own`.
+    fn finish(self, error: Option<StoreError>, own: &mut Option<CallResult>) {
+        let is_refusal =
+            |it: &_| matches!(it, StoreError::Append(it) if has_left_log_unchanged(it));
+        let error = error.filter(|error| self.replies.is_empty() || !is_refusal(error));
+        let result = error.map_or(Ok(self.replies), Err);
+        match self.caller {
+            // Sending fails if the caller has dropped its future.
+            Some(caller) => _ = caller.try_send(result),
+            None => *own = Some(result),
+        }
+    }
 }
 
 impl std::fmt::Debug for Committer {
@@ -81,30 +93,23 @@ impl std::fmt::Debug for Committer {
 
 impl Committer {
     pub(super) fn new(
-        log: Log,
-        shard: Arc<Shard>,
+        (log, shard): (Log, Arc<Shard>),
+        mode: CommitMode,
         clock: Arc<dyn Clock>,
         checkpointer: StoreCheckpointer,
-        tail: Option<MappedTail>,
+        on_queued: Option<SyncSender<()>>,
     ) -> Self {
-        let last_log_id = log.group_state(GROUP).last.max(shard.applied());
-        let queue = CommandQueue {
-            commands: VecDeque::new(),
-            results: HashMap::default(),
-            next_call: 0,
-            has_leader: false,
-            is_closed: false,
-            last_log_id,
-        };
         Self {
-            tail: tail.map(Mutex::new),
+            mode,
             unchecked_bytes: AtomicUsize::new(SPACE_CHECK_BYTES),
             checkpointer,
             log,
             time: StoreTime::new(clock, shard.clone()),
             shard,
-            queue: Mutex::new(queue),
-            entry_done: Condvar::new(),
+            queue: SegQueue::new(),
+            commit_lock: Mutex::new(()),
+            on_queued,
+            is_closed: AtomicBool::new(false),
         }
     }
 
@@ -113,16 +118,173 @@ impl Committer {
     ///
     /// If the commands span several entries, it can happen that only a prefix is committed, for
     /// example if the disk becomes full. Only the replies for that prefix are then returned.
-    pub(super) fn commit(&self, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
-        self.commit_at(self.correct_date()?, commands)
+    pub(super) fn commit(&self, commands: Vec<Command>) -> CallResult {
+        if commands.is_empty() {
+            return Ok(Vec::new());
+        }
+        let call = QueuedCall::new(commands);
+        let result = match self.commit_lock.try_lock() {
+            Some(_guard) => self.commit_calls(Some(call)),
+            None => self.enqueue(call).recv_blocking().ok(),
+        };
+        if self.is_check_due() {
+            self.checkpointer.checkpoint_if_due();
+        }
+        result.unwrap_or(Err(StoreError::Closed))
+    }
+
+    /// Commits a write of values.
+    pub(super) fn write(&self, command: Command) -> Result<Reply, StoreError> {
+        let command = match self.try_write_mapped(command, true) {
+            Ok(reply) => return Ok(reply),
+            Err(command) => command,
+        };
+        let needs_space = command.stores_data();
+        if needs_space || self.mode == CommitMode::Mapped {
+            self.check_space().or_else(|error| if needs_space { Err(error) } else { Ok(()) })?;
+        }
+        self.commit(vec![command])?.pop().ok_or(StoreError::Closed)
+    }
+
+    /// Like [`Self::write`], but never blocks its thread while the store has a commit thread.
+    pub(super) async fn write_async(&self, command: Command) -> Result<Reply, StoreError> {
+        let command = match self.try_write_mapped(command, false) {
+            Ok(reply) => return Ok(reply),
+            Err(command) => command,
+        };
+        let call =
+            QueuedCall { needs_space: command.stores_data(), ..QueuedCall::new(vec![command]) };
+        let result = self.enqueue(call).recv().await;
+        result.unwrap_or(Err(StoreError::Closed))?.pop().ok_or(StoreError::Closed)
+    }
+
+    /// Returns the command if it needs an entry of its own, or if a check is due first.
+    #[expect(clippy::result_large_err, reason = "a box would cost an allocation")]
+    fn try_write_mapped(&self, command: Command, may_wait: bool) -> Result<Reply, Command> {
+        let is_small = matches!(&command, Command::WriteValue(it) if it.large_value().is_none());
+        if !is_small || self.is_check_due() || self.is_closed.load(Ordering::Relaxed) {
+            return Err(command);
+        }
+        let reading = self.time.read();
+        if reading.correction.is_some() {
+            return Err(command);
+        }
+        self.unchecked_bytes.fetch_add(command.encoded_len(), Ordering::Relaxed);
+        self.shard.try_apply_mapped(reading.log_time_ms, command, may_wait)
+    }
+
+    fn enqueue(&self, call: QueuedCall) -> async_channel::Receiver<CallResult> {
+        let (caller, result) = async_channel::bounded(1);
+        self.queue.push(QueuedCall { caller: Some(caller), ..call });
+        if !self.wake_commit_thread() {
+            self.commit_queued();
+        }
+        result
+    }
+
+    /// Returns false if there is no such thread.
+    pub(super) fn wake_commit_thread(&self) -> bool {
+        let is_gone = |error| matches!(error, std::sync::mpsc::TrySendError::Disconnected(()));
+        self.on_queued.as_ref().is_some_and(|thread| !thread.try_send(()).is_err_and(is_gone))
+    }
+
+    /// Commits until the queue is empty.
+    pub(super) fn commit_queued(&self) {
+        while !self.queue.is_empty() {
+            let guard = self.commit_lock.lock();
+            self.commit_calls(None);
+            drop(guard);
+            self.checkpointer.checkpoint_if_due();
+        }
+    }
+
+    /// Commits the calls that are queued now, and then `own`, whose result it returns. The caller
+    /// holds `commit_lock`.
+    fn commit_calls(&self, own: Option<QueuedCall>) -> Option<CallResult> {
+        let queued = (0..self.queue.len()).map_while(|_| self.queue.pop());
+        let (mut calls, mut own_result) = (queued.chain(own).collect::<VecDeque<_>>(), None);
+        let checks_space = self.mode == CommitMode::Mapped || calls.iter().any(|it| it.needs_space);
+        if checks_space && let Err(error) = self.check_space() {
+            let refused: VecDeque<_>;
+            (refused, calls) = calls.into_iter().partition(|call| call.needs_space);
+            refused
+                .into_iter()
+                .for_each(|it| it.finish(Some(error.clone().into()), &mut own_result));
+        }
+        while !calls.is_empty() {
+            let mut counts = Vec::new();
+            match self.commit_entry(|now_ms| take_entry(now_ms, &mut calls, &mut counts, &self.log))
+            {
+                Ok(replies) => {
+                    let mut replies = replies.into_iter();
+                    for (call, count) in calls.iter_mut().zip(counts) {
+                        call.replies.extend(replies.by_ref().take(count));
+                    }
+                    while let Some(call) = calls.pop_front_if(|call| call.commands.len() == 0) {
+                        call.finish(None, &mut own_result);
+                    }
+                }
+                Err(error) => {
+                    let others: Vec<_> = calls.drain(1..counts.len().max(1)).collect();
+                    others
+                        .into_iter()
+                        .for_each(|it| it.finish(Some(share(&error)), &mut own_result));
+                    calls.pop_front()?.finish(Some(error), &mut own_result);
+                }
+            }
+        }
+        own_result
+    }
+
+    /// Commits the entry that `build` makes for the current log time, after a correction of the date
+    /// if one is due.
+    fn commit_entry(&self, build: impl FnOnce(u64) -> Bytes) -> CallResult {
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Err(StoreError::Closed);
+        }
+        // The caller may hold the descriptors itself, so it must not wait for one.
+        if self.log.is_short_of_descriptors() {
+            return Err(StoreError::Refused { status: CommandStatus::Overloaded });
+        }
+        let mut reading = self.time.read();
+        if let Some(correction) = reading.correction {
+            let mut builder = EntryBuilder::new(reading.log_time_ms);
+            let pushed = builder.push(&Command::CorrectDate(correction));
+            debug_assert!(pushed.is_ok(), "every correction is valid");
+            self.append_and_apply(builder.finish())?;
+            self.time.alarms.fetch_add(1, Ordering::Relaxed);
+            reading = self.time.read();
+        }
+        self.append_and_apply(build(reading.log_time_ms))
+    }
+
+    fn append_and_apply(&self, payload: Bytes) -> CallResult {
+        let apply_after = |append: &dyn Fn(Vec<Record>) -> Result<(), AppendError>| {
+            let log_id = self.shard.next_log_id();
+            let entry = Shard::build_entry(GROUP, log_id.index, payload.clone());
+            append(vec![entry, Record::Committed { group: GROUP, log_id }])?;
+            Ok(self.shard.apply(log_id, &EntryPayload::Commands(payload.clone()))?)
+        };
+        let applied = match self.mode {
+            CommitMode::Synced => apply_after(&|records| self.log.append_wait(records)),
+            CommitMode::ReadOnly => apply_after(&|_| Ok(())),
+            CommitMode::Mapped => {
+                self.unchecked_bytes.fetch_add(payload.len(), Ordering::Relaxed);
+                self.shard.apply_mapped_entry(payload)
+            }
+        };
+        applied.inspect_err(|error| {
+            if !matches!(error, StoreError::Append(error) if has_left_log_unchanged(error)) {
+                self.is_closed.store(true, Ordering::Relaxed);
+            }
+        })
     }
 
     /// Commits a correction of the date if one is due. Returns the current log time.
     pub(super) fn correct_date(&self) -> Result<u64, StoreError> {
-        let reading = self.time.read();
-        let Some(correction) = reading.correction else { return Ok(reading.log_time_ms) };
-        self.commit_at(reading.log_time_ms, vec![Command::CorrectDate(correction)])?;
-        self.time.alarms.fetch_add(1, Ordering::Relaxed);
+        if self.time.read().correction.is_some() {
+            self.commit(vec![Command::Tick])?;
+        }
         Ok(self.time.read().log_time_ms)
     }
 
@@ -134,64 +296,10 @@ impl Committer {
         }
     }
 
-    fn commit_at(&self, mut now_ms: u64, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
-        let command_count = commands.len();
-        if command_count == 0 {
-            return Ok(Vec::new());
-        }
-        // The caller may hold the descriptors itself, so it must not wait for one.
-        if self.log.is_short_of_descriptors() {
-            return Err(StoreError::Refused { status: crate::CommandStatus::Overloaded });
-        }
-        let mut queue = self.queue.lock();
-        let call = queue.next_call;
-        queue.next_call += 1;
-        queue.commands.extend(commands.into_iter().map(|command| (call, command)));
-        let replies = loop {
-            if let Some(result) = queue.take_result(call, command_count) {
-                break result?;
-            }
-            if queue.is_closed {
-                queue.results.remove(&call);
-                return Err(StoreError::Closed);
-            }
-            if queue.has_leader {
-                self.entry_done.wait(&mut queue);
-                now_ms = self.time.read().log_time_ms;
-                continue;
-            }
-            queue.has_leader = true;
-            let batch = queue.take_batch(now_ms);
-            drop(queue);
-            let applied = self.append_and_apply(&batch);
-            queue = self.queue.lock();
-            queue.has_leader = false;
-            let distributed = queue.distribute_replies(&batch, applied);
-            self.entry_done.notify_all();
-            distributed?;
-        };
-        drop(queue);
-        if self.is_check_due() {
-            self.checkpointer.checkpoint_if_due();
-        }
-        Ok(replies)
-    }
-
-    fn append_and_apply(&self, batch: &CommandBatch) -> Result<Vec<Reply>, StoreError> {
-        let (log_id, payload) = (batch.log_id, EntryPayload::Commands(batch.payload.clone()));
-        if let Some(tail) = &self.tail {
-            tail.lock().append(&self.log, log_id, &batch.payload)?;
-            self.unchecked_bytes.fetch_add(batch.payload.len(), Ordering::Relaxed);
-        } else {
-            let entry = Record::Entry { group: GROUP, log_id, payload: payload.clone() };
-            self.log.append_wait(vec![entry, Record::Committed { group: GROUP, log_id }])?;
-        }
-        Ok(self.shard.apply(log_id, &payload)?)
-    }
-
     /// Whether to look at the length of the log and at the free space. Beside a sync that costs little.
     fn is_check_due(&self) -> bool {
-        self.tail.is_none() || self.unchecked_bytes.load(Ordering::Relaxed) >= SPACE_CHECK_BYTES
+        self.mode != CommitMode::Mapped
+            || self.unchecked_bytes.load(Ordering::Relaxed) >= SPACE_CHECK_BYTES
     }
 
     /// Makes the next call measure the free space, which other programs use too.
@@ -199,18 +307,22 @@ impl Committer {
         self.unchecked_bytes.store(SPACE_CHECK_BYTES, Ordering::Relaxed);
     }
 
-    /// See [`MappedTail::wipe`].
-    pub(super) fn wipe_tail(&self) -> bool {
-        self.tail.as_ref().is_none_or(|tail| tail.lock().wipe(&self.log))
-    }
-
     /// See [`StoreCheckpointer::check_space`].
     pub(super) fn check_space(&self) -> Result<(), AppendError> {
         if self.is_check_due() {
+            if self.mode == CommitMode::Mapped {
+                self.checkpointer.checkpoint_if_due();
+            }
             self.checkpointer.check_space()?;
             self.unchecked_bytes.store(0, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Waits until all earlier writes survive a power cut.
+    pub(super) fn sync(&self) -> Result<(), AppendError> {
+        self.shard.close_open_entry();
+        if self.mode == CommitMode::ReadOnly { Ok(()) } else { self.log.flush() }
     }
 
     /// Commits a `Tick` if something is due to expire, because only new entries advance log time. That
@@ -228,73 +340,42 @@ impl Committer {
     }
 }
 
-impl CommandQueue {
-    /// Takes the commands for one entry: at least one, because every command fits into an entry.
-    fn take_batch(&mut self, now_ms: u64) -> CommandBatch {
-        let first_len = self.commands.front().map_or(0, |(_, command)| command.encoded_len());
-        let mut builder = EntryBuilder::with_capacity(now_ms, ENTRY_HEAD_BYTES + first_len);
-        let mut calls = Vec::new();
-        while let Some((call, command)) = self.commands.front() {
-            match builder.push(command) {
-                Ok(()) => calls.push(*call),
-                Err(PushError::Full) => break,
-                Err(PushError::Refused(_)) => debug_assert!(false, "the caller checks commands"),
-            }
-            self.commands.pop_front();
+/// Takes the commands for one entry: at least one, because every command fits into an entry. `counts`
+/// gets the number of commands of each call.
+fn take_entry(
+    now_ms: u64,
+    calls: &mut VecDeque<QueuedCall>,
+    counts: &mut Vec<usize>,
+    log: &Log,
+) -> Bytes {
+    let first = calls.front().and_then(|call| call.commands.as_slice().first());
+    let capacity = ENTRY_HEAD_BYTES + first.map_or(0, Command::encoded_len);
+    let mut builder = EntryBuilder::with_capacity(now_ms, capacity);
+    for call in calls {
+        let count =
+            call.commands.as_slice().iter().take_while(|it| builder.push(it).is_ok()).count();
+        if call.commands.by_ref().take(count).fold(false, |any, it| any | is_read_later(&it)) {
+            log.keep_recent_entries();
         }
-        let previous = self.last_log_id;
-        let index = previous.map_or(1, |last| last.index.saturating_add(1));
-        let log_id = LogId::new(TERM, index);
-        self.last_log_id = Some(log_id);
-        CommandBatch { log_id, previous, payload: builder.finish(), calls }
-    }
-
-    /// Removes and returns the result of a call, if the call is complete.
-    fn take_result(
-        &mut self,
-        call: u64,
-        command_count: usize,
-    ) -> Option<Result<Vec<Reply>, StoreError>> {
-        let is_complete = |r: &&CallResult| r.refusal.is_some() || r.replies.len() == command_count;
-        self.results.get(&call).filter(is_complete)?;
-        let CallResult { replies, refusal } = self.results.remove(&call)?;
-        match refusal {
-            Some(error) if replies.is_empty() => Some(Err(error.into())),
-            _ => Some(Ok(replies)),
+        counts.extend((count > 0).then_some(count));
+        if call.commands.len() > 0 {
+            break;
         }
     }
+    builder.finish()
+}
 
-    /// Hands an entry's result to each call that has commands in the entry. If the entry may or may
-    /// not be durable, closes the queue and returns the error.
-    fn distribute_replies(
-        &mut self,
-        batch: &CommandBatch,
-        applied: Result<Vec<Reply>, StoreError>,
-    ) -> Result<(), StoreError> {
-        match applied {
-            Ok(replies) => {
-                for (call, reply) in batch.calls.iter().zip(replies) {
-                    self.results.entry(*call).or_default().replies.push(reply);
-                }
-                Ok(())
-            }
-            Err(StoreError::Append(error)) if has_left_log_unchanged(&error) => {
-                // Nothing was appended, so the next entry reuses this log id.
-                self.last_log_id = batch.previous;
-                for call in &batch.calls {
-                    self.results.entry(*call).or_default().refusal = Some(error.clone());
-                }
-                let results = &self.results;
-                let is_refused =
-                    |call: &u64| results.get(call).is_some_and(|r| r.refusal.is_some());
-                self.commands.retain(|(call, _)| !is_refused(call));
-                Ok(())
-            }
-            Err(error) => {
-                self.is_closed = true;
-                Err(error)
-            }
-        }
+/// True for a message and for a large value, which are read from the log.
+fn is_read_later(command: &Command) -> bool {
+    matches!(command, Command::Enqueue(_))
+        || command.value_writes().iter().any(|write| write.large_value().is_some())
+}
+
+/// The error for the further calls of a failed entry.
+fn share(error: &StoreError) -> StoreError {
+    match error {
+        StoreError::Append(error) => error.clone().into(),
+        _ => StoreError::Closed,
     }
 }
 

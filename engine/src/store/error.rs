@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::{
     ApplyError, CheckpointError, CommandStatus, FetchError, ImportError, ShardOpenError,
     ValueLimitError,
-    limits::{USER_VALUES_MAX, WATCH_CHANGES_MAX},
+    limits::{BATCH_WRITES_MAX, USER_VALUES_MAX, WATCH_CHANGES_MAX},
     log::{AppendError, LogOpenError},
 };
 
@@ -66,7 +66,7 @@ pub enum StoreError {
     Closed,
 }
 
-/// Why a call on values has failed. Except with `Store`, nothing has changed.
+/// Why a call on values has failed. Except with `Store` and `Cluster`, nothing has changed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ValueError {
@@ -104,6 +104,38 @@ pub enum ValueError {
         "the watch has ended: {WATCH_CHANGES_MAX} changes were unread, or the store was closed"
     )]
     WatchEnded,
+    /// The batch exceeds its limit.
+    #[error("the batch has {count} writes: the limit is {BATCH_WRITES_MAX}")]
+    TooManyWrites {
+        /// Its writes and conditions.
+        count: usize,
+    },
+    /// In a replicated store, only the values of one key or of one user are always in one shard.
+    #[error("the batch has several keys without a common user: select one with `of_user`")]
+    ScatteredBatch,
+    /// The value is not the JSON of the requested type.
+    #[error("the value is not the JSON of a `{expected}`: see its line {line}, column {column}")]
+    WrongType {
+        /// The name of the type.
+        expected: &'static str,
+        /// Where decoding has stopped, from 1.
+        line: usize,
+        /// From 1.
+        column: usize,
+    },
+    /// The value has no form in JSON, such as a map whose keys are lists.
+    #[error("the value cannot be encoded as JSON: {reason}")]
+    NotEncodable {
+        /// The message of the encoder.
+        reason: String,
+    },
+    /// See [`Store::open_read_only`](crate::Store::open_read_only).
+    #[error("the store was opened read-only: open it with `Store::open` to write")]
+    ReadOnly,
+    /// A replicated store has given no answer, for example without a majority of its nodes. A write may
+    /// have taken effect.
+    #[error(transparent)]
+    Cluster(Box<dyn std::error::Error + Send + Sync>),
     /// The disk is full or has failed.
     #[error(transparent)]
     Store(#[from] StoreError),

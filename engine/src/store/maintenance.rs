@@ -1,23 +1,55 @@
 //! What operators do with the servers, for an embedded store.
 
 use std::{
-    io::{Read, Seek, Write},
+    io::{self, Read, Seek, Write},
     path::Path,
 };
 
 use bytes::Bytes;
 
 use super::{
-    Options, Store, StoreError, StoreOpenError, StoreRestoreError, open_shard, refused_error,
+    GROUP, Options, Store, StoreError, StoreOpenError, StoreRestoreError, committer::CommitMode,
+    open::open_shard, refused_error,
 };
 use crate::{
     Command, CommandStatus, Erase, EraseReply, ExportError, ExportHeader, ImportError, Position,
-    Reply, Restoration, Shard, Sweep, hold_data_dir,
+    Reply, Restoration, Shard, Sweep,
+    fs::OpenMode,
+    hold_data_dir,
     limits::SWEEP_SESSIONS_MAX,
     log::{AppendError, Space},
 };
 
+/// What a store holds and takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreUsage {
+    /// The values of all namespaces and users. An expired value counts until its memory is freed.
+    pub keys: u64,
+    /// An estimate of the memory that the values and their indexes take.
+    pub memory_bytes: u64,
+    /// The size of the store's files.
+    pub disk_bytes: u64,
+}
+
 impl Store {
+    /// Counts keys, memory and disk space. It reads the sizes of the files.
+    pub fn usage(&self) -> io::Result<StoreUsage> {
+        let folders = ["checkpoints".to_owned(), format!("bodies/{GROUP}"), format!("ids/{GROUP}")];
+        let mut disk_bytes = 0;
+        for dir in folders.iter().map(|it| self.dir.join(it)).chain([self.dir.clone()]) {
+            for name in self.files.list(&dir)? {
+                match self.files.open(&dir.join(name), OpenMode::Read) {
+                    // A checkpoint may have removed the file meanwhile.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    file => disk_bytes += file?.size()?,
+                }
+            }
+        }
+        let stats = self.value_stats();
+        Ok(StoreUsage { keys: stats.values, memory_bytes: stats.memory_bytes, disk_bytes })
+    }
+
     /// Ends all sessions of a gateway, for example after its crash. Returns their number.
     pub fn end_gateway_sessions(&self, gateway: u32) -> Result<u64, StoreError> {
         let (mut ended, mut next_cursor) = (0, Some(0));
@@ -56,6 +88,7 @@ impl Store {
     /// # Errors
     /// [`AppendError::DiskFull`] if the disk has no room for the copies of the remaining data.
     pub fn compact(&self) -> Result<(), StoreError> {
+        self.check_writable()?;
         if self.upkeep.compact()? {
             return Ok(());
         }
@@ -69,7 +102,9 @@ impl Store {
     /// and compacts if that is due. A store with [`WriterMode::Stepped`](crate::log::WriterMode)
     /// has no such thread.
     pub fn step_upkeep(&self) {
-        self.upkeep.run_round(|| false);
+        if self.check_writable().is_ok() {
+            self.upkeep.run_round(|| false);
+        }
     }
 
     /// Writes the whole store as of one moment, while other threads continue to use it.
@@ -95,7 +130,7 @@ impl Store {
         let held = hold_data_dir(&options.files, dir.as_ref());
         let (files, dir) = held.map_err(StoreOpenError::from)?;
         let options = Options { files, ..options };
-        let (log, shard) = open_shard(&dir, &options)?;
+        let (log, shard) = open_shard(&dir, &options, CommitMode::Synced)?;
         if shard.applied().is_some() {
             return Err(StoreRestoreError::NotEmpty(dir));
         }

@@ -1,19 +1,12 @@
 //! What an embedded store does without being called. Once a second it frees expired data, checks
 //! its files, and compacts if that is due.
 
-use std::{
-    io,
-    sync::{
-        Arc,
-        mpsc::{self, RecvTimeoutError, Sender},
-    },
-    thread::{self, JoinHandle},
-};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::{Options, committer::Committer};
-use crate::{CheckpointError, CompactionSchedule, Shard, limits::UPKEEP_INTERVAL};
+use crate::{CheckpointError, CompactionSchedule, Shard};
 
 #[derive(Debug)]
 pub(super) struct StoreUpkeep {
@@ -67,34 +60,9 @@ impl StoreUpkeep {
     fn compact_once(&self) -> Result<bool, CheckpointError> {
         let Committer { log, checkpointer, .. } = &*self.committer;
         // With mapped durability, the log's queue may still have data that is deleted by now.
-        let is_renewing = log.flush().is_ok() && log.begin_renewal();
+        let is_renewing = self.committer.sync().is_ok() && log.begin_renewal();
         let compacted = self.shard.compact();
         checkpointer.update_reserve();
-        Ok(compacted? && is_renewing && self.committer.wipe_tail() && log.finish_renewal())
-    }
-}
-
-/// Runs the rounds. Dropping it waits for a running round, because that keeps the directory locked.
-#[derive(Debug)]
-pub(super) struct UpkeepThread(Option<(Sender<()>, JoinHandle<()>)>);
-
-impl UpkeepThread {
-    pub(super) fn start(upkeep: Arc<StoreUpkeep>) -> io::Result<Self> {
-        let (stop, stopped) = mpsc::channel();
-        let thread = thread::Builder::new().name("store-upkeep".into()).spawn(move || {
-            while stopped.recv_timeout(UPKEEP_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                upkeep.run_round(|| stopped.try_recv() != Err(mpsc::TryRecvError::Empty));
-            }
-        })?;
-        Ok(Self(Some((stop, thread))))
-    }
-}
-
-impl Drop for UpkeepThread {
-    fn drop(&mut self) {
-        if let Some((stop, thread)) = self.0.take() {
-            drop(stop);
-            drop(thread.join());
-        }
+        Ok(compacted? && is_renewing && self.shard.wipe_mapped_tail() && log.finish_renewal())
     }
 }

@@ -1,28 +1,28 @@
 //! Keys and values in an embedded store.
 
 use std::{
-    sync::{
-        Arc, Weak,
-        atomic::Ordering,
-        mpsc::{self, Receiver, RecvTimeoutError},
-    },
+    ops::{Bound, RangeBounds},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
-use bytes::Bytes;
-
-use super::{Store, ValueError, committer::Committer, refused_error};
+use super::{
+    Batch, Store, ValueError, ValueIter, ValueWatch,
+    batch::CLEARED_PER_BATCH,
+    committer::CommitMode,
+    refused_error,
+    scope::{ValueScope, allow_conflict},
+};
 use crate::{
-    Command, Expiry, Reply, StoreError, Value, ValueChange, ValueInfo, ValueKey, ValueLimitError,
-    ValueOperation, ValueOutcome, ValueReply, ValueStats, ValueSubscription, WriteValue,
-    limits::{VALUE_PAGE_MAX, WATCH_CHANGES_MAX, WATCH_EXPIRY_INTERVAL},
+    Command, Expiry, Reply, StoreError, Value, ValueInfo, ValueOperation, ValueReply, ValueStats,
+    WriteValue, state::ScanDirection, value::NameRange,
 };
 
 impl Store {
     /// The values of the default namespace, with all operations.
     #[must_use]
     pub fn values(&self) -> Values<'_> {
-        Values { store: self, user: None, namespace: &[] }
+        Values { store: self, scope: ValueScope::default() }
     }
 
     /// See [`Values::get`].
@@ -55,6 +55,30 @@ impl Store {
     pub fn value_stats(&self) -> ValueStats {
         self.shard.value_stats()
     }
+
+    /// False if the value has expired, or if the date has to be corrected first.
+    #[inline]
+    pub(super) fn is_live(&self, info: &ValueInfo) -> bool {
+        info.expires_at_log_time_ms().is_none_or(|at_ms| {
+            let reading = self.committer.time.read();
+            at_ms > reading.log_time_ms && reading.correction.is_none()
+        })
+    }
+
+    /// Puts a command under the memory limit, and returns that limit too.
+    pub(super) fn prepare_write(&self, mut command: Command) -> Result<(Command, u64), ValueError> {
+        if self.committer.mode == CommitMode::ReadOnly {
+            return Err(ValueError::ReadOnly);
+        }
+        let bytes_max = self.value_memory_bytes_max.load(Ordering::Relaxed);
+        command.value_writes_mut().iter_mut().for_each(|it| it.memory_bytes_max = bytes_max);
+        Ok((command, bytes_max))
+    }
+}
+
+pub(super) fn check_reply(reply: Reply, memory_bytes_max: u64) -> Result<ValueReply, ValueError> {
+    let Reply::Value(reply) = reply else { return Err(refused_error(&reply).into()) };
+    ValueError::check_outcome(reply.outcome, reply.version, memory_bytes_max).map(|()| reply)
 }
 
 /// The values of one namespace: those of one user, or those that belong to no user.
@@ -68,42 +92,50 @@ impl Store {
 /// let logins = store.values().in_namespace("logins").of_user("alice");
 /// logins.put("phone", "…", Duration::from_secs(3600))?;
 /// logins.put("laptop", "…", None)?;
-/// assert_eq!(logins.scan("", None, 10)?[0].info().key(), b"laptop");
+/// assert_eq!(logins.iter().next().transpose()?.unwrap().key(), b"laptop");
 /// assert_eq!(logins.delete_all()?, 2); // log out everywhere
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct Values<'a> {
-    store: &'a Store,
-    user: Option<&'a [u8]>,
-    namespace: &'a [u8],
+    pub(super) store: &'a Store,
+    pub(super) scope: ValueScope<'a>,
 }
 
 impl<'a> Values<'a> {
     /// Selects a namespace of up to 64 bytes. The default one is empty.
     #[must_use]
     pub fn in_namespace(self, namespace: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
-        Self { namespace: namespace.as_ref(), ..self }
+        Self { scope: ValueScope { namespace: namespace.as_ref(), ..self.scope }, ..self }
     }
 
     /// Selects the values of a user. [`Store::erase`] removes them too.
     #[must_use]
     pub fn of_user(self, user: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
-        Self { user: Some(user.as_ref()), ..self }
+        Self { scope: ValueScope { user: Some(user.as_ref()), ..self.scope }, ..self }
     }
 
     /// Reads a value that has not expired. One of up to 4 KiB comes from memory, without a lock.
     pub fn get(self, key: impl AsRef<[u8]>) -> Result<Option<Value>, ValueError> {
-        match self.find(key.as_ref())? {
-            Some(info) if self.is_live(&info) => self.load(info),
-            Some(_) => {
-                self.store.committer.record_time();
-                let now_ms = self.read_time();
-                let found = self.find(key.as_ref())?.filter(|it| it.0.expires_at_ms() > now_ms);
-                found.map_or(Ok(None), |info| self.load(info))
-            }
-            None => Ok(None),
-        }
+        self.read(key.as_ref())
+    }
+
+    /// Reads a value, and lets it live for `ttl` from now on: a lifetime that slides with each read.
+    ///
+    /// It never shortens a lifetime. It writes only if that adds more than a hundredth of `ttl` or more
+    /// than a second, so most reads need no sync.
+    pub fn get_sliding(
+        self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<Value>, ValueError> {
+        let Some(value) = self.read(key.as_ref())? else { return Ok(None) };
+        let now_ms = self.store.committer.time.read().log_time_ms;
+        let Some(renewal) = self.scope.renew(value.info(), ttl, Some(now_ms))? else {
+            return Ok(Some(value));
+        };
+        allow_conflict(self.write(renewal))?;
+        self.read(key.as_ref())
     }
 
     /// Creates or replaces a value, and returns its version.
@@ -113,7 +145,7 @@ impl<'a> Values<'a> {
         value: impl AsRef<[u8]>,
         expiry: impl Into<Expiry>,
     ) -> Result<u64, ValueError> {
-        Ok(self.write(key.as_ref(), build_put(value.as_ref())?, expiry.into(), None)?.version)
+        Ok(self.write(self.scope.put(key.as_ref(), value.as_ref(), expiry.into(), None)?)?.version)
     }
 
     /// Like [`Self::put`], but fails with [`ValueError::Conflict`] if the key has a value.
@@ -135,25 +167,81 @@ impl<'a> Values<'a> {
         value: impl AsRef<[u8]>,
         expiry: impl Into<Expiry>,
     ) -> Result<u64, ValueError> {
-        let put = build_put(value.as_ref())?;
-        Ok(self.write(key.as_ref(), put, expiry.into(), Some(version))?.version)
+        let put = self.scope.put(key.as_ref(), value.as_ref(), expiry.into(), Some(version))?;
+        Ok(self.write(put)?.version)
+    }
+
+    /// Replaces a value by what `change` makes of it, and returns that. `None` stands for no value.
+    ///
+    /// If another write comes between, `change` is called again with the newer value. No lock is held
+    /// meanwhile. Pass [`Expiry::Keep`] to leave the lifetime as it is.
+    pub fn update<V: AsRef<[u8]>>(
+        self,
+        key: impl AsRef<[u8]>,
+        expiry: impl Into<Expiry>,
+        mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
+    ) -> Result<Option<V>, ValueError> {
+        self.try_update(key.as_ref(), expiry.into(), |old| Ok(change(old.map(|it| &**it))))
+    }
+
+    pub(super) fn try_update<V: AsRef<[u8]>>(
+        self,
+        key: &[u8],
+        expiry: Expiry,
+        mut change: impl FnMut(Option<&Value>) -> Result<Option<V>, ValueError>,
+    ) -> Result<Option<V>, ValueError> {
+        loop {
+            let old = self.read(key)?;
+            let (version, new) = (old.as_ref().map_or(0, Value::version), change(old.as_ref())?);
+            let write = self.scope.replace(key, version, new.as_ref().map(V::as_ref), expiry)?;
+            if allow_conflict(self.write(write))?.is_some() {
+                return Ok(new);
+            }
+        }
+    }
+
+    /// Makes all writes of a batch, or none. A read that sees one of them is followed only by reads that
+    /// see all. Returns the version that the written values have.
+    pub fn apply(self, batch: &Batch) -> Result<u64, ValueError> {
+        let Some(batch) = batch.build(self.scope)? else { return Ok(0) };
+        Ok(self.commit(Command::WriteBatch(batch))?.version)
     }
 
     /// Removes a value. Returns whether there was one.
     pub fn delete(self, key: impl AsRef<[u8]>) -> Result<bool, ValueError> {
-        let reply = self.write(key.as_ref(), ValueOperation::Delete, Expiry::Keep, None)?;
-        Ok(reply.outcome == ValueOutcome::Applied)
+        Ok(self.write(self.scope.delete(key.as_ref(), None)?)?.is_applied())
     }
 
     /// Removes a value, or fails with [`ValueError::Conflict`] unless it has this version.
     pub fn delete_if_version(self, key: impl AsRef<[u8]>, version: u64) -> Result<(), ValueError> {
-        self.write(key.as_ref(), ValueOperation::Delete, Expiry::Keep, Some(version)).map(drop)
+        self.write(self.scope.delete(key.as_ref(), Some(version))?).map(drop)
     }
 
     /// Removes the user's values in this namespace in one step, and returns their number.
     pub fn delete_all(self) -> Result<u64, ValueError> {
-        self.user.ok_or(ValueError::NoUser)?;
-        Ok(self.write(&[], ValueOperation::DeleteAll, Expiry::Keep, None)?.number.unsigned_abs())
+        Ok(self.write(self.scope.delete_all()?)?.number.unsigned_abs())
+    }
+
+    /// Removes the values of this namespace, and returns their number. With a user, that is
+    /// [`Self::delete_all`]. Without one, it leaves the values of all users, and takes many steps, so
+    /// that other calls go on. If it fails, call it again.
+    pub fn clear(self) -> Result<u64, ValueError> {
+        if self.scope.user.is_some() {
+            return self.delete_all();
+        }
+        let (mut keys, mut count) = (self.iter(), 0);
+        loop {
+            let mut batch = Batch::new();
+            for _ in 0..CLEARED_PER_BATCH {
+                let Some(info) = keys.next_info(ScanDirection::Forward)? else { break };
+                count += u64::from(self.store.is_live(&info));
+                batch.delete(info.key());
+            }
+            if batch.is_empty() {
+                return Ok(count);
+            }
+            self.apply(&batch)?;
+        }
     }
 
     /// Gives a value a new expiry, and keeps its version. Returns whether there is such a value.
@@ -162,8 +250,8 @@ impl<'a> Values<'a> {
         key: impl AsRef<[u8]>,
         expiry: impl Into<Expiry>,
     ) -> Result<bool, ValueError> {
-        let reply = self.write(key.as_ref(), ValueOperation::Touch, expiry.into(), None)?;
-        Ok(reply.outcome == ValueOutcome::Applied)
+        let touch = self.scope.write(key.as_ref(), ValueOperation::Touch, expiry.into(), None)?;
+        Ok(self.write(touch)?.is_applied())
     }
 
     /// Adds to a decimal number, and returns the sum. A missing value counts as 0, and gets
@@ -174,7 +262,46 @@ impl<'a> Values<'a> {
         by: i64,
         expiry: impl Into<Expiry>,
     ) -> Result<i64, ValueError> {
-        Ok(self.write(key.as_ref(), ValueOperation::Increment(by), expiry.into(), None)?.number)
+        let add =
+            self.scope.write(key.as_ref(), ValueOperation::Increment(by), expiry.into(), None)?;
+        Ok(self.write(add)?.number)
+    }
+
+    /// The number of values. An expired value counts until its memory is freed, for a second or two.
+    pub fn count(self) -> Result<u64, ValueError> {
+        Ok(self.store.shard.count_values(&self.scope.key(&[])?))
+    }
+
+    /// Iterates over all values, in the byte order of their keys.
+    pub fn iter(self) -> ValueIter<'a> {
+        self.prefix([])
+    }
+
+    /// Iterates over the values whose keys begin with `prefix`.
+    pub fn prefix(self, prefix: impl AsRef<[u8]>) -> ValueIter<'a> {
+        let prefix = self.scope.key(prefix.as_ref());
+        ValueIter::new(self, prefix.map(|it| NameRange::with_prefix(it.name())))
+    }
+
+    /// Iterates over the values whose keys are in a range, such as `"a".."c"` or `"k7"..`.
+    pub fn range<K: AsRef<[u8]>>(self, keys: impl RangeBounds<K>) -> ValueIter<'a> {
+        let bounds = [keys.start_bound(), keys.end_bound()].map(|it| it.map(K::as_ref));
+        ValueIter::new(self, self.build_range(bounds))
+    }
+
+    fn build_range(self, [start, end]: [Bound<&[u8]>; 2]) -> Result<NameRange, ValueError> {
+        let mut range = NameRange::with_prefix(self.scope.key(&[])?.name());
+        match start {
+            Bound::Included(key) => range.start = self.scope.key(key)?,
+            Bound::Excluded(key) => range.start_after(self.scope.key(key)?.name()),
+            Bound::Unbounded => {}
+        }
+        match end {
+            Bound::Included(key) => range.end_after(self.scope.key(key)?.name()),
+            Bound::Excluded(key) => range.end = Some(self.scope.key(key)?),
+            Bound::Unbounded => {}
+        }
+        Ok(range)
     }
 
     /// Returns `max` values whose keys have `prefix`, in byte order, or fewer at the end. For the
@@ -185,143 +312,46 @@ impl<'a> Values<'a> {
         after: Option<&[u8]>,
         max: usize,
     ) -> Result<Vec<Value>, ValueError> {
-        let prefix = self.key(prefix.as_ref())?;
-        let mut after = after.map(|key| self.key(key)).transpose()?;
-        let (mut values, mut more, mut page_max) = (Vec::new(), true, max);
-        while more && values.len() < max {
-            let page = self.store.shard.scan_values(&prefix, after.as_ref(), page_max);
-            (after, more) = (page.values.last().map(|it| it.0.key()), page.more);
-            let (now_ms, logged_ms) = (self.read_time(), self.store.shard.log_time_ms());
-            if page
-                .values
-                .iter()
-                .any(|it| (logged_ms.saturating_add(1)..=now_ms).contains(&it.0.expires_at_ms()))
-            {
-                self.store.committer.record_time();
-            }
-            for info in page.values.into_iter().filter(|it| it.0.expires_at_ms() > now_ms) {
-                if values.len() < max {
-                    values.extend(self.load(info)?);
-                }
-            }
-            // Many more may have expired.
-            page_max = VALUE_PAGE_MAX;
-        }
-        Ok(values)
+        let after = after.map(|key| self.scope.key(key)).transpose()?;
+        let range = NameRange::of_page(&self.scope.key(prefix.as_ref())?, after.as_ref());
+        ValueIter::new(self, Ok(range)).take(max).collect()
     }
 
     /// Follows all later changes of the values whose keys have `prefix`.
     pub fn watch(self, prefix: impl AsRef<[u8]>) -> Result<ValueWatch, ValueError> {
-        Ok(ValueWatch::start(self.store, self.key(prefix.as_ref())?))
+        Ok(ValueWatch::start(self.store, self.scope.key(prefix.as_ref())?))
     }
 
-    fn key(self, key: &[u8]) -> Result<ValueKey, ValueError> {
-        if self.user.is_some_and(<[u8]>::is_empty) {
-            return Err(ValueError::NoUser);
-        }
-        Ok(ValueKey::new(self.user.unwrap_or_default(), self.namespace, key)?)
+    fn read(self, key: &[u8]) -> Result<Option<Value>, ValueError> {
+        let found = self.store.shard.find_value(&self.scope.key(key)?);
+        found.map_or(Ok(None), |info| self.load_if_live(info))
     }
 
-    pub(super) fn find(self, key: &[u8]) -> Result<Option<ValueInfo>, ValueError> {
-        Ok(self.store.shard.find_value(&self.key(key)?))
-    }
-
-    /// False if the value has expired, or if the date has to be corrected first.
-    pub(super) fn is_live(self, info: &ValueInfo) -> bool {
-        info.expires_at_log_time_ms().is_none_or(|at_ms| {
-            let reading = self.store.committer.time.read();
-            at_ms > reading.log_time_ms && reading.correction.is_none()
-        })
-    }
-
-    /// The current log time, also while the store refuses writes.
-    fn read_time(self) -> u64 {
-        let committer = &self.store.committer;
-        committer.correct_date().unwrap_or_else(|_| committer.time.read().log_time_ms)
-    }
-
-    pub(super) fn load(self, info: ValueInfo) -> Result<Option<Value>, ValueError> {
-        match info.into_small_value() {
-            Ok(value) => Ok(Some(value)),
+    #[inline]
+    pub(super) fn load_if_live(self, info: ValueInfo) -> Result<Option<Value>, ValueError> {
+        let live = if self.store.is_live(&info) { Some(info) } else { self.find_again(&info) };
+        match live.map(ValueInfo::into_small_value).transpose() {
+            Ok(value) => Ok(value),
             Err(info) => Ok(self.store.shard.load_value(info).map_err(StoreError::from)?),
         }
     }
 
-    fn write(
-        self,
-        key: &[u8],
-        operation: ValueOperation,
-        expiry: Expiry,
-        if_version: Option<u64>,
-    ) -> Result<ValueReply, ValueError> {
-        let memory_bytes_max = self.store.value_memory_bytes_max.load(Ordering::Relaxed);
-        let write = WriteValue::new(self.key(key)?, operation, expiry);
-        if write.stores_data() {
-            self.store.check_space()?;
-        }
-        let command = Command::WriteValue(WriteValue { if_version, memory_bytes_max, ..write });
-        let reply = match self.store.commit_one(command)? {
-            Reply::Value(reply) => reply,
-            other => return Err(refused_error(&other).into()),
-        };
-        Err(match reply.outcome {
-            ValueOutcome::Applied | ValueOutcome::NotFound => return Ok(reply),
-            ValueOutcome::ConditionFailed | ValueOutcome::Superseded => {
-                ValueError::Conflict { version: reply.version }
-            }
-            ValueOutcome::NotAnInteger => ValueError::NotAnInteger,
-            ValueOutcome::Overflow => ValueError::Overflow,
-            ValueOutcome::MemoryFull => ValueError::MemoryFull { bytes_max: memory_bytes_max },
-            ValueOutcome::UserFull => ValueError::UserFull,
-        })
-    }
-}
-
-fn build_put(value: &[u8]) -> Result<ValueOperation, ValueLimitError> {
-    ValueLimitError::check_data(value)?;
-    Ok(ValueOperation::Put(Bytes::copy_from_slice(value)))
-}
-
-/// The changes under a prefix, in the order of the writes. It does not keep its store open.
-#[derive(Debug)]
-pub struct ValueWatch {
-    changes: Receiver<(ValueChange, ValueInfo)>,
-    committer: Weak<Committer>,
-    _subscription: ValueSubscription,
-}
-
-impl ValueWatch {
-    pub(super) fn start(store: &Store, prefix: ValueKey) -> Self {
-        let (sender, changes) = mpsc::sync_channel(WATCH_CHANGES_MAX);
-        let send = move |change, info| sender.try_send((change, info)).is_ok();
-        let _subscription = store.shard.watch_values(prefix, send);
-        Self { changes, committer: Arc::downgrade(&store.committer), _subscription }
+    /// Lets the log pass the expiry of a value. A touch may have come before that.
+    #[cold]
+    fn find_again(self, expired: &ValueInfo) -> Option<ValueInfo> {
+        let (Store { shard, committer, .. }, key) = (self.store, expired.0.key());
+        shard.find_value(&key)?;
+        committer.record_time();
+        let now_ms = committer.time.read().log_time_ms;
+        shard.find_value(&key).filter(|it| it.0.expires_at_ms() > now_ms)
     }
 
-    /// Waits for the next change. Returns `None` after `timeout`.
-    ///
-    /// # Errors
-    /// [`ValueError::WatchEnded`] after the last change that the watch could keep.
-    pub fn wait(
-        &self,
-        mut timeout: Duration,
-    ) -> Result<Option<(ValueChange, ValueInfo)>, ValueError> {
-        loop {
-            if let Ok(change) = self.changes.try_recv() {
-                return Ok(Some(change));
-            }
-            // Only log entries remove expired values, and an idle store writes none.
-            if let Some(committer) = self.committer.upgrade() {
-                committer.tick_if_due()?;
-            }
-            let pause = timeout.min(WATCH_EXPIRY_INTERVAL);
-            timeout -= pause;
-            match self.changes.recv_timeout(pause) {
-                Ok(change) => return Ok(Some(change)),
-                Err(RecvTimeoutError::Disconnected) => return Err(ValueError::WatchEnded),
-                Err(RecvTimeoutError::Timeout) if timeout.is_zero() => return Ok(None),
-                Err(RecvTimeoutError::Timeout) => {}
-            }
-        }
+    fn write(self, write: WriteValue) -> Result<ValueReply, ValueError> {
+        self.commit(Command::WriteValue(write))
+    }
+
+    fn commit(self, command: Command) -> Result<ValueReply, ValueError> {
+        let (command, memory_bytes_max) = self.store.prepare_write(command)?;
+        check_reply(self.store.committer.write(command)?, memory_bytes_max)
     }
 }

@@ -1,7 +1,7 @@
 //! The full name of a value: user length u8, user, namespace length u8, namespace, key. So the values
 //! of a user and those of a namespace are neighbours in byte order.
 
-use std::borrow::Borrow;
+use std::{borrow::Borrow, fmt};
 
 use bytes::BytesMut;
 use smallvec::SmallVec;
@@ -20,12 +20,12 @@ const REPLY_MARK: u8 = u8::MAX;
 /// A name of up to this length needs no allocation.
 const INLINE_BYTES: usize = 40;
 
-/// A user, a namespace, a key or a value is too long.
+/// A user, a namespace, a key, a value or a batch is too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("{what} has {length} bytes: the limit is {max}")]
 #[non_exhaustive]
 pub struct ValueLimitError {
-    /// `user`, `namespace`, `key` or `value`.
+    /// `user`, `namespace`, `key`, `value` or `batch`.
     pub what: &'static str,
     /// In bytes.
     pub length: usize,
@@ -34,8 +34,12 @@ pub struct ValueLimitError {
 }
 
 impl ValueLimitError {
+    pub(crate) fn check_length(what: &'static str, length: usize, max: usize) -> Result<(), Self> {
+        if length <= max { Ok(()) } else { Err(Self { what, length, max }) }
+    }
+
     fn check(what: &'static str, bytes: &[u8], max: usize) -> Result<(), Self> {
-        if bytes.len() <= max { Ok(()) } else { Err(Self { what, length: bytes.len(), max }) }
+        Self::check_length(what, bytes.len(), max)
     }
 
     pub(crate) fn check_data(data: &[u8]) -> Result<(), Self> {
@@ -44,8 +48,17 @@ impl ValueLimitError {
 }
 
 /// Names a value, or all values whose keys have a prefix.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ValueKey(SmallVec<[u8; INLINE_BYTES]>);
+
+/// Does not print the key, which is often a secret.
+impl fmt::Debug for ValueKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (user, namespace, key) = self.parts();
+        let (user, namespace) = (user.escape_ascii(), namespace.escape_ascii());
+        write!(f, "ValueKey(\"{user}\", \"{namespace}\", {} bytes)", key.len())
+    }
+}
 
 impl ValueKey {
     /// Each part may be empty. With an empty `user`, the value belongs to no user.
@@ -85,6 +98,13 @@ impl ValueKey {
         Self::join(&[&[user.len() as u8], user])
     }
 
+    /// The user, the namespace and the key.
+    #[must_use]
+    pub fn parts(&self) -> (&[u8], &[u8], &[u8]) {
+        split(&self.0)
+    }
+
+    #[inline]
     pub(crate) fn name(&self) -> &[u8] {
         &self.0
     }
@@ -99,13 +119,19 @@ impl ValueKey {
     }
 
     /// What selects the shard: the user, or else the key.
-    pub(crate) fn routing_key(&self) -> &[u8] {
-        let (user, _, key) = split(&self.0);
-        if user.is_empty() { key } else { user }
+    #[must_use]
+    pub fn routing_key(&self) -> &[u8] {
+        routing_key_of(&self.0)
+    }
+
+    /// The scope of a name that has no user.
+    pub(crate) fn scope_without_user(name: &[u8]) -> Option<&[u8]> {
+        let (user, _, key) = split(name);
+        user.is_empty().then(|| &name[..name.len() - key.len()])
     }
 
     pub(crate) fn bucket(&self) -> usize {
-        (xxh3_64(self.routing_key()) % VALUE_BUCKETS as u64) as usize
+        bucket_of_name(&self.0)
     }
 
     pub(crate) fn encode(&self, out: &mut BytesMut) {
@@ -127,7 +153,23 @@ impl Borrow<[u8]> for ValueKey {
     }
 }
 
+#[inline]
+fn routing_key_of(name: &[u8]) -> &[u8] {
+    let (user, _, key) = split(name);
+    if user.is_empty() { key } else { user }
+}
+
+#[inline]
+pub(crate) fn bucket_of_name(name: &[u8]) -> usize {
+    (xxh3_64(routing_key_of(name)) % VALUE_BUCKETS as u64) as usize
+}
+
+pub(crate) fn is_reply_name(name: &[u8]) -> bool {
+    name.first() == Some(&REPLY_MARK)
+}
+
 /// Returns user, namespace and key. A part whose length does not fit is empty.
+#[inline]
 pub(super) fn split(name: &[u8]) -> (&[u8], &[u8], &[u8]) {
     fn take_part(bytes: &[u8]) -> (&[u8], &[u8]) {
         let parts =

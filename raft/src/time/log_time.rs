@@ -81,15 +81,8 @@ impl LogTime {
     /// Turns absolute expiries into log time while the group cannot correct its date.
     pub(crate) fn convert_expiries(&self, commands: &mut [Command]) {
         let offset_ms = self.unlogged_offset_ms.load(Ordering::Relaxed);
-        if offset_ms == 0 {
-            return;
-        }
-        for command in commands {
-            if let Command::WriteValue(write) = command
-                && let Expiry::AtMs(at_ms) = &mut write.expiry
-            {
-                *at_ms = at_ms.saturating_add_signed(offset_ms);
-            }
+        if offset_ms != 0 {
+            commands.iter_mut().for_each(|command| command.shift_expiry_dates(offset_ms));
         }
     }
 

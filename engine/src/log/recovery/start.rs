@@ -7,7 +7,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::super::append_queue::AppendQueue;
 use super::super::error::{FileError, LogOpenError};
-use super::super::options::LogOptions;
+use super::super::options::{LogOptions, LogUse};
 use super::super::segment::{Segment, SegmentFile};
 use super::super::segment_output::{SegmentOutput, should_write_directly};
 use super::super::segment_pool::SegmentPool;
@@ -21,7 +21,7 @@ use crate::planted;
 pub(super) fn start(
     files: Arc<dyn Files>,
     dir: &Path,
-    options: LogOptions,
+    (options, log_use): (LogOptions, LogUse),
     disk_id: [u8; 16],
     segment_pool: SegmentPool,
     lock: FileLock,
@@ -38,19 +38,23 @@ pub(super) fn start(
         retired,
     } = recovered;
     let truncated_bytes = original_bytes.map(|_| newest.bytes);
-    if let Some(bytes) = original_bytes {
-        restore_size(&mut newest, bytes)?;
+    let writes = log_use != LogUse::ReadOnlyStore;
+    if writes {
+        if let Some(bytes) = original_bytes {
+            restore_size(&mut newest, bytes)?;
+        }
+        // The log is about to grow, so its mark must no longer state an end.
+        let marked = segment_pool.mark.reopen();
+        marked.map_err(|e| FileError::new("mark the newest segment in", dir, e))?;
+        // An earlier process may have renamed files without a sync of the directory.
+        files.sync_dir(dir).map_err(|e| FileError::new("sync", dir, e))?;
+        rewrite_last_frame(&newest, &end)?;
     }
-    // The log is about to grow, so its mark must no longer state an end.
-    let marked = segment_pool.mark.reopen();
-    marked.map_err(|e| FileError::new("mark the newest segment in", dir, e))?;
-    // An earlier process may have renamed files without a sync of the directory.
-    files.sync_dir(dir).map_err(|e| FileError::new("sync", dir, e))?;
-    rewrite_last_frame(&newest, &end)?;
+    segment_pool.set_next_bytes(prepared.as_ref().unwrap_or(&newest).bytes);
     // To measure the write methods, the log writes zeros at or after `unused_from`. They must not
     // overwrite a torn frame: until the next segment begins, only that frame shows the tear.
     let unused_from = if end.is_torn { newest.bytes } else { end.offset };
-    let writes_direct = should_write_directly(&*files, &options, &newest, unused_from)?;
+    let writes_direct = writes && should_write_directly(&*files, &options, &newest, unused_from)?;
     let output = SegmentOutput::open(&*files, &newest, writes_direct)?;
     for file in sealed {
         index.segments.insert(file.sequence, Segment::new(file, true));
@@ -71,12 +75,15 @@ pub(super) fn start(
         truncated_bytes,
         checkpoint_reserve_bytes: 0.into(),
         writes_direct,
+        keeps_recent: (log_use == LogUse::Node).into(),
         counters: LogCounters::default(),
         position_at_open: position(writer.sequence(), end.offset),
         options,
         _lock: lock,
     };
-    continue_log(&shared, &mut writer, end.is_torn, prepared)?;
+    if writes {
+        continue_log(&shared, &mut writer, end.is_torn, prepared)?;
+    }
     Ok((Arc::new(shared), writer))
 }
 
@@ -115,7 +122,7 @@ fn continue_log(
     prepared: Option<SegmentFile>,
 ) -> Result<(), LogOpenError> {
     // The `segment_bytes` option may have changed since the file was prepared.
-    let prepared = prepared.filter(|file| file.bytes == shared.options.segment_bytes);
+    let prepared = prepared.filter(|file| shared.segment_pool.sizes.contains(&file.bytes));
     writer.retire_segments(shared);
     if is_torn {
         cut_torn_frame(shared, writer, prepared)?;

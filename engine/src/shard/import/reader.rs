@@ -16,7 +16,7 @@ use crate::{
     storage::{
         sections::SectionReader,
         state_sections::{StateLoadError, StateLoader, USERS},
-        value_sections::{VALUES, load_values, move_value},
+        value_sections::{VALUES, decode_values, fill_values, move_value},
     },
     value::NEVER,
 };
@@ -31,7 +31,7 @@ pub(super) fn read_state(
 ) -> Result<ReplicatedState, ImportError> {
     let mut sections = SectionReader::new(input, export::FILE_KIND)?;
     let mut loader = StateLoader::default();
-    let mut users = PendingUsers::default();
+    let (mut users, mut values) = (PendingUsers::default(), Vec::new());
     loop {
         let at = sections.offset();
         let Some((kind, payload)) = sections.next()? else { break };
@@ -54,14 +54,21 @@ pub(super) fn read_state(
                     message.set_location(location.map_err(CheckpointError::from)?);
                 }
             }
-            VALUES => load_values(loader.state(at)?, at, payload, |len, stated, reader| {
-                let data = reader.bytes(len).ok().filter(|it| crc32fast::hash(it) == stated.crc);
-                let reason = "a value does not have its stated length or CRC";
-                let data = data.ok_or(StateLoadError::Inconsistent { at, reason })?;
-                let stored =
-                    store_record(NEVER, &data, stated.crc).map_err(CheckpointError::from)?;
-                Ok::<_, ImportError>(move_value(stated, stored))
-            })?,
+            VALUES => decode_values(
+                loader.state(at)?,
+                &mut values,
+                at,
+                payload,
+                |len, stated, reader| {
+                    let data =
+                        reader.bytes(len).ok().filter(|it| crc32fast::hash(it) == stated.crc);
+                    let reason = "a value does not have its stated length or CRC";
+                    let data = data.ok_or(StateLoadError::Inconsistent { at, reason })?;
+                    let stored =
+                        store_record(NEVER, &data, stated.crc).map_err(CheckpointError::from)?;
+                    Ok::<_, ImportError>(move_value(stated, stored))
+                },
+            )?,
             kind => {
                 loader.add(at, kind, payload)?;
                 check_header(&loader.state(at)?.header())?;
@@ -70,6 +77,7 @@ pub(super) fn read_state(
     }
     let end = sections.offset();
     users.add_to(loader.state(end)?, end)?;
+    fill_values(loader.state(end)?, values, end)?;
     let dedup = loader.take_dedup(end)?;
     Ok(loader.finish(group, end, dedup)?)
 }

@@ -75,7 +75,8 @@ impl ReplicatedState {
             | Command::Access(..)
             | Command::Ack(_)
             | Command::Purge(_)
-            | Command::WriteValue(_) => command.build_refusal(CommandStatus::Invalid),
+            | Command::WriteValue(_)
+            | Command::WriteBatch(_) => command.build_refusal(CommandStatus::Invalid),
         }
     }
 

@@ -18,13 +18,13 @@ use foldhash::fast::FixedState;
 
 use self::slot_conversion::UserSlots;
 use super::{
-    seqlock,
     session_index::SessionIndex,
     side_table::PackedDetails,
     side_table::{DetailsTable, MailboxTable},
     slot::{DeviceSlot, SlotKey, load_words},
     slot_table::{SlotPosition, SlotTable},
 };
+use crate::state::seqlock;
 use crate::state::users::{UserRecord, UserTotals};
 
 /// What a bucket stores besides its slots.

@@ -20,10 +20,10 @@ use super::{
     arena::Arena,
     gateway_table::GatewayTable,
     mapped_words::MappedWords,
-    seqlock::try_read,
     slot::{DeviceSlot, SlotKey},
     slot_table::{HEAD_WORDS, SlotTable},
 };
+use crate::state::seqlock::try_read;
 use crate::{PRIMARY_DEVICE, SessionRecord, limits::USER_BUCKETS};
 
 /// Number of lock-free attempts before a reader falls back to the bucket lock.

@@ -57,8 +57,7 @@ impl ValueTable {
         if u32::from(context.format) < FORMAT_REPLY_BLOCKS {
             let key = ValueKey::of_reply(id);
             let record = ValueRecord::new(&key, version, until_ms, encoded.as_flattened(), None);
-            self.insert(&key, record);
-            return;
+            return self.insert(record);
         }
         let place = self.open_block(id, context.now_ms);
         let mut row: BlockRow = [u64::from(place).to_le_bytes(); 6];
@@ -79,7 +78,7 @@ impl ValueTable {
             self.close_reply_block();
             self.replies.first_id = Some(first_id);
             let record = self.get_live(&ValueKey::of_reply_block(&first_id), now_ms);
-            let data = record.as_ref().and_then(ValueRecord::data).unwrap_or_default();
+            let data = record.as_ref().and_then(|it| it.data()).unwrap_or_default();
             let rows: &[BlockRow] = data.as_chunks().0.as_chunks().0;
             self.replies.rows.extend(rows.iter().filter(|it| u64::from_le_bytes(it[1]) > now_ms));
         }
@@ -90,11 +89,11 @@ impl ValueTable {
         let ReplyBlock { first_id, rows, change } = &mut self.replies;
         let changed = first_id.take().zip(change.take()).map(|(first_id, (version, until_ms))| {
             let (key, data) = (ValueKey::of_reply_block(&first_id), rows.as_flattened());
-            (ValueRecord::new(&key, version, until_ms, data.as_flattened(), None), key)
+            ValueRecord::new(&key, version, until_ms, data.as_flattened(), None)
         });
         rows.clear();
-        if let Some((record, key)) = changed {
-            self.insert(&key, record);
+        if let Some(record) = changed {
+            self.insert(record);
         }
     }
 }

@@ -1,305 +1,226 @@
-//! Keeps the indexes and the totals of a shard's records in step, and lists values by prefix.
-//!
-//! A page of a list includes expired values. This bounds the work for one page.
+//! The writer of the values: keeps the indexes and the totals of a shard's records in step.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap},
-    ops::Bound,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use slab::Slab;
 
-use super::{HashIndex, reply_block::ReplyBlock, watchers::ValueWatchers};
+use super::{
+    ScanDirection,
+    cells::RecordId,
+    expiry_tree::{ExpiryRank, ExpiryTree},
+    index::ValueIndex,
+    reply_block::ReplyBlock,
+    snapshot::SnapshotProgress,
+    watchers::ValueWatchers,
+};
 use crate::{
     ShardRange,
-    limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
-    value::{NEVER, ValueChange, ValueInfo, ValueKey, ValueRecord, ValueStats},
+    limits::USER_VALUES_MAX,
+    value::{
+        EpochGuard, NameRange, RecordBlock, RecordSize, ValueChange, ValueKey, ValueRecord,
+        ValueStats, is_reply_name,
+    },
 };
 
 pub(crate) struct ValueTable {
-    pub(super) index: Arc<HashIndex>,
-    /// Empty until the first write.
-    pub(super) buckets: Vec<ValueBucket>,
-    /// See [`expiry_order`].
-    expiries: BTreeMap<(u64, u64), ValueRecord>,
-    /// The number of records in each [scope](ValueKey::scope).
+    pub(super) index: Arc<ValueIndex>,
+    /// All ids from this one on are free.
+    pub(super) next_id: RecordId,
+    free_ids: Vec<RecordId>,
+    expiries: ExpiryTree,
+    values: u64,
+    /// The number of values without a user, by [scope](ValueKey::scope).
     counts: BTreeMap<ValueKey, u64>,
-    pub(crate) stats: ValueStats,
-    /// See [`ValueRecord::stored_bytes`].
-    pub(crate) stored_bytes: u64,
-    pub(super) next_snapshot: u64,
-    /// For each open snapshot, the replaced records of the buckets that it has yet to visit.
-    pub(super) snapshots: BTreeMap<u64, Vec<Vec<ValueRecord>>>,
+    pub(crate) size: RecordSize,
+    pub(super) snapshots: Slab<SnapshotProgress>,
     pub(super) replies: ReplyBlock,
     pub(crate) watchers: ValueWatchers,
     pub(super) date_offset_ms: i64,
 }
 
-/// Unique for each record: a command writes at most one value and one reply.
-fn expiry_order(key: &ValueKey, record: &ValueRecord) -> (u64, u64) {
-    (record.expires_at_ms(), record.version() << 1 | u64::from(key.scope().is_empty()))
+fn read_ranks<'a>(
+    index: &'a ValueIndex,
+    guard: &'a EpochGuard,
+) -> impl Fn(RecordId) -> ExpiryRank + Copy + 'a {
+    |id| index.cells.load(id, guard).map_or(ExpiryRank::NONE, |block| ExpiryRank::of(&block))
 }
 
 impl ValueTable {
-    pub(super) fn new(index: Arc<HashIndex>) -> Self {
+    pub(super) fn new(index: Arc<ValueIndex>) -> Self {
         Self {
             index,
-            buckets: Vec::new(),
-            expiries: BTreeMap::new(),
+            next_id: 0,
+            free_ids: Vec::new(),
+            expiries: ExpiryTree::default(),
+            values: 0,
             counts: BTreeMap::new(),
-            stats: ValueStats::default(),
-            stored_bytes: 0,
-            next_snapshot: 0,
-            snapshots: BTreeMap::new(),
+            size: RecordSize::default(),
+            snapshots: Slab::new(),
             replies: ReplyBlock::default(),
             watchers: ValueWatchers::default(),
             date_offset_ms: 0,
         }
     }
 
-    /// Loads into the cache what writes to these keys will need. The waits for memory overlap here,
-    /// whereas each write would wait for its own.
-    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a ValueKey>) {
-        let found = self.index.prefetch(keys);
-        let slots = found.iter().filter_map(|(key, at)| self.buckets[key.bucket()].slots.get(*at));
-        std::hint::black_box(slots.fold(0, |sum, slot| sum ^ slot.first_snapshot));
+    pub(crate) fn stats(&self) -> ValueStats {
+        ValueStats { values: self.values, memory_bytes: self.size.memory }
     }
 
-    /// Adds or replaces a record. Returns whether its name is new.
-    pub(crate) fn insert(&mut self, key: &ValueKey, record: ValueRecord) -> bool {
-        self.buckets.resize_with(VALUE_BUCKETS, ValueBucket::default);
-        let slot = ValueSlot { record: record.clone(), first_snapshot: self.next_snapshot };
-        let known = self.index.slot_of(key);
-        let number = if let Some(number) = known {
-            let replaced = self.buckets[key.bucket()].replace(number, slot);
-            self.retire(key, &replaced);
-            number
-        } else {
-            self.change_count(key, 1);
-            self.buckets[key.bucket()].add(record.key(), slot)
-        };
-        self.stats.memory_bytes += record.memory_bytes();
-        self.stored_bytes += record.stored_bytes();
-        if record.expires_at_ms() != NEVER {
-            self.expiries.insert(expiry_order(key, &record), record.clone());
+    /// Adds or replaces a record.
+    pub(super) fn insert(&mut self, record: ValueRecord) {
+        let guard = &EpochGuard::pin();
+        if let Some((id, _)) = self.index.find(record.name(), guard) {
+            return self.set_cell(id, Some(record), guard);
         }
-        self.index.insert(record, number);
-        known.is_none()
+        let id = self.free_ids.pop().unwrap_or(self.next_id);
+        self.next_id = self.next_id.max(id + 1);
+        self.change_count(record.name(), 1);
+        let ValueIndex { cells, hashes, order, .. } = &*self.index;
+        hashes.insert(hashes.hash(record.name()), id);
+        order.insert(record.name(), id, cells, guard);
+        // Readers skip an empty cell, so gets and scans find the name from the same moment on.
+        self.set_cell(id, Some(record), guard);
     }
 
-    pub(super) fn remove(&mut self, key: &ValueKey, cause: ValueChange) {
-        let Some(slot) = self.buckets.get_mut(key.bucket()).and_then(|it| it.remove(key)) else {
+    pub(super) fn remove(&mut self, name: &[u8], cause: ValueChange) {
+        let guard = &EpochGuard::pin();
+        if let Some((id, _)) = self.index.find(name, guard) {
+            self.remove_id(id, cause, guard);
+        }
+    }
+
+    fn remove_id(&mut self, id: RecordId, cause: ValueChange, guard: &EpochGuard) {
+        let record = self.index.cells.load(id, guard).map(|block| ValueRecord::read(&block));
+        let Some(record) = record else { return };
+        self.set_cell(id, None, guard);
+        let ValueIndex { cells, hashes, order, .. } = &*self.index;
+        order.remove(record.name(), id, cells, guard);
+        hashes.remove(hashes.hash(record.name()), id);
+        self.free_ids.push(id);
+        self.change_count(record.name(), -1);
+        self.watchers.notify(cause, &record, self.date_offset_ms);
+    }
+
+    /// If the record has the block that is in the cell, only its expiry changes.
+    fn set_cell(&mut self, id: RecordId, record: Option<ValueRecord>, guard: &EpochGuard) {
+        let cell = self.index.cells.get_or_create(id);
+        let old = cell.load(guard);
+        let old = old.as_deref();
+        self.snapshots.iter_mut().for_each(|(_, snapshot)| snapshot.note_change(id, old));
+        let old_rank = old.map_or(ExpiryRank::NONE, ExpiryRank::of);
+        let new = record.map(ValueRecord::into_block);
+        let new_rank = new.as_ref().map_or(ExpiryRank::NONE, ExpiryRank::of);
+        if !old.zip(new.as_ref()).is_some_and(|(old, new)| old.is_same_allocation(new)) {
+            self.size.subtract(old.map(RecordBlock::size).unwrap_or_default());
+            self.size.add(new.as_ref().map(RecordBlock::size).unwrap_or_default());
+            cell.store(new, guard);
+        }
+        self.expiries.update(id, (old_rank, new_rank), read_ranks(&self.index, guard));
+    }
+
+    fn change_count(&mut self, name: &[u8], by: i64) {
+        if is_reply_name(name) {
             return;
-        };
-        self.index.remove(key);
-        self.change_count(key, -1);
-        self.retire(key, &slot);
-        self.watchers.notify(cause, &slot.record, self.date_offset_ms);
-    }
-
-    fn retire(&mut self, key: &ValueKey, ValueSlot { record, first_snapshot }: &ValueSlot) {
-        self.stats.memory_bytes -= record.memory_bytes();
-        self.stored_bytes -= record.stored_bytes();
-        if record.expires_at_ms() != NEVER {
-            self.expiries.remove(&expiry_order(key, record));
         }
-        let snapshots = self.snapshots.range_mut(first_snapshot..);
-        for replaced in snapshots.filter_map(|(_, buckets)| buckets.get_mut(key.bucket())) {
-            replaced.push(record.clone());
+        self.values = self.values.saturating_add_signed(by);
+        let Some(scope) = ValueKey::scope_without_user(name) else { return };
+        match self.counts.get_mut(scope) {
+            Some(1) if by < 0 => drop(self.counts.remove(scope)),
+            Some(count) => *count = count.saturating_add_signed(by),
+            None => drop(self.counts.insert(ValueKey::join(&[scope]), 1)),
         }
     }
 
-    fn change_count(&mut self, key: &ValueKey, by: i64) {
-        let scope = key.scope();
-        if scope.is_empty() {
-            return;
-        }
-        self.stats.values = self.stats.values.saturating_add_signed(by);
-        let count = self.counts.entry(ValueKey::join(&[scope])).or_default();
-        *count = count.saturating_add_signed(by);
-        if *count == 0 {
-            self.counts.remove(scope);
-        }
-    }
-
-    /// The number of values with the user and the namespace of `key`.
-    pub(crate) fn count(&self, key: &ValueKey) -> u64 {
+    /// The number of values in the namespace of a key that has no user.
+    pub(crate) fn count_without_user(&self, key: &ValueKey) -> u64 {
         self.counts.get(key.scope()).copied().unwrap_or(0)
     }
 
-    pub(crate) fn range<'a>(
-        &'a self,
-        bucket: usize,
-        prefix: &'a ValueKey,
-        after: Option<&'a ValueKey>,
-    ) -> impl Iterator<Item = &'a ValueRecord> {
-        self.buckets.get(bucket).into_iter().flat_map(move |it| it.range(prefix, after))
+    /// Whether the user of `key` may have `added` more values in its namespace.
+    pub(super) fn has_room_for_user(&self, key: &ValueKey, added: u64) -> bool {
+        // All values of a user are in one bucket, so counting is rarely needed.
+        !key.has_user()
+            || self.index.hashes.bucket_len(key.bucket()) as u64 + added <= USER_VALUES_MAX
+            || self.index.count(&NameRange::with_prefix(key.scope())) + added <= USER_VALUES_MAX
     }
 
-    /// Removes the values under a prefix that has a user. Returns how many of them had not expired.
+    /// Removes the values under a prefix in one step. Returns how many of them had not expired.
     pub(crate) fn remove_all(&mut self, prefix: &ValueKey, now_ms: u64) -> i64 {
-        let records: Vec<_> = self.range(prefix.bucket(), prefix, None).cloned().collect();
-        let remove = |record: ValueRecord| {
-            let is_live = record.expires_at_ms() > now_ms;
-            let cause = if is_live { ValueChange::Deleted } else { ValueChange::Expired };
-            self.remove(&record.key(), cause);
-            i64::from(is_live)
-        };
-        records.into_iter().map(remove).sum()
-    }
-
-    /// Removes the values of a namespace without a user, which lie in all buckets.
-    pub(crate) fn remove_namespace(&mut self, namespace: &ValueKey) {
-        let records = (0..VALUE_BUCKETS).flat_map(|bucket| self.range(bucket, namespace, None));
-        for key in records.map(ValueRecord::key).collect::<Vec<_>>() {
-            self.remove(&key, ValueChange::Deleted);
-        }
+        let (index, range) = (Arc::clone(&self.index), NameRange::with_prefix(prefix.name()));
+        let records = index.list(&range, ScanDirection::Forward, usize::MAX);
+        let is_live = |record: &ValueRecord| record.expires_at_ms() > now_ms;
+        index.write_batch(|| {
+            for record in &records {
+                let cause =
+                    if is_live(record) { ValueChange::Deleted } else { ValueChange::Expired };
+                self.remove(record.name(), cause);
+            }
+        });
+        records.iter().filter(|it| is_live(it)).count() as i64
     }
 
     /// Removes the values outside of `own` from a bucket. Returns how many records it had.
     pub(crate) fn trim_bucket(&mut self, bucket: usize, own: ShardRange) -> usize {
-        let slots = self.buckets.get(bucket).into_iter().flat_map(ValueBucket::slots);
-        let keys: Vec<_> = slots.map(|slot| slot.record.key()).collect();
-        for key in
-            keys.iter().filter(|it| !it.scope().is_empty() && !own.contains(it.routing_key()))
-        {
-            self.remove(key, ValueChange::Deleted);
+        let records = self.index.list_bucket(bucket, &NameRange::all(), usize::MAX);
+        for record in &records {
+            if !is_reply_name(record.name()) && !own.contains(record.key().routing_key()) {
+                self.remove(record.name(), ValueChange::Deleted);
+            }
         }
-        keys.len()
+        records.len()
     }
 
-    pub(super) fn remove_expired(&mut self, now_ms: u64, max: usize) {
-        for _ in 0..max {
-            let Some(due) = self.expiries.first_entry().filter(|it| it.key().0 <= now_ms) else {
-                return;
-            };
-            let key = due.remove().key();
-            self.remove(&key, ValueChange::Expired);
+    /// Frees the first `max` expired records, and the rest of the last one's batch: their order differs
+    /// between replicas. Returns whether all are freed.
+    pub(super) fn remove_expired(&mut self, now_ms: u64, max: usize) -> bool {
+        let (mut removed, mut last) = (0, ExpiryRank::NONE);
+        while self.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+            let (rank, guard) = (self.expiries.earliest(), &EpochGuard::pin());
+            let id = self.expiries.find_earliest(read_ranks(&self.index, guard));
+            let Some(id) = id.filter(|_| removed < max || rank == last) else { return false };
+            self.remove_id(id, ValueChange::Expired, guard);
+            (removed, last) = (removed + 1, rank);
         }
+        true
     }
 
-    /// The time by which more than `count` records have expired.
-    pub(crate) fn nth_expiry_ms(&self, count: usize) -> Option<u64> {
-        self.expiries.keys().nth(count).map(|(at_ms, _)| *at_ms)
+    pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
+        Some(self.expiries.earliest()).filter(|it| *it != ExpiryRank::NONE).map(|it| it.at_ms)
+    }
+
+    /// Whether more than `count` records have expired by `now_ms`.
+    pub(crate) fn has_more_expired(&self, count: usize, now_ms: u64) -> bool {
+        self.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms)
+            && self.expiries.has_more_due(
+                count,
+                now_ms,
+                read_ranks(&self.index, &EpochGuard::pin()),
+            )
     }
 
     /// Points a large value to the location of `moved`, unless it was written again meanwhile.
     pub(crate) fn relocate(&mut self, moved: &ValueRecord) {
-        let key = moved.key();
-        if let Some(current) = self.index.get(&key).filter(|it| it.version() == moved.version()) {
-            self.insert(&key, moved.with_expiry(current.expires_at_ms()));
+        let current = self.index.get(&moved.key()).filter(|it| it.version() == moved.version());
+        if let Some(current) = current {
+            self.insert(moved.with_expiry(current.expires_at_ms()));
         }
     }
-}
 
-pub(super) struct ValueSlot {
-    pub(super) record: ValueRecord,
-    /// The number of the first snapshot that began after the record was written.
-    pub(super) first_snapshot: u64,
-}
-
-/// Records in the order of their names. A name keeps its slot, so replacing a record needs no
-/// search.
-#[derive(Default)]
-pub(super) struct ValueBucket {
-    names: BTreeMap<ValueKey, usize>,
-    slots: Slab<ValueSlot>,
-}
-
-impl ValueBucket {
-    /// Adds a new name, and returns the number of its slot.
-    pub(super) fn add(&mut self, key: ValueKey, slot: ValueSlot) -> usize {
-        let number = self.slots.insert(slot);
-        self.names.insert(key, number);
-        number
-    }
-
-    pub(super) fn replace(&mut self, number: usize, slot: ValueSlot) -> ValueSlot {
-        std::mem::replace(&mut self.slots[number], slot)
-    }
-
-    pub(super) fn remove(&mut self, key: &ValueKey) -> Option<ValueSlot> {
-        let removed = self.slots.remove(self.names.remove(key)?);
-        if self.slots.is_empty() {
-            self.slots = Slab::new();
+    /// Fills an empty table. Returns false if a name occurs twice.
+    pub(crate) fn fill(&mut self, mut records: Vec<ValueRecord>) -> bool {
+        // This sort is quick for the two ordered runs of a snapshot.
+        records.sort_by(|one, other| one.name().cmp(other.name()));
+        self.index.hashes.fill(records.len(), |id| records[id].name());
+        let (guard, mut previous) = (&EpochGuard::pin(), None::<ValueKey>);
+        for record in records {
+            if previous.replace(record.key()).is_some_and(|it| it.name() == record.name()) {
+                return false;
+            }
+            self.change_count(record.name(), 1);
+            self.set_cell(self.next_id, Some(record), guard);
+            self.next_id += 1;
         }
-        Some(removed)
-    }
-
-    /// Iterates over the occupied slots, in no defined order.
-    pub(super) fn slots(&self) -> impl Iterator<Item = &ValueSlot> {
-        self.slots.iter().map(|(_, slot)| slot)
-    }
-
-    /// The records whose names have `prefix` and are above `after`, in order.
-    pub(super) fn range<'a>(
-        &'a self,
-        prefix: &'a ValueKey,
-        after: Option<&'a ValueKey>,
-    ) -> impl Iterator<Item = &'a ValueRecord> {
-        let start =
-            after.filter(|it| *it >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
-        self.names
-            .range::<ValueKey, _>((start, Bound::Unbounded))
-            .take_while(|(key, _)| key.name().starts_with(prefix.name()))
-            .map(|(_, number)| &self.slots[*number].record)
-    }
-}
-
-/// Values with a common prefix. The caller leaves out those that have expired.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct ValuePage {
-    /// At most 1,024.
-    pub values: Vec<ValueInfo>,
-    /// Whether the scan has to continue after the last of `values`.
-    pub more: bool,
-}
-
-impl ValueTable {
-    fn collect_page<'a>(
-        &self,
-        mut records: impl Iterator<Item = &'a ValueRecord>,
-        max: usize,
-    ) -> ValuePage {
-        let page = records.by_ref().take(max.clamp(1, VALUE_PAGE_MAX));
-        let values = page.map(|it| ValueInfo(it.clone(), self.date_offset_ms)).collect();
-        ValuePage { values, more: records.next().is_some() }
-    }
-
-    pub(crate) fn scan_bucket(
-        &self,
-        bucket: usize,
-        prefix: &ValueKey,
-        after: Option<&ValueKey>,
-        max: usize,
-    ) -> ValuePage {
-        self.collect_page(self.range(bucket, prefix, after), max)
-    }
-
-    /// Merges all buckets in order of keys.
-    pub(crate) fn scan(
-        &self,
-        prefix: &ValueKey,
-        after: Option<&ValueKey>,
-        max: usize,
-    ) -> ValuePage {
-        if prefix.has_user() {
-            return self.scan_bucket(prefix.bucket(), prefix, after, max);
-        }
-        let mut buckets: Vec<_> =
-            (0..VALUE_BUCKETS).map(|bucket| self.range(bucket, prefix, after).peekable()).collect();
-        let mut heads: BinaryHeap<_> = (0..VALUE_BUCKETS)
-            .filter_map(|bucket| Some(Reverse((buckets[bucket].peek().copied()?.name(), bucket))))
-            .collect();
-        let merged = std::iter::from_fn(|| {
-            let Reverse((_, bucket)) = heads.pop()?;
-            let record = buckets[bucket].next();
-            heads.extend(buckets[bucket].peek().copied().map(|it| Reverse((it.name(), bucket))));
-            record
-        });
-        self.collect_page(merged, max)
+        self.index.order.fill(self.next_id as usize, &self.index.cells);
+        true
     }
 }

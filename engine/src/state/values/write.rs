@@ -5,10 +5,9 @@ use std::cmp::Ordering;
 use super::table::ValueTable;
 use crate::{
     command::{RecordRef, ValueCondition, ValueOperation, WriteValue},
-    limits::USER_VALUES_MAX,
     reply::{ValueOutcome, ValueReply},
     state::apply::ApplyContext,
-    value::{Expiry, FileLocation, NEVER, ValueChange, ValueKey, ValueRecord},
+    value::{Expiry, FileLocation, NEVER, RecordSize, ValueChange, ValueKey, ValueRecord},
 };
 
 /// Reads a decimal number in its shortest form, as an increment writes it: no `+`, space or leading 0.
@@ -32,15 +31,23 @@ impl ValueTable {
         in_entry: Option<RecordRef>,
         context: &ApplyContext,
     ) -> ValueReply {
-        let (position, now_ms) = (context.position.get(), context.now_ms);
-        let Some((id, sequence)) = write.request else {
-            return self.execute(write, in_entry, position, now_ms);
-        };
-        match self.recall_reply(&id, now_ms).map(|(highest, it)| (sequence.cmp(&highest), it)) {
+        self.apply_once(write.request, context, |table| table.execute(write, in_entry, context))
+    }
+
+    /// Calls `execute`, unless the request has been answered.
+    pub(super) fn apply_once(
+        &mut self,
+        request: Option<([u8; 16], u64)>,
+        context: &ApplyContext,
+        execute: impl FnOnce(&mut Self) -> ValueReply,
+    ) -> ValueReply {
+        let Some((id, sequence)) = request else { return execute(self) };
+        let recalled = self.recall_reply(&id, context.now_ms);
+        match recalled.map(|(highest, reply)| (sequence.cmp(&highest), reply)) {
             Some((Ordering::Less, _)) => ValueReply::new(ValueOutcome::Superseded, 0),
             Some((Ordering::Equal, reply)) => reply,
             Some((Ordering::Greater, _)) | None => {
-                let reply = self.execute(write, in_entry, position, now_ms);
+                let reply = execute(self);
                 self.remember_reply(&id, sequence, reply, context);
                 reply
             }
@@ -52,7 +59,7 @@ impl ValueTable {
         if record.expires_at_ms() > now_ms {
             return Some(record);
         }
-        self.remove(key, ValueChange::Expired);
+        self.remove(key.name(), ValueChange::Expired);
         None
     }
 
@@ -60,53 +67,39 @@ impl ValueTable {
         &mut self,
         write: &WriteValue,
         in_entry: Option<RecordRef>,
-        position: u64,
-        now_ms: u64,
+        context: &ApplyContext,
     ) -> ValueReply {
-        let key = &write.key;
-        let current = self.get_live(key, now_ms);
-        let version = current.as_ref().map_or(0, ValueRecord::version);
-        let refuse = |outcome| ValueReply::new(outcome, version);
-        let old_expiry_ms = current.as_ref().map(ValueRecord::expires_at_ms);
-        let expiry_ms = resolve_expiry(write.expiry, old_expiry_ms, now_ms);
-        let has_version = write.if_version.is_none_or(|expected| expected == version);
-        if !has_version || !holds(write.condition, old_expiry_ms, expiry_ms) {
-            return refuse(ValueOutcome::ConditionFailed);
+        let (key, applied) = (&write.key, ValueReply::new(ValueOutcome::Applied, 0));
+        let old = self.get_live(key, context.now_ms);
+        if write.operation == ValueOperation::DeleteAll {
+            return ValueReply { number: self.remove_all(key, context.now_ms), ..applied };
         }
-        let mut reply = ValueReply::new(ValueOutcome::Applied, 0);
-        let record = match (&write.operation, &current) {
-            (ValueOperation::DeleteAll, _) => {
-                return ValueReply { number: self.remove_all(key, now_ms), ..reply };
+        let decided = decide(write, old.as_ref(), in_entry, context).and_then(|(new, number)| {
+            new.iter().try_for_each(|new| self.check_room(write, old.as_ref(), new))?;
+            Ok((new, number))
+        });
+        match decided {
+            Ok((new, number)) => {
+                let version = new.as_ref().map_or(0, |it| it.version());
+                self.publish(key, old.as_ref(), new);
+                ValueReply { version, number, ..applied }
             }
-            (ValueOperation::Delete | ValueOperation::Touch, None) => {
-                return refuse(ValueOutcome::NotFound);
-            }
-            (ValueOperation::Delete, Some(_)) => None,
-            (ValueOperation::Touch, Some(current)) => Some(current.with_expiry(expiry_ms)),
-            (ValueOperation::Put(data), _) => {
-                let locate = |RecordRef { offset, crc, .. }| FileLocation { crc, file: 0, offset };
-                Some(ValueRecord::new(key, position, expiry_ms, data, in_entry.map(locate)))
-            }
-            (ValueOperation::Increment(by), _) => {
-                let old = current.as_ref().map_or(Some(0), |it| parse_integer(it.data()?));
-                let Some(old) = old else { return refuse(ValueOutcome::NotAnInteger) };
-                let Some(sum) = old.checked_add(*by) else { return refuse(ValueOutcome::Overflow) };
-                reply.number = sum;
-                let expiry_ms = old_expiry_ms.unwrap_or(expiry_ms);
-                Some(ValueRecord::new(key, position, expiry_ms, sum.to_string().as_bytes(), None))
-            }
-        };
-        let Some(record) = record.filter(|it| it.expires_at_ms() > now_ms) else {
-            self.remove(key, ValueChange::Deleted);
-            return reply;
-        };
-        if let Err(outcome) = self.check_room(write, current.as_ref(), &record) {
-            return refuse(outcome);
+            Err(outcome) => ValueReply::new(outcome, old.map_or(0, |it| it.version())),
         }
-        self.insert(key, record.clone());
-        let change = if write.stores_data() { ValueChange::Written } else { ValueChange::Touched };
-        self.watchers.notify(change, &record, self.date_offset_ms);
-        ValueReply { version: record.version(), ..reply }
+    }
+
+    /// Replaces `old` by `new`, and tells the watchers.
+    pub(super) fn publish(
+        &mut self,
+        key: &ValueKey,
+        old: Option<&ValueRecord>,
+        new: Option<ValueRecord>,
+    ) {
+        let Some(new) = new else { return self.remove(key.name(), ValueChange::Deleted) };
+        let is_touch = old.is_some_and(|old| old.is_same_allocation(&new));
+        let change = if is_touch { ValueChange::Touched } else { ValueChange::Written };
+        self.insert(new.clone());
+        self.watchers.notify(change, &new, self.date_offset_ms);
     }
 
     fn check_room(
@@ -115,15 +108,57 @@ impl ValueTable {
         old: Option<&ValueRecord>,
         new: &ValueRecord,
     ) -> Result<(), ValueOutcome> {
-        let growth = new.memory_bytes().saturating_sub(old.map_or(0, ValueRecord::memory_bytes));
-        if growth > write.memory_bytes_max.saturating_sub(self.stats.memory_bytes) {
+        let mut size = self.size;
+        size.subtract(old.map(|it| it.size()).unwrap_or_default());
+        size.add(new.size());
+        if !is_within_limit(write, self.size, size) {
             return Err(ValueOutcome::MemoryFull);
         }
-        if old.is_none() && write.key.has_user() && self.count(&write.key) >= USER_VALUES_MAX {
+        if old.is_none() && !self.has_room_for_user(&write.key, 1) {
             return Err(ValueOutcome::UserFull);
         }
         Ok(())
     }
+}
+
+/// A write that needs no more memory is allowed above the limit too.
+pub(super) fn is_within_limit(write: &WriteValue, before: RecordSize, after: RecordSize) -> bool {
+    let count =
+        |it: RecordSize| if write.counts_compactly { it.memory } else { it.format_5_memory };
+    count(after) <= count(before).max(write.memory_bytes_max)
+}
+
+/// Returns what a write makes of `old`, and the sum of an increment.
+pub(super) fn decide(
+    write: &WriteValue,
+    old: Option<&ValueRecord>,
+    in_entry: Option<RecordRef>,
+    context: &ApplyContext,
+) -> Result<(Option<ValueRecord>, i64), ValueOutcome> {
+    let (key, position, now_ms) = (&write.key, context.position.get(), context.now_ms);
+    let old_expiry_ms = old.map(ValueRecord::expires_at_ms);
+    let expiry_ms = resolve_expiry(write.expiry, old_expiry_ms, now_ms);
+    let has_version = write.if_version.is_none_or(|it| it == old.map_or(0, |old| old.version()));
+    if !has_version || !holds(write.condition, old_expiry_ms, expiry_ms) {
+        return Err(ValueOutcome::ConditionFailed);
+    }
+    let (existing, mut sum) = (old.ok_or(ValueOutcome::NotFound), 0);
+    let new = match &write.operation {
+        ValueOperation::Delete | ValueOperation::DeleteAll => return existing.map(|_| (None, 0)),
+        ValueOperation::Touch => existing?.with_expiry(expiry_ms),
+        ValueOperation::Put(data) => {
+            let locate = |RecordRef { offset, crc, .. }| FileLocation { crc, file: 0, offset };
+            ValueRecord::new(key, position, expiry_ms, data, in_entry.map(locate))
+        }
+        ValueOperation::Increment(by) => {
+            let number = old.map_or(Some(0), |it| parse_integer(it.data()?));
+            let number = number.ok_or(ValueOutcome::NotAnInteger)?;
+            sum = number.checked_add(*by).ok_or(ValueOutcome::Overflow)?;
+            let expiry_ms = old_expiry_ms.unwrap_or(expiry_ms);
+            ValueRecord::new(key, position, expiry_ms, sum.to_string().as_bytes(), None)
+        }
+    };
+    Ok((Some(new).filter(|it| it.expires_at_ms() > now_ms), sum))
 }
 
 fn resolve_expiry(expiry: Expiry, old_ms: Option<u64>, now_ms: u64) -> u64 {

@@ -129,7 +129,7 @@ impl OpenBodyFile {
 
     fn flush(&mut self) -> Result<(), BodyError> {
         let bytes = self.buffer.split();
-        let written = self.file.write_at(&bytes, self.written_bytes);
+        let written = crate::fs::write_paced(&*self.file, &bytes, self.written_bytes);
         written.map_err(BodyError::io("write", &self.path))?;
         self.written_bytes = self.written_bytes.saturating_add(bytes.len() as u64);
         Ok(())

@@ -5,7 +5,7 @@ use std::{panic::resume_unwind, thread};
 use super::{DEDUP_INDEX, USER_COUNT};
 use crate::{
     GroupId,
-    limits::LOAD_THREADS_MAX,
+    limits::{LOAD_THREADS_MAX, USERS_SECTION_BYTES},
     state::{
         BulkLoader, DecodedUser, ReplicatedState, UserDecodeContext, decode_dedup_index,
         decode_user_count, decode_users,
@@ -15,8 +15,9 @@ use crate::{
         id_files::IdFiles,
         sections::{SectionHead, SectionIndex},
         state_sections::{DEDUP, HEADER, StateLoadError, StateLoader, USERS},
-        value_sections::{VALUES, load_values},
+        value_sections::{VALUES, decode_values, fill_values},
     },
+    value::parallel::map_parts,
 };
 
 /// Returns the state, and how much of each body file it uses.
@@ -27,9 +28,10 @@ pub(super) fn load(
 ) -> Result<(ReplicatedState, BodyFileUsage), StateLoadError> {
     let (users, others): (Vec<SectionHead>, Vec<SectionHead>) =
         index.heads.iter().partition(|head| head.kind == USERS);
+    let (values, others): (Vec<SectionHead>, Vec<SectionHead>) =
+        others.iter().partition(|head| head.kind == VALUES);
     let mut loader = StateLoader::default();
     let (mut user_count, mut dedup_index) = (None, None);
-    let mut value_usage = BodyFileUsage::default();
     for head in &others {
         let (at, payload) = (head.offset as u64, index.payload(head)?);
         let invalid = |source| StateLoadError::Decode { at, source };
@@ -43,10 +45,6 @@ pub(super) fn load(
             DEDUP_INDEX if dedup_index.is_none() => {
                 dedup_index = Some(decode_dedup_index(payload).map_err(invalid)?);
             }
-            VALUES => load_values(loader.state(at)?, at, payload, |len, location, _| {
-                value_usage.add_value(location, len);
-                Ok::<_, StateLoadError>(location)
-            })?,
             DEDUP => {
                 let reason = "a dedup table is allowed in exports only";
                 return Err(StateLoadError::Inconsistent { at, reason });
@@ -66,11 +64,39 @@ pub(super) fn load(
         (usage, dedup.join().unwrap_or_else(|panic| resume_unwind(panic)))
     });
     let (mut usage, dedup) = (usage?, dedup?);
-    usage.merge(&value_usage);
+    usage.merge(&load_values(index, &values, state, end)?);
     if state.stats().users != user_count {
         return Err(inconsistent("the number of users differs from the user count"));
     }
     Ok((loader.finish(group, end, dedup)?, usage))
+}
+
+fn load_values(
+    index: &SectionIndex,
+    sections: &[SectionHead],
+    state: &ReplicatedState,
+    end: u64,
+) -> Result<BodyFileUsage, StateLoadError> {
+    let parts = map_parts(sections.len(), USERS_SECTION_BYTES / 256, |part| {
+        let (mut records, mut usage) = (Vec::new(), BodyFileUsage::default());
+        for head in &sections[part] {
+            let (at, payload) = (head.offset as u64, index.payload(head)?);
+            decode_values(state, &mut records, at, payload, |len, location, _| {
+                usage.add_value(location, len);
+                Ok::<_, StateLoadError>(location)
+            })?;
+        }
+        Ok::<_, StateLoadError>((records, usage))
+    });
+    let mut parts = parts.into_iter();
+    let (mut records, mut usage) = parts.next().transpose()?.unwrap_or_default();
+    for part in parts {
+        let (more_records, more_usage) = part?;
+        records.extend(more_records);
+        usage.merge(&more_usage);
+    }
+    fill_values(state, records, end)?;
+    Ok(usage)
 }
 
 fn load_users(

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{BLOCK_NUMBERS_START, OVERFLOW_BIT, SlotPosition, SlotTable, TableLayout};
-use crate::state::user_map::{
-    seqlock,
-    slot::{SLOT_WORDS, SlotKey, SlotWords, load_words, sort_hash_of, store_words},
+use crate::state::seqlock;
+use crate::state::user_map::slot::{
+    SLOT_WORDS, SlotKey, SlotWords, load_words, sort_hash_of, store_words,
 };
 
 /// A table grows by `slots / GROWTH_DIVISOR` slots at a time.

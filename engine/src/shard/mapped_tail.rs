@@ -1,0 +1,152 @@
+//! The memory-mapped tail of the log, for [`Durability::Mapped`](crate::Durability::Mapped).
+//!
+//! Each write is copied into this file's map before it is applied. The operating system keeps the map's
+//! pages when the process is killed, and the next start appends what the log lacks.
+//!
+//! ```text
+//! from byte 0, each:  length of the payload u32, CRC-32 of the rest u32, log index u64, payload
+//! ```
+//! The payload is an entry. If the index is that of the record before, it is a further command of that
+//! entry. When the file is full, the log is flushed and writing begins at byte 0 again. Records are
+//! never synced here. After a power cut the file has any mix of old and new pages, so only consecutive
+//! records count.
+
+use std::{fs::File, io, path::Path, sync::Arc};
+
+use bytes::{Bytes, BytesMut};
+use memmap2::MmapMut;
+
+use crate::{
+    codec::ByteReader,
+    command::set_command_count,
+    fs::{FileHandle, Files, OpenMode, map::map_writable, read_whole},
+    limits::{MAPPED_TAIL_BYTES, OLD_MAPPED_TAIL_BYTES},
+    log::{FileError, Log, LogOpenError},
+    os,
+};
+
+const FILE_NAME: &str = "mapped.tail";
+const HEAD_BYTES: usize = 16;
+
+pub(crate) struct MappedTail {
+    output: TailOutput,
+    offset: usize,
+}
+
+enum TailOutput {
+    Map(MmapMut),
+    /// Where an overwrite may need free space, a store to a map would raise SIGBUS on a full disk.
+    /// A system call fails instead. The vector is the memory for one record.
+    File(Arc<dyn FileHandle>, Vec<u8>),
+}
+
+impl MappedTail {
+    pub(crate) fn create(files: &dyn Files, dir: &Path) -> Result<Self, FileError> {
+        let path = dir.join(FILE_NAME);
+        let create = || {
+            // A write to a hole would end the process if the disk were full. With the sync, no
+            // power cut shortens the file.
+            let handle = files.open(&path, OpenMode::CreateNew)?;
+            handle.write_durable(&vec![0; MAPPED_TAIL_BYTES], 0)?;
+            let file = File::options().read(true).write(true).open(&path)?;
+            Ok(if os::overwrites_in_place(&file) {
+                TailOutput::Map(map_writable(&file)?)
+            } else {
+                TailOutput::File(handle, Vec::new())
+            })
+        };
+        Ok(Self { output: create().map_err(|e| FileError::new("map", &path, e))?, offset: 0 })
+    }
+
+    pub(super) fn has_room_for(&self, payload: &[u8]) -> bool {
+        self.offset + HEAD_BYTES + payload.len() <= MAPPED_TAIL_BYTES
+    }
+
+    /// The caller has checked that there is room.
+    pub(super) fn append(&mut self, index: u64, payload: &[u8]) -> io::Result<()> {
+        self.write(HEAD_BYTES + payload.len(), |record| {
+            record[..4].copy_from_slice(&(payload.len() as u32).to_le_bytes());
+            record[8..HEAD_BYTES].copy_from_slice(&index.to_le_bytes());
+            record[HEAD_BYTES..].copy_from_slice(payload);
+            let crc = crc32fast::hash(&record[8..]);
+            record[4..8].copy_from_slice(&crc.to_le_bytes());
+        })?;
+        self.offset += HEAD_BYTES + payload.len();
+        Ok(())
+    }
+
+    /// Begins at byte 0 again. All records must be durable in the log.
+    pub(super) fn rewind(&mut self) {
+        self.offset = 0;
+    }
+
+    /// Overwrites all records with zeros, after a [rewind](Self::rewind).
+    pub(super) fn wipe(&mut self) -> io::Result<()> {
+        self.write(MAPPED_TAIL_BYTES, |bytes| bytes.fill(0))
+    }
+
+    fn write(&mut self, len: usize, encode: impl FnOnce(&mut [u8])) -> io::Result<()> {
+        match &mut self.output {
+            TailOutput::Map(map) => encode(&mut map[self.offset..][..len]),
+            TailOutput::File(file, buffer) => {
+                buffer.resize(len, 0);
+                encode(buffer);
+                file.write_at(buffer, self.offset as u64)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the entries from index `first` on that an earlier process has left. `None` if there is no
+    /// such file.
+    pub(crate) fn read_entries(
+        files: &dyn Files,
+        dir: &Path,
+        log: &Log,
+        first: u64,
+    ) -> Result<Option<Vec<Bytes>>, LogOpenError> {
+        let path = dir.join(FILE_NAME);
+        let bytes = match read_whole(files, &path, OLD_MAPPED_TAIL_BYTES) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(|e| FileError::new("read", &path, e))?,
+        };
+        // A process that ends while it creates the file leaves only zeros. Release 0.3.0 did not sync
+        // the new file, so a power cut could shorten it at any time.
+        let is_short = bytes.len() < MAPPED_TAIL_BYTES && bytes.iter().any(|byte| *byte != 0);
+        if is_short && log.has_newest_mark() {
+            let what =
+                "the file was truncated; without it, the store opens but may lack the last writes";
+            let (dir, offset) = (dir.to_owned(), bytes.len() as u64);
+            return Err(LogOpenError::Corrupt { dir, file: path, offset, what: what.into() });
+        }
+        let mut reader = ByteReader::new(bytes.into());
+        let records = std::iter::from_fn(|| read_record(&mut reader));
+        let records: Vec<_> = records.skip_while(|(index, _)| *index < first).collect();
+        let entries = records.chunk_by(|one, next| one.0 == next.0).zip(first..);
+        let consecutive = entries.take_while(|(records, expected)| records[0].0 == *expected);
+        Ok(Some(consecutive.map(|(records, _)| join_entry(records)).collect()))
+    }
+
+    /// Entries behind a gap must never come back, because new entries get their indexes.
+    pub(crate) fn remove(files: &dyn Files, dir: &Path) -> Result<(), FileError> {
+        let path = dir.join(FILE_NAME);
+        let removed = files.remove(&path).and_then(|()| files.sync_dir(dir));
+        removed.map_err(|e| FileError::new("remove", &path, e))
+    }
+}
+
+fn read_record(reader: &mut ByteReader) -> Option<(u64, Bytes)> {
+    let (len, crc) = (reader.count(1).ok()?, reader.u32().ok()?);
+    let rest = reader.bytes(8 + len).ok().filter(|it| crc32fast::hash(it) == crc)?;
+    Some((u64::from_le_bytes(*rest.first_chunk()?), rest.slice(8..)))
+}
+
+/// An entry that gets further commands begins with one.
+fn join_entry(records: &[(u64, Bytes)]) -> Bytes {
+    let mut entry = BytesMut::new();
+    records.iter().for_each(|(_, payload)| entry.extend_from_slice(payload));
+    if records.len() > 1 {
+        set_command_count(&mut entry, u16::try_from(records.len()).unwrap_or(u16::MAX));
+    }
+    entry.freeze()
+}

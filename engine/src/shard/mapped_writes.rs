@@ -1,0 +1,185 @@
+//! Writes that are applied as soon as they are in the [mapped tail](MappedTail).
+//!
+//! ```text
+//!   put ─ encoded once ─▶ open entry ─ copy ─▶ mapped tail ─▶ applied
+//!                             └─ closed within a millisecond ─▶ log: one append, one sync
+//! ```
+//! The writes of small values in one millisecond share the *open entry*. They are applied one by one,
+//! before the log has that entry. So a snapshot, and any other entry, close it first.
+
+use std::sync::mpsc::SyncSender;
+
+use bytes::Bytes;
+use parking_lot::MutexGuard;
+
+use super::{Shard, mapped_tail::MappedTail};
+use crate::{
+    ApplyError, Command, EntryBuilder, EntryPayload, LogId, Position, Reply,
+    limits::OPEN_ENTRY_BYTES_MAX,
+    log::{AppendError, Record},
+};
+
+/// An embedded store has no elections, so all its entries have the same term.
+const TERM: u64 = 1;
+
+pub(super) struct MappedWriter {
+    tail: MappedTail,
+    open: Option<OpenEntry>,
+    /// The commands of the open entry.
+    builder: EntryBuilder,
+    /// Tells the thread that closes entries of a new one.
+    on_open: Option<SyncSender<()>>,
+}
+
+impl std::fmt::Debug for MappedWriter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("MappedWriter")
+    }
+}
+
+#[derive(Clone, Copy)]
+struct OpenEntry {
+    at: LogId,
+    stamp_ms: u64,
+    /// The room that the log has promised.
+    bytes_max: usize,
+}
+
+impl Shard {
+    /// The id of the next entry of an embedded store, which applies each entry that it appends.
+    pub(crate) fn next_log_id(&self) -> LogId {
+        LogId::new(TERM, self.applied().map_or(1, |last| last.index.saturating_add(1)))
+    }
+
+    pub(crate) fn build_entry(group: crate::GroupId, index: u64, payload: Bytes) -> Record {
+        let (log_id, payload) = (LogId::new(TERM, index), EntryPayload::Commands(payload));
+        Record::Entry { group, log_id, payload }
+    }
+
+    pub(crate) fn start_mapped_writes(&self, tail: MappedTail, on_open: Option<SyncSender<()>>) {
+        let builder = EntryBuilder::new(0);
+        *self.apply_lock.lock() = Some(MappedWriter { tail, open: None, builder, on_open });
+    }
+
+    pub(crate) fn end_mapped_writes(&self) {
+        self.lock_between_entries().take();
+    }
+
+    /// Gives the open entry to the log, and keeps further commands from being applied.
+    pub(super) fn lock_between_entries(&self) -> MutexGuard<'_, Option<MappedWriter>> {
+        let mut guard = self.apply_lock.lock();
+        guard.iter_mut().for_each(|writer| self.close_entry(writer));
+        guard
+    }
+
+    /// Afterwards, a flush of the log makes all earlier writes durable.
+    pub(crate) fn close_open_entry(&self) {
+        drop(self.lock_between_entries());
+    }
+
+    fn close_entry(&self, writer: &mut MappedWriter) {
+        let Some(open) = writer.open.take().filter(|_| !writer.builder.is_empty()) else { return };
+        let payload = Bytes::copy_from_slice(writer.builder.encoded());
+        // Only a closed log refuses the entry. It stays in the tail, and later calls get the error.
+        let _ =
+            self.log.append_admitted(vec![Self::build_entry(self.group, open.at.index, payload)]);
+    }
+
+    /// Applies the write of a small value without waiting for the disk. Returns the command if that is
+    /// not possible now, and with `may_wait` false also if another thread is applying.
+    #[expect(clippy::result_large_err, reason = "a box would cost an allocation")]
+    pub(crate) fn try_apply_mapped(
+        &self,
+        now_ms: u64,
+        command: Command,
+        may_wait: bool,
+    ) -> Result<Reply, Command> {
+        let mut guard =
+            if may_wait { Some(self.apply_lock.lock()) } else { self.apply_lock.try_lock() };
+        let Some(writer) = guard.as_deref_mut().and_then(Option::as_mut) else {
+            return Err(command);
+        };
+        let Some((open, place)) = self.add_to_open_entry(writer, now_ms, &command) else {
+            return Err(command);
+        };
+        let (reply, may_grow) =
+            self.state.load().apply_next((open.at, place), open.stamp_ms, command);
+        if !may_grow {
+            self.close_entry(writer);
+        }
+        Ok(reply)
+    }
+
+    /// Returns the entry, and the place of the command in it.
+    fn add_to_open_entry(
+        &self,
+        writer: &mut MappedWriter,
+        now_ms: u64,
+        command: &Command,
+    ) -> Option<(OpenEntry, u16)> {
+        let len = command.encoded_len();
+        // Another thread may have read the clock later, and got the lock first.
+        let fits =
+            |it: &OpenEntry| now_ms <= it.stamp_ms && writer.builder.bytes() + len <= it.bytes_max;
+        let open = match writer.open.filter(fits) {
+            Some(open) => open,
+            None => self.open_entry(writer, now_ms, len)?,
+        };
+        let (place, offset) = (writer.builder.len(), writer.builder.bytes());
+        writer.builder.push(command).ok()?;
+        let record = &writer.builder.encoded()[if place == 0 { 0 } else { offset }..];
+        if !writer.tail.has_room_for(record) || writer.tail.append(open.at.index, record).is_err() {
+            writer.builder.pop(offset);
+            self.close_entry(writer);
+            return None;
+        }
+        Some((open, place as u16))
+    }
+
+    fn open_entry(
+        &self,
+        writer: &mut MappedWriter,
+        stamp_ms: u64,
+        len: usize,
+    ) -> Option<OpenEntry> {
+        self.close_entry(writer);
+        let at = Some(self.next_log_id()).filter(|it| Position::new(0, it.index, 0).is_some())?;
+        let room = self.log.admit_entry(OPEN_ENTRY_BYTES_MAX);
+        let bytes_max = room.filter(|it| len <= *it && !self.log.is_short_of_descriptors())?;
+        writer.builder.restart(stamp_ms);
+        // A full channel has the news already.
+        writer.on_open.iter().for_each(|thread| _ = thread.try_send(()));
+        Some(*writer.open.insert(OpenEntry { at, stamp_ms, bytes_max }))
+    }
+
+    /// Appends and applies a whole entry. It waits for the disk only when the tail is full.
+    pub(crate) fn apply_mapped_entry<E: From<AppendError> + From<ApplyError>>(
+        &self,
+        payload: Bytes,
+    ) -> Result<Vec<Reply>, E> {
+        let mut guard = self.lock_between_entries();
+        let (tail, at) = (&mut guard.as_mut().ok_or(AppendError::Closed)?.tail, self.next_log_id());
+        let has_room = tail.has_room_for(&payload);
+        self.log.append_in_background(vec![Self::build_entry(
+            self.group,
+            at.index,
+            payload.clone(),
+        )])?;
+        if !has_room || tail.append(at.index, &payload).is_err() {
+            // The log has the entry already. So the call succeeds or fails with the log's sync.
+            self.log.append_wait(Vec::new())?;
+            tail.rewind();
+        }
+        Ok(self.state.load().apply(at, &EntryPayload::Commands(payload))?)
+    }
+
+    /// Overwrites the tail with zeros. Returns whether that has succeeded.
+    pub(crate) fn wipe_mapped_tail(&self) -> bool {
+        self.lock_between_entries().as_mut().is_none_or(|writer| {
+            self.log.flush().is_ok_and(|()| {
+                writer.tail.rewind();
+                writer.tail.wipe().is_ok()
+            })
+        })
+    }
+}

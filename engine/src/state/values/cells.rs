@@ -1,0 +1,60 @@
+//! The cells of all records of a shard, by id. A cell never moves, so readers need no lock.
+
+use std::{sync::OnceLock, thread};
+
+use crate::value::{BlockCell, BlockRef, EpochGuard};
+
+/// The number of a cell. The id of a removed name is used again.
+pub(super) type RecordId = u32;
+
+const CHUNK_CELLS: usize = 4_096;
+const SHELF_CHUNKS: usize = 1_024;
+const SHELF_CELLS: usize = SHELF_CHUNKS * CHUNK_CELLS;
+const SHELVES: usize = ((1_u64 << RecordId::BITS) / SHELF_CELLS as u64) as usize;
+/// Freeing the records of more chunks takes longer than about 10 ms.
+const CHUNKS_FREED_INLINE: usize = 32;
+
+type Chunk = [BlockCell; CHUNK_CELLS];
+type Shelf = [OnceLock<Box<Chunk>>; SHELF_CHUNKS];
+
+/// Shelves of chunks of cells. Each is allocated when it is first used.
+pub(super) struct RecordCells(Box<[OnceLock<Box<Shelf>>]>);
+
+impl Default for RecordCells {
+    fn default() -> Self {
+        Self((0..SHELVES).map(|_| OnceLock::new()).collect())
+    }
+}
+
+fn allocate<T: Default, const N: usize>() -> Box<[T; N]> {
+    Box::new(std::array::from_fn(|_| T::default()))
+}
+
+impl RecordCells {
+    #[inline]
+    fn chunk(&self, id: usize) -> Option<&Chunk> {
+        self.0.get(id / SHELF_CELLS)?.get()?[id / CHUNK_CELLS % SHELF_CHUNKS].get().map(|it| &**it)
+    }
+
+    #[inline]
+    pub(super) fn load<'a>(&'a self, id: RecordId, guard: &'a EpochGuard) -> Option<BlockRef<'a>> {
+        self.chunk(id as usize)?[id as usize % CHUNK_CELLS].load(guard)
+    }
+
+    pub(super) fn get_or_create(&self, id: RecordId) -> &BlockCell {
+        let id = id as usize;
+        let shelf = self.0[id / SHELF_CELLS].get_or_init(allocate);
+        &shelf[id / CHUNK_CELLS % SHELF_CHUNKS].get_or_init(allocate)[id % CHUNK_CELLS]
+    }
+}
+
+impl Drop for RecordCells {
+    /// Millions of records take seconds to free, which neither a caller nor `apply` should wait for.
+    fn drop(&mut self) {
+        if self.chunk(CHUNKS_FREED_INLINE * CHUNK_CELLS).is_some() {
+            let shelves = std::mem::take(&mut self.0);
+            // If no thread starts, the closure is dropped here, and the shelves with it.
+            let _ = thread::Builder::new().name("free-values".into()).spawn(move || drop(shelves));
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! What readers share with the writer of the values: the cells, and the two ways to find an id.
+
+use std::{
+    hint::black_box,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use crossbeam_utils::Backoff;
+use smallvec::SmallVec;
+
+use super::{
+    cells::{RecordCells, RecordId},
+    name_hashes::NameHashes,
+    name_order::{NameOrder, ScanDirection},
+};
+use crate::{
+    limits::PREFETCH_COMMANDS,
+    state::seqlock,
+    value::{BlockRef, EpochGuard, NameRange, RecordBlock, ValueKey, ValueRecord, bucket_of_name},
+};
+
+#[derive(Default)]
+pub(crate) struct ValueIndex {
+    pub(super) cells: RecordCells,
+    pub(super) hashes: NameHashes,
+    pub(super) order: NameOrder,
+    /// Odd while the records of one command are replaced one after another.
+    batch_version: AtomicU64,
+}
+
+/// Loads the start of each block into the cache. The waits for memory overlap here, whereas each
+/// change of a count of references waits for its own.
+fn prefetch_blocks<'a>(blocks: impl Iterator<Item = &'a RecordBlock>) {
+    black_box(blocks.fold(0, |sum, block| sum ^ block.version()));
+}
+
+impl ValueIndex {
+    #[inline]
+    pub(super) fn find<'a>(
+        &'a self,
+        name: &[u8],
+        guard: &'a EpochGuard,
+    ) -> Option<(RecordId, BlockRef<'a>)> {
+        self.hashes.find(self.hashes.hash(name), |id| {
+            Some((id, self.cells.load(id, guard).filter(|block| block.name() == name)?))
+        })
+    }
+
+    #[inline]
+    pub(super) fn get(&self, key: &ValueKey) -> Option<ValueRecord> {
+        self.find(key.name(), &EpochGuard::pin()).map(|(_, block)| ValueRecord::read(&block))
+    }
+
+    /// Loads into the cache what writes to these keys will need.
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a ValueKey>) {
+        type PerKey<T> = SmallVec<[T; PREFETCH_COMMANDS]>;
+        let guard = &EpochGuard::pin();
+        let hashes = keys.map(|key| self.hashes.hash(key.name()));
+        let ids: PerKey<_> = hashes.filter_map(|hash| self.hashes.find(hash, Some)).collect();
+        let blocks: PerKey<_> = ids.iter().filter_map(|id| self.cells.load(*id, guard)).collect();
+        prefetch_blocks(blocks.iter().map(|block| &**block));
+    }
+
+    /// Makes several changes that readers see together.
+    pub(super) fn write_batch(&self, change: impl FnOnce()) {
+        seqlock::write(&self.batch_version, change);
+    }
+
+    /// Called after a read. A reader that has seen a part of a batch returns only when its next read
+    /// sees the rest.
+    #[inline]
+    pub(super) fn wait_for_batch(&self) {
+        let (version, backoff) = (self.batch_version.load(Ordering::Acquire), Backoff::new());
+        while version % 2 == 1 && self.batch_version.load(Ordering::Acquire) == version {
+            backoff.snooze();
+        }
+    }
+
+    /// Calls `take` for the first `max` records of a range.
+    pub(super) fn visit(
+        &self,
+        range: &NameRange,
+        direction: ScanDirection,
+        mut max: usize,
+        mut take: impl FnMut(RecordId, &RecordBlock),
+    ) {
+        let guard = &EpochGuard::pin();
+        self.order.visit(range, direction, (&self.cells, guard), |leaf| {
+            let count = leaf.len().min(max);
+            let first = if direction == ScanDirection::Forward { 0 } else { leaf.len() - count };
+            let wanted = leaf[first..][..count].iter();
+            prefetch_blocks(wanted.clone().map(|(_, block)| &**block));
+            match direction {
+                ScanDirection::Forward => wanted.for_each(|(id, block)| take(*id, block)),
+                ScanDirection::Backward => wanted.rev().for_each(|(id, block)| take(*id, block)),
+            }
+            max -= count;
+            max > 0
+        });
+    }
+
+    pub(super) fn list(
+        &self,
+        range: &NameRange,
+        to: ScanDirection,
+        max: usize,
+    ) -> Vec<ValueRecord> {
+        let mut records = Vec::new();
+        self.visit(range, to, max, |_, block| records.push(ValueRecord::read(block)));
+        records
+    }
+
+    /// The first `max` records of a range that are in one bucket. It reads the whole bucket.
+    pub(crate) fn list_bucket(
+        &self,
+        bucket: usize,
+        range: &NameRange,
+        max: usize,
+    ) -> Vec<ValueRecord> {
+        let guard = &EpochGuard::pin();
+        let ids = self.hashes.list_bucket(bucket);
+        let mut blocks: Vec<_> = ids.filter_map(|id| self.cells.load(id, guard)).collect();
+        prefetch_blocks(blocks.iter().map(|block| &**block));
+        // Since the ids were listed, other names may have got some of them.
+        blocks.retain(|it| range.contains(it.name()) && bucket_of_name(it.name()) == bucket);
+        blocks.sort_unstable_by(|one, other| one.name().cmp(other.name()));
+        blocks.dedup_by(|one, other| one.name() == other.name());
+        blocks.iter().take(max).map(|block| ValueRecord::read(block)).collect()
+    }
+
+    /// Visits each leaf of the range, but only the records at its ends.
+    pub(crate) fn count(&self, range: &NameRange) -> u64 {
+        let (guard, mut count) = (&EpochGuard::pin(), 0);
+        self.order.visit(range, ScanDirection::Forward, (&self.cells, guard), |leaf| {
+            count += leaf.len() as u64;
+            true
+        });
+        count
+    }
+}

@@ -1,0 +1,181 @@
+//! Opens and closes an embedded store.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+
+use super::{
+    Durability, GROUP, Options, Store, StoreError, StoreOpenError,
+    checkpointer::StoreCheckpointer,
+    committer::{CommitMode, Committer},
+    threads::{StoreThreads, wake_channel},
+    upkeep::StoreUpkeep,
+};
+use crate::{
+    Command, CommandStatus, Init, Reply, Rules, Shard, ShardOptions,
+    fs::{Files, ReadOnlyFiles},
+    hold_data_dir,
+    limits::VALUE_MEMORY_BYTES_MAX,
+    log::{FileError, Log, LogOpenError, LogUse, Record, WriterMode, read_disk_id},
+    shard::MappedTail,
+};
+
+impl Store {
+    /// Opens the store in a directory, or creates a new store if there is none. Only one process
+    /// can have a store open.
+    ///
+    /// # Errors
+    /// See [`StoreOpenError`]. If a file is damaged, the error names the file and the offset.
+    /// Damaged files are not repaired.
+    pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<Self, StoreOpenError> {
+        Self::open_with(dir, options, Durability::Synced)
+    }
+
+    /// Like [`Self::open`], with a choice of durability.
+    pub fn open_with(
+        dir: impl AsRef<Path>,
+        options: Options,
+        durability: Durability,
+    ) -> Result<Self, StoreOpenError> {
+        let (files, dir) = hold_data_dir(&options.files, dir.as_ref())?;
+        let mode = match durability {
+            Durability::Synced => CommitMode::Synced,
+            Durability::Mapped => CommitMode::Mapped,
+        };
+        Self::open_held(dir, &Options { files, ..options }, mode)
+    }
+
+    /// Opens an existing store without changing any file, also after a crash and on a read-only disk.
+    /// Several processes can do that at once, while none has the store open for writing.
+    ///
+    /// Writes of values fail with [`ValueError::ReadOnly`](crate::ValueError::ReadOnly), and other
+    /// changes are refused as [`CommandStatus::Invalid`].
+    pub fn open_read_only(
+        dir: impl AsRef<Path>,
+        mut options: Options,
+    ) -> Result<Self, StoreOpenError> {
+        let dir = dir.as_ref();
+        if read_disk_id(&*options.files, dir)?.is_none() {
+            let (dir, file) = (dir.to_owned(), dir.join("disk-id"));
+            let what = "a store that is opened read-only must exist".to_owned();
+            return Err(LogOpenError::Missing { dir, file, what }.into());
+        }
+        let (files, dir) = hold_data_dir(&options.files, dir)?;
+        (options.files, options.log.writer) = (Arc::new(ReadOnlyFiles(files)), WriterMode::Stepped);
+        Self::open_held(dir, &options, CommitMode::ReadOnly)
+    }
+
+    fn open_held(
+        dir: PathBuf,
+        options: &Options,
+        mode: CommitMode,
+    ) -> Result<Self, StoreOpenError> {
+        let (log, shard) = open_shard(&dir, options, mode)?;
+        if mode != CommitMode::ReadOnly {
+            log.mark_newest_segment().map_err(LogOpenError::from)?;
+        }
+        let has_threads = options.log.writer == WriterMode::Thread;
+        let commits = has_threads.then(wake_channel);
+        let checkpointer = StoreCheckpointer::new(log.clone(), shard.clone(), options, mode);
+        let (clock, on_queued) = (options.clock.clone(), commits.as_ref().map(|it| it.0.clone()));
+        let committer = Committer::new((log, shard.clone()), mode, clock, checkpointer, on_queued);
+        let committer = Arc::new(committer);
+        let mut store = Self {
+            threads: StoreThreads::default(),
+            upkeep: StoreUpkeep::new(shard.clone(), committer.clone(), options).into(),
+            shard: shard.clone(),
+            for_watches: Arc::new(Mutex::new(Some(committer.clone()))),
+            committer: committer.clone(),
+            value_memory_bytes_max: VALUE_MEMORY_BYTES_MAX.into(),
+            files: options.files.clone(),
+            dir: dir.clone(),
+        };
+        let no_thread = |e| LogOpenError::from(FileError::new("start a thread for", &dir, e));
+        if mode == CommitMode::Mapped {
+            let tail = MappedTail::create(&*options.files, &dir).map_err(LogOpenError::from)?;
+            let on_open = has_threads.then(|| store.threads.start_closing_entries(shard.clone()));
+            shard.start_mapped_writes(tail, on_open.transpose().map_err(no_thread)?);
+        }
+        if !shard.is_initialized() {
+            store.initialize(&*options.files, options.rules)?;
+        }
+        if let Some(channel) = commits {
+            store.threads.start_commits(committer, channel).map_err(no_thread)?;
+            store.threads.start_upkeep(store.upkeep.clone()).map_err(no_thread)?;
+        }
+        Ok(store)
+    }
+
+    /// Initializes a new store by committing `Init`.
+    fn initialize(&self, files: &dyn Files, rules: Rules) -> Result<(), StoreOpenError> {
+        let mut dedup_key = [0; 16];
+        files.fill_random(&mut dedup_key).map_err(StoreOpenError::Random)?;
+        let init = Init { generation: 0, dedup_key, rules };
+        match self.committer.commit(vec![Command::Init(init)])?.as_slice() {
+            [Reply::Done(CommandStatus::Ok)] => Ok(()),
+            _ => Err(StoreOpenError::Rules),
+        }
+    }
+
+    /// Makes all writes durable, and unlocks the directory. Dropping the store does the same, but
+    /// cannot report an error.
+    ///
+    /// # Errors
+    /// If a write or a sync has failed, also earlier in the background. With [`Durability::Mapped`],
+    /// the last writes may then not survive a power cut.
+    pub fn close(mut self) -> Result<(), StoreError> {
+        self.stop_writing();
+        self.sync()
+    }
+
+    fn stop_writing(&mut self) {
+        self.for_watches.lock().take();
+        self.committer.checkpointer.cancel_unless_overdue();
+        self.threads.stop();
+        // The futures of these calls were dropped.
+        self.committer.commit_queued();
+        self.shard.end_mapped_writes();
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.stop_writing();
+    }
+}
+
+pub(super) fn open_shard(
+    dir: &Path,
+    options: &Options,
+    mode: CommitMode,
+) -> Result<(Log, Arc<Shard>), StoreOpenError> {
+    let (files, writes) = (&options.files, mode != CommitMode::ReadOnly);
+    let log_use = if writes { LogUse::Store } else { LogUse::ReadOnlyStore };
+    let log = Log::open_for(log_use, Arc::clone(files), dir, options.log.clone())?;
+    let first = log.group_state(GROUP).last.map_or(1, |last| last.index + 1);
+    if let Some(entries) = MappedTail::read_entries(&**files, dir, &log, first)? {
+        for (index, payload) in (first..).zip(entries) {
+            log.append_admitted(vec![Shard::build_entry(GROUP, index, payload)])?;
+        }
+        if writes {
+            log.append_wait(Vec::new())?;
+            MappedTail::remove(&**files, dir).map_err(LogOpenError::from)?;
+        }
+    }
+    // After a crash, the `Committed` record of the last entry may be missing. Every durable entry is
+    // committed, because no other process writes this log.
+    let state = log.group_state(GROUP);
+    if let Some(log_id) = state.last.filter(|last| state.committed < Some(*last)) {
+        log.append_wait(vec![Record::Committed { group: GROUP, log_id }])?;
+    }
+    let shard_options = ShardOptions { purge_after_checkpoint: true };
+    let shard = Shard::open(log.clone(), Arc::clone(files), dir, GROUP, shard_options)?;
+    // After a restore, the log has to begin behind the restored state.
+    if let Some(upto) = shard.applied().filter(|_| writes && state.last.is_none()) {
+        log.append_wait(vec![Record::Purge { group: GROUP, upto }])?;
+    }
+    Ok((log, Arc::new(shard)))
+}

@@ -1,0 +1,141 @@
+//! Follows the changes of values, on a thread or as a stream.
+
+use std::{
+    fmt,
+    pin::Pin,
+    sync::{
+        Arc,
+        mpsc::{self, Receiver, RecvTimeoutError},
+    },
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::{Stream, StreamExt as _};
+use parking_lot::Mutex;
+
+use super::{Store, ValueError, committer::Committer};
+use crate::{
+    Shard, ValueChange, ValueInfo, ValueKey, ValueSubscription,
+    limits::{WATCH_CHANGES_MAX, WATCH_EXPIRY_INTERVAL},
+};
+
+/// Empty once the store is dropped. The lock makes that wait for a watch that is using the files.
+pub(super) type WatchedCommitter = Arc<Mutex<Option<Arc<Committer>>>>;
+
+/// The changes under a prefix, in the order of the writes. It does not keep its store open.
+#[derive(Debug)]
+pub struct ValueWatch {
+    changes: Receiver<(ValueChange, ValueInfo)>,
+    committer: WatchedCommitter,
+    _subscription: ValueSubscription,
+}
+
+impl ValueWatch {
+    pub(super) fn start(store: &Store, prefix: ValueKey) -> Self {
+        let (sender, changes) = mpsc::sync_channel(WATCH_CHANGES_MAX);
+        let send = move |change, info| sender.try_send((change, info)).is_ok();
+        let _subscription = store.shard.watch_values(prefix, send);
+        Self { changes, committer: Arc::clone(&store.for_watches), _subscription }
+    }
+
+    /// Waits for the next change. Returns `None` after `timeout`.
+    ///
+    /// # Errors
+    /// [`ValueError::WatchEnded`] after the last change that the watch could keep.
+    pub fn wait(
+        &self,
+        mut timeout: Duration,
+    ) -> Result<Option<(ValueChange, ValueInfo)>, ValueError> {
+        loop {
+            if let Ok(change) = self.changes.try_recv() {
+                return Ok(Some(change));
+            }
+            // Only log entries remove expired values, and an idle store writes none.
+            if let Some(committer) = &*self.committer.lock() {
+                committer.tick_if_due()?;
+            }
+            let pause = timeout.min(WATCH_EXPIRY_INTERVAL);
+            timeout -= pause;
+            match self.changes.recv_timeout(pause) {
+                Ok(change) => return Ok(Some(change)),
+                Err(RecvTimeoutError::Disconnected) => return Err(ValueError::WatchEnded),
+                Err(RecvTimeoutError::Timeout) if timeout.is_zero() => return Ok(None),
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+        }
+    }
+}
+
+/// A change that an [`AsyncValueWatch`] reports.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ValueEvent {
+    /// What has happened.
+    pub change: ValueChange,
+    /// The key within its namespace.
+    pub key: Vec<u8>,
+    /// The version that was written, touched or removed.
+    pub version: u64,
+}
+
+impl ValueEvent {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(change: ValueChange, key: Vec<u8>, version: u64) -> Self {
+        Self { change, key, version }
+    }
+}
+
+/// Does not print the key, which is often a secret.
+impl fmt::Debug for ValueEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ValueEvent({:?}, version {})", self.change, self.version)
+    }
+}
+
+/// The changes under a prefix, in the order of the writes to each key. It is also a `Stream`, which ends
+/// where [`Self::wait`] fails. It does not keep its store open.
+pub struct AsyncValueWatch(Pin<Box<dyn Stream<Item = ValueEvent> + Send>>);
+
+impl fmt::Debug for AsyncValueWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AsyncValueWatch")
+    }
+}
+
+impl AsyncValueWatch {
+    /// `events` must end instead of skipping a change.
+    #[doc(hidden)]
+    pub fn new(events: impl Stream<Item = ValueEvent> + Send + 'static) -> Self {
+        Self(Box::pin(events.fuse()))
+    }
+
+    pub(super) fn of_shard(shard: &Shard, prefix: ValueKey) -> Self {
+        let (sender, changes) = async_channel::unbounded();
+        let subscription = shard.watch_values(prefix, move |change, info| {
+            sender.len() < WATCH_CHANGES_MAX && sender.try_send((change, info)).is_ok()
+        });
+        Self::new(changes.map(move |(change, info): (_, ValueInfo)| {
+            let _lasts_as_long_as_the_stream = &subscription;
+            ValueEvent::new(change, info.key().to_vec(), info.version())
+        }))
+    }
+
+    /// Waits for the next change. An expiry is reported within two seconds. No change is lost if the
+    /// future is dropped.
+    ///
+    /// # Errors
+    /// [`ValueError::WatchEnded`] after the last change that the watch could keep.
+    pub async fn wait(&mut self) -> Result<ValueEvent, ValueError> {
+        self.0.next().await.ok_or(ValueError::WatchEnded)
+    }
+}
+
+impl Stream for AsyncValueWatch {
+    type Item = ValueEvent;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ValueEvent>> {
+        self.0.as_mut().poll_next(context)
+    }
+}

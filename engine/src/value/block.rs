@@ -1,0 +1,198 @@
+//! The one allocation of a value, and a cell from which readers take it without a lock.
+//!
+//! ```text
+//! references u32 │ lengths u32 │ version u64 │ expiry u64 │ name │ tail
+//! ```
+//! A block is shared like an `Arc`, but its pointer is one word and its head has 24 bytes. Only the
+//! expiry ever changes. `just miri` runs the tests of the values under Miri.
+
+#![allow(unsafe_code)]
+
+use std::{
+    alloc::{self, Layout},
+    marker::PhantomData,
+    mem::ManuallyDrop,
+    ops::Deref,
+    ptr::{self, NonNull},
+    sync::atomic::{self, AtomicPtr, AtomicU32, AtomicU64, Ordering},
+};
+
+use crate::limits::{SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+
+const NAME_LEN_BITS: u32 = 11;
+pub(super) const NAME_BYTES_MAX: usize = (1 << NAME_LEN_BITS) - 1;
+const _: () = assert!(VALUE_BYTES_MAX < 1 << (u32::BITS - NAME_LEN_BITS));
+/// The tail of a large value says where its bytes are.
+const LOCATION_BYTES: usize = 12;
+
+#[repr(C)]
+struct BlockHead {
+    references: AtomicU32,
+    /// The length of the value, above the length of the name.
+    lengths: u32,
+    version: u64,
+    expires_at_ms: AtomicU64,
+}
+
+pub(super) fn tail_len(data_len: usize) -> usize {
+    if data_len > SMALL_VALUE_BYTES_MAX { LOCATION_BYTES } else { data_len }
+}
+
+fn layout_of(bytes_len: usize) -> Layout {
+    Layout::from_size_align(size_of::<BlockHead>() + bytes_len, align_of::<BlockHead>())
+        .expect("a name and a tail have a few KiB")
+}
+
+/// Owns one reference to an allocation of [`layout_of`] its name and tail.
+pub(crate) struct RecordBlock(NonNull<BlockHead>);
+
+// SAFETY: after `new`, only the atomic fields of the allocation change.
+unsafe impl Send for RecordBlock {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for RecordBlock {}
+
+impl RecordBlock {
+    /// The caller has checked the lengths.
+    pub(super) fn new(version: u64, data_len: usize, name: &[u8], tail: &[u8]) -> Self {
+        assert!(name.len() <= NAME_BYTES_MAX && data_len <= VALUE_BYTES_MAX);
+        assert_eq!(tail.len(), tail_len(data_len));
+        let lengths = (data_len as u32) << NAME_LEN_BITS | name.len() as u32;
+        let head = BlockHead { references: 1.into(), lengths, version, expires_at_ms: 0.into() };
+        let layout = layout_of(name.len() + tail.len());
+        // SAFETY: the layout is not empty. The writes fill the new allocation exactly.
+        unsafe {
+            let start = NonNull::new(alloc::alloc(layout).cast::<BlockHead>());
+            let start = start.unwrap_or_else(|| alloc::handle_alloc_error(layout));
+            start.write(head);
+            let bytes = start.add(1).cast::<u8>().as_ptr();
+            bytes.copy_from_nonoverlapping(name.as_ptr(), name.len());
+            bytes.add(name.len()).copy_from_nonoverlapping(tail.as_ptr(), tail.len());
+            Self(start)
+        }
+    }
+
+    #[inline]
+    fn head(&self) -> &BlockHead {
+        // SAFETY: the reference of `self` keeps the allocation alive.
+        unsafe { self.0.as_ref() }
+    }
+
+    #[inline]
+    fn name_len(&self) -> usize {
+        self.head().lengths as usize & NAME_BYTES_MAX
+    }
+
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        let len = self.name_len() + tail_len(self.data_len());
+        // SAFETY: `new` has written this many bytes behind the head, and they never change.
+        unsafe { std::slice::from_raw_parts(self.0.add(1).cast().as_ptr(), len) }
+    }
+
+    #[inline]
+    pub(crate) fn name(&self) -> &[u8] {
+        &self.bytes()[..self.name_len()]
+    }
+
+    #[inline]
+    pub(super) fn tail(&self) -> &[u8] {
+        &self.bytes()[self.name_len()..]
+    }
+
+    #[inline]
+    pub(crate) fn data_len(&self) -> usize {
+        (self.head().lengths >> NAME_LEN_BITS) as usize
+    }
+
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.head().version
+    }
+
+    /// The expiry that the table has last set.
+    #[inline]
+    pub(crate) fn current_expiry_ms(&self) -> u64 {
+        self.head().expires_at_ms.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_expiry(&self, expires_at_ms: u64) {
+        self.head().expires_at_ms.store(expires_at_ms, Ordering::Release);
+    }
+
+    pub(crate) fn is_same_allocation(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
+
+impl Clone for RecordBlock {
+    #[inline]
+    fn clone(&self) -> Self {
+        // A count that wrapped around would free a block that is in use.
+        if self.head().references.fetch_add(1, Ordering::Relaxed) > u32::MAX / 2 {
+            std::process::abort();
+        }
+        Self(self.0)
+    }
+}
+
+impl Drop for RecordBlock {
+    #[inline]
+    fn drop(&mut self) {
+        if self.head().references.fetch_sub(1, Ordering::Release) == 1 {
+            // All uses through other references happen before the memory is freed.
+            atomic::fence(Ordering::Acquire);
+            let layout = layout_of(self.bytes().len());
+            // SAFETY: this was the last reference, and `new` has used the same layout.
+            unsafe { alloc::dealloc(self.0.as_ptr().cast(), layout) };
+        }
+    }
+}
+
+/// While it exists, no block that a cell gives up is freed. Hold it only briefly.
+pub(crate) struct EpochGuard(crossbeam_epoch::Guard);
+
+impl EpochGuard {
+    #[inline]
+    pub(crate) fn pin() -> Self {
+        Self(crossbeam_epoch::pin())
+    }
+}
+
+/// A block that is borrowed from a cell, without changing its count of references.
+pub(crate) struct BlockRef<'a>(ManuallyDrop<RecordBlock>, PhantomData<&'a EpochGuard>);
+
+impl Deref for BlockRef<'_> {
+    type Target = RecordBlock;
+
+    #[inline]
+    fn deref(&self) -> &RecordBlock {
+        &self.0
+    }
+}
+
+/// Empty, or owns one reference to a block.
+#[derive(Default)]
+pub(crate) struct BlockCell(AtomicPtr<BlockHead>);
+
+impl BlockCell {
+    /// The cell's reference outlives the result: `store` gives it up only after `guard` is dropped,
+    /// and the cell itself is borrowed.
+    #[inline]
+    pub(crate) fn load<'a>(&'a self, _guard: &'a EpochGuard) -> Option<BlockRef<'a>> {
+        let head = NonNull::new(self.0.load(Ordering::Acquire))?;
+        Some(BlockRef(ManuallyDrop::new(RecordBlock(head)), PhantomData))
+    }
+
+    pub(crate) fn store(&self, block: Option<RecordBlock>, guard: &EpochGuard) {
+        let new = block.map_or(ptr::null_mut(), |block| ManuallyDrop::new(block).0.as_ptr());
+        if let Some(old) = NonNull::new(self.0.swap(new, Ordering::AcqRel)).map(RecordBlock) {
+            guard.0.defer(move || drop(old));
+        }
+    }
+}
+
+impl Drop for BlockCell {
+    fn drop(&mut self) {
+        drop(NonNull::new(*self.0.get_mut()).map(RecordBlock));
+    }
+}
