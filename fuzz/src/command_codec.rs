@@ -7,7 +7,7 @@ use switchboard_engine::{
     ClaimWithToken, Command, DeviceId, EndIncarnation, Enqueue, EnqueueForDevices, EnqueueFromUser,
     EntryBuilder, EntryReader, Erase, ForgetPushToken, GatewayKind, Init, InitCluster, PublishKeys,
     Purge, PushError, RaiseFormat, RegisterGateway, Release, RemoveApiKey, Revoke, Rules,
-    SetDeviceList, SetNode, SetPlacement, Sweep, Unregister, ValueOperation, WriteValue,
+    SetDeviceList, SetNode, SetPlacement, Sweep, Unregister, ValueBatch, ValueOperation,
     command::{DecodedCommand, ENTRY_HEAD_BYTES, RecordHead},
     limits::SMALL_VALUE_BYTES_MAX,
 };
@@ -24,6 +24,7 @@ pub fn seeds() -> Vec<SeedInput> {
         ("meta", build_meta_entry()),
         ("values", build_entry(&sample_value_writes())),
         ("large", build_entry(&[put_large_value()])),
+        ("batch", build_batch_entry()),
     ]
 }
 
@@ -63,6 +64,10 @@ pub fn run(data: &[u8]) {
 
 /// If the command contains a record or a large value, checks its offset, length, CRC and content.
 fn check_record(payload: &Bytes, item: &DecodedCommand) {
+    let large_value = item.command.value_writes().iter().find_map(|it| match &it.operation {
+        ValueOperation::Put(data) => Some(data).filter(|it| it.len() > SMALL_VALUE_BYTES_MAX),
+        _ => None,
+    });
     let (head, body) = match &item.command {
         Command::Enqueue(enqueue)
         | Command::EnqueueFromUser(EnqueueFromUser { enqueue, .. })
@@ -71,11 +76,7 @@ fn check_record(payload: &Bytes, item: &DecodedCommand) {
             (Some(RecordHead { kind, message_id, from }), &enqueue.body)
         }
         Command::PublishKeys(publish) => (None, &publish.keys),
-        Command::WriteValue(WriteValue { operation: ValueOperation::Put(data), .. })
-            if data.len() > SMALL_VALUE_BYTES_MAX =>
-        {
-            (None, data)
-        }
+        _ if let Some(data) = large_value => (None, data),
         _ => {
             assert_eq!(item.record, None);
             return;
@@ -85,12 +86,19 @@ fn check_record(payload: &Bytes, item: &DecodedCommand) {
     let start = found.offset as usize;
     let record = payload.slice(start..start + found.len as usize);
     assert_eq!(crc32fast::hash(&record), found.crc);
-    if matches!(item.command, Command::WriteValue(_)) {
+    if large_value.is_some() {
         return assert_eq!(&record, body);
     }
     let (found_head, found_body) = RecordHead::split(record).expect("a valid record");
     assert_eq!(&found_body, body);
     assert!(head.is_none_or(|head| head == found_head));
+}
+
+fn build_batch_entry() -> Vec<u8> {
+    let [_, touch, increment, ..] = sample_value_writes();
+    let commands = [touch, put_large_value(), increment];
+    let writes = commands.iter().flat_map(Command::value_writes).cloned();
+    build_entry(&[Command::WriteBatch(ValueBatch::new(writes.collect()))])
 }
 
 fn build_entry(commands: &[Command]) -> Vec<u8> {

@@ -38,7 +38,7 @@ fn small_rules(is_tight: bool, drop_oldest: bool) -> Rules {
 pub fn seeds() -> Vec<SeedInput> {
     let every = |steps: u8| (0..steps).flat_map(|n| [n, n, n / 3, n / 2, n, n % 7]).collect();
     let claims = (0..120_u8).flat_map(|n| [4, n % 3, n % 4, n]).collect();
-    let write = |n: u8| [32, n % 4 * 5, n / 3, n, n % 7, n / 2, n % 13, n];
+    let write = |n: u8| [32 + n % 2 * 8, n % 4 * 5, n / 3, n, n % 7, n / 2, n % 13, n];
     let values = (0..45)
         .flat_map(|n| [&write(n)[..], &[[26, 9], [28, 30], [29, n]][usize::from(n % 3)]].concat());
     vec![
@@ -76,6 +76,11 @@ pub fn run(data: &[u8]) {
                 assert_eq!(replica.shard.state_hash(), hash, "a restart changes nothing");
             }
             30 => replica = move_to_other_disk(&replica),
+            40.. => {
+                replica.now_ms = now_ms;
+                model.advance_to(now_ms);
+                values.propose_batch(&mut replica, model.generation, &mut input);
+            }
             32.. => {
                 replica.now_ms = now_ms;
                 model.advance_to(now_ms);
@@ -90,8 +95,8 @@ pub fn run(data: &[u8]) {
         }
         check_users(&replica.shard, &model, &USERS);
         values.check_reads(&replica.shard, model.now_ms);
+        values.check_scans(&replica.shard, model.now_ms);
         if (28..32).contains(&kind) {
-            values.check_scans(&replica.shard, model.now_ms);
             check_totals(&replica.shard, &model);
         }
     }

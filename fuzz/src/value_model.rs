@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Command, Expiry, Position, Reply, Shard, ValueCondition, ValueKey, ValueOperation,
+    Command, Expiry, Position, Reply, Shard, ValueBatch, ValueCondition, ValueKey, ValueOperation,
     ValueOutcome, WriteValue,
     limits::{SMALL_VALUE_BYTES_MAX, VALUE_REPLY_LIFE_MS},
 };
@@ -48,6 +48,19 @@ fn engine_key(((user, namespace), key): ModelName) -> ValueKey {
     ValueKey::new(user.as_bytes(), namespace.as_bytes(), key.as_bytes()).expect("short names")
 }
 
+fn choose_name(input: &mut FuzzInput<'_>) -> ModelName {
+    let choice = usize::from(input.u8());
+    (SCOPES[choice % SCOPES.len()], KEYS[choice / SCOPES.len() % KEYS.len()])
+}
+
+/// Commits a command. Returns its reply and its position.
+fn propose(replica: &mut FuzzReplica, generation: u8, command: Command) -> (ModelReply, u64) {
+    let Reply::Value(reply) = replica.propose_one(command) else { panic!("a write was refused") };
+    let index = replica.shard.applied().expect("an entry was applied").index;
+    let position = Position::new(generation, index, 0).expect("small numbers");
+    ((reply.outcome, reply.version, reply.number), position.get())
+}
+
 impl ValueModel {
     /// Applies the write that the next seven bytes describe, and compares the replies.
     pub(crate) fn propose_write(
@@ -56,8 +69,7 @@ impl ValueModel {
         generation: u8,
         input: &mut FuzzInput<'_>,
     ) {
-        let (choice, now_ms) = (usize::from(input.u8()), replica.now_ms);
-        let name = (SCOPES[choice % SCOPES.len()], KEYS[choice / SCOPES.len() % KEYS.len()]);
+        let (name, now_ms) = (choose_name(input), replica.now_ms);
         let write = self.choose_write(name, now_ms, input);
         let command = Command::WriteValue(write.clone());
         if command.check().is_err() {
@@ -65,13 +77,52 @@ impl ValueModel {
             replica.propose_one(Command::Tick);
             return;
         }
-        let Reply::Value(reply) = replica.propose_one(command) else {
-            panic!("refused: {write:?}")
-        };
-        let index = replica.shard.applied().expect("an entry was applied").index;
-        let position = Position::new(generation, index, 0).expect("small numbers");
-        let expected = self.apply(name, &write, position.get(), now_ms);
-        assert_eq!((reply.outcome, reply.version, reply.number), expected, "{write:?}");
+        let (reply, position) = propose(replica, generation, command);
+        let expected = self.apply_once(write.request, now_ms, |model| {
+            let result = model.execute(name, &write, position, now_ms);
+            let outcome = result.err().unwrap_or(ValueOutcome::Applied);
+            (outcome, model.version_of(name, now_ms), result.unwrap_or(0))
+        });
+        assert_eq!(reply, expected, "{write:?}");
+    }
+
+    /// Applies a batch of three writes, and compares the replies.
+    pub(crate) fn propose_batch(
+        &mut self,
+        replica: &mut FuzzReplica,
+        generation: u8,
+        input: &mut FuzzInput<'_>,
+    ) {
+        let (now_ms, mut names) = (replica.now_ms, Vec::new());
+        let mut batch = ValueBatch::new(Vec::new());
+        for _ in 0..3 {
+            let name = choose_name(input);
+            let mut write = self.choose_write(name, now_ms, input);
+            batch.request = write.request.take();
+            if write.operation == ValueOperation::DeleteAll {
+                write.operation = ValueOperation::Delete;
+            }
+            names.push(name);
+            batch.writes.push(write);
+        }
+        let (reply, position) = propose(replica, generation, Command::WriteBatch(batch.clone()));
+        let expected = self.apply_once(batch.request, now_ms, |model| {
+            let before = model.values.clone();
+            for (number, (name, write)) in (0..).zip(names.into_iter().zip(&batch.writes)) {
+                let refusal = model.execute(name, write, position, now_ms).err();
+                model.values.retain(|_, value| value.expires_at_ms > now_ms);
+                if let Some(outcome) = refusal.filter(|it| *it != ValueOutcome::NotFound) {
+                    model.values = before;
+                    return (outcome, model.version_of(name, now_ms), number);
+                }
+            }
+            (ValueOutcome::Applied, position, 0)
+        });
+        assert_eq!(reply, expected, "{batch:?}");
+    }
+
+    fn version_of(&self, name: ModelName, now_ms: u64) -> u64 {
+        self.get(name, now_ms).map_or(0, |value| value.version)
     }
 
     fn choose_write(&self, name: ModelName, now_ms: u64, input: &mut FuzzInput<'_>) -> WriteValue {
@@ -100,25 +151,22 @@ impl ValueModel {
         write
     }
 
-    fn apply(
+    fn apply_once(
         &mut self,
-        name: ModelName,
-        write: &WriteValue,
-        position: u64,
+        request: Option<([u8; 16], u64)>,
         now_ms: u64,
+        execute: impl FnOnce(&mut Self) -> ModelReply,
     ) -> ModelReply {
         self.values.retain(|_, value| value.expires_at_ms > now_ms);
         self.replies.retain(|_, (_, _, until_ms)| *until_ms > now_ms);
-        if let Some((id, sequence)) = write.request
+        if let Some((id, sequence)) = request
             && let Some(&(highest, reply, _)) = self.replies.get(&id)
             && sequence <= highest
         {
             return if sequence == highest { reply } else { (ValueOutcome::Superseded, 0, 0) };
         }
-        let result = self.execute(name, write, position, now_ms);
-        let version = self.get(name, now_ms).map_or(0, |value| value.version);
-        let reply = (result.err().unwrap_or(ValueOutcome::Applied), version, result.unwrap_or(0));
-        if let Some((id, sequence)) = write.request {
+        let reply = execute(self);
+        if let Some((id, sequence)) = request {
             self.replies.insert(id, (sequence, reply, now_ms + VALUE_REPLY_LIFE_MS));
         }
         reply
@@ -191,14 +239,19 @@ impl ValueModel {
         }
     }
 
-    /// A separate check, because it visits every bucket. There are so few values that each entry frees
-    /// all expired ones.
+    /// There are so few values that each entry frees all expired ones.
     pub(crate) fn check_scans(&self, shard: &Shard, now_ms: u64) {
         for scope in SCOPES {
             let live = KEYS.into_iter().filter(|key| self.get((scope, *key), now_ms).is_some());
             let (live, prefix) = (Vec::from_iter(live.map(str::as_bytes)), engine_key((scope, "")));
             let page = shard.scan_values(&prefix, None, usize::MAX);
             assert_eq!(Vec::from_iter(page.values.iter().map(|it| it.key())), live, "{scope:?}");
+            for key in KEYS {
+                let page = shard.scan_values(&prefix, Some(&engine_key((scope, key))), 1);
+                let mut rest = live.iter().filter(|it| **it > key.as_bytes());
+                assert_eq!(page.values.first().map(|it| it.key()), rest.next().copied());
+                assert_eq!(page.more, rest.next().is_some(), "{scope:?} after {key}");
+            }
             assert_eq!(shard.count_values(&prefix), live.len() as u64, "{scope:?}");
         }
     }

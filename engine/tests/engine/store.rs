@@ -1,9 +1,12 @@
 //! The embedded store: durable replies, group commit, restarts, checkpoints, crashes, limits.
 
 mod accidents;
+mod calls;
 mod clocks;
 mod disk_use;
 mod mapped;
+mod model;
+mod opening;
 mod small_disk;
 mod values;
 

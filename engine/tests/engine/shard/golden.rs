@@ -19,6 +19,8 @@ const EXPORT: &str = include_str!("golden/export-v1.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_KEYS: &str = include_str!("golden/export-keys-v3.hex");
 const EXPORT_ACCESS: &str = include_str!("golden/export-access-v5.hex");
+const ENTRY_BATCH: &str = include_str!("golden/entry-batch-v6.hex");
+const EXPORT_VALUES_IN_ORDER: &str = include_str!("golden/export-values-in-order.hex");
 const EXPORT_VALUES: &str = include_str!("golden/export-values-v5.hex");
 const ENTRY_VALUES: &str = include_str!("golden/entry-values-v5.hex");
 const META: &str = include_str!("golden/export-meta-v1.hex");
@@ -193,10 +195,26 @@ fn the_bytes_of_values_in_an_entry_and_in_an_export_are_stable() {
     let (replica, mut export) = (TestReplica::new(1, ShardOptions::default()), Vec::new());
     LogDriver::initialize(&[&replica], Rules::default()).propose(&[&replica], &commands);
     replica.shard.export(&mut export).expect("export");
-    assert_golden("export-values-v5.hex", &export, EXPORT_VALUES);
-    let other = TestReplica::new(2, ShardOptions::default());
-    other.shard.import(&mut &export[..]).expect("import");
-    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+    assert_golden("export-values-in-order.hex", &export, EXPORT_VALUES_IN_ORDER);
+    // Release 0.3.0 wrote the same records in another order.
+    for export in [export, from_hex(EXPORT_VALUES)] {
+        let other = TestReplica::new(2, ShardOptions::default());
+        other.shard.import(&mut &export[..]).expect("import");
+        assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+    }
+}
+
+#[test]
+fn the_bytes_of_a_batch_in_an_entry_are_stable() {
+    let commands = super::values::sample_commands();
+    let writes = commands[..2].iter().flat_map(Command::value_writes).cloned();
+    let mut batch = switchboard_engine::ValueBatch::new(writes.collect());
+    (batch.request, batch.writes[0].counts_compactly) = (Some(([9; 16], 300)), true);
+    let (batch, mut entry) = (Command::WriteBatch(batch), EntryBuilder::new(START_MS));
+    let before = entry.bytes();
+    entry.push(&batch).expect("room");
+    assert_eq!(entry.bytes() - before, batch.encoded_len());
+    assert_golden("entry-batch-v6.hex", &entry.finish(), ENTRY_BATCH);
 }
 
 #[test]

@@ -125,6 +125,21 @@ fn values_agree_with_a_model_through_checkpoints_restarts_and_imports() {
 }
 
 #[test]
+fn the_entries_of_release_0_3_0_keep_its_count_of_memory() {
+    let replica = TestReplica::new(1, PURGING);
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    // The name has 6 bytes, and the record 29.
+    for (name, counts_compactly, bytes) in [("a", false, 29 + 12 + 256), ("b", true, 2 * (29 + 56))]
+    {
+        let mut write = WriteValue::new(key("", name), Put("v".into()), Expiry::Never);
+        for (less, outcome) in [(1, ValueOutcome::MemoryFull), (0, ValueOutcome::Applied)] {
+            (write.memory_bytes_max, write.counts_compactly) = (bytes - less, counts_compactly);
+            assert_eq!(apply(&mut driver, &[&replica], write.clone()).outcome, outcome);
+        }
+    }
+}
+
+#[test]
 fn a_repeated_write_gets_its_first_reply_also_after_a_restart() {
     let mut replica = TestReplica::new(1, PURGING);
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());

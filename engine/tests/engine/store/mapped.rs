@@ -1,8 +1,10 @@
 //! The durability that returns before the sync.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc, time::Duration};
 
-use switchboard_engine::{Durability, Options, Store, limits::VALUE_BYTES_MAX, log::WriterMode};
+use switchboard_engine::{
+    Durability, ManualClock, Options, Store, limits::VALUE_BYTES_MAX, log::WriterMode,
+};
 
 fn open(dir: &Path, writer: WriterMode, durability: Durability) -> Store {
     let mut options = Options { checkpoint_bytes: 2 << 20, ..Options::default() };
@@ -48,6 +50,23 @@ fn a_page_that_a_power_cut_loses_takes_all_later_writes_with_it() {
     open_until_killed(dir.path()).put("fourth", "", None).unwrap();
     let values = open_until_killed(dir.path()).values().scan("", None, 9).unwrap();
     assert!(values.iter().map(|it| it.info().key()).eq([&b"first"[..], b"fourth"]));
+}
+
+/// A replay frees the expired values of a whole entry first. It must not accept what was refused.
+#[test]
+fn a_write_that_was_refused_during_a_wave_of_expiries_stays_refused_after_a_kill() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 40)));
+    let mut options = Options { clock: clock.clone(), ..Options::default() };
+    options.log.writer = WriterMode::Stepped;
+    let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
+    (0..2_000_u16).for_each(|n| _ = store.put(n.to_be_bytes(), "", Duration::from_secs(1)));
+    store.set_value_memory_limit(10_000);
+    clock.advance(Duration::from_secs(1));
+    let accepted = (0..200_u8).filter(|n| store.put([*n], "", None).is_ok()).count();
+    assert!(store.get([0]).unwrap().is_none() && accepted > 0);
+    let hash = store.state_hash();
+    drop(store);
+    assert_eq!(Store::open(&dir, options).unwrap().state_hash(), hash);
 }
 
 #[test]

@@ -9,9 +9,9 @@ use switchboard_engine::{
 
 use super::{START_MS, fetch_bodies, message, open, options};
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-fn start() -> (Store, Arc<ManualClock>) {
+pub(super) fn start() -> (Store, Arc<ManualClock>) {
     let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     (open(&SimFiles::new(1), &clock), clock)
 }

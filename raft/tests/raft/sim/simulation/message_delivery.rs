@@ -72,7 +72,11 @@ impl Simulation {
             }
             SimMessage::HandOverPoll { to, successor, answer, .. } => {
                 if let Some(node) = self.processes[to as usize - 1].node() {
-                    let _ = answer.send(node.hand_over_progress(successor));
+                    let progress = node.hand_over_progress(successor);
+                    if self.prints_events {
+                        println!("  node {to}: {progress:?}");
+                    }
+                    let _ = answer.send(progress);
                 }
             }
             SimMessage::Cell { is_response: true, content, answer, .. } => {
