@@ -19,6 +19,7 @@ mod recovery;
 mod session_map;
 mod values_embedded;
 mod values_redis;
+mod values_size;
 mod values_three;
 mod write_amplification;
 
@@ -61,8 +62,10 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C15", title: "a dead gateway", measure: dead_gateway::measure },
     ReportRow { id: "C16", title: "rebalance", measure: rebalance::measure },
     ReportRow { id: "C19", title: "values, embedded", measure: values_embedded::measure },
+    ReportRow { id: "C19x10", title: "ten million values", measure: values_embedded::measure_many },
     ReportRow { id: "C20", title: "values, Redis protocol", measure: values_redis::measure },
     ReportRow { id: "C21", title: "values, three nodes", measure: values_three::measure },
+    ReportRow { id: "C22", title: "size of an embedded store", measure: values_size::measure },
 ];
 
 /// Runs the probe with this name in this process and prints its figures. `arguments` are JSON.
@@ -74,6 +77,8 @@ pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
         "checkpoint-load" => print_figures(arguments, recovery::load_checkpoint),
         "store-prepare" => print_figures(arguments, recovery::prepare_store),
         "store-start" => print_figures(arguments, recovery::start_store),
+        "sessions-fill" => print_figures(arguments, values_size::fill),
+        "sessions-open" => print_figures(arguments, values_size::open),
         "mailbox-memory" => print_figures(arguments, mailbox_memory::measure_shard),
         "key-memory" => print_figures(arguments, mailbox_memory::measure_keys),
         compare::PROBE => print_figures(arguments, compare::run_load),

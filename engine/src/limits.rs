@@ -278,6 +278,8 @@ pub const SECTION_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 pub const SECTION_SPLIT_BYTES: usize = 64 * 1024 * 1024;
 /// Target size of a users section in a checkpoint or export.
 pub const USERS_SECTION_BYTES: usize = 1024 * 1024;
+/// Target size of a section with values. A small one stays in the processor's cache.
+pub(crate) const VALUES_SECTION_BYTES: usize = 120 * 1024;
 /// A block of a body file with this many bytes receives no further records. Larger blocks compress
 /// better, but reading one message decompresses its whole block.
 pub(crate) const BODY_BLOCK_BYTES: usize = 16 * 1024;

@@ -18,7 +18,7 @@ use switchboard_engine::Durability;
 use super::value_store::{ExpiringStore, TTL, VALUE, unix_ms_after};
 use crate::workload::user;
 
-const CACHE_BYTES: usize = 1 << 30;
+const CACHE_BYTES: usize = 8 << 30;
 const VALUES: redb::TableDefinition<'_, &[u8], &[u8]> = redb::TableDefinition::new("values");
 const EXPIRIES: redb::TableDefinition<'_, &[u8], ()> = redb::TableDefinition::new("expiries");
 

@@ -27,7 +27,7 @@ const BATCHES_IN_FLIGHT: u64 = 2;
 const BATCHES: u64 = 4_000;
 const SINGLE_RECORDS: u64 = 4_000;
 /// Records and bare writes are measured in turn, this many at a time.
-const WRITES_PER_TURN: u64 = 50;
+pub(super) const WRITES_PER_TURN: u64 = 50;
 /// Number of batches between two purges. A purge lets the log reuse segments.
 const PURGE_INTERVAL: u64 = 100;
 const BARE_FILE_BYTES: u64 = 8 << 20;
@@ -64,16 +64,16 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
 }
 
 /// Writes and syncs the blocks of a file of constant size.
-struct BareWriter {
+pub(super) struct BareWriter {
     file: Arc<dyn FileHandle>,
     /// Large enough to contain an aligned block, which direct I/O requires.
     memory: Vec<u8>,
     next_block: u64,
-    latencies: Vec<Duration>,
+    pub(super) latencies: Vec<Duration>,
 }
 
 impl BareWriter {
-    fn new(dir: &Path, is_direct: bool) -> Result<Self> {
+    pub(super) fn new(dir: &Path, is_direct: bool) -> Result<Self> {
         let (files, path) = (RealFiles, dir.join("bare"));
         let file = files.open(&path, OpenMode::CreateNew)?;
         file.write_at(&vec![0; BARE_FILE_BYTES as usize], 0)?;
@@ -83,7 +83,7 @@ impl BareWriter {
         Ok(Self { file, memory, next_block: 0, latencies: Vec::new() })
     }
 
-    fn write(&mut self, count: u64) -> Result<()> {
+    pub(super) fn write(&mut self, count: u64) -> Result<()> {
         let aligned = self.memory.as_ptr().align_offset(BLOCK_BYTES);
         let block = &self.memory[aligned..][..BLOCK_BYTES];
         for _ in 0..count {

@@ -200,7 +200,7 @@ pub(super) fn start_store(data: &PreparedData) -> Result<()> {
     Ok(())
 }
 
-const REDIS_OPTIONS: &[&str] =
+pub(super) const REDIS_OPTIONS: &[&str] =
     &["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
 
 fn measure_redis(run: &BenchRun, sessions: u64) -> Result<f64> {

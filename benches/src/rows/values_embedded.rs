@@ -1,4 +1,5 @@
 //! C19: puts and gets of random keys in one process. A million keys have 256 bytes and an expiry each.
+//! C19x10 has ten million.
 //!
 //! The peers are fjall and redb, as `peers/embedded_values.rs` configures them. The target holds against
 //! each. Gets do not depend on the durability, so they are measured once. Growth compares with a tenth
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use switchboard_engine::{Durability, Expiry, ManualClock, Options, Store};
 
+use super::log::{BareWriter, WRITES_PER_TURN};
 use crate::callers::measure_threads;
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::{Throughput, percentile};
@@ -25,15 +27,16 @@ const SECONDS: u64 = 2;
 /// Long enough to include checkpoints and compactions.
 const MAPPED_SECONDS: u64 = 5;
 const TIMED_ONE_IN: u64 = 31;
+const SYNCED_PUTS: u64 = 10_000;
 const THREADS: u64 = 32;
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The id, the description and the target of each load.
-const LOADS: [(&str, &str, f64); 4] = [
-    ("get", "gets, one thread", 3.0),
-    ("mapped", "puts that return before the sync, one thread", 2.0),
-    ("synced", "synced puts, one thread", 2.0),
-    ("threads", "synced puts, 32 threads", 2.0),
+const LOADS: [(&str, &str, Option<f64>); 4] = [
+    ("get", "gets, one thread", Some(4.0)),
+    ("mapped", "puts that return before the sync, one thread", Some(3.0)),
+    ("synced", "synced puts, one thread", None),
+    ("threads", "synced puts, 32 threads", None),
 ];
 
 /// In the order of [`LOADS`].
@@ -42,24 +45,59 @@ type LoadFigures = [Throughput; LOADS.len()];
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let keys = run.scaled(KEYS);
     let (few, own) = (measure_store::<Store>(run, keys / 10)?, measure_store::<Store>(run, keys)?);
+    let growth = vec![
+        ReportEntry::tenfold_growth("C19.growth.get", "get", few[0], own[0]),
+        ReportEntry::tenfold_growth("C19.growth.mapped", "mapped put", few[1], own[1]),
+        ReportEntry::tenfold_growth("C19.growth.synced", "synced put", few[3], own[3]),
+        compare_with_bare_sync(run)?,
+    ];
     let expiry = measure_expiry(run, keys)?;
+    Ok([compare_with_peers(run, "C19", keys, &own), growth, expiry].concat())
+}
+
+pub(super) fn measure_many(run: &BenchRun) -> Result<Vec<ReportEntry>> {
+    let keys = run.scaled(10 * KEYS);
+    Ok(compare_with_peers(run, "C19x10", keys, &measure_store::<Store>(run, keys)?))
+}
+
+fn compare_with_peers(run: &BenchRun, row: &str, keys: u64, own: &LoadFigures) -> Vec<ReportEntry> {
     let [fjall, redb] = measure_peers(run, keys);
     let peers = [PeerOutcome::new("fjall", fjall), PeerOutcome::new("redb", redb)];
     let mut entries = Vec::new();
     for (index, (id, description, times)) in LOADS.into_iter().enumerate() {
         for peer in &peers {
-            let mut entry = load(&format!("C19.{id}.{}", peer.name), description, own[index]);
+            let mut entry = load(&format!("{row}.{id}.{}", peer.name), description, own[index]);
             entry.peer_load = peer.figures.as_ref().ok().map(|loads| loads[index]);
-            entries
-                .push(entry.peer(peer, |loads| loads[index].per_second).target_times_peer(times));
+            let entry = entry.peer(peer, |loads| loads[index].per_second);
+            entries.push(if let Some(times) = times {
+                entry.target_times_peer(times)
+            } else {
+                entry
+            });
         }
     }
-    entries.extend([
-        ReportEntry::tenfold_growth("C19.growth.get", "get", few[0], own[0]),
-        ReportEntry::tenfold_growth("C19.growth.mapped", "mapped put", few[1], own[1]),
-        ReportEntry::tenfold_growth("C19.growth.synced", "synced put", few[3], own[3]),
-    ]);
-    Ok([entries, expiry].concat())
+    entries
+}
+
+/// Puts and bare writes take turns. The bare writes bypass the page cache if they can, as the log's do.
+fn compare_with_bare_sync(run: &BenchRun) -> Result<ReportEntry> {
+    let scratch = run.scratch_dir()?;
+    let store = Store::open(scratch.path().join("store"), Options::default())?;
+    let mut bare = BareWriter::new(scratch.path(), true)
+        .or_else(|_| BareWriter::new(&scratch.path().join("store"), false))?;
+    let mut puts = Vec::new();
+    while (puts.len() as u64) < run.scaled(SYNCED_PUTS) {
+        bare.write(WRITES_PER_TURN)?;
+        for _ in 0..WRITES_PER_TURN {
+            let (key, started) = (puts.len() as u64, Instant::now());
+            store.put_values(key..key + 1)?;
+            puts.push(started.elapsed());
+        }
+    }
+    let [put, bare] =
+        [puts, bare.latencies].map(|mut it| percentile(&mut it, 0.5).as_secs_f64() * 1e6);
+    let entry = cost("C19.bare", "a synced put, p50", put, "us");
+    Ok(entry.baseline("bare write and sync of 4 KiB", bare).target_times_peer(1.15))
 }
 
 #[cfg(feature = "peers")]

@@ -5,7 +5,8 @@
 
 use std::io;
 
-use super::frame::buffer::FrameBuffer;
+use memmap2::MmapMut;
+
 use super::limits::FILL_BYTES;
 use super::segment::SegmentFile;
 use super::segment_output::open_direct;
@@ -18,9 +19,8 @@ pub(super) fn fill_with_zeros(
     is_stopped: impl Fn() -> bool,
 ) -> io::Result<()> {
     let chunk = usize::try_from(file.bytes).unwrap_or(FILL_BYTES).min(FILL_BYTES);
-    let mut zeros = FrameBuffer::default();
-    zeros.clear(chunk);
-    zeros.resize(chunk);
+    // Pages that are only read take no memory.
+    let zeros = MmapMut::map_anon(chunk)?;
     let output = open_direct(files, &file.path)?.unwrap_or_else(|| file.handle.clone());
     let mut offset = 0;
     while offset < file.bytes {
@@ -28,7 +28,7 @@ pub(super) fn fill_with_zeros(
             return Err(io::ErrorKind::Interrupted.into());
         }
         let left = usize::try_from(file.bytes - offset).unwrap_or(chunk).min(chunk);
-        output.write_durable(zeros.bytes().get(..left).unwrap_or_default(), offset)?;
+        output.write_durable(zeros.get(..left).unwrap_or_default(), offset)?;
         offset += left as u64;
     }
     Ok(())

@@ -47,7 +47,7 @@ impl MappedTail {
             // A write to a hole would end the process if the disk were full. With the sync, no
             // power cut shortens the file.
             let handle = files.open(&path, OpenMode::CreateNew)?;
-            handle.write_durable(&vec![0; MAPPED_TAIL_BYTES], 0)?;
+            handle.write_durable(&MmapMut::map_anon(MAPPED_TAIL_BYTES)?, 0)?;
             let file = File::options().read(true).write(true).open(&path)?;
             Ok(if os::overwrites_in_place(&file) {
                 TailOutput::Map(map_writable(&file)?)

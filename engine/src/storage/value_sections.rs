@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::{sections::SectionWriter, state_sections::StateLoadError};
 use crate::{
     codec::ByteReader,
-    limits::USERS_SECTION_BYTES,
+    limits::VALUES_SECTION_BYTES,
     state::{MessageLocation, ReplicatedState, ValueSnapshot},
     value::{FileLocation, ValueRecord},
 };
@@ -39,7 +39,7 @@ pub(crate) fn write_values<E: From<io::Error>>(
             Some(location) => encode_large(&record, location, &mut out)?,
             None => record.encode(&mut out),
         }
-        if out.len() >= USERS_SECTION_BYTES || records.peek().is_none() {
+        if out.len() >= VALUES_SECTION_BYTES || records.peek().is_none() {
             sections.write(VALUES, &out)?;
             out.clear();
             may_continue()?;

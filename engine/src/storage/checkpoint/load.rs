@@ -5,7 +5,7 @@ use std::{panic::resume_unwind, thread};
 use super::{DEDUP_INDEX, USER_COUNT};
 use crate::{
     GroupId,
-    limits::{LOAD_THREADS_MAX, USERS_SECTION_BYTES},
+    limits::{LOAD_THREADS_MAX, VALUES_SECTION_BYTES},
     state::{
         BulkLoader, DecodedUser, ReplicatedState, UserDecodeContext, decode_dedup_index,
         decode_user_count, decode_users,
@@ -77,7 +77,7 @@ fn load_values(
     state: &ReplicatedState,
     end: u64,
 ) -> Result<BodyFileUsage, StateLoadError> {
-    let parts = map_parts(sections.len(), USERS_SECTION_BYTES / 256, |part| {
+    let parts = map_parts(sections.len(), VALUES_SECTION_BYTES / 256, |part| {
         let (mut records, mut usage) = (Vec::new(), BodyFileUsage::default());
         for head in &sections[part] {
             let (at, payload) = (head.offset as u64, index.payload(head)?);

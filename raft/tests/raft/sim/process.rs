@@ -150,6 +150,13 @@ impl NodeProcess {
         }
     }
 
+    /// Calls the node, if it is up, with the simulated clock. Outside of its runtime, a node would read
+    /// the clock of the machine.
+    pub fn call_node<T>(&self, call: impl FnOnce(&Node) -> T) -> Option<T> {
+        let _guard = self.running.as_ref()?.runtime.enter();
+        self.node().map(|node| call(&node))
+    }
+
     /// Crashes the process, which starts again at `restart_ms`.
     pub fn crash(&mut self, kind: NodeCrash, restart_ms: u64) {
         self.restart_ms = Some(restart_ms);

@@ -71,11 +71,8 @@ impl Simulation {
                 network.complete_snapshot(call, vote);
             }
             SimMessage::HandOverPoll { to, successor, answer, .. } => {
-                if let Some(node) = self.processes[to as usize - 1].node() {
-                    let progress = node.hand_over_progress(successor);
-                    if self.prints_events {
-                        println!("  node {to}: {progress:?}");
-                    }
+                let process = &self.processes[to as usize - 1];
+                if let Some(progress) = process.call_node(|it| it.hand_over_progress(successor)) {
                     let _ = answer.send(progress);
                 }
             }
