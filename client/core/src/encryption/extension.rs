@@ -62,6 +62,12 @@ pub(crate) struct Stamp {
     /// to that.
     #[prost(uint64, tag = "11")]
     pub(crate) sent_at_ms: u64,
+    /// A random number that all messages of the chain have.
+    #[prost(fixed32, tag = "12")]
+    pub(crate) chain_id: u32,
+    /// Higher than that of each earlier message of the chain; 0 in a message of release 0.3.
+    #[prost(uint64, tag = "13")]
+    pub(crate) rank: u64,
 }
 
 /// The change of a conversation's timer that is in force on a device.

@@ -144,6 +144,8 @@ impl ReceivedMessage {
             expires_at_ms: stamp.expires_at_ms,
             timer: stamp.timer,
             sent_at_ms: stamp.sent_at_ms,
+            chain_id: stamp.chain_id,
+            rank: stamp.rank,
             ..Stamp::default()
         })
     }

@@ -254,12 +254,15 @@ impl Runtime {
         gaps: &mut GapChanges,
     ) -> Result<(), R::Error> {
         let previous = self.previous_key(&key, stamp.as_ref());
+        let is_in_chain = stamp.is_some();
         let Some((id, conversation)) = store.locate(&key).await? else { return Ok(()) };
         if store.withdraw(&key, stamp).await? {
             self.report(MessengerEvent::GapFilled { conversation: conversation.clone() });
             gaps.closed.push(key.clone());
-            if let Some(previous) = previous {
+            if is_in_chain {
                 self.late_messages.add(&conversation, &key);
+            }
+            if let Some(previous) = previous {
                 self.open_gap(store, previous, conversation, Placement::Before(id), gaps).await?;
             }
         }

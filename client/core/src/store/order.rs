@@ -3,19 +3,43 @@
 //! A message is *late* if it was repeated, or has filled a gap. It goes after the previous message
 //! of its chain and before the next one, whatever the clocks say. Within these bounds, the time of
 //! writing decides. All other messages keep their order.
+//!
+//! A block, a new key or a gap leaves a hole in a chain. The ranks of the messages bridge it.
 
 use std::collections::{HashMap, HashSet};
 
 use super::{ID_END, MessageRow, RowChange, Rows, Store, stored_message::is_without_text};
-use crate::{limits::SCANNED_MESSAGES_MAX, messenger::MessageKey};
+use crate::{encryption::Stamp, limits::SCANNED_MESSAGES_MAX, messenger::MessageKey};
 
 /// A message with its text, or a withdrawn one that links its chain.
 struct LinkedRow {
     row: MessageRow,
     key: MessageKey,
     previous: Option<MessageKey>,
+    chain_id: u32,
+    rank: u64,
     /// `None` for a withdrawn message.
     written_at_ms: Option<u64>,
+}
+
+impl LinkedRow {
+    /// Whether the ranks show that this is an earlier message of the other one's chain.
+    fn precedes(&self, other: &Self) -> bool {
+        (1..other.rank).contains(&self.rank)
+            && self.chain_id == other.chain_id
+            && self.key.from_user == other.key.from_user
+    }
+}
+
+/// For each row, the position of the row that comes directly before it in its chain.
+fn find_previous_rows(rows: &[LinkedRow]) -> Vec<Option<usize>> {
+    let positions: HashMap<_, _> = rows.iter().map(|it| &it.key).zip(0..).collect();
+    let find_named = |row: &LinkedRow| positions.get(row.previous.as_ref()?).copied();
+    let find_by_rank = |row: &LinkedRow| {
+        let searched = if row.rank == 0 { 0 } else { rows.len() };
+        (0..searched).filter(|at| rows[*at].precedes(row)).max_by_key(|at| rows[*at].rank)
+    };
+    rows.iter().map(|row| find_named(row).or_else(|| find_by_rank(row))).collect()
 }
 
 impl<R: Rows> Store<'_, R> {
@@ -27,10 +51,8 @@ impl<R: Rows> Store<'_, R> {
         rows_max: usize,
     ) -> Result<bool, R::Error> {
         let rows = self.load_linked_rows(user, late, rows_max).await?;
-        let positions: HashMap<_, _> = rows.iter().map(|it| &it.key).zip(0..).collect();
-        let find_previous = |it: &LinkedRow| positions.get(it.previous.as_ref()?).copied();
         let mut order = MessageOrder::new(
-            rows.iter().map(find_previous).collect(),
+            find_previous_rows(&rows),
             rows.iter().map(|it| it.written_at_ms).collect(),
         );
         (0..rows.len()).filter(|at| late.contains(&rows[*at].key)).for_each(|at| order.place(at));
@@ -54,7 +76,8 @@ impl<R: Rows> Store<'_, R> {
         Ok(!moves.is_empty())
     }
 
-    /// The newest rows, back to one that is older than all late messages. Oldest first.
+    /// The newest rows, back to one that is older than all late messages, and to an earlier message
+    /// in the chain of each. Oldest first.
     async fn load_linked_rows(
         &self,
         user: &[u8],
@@ -63,6 +86,8 @@ impl<R: Rows> Store<'_, R> {
     ) -> Result<Vec<LinkedRow>, R::Error> {
         let (mut linked, mut before) = (Vec::<LinkedRow>::new(), ID_END);
         let (mut found, mut earliest_ms) = (0, u64::MAX);
+        // Late messages whose place in their chain may lie before the rows that are loaded.
+        let mut unbounded = Vec::<usize>::new();
         for _ in 0..rows_max.div_ceil(SCANNED_MESSAGES_MAX) {
             let rows = self.rows_with_hidden(user, before).await?;
             let Some(oldest) = rows.last() else { break };
@@ -72,16 +97,23 @@ impl<R: Rows> Store<'_, R> {
                 let Some(stored) = stored else { continue };
                 let written_at_ms = stored.has_text().then_some(stored.message.written_at_ms);
                 let key = stored.message.key;
-                if late.contains(&key) {
+                let stamp @ Stamp { chain_id, rank, .. } = stored.stamp.unwrap_or_default();
+                let previous = stamp.previous_for(true);
+                let previous = previous.map(|message_id| MessageKey { message_id, ..key.clone() });
+                let row = LinkedRow { row, key, previous, chain_id, rank, written_at_ms };
+                unbounded.retain(|at| !row.precedes(&linked[*at]));
+                if late.contains(&row.key) {
                     found += 1;
                     earliest_ms = earliest_ms.min(written_at_ms.unwrap_or(u64::MAX));
+                    unbounded.extend((rank > 0).then_some(linked.len()));
                 }
-                let previous = stored.stamp.and_then(|stamp| stamp.previous_for(true));
-                let previous = previous.map(|message_id| MessageKey { message_id, ..key.clone() });
-                linked.push(LinkedRow { row, key, previous, written_at_ms });
+                linked.push(row);
             }
             let oldest_ms = linked.last().and_then(|it| it.written_at_ms);
-            if found == late.len() && oldest_ms.is_some_and(|it| it < earliest_ms) {
+            if found == late.len()
+                && unbounded.is_empty()
+                && oldest_ms.is_some_and(|it| it < earliest_ms)
+            {
                 break;
             }
         }

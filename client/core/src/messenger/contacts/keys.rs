@@ -36,6 +36,11 @@ pub(crate) struct ContactKeys {
     pub(super) remaining_device: Vec<u8>,
     #[prost(uint64, tag = "8")]
     last_written_at_ms: u64,
+    #[prost(fixed32, tag = "9")]
+    chain_id: u32,
+    /// 0 until the chain has its id.
+    #[prost(uint64, tag = "10")]
+    last_rank: u64,
 }
 
 /// Returns whether the key is new.
@@ -94,7 +99,20 @@ impl ContactKeys {
         let previous = std::mem::replace(&mut self.last_message, message_id.to_vec());
         let last_key = std::mem::replace(&mut self.last_key, user_key.clone());
         let is_first_for_key = !last_key.is_empty() && last_key != user_key;
-        Stamp { previous, user_key, is_first_for_key, previous_at_ms, ..Stamp::default() }
+        if self.last_rank == 0 {
+            self.chain_id = uuid::Uuid::new_v4().as_fields().0;
+        }
+        // With a plain counter, an old copy of the database would use the same ranks again.
+        self.last_rank = self.last_rank.saturating_add(1).max(now_ms / 1_000);
+        Stamp {
+            previous,
+            user_key,
+            is_first_for_key,
+            previous_at_ms,
+            chain_id: self.chain_id,
+            rank: self.last_rank,
+            ..Stamp::default()
+        }
     }
 
     /// Gives the messages that were written before any key was known the first key.
