@@ -47,9 +47,9 @@ struct HashTable {
 }
 
 impl HashTable {
-    /// Fills the table to three fifths. That takes 10 to 13 bytes a name until the next rebuild.
+    /// Fills the table to two thirds. That takes 10 to 12 bytes a name until the next rebuild.
     fn build(entries: &[u64]) -> Arc<Self> {
-        let len = entries.len() * 5 / 3 + 8;
+        let len = entries.len() * 3 / 2 + 8;
         let table = Self { entries: (0..len).map(|_| EMPTY.into()).collect(), ..Self::default() };
         entries.iter().for_each(|entry| table.add(*entry));
         Arc::new(table)

@@ -50,6 +50,8 @@ struct Leaf {
     version: AtomicU64,
     len: AtomicUsize,
     prefix_len: AtomicUsize,
+    /// The place after the newest id. If the next one comes there, names are likely to arrive in order.
+    next_in_order: AtomicUsize,
     /// Each has a hint above an id.
     entries: [AtomicU64; LEAF_IDS],
 }
@@ -57,7 +59,8 @@ struct Leaf {
 impl Default for Leaf {
     fn default() -> Self {
         let entries = std::array::from_fn(|_| 0.into());
-        Self { version: 0.into(), len: 0.into(), prefix_len: 0.into(), entries }
+        let [len, prefix_len, next_in_order] = Default::default();
+        Self { version: 0.into(), len, prefix_len, next_in_order, entries }
     }
 }
 
@@ -145,7 +148,9 @@ impl NameOrder {
             let records = load_records(leaf.ids(), cells, guard);
             let mut names = list_names(&records);
             names.insert(at, (id, name));
-            return self.split(&found, &names, if at == len { FILLED_IDS } else { len / 2 });
+            let is_in_order = leaf.next_in_order.load(Relaxed) == at;
+            let kept = if is_in_order { (at + 1).clamp(SPARSE_IDS, FILLED_IDS) } else { len / 2 };
+            return self.split(&found, &names, kept);
         }
         seqlock::write(&leaf.version, || {
             for from in (at..len).rev() {
@@ -153,6 +158,7 @@ impl NameOrder {
             }
             leaf.entries[at].store(new, Relaxed);
             leaf.len.store(len + 1, Relaxed);
+            leaf.next_in_order.store(at + 1, Relaxed);
         });
     }
 
