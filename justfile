@@ -35,6 +35,11 @@ ci:
 ci-full:
     .ci/full
 
+# Check the unsafe code of the values. Needs `rustup +nightly component add miri`.
+miri:
+    MIRIFLAGS="-Zmiri-tree-borrows -Zmiri-permissive-provenance -Zmiri-ignore-leaks" \
+      cargo +nightly miri test -p switchboard-engine --lib state::values
+
 # Fuzz the engine: just fuzz --all 600, just fuzz log_recovery 60.
 fuzz *args:
     scripts/fuzz {{args}}

@@ -160,6 +160,9 @@ pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// Maximum number of values that a scan collects at once.
 pub const VALUE_PAGE_MAX: usize = 1_024;
+/// Clearing a namespace lists and deletes this many values in one step.
+pub(crate) const CLEARED_AT_ONCE: usize = 256;
+const _: () = assert!(CLEARED_AT_ONCE * VALUE_KEY_BYTES_MAX <= BATCH_BYTES_MAX);
 /// An iterator reads at most this many values ahead.
 pub(crate) const ITERATOR_PAGE_MAX: usize = 256;
 /// Maximum number of changes that wait for a watch of the embedded store.

@@ -18,7 +18,7 @@ use memmap2::MmapMut;
 
 use crate::{
     codec::ByteReader,
-    command::set_command_count,
+    command::{EntryReader, set_command_count},
     fs::{FileHandle, Files, OpenMode, map::map_writable, read_whole},
     limits::{MAPPED_TAIL_BYTES, OLD_MAPPED_TAIL_BYTES},
     log::{FileError, Log, LogOpenError},
@@ -123,7 +123,10 @@ impl MappedTail {
         let records = std::iter::from_fn(|| read_record(&mut reader));
         let records: Vec<_> = records.skip_while(|(index, _)| *index < first).collect();
         let entries = records.chunk_by(|one, next| one.0 == next.0).zip(first..);
-        let consecutive = entries.take_while(|(records, expected)| records[0].0 == *expected);
+        // An old page may hide the first record of an entry. No command reads as an entry's head.
+        let consecutive = entries.take_while(|(records, expected)| {
+            records[0].0 == *expected && EntryReader::new(records[0].1.clone()).is_ok()
+        });
         Ok(Some(consecutive.map(|(records, _)| join_entry(records)).collect()))
     }
 

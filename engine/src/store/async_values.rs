@@ -4,10 +4,12 @@ use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
     AsyncValueWatch, Batch, ValueError,
-    batch::CLEARED_PER_BATCH,
     scope::{ValueScope, allow_conflict},
 };
-use crate::{Command, Expiry, Value, ValueKey, ValueOperation, ValueReply, WriteValue};
+use crate::{
+    Command, Expiry, Value, ValueKey, ValueOperation, ValueReply, WriteValue,
+    limits::CLEARED_AT_ONCE,
+};
 
 /// What a call of a [`ValueBackend`] returns.
 #[doc(hidden)]
@@ -205,7 +207,7 @@ impl AsyncValues {
         }
         let (mut count, mut after) = (0, None::<Value>);
         loop {
-            let page = self.scan("", after.as_ref().map(Value::key), CLEARED_PER_BATCH).await?;
+            let page = self.scan("", after.as_ref().map(Value::key), CLEARED_AT_ONCE).await?;
             if page.is_empty() {
                 return Ok(count);
             }

@@ -159,7 +159,3 @@ impl Batch {
         Ok((count > 0).then(|| ValueBatch::new(writes)))
     }
 }
-
-/// This many of the longest keys fit into a batch.
-pub(super) const CLEARED_PER_BATCH: usize = BATCH_BYTES_MAX / crate::limits::VALUE_KEY_BYTES_MAX;
-const _: () = assert!(CLEARED_PER_BATCH <= BATCH_WRITES_MAX);

@@ -8,14 +8,13 @@ use std::{
 
 use super::{
     Batch, Store, ValueError, ValueIter, ValueWatch,
-    batch::CLEARED_PER_BATCH,
     committer::CommitMode,
     refused_error,
     scope::{ValueScope, allow_conflict},
 };
 use crate::{
     Command, Expiry, Reply, StoreError, Value, ValueInfo, ValueOperation, ValueReply, ValueStats,
-    WriteValue, state::ScanDirection, value::NameRange,
+    WriteValue, limits::CLEARED_AT_ONCE, state::ScanDirection, value::NameRange,
 };
 
 impl Store {
@@ -232,7 +231,7 @@ impl<'a> Values<'a> {
         let (mut keys, mut count) = (self.iter(), 0);
         loop {
             let mut batch = Batch::new();
-            for _ in 0..CLEARED_PER_BATCH {
+            for _ in 0..CLEARED_AT_ONCE {
                 let Some(info) = keys.next_info(ScanDirection::Forward)? else { break };
                 count += u64::from(self.store.is_live(&info));
                 batch.delete(info.key());

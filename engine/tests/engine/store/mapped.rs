@@ -52,6 +52,30 @@ fn a_page_that_a_power_cut_loses_takes_all_later_writes_with_it() {
     assert!(values.iter().map(|it| it.info().key()).eq([&b"first"[..], b"fourth"]));
 }
 
+#[test]
+fn the_rest_of_an_entry_is_dropped_if_an_old_page_hides_its_start() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 40)));
+    let mut options = Options { clock, ..Options::default() };
+    options.log.writer = WriterMode::Stepped;
+    let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
+    store.put("synced", "", None).unwrap();
+    store.sync().unwrap();
+    ["first", "second"].iter().for_each(|key| _ = store.put(key, "", None).unwrap());
+    drop(store);
+    let path = dir.path().join("mapped.tail");
+    let mut tail = std::fs::read(&path).unwrap();
+    let end_of = |at: usize| at + 16 + usize::from(tail[at]);
+    let has_first = |at: &usize| tail[*at..end_of(*at)].windows(5).any(|it| it == b"first");
+    let start = std::iter::successors(Some(0), |at| Some(end_of(*at))).find(has_first).unwrap();
+    let end = end_of(start);
+    // The record becomes a valid one of an earlier entry.
+    tail[start + 8] = 1;
+    let crc = crc32fast::hash(&tail[start + 8..end]);
+    tail[start + 4..start + 8].copy_from_slice(&crc.to_le_bytes());
+    std::fs::write(&path, tail).unwrap();
+    assert_eq!(Store::open(&dir, options).unwrap().values().count().unwrap(), 1);
+}
+
 /// A replay frees the expired values of a whole entry first. It must not accept what was refused.
 #[test]
 fn a_write_that_was_refused_during_a_wave_of_expiries_stays_refused_after_a_kill() {
