@@ -52,7 +52,8 @@ compatibility:
 crates:
     cargo package -p switchboard-engine -p switchboard-raft -p switchboard-api -p switchboard-transport \
         -p switchboard-sdk -p switchboard-core -p switchboard-device -p switchboard-messenger \
-        -p switchboard-bindings
+        -p switchboard-bindings -p switchboard-process -p switchboard-node -p switchboard-admin \
+        -p switchboard-store -p switchboard-replicated
 
 # Build a .deb, a Python wheel, an npm package and the clients into target/packages.
 packages:

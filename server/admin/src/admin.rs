@@ -2,8 +2,11 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use futures::{TryFutureExt as _, future::BoxFuture};
+use switchboard_api::v1;
 use switchboard_node::{Forwarder, Leaders, Leases, Replicas, StoreNode, Watches};
 use switchboard_process::{Readiness, Shutdown};
+use tonic::Status;
 
 use crate::{
     backup::Backups,
@@ -49,18 +52,21 @@ pub struct Admin {
 impl Admin {
     /// Builds the parts and starts their tasks, which end with the node's shutdown.
     ///
-    /// `http_address` is where the node serves its console. A new cluster gets `shards_default`
-    /// shards unless the operator names a number; 0 stands for a number that suits this machine.
+    /// `http_address` is where the node serves its console and its metrics. Without it, no recorder
+    /// of metrics is installed. A new cluster gets `shards_default` shards unless the operator names
+    /// a number; 0 stands for a number that suits this machine. `founders` are the nodes with which
+    /// this one expects to found a cluster, if any.
     pub fn start(
         node: &StoreNode,
         readiness: &Readiness,
-        http_address: SocketAddr,
+        http_address: Option<SocketAddr>,
         shards_default: u32,
+        founders: Vec<v1::NodeInfo>,
     ) -> Arc<Self> {
         let StoreNode { peers, replicas, leaders, forwarder, leases, watches, shutdown, .. } = node;
         let lock = PlacementLock::default();
         let read_points = ReadPoints::new(replicas, leaders, forwarder);
-        let members = Members::new(replicas, peers, shutdown);
+        let members = Members::new(replicas, peers, shutdown, founders, shards_default);
         let statuses =
             NodeStatuses::new(replicas, peers, leaders, forwarder, http_address, node.started_at);
         let probes = Probes::new(replicas, peers);
@@ -80,8 +86,10 @@ impl Admin {
         shutdown.spawn(members.clone().refresh_membership());
         shutdown.spawn(members.clone().keep_cells_connected());
         shutdown.spawn(mover.clone().run(shutdown.clone()));
-        let metrics = report_metrics(replicas.clone(), statuses.clone(), readiness.clone());
-        shutdown.spawn(shutdown.token().run_until_cancelled_owned(metrics));
+        if http_address.is_some() {
+            let metrics = report_metrics(replicas.clone(), statuses.clone(), readiness.clone());
+            shutdown.spawn(shutdown.token().run_until_cancelled_owned(metrics));
+        }
         let load = watch_shard_load(replicas.clone(), statuses.clone());
         shutdown.spawn(shutdown.token().run_until_cancelled_owned(load));
 
@@ -113,5 +121,21 @@ impl Admin {
             Box::pin(async move { admin.answer_call(call).await })
         }));
         admin
+    }
+
+    /// What this node tells others about itself and its cluster.
+    pub fn identity(&self) -> v1::IdentifyResponse {
+        self.members.identity()
+    }
+
+    /// Asks another node for its identity. It need not be a member.
+    pub async fn identify(&self, node: &v1::NodeInfo) -> Result<v1::IdentifyResponse, Status> {
+        self.members.identify_node(node.node_id, &node.address).await
+    }
+
+    /// Does what `switchboard cluster init` does.
+    pub fn init_cluster(&self, peers: Vec<v1::NodeInfo>) -> BoxFuture<'_, Result<(), Status>> {
+        let request = v1::InitClusterRequest { peers, ..Default::default() };
+        Box::pin(self.bootstrap.init_cluster(request, &self.placement).map_ok(drop))
     }
 }

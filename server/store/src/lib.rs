@@ -6,18 +6,21 @@
 //!     ▼     ▼
 //!  switchboard-node       what values and messages pass through: gRPC, HTTP, the Redis protocol
 //! ```
-//! A release build optimizes only `switchboard-node`.
+//! `switchboard-replicated` starts the same node inside a program. A release build optimizes
+//! `switchboard-node`, but not the other two.
 
 #![forbid(unsafe_code)]
 
 pub mod config;
+#[cfg(feature = "console")]
 mod console;
 pub mod limits;
 mod server;
 
 pub use config::{DefaultPolicy, LimitsConfig, StoreConfig};
 pub use server::{
-    ApiKeyFileError, Environment, StoreFailure, StoreServer, StoreStartError, start, start_with,
+    ApiKeyFileError, Environment, StoreFailure, StoreServer, StoreStartError, start,
+    start_in_program, start_with,
 };
 pub use switchboard_admin::PERMISSIONS as ADMIN_PERMISSIONS;
 pub use switchboard_node::{

@@ -9,7 +9,8 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::Router;
 use futures::future::BoxFuture;
-use switchboard_admin::{Admin, ApiKeys, admin_rpcs, http_routes};
+use switchboard_admin::{Admin, admin_rpcs, http_routes};
+use switchboard_api::v1;
 use switchboard_engine::{
     Clock, SystemClock,
     fs::{Files, RealFiles},
@@ -30,7 +31,9 @@ use switchboard_transport::InProcessNetwork;
 use tokio::{net::TcpListener, task::JoinHandle};
 
 pub use self::api_key_file::ApiKeyFileError;
-use crate::{config::StoreConfig, console, limits};
+use crate::{config::StoreConfig, limits};
+
+const LOG_FAILED: &str = "the log is closed after a failed write or sync";
 
 /// Why a store did not start.
 #[derive(Debug, thiserror::Error)]
@@ -122,7 +125,7 @@ pub struct StoreFailure {
 pub struct StoreServer {
     addresses: Vec<(&'static str, SocketAddr)>,
     store: Arc<StoreNode>,
-    api_keys: Arc<ApiKeys>,
+    admin: Arc<Admin>,
     readiness: Readiness,
     /// The node is a cluster of `single` at an address that another cluster may know.
     yields_to_claims: bool,
@@ -184,22 +187,44 @@ pub fn start_with(
     environment: Environment,
 ) -> BoxFuture<'static, Result<StoreServer, StoreStartError>> {
     // Without the box, each crate that awaits this would compile the server's tasks again.
-    Box::pin(launch(config, environment))
+    Box::pin(launch(config, environment, Host::Process))
+}
+
+/// Starts a node inside another program: it serves no HTTP, and installs no recorder of metrics. It
+/// tells other nodes that it expects to found a cluster with `founders`, but leaves that to the caller.
+///
+/// # Errors
+/// See [`StoreStartError`]. No task keeps running after an error.
+pub fn start_in_program(
+    config: StoreConfig,
+    founders: Vec<v1::NodeInfo>,
+) -> BoxFuture<'static, Result<StoreServer, StoreStartError>> {
+    Box::pin(launch(config, Environment::default(), Host::Program { founders }))
+}
+
+/// What a node runs in.
+enum Host {
+    Process,
+    Program { founders: Vec<v1::NodeInfo> },
 }
 
 async fn launch(
     config: StoreConfig,
     environment: Environment,
+    host: Host,
 ) -> Result<StoreServer, StoreStartError> {
     let serve_error =
         |error: &dyn std::fmt::Display| StoreStartError::Serve { reason: error.to_string() };
     let grpc_listener = bind("listen", config.listen)?;
-    let http_listener = bind("http", config.http)?;
+    let (http_listener, founders) = match host {
+        Host::Process => (Some(bind("http", config.http)?), Vec::new()),
+        Host::Program { founders } => (None, founders),
+    };
     let resp = config.listen_resp.map(|address| bind("listen_resp", address)).transpose()?;
     let resp = resp.map(|listener| open_resp(listener, &config)).transpose()?;
     let grpc_address = grpc_listener.local_addr().map_err(|error| serve_error(&error))?;
-    let http_address = http_listener.local_addr().map_err(|error| serve_error(&error))?;
-    let local_access = LocalAccess::new(http_address, config.credentials.are_set());
+    let http_address = http_listener.as_ref().map(TcpListener::local_addr).transpose();
+    let http_address = http_address.map_err(|error| serve_error(&error))?;
     let credentials = config.credentials.load()?;
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
     let credentials = accepted.credentials.clone();
@@ -209,25 +234,27 @@ async fn launch(
     let node = open_node::open_node(&config, &environment, &peers, grpc_address, defers).await?;
     let store = StoreNode::start(node, peers, node_options(&config), &environment.local);
     let readiness = Readiness::new();
-    let admin = Admin::start(&store, &readiness, http_address, config.shards);
+    let admin = Admin::start(&store, &readiness, http_address, config.shards, founders);
     if config.single {
         admin.statuses.note_single_setting();
     }
-    let api = http_router(&store, local_access, http_routes(&admin));
-    let pages = console::router(admin.statuses.clone()).merge(api).merge(environment.pages);
-    http::serve(http_listener, &readiness, pages, &store.shutdown)
-        .map_err(|error| serve_error(&error))?;
+    let mut addresses = vec![("store-grpc", grpc_address)];
+    if let Some((listener, address)) = http_listener.zip(http_address) {
+        let local_access = LocalAccess::new(address, config.credentials.are_set());
+        let pages = http_router(&store, local_access, http_routes(&admin)).merge(environment.pages);
+        #[cfg(feature = "console")]
+        let pages = crate::console::router(admin.statuses.clone()).merge(pages);
+        http::serve(listener, &readiness, pages, &store.shutdown)
+            .map_err(|error| serve_error(&error))?;
+        addresses.push(("store-http", address));
+    }
     let grpc = serve_grpc(&store, admin_rpcs(&admin), grpc_listener, &readiness, accepted)
         .map_err(|error| serve_error(&error))?;
     store.shutdown.spawn(readiness::keep_up_to_date(store.clone(), readiness.clone()));
-    let mut addresses = vec![("store-grpc", grpc_address), ("store-http", http_address)];
     if let Some(resp) = resp {
         addresses.push(("store-resp", resp.start(&store).map_err(|error| serve_error(&error))?));
     }
-    let api_keys = admin.api_keys.clone();
-    let server =
-        StoreServer { addresses, store, api_keys, readiness, yields_to_claims: defers, grpc };
-    drop(admin);
+    let server = StoreServer { addresses, store, admin, readiness, yields_to_claims: defers, grpc };
     match founding_wait.filter(|_| open_node::is_new(server.store.replicas.raft())) {
         Some(wait) => found_unless_claimed(server, &config, wait).await,
         None => Ok(server),
@@ -275,9 +302,7 @@ fn open_resp(listener: TcpListener, config: &StoreConfig) -> Result<RespListener
 async fn wait_for_failure(store: &Arc<StoreNode>, yields_to_claims: bool) -> String {
     tokio::select! {
         failure = store.replicas.raft().wait_for_failure() => failure.to_string(),
-        () = wait_for_log_failure(store.replicas.raft()) => {
-            "the log is closed after a failed write or sync".to_owned()
-        }
+        () = wait_for_log_failure(store.replicas.raft()) => LOG_FAILED.to_owned(),
         conflict = identity::wait_for_conflict(store, yields_to_claims) => conflict.to_string(),
     }
 }
@@ -297,6 +322,18 @@ impl StoreServer {
         &self.addresses
     }
 
+    /// The node, for a program that contains it. The shutdown waits until all clones are dropped.
+    #[must_use]
+    pub fn node(&self) -> &Arc<StoreNode> {
+        &self.store
+    }
+
+    /// The parts that serve operators.
+    #[must_use]
+    pub fn admin(&self) -> &Admin {
+        &self.admin
+    }
+
     /// Resolves when this node belongs to a cluster in which every shard has a leader, or 10 s
     /// after half of them have one, and its replicas have caught up.
     pub async fn ready(&self) {
@@ -310,10 +347,13 @@ impl StoreServer {
     pub async fn ready_or_refused(&self) -> Result<(), StoreFailure> {
         tokio::select! {
             () = self.ready() => Ok(()),
-            reason = wait_for_failure(&self.store, self.yields_to_claims) => {
-                Err(StoreFailure { reason })
-            }
+            failure = self.wait_for_node_failure() => Err(failure),
         }
+    }
+
+    /// Like [`Self::wait`], but does not watch the gRPC server.
+    pub async fn wait_for_node_failure(&self) -> StoreFailure {
+        StoreFailure { reason: wait_for_failure(&self.store, self.yields_to_claims).await }
     }
 
     /// Resolves when the store cannot continue, for example because its disk failed.
@@ -334,6 +374,24 @@ impl StoreServer {
     /// replicate. The calls may wait for requests that this node forwarded, or for entries that it
     /// proposed.
     pub async fn shutdown(self) -> bool {
+        self.stop().await.has_drained
+    }
+
+    /// Like [`Self::shutdown`].
+    ///
+    /// # Errors
+    /// If the log has failed, the directory is still in use, or calls were cut off.
+    pub async fn close(self) -> Result<(), StoreFailure> {
+        let reason = match self.stop().await {
+            ShutdownOutcome { has_log_failed: true, .. } => LOG_FAILED,
+            ShutdownOutcome { is_released: false, .. } => "the data directory is still in use",
+            ShutdownOutcome { has_drained: false, .. } => "calls in flight were cut off",
+            _ => return Ok(()),
+        };
+        Err(StoreFailure { reason: reason.to_owned() })
+    }
+
+    async fn stop(self) -> ShutdownOutcome {
         self.readiness.stop();
         if !self.store.peers.is_alone() {
             self.store.replicas.raft().hand_over_leadership().await;
@@ -342,7 +400,9 @@ impl StoreServer {
         let drained = self.store.shutdown.drain(limits::DRAIN_TIMEOUT).await;
         self.store.peers.disconnect();
         let abort = self.grpc.abort_handle();
-        let ended = tokio::time::timeout(limits::DRAIN_TIMEOUT, self.grpc).await.is_ok();
+        // `wait` may have taken the result, and a second poll would panic.
+        let ended = self.grpc.is_finished()
+            || tokio::time::timeout(limits::DRAIN_TIMEOUT, self.grpc).await.is_ok();
         if !drained || !ended {
             tracing::warn!(drained, ended, "shutdown timed out: cutting off calls");
             abort.abort();
@@ -350,16 +410,25 @@ impl StoreServer {
         self.store.replicas.raft().shutdown().await;
         let files = self.store.replicas.raft().options().files.clone();
         let data_dir = self.store.replicas.raft().options().data_dir.clone();
-        drop((self.store, self.api_keys));
+        let has_log_failed = self.store.replicas.raft().log().stats().closed;
+        drop((self.store, self.admin));
         // Connection tasks may hold the log open for a moment after they have ended.
         let released = async {
             while !Log::is_closed(&*files, &data_dir) {
                 tokio::time::sleep(limits::RELEASE_CHECK_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(limits::DRAIN_TIMEOUT, released).await.is_err() {
+        let is_released = tokio::time::timeout(limits::DRAIN_TIMEOUT, released).await.is_ok();
+        if !is_released {
             tracing::warn!(data = %data_dir.display(), "data directory still in use");
         }
-        drained && ended
+        ShutdownOutcome { has_drained: drained && ended, has_log_failed, is_released }
     }
+}
+
+struct ShutdownOutcome {
+    has_drained: bool,
+    has_log_failed: bool,
+    /// The data directory can be opened again.
+    is_released: bool,
 }

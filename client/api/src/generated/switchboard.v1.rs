@@ -8252,7 +8252,7 @@ pub struct ValueWrite {
     #[prost(enumeration = "value_write::Condition", tag = "9")]
     pub condition: i32,
     /// Empty, or 16 bytes that make this write safe to send again: for 5 minutes, a repeat has no
-    /// effect and gets the first result. Each id takes about 360 bytes of the memory limit meanwhile.
+    /// effect and gets the first result. Each id takes about 140 bytes of the memory limit meanwhile.
     #[prost(bytes = "bytes", tag = "10")]
     pub request_id: ::prost::bytes::Bytes,
     /// Once a write is answered, its id can serve another write with a higher number. That saves memory.
@@ -9075,6 +9075,13 @@ pub struct IdentifyResponse {
     /// The node belongs to no cluster, but a running cluster calls it as one of its own.
     #[prost(bool, tag = "9")]
     pub is_claimed: bool,
+    /// The nodes with which a node inside a program expects to found a cluster, by id. Empty: it waits
+    /// for an operator.
+    #[prost(message, repeated, tag = "10")]
+    pub founders: ::prost::alloc::vec::Vec<NodeInfo>,
+    /// The number of shards that this node wants for a new cluster. 0: the default.
+    #[prost(uint32, tag = "11")]
+    pub founding_shards: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
@@ -9179,7 +9186,7 @@ pub struct WatchShardRequest {
 pub struct ForwardedCall {
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -9281,6 +9288,9 @@ pub mod forwarded_call {
         ScanShard(super::ScanShardRequest),
         #[prost(message, tag = "93")]
         HandOver(super::HandOverRequest),
+        /// Sent from format 6 on.
+        #[prost(message, tag = "94")]
+        WriteBatches(super::WriteBatchesRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -9326,6 +9336,23 @@ pub struct ScanShardResponse {
     /// All values with the user and the namespace of the prefix.
     #[prost(uint64, tag = "4")]
     pub count: u64,
+}
+/// Each batch gets one result.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteBatchesRequest {
+    /// They belong to one shard.
+    #[prost(message, repeated, tag = "1")]
+    pub batches: ::prost::alloc::vec::Vec<write_batches_request::Batch>,
+}
+/// Nested message and enum types in `WriteBatchesRequest`.
+pub mod write_batches_request {
+    /// Writes that take effect together or not at all.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Batch {
+        /// They have one key or one user. The request id of the first one stands for the batch.
+        #[prost(message, repeated, tag = "1")]
+        pub writes: ::prost::alloc::vec::Vec<super::ValueWrite>,
+    }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClockRequest {}
@@ -9570,7 +9597,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -9673,6 +9700,8 @@ pub mod forwarded_answer {
         ScanShard(super::ScanShardResponse),
         #[prost(message, tag = "93")]
         HandOver(super::HandOverResponse),
+        #[prost(message, tag = "94")]
+        WriteBatches(super::WriteValuesResponse),
     }
 }
 /// A gRPC status.
@@ -13233,5 +13262,6 @@ pub mod methods {
         WriteValues(v1::WriteValuesRequest) -> v1::WriteValuesResponse;
         ScanShard(v1::ScanShardRequest) -> v1::ScanShardResponse;
         HandOver(v1::HandOverRequest) -> v1::HandOverResponse;
+        WriteBatches(v1::WriteBatchesRequest) -> v1::WriteValuesResponse;
     }
 }

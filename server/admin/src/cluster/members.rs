@@ -19,6 +19,9 @@ pub(crate) struct Members {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     shutdown: Shutdown,
+    /// See the fields of the same names in `IdentifyResponse`.
+    founders: Vec<v1::NodeInfo>,
+    founding_shards: u32,
 }
 
 impl Members {
@@ -26,11 +29,15 @@ impl Members {
         replicas: &Arc<Replicas>,
         peers: &Arc<PeerNodes>,
         shutdown: &Shutdown,
+        founders: Vec<v1::NodeInfo>,
+        founding_shards: u32,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
             shutdown: shutdown.clone(),
+            founders,
+            founding_shards,
         })
     }
 
@@ -52,6 +59,8 @@ impl Members {
             members: membership.as_ref().map(|m| m.to_messages()).unwrap_or_default(),
             is_claimed: cluster_id.is_none() && self.peers.address_claim().is_some(),
             members_as_of: membership.map_or(0, |membership| membership.as_of),
+            founders: self.founders.clone(),
+            founding_shards: self.founding_shards,
         }
     }
 

@@ -28,7 +28,7 @@ pub struct NodeStatuses {
     leaders: Arc<Leaders>,
     forwarder: Arc<Forwarder>,
     audit: AuditTrail,
-    http_address: SocketAddr,
+    http_address: Option<SocketAddr>,
     started_at: Instant,
     has_single_setting: AtomicBool,
     /// The number of shards that would suit the load; 0 if the present one does.
@@ -41,7 +41,7 @@ impl NodeStatuses {
         peers: &Arc<PeerNodes>,
         leaders: &Arc<Leaders>,
         forwarder: &Arc<Forwarder>,
-        http_address: SocketAddr,
+        http_address: Option<SocketAddr>,
         started_at: Instant,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -213,7 +213,7 @@ impl NodeStatuses {
     pub(crate) fn recent_activity(&self) -> v1::ActivityResponse {
         v1::ActivityResponse {
             audit: self.audit.records(),
-            http_address: self.http_address.to_string(),
+            http_address: self.http_address.map(|it| it.to_string()).unwrap_or_default(),
             ..self.replicas.activity().report(Instant::now())
         }
     }

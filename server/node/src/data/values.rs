@@ -4,8 +4,10 @@
 //!  any node: get_values, write_values, scan_values ── retry.rs: repeats through an election ──┐
 //!  the shard's leader: read.rs, write.rs, scan.rs ◀───────────────────────────────────────────┘
 //! ```
-//! Any replica can serve a watch.
+//! Any replica can serve a watch. A program that contains the node enters at `in_process.rs`.
 
+mod atomic_batches;
+mod in_process;
 pub(crate) mod read;
 mod retry;
 mod scan;

@@ -41,7 +41,7 @@ impl StoreServer {
             return Ok(());
         }
         let request = v1::CreateApiKeyRequest { name: name.to_owned(), ..Default::default() };
-        let created = self.api_keys.create_api_key(request).await;
+        let created = self.admin.api_keys.create_api_key(request).await;
         let refused = |status: tonic::Status| ApiKeyFileError::Refused(status.message().to_owned());
         replace_key_file(path, &created.map_err(refused)?.secret)
             .map_err(|source| ApiKeyFileError::File { path: path.to_owned(), source })

@@ -19,6 +19,7 @@ mod placement;
 mod released;
 mod replay_cluster;
 mod replay_kills;
+mod replicated;
 mod repository;
 mod restores;
 mod saved_files;

@@ -336,7 +336,16 @@ rpc_table! {
 
     [between nodes] {
         ScanShard to ShardLeader(request.shard) => store.values.scan_shard_locally(request).await,
+        WriteBatches to UserLeader(request.batches.first().map_or(&[], routing_key_of_batch))
+            => store.values.write_batches_locally(request).await,
         Leads => Ok(store.leaders.led_shards()),
     }
     otherwise store.answer_admin_call(request)
+}
+
+rpc_table!(@batch WriteBatchesRequest.batches[v1::write_batches_request::Batch]
+    batch (routing_key_of_batch(batch)) write_values_response);
+
+fn routing_key_of_batch(batch: &v1::write_batches_request::Batch) -> &[u8] {
+    batch.writes.first().map_or(&[], v1::ValueWrite::routing_key)
 }

@@ -162,7 +162,7 @@ impl ResponseRoom {
     }
 }
 
-async fn load(
+pub(super) async fn load(
     group: &Group,
     info: ValueInfo,
     now_ms: u64,

@@ -9,13 +9,14 @@ use switchboard_api::v1::{
     write_values_response,
 };
 use switchboard_engine::{
-    Command, Expiry, MetaState, Reply, ValueCondition, ValueOperation, ValueOutcome, WriteValue,
+    Command, Expiry, FORMAT_COMPACT_VALUES, MetaState, Reply, ValueCondition, ValueOperation,
+    ValueOutcome, WriteValue,
 };
 use tonic::Status;
 
 use super::{Values, engine_key};
 use crate::cluster::{
-    forwarding::batches::BatchRequest as _,
+    forwarding::batches::BatchRequest,
     replicas::proposals::{BatchProposal, ItemReply, status_of},
 };
 use crate::errors;
@@ -39,23 +40,36 @@ impl Values {
 
     pub(super) async fn write_through_leaders(
         &self,
-        mut writes: Vec<ValueWrite>,
+        writes: Vec<ValueWrite>,
     ) -> Result<Vec<WriteResult>, Status> {
         self.check_format_supports_values()?;
+        let answer_here = |request| self.write_values_locally(request).map(Ok);
+        self.write_once(v1::WriteValuesRequest { writes }, |it| &mut it.writes, answer_here).await
+    }
+
+    /// Repeats `writes` until a leader answers. `find_named` returns those that need a request id.
+    pub(super) async fn write_once<R: BatchRequest, F>(
+        &self,
+        mut writes: R,
+        find_named: impl FnOnce(&mut R) -> &mut [ValueWrite],
+        answer_here: impl Fn(R) -> F + Copy,
+    ) -> Result<Vec<R::ItemResult>, Status>
+    where
+        F: Future<Output = Result<R::Response, Status>>,
+    {
         // A single node has no elections, so it remembers replies only during a split.
         let request = (!self.replicas.is_whole_store() || self.replicas.active_split().is_some())
             .then(|| self.request_ids.take());
         if let Some(request) = &request {
             let shards = self.replicas.shard_count().unwrap_or(1);
-            ValueWrite::assign_ids(&mut writes, shards, request.id, request.sequence);
+            ValueWrite::assign_ids(find_named(&mut writes), shards, request.id, request.sequence);
         }
         let is_temporary = |status| match status {
             ItemStatus::Unavailable => request.is_some(),
             ItemStatus::Overloaded => !self.replicas.is_disk_almost_full(),
             _ => false,
         };
-        let answer_here = |request| self.write_values_locally(request).map(Ok);
-        self.answer_with_retries(v1::WriteValuesRequest { writes }, is_temporary, answer_here).await
+        self.answer_with_retries(writes, is_temporary, answer_here).await
     }
 
     /// Makes one write at the leader of its shard, in whichever cell that is.
@@ -67,19 +81,45 @@ impl Values {
         &self,
         request: v1::WriteValuesRequest,
     ) -> v1::WriteValuesResponse {
-        // During a split, a group still has the values of two shards.
-        let count_groups =
-            |meta: &MetaState| meta.split().map_or(meta.shards(), |it| it.range.shards());
-        let shards = u64::from(self.replicas.read_meta(count_groups).max(1));
-        let build = |write| build_command(write, self.memory_bytes_max / shards);
-        let replies =
-            BatchProposal::propose(&self.replicas, request.writes.into_iter().map(build)).replies();
+        let limit = self.shard_memory_limit();
+        let build = |write| build_write(write, limit).map(Command::WriteValue);
+        self.propose_writes(request.writes.into_iter().map(build)).await
+    }
+
+    /// Proposes the commands before it first waits.
+    pub(super) async fn propose_writes(
+        &self,
+        commands: impl Iterator<Item = Result<Command, ItemStatus>>,
+    ) -> v1::WriteValuesResponse {
+        let replies = BatchProposal::propose(&self.replicas, commands).replies();
         let results = replies.await.into_stream_replies().iter().map(build_result).collect();
         v1::WriteValuesResponse { results }
     }
+
+    pub(super) fn shard_memory_limit(&self) -> ShardMemoryLimit {
+        self.replicas.read_meta(|meta: &MetaState| {
+            // During a split, a group still has the values of two shards.
+            let groups = meta.split().map_or(meta.shards(), |it| it.range.shards());
+            ShardMemoryLimit {
+                bytes_max: self.memory_bytes_max / u64::from(groups.max(1)),
+                counts_compactly: meta.format() >= FORMAT_COMPACT_VALUES,
+            }
+        })
+    }
 }
 
-fn build_command(write: ValueWrite, memory_bytes_max: u64) -> Result<Command, ItemStatus> {
+/// The memory that the values of one shard may take.
+#[derive(Clone, Copy)]
+pub(super) struct ShardMemoryLimit {
+    bytes_max: u64,
+    /// See [`WriteValue::counts_compactly`].
+    counts_compactly: bool,
+}
+
+pub(super) fn build_write(
+    write: ValueWrite,
+    limit: ShardMemoryLimit,
+) -> Result<WriteValue, ItemStatus> {
     let key = write.key.as_ref().and_then(|name| engine_key(name, &name.key).ok());
     let condition = match write.condition() {
         Condition::Always => ValueCondition::Always,
@@ -106,8 +146,9 @@ fn build_command(write: ValueWrite, memory_bytes_max: u64) -> Result<Command, It
     let mut command = WriteValue::new(key.ok_or(ItemStatus::Invalid)?, operation, expiry);
     (command.if_version, command.condition) = (write.if_version, condition);
     command.request = write.request_id.first_chunk().map(|id| (*id, write.request_sequence));
-    command.memory_bytes_max = memory_bytes_max;
-    Ok(Command::WriteValue(command))
+    command.memory_bytes_max = limit.bytes_max;
+    command.counts_compactly = limit.counts_compactly;
+    Ok(command)
 }
 
 fn build_result(reply: &ItemReply) -> WriteResult {

@@ -22,6 +22,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-node", &["engine", "raft", "api", "transport", "process"]),
     ("switchboard-admin", &["engine", "raft", "api", "transport", "process", "node"]),
     ("switchboard-store", &["engine", "raft", "api", "transport", "process", "node", "admin"]),
+    ("switchboard-replicated", &["engine", "api", "process", "node", "admin", "store"]),
     ("switchboard-gateway", &["api", "transport", "sdk", "process"]),
     ("switchboard-chat", &["api", "transport", "sdk", "process"]),
     ("switchboard-loadgen", &["api", "transport", "sdk", "device"]),
@@ -150,8 +151,8 @@ fn embedded_peers_of_benchmarks_are_not_in_the_default_build() {
         .filter(|name| !defaults.contains(name))
         .collect();
     let expected =
-        ["accounts", "benches", "bindings", "campaign", "fuzz", "harness", "histories", "plot"];
-    assert_eq!(not_default, expected.map(|name| format!("switchboard-{name}")).into());
+        "accounts benches bindings campaign fuzz harness histories plot replicated".split(' ');
+    assert_eq!(not_default, expected.map(|name| format!("switchboard-{name}")).collect());
     let (graph, _) = dependency_graph();
     for (name, dependencies) in graph.iter().filter(|(name, _)| *name != "switchboard-benches") {
         for peer in ["switchboard-benches", "dashmap", "fjall", "redb", "scc"] {

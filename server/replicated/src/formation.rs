@@ -1,0 +1,202 @@
+//! Brings a running node into its cluster (ADR 0064).
+//!
+//! ```text
+//!  new:     ask all peers ─▶ all are new and agree ─▶ the lowest id founds the cluster
+//!  member:  check the directory ─▶ finish an interrupted founding, record a new address ─▶ ready
+//! ```
+
+use std::convert::Infallible;
+
+use futures::{FutureExt as _, future::join_all};
+use switchboard_admin::Admin;
+use switchboard_api::v1::{IdentifyResponse, Member, NodeInfo};
+use switchboard_engine::{FORMAT_OLDEST, FORMAT_VALUES, META_GROUP};
+use switchboard_node::Replicas;
+use switchboard_store::StoreServer;
+use tokio::{sync::watch, time::sleep};
+
+use crate::{
+    ClusterError, ClusterOptions,
+    limits::{DISAGREEMENT_LINGER, STATE_CHECK_INTERVAL, SURVEY_INTERVAL, WAIT_WARNING_INTERVAL},
+    peers::{self, PeerAnswer},
+};
+
+pub(crate) struct Formation<'a> {
+    server: &'a StoreServer,
+    options: &'a ClusterOptions,
+    /// Why the cluster does not serve yet.
+    waiting_for: watch::Sender<String>,
+}
+
+impl<'a> Formation<'a> {
+    pub(crate) fn new(server: &'a StoreServer, options: &'a ClusterOptions) -> Self {
+        Self { server, options, waiting_for: watch::Sender::new("no peer has answered".to_owned()) }
+    }
+
+    /// Returns when the cluster serves.
+    pub(crate) async fn run(&self) -> Result<(), ClusterError> {
+        let timeout = async {
+            sleep(self.options.start_timeout.unwrap_or(std::time::Duration::MAX)).await;
+            ClusterError::Timeout { waiting_for: self.waiting_for.borrow().clone() }
+        };
+        tokio::select! {
+            served = self.become_ready() => served,
+            error = timeout => Err(error),
+            never = self.log_warnings() => match never {},
+        }
+    }
+
+    async fn log_warnings(&self) -> Infallible {
+        loop {
+            sleep(WAIT_WARNING_INTERVAL).await;
+            tracing::warn!("the cluster does not serve yet: {}", *self.waiting_for.borrow());
+        }
+    }
+
+    async fn become_ready(&self) -> Result<(), ClusterError> {
+        while self.admin().identity().cluster_id.is_empty() {
+            self.try_founding().await?;
+        }
+        let own = self.admin().identity();
+        let outsiders = self.ask(|peer| find_member(&own, peer.node_id).is_none()).await;
+        peers::check_directory(self.options, &own, &outsiders)?;
+        let has_moved = self.has_left_old_address(&own).await;
+        let is_moving = || has_moved && self.find_old_address().is_some();
+        let ready = async {
+            while self.replicas().active_format() < FORMAT_VALUES || is_moving() {
+                sleep(STATE_CHECK_INTERVAL).await;
+            }
+            self.server.ready().await;
+        };
+        tokio::select! {
+            () = ready => Ok(()),
+            Err(error) = self.assist_member(is_moving) => Err(error),
+        }
+    }
+
+    async fn try_founding(&self) -> Result<(), ClusterError> {
+        let (node_id, address) = (self.options.node_id, self.options.address());
+        let waiting_for = if self.options.is_joining {
+            format!("this node waits for `switchboard node add {node_id} {address}`")
+        } else {
+            let answers = self.ask(|_| true).await;
+            match peers::check_new_node(self.options, &self.admin().identity(), &answers) {
+                Ok(Some(waiting_for)) => waiting_for,
+                Ok(None) => match self.init_cluster(self.options.peers.clone()).await {
+                    Some(failure) => failure,
+                    None => return Ok(()),
+                },
+                Err(error @ ClusterError::Disagreement { .. }) => {
+                    sleep(DISAGREEMENT_LINGER).await;
+                    return Err(error);
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        self.wait(waiting_for).await;
+        Ok(())
+    }
+
+    /// Does for a member what an operator would have to do. Returns only if it can never be ready.
+    async fn assist_member(
+        &self,
+        is_moving: impl Fn() -> bool,
+    ) -> Result<Infallible, ClusterError> {
+        loop {
+            let own = self.admin().identity();
+            let members = self.ask(|peer| find_member(&own, peer.node_id).is_some()).await;
+            // The others learn only step by step of a node that is being added.
+            if !self.options.is_joining {
+                peers::check_member(self.options, &own, &members)?;
+            }
+            let failure = if is_moving() {
+                let found = peers::list_answered(&members)
+                    .filter(|(peer, it)| it.node_id == peer.node_id)
+                    .filter(|(_, it)| it.cluster_id == own.cluster_id);
+                let mut moved: Vec<_> = found.map(|(peer, _)| peer.clone()).collect();
+                moved.push(NodeInfo { node_id: own.node_id, address: self.options.address() });
+                self.init_cluster(moved).await
+            } else if self.is_interrupted_founder(&own) {
+                self.init_cluster(own.members.iter().map(to_peer).collect()).await
+            } else {
+                None
+            };
+            let reason = failure.or_else(|| peers::describe_silent(&members));
+            self.wait(reason.unwrap_or_else(|| self.explain_unready())).await;
+        }
+    }
+
+    fn explain_unready(&self) -> String {
+        match self.server.node().peers.alarms().into_iter().next() {
+            Some((_, alarm)) => alarm,
+            None if (FORMAT_OLDEST + 1..FORMAT_VALUES)
+                .contains(&self.replicas().active_format()) =>
+            {
+                "values need `switchboard cluster upgrade`".to_owned()
+            }
+            None => "a shard has no leader, or this node is catching up".to_owned(),
+        }
+    }
+
+    /// The address at which the cluster calls this node, if it is not that of the options.
+    fn find_old_address(&self) -> Option<NodeInfo> {
+        let own = self.admin().identity();
+        find_member(&own, own.node_id)
+            .map(to_peer)
+            .filter(|it| it.address != self.options.address())
+    }
+
+    /// False if this disk still answers at the old address. That is then another name of this node, or
+    /// this directory is a copy, which must not take the place of the original.
+    async fn has_left_old_address(&self, own: &IdentifyResponse) -> bool {
+        let Some(old) = self.find_old_address() else { return false };
+        !self.admin().identify(&old).await.is_ok_and(|it| it.disk_id == own.disk_id)
+    }
+
+    /// Founding ends by raising the format. A log that is not applied yet may hide that it did.
+    fn is_interrupted_founder(&self, own: &IdentifyResponse) -> bool {
+        let replicas = self.replicas();
+        let last = replicas.raft().log().group_state(META_GROUP).last;
+        own.members.first().is_some_and(|first| first.node_id == own.node_id)
+            && !self.options.is_joining
+            && last <= replicas.meta().shard().applied()
+            && replicas.active_format() <= FORMAT_OLDEST
+    }
+
+    /// Returns the reason of a failure. The step can then be repeated.
+    async fn init_cluster(&self, peers: Vec<NodeInfo>) -> Option<String> {
+        self.admin().init_cluster(peers).await.err().map(|status| status.message().to_owned())
+    }
+
+    /// Asks the other peers that `is_chosen` selects.
+    async fn ask(&self, is_chosen: impl Fn(&NodeInfo) -> bool) -> Vec<PeerAnswer> {
+        let mut questions = Vec::new();
+        for peer in &self.options.peers {
+            if peer.node_id != self.options.node_id && is_chosen(peer) {
+                questions.push(self.admin().identify(peer).map(|it| (peer.clone(), it)).boxed());
+            }
+        }
+        join_all(questions).await
+    }
+
+    async fn wait(&self, reason: String) {
+        self.waiting_for.send_replace(reason);
+        sleep(SURVEY_INTERVAL).await;
+    }
+
+    fn admin(&self) -> &Admin {
+        self.server.admin()
+    }
+
+    fn replicas(&self) -> &Replicas {
+        &self.server.node().replicas
+    }
+}
+
+fn find_member(own: &IdentifyResponse, node_id: u64) -> Option<&Member> {
+    own.members.iter().find(|member| member.node_id == node_id)
+}
+
+fn to_peer(member: &Member) -> NodeInfo {
+    NodeInfo { node_id: member.node_id, address: member.address.clone() }
+}

@@ -1,0 +1,18 @@
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+
+mod backend;
+mod error;
+mod formation;
+mod limits;
+mod options;
+mod peers;
+mod store;
+mod supervisor;
+
+#[doc(no_inline)]
+pub use switchboard_engine::{
+    AsyncValueWatch, AsyncValues, Batch, Expiry, Value, ValueChange, ValueError, ValueEvent,
+};
+
+pub use self::{error::ClusterError, options::ClusterOptions, store::ReplicatedStore};

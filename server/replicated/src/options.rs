@@ -1,0 +1,182 @@
+//! The options of a node, and the configuration that they stand for.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
+
+use switchboard_api::{limits::SHARDS_MAX, v1::NodeInfo};
+use switchboard_process::{config::is_host_port, tls::CredentialFiles};
+use switchboard_store::{LimitsConfig, StoreConfig};
+
+use crate::ClusterError;
+
+/// Smaller than in a server, because each segment of the log takes its whole size at once.
+const SEGMENT_BYTES: u64 = 16 << 20;
+const MEMORY_LIMIT_BYTES_MIN: u64 = 1 << 20;
+
+/// Which node this copy of the program is, and where the others are.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct ClusterOptions {
+    pub(crate) node_id: u64,
+    pub(crate) dir: PathBuf,
+    /// Sorted by id.
+    pub(crate) peers: Vec<NodeInfo>,
+    pub(crate) is_joining: bool,
+    pub(crate) start_timeout: Option<Duration>,
+    listen: Option<SocketAddr>,
+    credentials: CredentialFiles,
+    shards: u32,
+    memory_bytes_max: u64,
+}
+
+impl ClusterOptions {
+    /// `peers` has the id and the `host:port` of each node, including this one. Ids begin at 1. All
+    /// copies of a new cluster need the same list. `dir` is created if it is missing.
+    pub fn new(
+        node_id: u64,
+        dir: impl Into<PathBuf>,
+        peers: impl IntoIterator<Item = (u64, impl ToString)>,
+    ) -> Self {
+        let mut peers: Vec<_> = peers
+            .into_iter()
+            .map(|(node_id, address)| NodeInfo { node_id, address: address.to_string() })
+            .collect();
+        peers.sort_by_key(|peer| peer.node_id);
+        Self {
+            node_id,
+            dir: dir.into(),
+            peers,
+            is_joining: false,
+            start_timeout: None,
+            listen: None,
+            credentials: CredentialFiles::default(),
+            shards: 0,
+            memory_bytes_max: LimitsConfig::default().value_memory_bytes_max,
+        }
+    }
+
+    /// Encrypts and authenticates all connections. The arguments are PEM files, such as those of
+    /// `switchboard cert issue NAME --role node`. They are read again when they change.
+    pub fn certificates(
+        self,
+        ca: impl Into<PathBuf>,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Self {
+        let credentials = CredentialFiles {
+            cluster_ca: Some(ca.into()),
+            cluster_cert: Some(certificate.into()),
+            cluster_key: Some(key.into()),
+        };
+        Self { credentials, ..self }
+    }
+
+    /// Where the node listens. Default: at its address in `peers`; if that has a host name other than
+    /// `localhost`, at its port on all IPv4 interfaces.
+    pub fn listen(self, address: impl Into<SocketAddr>) -> Self {
+        Self { listen: Some(address.into()), ..self }
+    }
+
+    /// With `true`, a new node founds no cluster, and waits for `switchboard node add`. That is how a
+    /// cluster grows, and how a node returns that has lost its directory.
+    pub fn join(self, is_joining: bool) -> Self {
+        Self { is_joining, ..self }
+    }
+
+    /// The number of shards of a new cluster, a power of two. Default: one for every four cores, from
+    /// 1 to 16.
+    pub fn shards(self, shards: u32) -> Self {
+        Self { shards, ..self }
+    }
+
+    /// The memory that all values may take on each node; at least 1 MiB. Default: 4 GiB. Give all
+    /// nodes the same limit.
+    pub fn memory_limit(self, bytes: u64) -> Self {
+        Self { memory_bytes_max: bytes, ..self }
+    }
+
+    /// Lets the start fail if the cluster does not serve this long after the directory was opened.
+    /// Default: it waits, and logs every 5 s what it waits for.
+    pub fn start_timeout(self, timeout: Duration) -> Self {
+        Self { start_timeout: Some(timeout), ..self }
+    }
+
+    /// This node's address in `peers`.
+    pub(crate) fn address(&self) -> String {
+        let own = self.peers.iter().find(|peer| peer.node_id == self.node_id);
+        own.map(|peer| peer.address.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn build_config(&self) -> Result<StoreConfig, ClusterError> {
+        let own = self.check()?;
+        let listen = self.listen.unwrap_or(own);
+        if !listen.ip().is_loopback() && !self.credentials.are_set() {
+            return Err(ClusterError::NeedsCertificates { address: listen.to_string() });
+        }
+        Ok(StoreConfig {
+            data: self.dir.clone(),
+            node_id: self.node_id,
+            single: self.peers.len() == 1 && !self.is_joining,
+            shards: self.shards,
+            listen,
+            advertise: if own.port() == 0 { String::new() } else { self.address() },
+            credentials: self.credentials.clone(),
+            segment_bytes: SEGMENT_BYTES,
+            limits: LimitsConfig {
+                value_memory_bytes_max: self.memory_bytes_max,
+                ..LimitsConfig::default()
+            },
+            ..StoreConfig::default()
+        })
+    }
+
+    /// Returns the socket of this node's address.
+    fn check(&self) -> Result<SocketAddr, ClusterError> {
+        let (node_id, shards, bytes) = (self.node_id, self.shards, self.memory_bytes_max);
+        let (option, reason) = if self.dir.as_os_str().is_empty() {
+            ("dir", "the path is empty".to_owned())
+        } else if shards != 0 && (!shards.is_power_of_two() || shards > SHARDS_MAX) {
+            ("shards", format!("{shards} is not a power of two up to {SHARDS_MAX}"))
+        } else if bytes < MEMORY_LIMIT_BYTES_MIN {
+            ("memory_limit", format!("{bytes} bytes are less than 1 MiB"))
+        } else {
+            self.peers.iter().try_for_each(|peer| self.check_peer(peer))?;
+            match find_socket(&self.address()) {
+                Some(own) => return Ok(own),
+                None => ("peers", format!("this node, {node_id}, is missing")),
+            }
+        };
+        Err(ClusterError::InvalidOption { option, reason })
+    }
+
+    fn check_peer(&self, NodeInfo { node_id, address }: &NodeInfo) -> Result<(), ClusterError> {
+        let alike = self.peers.iter().filter(|it| it.node_id == *node_id || it.address == *address);
+        let has_others = self.peers.len() > 1;
+        let problem = match find_socket(address) {
+            _ if !(1..=u32::MAX.into()).contains(node_id) => "needs an id from 1 to 4,294,967,295",
+            _ if alike.count() > 1 => "has the id or the address of another node",
+            None => "needs an address of the form host:port",
+            Some(socket) if socket.port() == 0 && has_others => "needs a fixed port",
+            Some(socket) if socket.ip().is_loopback() || self.credentials.are_set() => {
+                return Ok(());
+            }
+            Some(_) => return Err(ClusterError::NeedsCertificates { address: address.clone() }),
+        };
+        let reason = format!("node {node_id} at `{address}` {problem}");
+        Err(ClusterError::InvalidOption { option: "peers", reason })
+    }
+}
+
+/// Where a node with this address listens by default. `None` unless it has the form `host:port`.
+///
+/// No name is looked up. At a start, a container's name is often unknown or outdated, and many machines
+/// resolve their own name to loopback.
+fn find_socket(address: &str) -> Option<SocketAddr> {
+    let (host, port) = address.rsplit_once(':').filter(|_| is_host_port(address))?;
+    let ip = if host == "localhost" { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+    let is_name = !host.contains([':', '[', ' ']);
+    address.parse().ok().or(is_name.then_some(SocketAddr::from((ip, port.parse().ok()?))))
+}

@@ -1,0 +1,86 @@
+//! The handle of a node.
+
+use std::{fmt, net::SocketAddr, ops::Deref, sync::Arc, time::Duration};
+
+use switchboard_engine::AsyncValues;
+
+use crate::{ClusterError, ClusterOptions, backend::NodeBackend, supervisor::RunningNode};
+
+/// A store node inside this program. It has all calls of [`AsyncValues`], which must be made on a Tokio
+/// runtime. A write returns when a majority of the nodes has it on disk.
+///
+/// Clones share the node, and so does each [`AsyncValues`] made from it. When the last of them is
+/// dropped, the node shuts down in the background.
+#[derive(Clone)]
+pub struct ReplicatedStore {
+    running: Arc<RunningNode>,
+    values: AsyncValues,
+}
+
+impl ReplicatedStore {
+    /// Starts the node on the current runtime, and returns when its cluster serves. The first start
+    /// waits for all peers, a later one for a majority.
+    ///
+    /// # Errors
+    /// See [`ClusterError`]. The port and the directory are free again.
+    ///
+    /// # Panics
+    /// Outside a Tokio runtime with I/O and time.
+    pub async fn start(options: ClusterOptions) -> Result<Self, ClusterError> {
+        let running = Arc::new(RunningNode::start(options).await?);
+        let backend = NodeBackend { running: running.clone(), age_max: None };
+        Ok(Self { running, values: AsyncValues::new(Arc::new(backend)) })
+    }
+
+    /// The same values, but `get` answers from this node's replica while that is at most `age_max`
+    /// behind its leader. It may then miss the latest writes, also the caller's own. With
+    /// [`Duration::MAX`], reads go on without a majority. All other calls are unchanged.
+    #[must_use]
+    pub fn allow_stale(&self, age_max: Duration) -> AsyncValues {
+        let backend = NodeBackend { running: self.running.clone(), age_max: Some(age_max) };
+        self.values.with_backend(Arc::new(backend))
+    }
+
+    /// Where this node listens. The command line takes it as `--store`.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.running.address
+    }
+
+    /// Waits until the node has stopped. The program should then end, or start the store again.
+    ///
+    /// # Errors
+    /// Why the node has stopped by itself, such as a failed disk. Otherwise those of [`Self::close`].
+    pub async fn stopped(&self) -> Result<(), ClusterError> {
+        self.running.stopped().await
+    }
+
+    /// Hands the leadership of its shards to other nodes, finishes the calls in flight, and frees the
+    /// port and the directory. Later calls on clones fail.
+    ///
+    /// # Errors
+    /// If the node has failed before, if its log cannot be synced, or if calls were cut off after 10 s.
+    pub async fn close(self) -> Result<(), ClusterError> {
+        self.running.close().await
+    }
+}
+
+impl Deref for ReplicatedStore {
+    type Target = AsyncValues;
+
+    fn deref(&self) -> &AsyncValues {
+        &self.values
+    }
+}
+
+impl From<ReplicatedStore> for AsyncValues {
+    fn from(store: ReplicatedStore) -> Self {
+        store.values
+    }
+}
+
+impl fmt::Debug for ReplicatedStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ReplicatedStore({})", self.address())
+    }
+}

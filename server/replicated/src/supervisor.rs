@@ -1,0 +1,123 @@
+//! The task that owns a node from its start to its shutdown. So the node always shuts down in order,
+//! also if the future of `start` or `close` is dropped.
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Weak},
+};
+
+use switchboard_node::StoreNode;
+use switchboard_store::{StoreFailure, StoreServer, StoreStartError, start_in_program};
+use tokio::sync::{oneshot, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::{ClusterError, ClusterOptions, formation::Formation};
+
+/// A node that serves. Dropping it begins the shutdown.
+pub(crate) struct RunningNode {
+    /// Weak, so that a handle which outlives `close` does not keep the directory.
+    pub(crate) node: Weak<StoreNode>,
+    pub(crate) address: SocketAddr,
+    stop: CancellationToken,
+    /// Set when the port and the directory are free.
+    end: watch::Receiver<Option<Result<(), ClusterError>>>,
+    _stops_on_drop: DropGuard,
+}
+
+impl RunningNode {
+    pub(crate) async fn start(options: ClusterOptions) -> Result<Self, ClusterError> {
+        let stop = CancellationToken::new();
+        let _stops_on_drop = stop.clone().drop_guard();
+        let ((report_start, started), (report_end, end)) =
+            (oneshot::channel(), watch::channel(None));
+        let token = stop.clone();
+        tokio::spawn(async move {
+            report_end.send_replace(Some(Box::pin(run(&options, &token, report_start)).await));
+        });
+        match started.await {
+            Ok((node, address)) => Ok(Self { node, address, stop, end, _stops_on_drop }),
+            Err(_) => Err(wait_for_end(end).await.err().unwrap_or(ClusterError::Closed)),
+        }
+    }
+
+    pub(crate) async fn close(&self) -> Result<(), ClusterError> {
+        self.stop.cancel();
+        self.stopped().await
+    }
+
+    pub(crate) async fn stopped(&self) -> Result<(), ClusterError> {
+        wait_for_end(self.end.clone()).await
+    }
+
+    /// Why the node takes no calls.
+    pub(crate) fn explain_stop(&self) -> ClusterError {
+        self.end.borrow().clone().and_then(Result::err).unwrap_or(ClusterError::Closed)
+    }
+}
+
+async fn wait_for_end(
+    mut end: watch::Receiver<Option<Result<(), ClusterError>>>,
+) -> Result<(), ClusterError> {
+    let ended = end.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+    ended.unwrap_or(Err(ClusterError::Closed))
+}
+
+async fn run(
+    options: &ClusterOptions,
+    stop: &CancellationToken,
+    report_start: oneshot::Sender<(Weak<StoreNode>, SocketAddr)>,
+) -> Result<(), ClusterError> {
+    let founders = if options.is_joining { Vec::new() } else { options.peers.clone() };
+    let started = start_in_program(options.build_config()?, founders).await;
+    let mut server = started.map_err(|error| explain_start_error(error, options))?;
+    let served = stop.run_until_cancelled(serve(&mut server, options, report_start)).await;
+    let closed = server.close().await;
+    served.map_or(closed.map_err(|it| ClusterError::Failed { reason: it.reason }), Err)
+}
+
+/// Returns when the node cannot start or continue.
+async fn serve(
+    server: &mut StoreServer,
+    options: &ClusterOptions,
+    report_start: oneshot::Sender<(Weak<StoreNode>, SocketAddr)>,
+) -> ClusterError {
+    let formation = Formation::new(server, options);
+    tokio::select! {
+        biased;
+        failure = server.wait_for_node_failure() => return explain_failure(failure, server, options),
+        formed = formation.run() => if let Err(error) = formed { return error },
+    }
+    drop(formation);
+    // Sending fails if the caller has left, which also stops the node.
+    let _ = report_start.send((Arc::downgrade(server.node()), server.addresses()[0].1));
+    let failure = server.wait().await;
+    let error = explain_failure(failure, server, options);
+    tracing::error!(%error, "the replicated store stops");
+    error
+}
+
+fn explain_start_error(error: StoreStartError, options: &ClusterOptions) -> ClusterError {
+    let (node_id, address, dir) = (options.node_id, options.address(), options.dir.clone());
+    match error {
+        StoreStartError::OldDisk { .. } => ClusterError::OldDisk { node_id, address },
+        StoreStartError::SecondCluster { .. } => ClusterError::SecondCluster { node_id, address },
+        _ if error.is_in_use() => ClusterError::InUse { dir },
+        _ if error.is_of_another_node() => ClusterError::OtherNode { node_id, dir },
+        _ => ClusterError::Open(Arc::new(error)),
+    }
+}
+
+fn explain_failure(
+    failure: StoreFailure,
+    server: &StoreServer,
+    options: &ClusterOptions,
+) -> ClusterError {
+    let (node_id, address, node) = (options.node_id, options.address(), server.node());
+    if node.replicas.raft().has_old_disk() {
+        ClusterError::OldDisk { node_id, address }
+    } else if node.peers.address_claim().is_some() {
+        ClusterError::SecondCluster { node_id, address }
+    } else {
+        ClusterError::Failed { reason: failure.reason }
+    }
+}

@@ -1,0 +1,7 @@
+//! Clusters of copies in one process.
+
+mod copies;
+mod failover;
+mod formation;
+mod identity;
+mod values;
