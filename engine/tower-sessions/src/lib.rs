@@ -1,5 +1,5 @@
-//! Keeps the sessions of `tower-sessions` in an embedded Switchboard store. They survive restarts, and
-//! expire without a task that deletes them.
+//! Keeps the sessions of `tower-sessions` in an embedded Switchboard store, on one disk or replicated
+//! by `switchboard-replicated`. They survive restarts, and expire without a task that deletes them.
 //!
 //! ```
 //! use switchboard_engine::{Options, Store};
@@ -14,7 +14,7 @@
 #![forbid(unsafe_code)]
 
 use async_trait::async_trait;
-use switchboard_engine::{AsyncStore, Expiry, ValueError};
+use switchboard_engine::{AsyncStore, AsyncValues, Expiry, ValueError};
 use tower_sessions_core::{
     SessionStore,
     session::{Id, Record},
@@ -23,11 +23,17 @@ use tower_sessions_core::{
 
 /// Stores each session as JSON, in the namespace `tower-sessions`.
 #[derive(Clone, Debug)]
-pub struct EmbeddedSessions(AsyncStore);
+pub struct EmbeddedSessions(AsyncValues);
 
 impl EmbeddedSessions {
     /// Pass a clone of an [`AsyncStore`] to use the store for other things too.
     pub fn new(store: impl Into<AsyncStore>) -> Self {
+        Self::from_values(store.into())
+    }
+
+    /// Like [`Self::new`], but also takes a `ReplicatedStore`. With a view that allows stale reads, a
+    /// session would outlive its logout for a moment.
+    pub fn from_values(store: impl Into<AsyncValues>) -> Self {
         Self(store.into().in_namespace("tower-sessions"))
     }
 
@@ -36,7 +42,7 @@ impl EmbeddedSessions {
         let json = serde_json::to_vec(record).map_err(|error| Error::Encode(error.to_string()))?;
         let at_ms = record.expiry_date.unix_timestamp_nanos() / 1_000_000;
         let (key, expiry) = (record.id.to_string(), Expiry::AtMs(at_ms.try_into().unwrap_or(0)));
-        match self.0.with_values(move |it| it.put_if_version(key, version, json, expiry)).await {
+        match self.0.put_if_version(key, version, json, expiry).await {
             Err(ValueError::Conflict { .. }) => Ok(false),
             written => from_store(written).map(|_| true),
         }
