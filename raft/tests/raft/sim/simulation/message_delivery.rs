@@ -71,8 +71,9 @@ impl Simulation {
                 network.complete_snapshot(call, vote);
             }
             SimMessage::HandOverPoll { to, successor, answer, .. } => {
-                if let Some(node) = self.processes[to as usize - 1].node() {
-                    let _ = answer.send(node.hand_over_progress(successor));
+                let process = &self.processes[to as usize - 1];
+                if let Some(progress) = process.call_node(|it| it.hand_over_progress(successor)) {
+                    let _ = answer.send(progress);
                 }
             }
             SimMessage::Cell { is_response: true, content, answer, .. } => {
