@@ -1,9 +1,6 @@
 //! Opens and closes an embedded store.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -45,7 +42,7 @@ impl Store {
             Durability::Synced => CommitMode::Synced,
             Durability::Mapped => CommitMode::Mapped,
         };
-        Self::open_held(dir, &Options { files, ..options }, mode)
+        Self::open_held(&dir, &Options { files, ..options }, mode)
     }
 
     /// Opens an existing store without changing any file, also after a crash and on a read-only disk.
@@ -65,15 +62,11 @@ impl Store {
         }
         let (files, dir) = hold_data_dir(&options.files, dir)?;
         (options.files, options.log.writer) = (Arc::new(ReadOnlyFiles(files)), WriterMode::Stepped);
-        Self::open_held(dir, &options, CommitMode::ReadOnly)
+        Self::open_held(&dir, &options, CommitMode::ReadOnly)
     }
 
-    fn open_held(
-        dir: PathBuf,
-        options: &Options,
-        mode: CommitMode,
-    ) -> Result<Self, StoreOpenError> {
-        let (log, shard) = open_shard(&dir, options, mode)?;
+    fn open_held(dir: &Path, options: &Options, mode: CommitMode) -> Result<Self, StoreOpenError> {
+        let (log, shard) = open_shard(dir, options, mode)?;
         if mode != CommitMode::ReadOnly {
             log.mark_newest_segment().map_err(LogOpenError::from)?;
         }
@@ -91,11 +84,11 @@ impl Store {
             committer: committer.clone(),
             value_memory_bytes_max: VALUE_MEMORY_BYTES_MAX.into(),
             files: options.files.clone(),
-            dir: dir.clone(),
+            dir: dir.to_owned(),
         };
-        let no_thread = |e| LogOpenError::from(FileError::new("start a thread for", &dir, e));
+        let no_thread = |e| LogOpenError::from(FileError::new("start a thread for", dir, e));
         if mode == CommitMode::Mapped {
-            let tail = MappedTail::create(&*options.files, &dir).map_err(LogOpenError::from)?;
+            let tail = MappedTail::create(&*options.files, dir).map_err(LogOpenError::from)?;
             let on_open = has_threads.then(|| store.threads.start_closing_entries(shard.clone()));
             shard.start_mapped_writes(tail, on_open.transpose().map_err(no_thread)?);
         }

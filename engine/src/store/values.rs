@@ -75,8 +75,8 @@ impl Store {
     }
 }
 
-pub(super) fn check_reply(reply: Reply, memory_bytes_max: u64) -> Result<ValueReply, ValueError> {
-    let Reply::Value(reply) = reply else { return Err(refused_error(&reply).into()) };
+pub(super) fn check_reply(reply: &Reply, memory_bytes_max: u64) -> Result<ValueReply, ValueError> {
+    let &Reply::Value(reply) = reply else { return Err(refused_error(reply).into()) };
     ValueError::check_outcome(reply.outcome, reply.version, memory_bytes_max).map(|()| reply)
 }
 
@@ -351,6 +351,6 @@ impl<'a> Values<'a> {
 
     fn commit(self, command: Command) -> Result<ValueReply, ValueError> {
         let (command, memory_bytes_max) = self.store.prepare_write(command)?;
-        check_reply(self.store.committer.write(command)?, memory_bytes_max)
+        check_reply(&self.store.committer.write(command)?, memory_bytes_max)
     }
 }
