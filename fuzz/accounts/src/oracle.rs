@@ -36,8 +36,8 @@ struct DeviceFacts {
     /// The users that the device did not know when it said that it may have missed messages.
     unknown_at_loss: BTreeSet<&'static str>,
     has_seen_restore: bool,
-    /// Whether a receipt has come since the device last had nothing to send.
-    has_new_receipt: bool,
+    /// Whether a message was delivered or has failed since the device last had nothing to send.
+    has_ended_wait: bool,
     has_reported_old_copy: bool,
     /// Whether the device was started from a backup, or another one from a backup of it.
     has_copy: bool,
@@ -179,16 +179,17 @@ impl Oracle {
                     self.shown.insert((device.user, message.key.message_id));
                 }
                 MessengerEvent::State { message_id, state: MessageState::Delivered, .. } => {
-                    facts.has_new_receipt = true;
+                    facts.has_ended_wait = true;
                     let message = self.messages.iter().find(|it| it.id == *message_id);
                     let early = message.filter(|it| !self.shown.contains(&(it.to, it.id)));
                     self.early_receipt =
                         self.early_receipt.take().or_else(|| early.map(|it| it.text.clone()));
                 }
+                MessengerEvent::NotSent { .. } => facts.has_ended_wait = true,
                 _ => {}
             }
         }
-        facts.has_new_receipt &= device.state().is_sending();
+        facts.has_ended_wait &= device.state().is_sending();
         facts.events.extend(events);
     }
 

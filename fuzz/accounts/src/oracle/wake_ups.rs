@@ -36,7 +36,7 @@ impl Oracle {
         sender: DeviceIndex,
         devices: &[Device],
     ) {
-        let (has_new_receipt, sender) = (self.devices[sender].has_new_receipt, &devices[sender]);
+        let (has_ended_wait, sender) = (self.devices[sender].has_ended_wait, &devices[sender]);
         let woken = || devices.iter().enumerate().filter(|(_, it)| it.id() == wake_up.device);
         let Some((index, device)) = woken().next_back() else { return };
         *self.wake_ups.entry(index).or_default() += 1;
@@ -53,9 +53,7 @@ impl Oracle {
         let has_news = if self.messages.iter().any(|it| it.id == wake_up.message_id) {
             texts.iter().any(|it| it.key.message_id == wake_up.message_id)
         } else {
-            has_new_receipt
-                || texts.iter().any(awaits_receipt)
-                || texts.iter().rev().any(is_lacking)
+            has_ended_wait || texts.iter().any(awaits_receipt) || texts.iter().rev().any(is_lacking)
         };
         if !has_news {
             self.empty_wake_up.get_or_insert_with(|| {
