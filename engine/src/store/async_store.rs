@@ -153,7 +153,7 @@ impl ValueBackend for EmbeddedBackend {
     fn write(&self, command: Command) -> BackendFuture<'_, ValueReply> {
         Box::pin(async move {
             let (command, memory_bytes_max) = self.0.prepare_write(command)?;
-            check_reply(self.0.committer.write_async(command).await?, memory_bytes_max)
+            check_reply(&self.0.committer.write_async(command).await?, memory_bytes_max)
         })
     }
 

@@ -8,14 +8,13 @@ use std::{
 
 use super::{
     Batch, Store, ValueError, ValueIter, ValueWatch,
-    batch::CLEARED_PER_BATCH,
     committer::CommitMode,
     refused_error,
     scope::{ValueScope, allow_conflict},
 };
 use crate::{
     Command, Expiry, Reply, StoreError, Value, ValueInfo, ValueOperation, ValueReply, ValueStats,
-    WriteValue, state::ScanDirection, value::NameRange,
+    WriteValue, limits::CLEARED_AT_ONCE, state::ScanDirection, value::NameRange,
 };
 
 impl Store {
@@ -76,8 +75,8 @@ impl Store {
     }
 }
 
-pub(super) fn check_reply(reply: Reply, memory_bytes_max: u64) -> Result<ValueReply, ValueError> {
-    let Reply::Value(reply) = reply else { return Err(refused_error(&reply).into()) };
+pub(super) fn check_reply(reply: &Reply, memory_bytes_max: u64) -> Result<ValueReply, ValueError> {
+    let &Reply::Value(reply) = reply else { return Err(refused_error(reply).into()) };
     ValueError::check_outcome(reply.outcome, reply.version, memory_bytes_max).map(|()| reply)
 }
 
@@ -232,7 +231,7 @@ impl<'a> Values<'a> {
         let (mut keys, mut count) = (self.iter(), 0);
         loop {
             let mut batch = Batch::new();
-            for _ in 0..CLEARED_PER_BATCH {
+            for _ in 0..CLEARED_AT_ONCE {
                 let Some(info) = keys.next_info(ScanDirection::Forward)? else { break };
                 count += u64::from(self.store.is_live(&info));
                 batch.delete(info.key());
@@ -352,6 +351,6 @@ impl<'a> Values<'a> {
 
     fn commit(self, command: Command) -> Result<ValueReply, ValueError> {
         let (command, memory_bytes_max) = self.store.prepare_write(command)?;
-        check_reply(self.store.committer.write(command)?, memory_bytes_max)
+        check_reply(&self.store.committer.write(command)?, memory_bytes_max)
     }
 }
