@@ -49,10 +49,7 @@ pub use values::Values;
 pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
 
 use self::{
-    committer::{CommitMode, Committer},
-    threads::StoreThreads,
-    upkeep::StoreUpkeep,
-    watch::WatchedCommitter,
+    committer::Committer, threads::StoreThreads, upkeep::StoreUpkeep, watch::WatchedCommitter,
 };
 
 use crate::{
@@ -67,6 +64,14 @@ use crate::{
 };
 
 const GROUP: GroupId = group_of_shard(0);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CommitMode {
+    Synced,
+    Mapped,
+    /// Only time passes, and only in memory.
+    ReadOnly,
+}
 
 /// What a write survives once its call has returned. It can differ each time that a store is
 /// opened.

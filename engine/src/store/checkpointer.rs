@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{GROUP, Options, committer::CommitMode};
+use super::{CommitMode, GROUP, Options};
 use crate::{
     CheckpointError, Clock, Shard,
     log::{AppendError, Log, Space, SpaceLevel},

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crossbeam_queue::SegQueue;
 use parking_lot::Mutex;
 
-use super::{GROUP, StoreError, checkpointer::StoreCheckpointer, time::StoreTime};
+use super::{CommitMode, GROUP, StoreError, checkpointer::StoreCheckpointer, time::StoreTime};
 use crate::{
     Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard,
     limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
@@ -29,14 +29,6 @@ use crate::{
 };
 
 type CallResult = Result<Vec<Reply>, StoreError>;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CommitMode {
-    Synced,
-    Mapped,
-    /// Only time passes, and only in memory.
-    ReadOnly,
-}
 
 pub(super) struct Committer {
     pub(super) mode: CommitMode,

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    GROUP, Options, Store, StoreError, StoreOpenError, StoreRestoreError, committer::CommitMode,
+    CommitMode, GROUP, Options, Store, StoreError, StoreOpenError, StoreRestoreError,
     open::open_shard, refused_error,
 };
 use crate::{

@@ -5,9 +5,9 @@ use std::{path::Path, sync::Arc};
 use parking_lot::Mutex;
 
 use super::{
-    Durability, GROUP, Options, Store, StoreError, StoreOpenError,
+    CommitMode, Durability, GROUP, Options, Store, StoreError, StoreOpenError,
     checkpointer::StoreCheckpointer,
-    committer::{CommitMode, Committer},
+    committer::Committer,
     threads::{StoreThreads, wake_channel},
     upkeep::StoreUpkeep,
 };

@@ -7,9 +7,7 @@ use std::{
 };
 
 use super::{
-    Batch, Store, ValueError, ValueIter, ValueWatch,
-    committer::CommitMode,
-    refused_error,
+    Batch, CommitMode, Store, ValueError, ValueIter, ValueWatch, refused_error,
     scope::{ValueScope, allow_conflict},
 };
 use crate::{

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use switchboard_engine::timekeeper::{ClockSample, TimeReading, Timekeeper};
-use switchboard_engine::{Calendar, Command, Expiry};
+use switchboard_engine::{Calendar, Command};
 
 use super::clocks::{ClockReading, ClusterClocks, MedianClock};
 use crate::limits::CLOCK_STEADY_MIN;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchboard_engine::{CorrectDate, ManualClock, ValueKey, ValueOperation, WriteValue};
+use switchboard_engine::{CorrectDate, Expiry, ManualClock, ValueKey, ValueOperation, WriteValue};
 
 use super::*;
 
