@@ -4,7 +4,7 @@
 //! references u32 │ lengths u32 │ version u64 │ expiry u64 │ name │ tail
 //! ```
 //! A block is shared like an `Arc`, but its pointer is one word and its head has 24 bytes. Only the
-//! expiry ever changes. `just miri` runs the tests of the values under Miri.
+//! expiry ever changes. `just miri` checks this file.
 
 #![allow(unsafe_code)]
 
@@ -196,3 +196,6 @@ impl Drop for BlockCell {
         drop(NonNull::new(*self.0.get_mut()).map(RecordBlock));
     }
 }
+
+#[cfg(test)]
+mod tests;

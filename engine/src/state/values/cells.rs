@@ -7,10 +7,12 @@ use crate::value::{BlockCell, BlockRef, EpochGuard};
 /// The number of a cell. The id of a removed name is used again.
 pub(super) type RecordId = u32;
 
-const CHUNK_CELLS: usize = 4_096;
-const SHELF_CHUNKS: usize = 1_024;
+/// Miri takes minutes for one large array.
+const CHUNK_CELLS: usize = if cfg!(miri) { 8 } else { 4_096 };
+const SHELF_CHUNKS: usize = if cfg!(miri) { 4 } else { 1_024 };
 const SHELF_CELLS: usize = SHELF_CHUNKS * CHUNK_CELLS;
-const SHELVES: usize = ((1_u64 << RecordId::BITS) / SHELF_CELLS as u64) as usize;
+/// With these, each id has a cell.
+const SHELVES: usize = SHELF_CHUNKS;
 /// Freeing the records of more chunks takes longer than about 10 ms.
 const CHUNKS_FREED_INLINE: usize = 32;
 
