@@ -246,7 +246,7 @@ impl Group {
 
     /// Whether the disk has no room for entries replicated from the leader.
     fn is_disk_full(&self) -> bool {
-        self.admission.is_disk_full()
+        self.admission.is_disk_full(&self.log)
     }
 
     /// Deletes the snapshot files of failed transfers that will not be resumed, because the

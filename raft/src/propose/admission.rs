@@ -13,7 +13,9 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use switchboard_engine::Command;
-use switchboard_engine::log::SpaceLevel;
+use switchboard_engine::log::{Log, SpaceLevel};
+
+use crate::limits::SEGMENT_BYTES_MIN;
 
 /// The free space on a node's disk when it was last measured. All groups of the node share it.
 #[derive(Debug, Default)]
@@ -33,9 +35,17 @@ impl DiskAdmission {
         self.level.store(level, Ordering::Relaxed);
     }
 
-    /// Whether the disk has no room for another segment of the log.
-    pub(crate) fn is_disk_full(&self) -> bool {
-        self.level.load(Ordering::Relaxed) == 2
+    /// Whether a follower has to refuse entries. Within the reserve it asks the log itself, because a
+    /// burst of appends can fill the last segment between two measurements.
+    pub(crate) fn is_disk_full(&self, log: &Log) -> bool {
+        match self.level.load(Ordering::Relaxed) {
+            0 => false,
+            1 => {
+                let stats = log.stats();
+                stats.space.level == SpaceLevel::Full || stats.queued_bytes > SEGMENT_BYTES_MIN / 4
+            }
+            _ => true,
+        }
     }
 
     /// Whether all of `commands` may be proposed at this moment.

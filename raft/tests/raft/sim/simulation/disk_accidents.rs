@@ -230,6 +230,11 @@ fn nodes_survive_disk_accidents_and_get_their_space_back() {
     }
 }
 
+#[test]
+fn a_follower_with_little_space_survives_a_burst_of_appends() {
+    run_with_disk_accidents(config(23)).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 /// A single node is enough to find these bugs, and takes less time.
 fn assert_found(bug: PlantedBug, invariant: &str) {
     let _guard = bug.plant();
