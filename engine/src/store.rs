@@ -20,7 +20,6 @@ mod batch;
 mod checkpointer;
 mod committer;
 mod error;
-mod iter;
 #[cfg(feature = "serde")]
 mod json;
 mod maintenance;
@@ -43,9 +42,8 @@ pub use async_store::AsyncStore;
 pub use async_values::{AsyncValues, BackendFuture, ValueBackend};
 pub use batch::Batch;
 pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError};
-pub use iter::ValueIter;
 pub use maintenance::StoreUsage;
-pub use values::Values;
+pub use values::{ValueIter, Values};
 pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
 
 use self::{

@@ -1,13 +1,16 @@
 //! Keys and values in an embedded store.
 
+mod iter;
+
 use std::{
     ops::{Bound, RangeBounds},
     sync::atomic::Ordering,
     time::Duration,
 };
 
+pub use self::iter::ValueIter;
 use super::{
-    Batch, CommitMode, Store, ValueError, ValueIter, ValueWatch, refused_error,
+    Batch, CommitMode, Store, ValueError, ValueWatch, refused_error,
     scope::{ValueScope, allow_conflict},
 };
 use crate::{
