@@ -51,7 +51,9 @@ impl FuzzReplica {
     /// Opens the shard on a disk. The log on the disk must be intact.
     pub(crate) fn open(files: SimFiles) -> Result<Self, ShardOpenError> {
         let shared: Arc<dyn Files> = Arc::new(files.clone());
-        let log = Log::open(shared.clone(), Path::new(DIR), log_options()).expect("an intact log");
+        // An entry may take a quarter of a segment, and a batch has up to three large values.
+        let log_options = LogOptions { segment_bytes: 64 * 1024, ..log_options() };
+        let log = Log::open(shared.clone(), Path::new(DIR), log_options).expect("an intact log");
         let options = ShardOptions { purge_after_checkpoint: true };
         let shard = Shard::open(log.clone(), shared, Path::new(DIR), GROUP, options)?;
         let now_ms = shard.log_time_ms().max(START_MS);
