@@ -87,9 +87,10 @@ impl StoreDisk {
         }
     }
 
-    /// Undoes [`Self::fill`].
+    /// Undoes [`Self::fill`], so that a later loss of power does not bring the file back.
     pub(crate) fn free(self) -> Result<()> {
-        Ok(std::fs::remove_file(format!("{}/filler", self.mount_point()))?)
+        std::fs::remove_file(format!("{}/filler", self.mount_point()))?;
+        Ok(File::open(self.mount_point())?.sync_all()?)
     }
 
     /// Delays each write and sync of a process, until the returned process gets SIGTERM. A delayed
