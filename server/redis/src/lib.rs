@@ -1,0 +1,9 @@
+//! What Redis clients expect beside the store: replies, Lua scripts, and dumped values.
+//!
+//! Nothing here knows of a store or a socket. The commands are in `switchboard-node`.
+
+#![forbid(unsafe_code)]
+
+mod reply;
+
+pub use self::reply::{RespError, RespReply};
