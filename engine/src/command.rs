@@ -41,7 +41,7 @@ pub use revocation::{ClaimWithToken, Erase, Revoke};
 pub use session::{Claim, ForgetPushToken, NO_PUSH_TOKEN, Release, Sweep, Unregister};
 pub use shard::{Init, Rules};
 pub use split::{HandOverCommand, SplitCommand};
-pub use value::{ValueCondition, ValueOperation, WriteValue};
+pub use value::{FieldAction, ValueCondition, ValueOperation, WriteValue};
 pub use value_batch::ValueBatch;
 
 use bytes::{BufMut, Bytes, BytesMut};

@@ -18,6 +18,7 @@
 //! | 5 | `Access`, `EnqueueFromUser`, one-time keys in reserve, `WriteValue`, `Split`, `HandOver` |
 //! | 6 | `CorrectDate`, removed cells, the default number of shards, blocks of remembered replies |
 //! | | `WriteBatch`, the compact count of the values' memory |
+//! | | hashes, sets, values above 512 KiB, flushes |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -63,6 +64,8 @@ pub(crate) const FORMAT_REPLY_BLOCKS: u32 = 6;
 pub const FORMAT_BATCHES: u32 = 6;
 /// The first format with [`WriteValue::counts_compactly`](crate::WriteValue::counts_compactly).
 pub const FORMAT_COMPACT_VALUES: u32 = 6;
+/// The first format with hashes and sets, values above 512 KiB, and flushes.
+pub const FORMAT_FIELDS: u32 = 6;
 /// The first format with [`AccessMark::Muted`](crate::AccessMark::Muted).
 pub const FORMAT_MUTES: u32 = 6;
 /// The first format in which body files are compressed.

@@ -81,7 +81,7 @@ pub mod types {
         store::{
             AsyncValueWatch, StoreRestoreError, StoreUsage, ValueEvent, ValueIter, ValueWatch,
         },
-        value::{ValueChange, ValueInfo, ValueLimitError, ValueStats},
+        value::{ValueChange, ValueInfo, ValueKind, ValueLimitError, ValueStats},
     };
 }
 
@@ -100,8 +100,8 @@ pub mod replication {
             AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, ApiKeyId, BeginMoves,
             BudgetCharge, CellCommand, CellGateways, Claim, ClaimKey, ClaimWithToken, Command,
             EndIncarnation, EndMove, EnqueueForDevices, EnqueueFromUser, EntryBuilder, EntryReader,
-            Erase, ForgetPushToken, GatewayKind, HandOverCommand, Init, InitCluster, MoveEnd,
-            MoveStep, NO_PUSH_TOKEN, NodeState, NoteMove, PublishKeys, Purge, PushError,
+            Erase, FieldAction, ForgetPushToken, GatewayKind, HandOverCommand, Init, InitCluster,
+            MoveEnd, MoveStep, NO_PUSH_TOKEN, NodeState, NoteMove, PublishKeys, Purge, PushError,
             RaiseFormat, ReadmitNode, RegisterGateway, Release, RemoveApiKey, ReplicaMove, Revoke,
             SetDeviceList, SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand,
             Sweep, Unregister, ValueBatch, ValueCondition, ValueOperation, WriteValue,
@@ -111,8 +111,8 @@ pub mod replication {
         format::{
             FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_BATCHES, FORMAT_CELL_REMOVAL, FORMAT_CELLS,
             FORMAT_COMPACT_VALUES, FORMAT_DATES, FORMAT_DEFAULT_SHARDS, FORMAT_DEVICE_KEYS,
-            FORMAT_DISK_HISTORY, FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_MUTES,
-            FORMAT_NEWEST, FORMAT_NEWEST_MARK, FORMAT_OLDEST, FORMAT_PUSH_TOKENS,
+            FORMAT_DISK_HISTORY, FORMAT_FIELDS, FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES,
+            FORMAT_MUTES, FORMAT_NEWEST, FORMAT_NEWEST_MARK, FORMAT_OLDEST, FORMAT_PUSH_TOKENS,
             FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
         },
         log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard},
@@ -130,13 +130,13 @@ pub mod replication {
             AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo,
             CompactUserPresence, DeviceSessions, GatewayInfo, HandOver, HandOverPhase,
             MailboxHistory, MetaState, NodeInfo, NodeRole, Placement, PublishedKeyStatus,
-            RevokedSessions, SenderAccess, ShardSplit, StoredReport, ValuePage, ValueSubscription,
-            parse_integer,
+            RevokedSessions, SenderAccess, ShardSplit, StoredReport, ValueDraft, ValuePage,
+            ValueSubscription, parse_integer,
         },
         storage::{
             backup, body_files::BodyError, checkpoint::CheckpointMeta, hold_data_dir, scrub,
             sections::SectionError,
         },
-        value::ValueKey,
+        value::{Fields, NamespaceStats, ValueKey},
     };
 }

@@ -49,8 +49,10 @@ const _: () = assert!(GENERATION_PERIOD_MS * RESTORE_INDEXES_PER_MS <= LOG_INDEX
 pub const ENTRY_COMMANDS_MAX: usize = 65_535;
 /// Length of an entry before its first command: version, timestamp and number of commands.
 pub const ENTRY_HEAD_BYTES: usize = 1 + 8 + 2;
-/// Maximum length of an encoded entry.
+/// Maximum length of an encoded entry with several commands.
 pub const ENTRY_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum length of an entry whose only command writes a long value or batch.
+pub const LONG_ENTRY_BYTES_MAX: usize = 1_792 * 1024;
 /// Maximum number of individual seqs in an ack.
 pub const ACK_SEQS_MAX: usize = 1_024;
 
@@ -132,7 +134,11 @@ pub const USER_REPORT_BYTES_MAX: usize = 1024 * 1024;
 
 // Changing any limit of this group requires a new format.
 /// Maximum length of a value.
-pub const VALUE_BYTES_MAX: usize = 512 * 1024;
+pub const VALUE_BYTES_MAX: usize = 1_536 * 1024;
+/// Maximum length of a value before [`FORMAT_FIELDS`](crate::FORMAT_FIELDS).
+pub const SHORT_VALUE_BYTES_MAX: usize = 512 * 1024;
+/// Maximum length of the encoded fields of a hash or a set. One write has at most [`VALUE_BYTES_MAX`].
+pub const FIELDS_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum length of a value's key.
 pub const VALUE_KEY_BYTES_MAX: usize = 1_024;
 /// Maximum length of a namespace.
@@ -152,10 +158,12 @@ pub(crate) const FORMAT_5_VALUE_OVERHEAD_BYTES: usize = 256;
 /// Maximum number of writes in a batch.
 pub const BATCH_WRITES_MAX: usize = 1_024;
 /// Maximum length of the keys and values of a [`Batch`](crate::Batch) together.
-pub const BATCH_BYTES_MAX: usize = 768 * 1024;
+pub const BATCH_BYTES_MAX: usize = VALUE_BYTES_MAX;
 /// Each entry frees this many expired values, and two more for each of its commands.
 pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 
+/// The fields of a long hash or set are kept in pages of about this length. A change copies one.
+pub(crate) const FIELD_PAGE_BYTES: usize = 16 * 1024;
 /// Default limit for the memory of all values.
 pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// Maximum number of values that a scan collects at once.
@@ -308,11 +316,11 @@ pub const BODY_FILES_SMALL_MAX: usize = 64;
 pub const REPLAY_READ_BYTES: usize = 4 * 1024 * 1024;
 
 const _: () = {
-    assert!(VALUE_BYTES_MAX + COMMAND_BYTES_MAX < ENTRY_BYTES_MAX);
+    assert!(VALUE_BYTES_MAX + COMMAND_BYTES_MAX < LONG_ENTRY_BYTES_MAX);
     assert!(2 * ENTRY_BYTES_MAX <= MAPPED_TAIL_BYTES);
     // Besides its key and its value, a write has a user, a namespace and at most 64 other bytes.
     let write_bytes = USER_BYTES_MAX + NAMESPACE_BYTES_MAX + 64;
-    assert!(BATCH_BYTES_MAX + (BATCH_WRITES_MAX + 1) * write_bytes < ENTRY_BYTES_MAX);
+    assert!(BATCH_BYTES_MAX + (BATCH_WRITES_MAX + 1) * write_bytes < LONG_ENTRY_BYTES_MAX);
     // Body files have both, and are checked against the larger limit.
     assert!(RECORD_BYTES_MAX <= VALUE_BYTES_MAX);
     assert!(COMMAND_BYTES_MAX + ENTRY_HEAD_BYTES <= ENTRY_BYTES_MAX);
@@ -324,7 +332,9 @@ const _: () = {
     assert!(SHORT_PUSH_TOKEN_BYTES_MAX < PUSH_TOKEN_BYTES_MAX);
     // A queued message has 32 bits each for its ttl and its offset in an entry.
     assert!(TTL_MS_MAX <= u32::MAX as u64);
-    assert!(ENTRY_BYTES_MAX <= u32::MAX as usize);
+    assert!(LONG_ENTRY_BYTES_MAX <= u32::MAX as usize);
+    // A record has 24 bits for the length.
+    assert!(FIELDS_BYTES_MAX < 1 << 24 && 2 * FIELDS_BYTES_MAX <= SECTION_BYTES_MAX);
     assert!(TTL_MS_MAX < DEVICE_IDLE_MS);
     assert!(USER_BUCKETS.is_power_of_two() && EXPIRY_SLOT_MS.is_power_of_two());
     assert!(BODY_BYTES_MAX <= FETCH_BYTES_MAX);

@@ -308,7 +308,7 @@ impl ValueReply {
 pub enum ValueOutcome {
     /// It has.
     Applied,
-    /// There is no value to delete or to touch.
+    /// There is no value to delete or to touch, or no field to add or to remove.
     NotFound,
     /// The version differs, or the condition does not hold.
     ConditionFailed,
@@ -322,4 +322,8 @@ pub enum ValueOutcome {
     UserFull,
     /// The request id was used with a higher sequence number.
     Superseded,
+    /// The operation is for another [kind](crate::ValueKind) of value.
+    WrongKind,
+    /// The hash or the set would exceed [`FIELDS_BYTES_MAX`](crate::limits::FIELDS_BYTES_MAX).
+    TooManyFields,
 }

@@ -80,7 +80,7 @@ pub(crate) use users::{
 };
 pub use users::{MailboxHistory, SessionRecord};
 pub(crate) use values::{ScanDirection, ValueSnapshot};
-pub use values::{ValuePage, ValueSubscription, parse_integer};
+pub use values::{ValueDraft, ValuePage, ValueSubscription, parse_integer};
 
 use std::sync::{
     Arc,

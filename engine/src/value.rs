@@ -1,18 +1,20 @@
 //! What a program gives to and gets from the key-value store.
 
 mod block;
+mod fields;
 mod key;
 pub(crate) mod parallel;
 mod range;
 mod record;
 
-use std::{fmt, ops::Deref, time::Duration};
+use std::{borrow::Cow, fmt, ops::Deref, time::Duration};
 
 use bytes::Bytes;
 
 pub(crate) use block::{BlockCell, BlockRef, EpochGuard, RecordBlock};
+pub use fields::Fields;
+pub(crate) use key::bucket_of_name;
 pub use key::{ValueKey, ValueLimitError};
-pub(crate) use key::{bucket_of_name, is_reply_name};
 pub(crate) use range::NameRange;
 pub(crate) use record::{FileLocation, NEVER, RecordSize, ValueRecord};
 
@@ -21,7 +23,7 @@ pub(crate) use record::{FileLocation, NEVER, RecordSize, ValueRecord};
 #[derive(Clone)]
 pub struct Value {
     pub(crate) info: ValueInfo,
-    /// The bytes of a value that is too large to be kept in memory.
+    /// The bytes of a value that its record does not have in one piece.
     pub(crate) from_file: Option<Bytes>,
 }
 
@@ -44,10 +46,9 @@ impl Value {
         data: Bytes,
     ) -> Result<Self, ValueLimitError> {
         ValueLimitError::check_data(&data)?;
-        let is_large = data.len() > crate::limits::SMALL_VALUE_BYTES_MAX;
-        let nowhere = is_large.then_some(FileLocation { crc: 0, file: 0, offset: 0 });
+        let nowhere = FileLocation::nowhere_if_large(&data);
         let record = ValueRecord::new(key, version, expires_at_ms.unwrap_or(NEVER), &data, nowhere);
-        Ok(Self { info: ValueInfo(record, 0), from_file: is_large.then_some(data) })
+        Ok(Self { info: ValueInfo(record, 0), from_file: nowhere.map(|_| data) })
     }
 
     /// The key, the version and the expiry.
@@ -99,6 +100,25 @@ impl ValueInfo {
         key::split(self.0.name()).2
     }
 
+    /// Empty for the default one.
+    #[must_use]
+    pub fn namespace(&self) -> &[u8] {
+        key::split(self.0.name()).1
+    }
+
+    /// Only clients of the Redis protocol and of gRPC write hashes and sets.
+    #[must_use]
+    #[inline]
+    pub fn kind(&self) -> ValueKind {
+        self.0.kind()
+    }
+
+    /// `None` for a string.
+    #[must_use]
+    pub fn fields(&self) -> Option<Cow<'_, Fields>> {
+        self.0.fields()
+    }
+
     /// Rises whenever the bytes are written, also after a deletion. A new expiry keeps it.
     #[must_use]
     pub fn version(&self) -> u64 {
@@ -130,6 +150,19 @@ impl ValueInfo {
     pub fn into_small_value(self) -> Result<Value, Self> {
         if self.0.data().is_some() { Ok(Value { info: self, from_file: None }) } else { Err(self) }
     }
+}
+
+/// What the bytes of a value are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueKind {
+    /// Any bytes.
+    #[default]
+    String,
+    /// Encoded [`Fields`].
+    Hash,
+    /// Encoded [`Fields`] whose values are empty.
+    Set,
 }
 
 /// When a value expires. A [`Duration`] and `None` convert to it.
@@ -181,4 +214,16 @@ pub struct ValueStats {
     pub values: u64,
     /// What counts against the memory limit, including remembered replies.
     pub memory_bytes: u64,
+}
+
+/// Totals of the values without a user in one namespace, counted as in [`ValueStats`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamespaceStats {
+    /// With and without an expiry.
+    pub values: u64,
+    /// The values that have an expiry.
+    pub expiring: u64,
+    /// The sum of these expiries, in log time.
+    pub expiry_sum_ms: u128,
 }

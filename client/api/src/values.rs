@@ -89,6 +89,8 @@ impl write_values_response::Result {
                 "the values have reached `limits.value_memory_bytes_max`: delete some or raise it"
             }
             WriteOutcome::UserFull => "the user has 65,536 values in this namespace: delete some",
+            WriteOutcome::WrongKind => "the key has another kind of value",
+            WriteOutcome::TooManyFields => "the hash or the set would be larger than 8 MiB",
             WriteOutcome::Superseded => "the request id was used with a higher sequence number",
             WriteOutcome::NoOutcome if self.status() == ItemStatus::Overloaded => {
                 "the store is overloaded, or its disk is almost full"

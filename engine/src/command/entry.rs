@@ -15,7 +15,7 @@ use thiserror::Error;
 use super::{Command, RecordRef};
 use crate::{
     codec::{ByteReader, DecodeError},
-    limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, ENTRY_HEAD_BYTES},
+    limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, ENTRY_HEAD_BYTES, LONG_ENTRY_BYTES_MAX},
     reply::CommandStatus,
 };
 
@@ -69,7 +69,7 @@ impl EntryBuilder {
     /// Adds a command. Its body is copied once, into the entry.
     ///
     /// Fails if the entry would have more than 65,535 commands or 1 MiB. Every command that passes
-    /// [`Command::check`] fits into an empty entry.
+    /// [`Command::check`] fits into an empty entry, even if it is longer.
     pub fn push(&mut self, command: &Command) -> Result<(), PushError> {
         command.check().map_err(PushError::Refused)?;
         if usize::from(self.count) >= ENTRY_COMMANDS_MAX {
@@ -77,7 +77,7 @@ impl EntryBuilder {
         }
         let len_before = self.bytes.len();
         command.encode(&mut self.bytes);
-        if self.bytes.len() > ENTRY_BYTES_MAX {
+        if self.bytes.len() > if self.count == 0 { LONG_ENTRY_BYTES_MAX } else { ENTRY_BYTES_MAX } {
             self.bytes.truncate(len_before);
             return Err(PushError::Full);
         }

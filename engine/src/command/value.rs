@@ -9,7 +9,7 @@ use crate::{
     codec::{ByteReader, DecodeError, put_count, put_varint, varint_len},
     limits::{SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX, VALUE_MEMORY_BYTES_MAX},
     reply::CommandStatus,
-    value::{Expiry, ValueKey},
+    value::{Expiry, Fields, ValueKey, ValueKind},
 };
 
 /// The bits of the flags of an encoded write.
@@ -20,11 +20,11 @@ const COUNTS_COMPACTLY: u8 = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteValue {
-    /// For [`ValueOperation::DeleteAll`], a prefix.
+    /// For [`ValueOperation::DeleteAll`], a prefix. For a flush, any key of the shard.
     pub key: ValueKey,
     /// The change.
     pub operation: ValueOperation,
-    /// For a put, a touch, and an increment that creates the value.
+    /// For a put, a touch, and an increment or a change of fields that creates the value.
     pub expiry: Expiry,
     /// The version that the value must have. 0: it must not exist.
     pub if_version: Option<u64>,
@@ -56,7 +56,32 @@ pub enum ValueOperation {
     Increment(i64),
     /// Removes a user's values whose keys have the prefix. It takes no condition.
     DeleteAll,
+    /// Changes a hash or a set by at least one field. It needs
+    /// [`FORMAT_FIELDS`](crate::FORMAT_FIELDS).
+    Fields(ValueKind, FieldAction, Fields),
+    /// Removes all values without a user from the key's namespace, in one step. It takes no condition,
+    /// and needs the same format. The number of the reply says how many shards there are.
+    Flush,
 }
+
+/// What a write does with its fields. The number of the reply says how many it has added or removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FieldAction {
+    /// Replaces the value, of whatever kind.
+    Put,
+    /// Adds or replaces them.
+    Set,
+    /// Adds those that are missing.
+    Add,
+    /// Removes those with their names.
+    Remove,
+    /// Adds the decimal number of the only field to that field of a hash. The reply has the sum.
+    Increment,
+}
+
+byte_tag!(FieldAction, "action on fields", Put = 0, Set = 1, Add = 2, Remove = 3, Increment = 4);
+byte_tag!(ValueKind, "kind of value", String = 0, Hash = 1, Set = 2);
 
 /// Prints no value.
 impl fmt::Debug for ValueOperation {
@@ -67,6 +92,8 @@ impl fmt::Debug for ValueOperation {
             Self::Touch => f.write_str("Touch"),
             Self::Increment(by) => write!(f, "Increment({by})"),
             Self::DeleteAll => f.write_str("DeleteAll"),
+            Self::Fields(kind, action, fields) => write!(f, "{action:?}({kind:?}, {fields:?})"),
+            Self::Flush => f.write_str("Flush"),
         }
     }
 }
@@ -90,6 +117,8 @@ pub enum ValueCondition {
     ExpiresLater,
     /// It has an expiry after the new one, or none.
     LivesLonger,
+    /// Its expiry is the new one. It needs [`FORMAT_FIELDS`](crate::FORMAT_FIELDS).
+    ExpiresThen,
 }
 
 byte_tag!(
@@ -101,7 +130,8 @@ byte_tag!(
     NeverExpires = 3,
     ExpiresEarlier = 4,
     ExpiresLater = 5,
-    LivesLonger = 6
+    LivesLonger = 6,
+    ExpiresThen = 7
 );
 
 impl WriteValue {
@@ -128,7 +158,11 @@ impl WriteValue {
     }
 
     pub(crate) fn stores_data(&self) -> bool {
-        matches!(self.operation, ValueOperation::Put(_) | ValueOperation::Increment(_))
+        match &self.operation {
+            ValueOperation::Put(_) | ValueOperation::Increment(_) => true,
+            ValueOperation::Fields(_, action, _) => *action != FieldAction::Remove,
+            _ => false,
+        }
     }
 
     pub(super) fn check(&self) -> Result<(), CommandStatus> {
@@ -139,6 +173,21 @@ impl WriteValue {
             }
             ValueOperation::DeleteAll if has_condition || !self.key.has_user() => {
                 Err(CommandStatus::Invalid)
+            }
+            ValueOperation::Flush if has_condition || self.key.has_user() => {
+                Err(CommandStatus::Invalid)
+            }
+            ValueOperation::Fields(.., fields) if fields.encoded_len() > VALUE_BYTES_MAX => {
+                Err(CommandStatus::TooLarge)
+            }
+            ValueOperation::Fields(kind, action, fields) => {
+                let is_valid = match (kind, action) {
+                    (ValueKind::Hash, FieldAction::Increment) => fields.len() == 1,
+                    (ValueKind::String, _) | (_, FieldAction::Increment) => false,
+                    (ValueKind::Set, _) => fields.iter().all(|(_, value)| value.is_empty()),
+                    (ValueKind::Hash, _) => true,
+                };
+                (is_valid && !fields.is_empty()).then_some(()).ok_or(CommandStatus::Invalid)
             }
             _ => Ok(()),
         }
@@ -160,7 +209,11 @@ impl WriteValue {
         let operand = match &self.operation {
             ValueOperation::Put(data) => 4 + data.len(),
             ValueOperation::Increment(_) => 8,
-            ValueOperation::Delete | ValueOperation::Touch | ValueOperation::DeleteAll => 0,
+            ValueOperation::Fields(.., fields) => 6 + fields.encoded_len(),
+            ValueOperation::Delete
+            | ValueOperation::Touch
+            | ValueOperation::DeleteAll
+            | ValueOperation::Flush => 0,
         };
         2 + self.key.name().len() + 5 + numbers + request + operand
     }
@@ -193,6 +246,12 @@ impl WriteValue {
                 out.put_i64_le(*by);
             }
             ValueOperation::DeleteAll => out.put_u8(4),
+            ValueOperation::Fields(kind, action, fields) => {
+                out.put_slice(&[5, kind.to_u8(), action.to_u8()]);
+                put_count(out, fields.encoded_len());
+                fields.append_to(out);
+            }
+            ValueOperation::Flush => out.put_u8(6),
         }
     }
 
@@ -231,6 +290,12 @@ impl WriteValue {
             (_, 2) => ValueOperation::Touch,
             (_, 3) => ValueOperation::Increment(i64::from_le_bytes(reader.array()?)),
             (_, 4) => ValueOperation::DeleteAll,
+            (_, 5) => {
+                let (kind, action) = (ValueKind::decode(reader)?, FieldAction::decode(reader)?);
+                let len = reader.u32()? as usize;
+                ValueOperation::Fields(kind, action, Fields::read(reader, len)?)
+            }
+            (_, 6) => ValueOperation::Flush,
             (at, tag) => return Err(DecodeError::Tag { what: "operation on a value", tag, at }),
         };
         let write = Self {

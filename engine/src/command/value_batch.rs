@@ -5,7 +5,7 @@ use bytes::{BufMut, BytesMut};
 use super::{RecordRef, WriteValue, value::ValueOperation};
 use crate::{
     codec::{ByteReader, DecodeError, put_count, put_varint, varint_len},
-    limits::{BATCH_WRITES_MAX, ENTRY_BYTES_MAX, ENTRY_HEAD_BYTES},
+    limits::{BATCH_WRITES_MAX, ENTRY_HEAD_BYTES, LONG_ENTRY_BYTES_MAX},
     reply::CommandStatus,
 };
 
@@ -21,7 +21,7 @@ const WRITE_BYTES_MIN: usize = 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ValueBatch {
-    /// At least one. None has a request id, or is a [`ValueOperation::DeleteAll`]. The shard must own
+    /// At least one. None has a request id, or removes several values. The shard must own
     /// all their keys.
     pub writes: Vec<WriteValue>,
     /// See [`WriteValue::request`].
@@ -40,13 +40,15 @@ impl ValueBatch {
     }
 
     pub(super) fn check(&self) -> Result<(), CommandStatus> {
-        let is_allowed =
-            |it: &WriteValue| it.request.is_none() && it.operation != ValueOperation::DeleteAll;
+        let is_allowed = |it: &WriteValue| {
+            it.request.is_none()
+                && !matches!(it.operation, ValueOperation::DeleteAll | ValueOperation::Flush)
+        };
         if self.writes.is_empty() || !self.writes.iter().all(is_allowed) {
             return Err(CommandStatus::Invalid);
         }
         self.writes.iter().try_for_each(WriteValue::check)?;
-        let fits = ENTRY_HEAD_BYTES + self.encoded_len() < ENTRY_BYTES_MAX;
+        let fits = ENTRY_HEAD_BYTES + self.encoded_len() < LONG_ENTRY_BYTES_MAX;
         (fits && self.writes.len() <= BATCH_WRITES_MAX).then_some(()).ok_or(CommandStatus::TooLarge)
     }
 

@@ -1,6 +1,6 @@
 //! The bounds of the log, and the relations between them.
 
-use crate::limits::ENTRY_BYTES_MAX;
+use crate::limits::{ENTRY_BYTES_MAX, LONG_ENTRY_BYTES_MAX};
 
 /// Frames start and end at multiples of this size, so that no block contains parts of two frames. A
 /// new frame therefore never rewrites a synced block.
@@ -15,8 +15,8 @@ pub const SEGMENT_BYTES_MIN: u64 = 32 * 1024;
 pub const SEGMENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Largest frame, and so the largest single write. At most half a segment.
 pub const FRAME_BYTES_MAX: u64 = 8 * 1024 * 1024;
-/// Largest payload of a record. At most a quarter of a segment.
-pub const PAYLOAD_BYTES_MAX: usize = ENTRY_BYTES_MAX;
+/// Largest payload of a record. In segments below 4 MiB, at most a quarter of a segment.
+pub const PAYLOAD_BYTES_MAX: usize = LONG_ENTRY_BYTES_MAX;
 /// Largest vote.
 pub const VOTE_BYTES_MAX: usize = 256;
 /// Maximum number of groups in a log. With small segments, the maximum is lower, see `groups_max`.
@@ -80,7 +80,8 @@ const _: () = {
     assert!(VOTE_BYTES_MAX <= u16::MAX as usize);
     // A header with all groups takes at most a quarter of a default segment.
     assert!((GROUPS_MAX * GROUP_STATE_BYTES_MAX) as u64 + BLOCK_BYTES <= SEGMENT_BYTES / 4);
-    assert!(2 * PAYLOAD_BYTES_MAX as u64 <= FIRST_SEGMENT_BYTES);
+    assert!(PAYLOAD_BYTES_MAX as u64 + 4 * BLOCK_BYTES <= FIRST_SEGMENT_BYTES);
+    assert!(PAYLOAD_BYTES_MAX as u64 + BLOCK_BYTES <= frame_bytes_max(4 * ENTRY_BYTES_MAX as u64));
     assert!(FILL_BYTES as u64 <= SEGMENT_BYTES);
 };
 
@@ -92,7 +93,8 @@ pub(super) const fn frame_bytes_max(segment_bytes: u64) -> u64 {
 
 /// Largest payload of an entry in segments of `segment_bytes`.
 pub(super) fn payload_bytes_max(segment_bytes: u64) -> usize {
-    PAYLOAD_BYTES_MAX.min(usize::try_from(segment_bytes / 4).unwrap_or(usize::MAX))
+    let quarter = usize::try_from(segment_bytes / 4).unwrap_or(usize::MAX);
+    if quarter < ENTRY_BYTES_MAX { quarter } else { PAYLOAD_BYTES_MAX }
 }
 
 /// Maximum number of groups in a log with segments of `segment_bytes`. The states of all groups may

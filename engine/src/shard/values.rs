@@ -9,7 +9,8 @@ use crate::{
     limits::{EXPIRED_VALUES_PER_ENTRY, VALUE_PAGE_MAX},
     state::{ScanDirection, ValuePage, ValueSubscription},
     value::{
-        FileLocation, NameRange, Value, ValueChange, ValueInfo, ValueKey, ValueRecord, ValueStats,
+        FileLocation, NameRange, NamespaceStats, Value, ValueChange, ValueInfo, ValueKey,
+        ValueRecord, ValueStats,
     },
 };
 
@@ -46,7 +47,14 @@ impl Shard {
         &self,
         record: &ValueRecord,
     ) -> Result<Option<Bytes>, FetchError> {
-        let Some(FileLocation { crc, file, offset }) = record.location() else { return Ok(None) };
+        let Some(FileLocation { crc, file, offset }) = record.location() else {
+            return Ok(record
+                .data()
+                .is_none()
+                .then(|| record.fields())
+                .flatten()
+                .map(|it| it.encode()));
+        };
         let len = record.data_len();
         Ok(Some(if file == 0 {
             let index = Position::clamped(record.version()).index();
@@ -92,8 +100,20 @@ impl Shard {
         let values = &self.state().values;
         match key.has_user() {
             true => values.index.count(&NameRange::with_prefix(key.scope())),
-            false => values.table.lock().count_without_user(key),
+            false => self.namespace_stats(key).values,
         }
+    }
+
+    /// The totals of the namespace of a key that has no user.
+    #[must_use]
+    pub fn namespace_stats(&self, key: &ValueKey) -> NamespaceStats {
+        self.state().values.table.lock().namespace_stats(key)
+    }
+
+    /// How many expired values this replica has freed since it was opened or imported.
+    #[must_use]
+    pub fn count_expired_values(&self) -> u64 {
+        self.state().values.table.lock().expired
     }
 
     /// The number of values under `prefix` that belong to `range`. It visits each of them.
@@ -102,7 +122,8 @@ impl Shard {
         let (mut rest, mut count) = (NameRange::with_prefix(prefix.name()), 0);
         loop {
             let page = self.scan_range(&rest, ScanDirection::Forward, VALUE_PAGE_MAX).values;
-            count += page.iter().filter(|it| range.contains(it.0.key().routing_key())).count();
+            let kept = page.iter().filter(|it| it.0.expires_at_ms() > 0);
+            count += kept.filter(|it| range.contains(it.0.key().routing_key())).count();
             let Some(last) = page.last() else { return count as u64 };
             rest.start_after(last.0.name());
         }
@@ -114,10 +135,12 @@ impl Shard {
         self.state().values.table.lock().stats()
     }
 
-    /// Whether more values have expired by `now_ms` than one entry frees.
+    /// Whether more values have expired by `now_ms`, or were flushed, than one entry frees.
     #[must_use]
     pub fn has_expiry_backlog(&self, now_ms: u64) -> bool {
-        self.state().values.table.lock().has_more_expired(EXPIRED_VALUES_PER_ENTRY, now_ms)
+        let state = self.state();
+        let table = state.values.table.lock();
+        table.is_flushing() || table.has_more_expired(EXPIRED_VALUES_PER_ENTRY, now_ms)
     }
 
     /// Calls `on_change` for each change under `prefix`. It runs inside `apply`, so it must neither

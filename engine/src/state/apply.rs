@@ -13,7 +13,7 @@ use crate::{
     AccessPolicy, DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
     command::{
         Command, DecodedCommand, EnqueueForDevices, EnqueueFromUser, EntryReader, Init,
-        RaiseFormat, RecordRef, Rules,
+        RaiseFormat, RecordRef, Rules, ValueOperation,
     },
     dates::{CorrectDate, subtract_offset},
     limits::{GENERATION_MAX, PREFETCH_COMMANDS},
@@ -304,7 +304,11 @@ impl ReplicatedState {
             }
             Command::PublishKeys(c) => Reply::Done(self.publish_keys(&context, &c, body)),
             Command::WriteValue(c) => {
-                Reply::Value(self.values.table.lock().apply(&c, record, &context))
+                let mut reply = self.values.table.lock().apply(&c, record, &context);
+                if matches!(c.operation, ValueOperation::Flush) {
+                    reply.number = self.range().shards().into();
+                }
+                Reply::Value(reply)
             }
             Command::WriteBatch(c) => {
                 Reply::Value(self.values.table.lock().apply_batch(&c, record, &context))

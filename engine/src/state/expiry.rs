@@ -41,7 +41,9 @@ impl ReplicatedState {
 
     /// No message or value expires before the returned time; `None` if nothing expires.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
-        let value_ms = self.values.table.lock().next_expiry_ms();
+        let values = self.values.table.lock();
+        let value_ms = if values.is_flushing() { Some(0) } else { values.next_expiry_ms() };
+        drop(values);
         self.users.next_expiries_ms().chain(value_ms).min().filter(|at_ms| *at_ms != u64::MAX)
     }
 }

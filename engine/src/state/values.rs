@@ -11,7 +11,11 @@
 
 mod batch;
 mod cells;
+mod counts;
+mod draft;
 mod expiry_tree;
+mod field_changes;
+mod flushes;
 mod index;
 mod name_hashes;
 mod name_order;
@@ -37,6 +41,7 @@ use crate::{
     value::{NameRange, ValueInfo, ValueKey, ValueRecord},
 };
 
+pub use draft::ValueDraft;
 pub(crate) use name_order::ScanDirection;
 pub(crate) use snapshot::ValueSnapshot;
 pub use watchers::ValueSubscription;
@@ -59,7 +64,7 @@ impl std::fmt::Debug for ValueState {
 }
 
 /// Values with a common prefix. It includes expired values, which bounds the work for one page; the
-/// caller leaves them out.
+/// caller leaves them out. A flushed value has expired at time 0.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ValuePage {
@@ -89,9 +94,10 @@ impl ValueState {
     pub(crate) fn get(&self, key: &ValueKey) -> Option<ValueInfo> {
         // The time is read first. A later time could hide a record that was just given more time.
         let log_time_ms = self.log_time_ms.load(Ordering::Acquire);
+        let flushes = self.index.flushes.load();
         let record = self.index.get(key);
         self.index.wait_for_batch();
-        let record = record.filter(|record| record.expires_at_ms() > log_time_ms)?;
+        let record = record.filter(|it| it.expires_at_ms() > log_time_ms && !flushes.hide(it))?;
         Some(ValueInfo(record, self.date_offset_ms.load(Ordering::Relaxed)))
     }
 
@@ -105,7 +111,11 @@ impl ValueState {
 
     fn collect_page(&self, max: usize, list: impl FnOnce(usize) -> Vec<ValueRecord>) -> ValuePage {
         let max = max.clamp(1, VALUE_PAGE_MAX);
-        let records = list(max + 1);
+        let flushes = self.index.flushes.load();
+        let mut records = list(max + 1);
+        for record in records.iter_mut().filter(|record| flushes.hide(record)) {
+            *record = record.with_expiry(0);
+        }
         self.index.wait_for_batch();
         let (more, offset_ms) = (records.len() > max, self.date_offset_ms.load(Ordering::Relaxed));
         let values = records.into_iter().take(max).map(|it| ValueInfo(it, offset_ms)).collect();
@@ -113,9 +123,11 @@ impl ValueState {
     }
 
     /// Frees more expired records than single writes can add: each adds a value and a reply. Returns
-    /// whether all are freed.
+    /// whether all are freed, and all flushed ones too.
     pub(super) fn begin_entry(&self, now_ms: u64, writes: usize) -> bool {
         self.log_time_ms.store(now_ms, Ordering::Release);
-        self.table.lock().remove_expired(now_ms, EXPIRED_VALUES_PER_ENTRY + 2 * writes)
+        let (mut table, max) = (self.table.lock(), EXPIRED_VALUES_PER_ENTRY + 2 * writes);
+        table.free_flushed(2 * max);
+        table.remove_expired(now_ms, max) && !table.is_flushing()
     }
 }

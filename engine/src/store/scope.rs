@@ -110,9 +110,12 @@ impl ValueError {
         Err(match outcome {
             ValueOutcome::Applied | ValueOutcome::NotFound => return Ok(()),
             ValueOutcome::ConditionFailed | ValueOutcome::Superseded => Self::Conflict { version },
-            ValueOutcome::NotAnInteger => Self::NotAnInteger,
+            // Of the calls of a store, only an increment depends on the kind.
+            ValueOutcome::NotAnInteger | ValueOutcome::WrongKind => Self::NotAnInteger,
             ValueOutcome::Overflow => Self::Overflow,
-            ValueOutcome::MemoryFull => Self::MemoryFull { bytes_max: memory_bytes_max },
+            ValueOutcome::MemoryFull | ValueOutcome::TooManyFields => {
+                Self::MemoryFull { bytes_max: memory_bytes_max }
+            }
             ValueOutcome::UserFull => Self::UserFull,
         })
     }

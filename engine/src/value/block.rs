@@ -1,7 +1,7 @@
 //! The one allocation of a value, and a cell from which readers take it without a lock.
 //!
 //! ```text
-//! references u32 │ lengths u32 │ version u64 │ expiry u64 │ name │ tail
+//! references u32 │ shape u32 │ version u64 │ expiry u64 │ name │ tail │ pointer to fields, if any
 //! ```
 //! A block is shared like an `Arc`, but its pointer is one word and its head has 24 bytes. Only the
 //! expiry ever changes. `just miri` checks this file.
@@ -17,48 +17,53 @@ use std::{
     sync::atomic::{self, AtomicPtr, AtomicU32, AtomicU64, Ordering},
 };
 
-use crate::limits::{SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+use super::Fields;
 
+/// From its lowest bits on, a shape has the length of the name, that of the tail, a flag, and a tag.
 const NAME_LEN_BITS: u32 = 11;
+const TAIL_LEN_BITS: u32 = 13;
+const HAS_FIELDS: u32 = 1 << (NAME_LEN_BITS + TAIL_LEN_BITS);
+const TAG_SHIFT: u32 = NAME_LEN_BITS + TAIL_LEN_BITS + 1;
 pub(super) const NAME_BYTES_MAX: usize = (1 << NAME_LEN_BITS) - 1;
-const _: () = assert!(VALUE_BYTES_MAX < 1 << (u32::BITS - NAME_LEN_BITS));
-/// The tail of a large value says where its bytes are.
-const LOCATION_BYTES: usize = 12;
+const TAIL_BYTES_MAX: usize = (1 << TAIL_LEN_BITS) - 1;
 
 #[repr(C)]
 struct BlockHead {
     references: AtomicU32,
-    /// The length of the value, above the length of the name.
-    lengths: u32,
+    shape: u32,
     version: u64,
     expires_at_ms: AtomicU64,
 }
 
-pub(super) fn tail_len(data_len: usize) -> usize {
-    if data_len > SMALL_VALUE_BYTES_MAX { LOCATION_BYTES } else { data_len }
-}
-
-fn layout_of(bytes_len: usize) -> Layout {
-    Layout::from_size_align(size_of::<BlockHead>() + bytes_len, align_of::<BlockHead>())
+fn layout_of(bytes_len: usize, has_fields: bool) -> Layout {
+    let pointer_len = if has_fields { size_of::<*mut Fields>() } else { 0 };
+    let size = size_of::<BlockHead>() + bytes_len + pointer_len;
+    Layout::from_size_align(size, align_of::<BlockHead>())
         .expect("a name and a tail have a few KiB")
 }
 
 /// Owns one reference to an allocation of [`layout_of`] its name and tail.
 pub(crate) struct RecordBlock(NonNull<BlockHead>);
 
-// SAFETY: after `new`, only the atomic fields of the allocation change.
+// SAFETY: after `new`, only the atomic fields of the allocation change. `Fields` is `Send` and `Sync`.
 unsafe impl Send for RecordBlock {}
 // SAFETY: as for `Send`.
 unsafe impl Sync for RecordBlock {}
 
 impl RecordBlock {
-    /// The caller has checked the lengths.
-    pub(super) fn new(version: u64, data_len: usize, name: &[u8], tail: &[u8]) -> Self {
-        assert!(name.len() <= NAME_BYTES_MAX && data_len <= VALUE_BYTES_MAX);
-        assert_eq!(tail.len(), tail_len(data_len));
-        let lengths = (data_len as u32) << NAME_LEN_BITS | name.len() as u32;
-        let head = BlockHead { references: 1.into(), lengths, version, expires_at_ms: 0.into() };
-        let layout = layout_of(name.len() + tail.len());
+    /// The caller has checked the lengths. `tag` has seven bits, whose meaning is the caller's.
+    pub(super) fn new(
+        version: u64,
+        tag: u8,
+        name: &[u8],
+        tail: &[u8],
+        fields: Option<Box<Fields>>,
+    ) -> Self {
+        assert!(name.len() <= NAME_BYTES_MAX && tail.len() <= TAIL_BYTES_MAX);
+        let flags = u32::from(tag) << TAG_SHIFT | if fields.is_some() { HAS_FIELDS } else { 0 };
+        let shape = flags | (tail.len() as u32) << NAME_LEN_BITS | name.len() as u32;
+        let head = BlockHead { references: 1.into(), shape, version, expires_at_ms: 0.into() };
+        let layout = layout_of(name.len() + tail.len(), fields.is_some());
         // SAFETY: the layout is not empty. The writes fill the new allocation exactly.
         unsafe {
             let start = NonNull::new(alloc::alloc(layout).cast::<BlockHead>());
@@ -67,6 +72,10 @@ impl RecordBlock {
             let bytes = start.add(1).cast::<u8>().as_ptr();
             bytes.copy_from_nonoverlapping(name.as_ptr(), name.len());
             bytes.add(name.len()).copy_from_nonoverlapping(tail.as_ptr(), tail.len());
+            if let Some(fields) = fields {
+                let end = bytes.add(name.len() + tail.len());
+                end.cast::<*mut Fields>().write_unaligned(Box::into_raw(fields));
+            }
             Self(start)
         }
     }
@@ -79,12 +88,13 @@ impl RecordBlock {
 
     #[inline]
     fn name_len(&self) -> usize {
-        self.head().lengths as usize & NAME_BYTES_MAX
+        self.head().shape as usize & NAME_BYTES_MAX
     }
 
     #[inline]
     fn bytes(&self) -> &[u8] {
-        let len = self.name_len() + tail_len(self.data_len());
+        let len =
+            self.name_len() + ((self.head().shape >> NAME_LEN_BITS) as usize & TAIL_BYTES_MAX);
         // SAFETY: `new` has written this many bytes behind the head, and they never change.
         unsafe { std::slice::from_raw_parts(self.0.add(1).cast().as_ptr(), len) }
     }
@@ -100,8 +110,22 @@ impl RecordBlock {
     }
 
     #[inline]
-    pub(crate) fn data_len(&self) -> usize {
-        (self.head().lengths >> NAME_LEN_BITS) as usize
+    pub(super) fn tag(&self) -> u8 {
+        (self.head().shape >> TAG_SHIFT) as u8
+    }
+
+    #[inline]
+    fn fields_pointer(&self) -> Option<*mut Fields> {
+        // SAFETY: with this flag, `new` has written a pointer behind the bytes.
+        (self.head().shape & HAS_FIELDS != 0).then(|| unsafe {
+            self.0.add(1).byte_add(self.bytes().len()).cast::<*mut Fields>().read_unaligned()
+        })
+    }
+
+    #[inline]
+    pub(super) fn owned_fields(&self) -> Option<&Fields> {
+        // SAFETY: the fields never change, and are freed with the block.
+        self.fields_pointer().map(|fields| unsafe { &*fields })
     }
 
     #[inline]
@@ -122,6 +146,17 @@ impl RecordBlock {
     pub(crate) fn is_same_allocation(&self, other: &Self) -> bool {
         self.0 == other.0
     }
+
+    /// Only for the last reference, when it is dropped.
+    fn free(&mut self) {
+        let fields = self.fields_pointer();
+        let layout = layout_of(self.bytes().len(), fields.is_some());
+        // SAFETY: nothing else uses the block. `new` has made the box, and used the same layout.
+        unsafe {
+            drop(fields.map(|fields| Box::from_raw(fields)));
+            alloc::dealloc(self.0.as_ptr().cast(), layout);
+        }
+    }
 }
 
 impl Clone for RecordBlock {
@@ -141,9 +176,7 @@ impl Drop for RecordBlock {
         if self.head().references.fetch_sub(1, Ordering::Release) == 1 {
             // All uses through other references happen before the memory is freed.
             atomic::fence(Ordering::Acquire);
-            let layout = layout_of(self.bytes().len());
-            // SAFETY: this was the last reference, and `new` has used the same layout.
-            unsafe { alloc::dealloc(self.0.as_ptr().cast(), layout) };
+            self.free();
         }
     }
 }

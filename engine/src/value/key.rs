@@ -17,6 +17,8 @@ use crate::{
 
 /// Begins the name of a remembered reply. No user is this long.
 const REPLY_MARK: u8 = u8::MAX;
+/// Begins the name of the mark of a flush. Its scope follows.
+const FLUSH_MARK: u8 = REPLY_MARK - 1;
 /// A name of up to this length needs no allocation.
 const INLINE_BYTES: usize = 40;
 
@@ -93,6 +95,26 @@ impl ValueKey {
         Self::join(&[&[REPLY_MARK], first_id, &[0]])
     }
 
+    pub(crate) fn of_flush(scope: &Self) -> Self {
+        Self::join(&[&[FLUSH_MARK], scope.name()])
+    }
+
+    /// The inverse of [`Self::of_flush`].
+    pub(crate) fn flushed_scope(name: &[u8]) -> Option<Self> {
+        name.strip_prefix(&[FLUSH_MARK]).map(|scope| Self::join(&[scope]))
+    }
+
+    /// Whether a record is a remembered reply or the mark of a flush.
+    pub(crate) fn is_reserved(name: &[u8]) -> bool {
+        name.first() >= Some(&FLUSH_MARK)
+    }
+
+    /// The prefix of the values that belong to no user, in all namespaces.
+    #[must_use]
+    pub fn without_user() -> Self {
+        Self::of_user(&[])
+    }
+
     /// The prefix of a user's values in all namespaces.
     pub(crate) fn of_user(user: &[u8]) -> Self {
         Self::join(&[&[user.len() as u8], user])
@@ -162,10 +184,6 @@ fn routing_key_of(name: &[u8]) -> &[u8] {
 #[inline]
 pub(crate) fn bucket_of_name(name: &[u8]) -> usize {
     (xxh3_64(routing_key_of(name)) % VALUE_BUCKETS as u64) as usize
-}
-
-pub(crate) fn is_reply_name(name: &[u8]) -> bool {
-    name.first() == Some(&REPLY_MARK)
 }
 
 /// Returns user, namespace and key. A part whose length does not fit is empty.

@@ -3,24 +3,27 @@
 //! ```text
 //! bytes 0-7    version
 //! bytes 8-15   expiry, in log time; all ones: never
-//! bytes 16-19  length of the value
+//! bytes 16-18  length of the value
+//! byte  19     kind: 0 a string, 1 a hash, 2 a set
 //! bytes 20-21  length of the name
 //! then         the name
-//! then         a small value; or for a large one: CRC-32 u32, body file u32 (0: the log), offset u32
+//! then         the value; or for a large string: CRC-32 u32, body file u32 (0: the log), offset u32
 //! ```
 
-use std::{fmt, ops::Deref};
+use std::{borrow::Cow, fmt, ops::Deref};
 
 use bytes::{BufMut, BytesMut};
 
 use super::{
-    block::{NAME_BYTES_MAX, RecordBlock, tail_len},
+    Fields, ValueKind,
+    block::{NAME_BYTES_MAX, RecordBlock},
     key::ValueKey,
 };
 use crate::{
     codec::{ByteReader, DecodeError},
     limits::{
-        FORMAT_5_VALUE_OVERHEAD_BYTES, SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX, VALUE_OVERHEAD_BYTES,
+        FIELDS_BYTES_MAX, FORMAT_5_VALUE_OVERHEAD_BYTES, SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX,
+        VALUE_OVERHEAD_BYTES,
     },
 };
 
@@ -28,6 +31,13 @@ pub(crate) const NEVER: u64 = u64::MAX;
 const HEAD_BYTES: usize = 22;
 /// The body file and the offset of a large value.
 const PLACE_BYTES: usize = 8;
+/// These and the checksum.
+const LOCATION_BYTES: usize = 12;
+/// The tag of a block is an index into this, plus [`IS_LARGE`].
+const KINDS: [ValueKind; 3] = [ValueKind::String, ValueKind::Hash, ValueKind::Set];
+/// The tail is not the value. That of a string has its location and its length. A hash or a set is in
+/// the block's fields.
+const IS_LARGE: u8 = 4;
 
 /// Where the bytes of a large value are. `file` is 0 while they are in the log entry of its version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +45,13 @@ pub(crate) struct FileLocation {
     pub(crate) crc: u32,
     pub(crate) file: u32,
     pub(crate) offset: u32,
+}
+
+impl FileLocation {
+    /// For a record that is never stored.
+    pub(crate) fn nowhere_if_large(data: &[u8]) -> Option<Self> {
+        (data.len() > SMALL_VALUE_BYTES_MAX).then_some(Self { crc: 0, file: 0, offset: 0 })
+    }
 }
 
 /// Never changes: a touch sets the expiry in the shared block, and a record has its own copy.
@@ -64,9 +81,19 @@ impl ValueRecord {
     ) -> Self {
         let block = match location {
             Some(location) => build_large(version, data.len(), key.name(), location),
-            None => RecordBlock::new(version, data.len(), key.name(), data),
+            None => RecordBlock::new(version, 0, key.name(), data, None),
         };
         Self { block, expires_at_ms }
+    }
+
+    pub(crate) fn with_fields(
+        key: &ValueKey,
+        version: u64,
+        expires_at_ms: u64,
+        kind: ValueKind,
+        fields: Fields,
+    ) -> Self {
+        Self { block: build_fields(version, kind as u8, key.name(), fields), expires_at_ms }
     }
 
     /// The present state of a block in the table.
@@ -82,22 +109,37 @@ impl ValueRecord {
     }
 
     pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let (version, expires_at_ms, len) = (reader.u64()?, reader.u64()?, reader.u32()? as usize);
-        let name_len = usize::from(reader.u16()?);
-        if len > VALUE_BYTES_MAX || name_len > NAME_BYTES_MAX {
+        let (version, expires_at_ms, kind_and_len) = (reader.u64()?, reader.u64()?, reader.u32()?);
+        let (kind, len) = ((kind_and_len >> 24) as u8, kind_and_len as usize & 0xff_ffff);
+        let (name_len, is_string) = (usize::from(reader.u16()?), kind == ValueKind::String as u8);
+        let len_max = if is_string { VALUE_BYTES_MAX } else { FIELDS_BYTES_MAX };
+        if len > len_max || name_len > NAME_BYTES_MAX || usize::from(kind) >= KINDS.len() {
             return Err(DecodeError::Range { what: "length of a value", at: reader.offset() });
         }
-        let (name, tail) = reader.slice(name_len + tail_len(len))?.split_at(name_len);
-        Ok(Self { block: RecordBlock::new(version, len, name, tail), expires_at_ms })
+        let block = if !is_string {
+            let name = reader.bytes(name_len)?;
+            build_fields(version, kind, &name, Fields::read(reader, len)?)
+        } else if len > SMALL_VALUE_BYTES_MAX {
+            let name = reader.bytes(name_len)?;
+            let (crc, file, offset) = (reader.u32()?, reader.u32()?, reader.u32()?);
+            build_large(version, len, &name, FileLocation { crc, file, offset })
+        } else {
+            let (name, data) = reader.slice(name_len + len)?.split_at(name_len);
+            RecordBlock::new(version, kind, name, data, None)
+        };
+        Ok(Self { block, expires_at_ms })
     }
 
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         out.put_u64_le(self.version());
         out.put_u64_le(self.expires_at_ms);
-        out.put_u32_le(self.data_len() as u32);
+        out.put_u32_le((self.kind() as u32) << 24 | self.data_len() as u32);
         out.put_u16_le(self.name().len() as u16);
         out.extend_from_slice(self.name());
-        out.extend_from_slice(self.tail());
+        match self.owned_fields() {
+            Some(fields) => fields.append_to(out),
+            None => out.extend_from_slice(&self.tail()[..self.encoded_data_len()]),
+        }
     }
 
     /// Encodes the part that is the same on all replicas.
@@ -122,8 +164,15 @@ impl ValueRecord {
 }
 
 fn build_large(version: u64, data_len: usize, name: &[u8], at: FileLocation) -> RecordBlock {
-    let tail = [at.crc, at.file, at.offset].map(u32::to_le_bytes);
-    RecordBlock::new(version, data_len, name, tail.as_flattened())
+    let tail = [at.crc, at.file, at.offset, data_len as u32].map(u32::to_le_bytes);
+    RecordBlock::new(version, IS_LARGE, name, tail.as_flattened(), None)
+}
+
+fn build_fields(version: u64, kind: u8, name: &[u8], fields: Fields) -> RecordBlock {
+    match fields.encoded_len() {
+        ..=SMALL_VALUE_BYTES_MAX => RecordBlock::new(version, kind, name, &fields.encode(), None),
+        _ => RecordBlock::new(version, kind | IS_LARGE, name, &[], Some(Box::new(fields))),
+    }
 }
 
 impl RecordBlock {
@@ -131,34 +180,67 @@ impl RecordBlock {
         ValueKey::join(&[self.name()])
     }
 
+    #[inline]
+    pub(crate) fn kind(&self) -> ValueKind {
+        KINDS[usize::from(self.tag() & !IS_LARGE)]
+    }
+
     /// `None` for a large value.
     #[inline]
     pub(crate) fn data(&self) -> Option<&[u8]> {
-        (self.data_len() <= SMALL_VALUE_BYTES_MAX).then(|| self.tail())
+        (self.tag() & IS_LARGE == 0).then(|| self.tail())
     }
 
-    /// `None` for a small value.
+    /// `None` for a string.
+    pub(crate) fn fields(&self) -> Option<Cow<'_, Fields>> {
+        match (self.kind(), self.data()) {
+            (ValueKind::String, _) => None,
+            (_, Some(encoded)) => Fields::decode(encoded).map(Cow::Owned),
+            (_, None) => self.owned_fields().map(Cow::Borrowed),
+        }
+    }
+
+    /// The location and the length of a large string.
+    fn large_string(&self) -> Option<(FileLocation, usize)> {
+        let numbers = self.tail().as_chunks().0.first_chunk().filter(|_| self.tag() == IS_LARGE)?;
+        let [crc, file, offset, len] = numbers.map(u32::from_le_bytes);
+        Some((FileLocation { crc, file, offset }, len as usize))
+    }
+
+    /// `None` if the value is in memory.
     pub(crate) fn location(&self) -> Option<FileLocation> {
-        let fields = self.tail().as_chunks().0.first_chunk().filter(|_| self.data().is_none())?;
-        let [crc, file, offset] = fields.map(u32::from_le_bytes);
-        Some(FileLocation { crc, file, offset })
+        self.large_string().map(|(location, _)| location)
+    }
+
+    pub(crate) fn data_len(&self) -> usize {
+        match (self.large_string(), self.owned_fields()) {
+            (Some((_, len)), _) => len,
+            (_, Some(fields)) => fields.encoded_len(),
+            _ => self.tail().len(),
+        }
+    }
+
+    /// The length of what follows the name in an encoded record.
+    fn encoded_data_len(&self) -> usize {
+        if self.tag() == IS_LARGE { LOCATION_BYTES } else { self.data_len() }
     }
 
     pub(crate) fn size(&self) -> RecordSize {
-        let encoded_len = HEAD_BYTES + self.name().len() + self.tail().len();
+        let encoded_len = HEAD_BYTES + self.name().len() + self.encoded_data_len();
         let format_5_overhead = 2 * self.name().len() + FORMAT_5_VALUE_OVERHEAD_BYTES;
         RecordSize {
             memory: (encoded_len + VALUE_OVERHEAD_BYTES) as u64,
             format_5_memory: (encoded_len + format_5_overhead) as u64,
-            stored: (encoded_len + self.data().map_or(self.data_len(), |_| 0)) as u64,
+            stored: (encoded_len + self.large_string().map_or(0, |(_, len)| len)) as u64,
         }
     }
 }
 
 impl PartialEq for ValueRecord {
     fn eq(&self, other: &Self) -> bool {
-        (self.version(), self.expires_at_ms, self.data_len(), self.name(), self.tail())
-            == (other.version(), other.expires_at_ms, other.data_len(), other.name(), other.tail())
+        (self.version(), self.expires_at_ms, self.tag(), self.name(), self.tail())
+            == (other.version(), other.expires_at_ms, other.tag(), other.name(), other.tail())
+            && (self.is_same_allocation(other) || self.owned_fields() == other.owned_fields())
     }
 }
 

@@ -67,8 +67,15 @@ impl Admin {
         let lock = PlacementLock::default();
         let read_points = ReadPoints::new(replicas, leaders, forwarder);
         let members = Members::new(replicas, peers, shutdown, founders, shards_default);
-        let statuses =
-            NodeStatuses::new(replicas, peers, leaders, forwarder, http_address, node.started_at);
+        let statuses = NodeStatuses::new(
+            replicas,
+            peers,
+            leaders,
+            forwarder,
+            &node.values,
+            http_address,
+            node.started_at,
+        );
         let probes = Probes::new(replicas, peers);
         let comparison = ReplicaComparison::new(replicas, leaders, forwarder);
         let mailbox_search = MailboxSearch::new(replicas);

@@ -9,4 +9,5 @@
 pub(crate) mod api_keys;
 pub(crate) mod grpc;
 pub(crate) mod http;
+#[cfg(feature = "redis")]
 pub(crate) mod resp;

@@ -10,6 +10,7 @@
 //!  peers        the connections to the other nodes
 //! ```
 
+pub(crate) mod client_news;
 pub(crate) mod forwarding;
 pub(crate) mod leaders;
 pub(crate) mod leases;

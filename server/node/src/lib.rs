@@ -16,6 +16,7 @@
 //! release build does not optimize those two, so this crate spawns or boxes its own hot futures.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only that port calls it"))]
 
 mod api;
 mod cluster;
@@ -26,6 +27,11 @@ pub mod limits;
 mod responses;
 mod store_node;
 
+#[cfg(feature = "redis")]
+pub use self::api::resp::{
+    RespListener,
+    parser::{ParsedCommand, RespParser, RespSyntaxError},
+};
 pub use self::{
     api::{
         api_keys::{Scope, ValidApiKey, check_api_key, hash_key},
@@ -40,10 +46,6 @@ pub use self::{
             problem::ProblemDetails,
             request::{ApiRequest, insert_user, with_whole_numbers},
             routes::{BACK_END_ROUTES, BoundRoute, Route},
-        },
-        resp::{
-            RespListener,
-            parser::{ParsedCommand, RespParser, RespSyntaxError},
         },
     },
     cluster::{

@@ -151,6 +151,10 @@ pub(crate) const VALUE_HOLD_MAX: Duration = Duration::from_secs(10);
 pub(crate) const VALUE_RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Bytes of keys and values up to which the writes of several clients share a batch.
 pub(crate) const VALUE_BATCH_BYTES_MAX: usize = 512 << 10;
+/// The values of a shard raise an alarm from this part of their memory limit on.
+pub(crate) const VALUE_MEMORY_ALARM_PERCENT: u64 = 90;
+/// So does a write that was refused for lack of memory, for this time.
+pub(crate) const VALUE_MEMORY_ALARM_TIME: Duration = Duration::from_secs(60);
 /// Maximum total length of the values in one response. The rest of its limit is for keys.
 pub(crate) const VALUE_RESPONSE_BYTES: usize = limits::RESPONSE_BYTES_MAX / 2;
 /// The size of a page unless the request names one.
@@ -177,22 +181,45 @@ pub(crate) const RESP_CONNECTIONS_MAX: usize = 10_000;
 /// `SELECT` takes numbers below this one, like Redis by default.
 pub(crate) const RESP_DATABASES: i64 = 16;
 /// Maximum number of words in a command.
-pub const RESP_ARGUMENTS_MAX: usize = 65_536;
-/// Maximum length of a command.
-pub const RESP_COMMAND_BYTES_MAX: usize = 4 << 20;
+pub const RESP_ARGUMENTS_MAX: usize = 4 << 20;
+/// Maximum length of a command, of a transaction, and of the reply to `KEYS`.
+pub const RESP_COMMAND_BYTES_MAX: usize = 256 << 20;
+/// Maximum length of a word: a value with what `DUMP` adds to it.
+pub(crate) const RESP_WORD_BYTES_MAX: usize = limits::VALUE_BYTES_MAX + 64;
 /// Maximum length of a command that is a line of words.
 pub(crate) const RESP_LINE_BYTES_MAX: usize = 64 << 10;
 /// A command that is too large is skipped up to this length, so that its client gets to read the
 /// error.
-pub(crate) const RESP_SKIPPED_BYTES_MAX: usize = 64 << 20;
+pub(crate) const RESP_SKIPPED_BYTES_MAX: usize = 1 << 30;
 /// What a client may send before it has logged in.
 pub(crate) const RESP_LOGIN_BYTES_MAX: usize = 16 << 10;
 /// The usual size of a connection's buffers.
 pub(crate) const RESP_BUFFER_BYTES: usize = 16 << 10;
 /// A connection executes what it has read after at most this many bytes.
 pub(crate) const RESP_READ_BYTES_MAX: usize = 64 << 10;
-/// A connection is not read while this many bytes of replies wait for its client.
+/// A connection executes nothing while this many bytes of replies wait for its client. As many bytes of
+/// publications may wait behind them; then the subscriber is dropped.
 pub(crate) const RESP_REPLY_BYTES_MAX: usize = 32 << 20;
+/// Meanwhile it keeps this many bytes of further commands.
+pub(crate) const RESP_BACKLOG_BYTES_MAX: usize = 256 << 20;
+/// A client that fills both, and reads nothing for this time, gets an error.
+pub(crate) const RESP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of channels and patterns that a connection subscribes to.
+pub(crate) const RESP_SUBSCRIPTIONS_MAX: usize = 65_536;
+/// Maximum length of a channel or a pattern. The channel of a key's events contains the key.
+pub(crate) const RESP_CHANNEL_BYTES_MAX: usize = limits::VALUE_KEY_BYTES_MAX + 64;
+/// How long `PUBLISH`, `SCRIPT LOAD` and `INFO` wait for another node.
+pub(crate) const RESP_OTHER_NODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Scripts that run at the same time. Each takes a thread.
+pub(crate) const RESP_RUNNING_SCRIPTS_MAX: usize = 32;
+/// Above this total length, a node forgets the scripts that were not used for longest.
+pub(crate) const RESP_SCRIPT_BYTES_MAX: usize = 64 << 20;
+/// The transactions of a key run one after another. Keys share this many queues.
+pub(crate) const RESP_KEY_QUEUES: usize = 1_024;
+/// After this many transactions without a gap, a queue pauses, so that those of other nodes succeed too.
+pub(crate) const RESP_TURNS_IN_A_ROW_MAX: u32 = 16;
+/// The longest such pause.
+pub(crate) const RESP_TURN_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// The time for a TLS handshake, and then for the login.
 pub(crate) const RESP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that neither finishes its command nor reads a reply is closed after once to twice this

@@ -14,6 +14,7 @@ use switchboard_transport::InProcessNetwork;
 
 use crate::{
     cluster::{
+        client_news::ClientNews,
         forwarding::{Forwarder, PendingAnswer},
         leaders::Leaders,
         leases::{Leases, login_budget::LoginLimit},
@@ -68,6 +69,7 @@ pub struct StoreNode {
     pub watches: Arc<Watches>,
     /// The key-value store.
     pub values: Arc<Values>,
+    pub(crate) client_news: ClientNews,
     pub(crate) shard_map: Arc<ShardMap>,
     pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) sessions: Arc<Sessions>,
@@ -129,6 +131,7 @@ impl StoreNode {
         mailboxes.serve_enqueue_streams_in(local);
 
         Arc::new(Self {
+            client_news: ClientNews::new(&replicas, &peers),
             peers,
             replicas,
             leaders,

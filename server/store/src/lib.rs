@@ -23,10 +23,9 @@ pub use server::{
     start_in_program, start_with,
 };
 pub use switchboard_admin::PERMISSIONS as ADMIN_PERMISSIONS;
-pub use switchboard_node::{
-    MembershipFileError, PERMISSIONS as NODE_PERMISSIONS, ParsedCommand, RespParser,
-    RespSyntaxError,
-};
+pub use switchboard_node::{MembershipFileError, PERMISSIONS as NODE_PERMISSIONS};
+#[cfg(feature = "redis")]
+pub use switchboard_node::{ParsedCommand, RespParser, RespSyntaxError};
 /// For verifying and restoring backups without a running store.
 pub use switchboard_raft::{
     RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,

@@ -17,8 +17,8 @@ use switchboard_engine::{
     log::{Log, LogOpenError},
 };
 use switchboard_node::{
-    LocalAccess, LoginLimit, MembershipFileError, PeerNodes, RespListener, StoreNode,
-    StoreNodeOptions, http_router, serve_grpc,
+    LocalAccess, LoginLimit, MembershipFileError, PeerNodes, StoreNode, StoreNodeOptions,
+    http_router, serve_grpc,
 };
 use switchboard_process::{
     BindError, Readiness, bind,
@@ -220,8 +220,8 @@ async fn launch(
         Host::Process => (Some(bind("http", config.http)?), Vec::new()),
         Host::Program { founders } => (None, founders),
     };
-    let resp = config.listen_resp.map(|address| bind("listen_resp", address)).transpose()?;
-    let resp = resp.map(|listener| open_resp(listener, &config)).transpose()?;
+    #[cfg(feature = "redis")]
+    let resp = config.listen_resp.map(|address| open_resp(address, &config)).transpose()?;
     let grpc_address = grpc_listener.local_addr().map_err(|error| serve_error(&error))?;
     let http_address = http_listener.as_ref().map(TcpListener::local_addr).transpose();
     let http_address = http_address.map_err(|error| serve_error(&error))?;
@@ -251,6 +251,7 @@ async fn launch(
     let grpc = serve_grpc(&store, admin_rpcs(&admin), grpc_listener, &readiness, accepted)
         .map_err(|error| serve_error(&error))?;
     store.shutdown.spawn(readiness::keep_up_to_date(store.clone(), readiness.clone()));
+    #[cfg(feature = "redis")]
     if let Some(resp) = resp {
         addresses.push(("store-resp", resp.start(&store).map_err(|error| serve_error(&error))?));
     }
@@ -290,12 +291,20 @@ fn node_options(config: &StoreConfig) -> StoreNodeOptions {
     }
 }
 
-fn open_resp(listener: TcpListener, config: &StoreConfig) -> Result<RespListener, IdentityError> {
+#[cfg(feature = "redis")]
+fn open_resp(
+    address: std::net::SocketAddr,
+    config: &StoreConfig,
+) -> Result<switchboard_node::RespListener, StoreStartError> {
+    let listener = bind("listen_resp", address)?;
     let files = config.tls_resp_cert.as_ref().zip(config.tls_resp_key.as_ref());
-    let identity = files.map(|(cert, key)| Identity::load(cert, key)).transpose()?;
+    let load = |(cert, key): (&std::path::PathBuf, &std::path::PathBuf)| {
+        switchboard_process::tls::Identity::load(cert, key)
+    };
+    let identity = files.map(load).transpose()?;
     // Without certificates, the gRPC port gives every local process the values anyway.
-    let is_local = config.listen_resp.is_some_and(|address| address.ip().is_loopback());
-    Ok(RespListener::new(listener, identity, !is_local || config.credentials.are_set()))
+    let needs_key = !address.ip().is_loopback() || config.credentials.are_set();
+    Ok(switchboard_node::RespListener::new(listener, identity, needs_key))
 }
 
 /// Resolves with the reason when the node cannot continue.

@@ -232,6 +232,10 @@ pub fn value_write(write: &ValueWrite) -> Result<(), ValidationError> {
     if operation == Operation::DeleteAll && (has_condition || key.user.is_empty()) {
         return invalid("deleting all values needs a user, and takes no condition");
     }
+    if operation == Operation::FlushShard && (has_condition || !key.user.is_empty()) {
+        return invalid("a flush takes no user and no condition");
+    }
+    crate::v1::ValueKind::try_from(write.kind).map_err(|it| unknown("kind", it.0))?;
     if matches!(write.expiry, Some(Expiry::TtlMs(0) | Expiry::ExpiresAtMs(0))) {
         return invalid("the expiry is 0: leave it out for a value that never expires");
     }

@@ -33,7 +33,7 @@ impl Client {
     ) -> Result<Vec<get_values_response::Result>, Error> {
         self.core
             .call_by_node(ValueService::Get, WhenSlow, keys, ValueRef::routing_key, |keys| {
-                v1::GetValuesRequest { keys, without_data: false }
+                v1::GetValuesRequest { keys, ..Default::default() }
             })
             .await
     }
@@ -103,7 +103,7 @@ impl Client {
     /// Follows the changes under a prefix. See `ValueService.Watch`.
     #[must_use]
     pub fn watch_values(&self, prefix: ValueRef) -> ValueWatch {
-        let request = v1::WatchValuesRequest { prefix: Some(prefix), shards: Vec::new() };
+        let request = v1::WatchValuesRequest { prefix: Some(prefix), ..Default::default() };
         ValueWatch { core: self.core.clone(), request, stream: None }
     }
 }

@@ -58,7 +58,13 @@ impl ValueTable {
                 let old = self.get_live(&write.key, context.now_ms);
                 StagedValue { new: old.clone(), old }
             });
-            match decide(write, value.new.as_ref(), in_entry, context) {
+            match decide(
+                write,
+                value.new.as_ref(),
+                in_entry,
+                context.position.get(),
+                context.now_ms,
+            ) {
                 Ok((new, _)) => value.new = new,
                 Err(ValueOutcome::NotFound) => {}
                 Err(outcome) => {

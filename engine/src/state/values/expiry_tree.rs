@@ -4,7 +4,7 @@
 //! earliest of 16 nodes. One change in 16 replaces such an expiry, and reads the other records again.
 
 use super::cells::RecordId;
-use crate::value::{NEVER, RecordBlock, is_reply_name};
+use crate::value::{NEVER, RecordBlock, ValueKey};
 
 const FANOUT: usize = 16;
 const LEVELS: usize = (RecordId::BITS / FANOUT.ilog2()) as usize;
@@ -23,9 +23,10 @@ impl ExpiryRank {
     pub(super) fn of(block: &RecordBlock) -> Self {
         match block.current_expiry_ms() {
             NEVER => Self::NONE,
-            at_ms => {
-                Self { at_ms, write: block.version() << 1 | u64::from(is_reply_name(block.name())) }
-            }
+            at_ms => Self {
+                at_ms,
+                write: block.version() << 1 | u64::from(ValueKey::is_reserved(block.name())),
+            },
         }
     }
 }

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::{
     cells::{RecordCells, RecordId},
+    flushes::SharedFlushMarks,
     name_hashes::NameHashes,
     name_order::{NameOrder, ScanDirection},
 };
@@ -24,6 +25,7 @@ pub(crate) struct ValueIndex {
     pub(super) cells: RecordCells,
     pub(super) hashes: NameHashes,
     pub(super) order: NameOrder,
+    pub(super) flushes: SharedFlushMarks,
     /// Odd while the records of one command are replaced one after another.
     batch_version: AtomicU64,
 }

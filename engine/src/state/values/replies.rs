@@ -19,7 +19,7 @@ use crate::{
 const BLOCK_IDS: u8 = 16;
 
 /// The index of an outcome is stored.
-const STORED_OUTCOMES: [ValueOutcome; 7] = [
+const STORED_OUTCOMES: [ValueOutcome; 9] = [
     ValueOutcome::Applied,
     ValueOutcome::NotFound,
     ValueOutcome::ConditionFailed,
@@ -27,6 +27,8 @@ const STORED_OUTCOMES: [ValueOutcome; 7] = [
     ValueOutcome::Overflow,
     ValueOutcome::MemoryFull,
     ValueOutcome::UserFull,
+    ValueOutcome::WrongKind,
+    ValueOutcome::TooManyFields,
 ];
 
 impl ValueTable {

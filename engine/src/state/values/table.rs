@@ -1,13 +1,15 @@
 //! The writer of the values: keeps the indexes and the totals of a shard's records in step.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use slab::Slab;
 
 use super::{
     ScanDirection,
     cells::RecordId,
+    counts::ValueCounts,
     expiry_tree::{ExpiryRank, ExpiryTree},
+    flushes::FlushMarks,
     index::ValueIndex,
     reply_block::ReplyBlock,
     snapshot::SnapshotProgress,
@@ -17,8 +19,8 @@ use crate::{
     ShardRange,
     limits::USER_VALUES_MAX,
     value::{
-        EpochGuard, NameRange, RecordBlock, RecordSize, ValueChange, ValueKey, ValueRecord,
-        ValueStats, is_reply_name,
+        EpochGuard, NameRange, NamespaceStats, RecordBlock, RecordSize, ValueChange, ValueKey,
+        ValueRecord, ValueStats,
     },
 };
 
@@ -28,9 +30,11 @@ pub(crate) struct ValueTable {
     pub(super) next_id: RecordId,
     free_ids: Vec<RecordId>,
     expiries: ExpiryTree,
-    values: u64,
-    /// The number of values without a user, by [scope](ValueKey::scope).
-    counts: BTreeMap<ValueKey, u64>,
+    /// Without the flushed values.
+    pub(super) counts: ValueCounts,
+    pub(super) flushes: FlushMarks,
+    /// How many expired values this table has freed. It is no part of the replicated state.
+    pub(crate) expired: u64,
     pub(crate) size: RecordSize,
     pub(super) snapshots: Slab<SnapshotProgress>,
     pub(super) replies: ReplyBlock,
@@ -52,8 +56,9 @@ impl ValueTable {
             next_id: 0,
             free_ids: Vec::new(),
             expiries: ExpiryTree::default(),
-            values: 0,
-            counts: BTreeMap::new(),
+            counts: ValueCounts::default(),
+            flushes: FlushMarks::default(),
+            expired: 0,
             size: RecordSize::default(),
             snapshots: Slab::new(),
             replies: ReplyBlock::default(),
@@ -63,7 +68,7 @@ impl ValueTable {
     }
 
     pub(crate) fn stats(&self) -> ValueStats {
-        ValueStats { values: self.values, memory_bytes: self.size.memory }
+        ValueStats { values: self.counts.values, memory_bytes: self.size.memory }
     }
 
     /// Adds or replaces a record.
@@ -74,7 +79,6 @@ impl ValueTable {
         }
         let id = self.free_ids.pop().unwrap_or(self.next_id);
         self.next_id = self.next_id.max(id + 1);
-        self.change_count(record.name(), 1);
         let ValueIndex { cells, hashes, order, .. } = &*self.index;
         hashes.insert(hashes.hash(record.name()), id);
         order.insert(record.name(), id, cells, guard);
@@ -97,7 +101,9 @@ impl ValueTable {
         order.remove(record.name(), id, cells, guard);
         hashes.remove(hashes.hash(record.name()), id);
         self.free_ids.push(id);
-        self.change_count(record.name(), -1);
+        let cause = if self.flushes.hide(&record) { ValueChange::Deleted } else { cause };
+        self.expired +=
+            u64::from(cause == ValueChange::Expired && !ValueKey::is_reserved(record.name()));
         self.watchers.notify(cause, &record, self.date_offset_ms);
     }
 
@@ -110,6 +116,12 @@ impl ValueTable {
         let old_rank = old.map_or(ExpiryRank::NONE, ExpiryRank::of);
         let new = record.map(ValueRecord::into_block);
         let new_rank = new.as_ref().map_or(ExpiryRank::NONE, ExpiryRank::of);
+        if let Some(block) = new.as_ref().or(old) {
+            let count = |block: Option<&RecordBlock>, rank: ExpiryRank| {
+                block.filter(|block| !self.flushes.hide(block)).map(|_| rank.at_ms)
+            };
+            self.counts.change(block.name(), count(old, old_rank), count(new.as_ref(), new_rank));
+        }
         if !old.zip(new.as_ref()).is_some_and(|(old, new)| old.is_same_allocation(new)) {
             self.size.subtract(old.map(RecordBlock::size).unwrap_or_default());
             self.size.add(new.as_ref().map(RecordBlock::size).unwrap_or_default());
@@ -118,22 +130,9 @@ impl ValueTable {
         self.expiries.update(id, (old_rank, new_rank), read_ranks(&self.index, guard));
     }
 
-    fn change_count(&mut self, name: &[u8], by: i64) {
-        if is_reply_name(name) {
-            return;
-        }
-        self.values = self.values.saturating_add_signed(by);
-        let Some(scope) = ValueKey::scope_without_user(name) else { return };
-        match self.counts.get_mut(scope) {
-            Some(1) if by < 0 => drop(self.counts.remove(scope)),
-            Some(count) => *count = count.saturating_add_signed(by),
-            None => drop(self.counts.insert(ValueKey::join(&[scope]), 1)),
-        }
-    }
-
-    /// The number of values in the namespace of a key that has no user.
-    pub(crate) fn count_without_user(&self, key: &ValueKey) -> u64 {
-        self.counts.get(key.scope()).copied().unwrap_or(0)
+    /// The totals of the namespace of a key that has no user.
+    pub(crate) fn namespace_stats(&self, key: &ValueKey) -> NamespaceStats {
+        self.counts.of_scope(key.scope())
     }
 
     /// Whether the user of `key` may have `added` more values in its namespace.
@@ -163,7 +162,7 @@ impl ValueTable {
     pub(crate) fn trim_bucket(&mut self, bucket: usize, own: ShardRange) -> usize {
         let records = self.index.list_bucket(bucket, &NameRange::all(), usize::MAX);
         for record in &records {
-            if !is_reply_name(record.name()) && !own.contains(record.key().routing_key()) {
+            if !ValueKey::is_reserved(record.name()) && !own.contains(record.key().routing_key()) {
                 self.remove(record.name(), ValueChange::Deleted);
             }
         }
@@ -210,13 +209,13 @@ impl ValueTable {
     pub(crate) fn fill(&mut self, mut records: Vec<ValueRecord>) -> bool {
         // This sort is quick for the two ordered runs of a snapshot.
         records.sort_by(|one, other| one.name().cmp(other.name()));
+        self.load_marks(&records);
         self.index.hashes.fill(records.len(), |id| records[id].name());
         let (guard, mut previous) = (&EpochGuard::pin(), None::<ValueKey>);
         for record in records {
             if previous.replace(record.key()).is_some_and(|it| it.name() == record.name()) {
                 return false;
             }
-            self.change_count(record.name(), 1);
             self.set_cell(self.next_id, Some(record), guard);
             self.next_id += 1;
         }

@@ -75,7 +75,7 @@ fn check_reads(state: &ValueState, model: &SortedRecords, random: &mut Random) {
     assert_eq!(state.index.count(&range), expected().count() as u64);
     let in_bucket = expected().filter(|it| it.key().bucket() == one.bucket());
     assert!(state.index.list_bucket(one.bucket(), &range, usize::MAX).into_iter().eq(in_bucket));
-    assert_eq!(state.table.lock().count_without_user(&one), model.len() as u64);
+    assert_eq!(state.table.lock().namespace_stats(&one).values, model.len() as u64);
 }
 
 #[test]

@@ -2,12 +2,14 @@
 
 use std::cmp::Ordering;
 
-use super::table::ValueTable;
+use super::{field_changes::change_fields, table::ValueTable};
 use crate::{
-    command::{RecordRef, ValueCondition, ValueOperation, WriteValue},
+    command::{FieldAction, RecordRef, ValueCondition, ValueOperation, WriteValue},
     reply::{ValueOutcome, ValueReply},
     state::apply::ApplyContext,
-    value::{Expiry, FileLocation, NEVER, RecordSize, ValueChange, ValueKey, ValueRecord},
+    value::{
+        Expiry, FileLocation, NEVER, RecordSize, ValueChange, ValueKey, ValueKind, ValueRecord,
+    },
 };
 
 /// Reads a decimal number in its shortest form, as an increment writes it: no `+`, space or leading 0.
@@ -21,6 +23,11 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     digits.iter().try_fold(0_i64, |number, digit| {
         number.checked_mul(10)?.checked_add(sign * i64::from(char::from(*digit).to_digit(10)?))
     })
+}
+
+pub(super) fn add_to_number(number: &[u8], by: i64) -> Result<i64, ValueOutcome> {
+    let number = parse_integer(number).ok_or(ValueOutcome::NotAnInteger)?;
+    number.checked_add(by).ok_or(ValueOutcome::Overflow)
 }
 
 impl ValueTable {
@@ -56,7 +63,7 @@ impl ValueTable {
 
     pub(super) fn get_live(&mut self, key: &ValueKey, now_ms: u64) -> Option<ValueRecord> {
         let record = self.index.get(key)?;
-        if record.expires_at_ms() > now_ms {
+        if record.expires_at_ms() > now_ms && !self.flushes.hide(&record) {
             return Some(record);
         }
         self.remove(key.name(), ValueChange::Expired);
@@ -71,13 +78,22 @@ impl ValueTable {
     ) -> ValueReply {
         let (key, applied) = (&write.key, ValueReply::new(ValueOutcome::Applied, 0));
         let old = self.get_live(key, context.now_ms);
-        if write.operation == ValueOperation::DeleteAll {
-            return ValueReply { number: self.remove_all(key, context.now_ms), ..applied };
+        let (position, now_ms) = (context.position.get(), context.now_ms);
+        match write.operation {
+            ValueOperation::DeleteAll => {
+                return ValueReply { number: self.remove_all(key, now_ms), ..applied };
+            }
+            ValueOperation::Flush => {
+                self.flush(key, position);
+                return applied;
+            }
+            _ => {}
         }
-        let decided = decide(write, old.as_ref(), in_entry, context).and_then(|(new, number)| {
-            new.iter().try_for_each(|new| self.check_room(write, old.as_ref(), new))?;
-            Ok((new, number))
-        });
+        let decided =
+            decide(write, old.as_ref(), in_entry, position, now_ms).and_then(|(new, number)| {
+                new.iter().try_for_each(|new| self.check_room(write, old.as_ref(), new))?;
+                Ok((new, number))
+            });
         match decided {
             Ok((new, number)) => {
                 let version = new.as_ref().map_or(0, |it| it.version());
@@ -128,37 +144,50 @@ pub(super) fn is_within_limit(write: &WriteValue, before: RecordSize, after: Rec
     count(after) <= count(before).max(write.memory_bytes_max)
 }
 
-/// Returns what a write makes of `old`, and the sum of an increment.
+/// Returns what a write makes of `old`, and the number for the reply.
 pub(super) fn decide(
     write: &WriteValue,
     old: Option<&ValueRecord>,
     in_entry: Option<RecordRef>,
-    context: &ApplyContext,
+    position: u64,
+    now_ms: u64,
 ) -> Result<(Option<ValueRecord>, i64), ValueOutcome> {
-    let (key, position, now_ms) = (&write.key, context.position.get(), context.now_ms);
+    let key = &write.key;
     let old_expiry_ms = old.map(ValueRecord::expires_at_ms);
     let expiry_ms = resolve_expiry(write.expiry, old_expiry_ms, now_ms);
     let has_version = write.if_version.is_none_or(|it| it == old.map_or(0, |old| old.version()));
     if !has_version || !holds(write.condition, old_expiry_ms, expiry_ms) {
         return Err(ValueOutcome::ConditionFailed);
     }
-    let (existing, mut sum) = (old.ok_or(ValueOutcome::NotFound), 0);
+    let (existing, mut number) = (old.ok_or(ValueOutcome::NotFound), 0);
     let new = match &write.operation {
-        ValueOperation::Delete | ValueOperation::DeleteAll => return existing.map(|_| (None, 0)),
+        ValueOperation::Delete | ValueOperation::DeleteAll | ValueOperation::Flush => {
+            return existing.map(|_| (None, 0));
+        }
         ValueOperation::Touch => existing?.with_expiry(expiry_ms),
         ValueOperation::Put(data) => {
             let locate = |RecordRef { offset, crc, .. }| FileLocation { crc, file: 0, offset };
             ValueRecord::new(key, position, expiry_ms, data, in_entry.map(locate))
         }
+        ValueOperation::Increment(_) if old.is_some_and(|it| it.kind() != ValueKind::String) => {
+            return Err(ValueOutcome::WrongKind);
+        }
         ValueOperation::Increment(by) => {
-            let number = old.map_or(Some(0), |it| parse_integer(it.data()?));
-            let number = number.ok_or(ValueOutcome::NotAnInteger)?;
-            sum = number.checked_add(*by).ok_or(ValueOutcome::Overflow)?;
+            number = add_to_number(old.map_or(b"0", |it| it.data().unwrap_or_default()), *by)?;
             let expiry_ms = old_expiry_ms.unwrap_or(expiry_ms);
-            ValueRecord::new(key, position, expiry_ms, sum.to_string().as_bytes(), None)
+            ValueRecord::new(key, position, expiry_ms, number.to_string().as_bytes(), None)
+        }
+        ValueOperation::Fields(kind, action, given) => {
+            let fields;
+            (fields, number) = change_fields(old, *kind, *action, given)?;
+            if fields.is_empty() {
+                return Ok((None, number));
+            }
+            let kept_ms = old_expiry_ms.filter(|_| *action != FieldAction::Put);
+            ValueRecord::with_fields(key, position, kept_ms.unwrap_or(expiry_ms), *kind, fields)
         }
     };
-    Ok((Some(new).filter(|it| it.expires_at_ms() > now_ms), sum))
+    Ok((Some(new).filter(|it| it.expires_at_ms() > now_ms), number))
 }
 
 fn resolve_expiry(expiry: Expiry, old_ms: Option<u64>, now_ms: u64) -> u64 {
@@ -181,5 +210,9 @@ fn holds(condition: ValueCondition, old_expiry_ms: Option<u64>, new_ms: u64) -> 
         ValueCondition::ExpiresEarlier => old_ms < new_ms,
         ValueCondition::ExpiresLater => old_ms > new_ms && old_ms != NEVER,
         ValueCondition::LivesLonger => old_ms > new_ms,
+        // Near the end of time, a date does not convert to log time and back exactly.
+        ValueCondition::ExpiresThen => {
+            old_ms == new_ms || (old_ms.min(new_ms) > NEVER / 4 && old_ms.max(new_ms) != NEVER)
+        }
     }
 }

@@ -7,14 +7,17 @@ fn a_block_that_a_reader_has_loaded_stays_whole_while_its_cell_is_overwritten() 
         scope.spawn(|| {
             for version in 0..150_u8 {
                 let tail = vec![version; version.into()];
-                let block = RecordBlock::new(version.into(), tail.len(), b"name", &tail);
+                let fields = (version % 3 == 0).then(|| Fields::from_iter([("f", &tail)]).into());
+                let block = RecordBlock::new(version.into(), 5, b"name", &tail, fields);
                 cell.store((version % 7 > 0).then_some(block), &EpochGuard::pin());
             }
         });
         let load = |_| cell.load(&EpochGuard::pin()).map(|block| block.clone());
         for block in (0..150).filter_map(load) {
             block.set_expiry(1);
-            assert_eq!(block.name(), b"name");
+            assert_eq!((block.name(), block.tag()), (&b"name"[..], 5));
+            let field = block.owned_fields().and_then(|fields| fields.get(b"f"));
+            assert_eq!(field, (block.version() % 3 == 0).then(|| block.tail()));
             assert_eq!(block.tail(), vec![block.version() as u8; block.version() as usize]);
         }
     });

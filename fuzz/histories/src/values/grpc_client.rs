@@ -119,7 +119,7 @@ impl ValueHistoryClient<'_> {
 }
 
 async fn send_get(mut node: ValueNode, key: ValueRef) -> Option<ValueAnswer> {
-    let request = v1::GetValuesRequest { keys: vec![key], without_data: false };
+    let request = v1::GetValuesRequest { keys: vec![key], ..Default::default() };
     let result = node.get(request).await.ok()?.into_inner().results.pop();
     let value = result.filter(|it| it.status() == ItemStatus::Ok)?.value;
     Some(value.map_or(ValueAnswer::NotFound, |value| {

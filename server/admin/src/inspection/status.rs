@@ -14,7 +14,7 @@ use std::{
 use futures::future::join_all;
 use switchboard_api::v1::{self, list_nodes_response, list_shards_response as list};
 use switchboard_engine::{NodeInfo, NodeState, ShardRange};
-use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, convert::hex, node_infos};
+use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, Values, convert::hex, node_infos};
 use switchboard_raft::NodeId;
 use tonic::Status;
 
@@ -27,6 +27,7 @@ pub struct NodeStatuses {
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,
     forwarder: Arc<Forwarder>,
+    values: Arc<Values>,
     audit: AuditTrail,
     http_address: Option<SocketAddr>,
     started_at: Instant,
@@ -41,6 +42,7 @@ impl NodeStatuses {
         peers: &Arc<PeerNodes>,
         leaders: &Arc<Leaders>,
         forwarder: &Arc<Forwarder>,
+        values: &Arc<Values>,
         http_address: Option<SocketAddr>,
         started_at: Instant,
     ) -> Arc<Self> {
@@ -49,6 +51,7 @@ impl NodeStatuses {
             peers: peers.clone(),
             leaders: leaders.clone(),
             forwarder: forwarder.clone(),
+            values: values.clone(),
             audit: AuditTrail::default(),
             http_address,
             started_at,
@@ -129,6 +132,7 @@ impl NodeStatuses {
     pub(super) fn alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = self.peers.alarms();
         alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
+        alarms.extend(self.values.explain_memory_shortage().map(|text| ("memory", text)));
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
             let text = "this node has other members, but still the setting `single`, with which it \
                         may found a second cluster if it loses its disk: remove it and restart";

@@ -1,24 +1,46 @@
 //! The Redis protocol, for the commands that session libraries use (`docs/redis.md`).
 //!
 //! ```text
-//!  connection ─ bytes ─▶ parser ─ arguments ─▶ commands ─▶ session   logins and settings
-//!       ▲                                          │       strings, expiries, scan
-//!       └──────────── replies ◀── pipeline ◀─ steps ┘
+//!  connection ─ bytes ─▶ parser ─ words ─▶ commands ─▶ strings, fields, keys, expiries, scan, info, …
+//!       ▲                                                 │ steps, in a plan
+//!       ├──────────── replies ◀────────── pipeline ◀──────┘
+//!       │                                  │    └─▶ atomic ─▶ draft, script_run   all steps or none
+//!       │                                  ▼                    │
+//!       └── channels ◀── key_events ◀── the store ◀─────────────┘
 //! ```
 //! A command becomes steps. The pipeline sends neighbouring reads, or neighbouring writes, of one
-//! shard to the store as one batch.
+//! shard to the store as one batch. A transaction or a script runs the same steps on a draft of its key.
 
+mod atomic;
+mod channels;
+mod clients;
 mod commands;
+mod config;
 mod connection;
+mod draft;
 mod expiries;
+mod fields;
 mod glob;
+mod info;
+mod key_events;
+mod key_queues;
+mod keys;
+mod numbers;
 pub(crate) mod parser;
 mod pipeline;
+mod plan;
 mod replies;
+mod results;
 mod scan;
+mod script_cache;
+mod script_run;
+mod scripts;
+mod server;
 mod session;
-mod step;
+mod string_parts;
 mod strings;
+mod subscriptions;
+mod transactions;
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -26,12 +48,11 @@ use switchboard_process::{event_loops, tls::Identity};
 use tokio::{
     io::AsyncWriteExt as _,
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     time::{sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
 
-use self::session::RespSession;
+use self::{server::RespServer, session::RespSession};
 use crate::{limits, store_node::StoreNode};
 
 /// Accepts the connections of Redis clients.
@@ -57,29 +78,36 @@ impl RespListener {
             let reload = identity.reload_on_change(limits::RESP_CERTIFICATE_CHECK_INTERVAL);
             store.shutdown.spawn(stop.clone().run_until_cancelled_owned(reload));
         }
-        store.shutdown.spawn(stop.run_until_cancelled_owned(self.accept(store.clone(), tls)));
+        store.shutdown.spawn(stop.run_until_cancelled_owned(self.accept(
+            store.clone(),
+            address.port(),
+            tls,
+        )));
         Ok(address)
     }
 
-    async fn accept(self, store: Arc<StoreNode>, tls: Option<TlsAcceptor>) {
+    async fn accept(self, store: Arc<StoreNode>, port: u16, tls: Option<TlsAcceptor>) {
         // The log and the other nodes need files too.
         let files_max =
             switchboard_process::open_files::limit().map_or(usize::MAX, |it| it as usize / 2);
-        let permits = Arc::new(Semaphore::new(limits::RESP_CONNECTIONS_MAX.min(files_max)));
+        let connections_max = limits::RESP_CONNECTIONS_MAX.min(files_max);
+        let server = RespServer::new(store, self.needs_key, port, connections_max);
         for id in 1.. {
             let event_loop = event_loops::pick();
             let accepted = event_loops::accept_for(&event_loop, self.listener.accept()).await;
-            let Ok((mut socket, _)) = accepted else {
+            let Ok((mut socket, address)) = accepted else {
                 sleep(limits::RETRY_AFTER).await;
                 continue;
             };
-            let Ok(permit) = permits.clone().try_acquire_owned() else {
+            if server.clients.count() >= connections_max {
+                server.totals.rejected_connections.add(1);
                 // The buffer of a new socket is empty, so this does not wait for the client.
                 let _ = socket.write_all(b"-ERR max number of clients reached\r\n").await;
                 continue;
-            };
-            let (session, tls) = (RespSession::new(store.clone(), id, self.needs_key), tls.clone());
-            let guards = (permit, store.shutdown.hold());
+            }
+            server.totals.connections.add(1);
+            let session = RespSession::new(server.clone(), server.clients.add(id, address));
+            let (tls, guard) = (tls.clone(), server.store.shutdown.hold());
             event_loop.spawn(async move {
                 let connections = metrics::gauge!("switchboard_store_resp_connections");
                 connections.increment(1);
@@ -87,7 +115,7 @@ impl RespListener {
                     tracing::debug!(id, %error, "connection of a Redis client ended");
                 }
                 connections.decrement(1);
-                drop(guards);
+                drop(guard);
             });
         }
     }

@@ -7,14 +7,17 @@
 //! Any replica can serve a watch. A program that contains the node enters at `in_process.rs`.
 
 mod atomic_batches;
+mod flush;
+mod formats;
 mod in_process;
+pub(crate) mod memory;
 pub(crate) mod read;
 mod retry;
 mod scan;
-mod write;
+pub(crate) mod write;
 mod write_batches;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::BoxStream};
@@ -24,7 +27,7 @@ use switchboard_api::{
     v1::{self, value_service_client::ValueServiceClient, watch_values_response::Change},
 };
 use switchboard_engine::{
-    FORMAT_VALUES, ValueChange, ValueInfo, ValueKey, limits as engine_limits,
+    CellId, ValueChange, ValueInfo, ValueKey, ValueKind, limits as engine_limits,
 };
 use switchboard_raft::{Group, shard_of};
 use switchboard_transport::RequestIdPool;
@@ -49,6 +52,9 @@ pub struct Values {
     open_batches: write_batches::OpenBatches,
     /// Shards that have long had no leader. Requests for their values fail at once.
     lost_shards: Mutex<BTreeSet<u32>>,
+    /// Other cells that are known to have hashes, sets and long values.
+    cells_with_fields: Mutex<BTreeSet<CellId>>,
+    last_memory_refusal: Mutex<Option<Instant>>,
 }
 
 impl Values {
@@ -66,6 +72,8 @@ impl Values {
             request_ids: RequestIdPool::default(),
             open_batches: Mutex::default(),
             lost_shards: Mutex::default(),
+            cells_with_fields: Mutex::default(),
+            last_memory_refusal: Mutex::default(),
         })
     }
 
@@ -83,19 +91,19 @@ impl Values {
         let Some(first) = keys.next().map(|key| shard_of(key, shards)) else { return (0, 0) };
         (1 + keys.take_while(|key| shards == 1 || shard_of(key, shards) == first).count(), first)
     }
-
-    fn check_format_supports_values(&self) -> Result<(), Status> {
-        match self.replicas.active_format() {
-            FORMAT_VALUES.. => Ok(()),
-            _ if self.replicas.shard_count().is_none() => Err(errors::not_initialized()),
-            _ => Err(errors::format_too_old("using values", FORMAT_VALUES)),
-        }
-    }
 }
 
 /// Builds the engine's key from `key` and from the user and namespace of `scope`.
-fn engine_key(scope: &v1::ValueRef, key: &[u8]) -> Result<ValueKey, Status> {
+pub(crate) fn engine_key(scope: &v1::ValueRef, key: &[u8]) -> Result<ValueKey, Status> {
     ValueKey::new(&scope.user, &scope.namespace, key).map_err(errors::value_limit)
+}
+
+pub(crate) fn engine_kind(kind: v1::ValueKind) -> ValueKind {
+    match kind {
+        v1::ValueKind::String => ValueKind::String,
+        v1::ValueKind::Hash => ValueKind::Hash,
+        v1::ValueKind::Set => ValueKind::Set,
+    }
 }
 
 fn is_expired(info: &ValueInfo, now_ms: u64) -> bool {
@@ -103,11 +111,16 @@ fn is_expired(info: &ValueInfo, now_ms: u64) -> bool {
 }
 
 /// Converts the metadata of a value to a message without key and data.
-fn describe(info: &ValueInfo, now_ms: u64) -> v1::StoredValue {
+pub(crate) fn describe(info: &ValueInfo, now_ms: u64) -> v1::StoredValue {
     let (version, expires_at_ms) = (info.version(), info.expires_at_ms().unwrap_or(0));
     let ttl_ms = info.expires_at_log_time_ms().map_or(0, |at_ms| at_ms.saturating_sub(now_ms));
-    let size = info.size() as u32;
-    v1::StoredValue { size, version, expires_at_ms, ttl_ms, ..Default::default() }
+    let kind = match info.kind() {
+        ValueKind::Hash => v1::ValueKind::Hash,
+        ValueKind::Set => v1::ValueKind::Set,
+        _ => v1::ValueKind::String,
+    };
+    let (size, kind) = (info.size() as u32, kind.into());
+    v1::StoredValue { size, kind, version, expires_at_ms, ttl_ms, ..Default::default() }
 }
 
 fn describe_with_key(info: &ValueInfo, now_ms: u64) -> v1::StoredValue {
@@ -116,6 +129,11 @@ fn describe_with_key(info: &ValueInfo, now_ms: u64) -> v1::StoredValue {
 
 const _: () = {
     assert!(contract::VALUE_BYTES_MAX == engine_limits::VALUE_BYTES_MAX);
+    assert!(contract::FIELDS_BYTES_MAX == engine_limits::FIELDS_BYTES_MAX);
+    assert!(
+        contract::FIELDS_BYTES_MAX + contract::RESPONSE_BYTES_MAX
+            < contract::GRPC_MESSAGE_BYTES_MAX
+    );
     assert!(contract::VALUE_KEY_BYTES_MAX == engine_limits::VALUE_KEY_BYTES_MAX);
     assert!(contract::NAMESPACE_BYTES_MAX == engine_limits::NAMESPACE_BYTES_MAX);
     assert!(contract::VALUE_BYTES_MAX <= crate::limits::VALUE_RESPONSE_BYTES);
@@ -129,13 +147,17 @@ impl ShardWatch for v1::WatchValuesRequest {
     }
 
     fn follow_replica(&self, replica: &Group) -> Result<BoxStream<'static, Self::Event>, Status> {
-        let prefix = self.prefix.clone().unwrap_or_default();
+        let (scope, all_removals) = (self.prefix.clone().unwrap_or_default(), self.all_removals);
+        let prefix =
+            if all_removals { ValueKey::without_user() } else { engine_key(&scope, &scope.key)? };
         let (sender, changes) = mpsc::channel(VALUE_CHANGES_MAX);
-        let send = move |change, info| sender.try_send((change, info)).is_ok();
-        let subscription = replica.shard().watch_values(engine_key(&prefix, &prefix.key)?, send);
+        let subscription = replica.shard().watch_values(prefix, move |change, info| {
+            let is_removal = matches!(change, ValueChange::Deleted | ValueChange::Expired);
+            (all_removals && !is_removal) || sender.try_send((change, info)).is_ok()
+        });
         let events = ReceiverStream::new(changes).map(move |(change, info)| {
             let _lasts_as_long_as_the_stream = &subscription;
-            build_event(change, &info)
+            build_event(change, &info, all_removals)
         });
         Ok(events.boxed())
     }
@@ -145,7 +167,11 @@ impl ShardWatch for v1::WatchValuesRequest {
     }
 }
 
-fn build_event(change: ValueChange, info: &ValueInfo) -> v1::WatchValuesResponse {
+fn build_event(
+    change: ValueChange,
+    info: &ValueInfo,
+    has_namespace: bool,
+) -> v1::WatchValuesResponse {
     let change = match change {
         ValueChange::Touched => Change::Touched,
         ValueChange::Deleted => Change::Deleted,
@@ -155,5 +181,6 @@ fn build_event(change: ValueChange, info: &ValueInfo) -> v1::WatchValuesResponse
     v1::WatchValuesResponse {
         change: change.into(),
         value: Some(describe_with_key(info, u64::MAX)),
+        namespace: Bytes::copy_from_slice(if has_namespace { info.namespace() } else { &[] }),
     }
 }

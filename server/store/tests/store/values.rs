@@ -50,7 +50,7 @@ async fn every_node_answers_and_a_repeated_write_takes_effect_once() {
         assert_eq!(write_at(store, add.clone()).await.number, 1);
         // Together, the answers exceed one message between nodes.
         let request =
-            v1::GetValuesRequest { keys: vec![ValueRef::new("large"); 5], without_data: false };
+            v1::GetValuesRequest { keys: vec![ValueRef::new("large"); 5], ..Default::default() };
         let read = async |_| {
             let mut values = ValueServiceClient::new(store.channel.clone());
             let results = wait_for("values", async || {

@@ -286,6 +286,9 @@ async fn answer_other_cell(
         forwarded_call::Call::Locate(request) => Ok(Answer::Locate(
             store.locator.locate_users_within(request, true).await.into_response(),
         )),
+        forwarded_call::Call::TellClients(request) => {
+            Ok(Answer::TellClients(store.client_news.tell_cell(&request).await))
+        }
         call => store.answer_call_of_other_cell(call).await,
     }
 }

@@ -338,6 +338,7 @@ rpc_table! {
         ScanShard to ShardLeader(request.shard) => store.values.scan_shard_locally(request).await,
         WriteBatches to UserLeader(request.batches.first().map_or(&[], routing_key_of_batch))
             => store.values.write_batches_locally(request).await,
+        TellClients => Ok(store.client_news.tell_here(&request)),
         Leads => Ok(store.leaders.led_shards()),
     }
     otherwise store.answer_admin_call(request)

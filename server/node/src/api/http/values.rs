@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use switchboard_api::{
     v1::{
-        ScanValuesRequest, StoredValue, ValueRef, ValueWrite, WriteOutcome,
+        ScanValuesRequest, StoredValue, ValueKind, ValueRef, ValueWrite, WriteOutcome,
         value_write::{Expiry, Operation},
         write_values_response,
     },
@@ -163,9 +163,12 @@ fn value_json(value: &StoredValue) -> Value {
     let mut object = Map::new();
     insert_user_as(&mut object, "key", &value.key);
     let mut object = Value::Object(object);
-    match str::from_utf8(&value.data) {
-        Ok(text) => object["text"] = text.into(),
-        Err(_) => object["data_base64"] = STANDARD.encode(&value.data).into(),
+    if value.kind() != ValueKind::String {
+        object["kind"] = value.kind().as_str_name().to_lowercase().into();
+    }
+    match str::from_utf8(&value.data).ok().filter(|_| value.kind() == ValueKind::String) {
+        Some(text) => object["text"] = text.into(),
+        None => object["data_base64"] = STANDARD.encode(&value.data).into(),
     }
     object["version"] = value.version.to_string().into();
     object["expires_at_ms"] = Some(value.expires_at_ms).filter(|at_ms| *at_ms > 0).into();

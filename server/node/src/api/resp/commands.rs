@@ -1,149 +1,277 @@
-//! The table of commands.
+//! The table of commands, and the checks that all of them pass.
 
-use KeyArguments::{All, First, NoKey};
+use CommandHandler::{Connection, Data, Listening, Queued, Transaction};
+use KeyArguments::{All, First, NoKey, Pairs, Two};
 use bytes::Bytes;
-use switchboard_api::limits::VALUE_BYTES_MAX;
+use switchboard_api::{
+    limits::VALUE_BYTES_MAX,
+    v1::{
+        ValueKind::{Hash, Set},
+        value_write::Operation::{AddFields, RemoveFields, SetFields},
+    },
+};
+use switchboard_redis::{RespError, RespReply};
 
 use super::{
+    channels::NameKind::{Channel, Pattern},
+    config,
     expiries::{self, TimeUnit},
+    fields::{self, count_changed},
+    info, keys,
     parser::ParsedCommand,
-    replies::{RespError, RespReply, parse_number, quote},
-    scan,
-    session::{self, RespSession},
-    step::RespResult,
-    strings,
+    plan::{CommandPlan, NOT_IN_SCRIPT, PlanCommand},
+    replies::{parse_number, quote, unknown_subcommand},
+    results::RespResult,
+    scan, scripts,
+    session::RespSession,
+    string_parts, strings,
+    subscriptions::{self, subscribe, unsubscribe},
+    transactions,
 };
 use crate::limits::{RESP_ARGUMENTS_MAX, RESP_COMMAND_BYTES_MAX};
 
 /// Which arguments are keys.
 #[derive(Clone, Copy)]
 enum KeyArguments {
-    NoKey = 0,
-    First = 1,
-    All = -1,
+    NoKey,
+    First,
+    Two,
+    All,
+    /// Each is followed by its value.
+    Pairs,
 }
 
-/// The name; the number of words with the name, or its negative for "at least"; the keys; and the
-/// function that adds the steps. That function gets the arguments, whose number has been checked.
-type RespCommand =
-    (&'static str, i64, KeyArguments, fn(&mut RespSession, &[Bytes]) -> RespResult<()>);
+type SessionHandler = fn(&mut RespSession, &[Bytes]) -> RespResult<()>;
+
+/// Adds the steps of a command. It gets the arguments, whose number has been checked.
+#[derive(Clone, Copy)]
+enum CommandHandler {
+    /// A script may call it.
+    Data(PlanCommand),
+    /// A transaction may contain it.
+    Queued(SessionHandler),
+    /// It changes the connection at once, so a watched transaction could not leave it out.
+    Connection(SessionHandler),
+    /// It has several replies, so no transaction may contain it.
+    Listening(SessionHandler),
+    /// It takes effect at once, also after `MULTI`.
+    Transaction(SessionHandler),
+}
+
+/// The name; the number of words with the name, or its negative for "at least"; the keys; the handler.
+type RespCommand = (&'static str, i64, KeyArguments, CommandHandler);
 
 /// The most frequent commands come first.
+#[rustfmt::skip]
 const COMMANDS: &[RespCommand] = &[
-    ("get", 2, First, |s, a| strings::get(s, &a[0])),
-    ("set", -3, First, |s, a| strings::set(s, &a[0], &a[1], &a[2..])),
-    ("expire", -3, First, |s, a| expiries::expire(s, a, TimeUnit::Seconds, "expire")),
-    ("setex", 4, First, |s, a| strings::set_with_ttl(s, a, TimeUnit::Seconds, "setex")),
-    ("psetex", 4, First, |s, a| strings::set_with_ttl(s, a, TimeUnit::Millis, "psetex")),
-    ("setnx", 3, First, |s, a| strings::set_if_absent(s, &a[0], &a[1])),
-    ("getex", -2, First, |s, a| strings::get_and_touch(s, &a[0], &a[1..])),
-    ("getdel", 2, First, |s, a| strings::get_and_delete(s, &a[0])),
-    ("mget", -2, All, strings::get_many),
-    ("del", -2, All, strings::delete),
-    ("unlink", -2, All, strings::delete),
-    ("exists", -2, All, strings::count_existing),
-    ("type", 2, First, |s, a| strings::type_of(s, &a[0])),
-    ("strlen", 2, First, |s, a| strings::length(s, &a[0])),
-    ("incr", 2, First, |s, a| strings::add(s, &a[0], 1)),
-    ("decr", 2, First, |s, a| strings::add(s, &a[0], -1)),
-    ("incrby", 3, First, |s, a| strings::add(s, &a[0], parse_number(&a[1])?)),
-    ("decrby", 3, First, |s, a| strings::subtract(s, &a[0], parse_number(&a[1])?)),
-    ("pexpire", -3, First, |s, a| expiries::expire(s, a, TimeUnit::Millis, "pexpire")),
-    ("expireat", -3, First, |s, a| expiries::expire(s, a, TimeUnit::UnixSeconds, "expireat")),
-    ("pexpireat", -3, First, |s, a| expiries::expire(s, a, TimeUnit::UnixMillis, "pexpireat")),
-    ("ttl", 2, First, |s, a| expiries::time_left::<1_000>(s, &a[0])),
-    ("pttl", 2, First, |s, a| expiries::time_left::<1>(s, &a[0])),
-    ("persist", 2, First, |s, a| expiries::persist(s, &a[0])),
-    ("scan", -2, NoKey, |s, a| scan::scan(s, &a[0], &a[1..])),
-    ("dbsize", 1, NoKey, |s, _| scan::count_keys(s)),
-    ("hello", -1, NoKey, RespSession::hello),
-    ("auth", -2, NoKey, RespSession::auth),
-    ("select", 2, NoKey, |s, a| s.select(&a[0])),
-    ("client", -2, NoKey, |s, a| s.client(&a[0], &a[1..])),
-    ("ping", -1, NoKey, ping),
-    ("echo", 2, NoKey, ping),
-    ("info", -1, NoKey, session::describe_server),
-    ("command", -1, NoKey, describe_commands),
-    ("quit", -1, NoKey, quit),
+    ("get", 2, First, Data(|p, a| strings::get(p, &a[0]))),
+    ("set", -3, First, Data(|p, a| strings::set(p, &a[0], &a[1], &a[2..]))),
+    ("expire", -3, First, Data(|p, a| expiries::expire(p, a, TimeUnit::Seconds, "expire"))),
+    ("setex", 4, First, Data(|p, a| strings::set_with_ttl(p, a, TimeUnit::Seconds, "setex"))),
+    ("psetex", 4, First, Data(|p, a| strings::set_with_ttl(p, a, TimeUnit::Millis, "psetex"))),
+    ("setnx", 3, First, Data(|p, a| strings::set_if_absent(p, &a[0], &a[1]))),
+    ("getex", -2, First, Data(|p, a| strings::get_and_touch(p, &a[0], &a[1..]))),
+    ("getdel", 2, First, Data(|p, a| strings::get_and_delete(p, &a[0]))),
+    ("getset", 3, First, Data(|p, a| strings::set(p, &a[0], &a[1], &[Bytes::from_static(b"get")]))),
+    ("mget", -2, All, Data(strings::get_many)),
+    ("mset", -3, Pairs, Data(strings::set_many)),
+    ("msetnx", -3, Pairs, Data(strings::set_many_if_absent)),
+    ("delex", -2, First, Data(|p, a| strings::delete_with_option(p, &a[0], &a[1..]))),
+    ("delifeq", 3, First, Data(|p, a| strings::delete_if(p, &a[0], &a[1], true))),
+    ("incr", 2, First, Data(|p, a| strings::add(p, &a[0], 1))),
+    ("decr", 2, First, Data(|p, a| strings::add(p, &a[0], -1))),
+    ("incrby", 3, First, Data(|p, a| strings::add(p, &a[0], parse_number(&a[1])?))),
+    ("decrby", 3, First, Data(|p, a| strings::subtract(p, &a[0], parse_number(&a[1])?))),
+    ("incrbyfloat", 3, First, Data(|p, a| strings::add_float(p, &a[0], &a[1]))),
+    ("strlen", 2, First, Data(|p, a| string_parts::length(p, &a[0]))),
+    ("append", 3, First, Data(|p, a| string_parts::append(p, &a[0], &a[1]))),
+    ("getrange", 4, First, Data(string_parts::get_range)),
+    ("substr", 4, First, Data(string_parts::get_range)),
+    ("setrange", 4, First, Data(string_parts::set_range)),
+
+    ("del", -2, All, Data(keys::delete)),
+    ("unlink", -2, All, Data(keys::delete)),
+    ("exists", -2, All, Data(keys::count_existing)),
+    ("touch", -2, All, Data(keys::count_existing)),
+    ("type", 2, First, Data(|p, a| keys::type_of(p, &a[0]))),
+    ("rename", 3, Two, Data(|p, a| keys::rename(p, a, true))),
+    ("renamenx", 3, Two, Data(|p, a| keys::rename(p, a, false))),
+    ("dump", 2, First, Data(|p, a| keys::dump(p, &a[0]))),
+    ("restore", -4, First, Data(keys::restore)),
+    ("pexpire", -3, First, Data(|p, a| expiries::expire(p, a, TimeUnit::Millis, "pexpire"))),
+    ("expireat", -3, First, Data(|p, a| expiries::expire(p, a, TimeUnit::UnixSeconds, "expireat"))),
+    ("pexpireat", -3, First, Data(|p, a| expiries::expire(p, a, TimeUnit::UnixMillis, "pexpireat"))),
+    ("ttl", 2, First, Data(|p, a| expiries::tell::<1_000, false>(p, &a[0]))),
+    ("pttl", 2, First, Data(|p, a| expiries::tell::<1, false>(p, &a[0]))),
+    ("expiretime", 2, First, Data(|p, a| expiries::tell::<1_000, true>(p, &a[0]))),
+    ("pexpiretime", 2, First, Data(|p, a| expiries::tell::<1, true>(p, &a[0]))),
+    ("persist", 2, First, Data(|p, a| expiries::persist(p, &a[0]))),
+
+    ("hset", -4, First, Data(|p, a| fields::set(p, "hset", SetFields, a, count_changed))),
+    ("hmset", -4, First, Data(|p, a| fields::set(p, "hmset", SetFields, a, |_| RespReply::OK))),
+    ("hsetnx", 4, First, Data(|p, a| fields::set(p, "hsetnx", AddFields, a, count_changed))),
+    ("hdel", -3, First, Data(|p, a| fields::change_names(p, Hash, RemoveFields, a))),
+    ("hincrby", 4, First, Data(fields::add)),
+    ("hincrbyfloat", 4, First, Data(fields::add_float)),
+    ("hget", 3, First, Data(|p, a| fields::get_one(p, Hash, a, fields::VALUE))),
+    ("hmget", -3, First, Data(|p, a| fields::get_many(p, Hash, a, fields::VALUE))),
+    ("hexists", 3, First, Data(|p, a| fields::get_one(p, Hash, a, fields::EXISTS))),
+    ("hstrlen", 3, First, Data(|p, a| fields::get_one(p, Hash, a, fields::LENGTH))),
+    ("hgetall", 2, First, Data(|p, a| fields::get_all(p, &a[0]))),
+    ("hkeys", 2, First, Data(|p, a| fields::list_names(p, Hash, &a[0]))),
+    ("hvals", 2, First, Data(|p, a| fields::list_values(p, &a[0]))),
+    ("hlen", 2, First, Data(|p, a| p.inspect(&a[0], |value| fields::count(value, Hash)))),
+    ("hscan", -3, First, Data(|p, a| fields::scan(p, Hash, a))),
+    ("sadd", -3, First, Data(|p, a| fields::change_names(p, Set, AddFields, a))),
+    ("srem", -3, First, Data(|p, a| fields::change_names(p, Set, RemoveFields, a))),
+    ("sismember", 3, First, Data(|p, a| fields::get_one(p, Set, a, fields::EXISTS))),
+    ("smismember", -3, First, Data(|p, a| fields::get_many(p, Set, a, fields::EXISTS))),
+    ("smembers", 2, First, Data(|p, a| fields::list_names(p, Set, &a[0]))),
+    ("scard", 2, First, Data(|p, a| p.inspect(&a[0], |value| fields::count(value, Set)))),
+    ("sscan", -3, First, Data(|p, a| fields::scan(p, Set, a))),
+
+    ("evalsha", -3, NoKey, Queued(|s, a| scripts::evaluate_known(s, a, plan_for_script))),
+    ("eval", -3, NoKey, Queued(|s, a| scripts::evaluate(s, a, plan_for_script))),
+    ("script", -2, NoKey, Connection(scripts::manage)),
+    ("multi", 1, NoKey, Transaction(|s, _| transactions::begin(s))),
+    ("exec", 1, NoKey, Transaction(|s, _| execute_transaction(s))),
+    ("discard", 1, NoKey, Transaction(|s, _| transactions::discard(s))),
+    ("watch", -2, All, Transaction(transactions::watch)),
+    ("unwatch", 1, NoKey, Queued(|s, _| transactions::unwatch(s))),
+
+    ("publish", 3, NoKey, Data(|p, a| subscriptions::publish(p, &a[0], &a[1]))),
+    ("subscribe", -2, NoKey, Listening(|s, a| subscribe(s, "subscribe", Channel, a))),
+    ("psubscribe", -2, NoKey, Listening(|s, a| subscribe(s, "psubscribe", Pattern, a))),
+    ("unsubscribe", -1, NoKey, Listening(|s, a| unsubscribe(s, "unsubscribe", Channel, a))),
+    ("punsubscribe", -1, NoKey, Listening(|s, a| unsubscribe(s, "punsubscribe", Pattern, a))),
+
+    ("scan", -2, NoKey, Data(|p, a| scan::scan(p, &a[0], &a[1..]))),
+    ("keys", 2, NoKey, Data(|p, a| scan::list_all(p, &a[0]))),
+    ("dbsize", 1, NoKey, Data(|p, _| scan::count_keys(p))),
+    ("flushdb", -1, NoKey, Data(|p, a| keys::flush(p, false, a))),
+    ("flushall", -1, NoKey, Data(|p, a| keys::flush(p, true, a))),
+
+    ("ping", -1, NoKey, Queued(RespSession::ping)),
+    ("echo", 2, NoKey, Data(|p, a| p.reply(RespReply::text(a[0].clone())))),
+    ("hello", -1, NoKey, Connection(RespSession::hello)),
+    ("auth", -2, NoKey, Connection(RespSession::auth)),
+    ("select", 2, NoKey, Connection(|s, a| s.select(&a[0]))),
+    ("client", -2, NoKey, Connection(|s, a| s.pipeline.plan.reply(s.client.answer(&a[0], &a[1..])?))),
+    ("info", -1, NoKey, Data(info::describe_server)),
+    ("time", 1, NoKey, Data(|p, _| info::tell_time(p))),
+    ("config", -2, NoKey, Data(config::configure)),
+    ("command", -1, NoKey, Data(describe_commands)),
+    ("reset", 1, NoKey, Transaction(|s, _| s.reset())),
+    ("quit", -1, NoKey, Transaction(|s, _| s.quit())),
 ];
 
 fn find(name: &[u8]) -> Option<&'static RespCommand> {
     COMMANDS.iter().find(|command| name.eq_ignore_ascii_case(command.0.as_bytes()))
 }
 
+fn has_right_count((_, arity, ..): &RespCommand, words: &[Bytes]) -> bool {
+    if *arity > 0 { words.len() as i64 == *arity } else { words.len() as i64 >= -arity }
+}
+
 /// Adds the steps of a command to the session's pipeline: all of them, or only an error.
 pub(super) fn plan(session: &mut RespSession, command: &ParsedCommand<'_>) {
-    let earlier_steps = session.pipeline.steps.len();
-    let planned = match command {
-        ParsedCommand::Words([name, arguments @ ..]) => plan_words(session, name, arguments),
+    let checked = match command {
+        ParsedCommand::Words(words @ [_, ..]) => check(session, words).map(|it| (it, *words)),
         _ => Err(RespError::new(format!(
             "ERR the command is too large: the limits are {VALUE_BYTES_MAX} bytes for a value, \
              {RESP_COMMAND_BYTES_MAX} bytes in all, and {RESP_ARGUMENTS_MAX} arguments"
         ))),
     };
-    if let Err(error) = planned {
-        session.pipeline.steps.truncate(earlier_steps);
+    let planned = match (checked, &mut session.transaction) {
+        (Ok((handler @ Transaction(_), words)), _) | (Ok((handler, words)), None) => {
+            return plan_checked(session, handler, words);
+        }
+        (Ok((_, words)), Some(queued)) => queued.push(words),
+        (Err(error), _) => Err(error),
+    };
+    if let Err(error) = planned.and_then(|()| session.plan().reply(RespReply::status("QUEUED"))) {
+        session.transaction.iter_mut().for_each(|queued| queued.has_error = true);
         session.refuse(error);
     }
 }
 
-fn plan_words(session: &mut RespSession, name: &[u8], arguments: &[Bytes]) -> RespResult<()> {
-    let command = find(name).filter(|it| !session.is_in_transaction || it.0 == "quit");
-    let Some((name, arity, _, plan)) = command else { return refuse(session, name) };
-    let words = arguments.len() as i64 + 1;
-    if words < arity.abs() || (*arity > 0 && words > *arity) {
+fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<CommandHandler> {
+    let Some(command @ &(name, _, _, handler)) = find(&words[0]) else {
+        return Err(refuse_unknown(session, &words[0]));
+    };
+    if !has_right_count(command, words) {
         return Err(RespError::argument_count(name));
     }
-    if !session.is_logged_in() && !matches!(*name, "auth" | "hello" | "quit") {
+    if !session.is_logged_in() && !matches!(name, "auth" | "hello" | "quit" | "reset") {
         return Err(RespSession::no_login());
     }
-    plan(session, arguments)
+    let is_refused = match handler {
+        Listening(_) => session.transaction.is_some(),
+        Connection(_) => session.transaction.is_some() && session.is_watching(),
+        _ => false,
+    };
+    if is_refused {
+        return Err(RespError::new("ERR Command not allowed inside a transaction"));
+    }
+    if session.is_only_listening()
+        && !matches!((name, handler), ("ping" | "quit" | "reset", _) | (_, Listening(_)))
+    {
+        return Err(RespError::new(format!(
+            "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
+             RESET are allowed in this context"
+        )));
+    }
+    Ok(handler)
 }
 
-/// Clients send a whole transaction without waiting. If only `MULTI` were refused, the commands
-/// after it would take effect.
-fn refuse(session: &mut RespSession, name: &[u8]) -> RespResult<()> {
-    let name = quote(name);
-    let error = match (&name.to_ascii_lowercase()[..], session.is_in_transaction) {
-        // Any web page can make a browser post to this port, with commands in the body.
-        ("post" | "host:", _) => {
-            session.is_closing = true;
-            "ERR this port speaks the Redis protocol, not HTTP".to_owned()
-        }
-        ("multi", false) | ("discard", true) => {
-            session.is_in_transaction = !session.is_in_transaction;
-            return session.reply(RespReply::OK);
-        }
-        ("exec", true) => {
-            session.is_in_transaction = false;
-            "EXECABORT Switchboard has no transactions: nothing was executed".to_owned()
-        }
-        (_, true) => {
-            "ERR Switchboard has no transactions: send the commands without MULTI".to_owned()
-        }
-        (_, false) => {
-            format!("ERR unknown command '{name}': Switchboard has only those in COMMAND LIST")
+fn plan_checked(session: &mut RespSession, handler: CommandHandler, words: &[Bytes]) {
+    let earlier_steps = session.plan().steps.len();
+    let planned = match handler {
+        Data(plan) => plan(session.plan(), &words[1..]),
+        Queued(plan) | Connection(plan) | Listening(plan) | Transaction(plan) => {
+            plan(session, &words[1..])
         }
     };
-    Err(RespError::new(error))
-}
-
-fn ping(session: &mut RespSession, arguments: &[Bytes]) -> RespResult<()> {
-    match arguments {
-        [] => session.reply(RespReply::Status("PONG")),
-        [text] => session.reply(RespReply::text(text.clone())),
-        _ => Err(RespError::argument_count("ping")),
+    if let Err(error) = planned {
+        session.plan().steps.truncate(earlier_steps);
+        session.refuse(error);
     }
 }
 
-fn quit(session: &mut RespSession, _: &[Bytes]) -> RespResult<()> {
-    session.is_closing = true;
-    session.reply(RespReply::OK)
+fn execute_transaction(session: &mut RespSession) -> RespResult<()> {
+    transactions::execute(session, |session, words| {
+        find(&words[0]).into_iter().for_each(|command| plan_checked(session, command.3, words));
+    })
 }
 
-fn describe_commands(session: &mut RespSession, mut arguments: &[Bytes]) -> RespResult<()> {
+/// Adds the steps of a command of `redis.call`.
+fn plan_for_script(plan: &mut CommandPlan, words: &[Bytes]) -> RespResult<()> {
+    match words.first().and_then(|name| find(name)) {
+        None => Err(RespError::new("ERR Unknown Redis command called from script")),
+        Some(command) if !has_right_count(command, words) => {
+            Err(RespError::new("ERR Wrong number of args calling Redis command from script"))
+        }
+        Some((.., Data(handler))) => handler(plan, &words[1..]),
+        Some(("ping", ..)) => plan.reply(RespReply::status("PONG")),
+        Some(_) => Err(NOT_IN_SCRIPT),
+    }
+}
+
+fn refuse_unknown(session: &mut RespSession, name: &[u8]) -> RespError {
+    let name = quote(name);
+    // Any web page can make a browser post to this port, with commands in the body.
+    if matches!(&name.to_ascii_lowercase()[..], "post" | "host:") {
+        session.is_closing = true;
+        return RespError::new("ERR this port speaks the Redis protocol, not HTTP");
+    }
+    RespError::new(format!(
+        "ERR unknown command '{name}': Switchboard has only those in COMMAND LIST"
+    ))
+}
+
+fn describe_commands(plan: &mut CommandPlan, mut arguments: &[Bytes]) -> RespResult<()> {
     let subcommand = arguments.split_off_first().map(|it| quote(it).to_ascii_lowercase());
-    session.reply(match (subcommand.as_deref().unwrap_or("info"), arguments) {
+    plan.reply(match (subcommand.as_deref().unwrap_or("info"), arguments) {
         ("info", []) => RespReply::Array(COMMANDS.iter().map(describe).collect()),
         ("info", names) => {
             let find = |name: &Bytes| find(name).map_or(RespReply::NULL, describe);
@@ -152,18 +280,22 @@ fn describe_commands(session: &mut RespSession, mut arguments: &[Bytes]) -> Resp
         ("count", []) => RespReply::Integer(COMMANDS.len() as i64),
         ("list", []) => RespReply::Array(COMMANDS.iter().map(|it| RespReply::text(it.0)).collect()),
         // After this error for DOCS, `redis-cli` uses its own help.
-        (name, _) => {
-            let known = "Try COUNT, INFO or LIST.";
-            return Err(RespError::new(format!("ERR unknown subcommand '{name}'. {known}")));
-        }
+        (name, _) => return Err(unknown_subcommand(name, "COUNT, INFO or LIST")),
     })
 }
 
 /// Name, arity, flags, first key, last key, step between keys, and four lists that are empty here.
 fn describe((name, arity, keys, _): &RespCommand) -> RespReply {
-    let (empty, last_key) = (|| RespReply::Array(Vec::new()), *keys as i64);
+    let places = match keys {
+        NoKey => [0, 0, 0],
+        First => [1, 1, 1],
+        Two => [1, 2, 1],
+        All => [1, -1, 1],
+        Pairs => [1, -1, 2],
+    };
+    let empty = || RespReply::Array(Vec::new());
     let mut fields = vec![RespReply::text(*name), RespReply::Integer(*arity), empty()];
-    fields.extend([last_key.abs(), last_key, last_key.abs()].map(RespReply::Integer));
+    fields.extend(places.map(RespReply::Integer));
     fields.resize_with(10, empty);
     RespReply::Array(fields)
 }

@@ -6,10 +6,12 @@ use switchboard_api::v1::{
     value_write::{Condition, Expiry, Operation},
 };
 
+use switchboard_redis::{RespError, RespReply};
+
 use super::{
-    replies::{RespError, RespReply, parse_number, quote},
-    session::RespSession,
-    step::{RespResult, RespStep, count_applied},
+    plan::CommandPlan,
+    replies::{parse_number, quote},
+    results::{RespResult, count_applied},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,22 +26,22 @@ impl TimeUnit {
     /// Reads the expiry that comes with a value. It must be positive.
     pub(super) fn parse_positive(
         self,
-        session: &RespSession,
+        plan: &CommandPlan,
         time: &[u8],
         command: &str,
     ) -> RespResult<Expiry> {
         let time = Some(parse_number(time)?).filter(|time| *time > 0);
-        time.and_then(|time| self.to_expiry(session, time)).ok_or_else(|| invalid_time(command))
+        time.and_then(|time| self.to_expiry(plan, time)).ok_or_else(|| invalid_time(command))
     }
 
     /// `None` if the time does not fit 64 bits as Unix milliseconds.
-    fn to_expiry(self, session: &RespSession, time: i64) -> Option<Expiry> {
+    fn to_expiry(self, plan: &CommandPlan, time: i64) -> Option<Expiry> {
         let is_seconds = matches!(self, Self::Seconds | Self::UnixSeconds);
         let ms = time.checked_mul(if is_seconds { 1_000 } else { 1 })?;
         if ms <= 0 || matches!(self, Self::UnixSeconds | Self::UnixMillis) {
             return Some(Expiry::ExpiresAtMs(ms.max(1).unsigned_abs()));
         }
-        ms.checked_add_unsigned(session.store.replicas.clock().unix_ms())?;
+        ms.checked_add_unsigned(plan.server.store.replicas.clock().unix_ms())?;
         Some(Expiry::TtlMs(ms.unsigned_abs()))
     }
 }
@@ -49,31 +51,30 @@ fn invalid_time(command: &str) -> RespError {
 }
 
 pub(super) fn expire(
-    session: &mut RespSession,
+    plan: &mut CommandPlan,
     arguments: &[Bytes],
     unit: TimeUnit,
     command: &str,
 ) -> RespResult<()> {
     let [key, time, options @ ..] = arguments else { return Err(RespError::SYNTAX) };
     let condition = parse_condition(options)?;
-    let expiry =
-        unit.to_expiry(session, parse_number(time)?).ok_or_else(|| invalid_time(command))?;
-    touch(session, key, Some(expiry), condition)
+    let expiry = unit.to_expiry(plan, parse_number(time)?).ok_or_else(|| invalid_time(command))?;
+    touch(plan, key, Some(expiry), condition)
 }
 
-pub(super) fn persist(session: &mut RespSession, key: &Bytes) -> RespResult<()> {
-    touch(session, key, None, Condition::Expires)
+pub(super) fn persist(plan: &mut CommandPlan, key: &Bytes) -> RespResult<()> {
+    touch(plan, key, None, Condition::Expires)
 }
 
 fn touch(
-    session: &mut RespSession,
+    plan: &mut CommandPlan,
     key: &Bytes,
     expiry: Option<Expiry>,
     condition: Condition,
 ) -> RespResult<()> {
-    let touch = ValueWrite::new(Operation::Touch, session.key(key)?);
+    let touch = ValueWrite::new(Operation::Touch, plan.key(key)?);
     let touch = ValueWrite { expiry, condition: condition.into(), ..touch };
-    session.push(RespStep::Write(touch, count_applied))
+    plan.write(touch, count_applied)
 }
 
 fn parse_condition(options: &[Bytes]) -> RespResult<Condition> {
@@ -96,13 +97,20 @@ fn parse_condition(options: &[Bytes]) -> RespResult<Condition> {
     }
 }
 
-/// Replies with the time in units of `MS`, rounded; -1 without an expiry; -2 without a value.
-pub(super) fn time_left<const MS: u64>(session: &mut RespSession, key: &Bytes) -> RespResult<()> {
-    session.push(RespStep::Inspect(session.key(key)?, |value| {
-        RespReply::Integer(match value {
+/// Replies with the time that is left, or with the date, in units of `MS` and rounded; -1 without an
+/// expiry; -2 without a value.
+pub(super) fn tell<const MS: u64, const IS_DATE: bool>(
+    plan: &mut CommandPlan,
+    key: &Bytes,
+) -> RespResult<()> {
+    plan.inspect(key, |value| {
+        Ok(RespReply::Integer(match value {
             None => -2,
             Some(value) if value.expires_at_ms == 0 => -1,
-            Some(value) => ((value.ttl_ms + MS / 2) / MS).cast_signed(),
-        })
-    }))
+            Some(value) => {
+                let ms = if IS_DATE { value.expires_at_ms } else { value.ttl_ms };
+                ((ms + MS / 2) / MS).cast_signed()
+            }
+        }))
+    })
 }

@@ -1,4 +1,4 @@
-//! The patterns of `SCAN`, on bytes: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a literal byte.
+//! The patterns of keys and channels, on bytes: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a literal byte.
 
 pub(super) fn literal_prefix_len(pattern: &[u8]) -> usize {
     pattern.iter().take_while(|byte| !b"*?[\\".contains(byte)).count()

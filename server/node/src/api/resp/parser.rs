@@ -2,11 +2,11 @@
 //! Input may arrive in any pieces, and no declared length causes an allocation.
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use switchboard_api::limits::VALUE_BYTES_MAX;
 use switchboard_engine::parse_integer;
 
 use crate::limits::{
     RESP_ARGUMENTS_MAX, RESP_COMMAND_BYTES_MAX, RESP_LINE_BYTES_MAX, RESP_SKIPPED_BYTES_MAX,
+    RESP_WORD_BYTES_MAX,
 };
 
 /// A marker, a number of 64 bits, and the end of the line.
@@ -105,7 +105,8 @@ impl RespParser {
         if self.bytes + total > RESP_SKIPPED_BYTES_MAX {
             return Err(invalid);
         }
-        self.is_too_large |= len > VALUE_BYTES_MAX || self.bytes + total > RESP_COMMAND_BYTES_MAX;
+        self.is_too_large |=
+            len > RESP_WORD_BYTES_MAX || self.bytes + total > RESP_COMMAND_BYTES_MAX;
         match input.get(total - 2..total) {
             _ if self.is_too_large => self.to_skip = total,
             None => return Ok(false),

@@ -1,147 +1,216 @@
 //! Executes the steps of one connection in their order.
 //!
-//! Only a shard keeps the order within a batch. So a batch has steps of one shard, or the steps of one
+//! Only a shard keeps the order within a batch. So a batch has steps of one shard, or steps of one
 //! command with several keys.
 
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
 use switchboard_api::{
     limits::ITEMS_PER_BATCH_MAX,
-    v1::{GetValuesRequest, ItemStatus},
+    v1::{GetValuesRequest, ItemStatus, StoredValue},
 };
+use switchboard_engine::ValueKind;
+use switchboard_redis::{RespError, RespReply};
 
 use super::{
-    replies::{ReplyBuffer, RespError, RespReply},
-    step::{RespResult, RespStep, check_write},
+    plan::{AtomicSteps, CommandPlan, KeyList, RespStep},
+    replies::ReplyBuffer,
+    results::{RespResult, check_write, from_status, reply_with_string},
+    server::RespServer,
 };
 use crate::{
     data::values::{Values, read::LocalReader},
     errors,
-    limits::{VALUE_HOLD_MAX, VALUE_RESPONSE_BYTES},
+    limits::{VALUE_BATCH_BYTES_MAX, VALUE_HOLD_MAX, VALUE_RESPONSE_BYTES},
 };
 
-#[derive(Default)]
 pub(super) struct RespPipeline {
-    pub(super) steps: VecDeque<RespStep>,
+    pub(super) plan: CommandPlan,
     pub(super) replies: ReplyBuffer,
-    /// For an open [`RespStep::Sum`]: the steps that remain, and the sum or the first error.
-    sum: Option<(usize, RespResult<i64>)>,
-    /// The number of steps behind the latest command with several keys.
-    steps_behind_command: Option<usize>,
+    sum: Option<OpenSum>,
+    /// This many of the next steps belong to one command.
+    steps_of_command: usize,
+    /// The reads that have found no value, and those that have, since they were last reported.
+    reads: [usize; 2],
+}
+
+/// A [`RespStep::Sum`] that waits for further steps.
+struct OpenSum {
+    steps_left: usize,
+    /// The sum, or the first error.
+    so_far: RespResult<i64>,
+    reply: fn(i64) -> RespReply,
 }
 
 impl RespPipeline {
+    pub(super) fn new(plan: CommandPlan) -> Self {
+        Self {
+            plan,
+            replies: ReplyBuffer::default(),
+            sum: None,
+            steps_of_command: 0,
+            reads: [0; 2],
+        }
+    }
+
     /// Executes steps until none is left, or until they have added about one response of replies.
-    pub(super) async fn run(&mut self, values: &Arc<Values>) {
-        let bytes_max = self.replies.bytes.len() + VALUE_RESPONSE_BYTES;
+    pub(super) async fn run(&mut self, server: &Arc<RespServer>) {
+        let (values, bytes_max) = (&server.store.values, self.replies.len() + VALUE_RESPONSE_BYTES);
         // A write may go to a new leader, so the reader does not outlive an `await`.
         let mut reader = None;
-        while self.replies.bytes.len() < bytes_max
-            && let Some(step) = self.steps.pop_front()
+        while self.replies.len() < bytes_max
+            && let Some(step) = self.plan.steps.pop_front()
         {
-            if let RespStep::Get(name) = &step {
-                let reader = reader.get_or_insert_with(|| LocalReader::new(values));
-                if let Some(value) = reader.get(&name.namespace, &name.key) {
-                    self.replies.put_bulk(value.as_deref());
-                    continue;
-                }
+            if let RespStep::Get(name, _) = &step
+                && let Some(value) = reader
+                    .get_or_insert_with(|| LocalReader::new(values))
+                    .get(&name.namespace, &name.key)
+                && value.as_ref().is_none_or(|it| it.info().kind() == ValueKind::String)
+            {
+                self.reads[usize::from(value.is_some())] += 1;
+                self.steps_of_command = self.steps_of_command.saturating_sub(1);
+                self.replies.put_bulk(value.as_deref());
+                continue;
             }
             reader = None;
             let started = Instant::now();
-            if let RespStep::Sum(keys) | RespStep::Reply(RespReply::ArrayHead(keys)) = step {
-                self.steps_behind_command = self.steps.len().checked_sub(keys);
-            }
             match step {
                 RespStep::Reply(RespReply::Error(error)) => self.reply(Err(error)),
                 RespStep::Reply(reply) => self.reply(Ok(reply)),
-                RespStep::Sum(count) => self.sum = Some((count, Ok(0))),
-                RespStep::Protocol(is_resp3) => self.replies.is_resp3 = is_resp3,
-                RespStep::Run(command) => self.reply(command.await),
-                RespStep::Get(_) | RespStep::Inspect(..) => {
-                    self.steps.push_front(step);
+                RespStep::Get(..) | RespStep::Inspect(..) => {
+                    self.plan.steps.push_front(step);
                     self.read_batch(values).await;
                 }
                 RespStep::Write(..) => {
-                    self.steps.push_front(step);
+                    self.plan.steps.push_front(step);
                     self.write_batch(values).await;
                 }
+                // The box keeps the future of each connection small.
+                step => Box::pin(self.run_rare_step(step, server)).await,
             }
             if started.elapsed() >= VALUE_HOLD_MAX {
-                self.refuse_waiting_steps();
+                // They have waited as long as the step before them. A hold for each would take minutes.
+                let error = from_status(errors::no_leader_of_value());
+                self.plan.steps.iter_mut().for_each(|step| step.refuse(&error));
             }
         }
-        self.steps_behind_command.take_if(|_| self.steps.is_empty());
+        let [misses, hits] = std::mem::take(&mut self.reads);
+        server.totals.misses.add(misses);
+        server.totals.hits.add(hits);
     }
 
-    /// The number of steps in the next batch. `key_of` returns `None` for a step of another kind.
-    fn count_batch(&self, values: &Values, key_of: fn(&RespStep) -> Option<&[u8]>) -> usize {
-        let keys = self.steps.iter().take(ITEMS_PER_BATCH_MAX).map_while(key_of);
-        match self.steps_behind_command.map(|behind| self.steps.len().saturating_sub(behind)) {
-            Some(in_command @ 1..) => keys.take(in_command).count(),
-            _ => values.count_in_first_shard(keys).0,
-        }
-    }
-
-    /// They have waited as long as the step before them. A hold for each would add up to minutes.
-    fn refuse_waiting_steps(&mut self) {
-        let error = RespError::from(errors::no_leader_of_value());
-        for step in &mut self.steps {
-            if !matches!(step, RespStep::Reply(_) | RespStep::Sum(_) | RespStep::Protocol(_)) {
-                *step = RespStep::Reply(RespReply::Error(error.clone()));
+    async fn run_rare_step(&mut self, step: RespStep, server: &Arc<RespServer>) {
+        match step {
+            RespStep::ArrayHead(len) => self.replies.put_array_head(len),
+            RespStep::Sum(steps_left, reply) => {
+                self.sum = Some(OpenSum { steps_left, so_far: Ok(0), reply });
             }
+            RespStep::Protocol(is_resp3) => self.replies.is_resp3 = is_resp3,
+            RespStep::Run(command) | RespStep::RunOnKeys(command) => self.reply(command.await),
+            RespStep::Publish(channel, message) => {
+                self.reply(Ok(RespReply::Integer(server.publish(channel, message).await as i64)));
+            }
+            RespStep::Read(request, reply) => {
+                let value = server.store.values.get_one(request).await.map_err(from_status);
+                let reply = value.and_then(|value| reply(self.count_read(value)));
+                self.reply(reply);
+            }
+            RespStep::EachKey(keys) => self.take_keys(keys).await,
+            RespStep::Atomic(steps) => self.put_first(steps.run(server).await),
+            step => self.put_first(AtomicSteps::of_one(step).run(server).await),
         }
+    }
+
+    async fn take_keys(&mut self, mut keys: KeyList) {
+        let steps = keys.take_steps();
+        self.steps_of_command = steps.len();
+        if keys.words.len() > 0 {
+            self.plan.steps.push_front(RespStep::EachKey(keys));
+            tokio::task::yield_now().await;
+        }
+        self.put_first(steps);
+    }
+
+    fn put_first(&mut self, steps: Vec<RespStep>) {
+        steps.into_iter().rev().for_each(|step| self.plan.steps.push_front(step));
+    }
+
+    /// The number of steps in the next batch. `key_of` returns `None` for a step that does not belong
+    /// to it.
+    fn count_batch(
+        &self,
+        values: &Values,
+        key_of: impl FnMut(&RespStep) -> Option<&[u8]>,
+    ) -> usize {
+        let keys = self.plan.steps.iter().take(ITEMS_PER_BATCH_MAX).map_while(key_of);
+        match self.steps_of_command {
+            0 => values.count_in_first_shard(keys).0,
+            in_command => keys.take(in_command).count(),
+        }
+    }
+
+    fn count_read(&mut self, value: Option<StoredValue>) -> Option<StoredValue> {
+        self.reads[usize::from(value.is_some())] += 1;
+        value
     }
 
     fn reply(&mut self, mut reply: RespResult) {
-        if let Some((steps, sum)) = self.sum.take() {
-            let sum =
-                sum.and_then(|sum| Ok(sum + i64::from(matches!(reply?, RespReply::Integer(1)))));
-            if steps > 1 {
-                self.sum = Some((steps - 1, sum));
+        self.steps_of_command = self.steps_of_command.saturating_sub(1);
+        if let Some(mut sum) = self.sum.take() {
+            let add = |so_far| Ok(so_far + i64::from(matches!(reply?, RespReply::Integer(1))));
+            (sum.so_far, sum.steps_left) = (sum.so_far.and_then(add), sum.steps_left - 1);
+            if sum.steps_left > 0 {
+                self.sum = Some(sum);
                 return;
             }
-            reply = sum.map(RespReply::Integer);
+            reply = sum.so_far.map(sum.reply);
         }
         self.replies.put(&reply.unwrap_or_else(RespReply::Error));
     }
 
     async fn read_batch(&mut self, values: &Values) {
-        let mut request = GetValuesRequest { keys: Vec::new(), without_data: true };
+        let mut request = GetValuesRequest { without_data: true, ..Default::default() };
         let count = self.count_batch(values, |step| match step {
-            RespStep::Get(name) | RespStep::Inspect(name, _) => Some(name.routing_key()),
+            RespStep::Get(name, _) | RespStep::Inspect(name, _) => Some(name.routing_key()),
             _ => None,
         });
-        for step in self.steps.iter().take(count) {
-            let (RespStep::Get(key) | RespStep::Inspect(key, _)) = step else { break };
-            request.keys.push(key.clone());
+        for step in self.plan.steps.iter().take(count) {
+            request.keys.extend(step.key().cloned());
             request.without_data &= matches!(step, RespStep::Inspect(..));
         }
         let results = match values.get_values(request).await {
             Ok(results) => results,
             Err(status) => {
-                self.steps.drain(..count);
-                return self.fail(count, &status.into());
+                self.plan.steps.drain(..count);
+                return self.fail(count, &from_status(status));
             }
         };
         // The steps that found the response full are the next batch.
         for result in results.into_iter().take_while(|it| it.status() != ItemStatus::TooLarge) {
-            let reply = match (result.status(), self.steps.pop_front()) {
-                (ItemStatus::Ok, Some(RespStep::Inspect(_, reply))) => Ok(reply(result.value)),
-                (ItemStatus::Ok, _) => Ok(RespReply::Bulk(result.value.map(|it| it.data))),
-                _ => Err(errors::no_leader_of_value().into()),
+            let reply = match (result.status(), self.plan.steps.pop_front()) {
+                (ItemStatus::Ok, Some(RespStep::Inspect(_, reply))) => {
+                    reply(self.count_read(result.value))
+                }
+                (ItemStatus::Ok, Some(RespStep::Get(_, if_other))) => {
+                    reply_with_string(self.count_read(result.value), if_other)
+                }
+                _ => Err(from_status(errors::no_leader_of_value())),
             };
             self.reply(reply);
         }
     }
 
-    /// The connection parses a bounded amount of input at a time, so the batch fits into a request.
     async fn write_batch(&mut self, values: &Arc<Values>) {
+        let mut bytes = 0;
         let count = self.count_batch(values, |step| match step {
-            RespStep::Write(write, _) => Some(write.routing_key()),
+            RespStep::Write(write, _) if bytes < VALUE_BATCH_BYTES_MAX => {
+                bytes += write.data.len() + write.routing_key().len();
+                Some(write.routing_key())
+            }
             _ => None,
         });
         let (mut writes, mut replies) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        for step in self.steps.drain(..count) {
+        for step in self.plan.steps.drain(..count) {
             if let RespStep::Write(write, reply) = step {
                 writes.push(write);
                 replies.push(reply);
@@ -153,7 +222,7 @@ impl RespPipeline {
                     self.reply(check_write(result).map(reply));
                 }
             }
-            Err(status) => self.fail(replies.len(), &status.into()),
+            Err(status) => self.fail(replies.len(), &from_status(status)),
         }
     }
 

@@ -2,34 +2,11 @@
 
 use std::{borrow::Cow, fmt::Write as _};
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{BufMut as _, BytesMut};
 use switchboard_engine::parse_integer;
-use tonic::{Code, Status};
+use switchboard_redis::{RespError, RespReply};
 
-/// The text of an error reply. Clients look at its first word.
-#[derive(Clone, Debug)]
-pub(super) struct RespError(Cow<'static, str>);
-
-impl RespError {
-    pub(super) const SYNTAX: Self = Self(Cow::Borrowed("ERR syntax error"));
-    pub(super) const NOT_AN_INTEGER: Self =
-        Self(Cow::Borrowed("ERR value is not an integer or out of range"));
-
-    pub(super) fn new(text: impl Into<Cow<'static, str>>) -> Self {
-        Self(text.into())
-    }
-
-    pub(super) fn argument_count(command: &str) -> Self {
-        Self::new(format!("ERR wrong number of arguments for '{command}' command"))
-    }
-}
-
-impl From<Status> for RespError {
-    fn from(status: Status) -> Self {
-        let kind = if status.code() == Code::Unavailable { "TRYAGAIN" } else { "ERR" };
-        Self::new(format!("{kind} {}", status.message()))
-    }
-}
+use crate::limits::RESP_COMMAND_BYTES_MAX;
 
 pub(super) fn parse_number(argument: &[u8]) -> Result<i64, RespError> {
     parse_integer(argument).ok_or(RespError::NOT_AN_INTEGER)
@@ -40,27 +17,14 @@ pub(super) fn quote(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(word.get(..128).unwrap_or(word))
 }
 
-#[derive(Debug)]
-pub(super) enum RespReply {
-    Status(&'static str),
-    Error(RespError),
-    Integer(i64),
-    Bulk(Option<Bytes>),
-    /// Text for people.
-    Verbatim(String),
-    Array(Vec<Self>),
-    /// An array whose items follow as replies of their own.
-    ArrayHead(usize),
-    Map(Vec<(&'static str, Self)>),
+pub(super) fn unknown_subcommand(name: &str, known: &str) -> RespError {
+    RespError::new(format!("ERR unknown subcommand '{name}'. Try {known}."))
 }
 
-impl RespReply {
-    pub(super) const OK: Self = Self::Status("OK");
-    pub(super) const NULL: Self = Self::Bulk(None);
-
-    pub(super) fn text(text: impl Into<Bytes>) -> Self {
-        Self::Bulk(Some(text.into()))
-    }
+pub(super) fn name_fields(
+    fields: impl IntoIterator<Item = (&'static str, RespReply)>,
+) -> RespReply {
+    RespReply::Map(fields.into_iter().map(|(name, value)| (RespReply::text(name), value)).collect())
 }
 
 /// The replies that wait for the socket.
@@ -71,31 +35,51 @@ pub(super) struct ReplyBuffer {
 }
 
 impl ReplyBuffer {
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
     pub(super) fn put(&mut self, reply: &RespReply) {
         match reply {
-            RespReply::Status(text) => self.put_line(b'+', text),
-            // A line break from a client's word would begin another reply.
-            RespReply::Error(error) => self.put_line(b'-', &error.0.replace(char::is_control, " ")),
+            RespReply::Status(text) => self.put_text(b'+', text),
+            RespReply::Error(error) => self.put_text(b'-', error.text()),
             RespReply::Integer(number) => self.put_number(b':', *number),
+            // A short command can name one long field a million times.
+            RespReply::Bulk(_) if self.len() > 2 * RESP_COMMAND_BYTES_MAX => {
+                self.put_line(b'-', "ERR the reply is too large");
+            }
             RespReply::Bulk(data) => self.put_bulk(data.as_deref()),
             RespReply::Verbatim(text) if self.is_resp3 => {
                 self.put_line(b'=', &format!("{}\r\ntxt:{text}", "txt:".len() + text.len()));
             }
             RespReply::Verbatim(text) => self.put_bulk(Some(text.as_bytes())),
-            RespReply::ArrayHead(len) => self.put_number(b'*', *len as i64),
-            RespReply::Array(items) => {
-                self.put_number(b'*', items.len() as i64);
-                items.iter().for_each(|item| self.put(item));
+            RespReply::Boolean(is) if self.is_resp3 => {
+                self.put_line(b'#', if *is { "t" } else { "f" })
             }
+            RespReply::Boolean(is) => self.put_number(b':', (*is).into()),
+            RespReply::Double(number) => match number.to_string().to_lowercase() {
+                text if self.is_resp3 => self.put_line(b',', &text),
+                text => self.put_bulk(Some(text.as_bytes())),
+            },
+            RespReply::NullArray if self.is_resp3 => self.put_bulk(None),
+            RespReply::NullArray => self.put_number(b'*', -1),
+            RespReply::Array(items) => self.put_items(b'*', items),
+            RespReply::Set(items) => self.put_items(b'~', items),
+            RespReply::Push(items) => self.put_items(b'>', items),
             RespReply::Map(pairs) => {
                 let (marker, items_per_pair) = if self.is_resp3 { (b'%', 1) } else { (b'*', 2) };
                 self.put_number(marker, items_per_pair * pairs.len() as i64);
                 for (name, value) in pairs {
-                    self.put_bulk(Some(name.as_bytes()));
+                    self.put(name);
                     self.put(value);
                 }
             }
         }
+    }
+
+    /// The items follow as replies of their own.
+    pub(super) fn put_array_head(&mut self, len: usize) {
+        self.put_number(b'*', len as i64);
     }
 
     pub(super) fn put_bulk(&mut self, data: Option<&[u8]>) {
@@ -110,10 +94,23 @@ impl ReplyBuffer {
         }
     }
 
+    fn put_items(&mut self, resp3_marker: u8, items: &[RespReply]) {
+        self.put_number(if self.is_resp3 { resp3_marker } else { b'*' }, items.len() as i64);
+        items.iter().for_each(|item| self.put(item));
+    }
+
     fn put_number(&mut self, marker: u8, number: i64) {
         self.bytes.put_u8(marker);
         // Writing to memory cannot fail.
         let _ = write!(self.bytes, "{number}\r\n");
+    }
+
+    /// A line break from a client's word or from a script would begin another reply.
+    fn put_text(&mut self, marker: u8, text: &str) {
+        match text.contains(char::is_control) {
+            true => self.put_line(marker, &text.replace(char::is_control, " ")),
+            false => self.put_line(marker, text),
+        }
     }
 
     fn put_line(&mut self, marker: u8, text: &str) {

@@ -1,96 +1,143 @@
-//! `SCAN` and `DBSIZE`.
+//! `SCAN`, `KEYS` and `DBSIZE`.
 //!
 //! A cursor counts the buckets of all shards, and a reply has whole buckets. So a cursor is a small
 //! number that every node understands, and a scan returns no key twice. After a split, the same
 //! number stands for an earlier place, so the scan repeats keys and misses none.
 
 use bytes::Bytes;
-use switchboard_api::v1::{ScanShardRequest, ValueRef};
+use switchboard_api::v1::{ScanShardRequest, StoredValue, ValueRef};
 use switchboard_engine::limits::{VALUE_BUCKETS, VALUE_PAGE_MAX};
+use switchboard_redis::{RespError, RespReply};
 
 use super::{
     glob,
-    replies::{RespError, RespReply, parse_number},
-    session::RespSession,
-    step::{RespResult, RespStep},
+    plan::{CommandPlan, RespStep},
+    replies::parse_number,
+    results::{RespResult, from_status, name_kind},
 };
-use crate::{errors, store_node::StoreNode};
+use crate::{limits::RESP_COMMAND_BYTES_MAX, store_node::StoreNode};
 
 const BUCKETS: u64 = VALUE_BUCKETS as u64;
 
-pub(super) fn scan(session: &mut RespSession, cursor: &[u8], options: &[Bytes]) -> RespResult<()> {
-    let cursor = str::from_utf8(cursor).ok().and_then(|text| text.parse().ok());
-    let cursor = cursor.ok_or(RespError::new("ERR invalid cursor"))?;
-    let (mut pattern, mut count, mut wants_strings) = (Bytes::from_static(b"*"), 10, true);
-    for option in options.chunks(2) {
-        let [name, argument] = option else { return Err(RespError::SYNTAX) };
-        match &name.to_ascii_lowercase()[..] {
-            b"match" => pattern = argument.clone(),
-            b"count" if parse_number(argument)? > 0 => count = parse_number(argument)? as usize,
-            b"type" => wants_strings = argument.eq_ignore_ascii_case(b"string"),
-            _ => return Err(RespError::SYNTAX),
-        }
-    }
-    let cursor = if wants_strings { cursor } else { u64::MAX };
-    let (store, pattern) = (session.store.clone(), session.key(&pattern)?);
-    let page = async move {
-        store
-            .replicas
-            .read_shards(|| list_keys(&store, pattern.clone(), cursor, count.min(VALUE_PAGE_MAX)))
-            .await
-    };
-    session.push(RespStep::Run(Box::pin(page)))
+/// The arguments of `SCAN`, `HSCAN` and `SSCAN`.
+#[derive(Clone)]
+pub(super) struct ScanOptions {
+    cursor: u64,
+    count: usize,
+    pub(super) pattern: Bytes,
+    /// As `TYPE` names it.
+    pub(super) kind: Option<Bytes>,
+    pub(super) omits_values: bool,
 }
 
-async fn list_keys(
-    store: &StoreNode,
-    pattern: ValueRef,
-    mut cursor: u64,
-    count: usize,
-) -> RespResult {
+impl ScanOptions {
+    pub(super) fn parse(cursor: &[u8], words: &[Bytes]) -> RespResult<Self> {
+        let cursor = str::from_utf8(cursor).ok().and_then(|text| text.parse().ok());
+        let cursor = cursor.ok_or(RespError::new("ERR invalid cursor"))?;
+        let (pattern, mut words) = (Bytes::from_static(b"*"), words.iter());
+        let mut options = Self { cursor, count: 10, pattern, kind: None, omits_values: false };
+        while let Some(name) = words.next() {
+            let mut argument = || words.next().cloned().ok_or(RespError::SYNTAX);
+            match &name.to_ascii_lowercase()[..] {
+                b"match" => options.pattern = argument()?,
+                b"count" => match parse_number(&argument()?)? {
+                    count @ 1.. => options.count = VALUE_PAGE_MAX.min(count as usize),
+                    _ => return Err(RespError::SYNTAX),
+                },
+                b"type" => options.kind = Some(argument()?),
+                b"novalues" => options.omits_values = true,
+                _ => return Err(RespError::SYNTAX),
+            }
+        }
+        Ok(options)
+    }
+}
+
+pub(super) fn scan(plan: &mut CommandPlan, cursor: &[u8], options: &[Bytes]) -> RespResult<()> {
+    let options = ScanOptions::parse(cursor, options)?;
+    if options.omits_values {
+        return Err(RespError::SYNTAX);
+    }
+    let (store, pattern) = (plan.server.store.clone(), plan.key(&options.pattern)?);
+    plan.push(RespStep::RunOnKeys(Box::pin(async move {
+        store.replicas.read_shards(|| list_page(&store, &pattern, &options)).await
+    })))
+}
+
+fn find_prefix(pattern: &ValueRef) -> ValueRef {
     let key = pattern.key.slice(..glob::literal_prefix_len(&pattern.key));
-    let prefix = ValueRef { key, ..pattern.clone() };
-    let end = u64::from(store.values.shards_of_prefix(&prefix)?.end) * BUCKETS;
-    let (mut keys, mut after) = (Vec::new(), None);
-    while cursor < end && (keys.len() < count || after.is_some()) {
+    ValueRef { key, ..pattern.clone() }
+}
+
+async fn keep_matching(pattern: &ValueRef, values: Vec<StoredValue>) -> RespResult<Vec<Bytes>> {
+    let (pattern, keys) = (pattern.key.clone(), values.into_iter().map(|value| value.key));
+    // A long pattern can take a millisecond for a long key.
+    let matching = move || keys.filter(|key| glob::matches(&pattern, key)).collect();
+    tokio::task::spawn_blocking(matching).await.map_err(|it| RespError::new(format!("ERR {it}")))
+}
+
+async fn list_page(store: &StoreNode, pattern: &ValueRef, options: &ScanOptions) -> RespResult {
+    let (prefix, mut cursor) = (find_prefix(pattern), options.cursor);
+    let end = u64::from(store.values.shards_of_prefix(&prefix).map_err(from_status)?.end) * BUCKETS;
+    let (mut values, mut after) = (Vec::new(), None);
+    while cursor < end && (values.len() < options.count || after.is_some()) {
         let (shard, bucket) = ((cursor / BUCKETS) as u32, Some((cursor % BUCKETS) as u32));
         let (prefix, limit) =
-            (Some(prefix.clone()), count.saturating_sub(keys.len()).max(1) as u32);
-        let part = store
-            .values
-            .scan_shard(ScanShardRequest {
-                shard,
-                prefix,
-                after,
-                limit,
-                bucket,
-                ..Default::default()
-            })
-            .await?;
-        keys.extend(part.values.into_iter().map(|value| value.key));
+            (Some(prefix.clone()), options.count.saturating_sub(values.len()).max(1) as u32);
+        let request =
+            ScanShardRequest { shard, prefix, after, limit, bucket, ..Default::default() };
+        let part = store.values.scan_shard(request).await.map_err(from_status)?;
+        values.extend(part.values);
         (cursor, after) =
             (u64::from(shard) * BUCKETS + u64::from(part.next_bucket), part.next_after);
     }
-    // A long pattern can take a millisecond for a long key.
-    let matching = tokio::task::spawn_blocking(move || {
-        keys.into_iter()
-            .filter(|key| glob::matches(&pattern.key, key))
-            .map(RespReply::text)
-            .collect()
-    });
-    let keys = matching.await.map_err(|error| errors::internal(error.to_string()))?;
+    if let Some(kind) = &options.kind {
+        values.retain(|it| kind.eq_ignore_ascii_case(name_kind(it.kind()).as_bytes()));
+    }
+    let keys = keep_matching(pattern, values).await?.into_iter().map(RespReply::text).collect();
     let next = if cursor < end { cursor } else { 0 };
     Ok(RespReply::Array(vec![RespReply::text(next.to_string()), RespReply::Array(keys)]))
 }
 
-pub(super) fn count_keys(session: &mut RespSession) -> RespResult<()> {
-    let (store, all) = (session.store.clone(), session.key(&Bytes::new())?);
-    session.push(RespStep::Run(Box::pin(async move {
-        store.replicas.read_shards(|| add_counts(&store, &all)).await
+/// `KEYS` reads page after page, so it pauses nobody.
+pub(super) fn list_all(plan: &mut CommandPlan, pattern: &Bytes) -> RespResult<()> {
+    let (store, pattern) = (plan.server.store.clone(), plan.key(pattern)?);
+    plan.push(RespStep::RunOnKeys(Box::pin(async move {
+        store.replicas.read_shards(|| list_shards(&store, &pattern)).await
     })))
 }
 
-async fn add_counts(store: &StoreNode, all: &ValueRef) -> RespResult {
+async fn list_shards(store: &StoreNode, pattern: &ValueRef) -> RespResult {
+    let (prefix, mut keys, mut bytes) = (find_prefix(pattern), Vec::new(), 0);
+    for shard in store.values.shards_of_prefix(&prefix).map_err(from_status)? {
+        let (prefix, limit) = (Some(prefix.clone()), VALUE_PAGE_MAX as u32);
+        let mut next = Some(ScanShardRequest { shard, prefix, limit, ..Default::default() });
+        while let Some(request) = next {
+            let page = store.values.scan_shard(request.clone()).await.map_err(from_status)?;
+            next = page.next_after.map(|after| ScanShardRequest { after: Some(after), ..request });
+            for key in keep_matching(pattern, page.values).await? {
+                bytes += key.len();
+                // A key from another node shares the buffer of its whole page.
+                keys.push(RespReply::text(Bytes::copy_from_slice(&key)));
+            }
+            if bytes > RESP_COMMAND_BYTES_MAX {
+                let limit =
+                    format!("ERR the keys have more than {RESP_COMMAND_BYTES_MAX} bytes: use SCAN");
+                return Err(RespError::new(limit));
+            }
+        }
+    }
+    Ok(RespReply::Array(keys))
+}
+
+pub(super) fn count_keys(plan: &mut CommandPlan) -> RespResult<()> {
+    let (store, all) = (plan.server.store.clone(), plan.key(&Bytes::new())?);
+    plan.push(RespStep::RunOnKeys(Box::pin(async move {
+        store.replicas.read_shards(|| add_counts(&store, &all)).await.map_err(from_status)
+    })))
+}
+
+async fn add_counts(store: &StoreNode, all: &ValueRef) -> Result<RespReply, tonic::Status> {
     let mut count = 0;
     for shard in store.values.shards_of_prefix(all)? {
         let request = ScanShardRequest { shard, prefix: Some(all.clone()), ..Default::default() };

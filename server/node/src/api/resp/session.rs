@@ -3,63 +3,111 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchboard_api::{v1::ValueRef, validate};
+use switchboard_api::v1::ValueRef;
+use switchboard_redis::{RespError, RespReply};
+use tokio_util::sync::CancellationToken;
 
 use super::{
+    channels::Subscriber,
+    clients::ClientEntry,
     pipeline::RespPipeline,
-    replies::{RespError, RespReply, parse_number, quote},
-    step::{RespResult, RespStep},
+    plan::{CommandPlan, RespStep, WatchedState},
+    replies::{name_fields, parse_number, quote},
+    results::RespResult,
+    server::{REDIS_VERSION, RespServer, namespace_of_database},
 };
 use crate::{
     api::api_keys::{Scope, ValidApiKey, check_api_key, has_api_key},
-    limits::RESP_DATABASES,
-    store_node::StoreNode,
+    limits::{RESP_COMMAND_BYTES_MAX, RESP_DATABASES},
 };
 
-/// Clients choose their commands by this version. It is the first with `CLIENT SETINFO`.
-pub(super) const REDIS_VERSION: &str = "7.2.0";
-
 pub(super) struct RespSession {
-    pub(super) store: Arc<StoreNode>,
     pub(super) pipeline: RespPipeline,
+    pub(super) client: ClientEntry,
     /// No further command is read.
     pub(super) is_closing: bool,
-    pub(super) is_in_transaction: bool,
-    id: i64,
-    needs_key: bool,
+    /// Closes the connection: at a shutdown, or when too many publications wait for it.
+    pub(super) stop: CancellationToken,
+    pub(super) transaction: Option<QueuedCommands>,
+    pub(super) watched: WatchedKeys,
+    /// Set while the client has subscriptions.
+    pub(super) subscriber: Option<Box<Subscriber>>,
     api_key: Option<ValidApiKey>,
-    name: Option<Bytes>,
-    namespace: Bytes,
     protocol: i64,
 }
 
+/// The commands between `MULTI` and `EXEC`.
+#[derive(Default)]
+pub(super) struct QueuedCommands {
+    pub(super) commands: Vec<Vec<Bytes>>,
+    /// One was refused, so `EXEC` runs none.
+    pub(super) has_error: bool,
+    bytes: usize,
+}
+
+impl QueuedCommands {
+    pub(super) fn push(&mut self, words: &[Bytes]) -> RespResult<()> {
+        // A short command takes more memory as a step than as words.
+        self.bytes += size_of::<RespStep>() + size_of_val(words);
+        self.bytes += words.iter().map(Bytes::len).sum::<usize>();
+        if self.bytes > RESP_COMMAND_BYTES_MAX {
+            self.commands = Vec::new();
+            let limit =
+                format!("ERR a transaction can take at most {RESP_COMMAND_BYTES_MAX} bytes");
+            return Err(RespError::new(limit));
+        }
+        self.commands.push(words.to_vec());
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+pub(super) enum WatchedKeys {
+    #[default]
+    None,
+    One(ValueRef, WatchedState),
+    Refused,
+}
+
 impl RespSession {
-    pub(super) fn new(store: Arc<StoreNode>, id: i64, needs_key: bool) -> Self {
+    pub(super) fn new(server: Arc<RespServer>, client: ClientEntry) -> Self {
         Self {
-            store,
-            pipeline: RespPipeline::default(),
+            // A child token has a lock of its own, which the connections of other loops do not share.
+            stop: server.store.shutdown.token().child_token(),
+            pipeline: RespPipeline::new(CommandPlan::new(server, Bytes::new())),
+            client,
             is_closing: false,
-            is_in_transaction: false,
-            id,
-            needs_key,
+            transaction: None,
+            watched: WatchedKeys::None,
+            subscriber: None,
             api_key: None,
-            name: None,
-            namespace: Bytes::new(),
             protocol: 2,
         }
     }
 
-    pub(super) fn push(&mut self, step: RespStep) -> RespResult<()> {
-        self.pipeline.steps.push_back(step);
-        Ok(())
+    pub(super) fn plan(&mut self) -> &mut CommandPlan {
+        &mut self.pipeline.plan
     }
 
-    pub(super) fn reply(&mut self, reply: RespReply) -> RespResult<()> {
-        self.push(RespStep::Reply(reply))
+    pub(super) fn server(&self) -> &Arc<RespServer> {
+        &self.pipeline.plan.server
+    }
+
+    pub(super) fn is_resp3(&self) -> bool {
+        self.protocol == 3
+    }
+
+    /// In RESP2, a publication looks like a reply. So a subscriber can send only a few commands.
+    pub(super) fn is_only_listening(&self) -> bool {
+        self.subscriber.is_some() && !self.is_resp3()
+    }
+
+    pub(super) fn is_watching(&self) -> bool {
+        !matches!(self.watched, WatchedKeys::None)
     }
 
     pub(super) fn refuse(&mut self, error: RespError) {
-        self.pipeline.steps.push_back(RespStep::Reply(RespReply::Error(error)));
+        self.plan().steps.push_back(RespStep::Reply(RespReply::Error(error)));
     }
 
     pub(super) fn close_with(&mut self, error: RespError) {
@@ -67,34 +115,33 @@ impl RespSession {
         self.is_closing = true;
     }
 
-    /// Names a key in the selected database.
-    pub(super) fn key(&self, key: &Bytes) -> RespResult<ValueRef> {
-        let name = ValueRef { namespace: self.namespace.clone(), ..ValueRef::new(key.clone()) };
-        validate::value_ref(&name).map_err(|fault| RespError::new(format!("ERR {fault}")))?;
-        Ok(name)
-    }
-
     pub(super) fn is_logged_in(&self) -> bool {
-        !self.needs_key || self.api_key.is_some()
+        !self.server().needs_key || self.api_key.is_some()
     }
 
     pub(super) fn no_login() -> RespError {
         RespError::new("NOAUTH Authentication required.")
     }
 
+    /// A subscriber with a revoked key is closed, because it would go on receiving.
     pub(super) fn forget_revoked_key(&mut self) {
-        self.api_key.take_if(|key| !has_api_key(&self.store.replicas, key));
+        let replicas = &self.pipeline.plan.server.store.replicas;
+        let is_revoked = self.api_key.take_if(|key| !has_api_key(replicas, key)).is_some();
+        if is_revoked && !self.is_logged_in() && self.subscriber.take().is_some() {
+            self.close_with(Self::no_login());
+        }
     }
 
     /// Any user name is accepted, because the key alone says who calls.
     pub(super) fn auth(&mut self, arguments: &[Bytes]) -> RespResult<()> {
         let ([key] | [_, key]) = arguments else { return Err(RespError::SYNTAX) };
         self.log_in(key)?;
-        self.reply(RespReply::OK)
+        self.plan().reply(RespReply::OK)
     }
 
     fn log_in(&mut self, key: &[u8]) -> RespResult<()> {
-        let key = check_api_key(&self.store.replicas, &String::from_utf8_lossy(key.trim_ascii()));
+        let replicas = &self.server().store.replicas;
+        let key = check_api_key(replicas, &String::from_utf8_lossy(key.trim_ascii()));
         let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
         let key = key.ok_or(RespError::new(wrong))?;
         if !key.allows(Scope::Values) {
@@ -118,7 +165,7 @@ impl RespSession {
         while let Some(option) = arguments.split_off_first() {
             arguments = match (&option.to_ascii_lowercase()[..], arguments) {
                 (b"auth", [_, key, rest @ ..]) => self.log_in(key).map(|()| rest)?,
-                (b"setname", [name, rest @ ..]) => self.set_name(name).map(|()| rest)?,
+                (b"setname", [name, rest @ ..]) => self.client.set_name(name).map(|()| rest)?,
                 _ => {
                     let option = quote(option);
                     return Err(RespError::new(format!(
@@ -130,80 +177,62 @@ impl RespSession {
         if !self.is_logged_in() {
             return Err(Self::no_login());
         }
-        self.protocol = protocol;
-        self.push(RespStep::Protocol(protocol == 3))?;
-        self.reply(RespReply::Map(vec![
+        self.set_protocol(protocol)?;
+        let fields = name_fields([
             ("server", RespReply::text("redis")),
             ("version", RespReply::text(REDIS_VERSION)),
             ("proto", RespReply::Integer(protocol)),
-            ("id", RespReply::Integer(self.id)),
+            ("id", RespReply::Integer(self.client.id)),
             ("mode", RespReply::text("standalone")),
             ("role", RespReply::text("master")),
             ("modules", RespReply::Array(Vec::new())),
-        ]))
+        ]);
+        self.plan().reply(fields)
     }
 
-    /// Database 0 is the default namespace. Each other is the namespace with its number as the
-    /// name.
+    fn set_protocol(&mut self, protocol: i64) -> RespResult<()> {
+        self.protocol = protocol;
+        self.plan().push(RespStep::Protocol(protocol == 3))
+    }
+
     pub(super) fn select(&mut self, number: &[u8]) -> RespResult<()> {
-        self.namespace = match parse_number(number)? {
-            0 => Bytes::new(),
-            1..RESP_DATABASES => Bytes::copy_from_slice(number),
-            _ => return Err(RespError::new("ERR DB index is out of range")),
+        let number @ 0..RESP_DATABASES = parse_number(number)? else {
+            return Err(RespError::new("ERR DB index is out of range"));
         };
-        self.reply(RespReply::OK)
+        self.set_database(number);
+        self.plan().reply(RespReply::OK)
     }
 
-    pub(super) fn client(&mut self, subcommand: &[u8], arguments: &[Bytes]) -> RespResult<()> {
-        let reply = match (&quote(subcommand).to_ascii_lowercase()[..], arguments) {
-            ("id", []) => RespReply::Integer(self.id),
-            ("getname", []) => RespReply::Bulk(self.name.clone()),
-            ("setname", [name]) => self.set_name(name).map(|()| RespReply::OK)?,
-            // Only commands that this server lacks would show the name of a client's library.
-            ("setinfo", [_, _]) => RespReply::OK,
-            (name @ ("id" | "getname" | "setname" | "setinfo"), _) => {
-                return Err(RespError::argument_count(&format!("client|{name}")));
+    fn set_database(&mut self, number: i64) {
+        self.plan().namespace = namespace_of_database(number);
+        self.client.set_database(number);
+    }
+
+    /// Makes the connection like a new one.
+    pub(super) fn reset(&mut self) -> RespResult<()> {
+        (self.transaction, self.subscriber, self.api_key) = (None, None, None);
+        self.watched = WatchedKeys::None;
+        self.set_database(0);
+        self.client.set_name(b"")?;
+        self.set_protocol(2)?;
+        self.plan().reply(RespReply::status("RESET"))
+    }
+
+    pub(super) fn ping(&mut self, arguments: &[Bytes]) -> RespResult<()> {
+        let reply = match arguments {
+            [_, _, ..] => return Err(RespError::argument_count("ping")),
+            _ if self.is_only_listening() => {
+                let text = arguments.first().cloned().unwrap_or_default();
+                RespReply::Array(vec![RespReply::text("pong"), RespReply::text(text)])
             }
-            (name, _) => {
-                let known = "Try ID, GETNAME, SETNAME or SETINFO.";
-                return Err(RespError::new(format!("ERR unknown subcommand '{name}'. {known}")));
-            }
+            [] => RespReply::status("PONG"),
+            [text] => RespReply::text(text.clone()),
         };
-        self.reply(reply)
+        self.plan().reply(reply)
     }
 
-    fn set_name(&mut self, name: &[u8]) -> RespResult<()> {
-        if !name.iter().all(u8::is_ascii_graphic) {
-            let error = "ERR Client names cannot contain spaces, newlines or special characters.";
-            return Err(RespError::new(error));
-        }
-        self.name = (!name.is_empty()).then(|| Bytes::copy_from_slice(name));
-        Ok(())
+    pub(super) fn quit(&mut self) -> RespResult<()> {
+        self.is_closing = true;
+        self.plan().reply(RespReply::OK)
     }
-}
-
-/// `INFO`: the fields that clients read when they connect, and the memory of this node's values.
-pub(super) fn describe_server(session: &mut RespSession, wanted: &[Bytes]) -> RespResult<()> {
-    let store = &session.store;
-    let (version, uptime) = (env!("CARGO_PKG_VERSION"), store.started_at.elapsed().as_secs());
-    let server = format!(
-        "redis_version:{REDIS_VERSION} switchboard_version:{version} redis_mode:standalone \
-         uptime_in_seconds:{uptime}"
-    );
-    let (replicas, max) = (store.replicas.shard_replicas(), store.values.memory_bytes_max());
-    let used: u64 = replicas.iter().map(|it| it.shard().value_stats().memory_bytes).sum();
-    let memory = format!("used_memory:{used} maxmemory:{max} maxmemory_policy:noeviction");
-    let sections = [
-        ("Server", &*server),
-        ("Memory", &*memory),
-        ("Persistence", "loading:0"),
-        ("Replication", "role:master connected_slaves:0"),
-        ("Cluster", "cluster_enabled:0"),
-    ];
-    let is_named = |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-    let wants_all = wanted.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
-    let shown = sections.into_iter().filter(|(name, _)| wants_all || is_named(name));
-    let texts =
-        shown.map(|(name, fields)| format!("# {name}\r\n{}\r\n", fields.replace(' ', "\r\n")));
-    session.reply(RespReply::Verbatim(texts.collect::<Vec<_>>().join("\r\n")))
 }

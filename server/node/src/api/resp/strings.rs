@@ -1,19 +1,18 @@
-//! The commands that read and write values.
+//! The commands that read and write whole strings.
 
 use bytes::Bytes;
 use switchboard_api::v1::{
     ValueRef, ValueWrite, WriteOutcome,
     value_write::{Condition, Expiry, Operation},
 };
-use tokio::time::Instant;
+use switchboard_redis::{RespError, RespReply};
 
 use super::{
     expiries::TimeUnit,
-    replies::{RespError, RespReply},
-    session::RespSession,
-    step::{RespResult, RespStep, check_write, count_applied, is_applied},
+    numbers::{add_floats, parse_float},
+    plan::{CommandPlan, RespStep},
+    results::{RespResult, count_applied, is_applied},
 };
-use crate::limits::VALUE_HOLD_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SetCondition {
@@ -76,16 +75,21 @@ fn ok_or_null(is_ok: bool) -> RespReply {
     if is_ok { RespReply::OK } else { RespReply::NULL }
 }
 
+/// A put that keeps the expiry.
+pub(super) fn replace_data(key: ValueRef, data: Bytes) -> ValueWrite {
+    ValueWrite { expiry: Some(Expiry::KeepExpiry(true)), ..ValueWrite::put(key, data) }
+}
+
 pub(super) fn set(
-    session: &mut RespSession,
+    plan: &mut CommandPlan,
     key: &Bytes,
     data: &Bytes,
     options: &[Bytes],
 ) -> RespResult<()> {
     let options = StringOptions::parse(options, true).ok_or(RespError::SYNTAX)?;
-    let mut put = ValueWrite::put(session.key(key)?, data.clone());
+    let mut put = ValueWrite::put(plan.key(key)?, data.clone());
     put.expiry = match &options.expiry {
-        Some((Some(unit), time)) => Some(unit.parse_positive(session, time, "set")?),
+        Some((Some(unit), time)) => Some(unit.parse_positive(plan, time, "set")?),
         Some((None, _)) => Some(Expiry::KeepExpiry(true)),
         None => None,
     };
@@ -94,136 +98,135 @@ pub(super) fn set(
         (Some((SetCondition::Absent, _)), false) => put.if_version = Some(0),
         (Some((SetCondition::Present, _)), false) => put.set_condition(Condition::Exists),
         _ => {
-            return read_and_write(session, put, move |old| {
+            return plan.update(key, move |draft, _| {
+                let old = draft.string()?;
                 let is_due = options.allows(old.as_ref());
-                Ok((
-                    is_due,
-                    if options.returns_old { RespReply::Bulk(old) } else { ok_or_null(is_due) },
-                ))
+                if is_due {
+                    draft.write(put.clone())?;
+                }
+                Ok(if options.returns_old { RespReply::Bulk(old) } else { ok_or_null(is_due) })
             });
         }
     }
-    session.push(RespStep::Write(put, |result| ok_or_null(is_applied(result))))
-}
-
-/// Makes a write that depends on the old value, and starts again if another client was faster.
-/// `decide` returns whether to write, and the reply.
-fn read_and_write(
-    session: &mut RespSession,
-    write: ValueWrite,
-    decide: impl Fn(Option<Bytes>) -> RespResult<(bool, RespReply)> + Send + 'static,
-) -> RespResult<()> {
-    let store = session.store.clone();
-    session.push(RespStep::Run(Box::pin(async move {
-        let deadline = Instant::now() + VALUE_HOLD_MAX;
-        while Instant::now() < deadline {
-            let old = store.values.get_value(write.key.clone().unwrap_or_default()).await?;
-            let write = write.clone().expecting_version(old.as_ref().map_or(0, |it| it.version));
-            let (is_due, reply) = decide(old.map(|it| it.data))?;
-            if !is_due
-                || check_write(store.values.write_value(write).await?)?.outcome()
-                    != WriteOutcome::ConditionFailed
-            {
-                return Ok(reply);
-            }
-        }
-        Err(RespError::new("TRYAGAIN other clients keep changing this value"))
-    })))
+    plan.write(put, |result| ok_or_null(is_applied(result)))
 }
 
 pub(super) fn set_with_ttl(
-    session: &mut RespSession,
+    plan: &mut CommandPlan,
     arguments: &[Bytes],
     unit: TimeUnit,
     command: &str,
 ) -> RespResult<()> {
     let [key, time, data] = arguments else { return Err(RespError::SYNTAX) };
-    let expiry = Some(unit.parse_positive(session, time, command)?);
-    let put = ValueWrite { expiry, ..ValueWrite::put(session.key(key)?, data.clone()) };
-    session.push(RespStep::Write(put, |_| RespReply::OK))
+    let expiry = Some(unit.parse_positive(plan, time, command)?);
+    let put = ValueWrite { expiry, ..ValueWrite::put(plan.key(key)?, data.clone()) };
+    plan.write(put, |_| RespReply::OK)
 }
 
-pub(super) fn set_if_absent(
-    session: &mut RespSession,
-    key: &Bytes,
-    data: &Bytes,
-) -> RespResult<()> {
-    let put = ValueWrite::put(session.key(key)?, data.clone());
-    session.push(RespStep::Write(put.expecting_version(0), count_applied))
+pub(super) fn set_if_absent(plan: &mut CommandPlan, key: &Bytes, data: &Bytes) -> RespResult<()> {
+    plan.write(ValueWrite::put(plan.key(key)?, data.clone()).expecting_version(0), count_applied)
 }
 
-pub(super) fn get(session: &mut RespSession, key: &Bytes) -> RespResult<()> {
-    session.push(RespStep::Get(session.key(key)?))
+pub(super) fn set_many(plan: &mut CommandPlan, pairs: &[Bytes]) -> RespResult<()> {
+    match pairs.len() {
+        2 => {}
+        len if len % 2 == 0 => plan.push(RespStep::Sum(len / 2, |_| RespReply::OK))?,
+        _ => return Err(RespError::argument_count("mset")),
+    }
+    plan.for_each_key(pairs, 2, |key, data| {
+        RespStep::Write(ValueWrite::put(key, data[0].clone()), |_| RespReply::OK)
+    })
 }
 
-pub(super) fn get_many(session: &mut RespSession, keys: &[Bytes]) -> RespResult<()> {
-    session.reply(RespReply::ArrayHead(keys.len()))?;
-    keys.iter().try_for_each(|key| get(session, key))
+pub(super) fn set_many_if_absent(plan: &mut CommandPlan, pairs: &[Bytes]) -> RespResult<()> {
+    match pairs {
+        [key, data] => set_if_absent(plan, key, data),
+        _ if pairs.len() % 2 == 1 => Err(RespError::argument_count("msetnx")),
+        _ => Err(RespError::new("CROSSSLOT MSETNX can set only one key in Switchboard")),
+    }
+}
+
+pub(super) fn get(plan: &mut CommandPlan, key: &Bytes) -> RespResult<()> {
+    plan.push(RespStep::Get(plan.key(key)?, || Err(RespError::WRONG_TYPE)))
+}
+
+pub(super) fn get_many(plan: &mut CommandPlan, keys: &[Bytes]) -> RespResult<()> {
+    plan.push(RespStep::ArrayHead(keys.len()))?;
+    plan.for_each_key(keys, 1, |key, _| RespStep::Get(key, || Ok(RespReply::NULL)))
 }
 
 pub(super) fn get_and_touch(
-    session: &mut RespSession,
+    plan: &mut CommandPlan,
     key: &Bytes,
     options: &[Bytes],
 ) -> RespResult<()> {
     let options = StringOptions::parse(options, false).ok_or(RespError::SYNTAX)?;
-    let Some((unit, time)) = options.expiry else { return get(session, key) };
-    let parsed = unit.map(|unit| unit.parse_positive(session, &time, "getex")).transpose();
-    let (store, key) = (session.store.clone(), session.key(key)?);
-    // The touch has no condition, so that the requests of a busy session never have to start again.
-    session.push(RespStep::Run(Box::pin(async move {
-        let Some(old) = store.values.get_value(key.clone()).await? else {
-            return Ok(RespReply::NULL);
-        };
+    let Some((unit, time)) = options.expiry else { return get(plan, key) };
+    let parsed = unit.map(|unit| unit.parse_positive(plan, &time, "getex")).transpose();
+    plan.update(key, move |draft, key| {
+        let old = draft.string()?;
         // Redis reports an invalid time only if there is a value.
-        let touch = ValueWrite { expiry: parsed?, ..ValueWrite::new(Operation::Touch, key) };
-        let has_value = is_applied(check_write(store.values.write_value(touch).await?)?);
-        Ok(RespReply::Bulk(has_value.then_some(old.data)))
-    })))
-}
-
-pub(super) fn get_and_delete(session: &mut RespSession, key: &Bytes) -> RespResult<()> {
-    let delete = ValueWrite::new(Operation::Delete, session.key(key)?);
-    read_and_write(session, delete, |old| Ok((old.is_some(), RespReply::Bulk(old))))
-}
-
-pub(super) fn delete(session: &mut RespSession, keys: &[Bytes]) -> RespResult<()> {
-    count(session, keys, |key| {
-        RespStep::Write(ValueWrite::new(Operation::Delete, key), count_applied)
+        if old.is_some() {
+            draft.write(ValueWrite {
+                expiry: parsed.clone()?,
+                ..ValueWrite::new(Operation::Touch, key)
+            })?;
+        }
+        Ok(RespReply::Bulk(old))
     })
 }
 
-pub(super) fn count_existing(session: &mut RespSession, keys: &[Bytes]) -> RespResult<()> {
-    count(session, keys, |key| RespStep::Inspect(key, |it| RespReply::Integer(it.is_some().into())))
+pub(super) fn get_and_delete(plan: &mut CommandPlan, key: &Bytes) -> RespResult<()> {
+    plan.update(key, |draft, key| {
+        let old = RespReply::Bulk(draft.string()?);
+        draft.write(ValueWrite::new(Operation::Delete, key)).map(|_| old)
+    })
 }
 
-fn count(
-    session: &mut RespSession,
-    keys: &[Bytes],
-    step: fn(ValueRef) -> RespStep,
+pub(super) fn delete_with_option(
+    plan: &mut CommandPlan,
+    key: &Bytes,
+    option: &[Bytes],
 ) -> RespResult<()> {
-    // Without a sum, the step can share a batch with those of other commands.
-    if keys.len() > 1 {
-        session.push(RespStep::Sum(keys.len()))?;
+    match option {
+        [] => plan.write(ValueWrite::new(Operation::Delete, plan.key(key)?), count_applied),
+        [name, data] if name.eq_ignore_ascii_case(b"ifeq") => delete_if(plan, key, data, true),
+        [name, data] if name.eq_ignore_ascii_case(b"ifne") => delete_if(plan, key, data, false),
+        _ => Err(RespError::new("ERR Invalid condition. Use IFEQ or IFNE")),
     }
-    keys.iter().try_for_each(|key| session.push(step(session.key(key)?)))
 }
 
-pub(super) fn type_of(session: &mut RespSession, key: &Bytes) -> RespResult<()> {
-    let key = session.key(key)?;
-    session.push(RespStep::Inspect(key, |it| RespReply::Status(it.map_or("none", |_| "string"))))
+pub(super) fn delete_if(
+    plan: &mut CommandPlan,
+    key: &Bytes,
+    data: &Bytes,
+    is_equal: bool,
+) -> RespResult<()> {
+    let data = data.clone();
+    plan.update(key, move |draft, key| match draft.string()? {
+        Some(old) if (old == data) == is_equal => {
+            draft.write(ValueWrite::new(Operation::Delete, key)).map(count_applied)
+        }
+        _ => Ok(RespReply::Integer(0)),
+    })
 }
 
-pub(super) fn length(session: &mut RespSession, key: &Bytes) -> RespResult<()> {
-    let key = session.key(key)?;
-    session.push(RespStep::Inspect(key, |it| RespReply::Integer(it.map_or(0, |it| it.size.into()))))
+pub(super) fn add(plan: &mut CommandPlan, key: &Bytes, by: i64) -> RespResult<()> {
+    plan.write(ValueWrite::increment(plan.key(key)?, by), |result| match result.outcome() {
+        WriteOutcome::NotAnInteger => RespReply::Error(RespError::NOT_AN_INTEGER),
+        _ => RespReply::Integer(result.number),
+    })
 }
 
-pub(super) fn add(session: &mut RespSession, key: &Bytes, by: i64) -> RespResult<()> {
-    let increment = ValueWrite::increment(session.key(key)?, by);
-    session.push(RespStep::Write(increment, |result| RespReply::Integer(result.number)))
+pub(super) fn subtract(plan: &mut CommandPlan, key: &Bytes, by: i64) -> RespResult<()> {
+    add(plan, key, by.checked_neg().ok_or(RespError::new("ERR decrement would overflow"))?)
 }
 
-pub(super) fn subtract(session: &mut RespSession, key: &Bytes, by: i64) -> RespResult<()> {
-    add(session, key, by.checked_neg().ok_or(RespError::new("ERR decrement would overflow"))?)
+pub(super) fn add_float(plan: &mut CommandPlan, key: &Bytes, by: &[u8]) -> RespResult<()> {
+    let by = parse_float(by);
+    plan.update(key, move |draft, key| {
+        let old = draft.string()?.map_or(Ok(0.0), |old| parse_float(&old))?;
+        let sum = Bytes::from(add_floats(old, by.clone()?)?);
+        draft.write(replace_data(key, sum.clone())).map(|_| RespReply::text(sum))
+    })
 }

@@ -1,18 +1,18 @@
 //! Writes that take effect together, and at most once.
 
 use switchboard_api::v1::{self, ItemStatus, ValueWrite, write_batches_request::Batch};
-use switchboard_engine::{Command, FORMAT_BATCHES, ValueBatch};
+use switchboard_engine::{Command, ValueBatch};
 use tonic::Status;
 
 use super::{
     Values,
-    write::{ShardMemoryLimit, WriteResult, build_write},
+    memory::ShardMemoryLimit,
+    write::{WriteResult, build_write},
 };
-use crate::errors;
 
 impl Values {
     /// Has the leader of their shard make all `writes` or none. They must have one routing key.
-    pub(super) async fn write_batch(&self, writes: Vec<ValueWrite>) -> Result<WriteResult, Status> {
+    pub(crate) async fn write_batch(&self, writes: Vec<ValueWrite>) -> Result<WriteResult, Status> {
         self.check_format_supports_batches()?;
         let request = v1::WriteBatchesRequest { batches: vec![Batch { writes }] };
         let answer_here = |request| self.write_batches_locally(request);
@@ -28,14 +28,6 @@ impl Values {
         let limit = self.shard_memory_limit();
         let build = |batch| build_command(batch, limit);
         Ok(self.propose_writes(request.batches.into_iter().map(build)).await)
-    }
-
-    fn check_format_supports_batches(&self) -> Result<(), Status> {
-        self.check_format_supports_values()?;
-        match self.replicas.active_format() {
-            FORMAT_BATCHES.. => Ok(()),
-            _ => Err(errors::format_too_old("a batch of values", FORMAT_BATCHES)),
-        }
     }
 }
 

@@ -98,6 +98,8 @@ impl Values {
             WriteOutcome::IntegerOverflow => ValueOutcome::Overflow,
             WriteOutcome::MemoryFull => ValueOutcome::MemoryFull,
             WriteOutcome::UserFull => ValueOutcome::UserFull,
+            WriteOutcome::WrongKind => ValueOutcome::WrongKind,
+            WriteOutcome::TooManyFields => ValueOutcome::TooManyFields,
             WriteOutcome::Superseded | WriteOutcome::NoOutcome => {
                 return Err(ValueError::Cluster(result.refusal().unwrap_or_default().into()));
             }
@@ -139,7 +141,8 @@ impl Values {
     ) -> Result<AsyncValueWatch, ValueError> {
         let (prefix, mut schedule) = (to_name(prefix), RetrySchedule::start());
         let responses = loop {
-            let request = v1::WatchValuesRequest { prefix: Some(prefix.clone()), shards: vec![] };
+            let request =
+                v1::WatchValuesRequest { prefix: Some(prefix.clone()), ..Default::default() };
             match watches.watch_shards(request, || self.shards_of_prefix(&prefix)).await {
                 Err(status) if status.code() == Code::Unavailable && schedule.wait().await => {}
                 started => break started.map_err(|it| to_error(&it))?,

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{FutureExt as _, future::join_all};
 use switchboard_api::v1::{self, ItemStatus, get_values_response};
-use switchboard_engine::{Command, ShardRange, Value, ValueInfo, ValueKey, planted::PlantedBug};
+use switchboard_engine::{
+    Command, Fields, ShardRange, Value, ValueInfo, ValueKey, ValueKind, planted::PlantedBug,
+};
 use switchboard_raft::{Consistency, Group, shard_of};
 use tonic::Status;
 
@@ -50,7 +52,14 @@ impl Values {
         &self,
         key: v1::ValueRef,
     ) -> Result<Option<v1::StoredValue>, Status> {
-        let request = v1::GetValuesRequest { keys: vec![key], without_data: false };
+        self.get_one(v1::GetValuesRequest { keys: vec![key], ..Default::default() }).await
+    }
+
+    /// Like [`Self::get_values`], for a request with one key.
+    pub(crate) async fn get_one(
+        &self,
+        request: v1::GetValuesRequest,
+    ) -> Result<Option<v1::StoredValue>, Status> {
         let result = self.get_values(request).await?.pop();
         let answered = result.filter(|it| it.status() == ItemStatus::Ok);
         answered.map(|it| it.value).ok_or_else(errors::no_leader_of_value)
@@ -66,6 +75,16 @@ impl Values {
             let (status, value) = match found {
                 None => (ItemStatus::Unavailable, None),
                 Some(None) => (ItemStatus::Ok, None),
+                Some(Some(_)) if room.is_full() && !request.without_data => {
+                    (ItemStatus::TooLarge, None)
+                }
+                Some(Some((_, info, now_ms))) if info.kind() != ValueKind::String => {
+                    let value = read_fields(&info, now_ms, &request);
+                    match room.take(value.data.len()) {
+                        true => (ItemStatus::Ok, Some(value)),
+                        false => (ItemStatus::TooLarge, None),
+                    }
+                }
                 Some(Some((_, info, now_ms))) if request.without_data => {
                     (ItemStatus::Ok, Some(describe(&info, now_ms)))
                 }
@@ -128,7 +147,7 @@ impl LocalReader {
         Self { shards: values.replicas.shard_table(), leased: Vec::new() }
     }
 
-    /// Reads a value that belongs to no user. Returns `None` if the read has to wait; the caller
+    /// Reads a small value that belongs to no user. Returns `None` if the read has to wait; the caller
     /// then uses [`Values::get_values`].
     pub(crate) fn get(&mut self, namespace: &[u8], key: &[u8]) -> Option<Option<Value>> {
         let shard = shard_of(key, self.shards.len().max(1) as u32);
@@ -153,13 +172,34 @@ impl LocalReader {
 
 /// Counts the data in a response. Any one value fits into an empty response.
 #[derive(Default)]
-struct ResponseRoom(usize);
+struct ResponseRoom {
+    bytes: usize,
+}
 
 impl ResponseRoom {
     fn take(&mut self, bytes: usize) -> bool {
-        self.0 += bytes;
-        self.0 <= VALUE_RESPONSE_BYTES
+        self.bytes += bytes;
+        self.bytes == bytes || !self.is_full()
     }
+
+    fn is_full(&self) -> bool {
+        self.bytes > VALUE_RESPONSE_BYTES
+    }
+}
+
+/// Describes a hash or a set, with the fields that `request` asks for.
+pub(crate) fn read_fields(
+    info: &ValueInfo,
+    now_ms: u64,
+    request: &v1::GetValuesRequest,
+) -> v1::StoredValue {
+    let all = info.fields().unwrap_or_default();
+    let data = match &request.field_names[..] {
+        _ if request.without_data => Bytes::new(),
+        [] => all.encode(),
+        names => all.named_in(&Fields::from_iter(names.iter().map(|name| (name, b"")))).encode(),
+    };
+    v1::StoredValue { data, fields: all.len() as u32, ..describe(info, now_ms) }
 }
 
 pub(super) async fn load(

@@ -76,7 +76,7 @@ impl Values {
     ) -> Result<(), Status> {
         let name = |it: &v1::StoredValue| v1::ValueRef { key: it.key.clone(), ..scope.clone() };
         let keys = page.values.iter().map(name).collect();
-        let results = self.get_values(v1::GetValuesRequest { keys, without_data: false }).await?;
+        let results = self.get_values(v1::GetValuesRequest { keys, ..Default::default() }).await?;
         if results.iter().any(|it| it.status() == ItemStatus::Unavailable) {
             return Err(errors::no_leader_of_value());
         }
@@ -111,6 +111,7 @@ impl Values {
         request: v1::ScanShardRequest,
     ) -> Result<v1::ScanShardResponse, Status> {
         let is_splitting = self.replicas.active_split().is_some();
+        let format = self.replicas.active_format();
         let (shard, can_write) = (request.shard, !self.replicas.is_disk_almost_full());
         let scan = move |group: &Group, range| {
             let (response, hides_expired) = scan_replica(group, range, is_splitting, request)?;
@@ -123,7 +124,7 @@ impl Values {
             let tick = tick.map_err(|_| errors::no_leader_of_value())?;
             tick.await.map_err(|_| errors::no_leader_of_value())?;
         }
-        Ok(response)
+        Ok(v1::ScanShardResponse { format, ..response })
     }
 }
 
@@ -157,6 +158,18 @@ fn scan_replica(
     };
     let next_bucket = request.bucket.unwrap_or(0);
     let mut response = v1::ScanShardResponse { count, next_bucket, ..Default::default() };
+    for namespace in request.namespaces {
+        let all = engine_key(&v1::ValueRef { namespace, ..Default::default() }, &[])?;
+        let stats = shard.namespace_stats(&all);
+        let values = if is_splitting { shard.count_values_in(range, &all) } else { stats.values };
+        let mean_expiry_ms = (stats.expiry_sum_ms / u128::from(stats.expiring.max(1))) as u64;
+        response.namespaces.push(v1::scan_shard_response::NamespaceTotals {
+            values,
+            // During a split, the totals are those of two shards.
+            expiring: stats.expiring * values / stats.values.max(1),
+            mean_ttl_ms: mean_expiry_ms.saturating_sub(now_ms),
+        });
+    }
     let (logged_ms, mut hides_expired) = (shard.log_time_ms(), false);
     while response.values.len() < limit && (response.next_bucket as usize) < VALUE_BUCKETS {
         let (after, bucket) = (after.take(), response.next_bucket as usize);

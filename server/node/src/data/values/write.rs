@@ -9,19 +9,21 @@ use switchboard_api::v1::{
     write_values_response,
 };
 use switchboard_engine::{
-    Command, Expiry, FORMAT_COMPACT_VALUES, MetaState, Reply, ValueCondition, ValueOperation,
-    ValueOutcome, WriteValue,
+    Command, Expiry, FieldAction, Fields, Reply, ValueCondition, ValueOperation, ValueOutcome,
+    ValueReply, WriteValue,
 };
 use tonic::Status;
 
-use super::{Values, engine_key};
+use super::{
+    Values, engine_key, engine_kind, formats::needs_fields_format, memory::ShardMemoryLimit,
+};
 use crate::cluster::{
     forwarding::batches::BatchRequest,
     replicas::proposals::{BatchProposal, ItemReply, status_of},
 };
 use crate::errors;
 
-pub(super) type WriteResult = write_values_response::Result;
+pub(crate) type WriteResult = write_values_response::Result;
 
 impl Values {
     /// The writes of one shard take effect in their order.
@@ -29,6 +31,9 @@ impl Values {
         self: &Arc<Self>,
         writes: Vec<ValueWrite>,
     ) -> Result<Vec<WriteResult>, Status> {
+        if writes.iter().any(needs_fields_format) {
+            Box::pin(self.check_format_supports_fields(&writes)).await?;
+        }
         match self.count_in_first_shard(writes.iter().map(ValueWrite::routing_key)) {
             (count, shard) if count == writes.len() => self
                 .join_batch(shard, writes)
@@ -82,7 +87,11 @@ impl Values {
         request: v1::WriteValuesRequest,
     ) -> v1::WriteValuesResponse {
         let limit = self.shard_memory_limit();
-        let build = |write| build_write(write, limit).map(Command::WriteValue);
+        // The caller may be in a cell with a newer format.
+        let build = |write| match needs_fields_format(&write) && !self.has_fields_format() {
+            true => Err(ItemStatus::Invalid),
+            false => build_write(write, limit).map(Command::WriteValue),
+        };
         self.propose_writes(request.writes.into_iter().map(build)).await
     }
 
@@ -92,31 +101,14 @@ impl Values {
         commands: impl Iterator<Item = Result<Command, ItemStatus>>,
     ) -> v1::WriteValuesResponse {
         let replies = BatchProposal::propose(&self.replicas, commands).replies();
-        let results = replies.await.into_stream_replies().iter().map(build_result).collect();
+        let results: Vec<_> =
+            replies.await.into_stream_replies().iter().map(build_result).collect();
+        self.note_memory_refusals(&results);
         v1::WriteValuesResponse { results }
     }
-
-    pub(super) fn shard_memory_limit(&self) -> ShardMemoryLimit {
-        self.replicas.read_meta(|meta: &MetaState| {
-            // During a split, a group still has the values of two shards.
-            let groups = meta.split().map_or(meta.shards(), |it| it.range.shards());
-            ShardMemoryLimit {
-                bytes_max: self.memory_bytes_max / u64::from(groups.max(1)),
-                counts_compactly: meta.format() >= FORMAT_COMPACT_VALUES,
-            }
-        })
-    }
 }
 
-/// The memory that the values of one shard may take.
-#[derive(Clone, Copy)]
-pub(super) struct ShardMemoryLimit {
-    bytes_max: u64,
-    /// See [`WriteValue::counts_compactly`].
-    counts_compactly: bool,
-}
-
-pub(super) fn build_write(
+pub(crate) fn build_write(
     write: ValueWrite,
     limit: ShardMemoryLimit,
 ) -> Result<WriteValue, ItemStatus> {
@@ -129,8 +121,19 @@ pub(super) fn build_write(
         Condition::ExpiresEarlier => ValueCondition::ExpiresEarlier,
         Condition::ExpiresLater => ValueCondition::ExpiresLater,
         Condition::LivesLonger => ValueCondition::LivesLonger,
+        Condition::ExpiresThen => ValueCondition::ExpiresThen,
+    };
+    let on_fields = |action| {
+        let fields = Fields::decode(&write.data).ok_or(ItemStatus::Invalid)?;
+        Ok::<_, ItemStatus>(ValueOperation::Fields(engine_kind(write.kind()), action, fields))
     };
     let operation = match write.operation() {
+        Operation::Put if write.kind() != v1::ValueKind::String => on_fields(FieldAction::Put)?,
+        Operation::SetFields => on_fields(FieldAction::Set)?,
+        Operation::AddFields => on_fields(FieldAction::Add)?,
+        Operation::RemoveFields => on_fields(FieldAction::Remove)?,
+        Operation::IncrementField => on_fields(FieldAction::Increment)?,
+        Operation::FlushShard => ValueOperation::Flush,
         Operation::Put => ValueOperation::Put(write.data),
         Operation::Delete => ValueOperation::Delete,
         Operation::Touch => ValueOperation::Touch,
@@ -152,19 +155,22 @@ pub(super) fn build_write(
 }
 
 fn build_result(reply: &ItemReply) -> WriteResult {
-    let Ok(Reply::Value(reply)) = reply else {
-        return v1::WriteValuesRequest::status_only_result(status_of(reply));
-    };
+    match reply {
+        Ok(Reply::Value(reply)) => convert_reply(reply),
+        _ => v1::WriteValuesRequest::status_only_result(status_of(reply)),
+    }
+}
+
+pub(crate) fn convert_reply(reply: &ValueReply) -> WriteResult {
     let outcome = match reply.outcome {
         ValueOutcome::Applied => WriteOutcome::Applied,
         ValueOutcome::NotFound => WriteOutcome::NotFound,
         ValueOutcome::ConditionFailed => WriteOutcome::ConditionFailed,
         ValueOutcome::NotAnInteger => WriteOutcome::NotAnInteger,
         ValueOutcome::Overflow => WriteOutcome::IntegerOverflow,
-        ValueOutcome::MemoryFull => {
-            metrics::counter!("switchboard_store_value_memory_full_total").increment(1);
-            WriteOutcome::MemoryFull
-        }
+        ValueOutcome::MemoryFull => WriteOutcome::MemoryFull,
+        ValueOutcome::WrongKind => WriteOutcome::WrongKind,
+        ValueOutcome::TooManyFields => WriteOutcome::TooManyFields,
         ValueOutcome::UserFull => WriteOutcome::UserFull,
         ValueOutcome::Superseded => WriteOutcome::Superseded,
         _ => WriteOutcome::NoOutcome,

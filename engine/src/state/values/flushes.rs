@@ -1,0 +1,105 @@
+//! Empties a namespace in one step, and frees its records over the next entries.
+//!
+//! A flush leaves a *mark*: a record under a reserved name, so it is in checkpoints and in both halves
+//! of a split. Each older record of the namespace is hidden. The data of the mark is the last name
+//! that was visited.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use parking_lot::RwLock;
+
+use super::{ScanDirection, table::ValueTable};
+use crate::value::{NEVER, NameRange, RecordBlock, ValueChange, ValueKey, ValueRecord};
+
+/// The scope and the version of each mark, in the order of the scopes.
+#[derive(Clone, Default)]
+pub(super) struct FlushMarks(Option<Arc<[(ValueKey, u64)]>>);
+
+impl FlushMarks {
+    fn list(&self) -> &[(ValueKey, u64)] {
+        self.0.as_deref().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(super) fn hide(&self, block: &RecordBlock) -> bool {
+        let is_below = |(scope, version): &(ValueKey, u64)| {
+            block.version() < *version && block.name().starts_with(scope.name())
+        };
+        self.0.as_ref().is_some_and(|marks| marks.iter().any(is_below))
+    }
+}
+
+/// The readers' copy of the marks. They take the lock only while there are any.
+#[derive(Default)]
+pub(super) struct SharedFlushMarks {
+    has_marks: AtomicBool,
+    marks: RwLock<FlushMarks>,
+}
+
+impl SharedFlushMarks {
+    /// Call it before a record is read: afterwards, the mark that hid the record may be gone.
+    #[inline]
+    pub(super) fn load(&self) -> FlushMarks {
+        match self.has_marks.load(Ordering::Acquire) {
+            true => self.marks.read().clone(),
+            false => FlushMarks::default(),
+        }
+    }
+}
+
+impl ValueTable {
+    /// Removes all values with the scope of `key`, which has no user.
+    pub(super) fn flush(&mut self, key: &ValueKey, version: u64) {
+        let scope = ValueKey::join(&[key.scope()]);
+        if self.counts.remove_scope(&scope) {
+            self.insert(ValueRecord::new(&ValueKey::of_flush(&scope), version, NEVER, &[], None));
+            self.set_mark(scope, Some(version));
+        }
+    }
+
+    /// Whether flushed records wait to be freed.
+    pub(crate) fn is_flushing(&self) -> bool {
+        self.flushes.0.is_some()
+    }
+
+    /// Visits the next `max` records of a flushed namespace.
+    pub(super) fn free_flushed(&mut self, max: usize) {
+        let Some((scope, version)) = self.flushes.list().first().cloned() else { return };
+        let (mark, mut rest) = (ValueKey::of_flush(&scope), NameRange::with_prefix(scope.name()));
+        rest.start_after(self.index.get(&mark).as_ref().and_then(|it| it.data()).unwrap_or(&[]));
+        let records = self.index.list(&rest, ScanDirection::Forward, max);
+        for record in records.iter().filter(|record| record.version() < version) {
+            self.remove(record.name(), ValueChange::Deleted);
+        }
+        match records.last().filter(|_| records.len() == max) {
+            Some(last) => self.insert(ValueRecord::new(&mark, version, NEVER, last.name(), None)),
+            None => {
+                self.remove(mark.name(), ValueChange::Deleted);
+                self.set_mark(scope, None);
+            }
+        }
+    }
+
+    /// Finds the marks among sorted records, before they are added.
+    pub(super) fn load_marks(&mut self, records: &[ValueRecord]) {
+        let reserved = records.iter().rev().take_while(|it| ValueKey::is_reserved(it.name()));
+        for record in reserved {
+            if let Some(scope) = ValueKey::flushed_scope(record.name()) {
+                self.set_mark(scope, Some(record.version()));
+            }
+        }
+    }
+
+    fn set_mark(&mut self, scope: ValueKey, version: Option<u64>) {
+        let mut marks = self.flushes.list().to_vec();
+        marks.retain(|mark| mark.0 != scope);
+        marks.extend(version.map(|version| (scope, version)));
+        marks.sort();
+        self.flushes = FlushMarks((!marks.is_empty()).then(|| marks.into()));
+        *self.index.flushes.marks.write() = self.flushes.clone();
+        self.index.flushes.has_marks.store(self.is_flushing(), Ordering::Release);
+    }
+}
