@@ -8196,7 +8196,7 @@ pub struct StoredValue {
     /// Only in a scan and in a watch.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// Up to 512 KiB.
+    /// Up to 1.5 MiB, and before format 6 up to 512 KiB. A hash or a set can grow to 8 MiB.
     #[prost(bytes = "bytes", tag = "2")]
     pub data: ::prost::bytes::Bytes,
     /// The length of the value, even if `data` is left out.
@@ -8211,6 +8211,11 @@ pub struct StoredValue {
     /// The time that is left. 0 if the value never expires, and in a watch.
     #[prost(uint64, tag = "6")]
     pub ttl_ms: u64,
+    #[prost(enumeration = "ValueKind", tag = "7")]
+    pub kind: i32,
+    /// The number of fields of a hash or a set. 0 in a scan and in a watch.
+    #[prost(uint32, tag = "8")]
+    pub fields: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetValuesRequest {
@@ -8218,6 +8223,9 @@ pub struct GetValuesRequest {
     pub keys: ::prost::alloc::vec::Vec<ValueRef>,
     #[prost(bool, tag = "2")]
     pub without_data: bool,
+    /// If there are any, the data of a hash or a set has only the fields with these names.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub field_names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetValuesResponse {
@@ -8258,6 +8266,9 @@ pub struct ValueWrite {
     /// Once a write is answered, its id can serve another write with a higher number. That saves memory.
     #[prost(uint64, tag = "11")]
     pub request_sequence: u64,
+    /// What a PUT writes, or what a change of fields expects.
+    #[prost(enumeration = "ValueKind", tag = "12")]
+    pub kind: i32,
     /// Unset: the value never expires.
     #[prost(oneof = "value_write::Expiry", tags = "5, 6, 7")]
     pub expiry: ::core::option::Option<value_write::Expiry>,
@@ -8285,6 +8296,16 @@ pub mod value_write {
         Increment = 3,
         /// Removes the user's values in the namespace whose keys begin with `key`. Takes no condition.
         DeleteAll = 4,
+        /// The next four change a hash or a set, and their `data` is a list of fields. A missing value is
+        /// created with the expiry, and a value without fields is deleted.
+        SetFields = 5,
+        /// Leaves the fields that exist as they are.
+        AddFields = 6,
+        RemoveFields = 7,
+        /// Adds the decimal number in the only field of `data` to that field of a hash.
+        IncrementField = 8,
+        /// Removes all values without a user from the namespace, in the shard of `key`. Takes no condition.
+        FlushShard = 9,
     }
     impl Operation {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -8298,6 +8319,11 @@ pub mod value_write {
                 Self::Touch => "TOUCH",
                 Self::Increment => "INCREMENT",
                 Self::DeleteAll => "DELETE_ALL",
+                Self::SetFields => "SET_FIELDS",
+                Self::AddFields => "ADD_FIELDS",
+                Self::RemoveFields => "REMOVE_FIELDS",
+                Self::IncrementField => "INCREMENT_FIELD",
+                Self::FlushShard => "FLUSH_SHARD",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8308,6 +8334,11 @@ pub mod value_write {
                 "TOUCH" => Some(Self::Touch),
                 "INCREMENT" => Some(Self::Increment),
                 "DELETE_ALL" => Some(Self::DeleteAll),
+                "SET_FIELDS" => Some(Self::SetFields),
+                "ADD_FIELDS" => Some(Self::AddFields),
+                "REMOVE_FIELDS" => Some(Self::RemoveFields),
+                "INCREMENT_FIELD" => Some(Self::IncrementField),
+                "FLUSH_SHARD" => Some(Self::FlushShard),
                 _ => None,
             }
         }
@@ -8336,6 +8367,8 @@ pub mod value_write {
         ExpiresLater = 5,
         /// It has an expiry after the new one, or none.
         LivesLonger = 6,
+        /// Its expiry is the new one.
+        ExpiresThen = 7,
     }
     impl Condition {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -8351,6 +8384,7 @@ pub mod value_write {
                 Self::ExpiresEarlier => "EXPIRES_EARLIER",
                 Self::ExpiresLater => "EXPIRES_LATER",
                 Self::LivesLonger => "LIVES_LONGER",
+                Self::ExpiresThen => "EXPIRES_THEN",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8363,6 +8397,7 @@ pub mod value_write {
                 "EXPIRES_EARLIER" => Some(Self::ExpiresEarlier),
                 "EXPIRES_LATER" => Some(Self::ExpiresLater),
                 "LIVES_LONGER" => Some(Self::LivesLonger),
+                "EXPIRES_THEN" => Some(Self::ExpiresThen),
                 _ => None,
             }
         }
@@ -8402,7 +8437,8 @@ pub mod write_values_response {
         /// The version of the value afterwards, even if the write was refused. 0: there is no value.
         #[prost(uint64, tag = "3")]
         pub version: u64,
-        /// The sum of an INCREMENT, or the number of values that DELETE_ALL has removed.
+        /// The sum of an increment, or the number of values or fields that were added or removed. After
+        /// FLUSH_SHARD: the number of shards that the cell of `key` has.
         #[prost(sint64, tag = "4")]
         pub number: i64,
     }
@@ -8436,6 +8472,9 @@ pub struct WatchValuesRequest {
     /// Set by nodes: only these shards, from the replicas of the called node.
     #[prost(uint32, repeated, tag = "2")]
     pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// Set by nodes: instead of the prefix, the deleted and expired values that belong to no user.
+    #[prost(bool, tag = "3")]
+    pub all_removals: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchValuesResponse {
@@ -8444,6 +8483,9 @@ pub struct WatchValuesResponse {
     /// Without its data.
     #[prost(message, optional, tag = "2")]
     pub value: ::core::option::Option<StoredValue>,
+    /// Only with `all_removals`.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub namespace: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `WatchValuesResponse`.
 pub mod watch_values_response {
@@ -8493,6 +8535,37 @@ pub mod watch_values_response {
         }
     }
 }
+/// The data of a hash or a set is a list of fields in the order of their names: for each, the name and
+/// then the value, both after their length as a varint. In a set, the values are empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ValueKind {
+    String = 0,
+    Hash = 1,
+    Set = 2,
+}
+impl ValueKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::String => "STRING",
+            Self::Hash => "HASH",
+            Self::Set => "SET",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STRING" => Some(Self::String),
+            "HASH" => Some(Self::Hash),
+            "SET" => Some(Self::Set),
+            _ => None,
+        }
+    }
+}
 /// Whether a write has taken effect, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -8500,7 +8573,7 @@ pub enum WriteOutcome {
     /// The status of the item is not OK.
     NoOutcome = 0,
     Applied = 1,
-    /// There is no value to delete or to touch.
+    /// There is no value to delete or to touch, or no field to add or to remove.
     NotFound = 2,
     ConditionFailed = 3,
     NotAnInteger = 4,
@@ -8512,6 +8585,10 @@ pub enum WriteOutcome {
     UserFull = 7,
     /// The request id was used with a higher sequence number.
     Superseded = 8,
+    /// The operation is for another kind of value.
+    WrongKind = 9,
+    /// The hash or the set would grow beyond 8 MiB.
+    TooManyFields = 10,
 }
 impl WriteOutcome {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -8529,6 +8606,8 @@ impl WriteOutcome {
             Self::MemoryFull => "MEMORY_FULL",
             Self::UserFull => "USER_FULL",
             Self::Superseded => "SUPERSEDED",
+            Self::WrongKind => "WRONG_KIND",
+            Self::TooManyFields => "TOO_MANY_FIELDS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8543,6 +8622,8 @@ impl WriteOutcome {
             "MEMORY_FULL" => Some(Self::MemoryFull),
             "USER_FULL" => Some(Self::UserFull),
             "SUPERSEDED" => Some(Self::Superseded),
+            "WRONG_KIND" => Some(Self::WrongKind),
+            "TOO_MANY_FIELDS" => Some(Self::TooManyFields),
             _ => None,
         }
     }
@@ -8561,7 +8642,8 @@ pub mod value_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
-    /// holds the request for up to 10 seconds. Needs format 5.
+    /// holds the request for up to 10 seconds. Needs format 5; hashes, sets, FLUSH_SHARD and EXPIRES_THEN
+    /// need format 6.
     #[derive(Debug, Clone)]
     pub struct ValueServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -8750,7 +8832,8 @@ pub mod value_service_server {
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
     }
     /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
-    /// holds the request for up to 10 seconds. Needs format 5.
+    /// holds the request for up to 10 seconds. Needs format 5; hashes, sets, FLUSH_SHARD and EXPIRES_THEN
+    /// need format 6.
     #[derive(Debug)]
     pub struct ValueServiceServer<T> {
         inner: Arc<T>,
@@ -9186,7 +9269,7 @@ pub struct WatchShardRequest {
 pub struct ForwardedCall {
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -9291,6 +9374,8 @@ pub mod forwarded_call {
         /// Sent from format 6 on.
         #[prost(message, tag = "94")]
         WriteBatches(super::WriteBatchesRequest),
+        #[prost(message, tag = "95")]
+        TellClients(super::TellClientsRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -9324,6 +9409,9 @@ pub struct ScanShardRequest {
     /// The number of shards that the caller knows.
     #[prost(uint32, tag = "6")]
     pub shards: u32,
+    /// Each gets its totals in the response.
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub namespaces: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanShardResponse {
@@ -9336,6 +9424,58 @@ pub struct ScanShardResponse {
     /// All values with the user and the namespace of the prefix.
     #[prost(uint64, tag = "4")]
     pub count: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub namespaces: ::prost::alloc::vec::Vec<scan_shard_response::NamespaceTotals>,
+    /// The active format of the shard's cell. 0: that cell is older than format 6.
+    #[prost(uint32, tag = "6")]
+    pub format: u32,
+}
+/// Nested message and enum types in `ScanShardResponse`.
+pub mod scan_shard_response {
+    /// Of the values without a user.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct NamespaceTotals {
+        #[prost(uint64, tag = "1")]
+        pub values: u64,
+        /// Those that have an expiry.
+        #[prost(uint64, tag = "2")]
+        pub expiring: u64,
+        /// The mean of the time that these have left.
+        #[prost(uint64, tag = "3")]
+        pub mean_ttl_ms: u64,
+    }
+}
+/// News for the Redis port of a node. A node of another cell passes it on within that cell.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TellClientsRequest {
+    #[prost(oneof = "tell_clients_request::News", tags = "1, 2, 3")]
+    pub news: ::core::option::Option<tell_clients_request::News>,
+}
+/// Nested message and enum types in `TellClientsRequest`.
+pub mod tell_clients_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Publication {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub channel: ::prost::bytes::Bytes,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub message: ::prost::bytes::Bytes,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum News {
+        #[prost(message, tag = "1")]
+        Publication(Publication),
+        /// The source of a script to keep.
+        #[prost(bytes, tag = "2")]
+        Script(::prost::bytes::Bytes),
+        #[prost(bool, tag = "3")]
+        ForgetScripts(bool),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TellClientsResponse {
+    /// The subscriptions that have got a publication.
+    #[prost(uint64, tag = "1")]
+    pub receivers: u64,
 }
 /// Each batch gets one result.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9597,7 +9737,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -9702,6 +9842,8 @@ pub mod forwarded_answer {
         HandOver(super::HandOverResponse),
         #[prost(message, tag = "94")]
         WriteBatches(super::WriteValuesResponse),
+        #[prost(message, tag = "95")]
+        TellClients(super::TellClientsResponse),
     }
 }
 /// A gRPC status.
@@ -13263,5 +13405,6 @@ pub mod methods {
         ScanShard(v1::ScanShardRequest) -> v1::ScanShardResponse;
         HandOver(v1::HandOverRequest) -> v1::HandOverResponse;
         WriteBatches(v1::WriteBatchesRequest) -> v1::WriteValuesResponse;
+        TellClients(v1::TellClientsRequest) -> v1::TellClientsResponse;
     }
 }
