@@ -18,6 +18,7 @@
 //! | [`device_frames`] | the byte stream of a device | the size of reads does not change the decoded frames or the error; every frame survives a round trip |
 //! | [`device_conversation`] | actions of a device, the store and a chat process | delivery is in order and within the window, receipts come first, and in the end all messages are delivered and acknowledged |
 //! | [`resp_parser`] | the byte stream of a Redis client | the size of reads does not change the commands or the error; buffer and commands stay within their limits; every command survives a round trip |
+//! | [`dump_parser`] | the payload of `RESTORE` with a corrected CRC | a value that decodes is within the limit, and survives a round trip |
 //!
 //! A target is deterministic: it reads no clock, no file and no randomness of the system. The
 //! engine loads and recovers with several threads, whose order does not change the result. So an
@@ -31,6 +32,7 @@ pub mod checkpoint_load;
 pub mod command_codec;
 pub mod device_conversation;
 pub mod device_frames;
+pub mod dump_parser;
 pub mod export_import;
 pub mod frames;
 mod fuzz_replica;
@@ -97,5 +99,6 @@ mod tests {
         check(device_frames::seeds(), device_frames::run);
         check(device_conversation::seeds(), device_conversation::run);
         check(resp_parser::seeds(), resp_parser::run);
+        check(dump_parser::seeds(), dump_parser::run);
     }
 }

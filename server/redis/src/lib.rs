@@ -4,6 +4,8 @@
 
 #![forbid(unsafe_code)]
 
+mod dump;
 mod reply;
 
+pub use self::dump::DumpedValue;
 pub use self::reply::{RespError, RespReply};
