@@ -1,4 +1,4 @@
-//! Certificates for TLS 1.3. This module issues certificates, reads the name and the roles in them,
+//! Certificates for TLS. This module issues certificates, reads the name and the roles in them,
 //! and loads them into the servers that devices connect to. The connections between processes use
 //! [`Credentials`].
 //!

@@ -8,11 +8,11 @@ use std::{
 
 use parking_lot::RwLock;
 use rustls::{
-    ServerConfig,
+    ServerConfig, SupportedProtocolVersion,
     crypto::{CryptoProvider, aws_lc_rs},
     server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
     sign::CertifiedKey,
-    version::TLS13,
+    version::{TLS12, TLS13},
 };
 use switchboard_transport::{CertificateFileError, read_key_pair};
 use tracing::{info, warn};
@@ -60,15 +60,32 @@ impl Identity {
         Some(ProcessCertificate::read(current.cert.first()?)?.expires_at)
     }
 
-    /// Builds a rustls server configuration that uses this identity. `alpn` lists the application
+    /// Builds a configuration for TLS 1.3 that uses this identity. `alpn` lists the application
     /// protocols, beginning with the preferred one. A client is refused if it offers only other
     /// protocols.
     ///
     /// # Errors
     /// When the random keys for session tickets cannot be generated.
     pub fn server_config(self: &Arc<Self>, alpn: &[&[u8]]) -> Result<ServerConfig, rustls::Error> {
+        self.build_config(&[&TLS13], alpn)
+    }
+
+    /// Like [`Self::server_config`], for the Redis port. It also accepts TLS 1.2, because some
+    /// Redis clients lack TLS 1.3.
+    ///
+    /// # Errors
+    /// When the random keys for session tickets cannot be generated.
+    pub fn server_config_with_tls12(self: &Arc<Self>) -> Result<ServerConfig, rustls::Error> {
+        self.build_config(&[&TLS13, &TLS12], &[])
+    }
+
+    fn build_config(
+        self: &Arc<Self>,
+        versions: &[&'static SupportedProtocolVersion],
+        alpn: &[&[u8]],
+    ) -> Result<ServerConfig, rustls::Error> {
         let mut config = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])?
+            .with_protocol_versions(versions)?
             .with_no_client_auth()
             .with_cert_resolver(self.clone());
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();

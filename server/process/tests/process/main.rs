@@ -7,3 +7,4 @@ mod event_loops;
 mod grpc;
 mod http;
 mod http_client;
+mod tls;
