@@ -32,8 +32,13 @@ x-store: &store
     SWITCHBOARD_DATA: /var/lib/switchboard
     SWITCHBOARD_LISTEN: 0.0.0.0:7400
     SWITCHBOARD_HTTP: 0.0.0.0:7401
+    SWITCHBOARD_LISTEN_RESP: 0.0.0.0:6379
+    SWITCHBOARD_TLS_RESP_CERT: /run/switchboard/redis.pem
+    SWITCHBOARD_TLS_RESP_KEY: /run/switchboard/redis.key
     # For the HTTP port, which has no TLS. The gRPC port still demands certificates.
     SWITCHBOARD_INSECURE: "true"
+  # One name for all nodes.
+  networks: { default: { aliases: [store-redis] } }
   depends_on:
     certificates: { condition: service_completed_successfully }
   healthcheck:
@@ -86,7 +91,7 @@ services:
     command:
       - |
         cd /secrets/authorities
-        for ca in cluster devices; do [ -f $$ca/ca.pem ] || switchboard cert init --dir $$ca; done
+        for ca in cluster devices redis; do [ -f $$ca/ca.pem ] || switchboard cert init --dir $$ca; done
         [ -f login-key.pub ] || switchboard token key login-key
         issue() {
           switchboard cert issue "$$2" --dir "$$1" --replace "$${@:3}"
@@ -96,9 +101,11 @@ services:
         issue cluster gateway --role gateway,chat --host gateway-1,gateway-2
         issue cluster operator --role operator
         issue devices gateway --host "gateway-1,gateway-2,$$PUBLIC_HOST"
+        issue redis node --host "store-redis,store-1,store-2,store-3,localhost"
         cp login-key.pub ../gateway
         cp login-key ../operator
         cp devices/ca.pem ../operator/devices-ca.pem
+        cp redis/ca.pem ../operator/redis-ca.pem
         for role in node gateway operator; do
           cp cluster/ca.pem ../$$role
           chown -R --reference=/var/lib/switchboard ../$$role
@@ -108,15 +115,17 @@ services:
     <<: *store
     command: store --node-id 1 --advertise store-1:7400
     volumes: ["node-secrets:/run/switchboard:ro", "store-1:/var/lib/switchboard"]
-    ports: ["127.0.0.1:7401:7401"]
+    ports: ["127.0.0.1:7401:7401", "127.0.0.1:6381:6379"]
   store-2:
     <<: *store
     command: store --node-id 2 --advertise store-2:7400
     volumes: ["node-secrets:/run/switchboard:ro", "store-2:/var/lib/switchboard"]
+    ports: ["127.0.0.1:6382:6379"]
   store-3:
     <<: *store
     command: store --node-id 3 --advertise store-3:7400
     volumes: ["node-secrets:/run/switchboard:ro", "store-3:/var/lib/switchboard"]
+    ports: ["127.0.0.1:6383:6379"]
 
   # Only once: after an upgrade, `cluster init` would raise the format and prevent a rollback.
   init:

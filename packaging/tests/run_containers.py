@@ -7,6 +7,8 @@ program is the first process of its namespaces, so all others end with it.
 import json
 import os
 import re
+import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -95,6 +97,27 @@ def exchange_file(hosts, login_key, ca):
     eventually(receive)
 
 
+def share_value(operator, hosts, name, ca):
+    """Writes at the Redis port of the first host, and reads at all. Clients know them as `name`."""
+    flags = ["--scope", "values", "--output", "json"]
+    key = json.loads(operator.run("switchboard", "key", "create", "shop", *flags))["secret"]
+    tls = ssl.create_default_context(cafile=WORK / ca)
+
+    def expect(host, commands, replies):
+        plain = socket.create_connection((host, 6379), TIMEOUT_S)
+        with tls.wrap_socket(plain, server_hostname=name) as stream:
+            stream.sendall("".join(f"{command}\r\n" for command in commands).encode())
+            lines = stream.makefile()
+            for reply in replies:
+                line = lines.readline()
+                assert line.startswith(reply), f"{host}: {line}"
+
+    eventually(expect, hosts[0], [f"AUTH {key}", "SET greeting hello"], ["+OK", "+OK"])
+    for host in hosts:
+        expect(host, ["GET greeting"], ["-NOAUTH"])
+        eventually(expect, host, [f"AUTH {key}", "GET greeting"], ["+OK", "$5", "hello"])
+
+
 def check_compose():
     services = yaml.safe_load(RENDERED.read_text().replace("$$", "$"))["services"]
     containers = {}
@@ -121,6 +144,8 @@ def check_compose():
         eventually(containers[name].probe, 7416, "/readyz")
     eventually(containers["operator"].run)
     exchange_file(gateways, "operator/login-key", "operator/devices-ca.pem")
+    [alias] = services[stores[0]]["networks"]["default"]["aliases"]
+    share_value(containers["operator"], stores, alias, "operator/redis-ca.pem")
 
 
 def create_pod(workload, index):
@@ -191,6 +216,9 @@ def check_chart():
 
     eventually(check_zones)
     exchange_file(gateways, "login-key", "devices/ca.pem")
+    [redis] = (it for it in objects["Service"] if it["spec"]["ports"][0]["name"] == "redis")
+    stores = [server.host for server, spec in servers if spec["name"] == "store"]
+    share_value(operator, stores, f"{redis['metadata']['name']}.chat.svc", "redis/ca.pem")
 
 
 assert os.getpid() == 1, "run scripts/deployments"
@@ -204,4 +232,4 @@ except Exception:
     for log in sorted(WORK.glob("*.log")):
         print(f"--- {log.stem}", *log.read_text().splitlines()[-10:], sep="\n")
     raise
-print(f"{WORK.name}: the cluster starts, and a file passes from one gateway to the other")
+print(f"{WORK.name}: the cluster starts, a file passes between gateways, and Redis clients work")

@@ -5,6 +5,7 @@ store:
   nodesPerZone: 2
   config: |
     segment_bytes = 4194304
+redis: { enabled: true }
 gateway:
   replicas: 2
   config: |

@@ -21,6 +21,11 @@ store:
   # Further settings in TOML, from docs/reference/store.md.
   config: ""
 
+# The Redis protocol, at the Service RELEASE-redis. Clients need TLS and an API key.
+redis:
+  # Needs the files redis.pem and redis.key in the stores' Secret.
+  enabled: false
+
 gateway:
   # 0 for a further cell, until `switchboard cell add` has added it.
   replicas: 3

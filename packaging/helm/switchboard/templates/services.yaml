@@ -22,6 +22,18 @@ spec:
   selector: {{- include "switchboard.labels" (list . "store") | nindent 4 }}
   ports:
     - { name: http, port: 7401, targetPort: http }
+{{- if (.Values.redis).enabled }}
+---
+# Every store node answers for every key.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-redis
+spec:
+  selector: {{- include "switchboard.labels" (list . "store") | nindent 4 }}
+  ports:
+    - { name: redis, port: 6379, targetPort: redis }
+{{- end }}
 {{- with .Values.gateway.service }}
 ---
 apiVersion: v1

@@ -44,6 +44,11 @@ spec:
             - --listen=0.0.0.0:7400
             - --advertise={{ include "switchboard.storeAddress" (list $ $number "$(POD_INDEX)") }}
             - --http=0.0.0.0:7401
+            {{- if ($.Values.redis).enabled }}
+            - --listen-resp=0.0.0.0:6379
+            - --tls-resp-cert=/run/switchboard/redis.pem
+            - --tls-resp-key=/run/switchboard/redis.key
+            {{- end }}
             # For the HTTP port, which has no TLS. The gRPC port still demands certificates.
             - --insecure
           env:
@@ -54,6 +59,9 @@ spec:
           ports:
             - { name: grpc, containerPort: 7400 }
             - { name: http, containerPort: 7401 }
+            {{- if ($.Values.redis).enabled }}
+            - { name: redis, containerPort: 6379 }
+            {{- end }}
           resources: {{ toJson $.Values.store.resources }}
           {{- include "switchboard.probes" $ | nindent 10 }}
   volumeClaimTemplates:
