@@ -1,4 +1,6 @@
-//! `value get|put|delete|list|watch`: the key-value store.
+//! `value get|put|delete|list|watch|import`: the key-value store.
+
+mod import;
 
 use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::time::Duration;
@@ -8,16 +10,22 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use switchboard_api::limits::VALUE_BYTES_MAX;
 use switchboard_api::v1::value_write::Operation;
-use switchboard_api::v1::{ScanValuesRequest, StoredValue, ValueRef, ValueWrite, WriteOutcome};
+use switchboard_api::v1::{
+    ScanValuesRequest, StoredValue, ValueKind, ValueRef, ValueWrite, WriteOutcome,
+};
 use switchboard_api::validate;
+use switchboard_engine::Fields;
 use switchboard_output::format::{encode_base64, format_time, format_user, parse_user};
 use switchboard_output::{
-    CommandError, ErrorContext as _, OutputFormat, print_json_line, print_line, row,
+    CommandError, ErrorContext as _, OutputFormat, print_json_line, print_line, row, table,
 };
 use switchboard_sdk::Client;
 
+use self::import::ValueImportArgs;
 use super::store_client::StoreArgs;
 use super::token::parse_lifetime;
+
+const DATA_KEYS: [&str; 2] = ["text", "data_base64"];
 
 /// Read and write the key-value store
 #[derive(Debug, Subcommand)]
@@ -26,7 +34,7 @@ use super::token::parse_lifetime;
   switchboard value get greeting
   switchboard value list sess:")]
 pub(crate) enum ValueCommand {
-    /// Print a value; a file or a pipe gets its exact bytes
+    /// Print a value; a file or a pipe gets the exact bytes of a string
     #[command(after_help = "Examples:
   switchboard value get greeting
   switchboard value get avatar --user alice > avatar.png")]
@@ -44,7 +52,7 @@ pub(crate) enum ValueCommand {
     Put {
         /// Key of up to 1,024 bytes
         key: String,
-        /// Up to 512 KiB [default: standard input]
+        /// Up to 1.5 MiB [default: standard input]
         #[arg(allow_negative_numbers = true)]
         value: Option<String>,
         /// Time until the value expires, such as 90s, 15m, 1h or 7d [default: never]
@@ -70,7 +78,7 @@ pub(crate) enum ValueCommand {
         #[command(flatten)]
         scope: ValueScopeArgs,
     },
-    /// List keys in byte order, with their sizes and expiries
+    /// List keys in byte order, with their sizes, expiries and kinds
     #[command(after_help = "Examples:
   switchboard value list sess:
   switchboard value list --user alice --namespace logins --output json")]
@@ -89,6 +97,11 @@ pub(crate) enum ValueCommand {
         #[command(flatten)]
         scope: ValueScopeArgs,
     },
+    /// Copy the strings, hashes and sets of a Redis database; a further run copies what has changed
+    #[command(after_help = "Examples:
+  switchboard value import --from redis://127.0.0.1:6379
+  switchboard value import --from rediss://shop:@cache.example.org:6380/2 --output json")]
+    Import(ValueImportArgs),
 }
 
 #[derive(Debug, Args)]
@@ -137,6 +150,7 @@ impl ValueCommand {
             }
             Self::List { prefix, scope } => list(scope.connect(prefix).await?, output).await,
             Self::Watch { prefix, scope } => watch(scope.connect(prefix).await?, output).await,
+            Self::Import(import) => Box::pin(import.run(output)).await,
         }
     }
 }
@@ -153,17 +167,55 @@ fn read_input() -> Result<Vec<u8>, CommandError> {
 async fn get((client, name): (Client, ValueRef), output: OutputFormat) -> Result<(), CommandError> {
     let missing = || CommandError::new(format!("`{}` has no value", format_user(&name.key)));
     let value = client.get_value(name.clone()).await?.ok_or_else(missing)?;
+    let mut object = describe_with_kind(&name.key, &value);
+    if value.kind() != ValueKind::String {
+        return print_fields(&value, object, output);
+    }
     let mut out = std::io::stdout();
     if output == OutputFormat::Table && !out.is_terminal() {
         let written = out.write_all(&value.data).and_then(|()| out.flush());
         return written.map_err(|error| CommandError::write_output(&error));
     }
-    let mut object = describe(&name.key, &value);
-    match str::from_utf8(&value.data) {
-        Ok(text) => object["text"] = text.into(),
-        Err(_) => object["data_base64"] = encode_base64(&value.data).into(),
-    }
+    insert_bytes(&mut object, DATA_KEYS, &value.data);
     output.print(&object, |_| String::from_utf8_lossy(&value.data))
+}
+
+/// Prints a hash as a table, and a set with one member in each line.
+fn print_fields(
+    value: &StoredValue,
+    mut object: Value,
+    output: OutputFormat,
+) -> Result<(), CommandError> {
+    let fields = Fields::decode(&value.data)
+        .ok_or_else(|| CommandError::new("the store has sent an invalid list of fields"))?;
+    let is_set = value.kind() == ValueKind::Set;
+    let mut items = Vec::new();
+    for (name, data) in fields.iter() {
+        let mut item = json!({});
+        if is_set {
+            insert_bytes(&mut item, DATA_KEYS, name);
+        } else {
+            insert_bytes(&mut item, ["name", "name_base64"], name);
+            insert_bytes(&mut item, DATA_KEYS, data);
+        }
+        items.push(item);
+    }
+    object[if is_set { "members" } else { "fields" }] = Value::Array(items);
+    output.print(&object, |_| {
+        if is_set {
+            return fields.iter().map(|(name, _)| format_user(name)).collect::<Vec<_>>().join("\n");
+        }
+        let rows = fields.iter().map(|(name, data)| [format_user(name), format_user(data)]);
+        table(["field", "value"]).add_rows(rows).to_string()
+    })
+}
+
+/// Adds bytes to a JSON object: under the first key if they are UTF-8, and otherwise in Base64.
+fn insert_bytes(object: &mut Value, [text_key, base64_key]: [&str; 2], bytes: &[u8]) {
+    match str::from_utf8(bytes) {
+        Ok(text) => object[text_key] = text.into(),
+        Err(_) => object[base64_key] = encode_base64(bytes).into(),
+    }
 }
 
 async fn list(
@@ -184,10 +236,10 @@ async fn list(
         request.after = Some(after);
     }
     let rows = values.iter().map(|it| {
-        let row = row![format_user(&it.key), it.size, it.version, format_time(it.expires_at_ms)];
-        (describe(&it.key, it), row)
+        let (key, expires) = (format_user(&it.key), format_time(it.expires_at_ms));
+        (describe_with_kind(&it.key, it), row![key, it.size, it.version, expires, kind_name(it)])
     });
-    output.print_list(["key", "bytes", "version", "expires"], rows)
+    output.print_list(["key", "bytes", "version", "expires", "kind"], rows)
 }
 
 async fn watch(
@@ -206,6 +258,16 @@ async fn watch(
             OutputFormat::Table => print_line(line.trim_end())?,
         }
     }
+}
+
+fn kind_name(value: &StoredValue) -> String {
+    value.kind().as_str_name().to_lowercase()
+}
+
+fn describe_with_kind(key: &[u8], value: &StoredValue) -> Value {
+    let mut object = describe(key, value);
+    object["kind"] = kind_name(value).into();
+    object
 }
 
 fn describe(key: &[u8], value: &StoredValue) -> Value {

@@ -33,6 +33,7 @@ mod top;
 mod traces;
 mod unsent;
 mod usage;
+mod value_import;
 mod values;
 mod web_chat;
 mod with_chat;

@@ -1,0 +1,100 @@
+//! What an import remembers of a key, so that the next one can tell its copy from the
+//! application's changes. `docs/file-format.md` has the byte table.
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use sha2::{Digest as _, Sha256};
+use switchboard_api::v1::ValueKind;
+
+use crate::limits::IMPORT_NOTE_TTL_MS_MAX;
+
+/// The lifetime of a key without an expiry.
+pub(super) const NEVER_EXPIRES: u64 = u64::MAX;
+
+const FORMAT: u8 = 1;
+const NOTE_BYTES: usize = 50;
+
+pub(super) type ValueDigest = [u8; 32];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NoteState {
+    /// The value had the noted version. A write was about to give it the noted digest.
+    Writing = 0,
+    /// The value with the noted version is a copy.
+    Copied = 1,
+    /// The key belongs to the application, and imports leave it alone.
+    Foreign = 2,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ImportNote {
+    pub(super) state: NoteState,
+    /// 0: there was no value.
+    pub(super) version: u64,
+    /// The time that the key had left in Redis when the note was written.
+    pub(super) source_ttl_ms: u64,
+    pub(super) digest: ValueDigest,
+}
+
+impl ImportNote {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut bytes = vec![FORMAT, self.state as u8];
+        bytes.put_u64_le(self.version);
+        bytes.put_u64_le(self.source_ttl_ms);
+        bytes.put_slice(&self.digest);
+        bytes.into()
+    }
+
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        if bytes.len() != NOTE_BYTES || bytes.get_u8() != FORMAT {
+            return None;
+        }
+        let states = [NoteState::Writing, NoteState::Copied, NoteState::Foreign];
+        let state = *states.get(usize::from(bytes.get_u8()))?;
+        let (version, source_ttl_ms) = (bytes.get_u64_le(), bytes.get_u64_le());
+        Some(Self { state, version, source_ttl_ms, digest: bytes.try_into().ok()? })
+    }
+
+    /// The time that the key has left in Redis if its expiry is still the noted one. The time that
+    /// the note itself has left gives its age, so no two clocks are compared.
+    pub(super) fn expected_source_ttl_ms(&self, note_left_ms: u64) -> u64 {
+        match self.source_ttl_ms {
+            NEVER_EXPIRES => NEVER_EXPIRES,
+            ttl_ms => ttl_ms - note_ttl_ms(ttl_ms).saturating_sub(note_left_ms),
+        }
+    }
+}
+
+/// The lifetime of the note about a key with this lifetime.
+pub(super) fn note_ttl_ms(source_ttl_ms: u64) -> u64 {
+    source_ttl_ms.min(IMPORT_NOTE_TTL_MS_MAX)
+}
+
+/// The digest of a value whose data is these pieces in a row.
+pub(super) fn digest_value(kind: ValueKind, pieces: &[Bytes]) -> ValueDigest {
+    let mut hasher = Sha256::new();
+    hasher.update([kind as u8]);
+    for piece in pieces {
+        hasher.update(piece);
+    }
+    hasher.finalize().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_keeps_its_bytes() {
+        let note = ImportNote {
+            state: NoteState::Copied,
+            version: 7,
+            source_ttl_ms: 258,
+            digest: [9; 32],
+        };
+        let mut bytes = vec![1_u8, 1, 7, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
+        bytes.extend([9_u8; 32]);
+        assert_eq!(note.encode(), bytes);
+        assert_eq!(ImportNote::decode(&bytes), Some(note));
+        assert_eq!(ImportNote::decode(&bytes[..49]), None);
+    }
+}

@@ -1,0 +1,179 @@
+//! Decides what an import does with one key.
+//!
+//! A key and its note are two values, so no write changes both. A note therefore announces each
+//! write with its digest. After an interruption, the next import recognizes the written data.
+
+use super::note::{ImportNote, NoteState, ValueDigest, digest_value, note_ttl_ms};
+use super::source::SourceValue;
+use crate::limits::{IMPORT_NOTE_LAG_MS_MAX, IMPORT_TTL_TOLERANCE_MS};
+
+/// What the store has under a key.
+#[derive(Clone, Copy, Default)]
+pub(super) struct StoredKey {
+    /// 0: there is no value.
+    pub(super) version: u64,
+    pub(super) time_left_ms: u64,
+    pub(super) digest: Option<ValueDigest>,
+    /// The content, if the value is a note.
+    pub(super) note: Option<ImportNote>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum KeyOutcome {
+    Copied,
+    Replaced,
+    Lengthened,
+    Unchanged,
+    /// The application has created, changed or deleted the key in the store.
+    LeftAlone,
+    Failed(String),
+}
+
+/// One write. It is made only if the one before it has succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CopyStep {
+    Note(NoteState, ValueDigest),
+    /// Writes the piece of the value with this index. The first one replaces the value.
+    Piece(usize),
+    Lengthen,
+}
+
+/// `value` is the key in the target namespace, and `noted` the key among the notes.
+pub(super) fn plan_key(
+    source: &SourceValue,
+    value: &StoredKey,
+    noted: &StoredKey,
+) -> (KeyOutcome, Vec<CopyStep>) {
+    let (digest, ttl_ms) = (digest_value(source.kind, &source.pieces), source.time_left_ms());
+    let exceeds =
+        |ttl_ms: u64, other_ms: u64| ttl_ms > other_ms.saturating_add(IMPORT_TTL_TOLERANCE_MS);
+    let is_note_current = |state: NoteState| {
+        noted.note.is_some_and(|note| note.state == state)
+            && !exceeds(note_ttl_ms(ttl_ms), noted.time_left_ms)
+    };
+    let mut steps = Vec::new();
+
+    if !may_write(value, noted.note) {
+        // A note outlives its copy by a moment. Once both are gone, the key can be copied again.
+        let may_have_expired = value.version == 0 && noted.time_left_ms < IMPORT_NOTE_LAG_MS_MAX;
+        if !may_have_expired && !is_note_current(NoteState::Foreign) {
+            steps.push(CopyStep::Note(NoteState::Foreign, digest));
+        }
+        return (KeyOutcome::LeftAlone, steps);
+    }
+    if value.digest != Some(digest) {
+        for index in 0..source.pieces.len() {
+            let written = digest_value(source.kind, &source.pieces[..=index]);
+            steps.extend([CopyStep::Note(NoteState::Writing, written), CopyStep::Piece(index)]);
+        }
+        steps.push(CopyStep::Note(NoteState::Copied, digest));
+        let outcome = if value.version == 0 { KeyOutcome::Copied } else { KeyOutcome::Replaced };
+        return (outcome, steps);
+    }
+    // A new expiry keeps the version. Only the note tells whether Redis or the store has changed.
+    let expected_ms = noted.note.map_or(0, |note| note.expected_source_ttl_ms(noted.time_left_ms));
+    if exceeds(ttl_ms, expected_ms) && ttl_ms > value.time_left_ms {
+        let steps = vec![CopyStep::Lengthen, CopyStep::Note(NoteState::Copied, digest)];
+        return (KeyOutcome::Lengthened, steps);
+    }
+    if !is_note_current(NoteState::Copied) {
+        steps.push(CopyStep::Note(NoteState::Copied, digest));
+    }
+    (KeyOutcome::Unchanged, steps)
+}
+
+/// True if the store has what an import has written, or has never had the key.
+fn may_write(value: &StoredKey, note: Option<ImportNote>) -> bool {
+    let Some(note) = note else { return value.version == 0 };
+    match note.state {
+        NoteState::Writing => value.version == note.version || value.digest == Some(note.digest),
+        NoteState::Copied => value.version == note.version,
+        NoteState::Foreign => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use bytes::Bytes;
+    use switchboard_api::v1::ValueKind;
+
+    use super::super::note::NEVER_EXPIRES;
+    use super::*;
+
+    const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+    fn source(pieces: &[&'static str], ttl_ms: u64) -> SourceValue {
+        let pieces = pieces.iter().copied().map(Bytes::from).collect();
+        let (key, read_at) = (Bytes::new(), Instant::now());
+        SourceValue { key, kind: ValueKind::Hash, pieces, ttl_ms, read_at }
+    }
+
+    fn digest(data: &'static str) -> ValueDigest {
+        digest_value(ValueKind::Hash, &[Bytes::from(data)])
+    }
+
+    fn value(version: u64, data: &'static str, time_left_ms: u64) -> StoredKey {
+        StoredKey { version, time_left_ms, digest: Some(digest(data)), note: None }
+    }
+
+    /// A note that was written just now.
+    fn note(state: NoteState, version: u64, data: &'static str, source_ttl_ms: u64) -> StoredKey {
+        let note = Some(ImportNote { state, version, source_ttl_ms, digest: digest(data) });
+        StoredKey { version: 1, time_left_ms: note_ttl_ms(source_ttl_ms), digest: None, note }
+    }
+
+    #[test]
+    fn an_import_that_was_interrupted_after_any_step_is_completed() {
+        let source = source(&["a", "b"], DAY_MS);
+        let (missing, half, whole) =
+            (StoredKey::default(), value(5, "a", DAY_MS), value(6, "ab", DAY_MS));
+        let first = note(NoteState::Writing, 0, "a", DAY_MS);
+        let second = note(NoteState::Writing, 5, "ab", DAY_MS);
+        for (value, noted, expected) in [
+            (missing, missing, KeyOutcome::Copied),
+            (missing, first, KeyOutcome::Copied),
+            (half, first, KeyOutcome::Replaced),
+            (half, second, KeyOutcome::Replaced),
+            (whole, second, KeyOutcome::Unchanged),
+        ] {
+            let (outcome, steps) = plan_key(&source, &value, &noted);
+            assert_eq!(outcome, expected);
+            assert_eq!(steps.last(), Some(&CopyStep::Note(NoteState::Copied, digest("ab"))));
+        }
+    }
+
+    #[test]
+    fn a_key_of_the_application_is_noted_as_foreign() {
+        let (source, missing) = (source(&["new"], DAY_MS), StoredKey::default());
+        let copied = note(NoteState::Copied, 5, "old", DAY_MS);
+        for (value, noted) in [
+            (value(5, "own", DAY_MS), missing),
+            (value(5, "own", DAY_MS), note(NoteState::Writing, 0, "old", DAY_MS)),
+            (value(6, "old", DAY_MS), copied),
+            (missing, copied),
+            (missing, note(NoteState::Foreign, 0, "old", DAY_MS / 2)),
+        ] {
+            let steps = vec![CopyStep::Note(NoteState::Foreign, digest("new"))];
+            assert_eq!(plan_key(&source, &value, &noted), (KeyOutcome::LeftAlone, steps));
+        }
+        let ending = note(NoteState::Copied, 5, "old", 20);
+        assert_eq!(plan_key(&source, &missing, &ending), (KeyOutcome::LeftAlone, Vec::new()));
+    }
+
+    #[test]
+    fn a_lifetime_grows_only_if_it_has_grown_in_redis() {
+        for (noted_ms, source_ms, stored_ms, expected) in [
+            (DAY_MS, 2 * DAY_MS, DAY_MS, KeyOutcome::Lengthened),
+            (20 * DAY_MS, NEVER_EXPIRES, 20 * DAY_MS, KeyOutcome::Lengthened),
+            (DAY_MS, 2 * DAY_MS, 3 * DAY_MS, KeyOutcome::Unchanged),
+            (20 * DAY_MS, 20 * DAY_MS, DAY_MS, KeyOutcome::Unchanged),
+            (NEVER_EXPIRES, NEVER_EXPIRES, DAY_MS, KeyOutcome::Unchanged),
+        ] {
+            let (stored, noted) =
+                (value(5, "a", stored_ms), note(NoteState::Copied, 5, "a", noted_ms));
+            assert_eq!(plan_key(&source(&["a"], source_ms), &stored, &noted).0, expected);
+        }
+    }
+}

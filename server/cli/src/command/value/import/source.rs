@@ -1,0 +1,329 @@
+//! Reads the keys of one Redis database in batches. It uses only ordinary commands for reading,
+//! because hosted servers often forbid `DUMP`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Instant;
+
+use bytes::Bytes;
+use switchboard_api::limits::{FIELDS_BYTES_MAX, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
+use switchboard_api::v1::ValueKind;
+use switchboard_engine::Fields;
+use switchboard_output::CommandError;
+
+use super::address::RedisAddress;
+use super::connection::{RedisConnection, RedisReply};
+use super::note::NEVER_EXPIRES;
+use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_KEYS_MAX};
+
+/// Redis tells only the number of fields, so pipelines are planned with this size for each.
+const ASSUMED_FIELD_BYTES: usize = 1_024;
+/// More fields than this cannot have different names within [`FIELDS_BYTES_MAX`].
+const FIELDS_MAX: usize = FIELDS_BYTES_MAX / 4;
+/// The two lengths of an encoded field take at most this.
+const FIELD_LENGTHS_BYTES: usize = 8;
+
+/// A key of Redis, in the form in which the store takes it.
+pub(super) struct SourceValue {
+    pub(super) key: Bytes,
+    pub(super) kind: ValueKind,
+    /// The data, cut so that each piece fits one write. A string has one piece.
+    pub(super) pieces: Vec<Bytes>,
+    /// The time that was left at `read_at`, or [`NEVER_EXPIRES`].
+    pub(super) ttl_ms: u64,
+    pub(super) read_at: Instant,
+}
+
+impl SourceValue {
+    /// The time that is left now and at least 1, or [`NEVER_EXPIRES`].
+    pub(super) fn time_left_ms(&self) -> u64 {
+        match self.ttl_ms {
+            NEVER_EXPIRES => NEVER_EXPIRES,
+            ttl_ms => ttl_ms.saturating_sub(self.read_at.elapsed().as_millis() as u64).max(1),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct SourceBatch {
+    pub(super) values: Vec<SourceValue>,
+    /// The keys that cannot be copied, each with the reason.
+    pub(super) failures: Vec<(Bytes, String)>,
+}
+
+/// A key passes through the three queues in their order.
+pub(super) struct RedisSource {
+    connection: RedisConnection,
+    /// `None` after the last page of `SCAN`.
+    cursor: Option<Vec<u8>>,
+    scanned: Vec<Bytes>,
+    /// Keys with their kinds and their estimated sizes in bytes.
+    measured: VecDeque<(Bytes, ValueKind, usize)>,
+    /// Keys whose values and lifetimes are the next replies.
+    requested: VecDeque<(Bytes, ValueKind)>,
+}
+
+impl RedisSource {
+    /// Also returns the number of keys in each database, if the server tells them.
+    pub(super) async fn connect(
+        address: &RedisAddress,
+    ) -> Result<(Self, BTreeMap<u32, u64>), CommandError> {
+        let mut connection = Box::pin(RedisConnection::open(address)).await?;
+        log_in(&mut connection, address).await?;
+        let key_counts = check_server(&mut connection).await?;
+        if let Some(database) = address.database.filter(|database| *database > 0) {
+            connection.queue("SELECT", &[database.to_string().as_bytes()]);
+            expect_strings("SELECT", connection.receive().await?)?;
+        }
+        let source = Self {
+            connection,
+            cursor: Some(b"0".to_vec()),
+            scanned: Vec::new(),
+            measured: VecDeque::new(),
+            requested: VecDeque::new(),
+        };
+        Ok((source, key_counts))
+    }
+
+    /// Returns `None` at the end. A batch may be empty, and a key may come in a second batch.
+    pub(super) async fn next_batch(&mut self) -> Result<Option<SourceBatch>, CommandError> {
+        let mut batch = SourceBatch::default();
+        if self.requested.is_empty() && self.measured.is_empty() {
+            if self.scanned.is_empty() {
+                let Some(cursor) = self.cursor.take() else { return Ok(None) };
+                self.scan(&cursor).await?;
+            }
+            let typed = self.read_kinds(&mut batch).await?;
+            self.measure(typed, &mut batch).await?;
+        }
+        if self.requested.is_empty() {
+            self.request_values();
+        }
+        self.read_values(&mut batch).await?;
+        Ok(Some(batch))
+    }
+
+    async fn scan(&mut self, cursor: &[u8]) -> Result<(), CommandError> {
+        let count = IMPORT_BATCH_KEYS_MAX.to_string();
+        self.connection.queue("SCAN", &[cursor, "COUNT".as_bytes(), count.as_bytes()]);
+        let mut strings = expect_strings("SCAN", self.connection.receive().await?)?.into_iter();
+        self.cursor = strings.next().filter(|next| next.as_slice() != b"0");
+        self.scanned = strings.map(Bytes::from).collect();
+        self.scanned.sort_unstable();
+        self.scanned.dedup();
+        Ok(())
+    }
+
+    async fn read_kinds(
+        &mut self,
+        batch: &mut SourceBatch,
+    ) -> Result<Vec<(Bytes, ValueKind)>, CommandError> {
+        let first = self.scanned.len().saturating_sub(IMPORT_BATCH_KEYS_MAX);
+        let (keys, long_keys): (Vec<Bytes>, Vec<Bytes>) =
+            self.scanned.drain(first..).partition(|key| key.len() <= VALUE_KEY_BYTES_MAX);
+        for key in long_keys {
+            let reason = format!("the key is longer than {VALUE_KEY_BYTES_MAX} bytes");
+            batch.failures.push((key, reason));
+        }
+        for key in &keys {
+            self.connection.queue("TYPE", &[&key[..]]);
+        }
+        let mut typed = Vec::new();
+        for key in keys {
+            let name = match self.connection.receive().await? {
+                RedisReply::Strings(name) => name.concat(),
+                other => {
+                    batch.failures.push((key, describe_failure(other)?));
+                    continue;
+                }
+            };
+            match &*String::from_utf8_lossy(&name) {
+                "none" => {}
+                "string" => typed.push((key, ValueKind::String)),
+                "hash" => typed.push((key, ValueKind::Hash)),
+                "set" => typed.push((key, ValueKind::Set)),
+                other => batch.failures.push((key, format!("the store has no type `{other}`"))),
+            }
+        }
+        Ok(typed)
+    }
+
+    /// Asks for the sizes first, because Redis serves no other client while it writes a reply.
+    async fn measure(
+        &mut self,
+        typed: Vec<(Bytes, ValueKind)>,
+        batch: &mut SourceBatch,
+    ) -> Result<(), CommandError> {
+        for (key, kind) in &typed {
+            let command = match kind {
+                ValueKind::String => "STRLEN",
+                ValueKind::Hash => "HLEN",
+                ValueKind::Set => "SCARD",
+            };
+            self.connection.queue(command, &[&key[..]]);
+        }
+        for (key, kind) in typed {
+            let (size_max, unit_bytes) = match kind {
+                ValueKind::String => (VALUE_BYTES_MAX, 1),
+                ValueKind::Hash | ValueKind::Set => (FIELDS_MAX, ASSUMED_FIELD_BYTES),
+            };
+            match self.connection.receive().await? {
+                RedisReply::Integer(size) if (0..=size_max as i64).contains(&size) => {
+                    self.measured.push_back((key, kind, size as usize * unit_bytes));
+                }
+                RedisReply::Integer(_) => batch.failures.push((key, too_large())),
+                other => batch.failures.push((key, describe_failure(other)?)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the pipeline short, because its replies wait in the memory of Redis.
+    fn request_values(&mut self) {
+        let mut bytes = 0;
+        while bytes < IMPORT_BATCH_BYTES
+            && let Some((key, kind, estimated_bytes)) = self.measured.pop_front()
+        {
+            let command = match kind {
+                ValueKind::String => "GET",
+                ValueKind::Hash => "HGETALL",
+                ValueKind::Set => "SMEMBERS",
+            };
+            self.connection.queue(command, &[&key[..]]);
+            // Applications often set the lifetime after the value, so it is also read afterwards.
+            self.connection.queue("PTTL", &[&key[..]]);
+            self.requested.push_back((key, kind));
+            bytes += estimated_bytes;
+        }
+    }
+
+    async fn read_values(&mut self, batch: &mut SourceBatch) -> Result<(), CommandError> {
+        let mut bytes = 0;
+        while bytes < IMPORT_BATCH_BYTES
+            && let Some((key, kind)) = self.requested.pop_front()
+        {
+            let (content, ttl) =
+                (self.connection.receive().await?, self.connection.receive().await?);
+            match (content, ttl) {
+                // The key has expired, or was deleted.
+                (_, RedisReply::Integer(-2)) => {}
+                (RedisReply::Strings(strings), _) if strings.is_empty() => {}
+                (RedisReply::Strings(strings), RedisReply::Integer(ttl_ms)) => {
+                    let Some(pieces) = cut_into_pieces(kind, &strings) else {
+                        batch.failures.push((key, too_large()));
+                        continue;
+                    };
+                    bytes += pieces.iter().map(Bytes::len).sum::<usize>();
+                    let ttl_ms = u64::try_from(ttl_ms).unwrap_or(NEVER_EXPIRES);
+                    let read_at = Instant::now();
+                    batch.values.push(SourceValue { key, kind, pieces, ttl_ms, read_at });
+                }
+                (RedisReply::Strings(_), other) | (other, _) => {
+                    batch.failures.push((key, describe_failure(other)?));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns `None` if the store cannot take the value.
+fn cut_into_pieces(kind: ValueKind, strings: &[Vec<u8>]) -> Option<Vec<Bytes>> {
+    let fields: Fields = match kind {
+        ValueKind::String => {
+            let data = Bytes::from(strings.concat());
+            return (data.len() <= VALUE_BYTES_MAX).then(|| vec![data]);
+        }
+        ValueKind::Hash => {
+            strings.iter().step_by(2).zip(strings.iter().skip(1).step_by(2)).collect()
+        }
+        ValueKind::Set => strings.iter().map(|member| (member, "")).collect(),
+    };
+    if fields.encoded_len() > FIELDS_BYTES_MAX {
+        return None;
+    }
+    let (mut pieces, mut piece, mut piece_bytes) = (Vec::new(), Vec::new(), 0);
+    for (name, value) in fields.iter() {
+        let bytes = name.len() + value.len() + FIELD_LENGTHS_BYTES;
+        if piece_bytes > 0 && piece_bytes + bytes > VALUE_BYTES_MAX {
+            pieces.push(std::mem::take(&mut piece).into_iter().collect::<Fields>().encode());
+            piece_bytes = 0;
+        }
+        piece.push((name, value));
+        piece_bytes += bytes;
+    }
+    pieces.push(piece.into_iter().collect::<Fields>().encode());
+    pieces.iter().all(|piece| piece.len() <= VALUE_BYTES_MAX).then_some(pieces)
+}
+
+async fn log_in(
+    connection: &mut RedisConnection,
+    address: &RedisAddress,
+) -> Result<(), CommandError> {
+    match (address.user.as_slice(), address.password.as_slice()) {
+        ([], []) => return Ok(()),
+        ([], password) => connection.queue("AUTH", &[password]),
+        (user, password) => connection.queue("AUTH", &[user, password]),
+    }
+    // The text of the error is not shown, because it may repeat the arguments.
+    match connection.receive().await? {
+        RedisReply::Strings(_) => Ok(()),
+        _ => Err(CommandError::new("Redis has refused the user or the password").with_help(
+            "check them in --from and REDISCLI_AUTH, and give none to a server that has none",
+        )),
+    }
+}
+
+/// Refuses a server that has only a part of the keys. Returns the number of keys in each database.
+async fn check_server(
+    connection: &mut RedisConnection,
+) -> Result<BTreeMap<u32, u64>, CommandError> {
+    connection.queue("INFO", &[]);
+    // A user may lack the right to this command.
+    let RedisReply::Strings(info) = connection.receive().await? else { return Ok(BTreeMap::new()) };
+    let info = String::from_utf8_lossy(&info.concat()).into_owned();
+    if info.lines().any(|line| line == "cluster_enabled:1") {
+        return Err(cluster_error());
+    }
+    if info.lines().any(|line| line.ends_with("_mode:sentinel")) {
+        return Err(CommandError::new("the server in --from is a Sentinel, which has no keys")
+            .with_help("give the address of the primary"));
+    }
+    let key_counts = info.lines().filter_map(|line| {
+        let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
+        Some((database.parse::<u32>().ok()?, rest.split(',').next()?.parse::<u64>().ok()?))
+    });
+    Ok(key_counts.filter(|(_, keys)| *keys > 0).collect())
+}
+
+fn expect_strings(command: &str, reply: RedisReply) -> Result<Vec<Vec<u8>>, CommandError> {
+    match reply {
+        RedisReply::Strings(strings) => Ok(strings),
+        other => Err(CommandError::new(format!("{command} failed: {}", describe_failure(other)?))),
+    }
+}
+
+/// Says what is wrong with a reply. Fails if no other key can be read either.
+fn describe_failure(reply: RedisReply) -> Result<String, CommandError> {
+    match reply {
+        RedisReply::Error(text) => match text.split(' ').next() {
+            Some("MOVED" | "ASK" | "CLUSTERDOWN") => Err(cluster_error()),
+            Some("NOAUTH") => Err(CommandError::new("Redis demands a password")
+                .with_help("set REDISCLI_AUTH, or write redis://USER:PASSWORD@HOST in --from")),
+            _ => Ok(format!("Redis answered: {text}")),
+        },
+        RedisReply::TooLarge => Ok(too_large()),
+        _ => Ok("the reply of Redis has an unexpected type".to_owned()),
+    }
+}
+
+fn cluster_error() -> CommandError {
+    CommandError::new("the server in --from is a node of a Redis Cluster, which is not supported")
+        .with_help("copy the cluster's keys to a single Redis, and import from that one")
+}
+
+fn too_large() -> String {
+    format!(
+        "too large: the limits are {VALUE_BYTES_MAX} bytes for a string or a field, and \
+         {FIELDS_BYTES_MAX} for a hash or a set"
+    )
+}

@@ -1,0 +1,212 @@
+//! Carries out the plans of a batch of keys in the store. Each write expects the version that was
+//! read, so a key that changes meanwhile is planned again.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use switchboard_api::limits::REQUEST_BYTES_MAX;
+use switchboard_api::v1::value_write::{Condition, Expiry, Operation};
+use switchboard_api::v1::{
+    ItemStatus, StoredValue, ValueRef, ValueWrite, WriteOutcome, write_values_response,
+};
+use switchboard_output::CommandError;
+use switchboard_sdk::Client;
+
+use super::note::{ImportNote, NEVER_EXPIRES, digest_value, note_ttl_ms};
+use super::plan::{CopyStep, KeyOutcome, StoredKey, plan_key};
+use super::source::SourceValue;
+use crate::limits::IMPORT_ATTEMPTS_MAX;
+
+/// The namespace of the notes has this before the name of the target namespace.
+pub(super) const NOTES_PREFIX: &str = "import-";
+
+/// The data of one call. The rest of a request is for keys.
+const CALL_DATA_BYTES_MAX: usize = REQUEST_BYTES_MAX / 2;
+
+pub(super) struct ImportTarget {
+    client: Client,
+    namespace: Bytes,
+    notes: Bytes,
+}
+
+/// A key whose plan is being carried out.
+struct KeyCopy {
+    source: SourceValue,
+    steps: VecDeque<CopyStep>,
+    value_version: u64,
+    note_version: u64,
+    /// `None` after a conflict with another writer.
+    outcome: Option<KeyOutcome>,
+    /// True while the store has only some of the pieces.
+    is_partial: bool,
+}
+
+impl ImportTarget {
+    pub(super) fn new(client: Client, namespace: String) -> Self {
+        let name = if namespace.is_empty() { "0" } else { namespace.as_str() };
+        let notes = Bytes::from(format!("{NOTES_PREFIX}{name}"));
+        Self { client, namespace: namespace.into(), notes }
+    }
+
+    /// Takes keys that all differ. Fails if the store takes no more writes.
+    pub(super) async fn copy(
+        &self,
+        mut sources: Vec<SourceValue>,
+    ) -> Result<Vec<(Bytes, KeyOutcome)>, CommandError> {
+        let mut outcomes = Vec::new();
+        for _ in 0..IMPORT_ATTEMPTS_MAX {
+            let notes = self.read(&self.notes, &sources).await?;
+            let values = self.read(&self.namespace, &sources).await?;
+            let keys = std::mem::take(&mut sources).into_iter().zip(values.iter().zip(&notes));
+            let mut copies: Vec<KeyCopy> =
+                keys.map(|(source, (value, noted))| KeyCopy::plan(source, value, noted)).collect();
+            self.write(&mut copies).await?;
+            for copy in copies {
+                match copy.outcome {
+                    Some(outcome) => outcomes.push((copy.source.key, outcome)),
+                    None => sources.push(copy.source),
+                }
+            }
+        }
+        let conflict = KeyOutcome::Failed("it keeps changing in the store".to_owned());
+        outcomes.extend(sources.into_iter().map(|source| (source.key, conflict.clone())));
+        Ok(outcomes)
+    }
+
+    async fn read(
+        &self,
+        namespace: &Bytes,
+        sources: &[SourceValue],
+    ) -> Result<Vec<StoredKey>, CommandError> {
+        let mut stored = vec![StoredKey::default(); sources.len()];
+        let mut unread: Vec<usize> = (0..sources.len()).collect();
+        while !unread.is_empty() {
+            let keys = unread.iter().map(|index| name_in(namespace, &sources[*index])).collect();
+            let results = Box::pin(self.client.get_values(keys)).await?;
+            let asked = std::mem::take(&mut unread);
+            for (index, result) in asked.iter().copied().zip(results) {
+                match result.status() {
+                    ItemStatus::Ok => {
+                        stored[index] = result.value.as_ref().map(describe).unwrap_or_default();
+                    }
+                    // The response was full. The first key always fits.
+                    ItemStatus::TooLarge if index != asked[0] => unread.push(index),
+                    status => return Err(store_error(status.as_str_name())),
+                }
+            }
+        }
+        Ok(stored)
+    }
+
+    /// Each call makes the next step of many keys. After a refusal the other keys are finished.
+    async fn write(&self, copies: &mut [KeyCopy]) -> Result<(), CommandError> {
+        let mut first_refusal: Option<&str> = None;
+        loop {
+            let (mut writes, mut indexes, mut bytes) = (Vec::new(), Vec::new(), 0);
+            for (index, copy) in copies.iter().enumerate() {
+                let Some(write) = self.next_write(copy) else { continue };
+                if writes.is_empty() || bytes + write.data.len() <= CALL_DATA_BYTES_MAX {
+                    bytes += write.data.len();
+                    writes.push(write);
+                    indexes.push(index);
+                }
+            }
+            if writes.is_empty() {
+                return first_refusal.map_or(Ok(()), |reason| Err(store_error(reason)));
+            }
+            let results = Box::pin(self.client.write_values(writes)).await?;
+            for (index, result) in indexes.into_iter().zip(&results) {
+                first_refusal = first_refusal.or(copies[index].advance(result).err());
+            }
+        }
+    }
+
+    fn next_write(&self, copy: &KeyCopy) -> Option<ValueWrite> {
+        let source = &copy.source;
+        let (version, ttl_ms) = (copy.value_version, source.time_left_ms());
+        let change = |operation: Operation| ValueWrite {
+            expiry: (ttl_ms != NEVER_EXPIRES).then_some(Expiry::TtlMs(ttl_ms)),
+            if_version: Some(version),
+            ..ValueWrite::new(operation, name_in(&self.namespace, source))
+        };
+        Some(match *copy.steps.front()? {
+            CopyStep::Note(state, digest) => {
+                let note = ImportNote { state, version, source_ttl_ms: ttl_ms, digest };
+                ValueWrite {
+                    expiry: Some(Expiry::TtlMs(note_ttl_ms(ttl_ms))),
+                    if_version: Some(copy.note_version),
+                    ..ValueWrite::put(name_in(&self.notes, source), note.encode())
+                }
+            }
+            CopyStep::Piece(index) => ValueWrite {
+                data: source.pieces[index].clone(),
+                kind: source.kind.into(),
+                ..change(if index == 0 { Operation::Put } else { Operation::SetFields })
+            },
+            CopyStep::Lengthen => {
+                let condition = match ttl_ms {
+                    NEVER_EXPIRES => Condition::Expires,
+                    _ => Condition::ExpiresEarlier,
+                };
+                ValueWrite { condition: condition.into(), ..change(Operation::Touch) }
+            }
+        })
+    }
+}
+
+impl KeyCopy {
+    fn plan(source: SourceValue, value: &StoredKey, noted: &StoredKey) -> Self {
+        let (outcome, steps) = plan_key(&source, value, noted);
+        Self {
+            source,
+            steps: steps.into(),
+            value_version: value.version,
+            note_version: noted.version,
+            outcome: Some(outcome),
+            is_partial: false,
+        }
+    }
+
+    /// Takes the result of the next step. Fails with the reason if the store has refused the write.
+    fn advance(&mut self, result: &write_values_response::Result) -> Result<(), &'static str> {
+        if result.outcome() == WriteOutcome::Applied {
+            match self.steps.pop_front() {
+                Some(CopyStep::Note(..)) => self.note_version = result.version,
+                Some(CopyStep::Piece(index)) => {
+                    self.value_version = result.version;
+                    self.is_partial = index + 1 < self.source.pieces.len();
+                }
+                Some(CopyStep::Lengthen) | None => {}
+            }
+            return Ok(());
+        }
+        self.steps.clear();
+        if !matches!(result.outcome(), WriteOutcome::ConditionFailed | WriteOutcome::NotFound) {
+            return Err(result.refusal().unwrap_or("the write was refused"));
+        }
+        // A key that has expired during its copy needs no further attempt.
+        if self.source.time_left_ms() > 1 {
+            let reason = "it has changed in the store between two pieces, so it may lack fields";
+            self.outcome = self.is_partial.then(|| KeyOutcome::Failed(reason.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+fn name_in(namespace: &Bytes, source: &SourceValue) -> ValueRef {
+    ValueRef { key: source.key.clone(), namespace: namespace.clone(), user: Bytes::new() }
+}
+
+fn describe(value: &StoredValue) -> StoredKey {
+    StoredKey {
+        version: value.version,
+        time_left_ms: if value.expires_at_ms == 0 { NEVER_EXPIRES } else { value.ttl_ms },
+        digest: Some(digest_value(value.kind(), std::slice::from_ref(&value.data))),
+        note: ImportNote::decode(&value.data),
+    }
+}
+
+fn store_error(reason: &str) -> CommandError {
+    CommandError::new(format!("the store has stopped the import: {reason}"))
+        .with_help("check `switchboard cluster status`, and run the import again")
+}

@@ -1,0 +1,206 @@
+//! `switchboard value import`. The source is the Redis port of a second Switchboard, or a server
+//! with fixed replies.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::process::Output;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::dev::{DevServer, parse_json};
+use crate::support::{command, run_successfully, text};
+
+/// A server, and a connection to its Redis port.
+struct RedisServer {
+    dev: DevServer,
+    connection: BufReader<TcpStream>,
+    _data: TempDir,
+}
+
+impl RedisServer {
+    fn start() -> Self {
+        let data = tempfile::tempdir().unwrap();
+        let dev = DevServer::start_with(data.path(), &["--listen-resp", "127.0.0.1:0"]);
+        let connection = BufReader::new(TcpStream::connect(dev.address("store-resp")).unwrap());
+        Self { dev, connection, _data: data }
+    }
+
+    fn url(&self) -> String {
+        format!("redis://{}", self.dev.address("store-resp"))
+    }
+
+    /// Returns a status, a number or a string of one line. A null is `-1`.
+    fn call(&mut self, line: &str) -> String {
+        let words: Vec<String> =
+            line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+        let request = format!("*{}\r\n{}", words.len(), words.concat());
+        self.connection.get_mut().write_all(request.as_bytes()).unwrap();
+        let mut lines = (&mut self.connection).lines().map(Result::unwrap);
+        let first = lines.next().unwrap();
+        assert!(!first.starts_with('-'), "{first}");
+        let has_second_line = first.starts_with('$') && first != "$-1";
+        if has_second_line { lines.next().unwrap() } else { first[1..].to_owned() }
+    }
+
+    fn ttl(&mut self, key: &str) -> i64 {
+        self.call(&format!("TTL {key}")).parse().unwrap()
+    }
+
+    fn value_args(&self, line: &str) -> Vec<String> {
+        let line = format!("value {line} --store {}", self.dev.address("store-grpc"));
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    fn try_import(&self, from: &str) -> Output {
+        let args = self.value_args(&format!("import --output json --from {from}"));
+        command(args).env_remove("REDISCLI_AUTH").output().unwrap()
+    }
+
+    /// Returns the numbers of copied, replaced, lengthened, unchanged and left keys.
+    fn import(&self, from: &str) -> [u64; 5] {
+        let output = self.try_import(from);
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        let summary = parse_json(&text(&output.stdout));
+        ["copied", "replaced", "lengthened", "unchanged", "left_alone"]
+            .map(|name| summary[name].as_u64().unwrap())
+    }
+
+    fn json(&self, line: &str) -> Value {
+        parse_json(&run_successfully(self.value_args(&format!("{line} --output json"))))
+    }
+}
+
+/// Serves one connection. `reply` gets the words of each command, joined by spaces.
+fn start_fixed_server(reply: fn(&str) -> String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        let (socket, _) = listener.accept().unwrap();
+        let mut lines = BufReader::new(&socket).lines().map_while(Result::ok);
+        while let Some(header) = lines.next() {
+            let count: usize = header[1..].parse().unwrap();
+            let words: Vec<String> = (0..count).map(|_| lines.nth(1).unwrap()).collect();
+            (&socket).write_all(format!("{}\r\n", reply(&words.join(" "))).as_bytes()).unwrap();
+        }
+    });
+    address
+}
+
+#[test]
+fn every_kind_is_copied_with_its_lifetime_and_shown() {
+    let (mut source, mut target) = (RedisServer::start(), RedisServer::start());
+    let field = "x".repeat(600_000);
+    for line in ["SET text hello EX 5000", "HSET hash b 2 a 1", "EXPIRE hash 7000", "SADD set y x"]
+    {
+        source.call(line);
+    }
+    for name in ["a", "b", "c", "d"] {
+        source.call(&format!("HSET large {name} {field}"));
+    }
+    let pairs: Vec<String> = (0..600).map(|number| format!("key-{number} {number}")).collect();
+    source.call(&format!("MSET {}", pairs.join(" ")));
+    source.call("SELECT 3");
+    source.call("SET other 3");
+
+    assert_eq!(target.import(&source.url()), [604, 0, 0, 0, 0]);
+    assert_eq!([target.call("GET text"), target.call("GET key-599")], ["hello", "599"]);
+    assert!((4000..=5000).contains(&target.ttl("text")));
+    assert!((6000..=7000).contains(&target.ttl("hash")));
+    assert_eq!([target.ttl("set"), target.ttl("other")], [-1, -2]);
+    assert_eq!(target.call("HLEN large"), "4");
+    assert!(target.call("HGET large d") == field);
+    assert_eq!(target.import(&source.url()), [0, 0, 0, 604, 0]);
+
+    let fields = json!([{ "name": "a", "text": "1" }, { "name": "b", "text": "2" }]);
+    assert_eq!(target.json("get hash")["fields"], fields);
+    assert_eq!(target.json("get set")["members"], json!([{ "text": "x" }, { "text": "y" }]));
+    assert_eq!(run_successfully(target.value_args("get set")), "x\ny\n");
+    assert_eq!(target.json("list ha")[0]["kind"], "hash");
+
+    let third = format!("{}/3", source.url());
+    assert_eq!(target.import(&third), [1, 0, 0, 0, 0]);
+    assert_eq!(target.import(&format!("{third} --namespace trial")), [1, 0, 0, 0, 0]);
+    for namespace in ["3", "trial"] {
+        assert_eq!(target.json(&format!("get other --namespace {namespace}"))["text"], "3");
+    }
+}
+
+#[test]
+fn a_further_import_follows_redis_but_never_undoes_the_application() {
+    let (mut source, mut target) = (RedisServer::start(), RedisServer::start());
+    for key in ["changed", "active", "written", "logout", "shortened", "own", "gone"] {
+        source.call(&format!("SET {key} old EX 5000"));
+    }
+    source.call("HSET cart a 1 b 2");
+    target.call("SET own mine");
+    assert_eq!(target.import(&source.url()), [7, 0, 0, 0, 1]);
+
+    for key in ["changed", "written", "logout", "late"] {
+        source.call(&format!("SET {key} new EX 5000"));
+    }
+    for line in ["EXPIRE active 9000", "HDEL cart a", "DEL gone"] {
+        source.call(line);
+    }
+    for line in ["SET written mine", "DEL logout", "DEL own", "EXPIRE shortened 2000"] {
+        target.call(line);
+    }
+    assert_eq!(target.import(&source.url()), [1, 2, 1, 1, 3]);
+    assert_eq!(target.import(&source.url()), [0, 0, 0, 5, 3]);
+    let values = ["changed", "late", "written", "logout", "own", "gone"]
+        .map(|key| target.call(&format!("GET {key}")));
+    assert_eq!(values, ["new", "new", "mine", "-1", "-1", "old"]);
+    assert_eq!(target.call("HLEN cart"), "1");
+    assert!(target.ttl("active") > 5000 && target.ttl("shortened") <= 2000);
+}
+
+#[test]
+fn what_cannot_be_copied_is_named_and_no_password_is_printed() {
+    let mut target = RedisServer::start();
+    let address = start_fixed_server(|command| match command {
+        "AUTH ann s3cret" => "+OK".to_owned(),
+        "INFO" => "$24\r\ndb0:keys=5\r\ndb2:keys=9\r\n".to_owned(),
+        "SCAN 0 COUNT 512" => {
+            let keys = ["good", "gone", "huge", "jobs\x1b", &"k".repeat(1025)]
+                .map(|key| format!("${}\r\n{key}", key.len()));
+            format!("*2\r\n$1\r\n0\r\n*5\r\n{}", keys.join("\r\n"))
+        }
+        "TYPE jobs\x1b" => "+list".to_owned(),
+        "TYPE gone" => "+none".to_owned(),
+        "TYPE good" | "TYPE huge" => "+string".to_owned(),
+        "STRLEN huge" => ":500000000".to_owned(),
+        "STRLEN good" => ":2".to_owned(),
+        "GET good" => "$2\r\nhi".to_owned(),
+        "PTTL good" => ":-1".to_owned(),
+        other => panic!("unexpected command {other}"),
+    });
+    let args = format!("import --output json --from redis://ann:@{address}");
+    let output = command(target.value_args(&args)).env("REDISCLI_AUTH", "s3cret").output().unwrap();
+    let errors = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{errors}");
+    for expected in [
+        "`base64:am9icxs=`: the store has no type `list`",
+        "`huge`: too large",
+        "kkk`: the key is longer",
+        "database 2 also has keys (9)",
+    ] {
+        assert!(errors.contains(expected), "{errors}");
+    }
+    assert_eq!(parse_json(&text(&output.stdout))["failed"], 3);
+    assert_eq!(target.call("GET good"), "hi");
+
+    let echo = start_fixed_server(|command| format!("-ERR unknown command {command}"));
+    let locked = start_fixed_server(|_| "-NOAUTH Authentication required.".to_owned());
+    let cluster = start_fixed_server(|_| "$17\r\ncluster_enabled:1".to_owned());
+    for (from, expected) in [
+        (format!("redis://:s3cret@{echo}"), "refused the user or the password"),
+        (format!("redis://{locked}"), "demands a password"),
+        (format!("redis://{cluster}"), "Redis Cluster"),
+        (format!("http://:s3cret@{echo}"), "invalid scheme"),
+    ] {
+        let output = target.try_import(&from);
+        let errors = text(&output.stderr);
+        assert!(!output.status.success() && errors.contains(expected), "{errors}");
+        assert!(!errors.contains("s3cret"), "{errors}");
+    }
+}
