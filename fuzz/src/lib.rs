@@ -34,6 +34,7 @@ pub mod device_conversation;
 pub mod device_frames;
 pub mod dump_parser;
 pub mod export_import;
+mod field_model;
 pub mod frames;
 mod fuzz_replica;
 pub mod input;

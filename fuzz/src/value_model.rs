@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Command, Expiry, Position, Reply, Shard, ValueBatch, ValueCondition, ValueKey, ValueOperation,
-    ValueOutcome, WriteValue,
+    Command, Expiry, FieldAction, Position, Reply, Shard, ValueBatch, ValueCondition, ValueKey,
+    ValueKind, ValueOperation, ValueOutcome, WriteValue,
     limits::{SMALL_VALUE_BYTES_MAX, VALUE_REPLY_LIFE_MS},
 };
 
-use crate::{fuzz_replica::FuzzReplica, input::FuzzInput};
+use crate::{field_model, fuzz_replica::FuzzReplica, input::FuzzInput};
 
 /// Users with namespaces. Without their lengths, some would be prefixes of others.
 const SCOPES: [(&str, &str); 4] = [("", "ann"), ("ann", ""), ("ann", "a"), ("anna", "")];
 const KEYS: [&str; 4] = ["", "a", "ab", "b"];
 const TEXTS: [&str; 6] = ["", "7", "-1", "07", "text", "9223372036854775807"];
-const CONDITIONS: [ValueCondition; 6] = [
+const CONDITIONS: [ValueCondition; 7] = [
+    ValueCondition::ExpiresThen,
     ValueCondition::Exists,
     ValueCondition::Expires,
     ValueCondition::NeverExpires,
@@ -32,6 +33,7 @@ type ModelReply = (ValueOutcome, u64, i64);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ModelValue {
+    kind: ValueKind,
     data: Bytes,
     version: u64,
     expires_at_ms: u64,
@@ -51,6 +53,10 @@ fn engine_key(((user, namespace), key): ModelName) -> ValueKey {
 fn choose_name(input: &mut FuzzInput<'_>) -> ModelName {
     let choice = usize::from(input.u8());
     (SCOPES[choice % SCOPES.len()], KEYS[choice / SCOPES.len() % KEYS.len()])
+}
+
+fn removes_several(write: &WriteValue) -> bool {
+    matches!(write.operation, ValueOperation::DeleteAll | ValueOperation::Flush)
 }
 
 /// Commits a command. Returns its reply and its position.
@@ -73,7 +79,7 @@ impl ValueModel {
         let write = self.choose_write(name, now_ms, input);
         let command = Command::WriteValue(write.clone());
         if command.check().is_err() {
-            assert_eq!(write.operation, ValueOperation::DeleteAll, "{write:?}");
+            assert!(removes_several(&write), "{write:?}");
             replica.propose_one(Command::Tick);
             return;
         }
@@ -99,7 +105,7 @@ impl ValueModel {
             let name = choose_name(input);
             let mut write = self.choose_write(name, now_ms, input);
             batch.request = write.request.take();
-            if write.operation == ValueOperation::DeleteAll {
+            if removes_several(&write) {
                 write.operation = ValueOperation::Delete;
             }
             names.push(name);
@@ -126,7 +132,9 @@ impl ValueModel {
     }
 
     fn choose_write(&self, name: ModelName, now_ms: u64, input: &mut FuzzInput<'_>) -> WriteValue {
-        let operation = match (input.below(8), input.u8()) {
+        let operation = match (input.below(13), input.u8()) {
+            (8..=11, n) => field_model::choose_operation(n),
+            (12, _) => ValueOperation::Flush,
             (0 | 1, n) => ValueOperation::Put(TEXTS[usize::from(n) % TEXTS.len()].into()),
             (2, n) => {
                 ValueOperation::Put(vec![n; SMALL_VALUE_BYTES_MAX + usize::from(n % 3)].into())
@@ -194,10 +202,32 @@ impl ValueModel {
             return Err(ValueOutcome::ConditionFailed);
         }
         let (existing, mut sum) = (old.ok_or(ValueOutcome::NotFound), 0);
+        let kind = ValueKind::String;
         let new = match &write.operation {
-            ValueOperation::Put(data) => ModelValue { data: data.clone(), version, expires_at_ms },
+            ValueOperation::Put(data) => {
+                ModelValue { kind, data: data.clone(), version, expires_at_ms }
+            }
             ValueOperation::Touch => ModelValue { expires_at_ms, ..existing? },
             ValueOperation::Delete => ModelValue { expires_at_ms: 0, ..existing? },
+            ValueOperation::Increment(_) if existing.as_ref().is_ok_and(|it| it.kind != kind) => {
+                return Err(ValueOutcome::WrongKind);
+            }
+            ValueOperation::Fields(kind, action, given) => {
+                let old = existing.ok().filter(|_| *action != FieldAction::Put);
+                if old.as_ref().is_some_and(|old| old.kind != *kind) {
+                    return Err(ValueOutcome::WrongKind);
+                }
+                let (old, expires_at_ms) =
+                    old.map_or((Bytes::new(), expires_at_ms), |it| (it.data, it.expires_at_ms));
+                let data;
+                (data, sum) = field_model::change(&old, *action, given)?;
+                let expires_at_ms = if data.is_empty() { 0 } else { expires_at_ms };
+                ModelValue { kind: *kind, data, version, expires_at_ms }
+            }
+            ValueOperation::Flush => {
+                self.values.retain(|(scope, _), _| *scope != name.0);
+                return Ok(1);
+            }
             ValueOperation::Increment(by) => {
                 let text = existing.map_or(Bytes::from_static(b"0"), |value| value.data);
                 let number = String::from_utf8_lossy(&text).parse::<i64>().ok();
@@ -205,7 +235,7 @@ impl ValueModel {
                 let number = number.ok_or(ValueOutcome::NotAnInteger)?;
                 sum = number.checked_add(*by).ok_or(ValueOutcome::Overflow)?;
                 let expires_at_ms = old_ms.unwrap_or(expires_at_ms);
-                ModelValue { data: sum.to_string().into(), version, expires_at_ms }
+                ModelValue { kind, data: sum.to_string().into(), version, expires_at_ms }
             }
             ValueOperation::DeleteAll => {
                 let before = self.values.len();
@@ -231,6 +261,7 @@ impl ValueModel {
             let load = |info| shard.load_value(info).expect("a readable value");
             let found =
                 shard.find_value(&engine_key(name)).and_then(load).map(|value| ModelValue {
+                    kind: value.info().kind(),
                     version: value.version(),
                     expires_at_ms: value.info().expires_at_ms().unwrap_or(NEVER),
                     data: Bytes::copy_from_slice(&value),
@@ -245,8 +276,10 @@ impl ValueModel {
             let live = KEYS.into_iter().filter(|key| self.get((scope, *key), now_ms).is_some());
             let (live, prefix) = (Vec::from_iter(live.map(str::as_bytes)), engine_key((scope, "")));
             let page = shard.scan_values(&prefix, None, usize::MAX);
-            assert_eq!(Vec::from_iter(page.values.iter().map(|it| it.key())), live, "{scope:?}");
-            for key in KEYS {
+            let kept = page.values.iter().filter(|it| it.expires_at_log_time_ms() != Some(0));
+            assert_eq!(Vec::from_iter(kept.map(|it| it.key())), live, "{scope:?}");
+            // Flushed values are in the pages until the next entry frees them.
+            for key in KEYS.into_iter().filter(|_| page.values.len() == live.len()) {
                 let page = shard.scan_values(&prefix, Some(&engine_key((scope, key))), 1);
                 let mut rest = live.iter().filter(|it| **it > key.as_bytes());
                 assert_eq!(page.values.first().map(|it| it.key()), rest.next().copied());
@@ -266,6 +299,7 @@ fn holds(condition: ValueCondition, old_ms: Option<u64>, new_ms: u64) -> bool {
         (ValueCondition::Expires, Some(old_ms)) => old_ms != NEVER,
         (ValueCondition::ExpiresLater, Some(old_ms)) => old_ms > new_ms && old_ms != NEVER,
         (ValueCondition::LivesLonger, Some(old_ms)) => old_ms > new_ms,
+        (ValueCondition::ExpiresThen, Some(old_ms)) => old_ms == new_ms,
         _ => false,
     }
 }

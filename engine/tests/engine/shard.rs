@@ -9,6 +9,8 @@ mod compression;
 mod deepest_mailboxes;
 mod determinism;
 mod device_keys;
+mod fields;
+mod flushes;
 mod golden;
 mod ids;
 mod random_commands;

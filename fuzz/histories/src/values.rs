@@ -4,11 +4,12 @@
 //! unknown outcomes, and each write must have taken effect exactly as its answer says. Expiries are
 //! absolute times, so that the model knows them.
 
+pub mod appends;
 #[cfg(feature = "grpc")]
 pub mod grpc_client;
 mod model;
 #[cfg(feature = "grpc")]
-pub mod redis_reader;
+pub mod redis_client;
 #[cfg(test)]
 mod tests;
 

@@ -19,6 +19,8 @@ const EXPORT: &str = include_str!("golden/export-v1.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_KEYS: &str = include_str!("golden/export-keys-v3.hex");
 const EXPORT_ACCESS: &str = include_str!("golden/export-access-v5.hex");
+const ENTRY_FIELDS: &str = include_str!("golden/entry-fields-v6.hex");
+const EXPORT_FIELDS: &str = include_str!("golden/export-fields-v6.hex");
 const ENTRY_BATCH: &str = include_str!("golden/entry-batch-v6.hex");
 const EXPORT_VALUES_IN_ORDER: &str = include_str!("golden/export-values-in-order.hex");
 const EXPORT_VALUES: &str = include_str!("golden/export-values-v5.hex");
@@ -183,18 +185,31 @@ fn the_bytes_of_an_export_with_an_access_table_are_stable_and_can_be_imported() 
     assert_eq!(other.shard.franking_secret(), shard.franking_secret());
 }
 
-#[test]
-fn the_bytes_of_values_in_an_entry_and_in_an_export_are_stable() {
-    let (commands, mut entry) = (super::values::sample_commands(), EntryBuilder::new(START_MS));
-    for command in &commands {
+/// Returns an entry with the commands, and a new replica that has applied it, with its export.
+fn encode_and_apply(commands: &[Command]) -> (bytes::Bytes, TestReplica, Vec<u8>) {
+    let mut entry = EntryBuilder::new(START_MS);
+    for command in commands {
         let before = entry.bytes();
         entry.push(command).expect("room");
         assert_eq!(entry.bytes() - before, command.encoded_len());
     }
-    assert_golden("entry-values-v5.hex", &entry.finish(), ENTRY_VALUES);
     let (replica, mut export) = (TestReplica::new(1, ShardOptions::default()), Vec::new());
-    LogDriver::initialize(&[&replica], Rules::default()).propose(&[&replica], &commands);
+    LogDriver::initialize(&[&replica], Rules::default()).propose(&[&replica], commands);
     replica.shard.export(&mut export).expect("export");
+    (entry.finish(), replica, export)
+}
+
+#[test]
+fn the_bytes_of_hashes_sets_and_flushes_in_an_entry_and_in_an_export_are_stable() {
+    let (entry, _, export) = encode_and_apply(&super::fields::sample_commands());
+    assert_golden("entry-fields-v6.hex", &entry, ENTRY_FIELDS);
+    assert_golden("export-fields-v6.hex", &export, EXPORT_FIELDS);
+}
+
+#[test]
+fn the_bytes_of_values_in_an_entry_and_in_an_export_are_stable() {
+    let (entry, replica, export) = encode_and_apply(&super::values::sample_commands());
+    assert_golden("entry-values-v5.hex", &entry, ENTRY_VALUES);
     assert_golden("export-values-in-order.hex", &export, EXPORT_VALUES_IN_ORDER);
     // Release 0.3.0 wrote the same records in another order.
     for export in [export, from_hex(EXPORT_VALUES)] {

@@ -13,6 +13,7 @@ pub(super) const USERS_UNREAD: &str = "histories not checked: their nodes were g
 pub(super) const VALUES_UNDECIDED: &str = "histories of values not checked: too complex";
 pub(super) const VALUES_UNANSWERED: &str = "histories of values not checked: a call got no answer";
 pub(super) const VALUE_CALLS: &str = "calls in checked histories of values";
+pub(super) const ATOMIC_APPENDS: &str = "committed scripts and transactions in checked histories";
 pub(super) const REDIS_READS: &str = "values that they have found by the Redis protocol";
 
 /// About one call in ten finds a value by the Redis protocol, so this many calls have such a one.

@@ -8,11 +8,13 @@ use parking_lot::Mutex;
 use switchboard_api::v1::CreateApiKeyRequest;
 use switchboard_histories::Linearizability;
 use switchboard_histories::values::{KEYS, TimeTolerance, ValueAnswer};
-use switchboard_histories::values::{grpc_client::ValueRound, redis_reader::RedisAccess};
+use switchboard_histories::values::{grpc_client::ValueRound, redis_client::RedisAccess};
 use switchboard_sdk::Client;
 use tokio::time::{sleep, timeout};
 
-use super::coverage::{REDIS_READS, VALUE_CALLS, VALUES_UNANSWERED, VALUES_UNDECIDED};
+use super::coverage::{
+    ATOMIC_APPENDS, REDIS_READS, VALUE_CALLS, VALUES_UNANSWERED, VALUES_UNDECIDED,
+};
 use super::list_node_addresses;
 use crate::limits::{
     CLOCK_STEP_EFFECT, HISTORY_CLIENTS, HISTORY_LENGTH, LOG_TIME_AHEAD_MS_MAX,
@@ -24,6 +26,8 @@ use crate::testbed::TestHost;
 
 /// Calls per second of all clients, for each message per second of the devices.
 const CALLS_PER_MESSAGE: u64 = 2;
+/// Clients that make scripts and transactions.
+const APPENDING_CLIENTS: u64 = 3;
 
 /// Checks one history after the other, until `stop` is set.
 pub(crate) async fn check_values(
@@ -51,13 +55,21 @@ pub(crate) async fn check_values(
             sleep(POLL_INTERVAL).await;
             continue;
         };
-        let round = ValueRound { seed, addresses, redis, pause_max, history: Mutex::default() };
+        let (history, appends) = Default::default();
+        let round = ValueRound { seed, addresses, redis, pause_max, history, appends };
         let began = Instant::now();
         let clients = (1..=HISTORY_CLIENTS).map(|id| round.run_client(id, began + HISTORY_LENGTH));
-        if timeout(HISTORY_LENGTH + RECOVERY_TIMEOUT, join_all(clients)).await.is_err() {
+        let appenders = (1..=APPENDING_CLIENTS)
+            .map(|id| round.run_appending_client(id, began + HISTORY_LENGTH));
+        let run = async {
+            futures::join!(join_all(clients), join_all(appenders));
+            round.read_appends().await
+        };
+        let Ok(appended) = timeout(HISTORY_LENGTH + RECOVERY_TIMEOUT, run).await else {
             journal.count(VALUES_UNANSWERED, KEYS as u64);
             continue;
-        }
+        };
+        check_appends(&round, &appended, journal);
         let may_lag = last_clock_step.lock().is_some_and(|at| at + CLOCK_STEP_EFFECT > began);
         check_round(&round, may_lag, journal);
     }
@@ -74,6 +86,15 @@ fn find_redis_access(nodes: &[String], password: String) -> Option<RedisAccess> 
     let hosts = TestHost::STORES.into_iter().filter(|host| nodes.contains(&host.address()));
     let addresses: Vec<_> = hosts.map(TestHost::redis_address).collect();
     (!addresses.is_empty()).then_some(RedisAccess { addresses, password })
+}
+
+fn check_appends(round: &ValueRound, appended: &[u8], journal: &SeedJournal) {
+    let history = round.appends.lock();
+    journal.count(ATOMIC_APPENDS, history.count_appended() as u64);
+    let checked = history.check(appended);
+    journal.check(Guarantee::Values, checked.is_ok(), || {
+        format!("appends-{} {}", round.seed, checked.clone().err().unwrap_or_default())
+    });
 }
 
 fn check_round(round: &ValueRound, may_lag: bool, journal: &SeedJournal) {

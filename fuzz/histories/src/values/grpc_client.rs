@@ -1,6 +1,6 @@
 //! Clients that record a history of values. Each attempt goes to a random node. Some answers are
 //! dropped on purpose, so that writes are repeated even without a fault. Half of the attempts to
-//! read use the Redis protocol.
+//! read use the Redis protocol. Further clients record scripts and transactions.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -15,7 +15,8 @@ use switchboard_api::v1::{
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use super::redis_reader::{RedisAccess, RedisReader};
+use super::appends::{AppendHistory, AppendOutcome};
+use super::redis_client::{AppendMethod, RedisAccess, RedisClient};
 use super::{
     KEYS, StartedCall, StoredNumber, ValueAnswer, ValueCall, ValueEdit, ValueHistory,
     ValueWorkload, decode_number, encode_number,
@@ -39,6 +40,8 @@ pub struct ValueRound {
     pub pause_max: Duration,
     /// Has the times of this machine's clock.
     pub history: Mutex<ValueHistory>,
+    /// The scripts and the transactions.
+    pub appends: Mutex<AppendHistory>,
 }
 
 impl ValueRound {
@@ -53,7 +56,7 @@ impl ValueRound {
             request_id: [self.seed, id].map(u64::to_be_bytes).concat(),
             random: StdRng::seed_from_u64(self.seed.wrapping_mul(1_000).wrapping_add(id)),
             nodes: self.addresses.iter().map(|it| ValueNode::new(connect_lazily(it))).collect(),
-            redis_readers: self.redis.readers().collect(),
+            redis_readers: self.redis.clients().collect(),
         };
         let mut workload = ValueWorkload::default();
         while Instant::now() < end {
@@ -65,6 +68,45 @@ impl ValueRound {
             client.perform(key, ValueCall::Get).await;
         }
     }
+
+    fn key_of_appends(&self) -> String {
+        format!("appends-{}", self.seed)
+    }
+
+    /// Makes random scripts and transactions until `end`, each at a random node.
+    pub async fn run_appending_client(&self, id: u64, end: Instant) {
+        use AppendMethod::{OnlyRead, Script, Transaction, WatchedTransaction};
+        let mut random = StdRng::seed_from_u64(self.seed.wrapping_mul(2_000).wrapping_add(id));
+        let (mut nodes, key) = (Vec::from_iter(self.redis.clients()), self.key_of_appends());
+        while Instant::now() < end {
+            let method =
+                [Script, Transaction, WatchedTransaction, OnlyRead][random.random_range(0..4)];
+            let (node, call) = (random.random_range(0..nodes.len()), self.appends.lock().invoke());
+            let outcome = timeout(ATTEMPT_TIMEOUT, nodes[node].append(method, &key, call)).await;
+            self.appends
+                .lock()
+                .finish(call, outcome.ok().and_then(Result::ok).unwrap_or(AppendOutcome::Unknown));
+            sleep(self.pause_max.mul_f64(random.random())).await;
+        }
+    }
+
+    /// Reads what the scripts and transactions have left. It tries without limit, like a client.
+    pub async fn read_appends(&self) -> Vec<u8> {
+        loop {
+            for address in &self.addresses {
+                let keys = vec![ValueRef::new(self.key_of_appends())];
+                let mut node = ValueNode::new(connect_lazily(address));
+                let read = node.get(v1::GetValuesRequest { keys, ..Default::default() });
+                if let Ok(Ok(response)) = timeout(ATTEMPT_TIMEOUT, read).await
+                    && let Some(result) = response.into_inner().results.pop()
+                    && result.status() == ItemStatus::Ok
+                {
+                    return result.value.unwrap_or_default().data.into();
+                }
+                sleep(self.pause_max).await;
+            }
+        }
+    }
 }
 
 struct ValueHistoryClient<'a> {
@@ -72,7 +114,7 @@ struct ValueHistoryClient<'a> {
     request_id: Vec<u8>,
     random: StdRng,
     nodes: Vec<ValueNode>,
-    redis_readers: Vec<RedisReader<'a>>,
+    redis_readers: Vec<RedisClient<'a>>,
 }
 
 impl ValueHistoryClient<'_> {
@@ -99,7 +141,14 @@ impl ValueHistoryClient<'_> {
         let name = format!("value-{}-{}", self.round.seed, started.key);
         if started.call == ValueCall::Get && self.random.random() {
             let reader = self.random.random_range(0..self.redis_readers.len());
-            return self.redis_readers[reader].get(&name).await.ok();
+            return match self.redis_readers[reader].get(&name).await {
+                Ok(None) => Some(ValueAnswer::NotFound),
+                Ok(Some(data)) => Some(ValueAnswer::FoundByRedis(decode_number(data.as_bytes()))),
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                    Some(ValueAnswer::Unexpected(error.to_string()))
+                }
+                Err(_) => None,
+            };
         }
         let key = ValueRef::new(name);
         let ValueCall::Write { edit, if_version, expires_at_ms } = started.call else {

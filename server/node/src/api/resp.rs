@@ -74,7 +74,9 @@ impl RespListener {
         let (address, stop) = (self.listener.local_addr()?, store.shutdown.token());
         let mut tls = None;
         if let Some(identity) = self.identity.clone() {
-            tls = Some(Arc::new(identity.server_config(&[]).map_err(io::Error::other)?).into());
+            tls = Some(
+                Arc::new(identity.server_config_with_tls12().map_err(io::Error::other)?).into(),
+            );
             let reload = identity.reload_on_change(limits::RESP_CERTIFICATE_CHECK_INTERVAL);
             store.shutdown.spawn(stop.clone().run_until_cancelled_owned(reload));
         }

@@ -51,10 +51,12 @@ async fn what_is_refused_has_no_effect() {
     for (input, replies) in [
         (
             &*(set("k", VALUE_BYTES_MAX + 1) + "PING\n"),
-            &["-ERR the command is too large", "+PONG"][..],
+            &["-ERR the value is too large", "+PONG"][..],
         ),
+        (&(set("k", 2 * VALUE_BYTES_MAX) + "PING\n"), &["-ERR the command is too large", "+PONG"]),
         (&long_key, &["-ERR `key` has 1025 bytes", "+PONG"]),
-        ("MULTI\nDEL k\nEXEC\nPING\n", &["+OK", "-ERR Switchboard has no", "-EXECABORT", "+PONG"]),
+        ("MULTI\nDEL k\nDEL\nEXEC\n", &["+OK", "+QUEUED", "-ERR wrong number", "-EXECABORT"]),
+        ("MULTI\nDEL k\n", &["+OK", "+QUEUED"]),
         ("\"a\\r\\n+OK\"\n", &["-ERR unknown command 'a  +OK'"]),
         ("POST / HTTP/1.1\r\nHost: localhost\r\n\r\nDEL k\r\n", &["-ERR this port speaks"]),
         ("*1\r\n$99999999999\r\nDEL k\n", &["-ERR Protocol error: invalid bulk length"]),
@@ -83,15 +85,29 @@ async fn a_pipeline_that_exceeds_the_buffers_of_the_sockets_is_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pipeline_beyond_the_limit_gets_an_error_and_no_stall() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path()).await.server;
+    let put = set("k", VALUE_BYTES_MAX);
+    let replies =
+        exchange(&server, &[&*put, &"GET k\n".repeat(60), &put.repeat(200)].concat()).await;
+    assert_eq!(replies.iter().filter(|line| line.len() == VALUE_BYTES_MAX).count(), 60);
+    assert!(replies.last().unwrap().starts_with("-ERR the pipeline is too long"));
+    server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn at_the_memory_limit_new_values_are_refused_and_old_ones_stay() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = config(dir.path());
     config.limits.value_memory_bytes_max = 1 << 20;
-    let server = start_configured(config).await.unwrap().server;
+    let TestStore { server, mut cluster, .. } = start_configured(config).await.unwrap();
     let puts: String = (0..400).map(|n| set(&n.to_string(), 4_000)).collect();
     let replies = exchange(&server, &puts).await;
     let stored = replies.iter().filter(|line| *line == "+OK").count();
     assert!((200..262).contains(&stored) && replies[399].starts_with("-OOM"), "{stored}");
+    let alarms = cluster.status(v1::StatusRequest {}).await.unwrap().into_inner().alarms;
+    assert!(alarms.iter().any(|it| it.contains("value_memory_bytes_max")), "{alarms:?}");
     let replies = exchange(&server, "DBSIZE\nEXPIRE 0 9000\nDEL 0\nSET 0 x\n").await;
     assert_eq!(replies, [&format!(":{stored}"), ":1", ":1", "+OK"]);
     server.shutdown().await;

@@ -1,0 +1,153 @@
+//! Calls by the Redis protocol, which has its own path through a node.
+
+use std::io;
+
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+
+use super::appends::{AppendOutcome, ID_BYTES};
+
+/// No value of a history is longer.
+const REPLY_BYTES_MAX: usize = 1 << 20;
+/// Appends by a read and a write, and returns the length before.
+const APPEND_SCRIPT: &str = "local old = redis.call('GET', KEYS[1]) or '' \
+                             redis.call('SET', KEYS[1], old .. ARGV[1]) return #old";
+
+/// Where and how clients reach nodes by the Redis protocol.
+#[derive(Clone, Debug)]
+pub struct RedisAccess {
+    /// There must be at least one.
+    pub addresses: Vec<String>,
+    /// An API key with the scope `values`.
+    pub password: String,
+}
+
+/// One client's connection to one node. Each call fails also if the node replies with an error.
+pub(super) struct RedisClient<'a> {
+    address: &'a str,
+    password: &'a str,
+    /// Taken out during a call, so that a late reply never answers the next one.
+    idle: Option<RedisStream>,
+}
+
+/// How a call appends its id, or that it only reads the length.
+#[derive(Clone, Copy)]
+pub(super) enum AppendMethod {
+    Script,
+    /// In two halves.
+    Transaction,
+    WatchedTransaction,
+    OnlyRead,
+}
+
+impl RedisAccess {
+    pub(super) fn clients(&self) -> impl Iterator<Item = RedisClient<'_>> {
+        let password = &self.password;
+        self.addresses.iter().map(move |address| RedisClient { address, password, idle: None })
+    }
+}
+
+impl RedisClient<'_> {
+    pub(super) async fn get(&mut self, key: &str) -> io::Result<Option<String>> {
+        let mut stream = self.take_stream().await?;
+        let value = stream.get(key).await?;
+        self.idle = Some(stream);
+        Ok(value)
+    }
+
+    pub(super) async fn append(
+        &mut self,
+        method: AppendMethod,
+        key: &str,
+        id: u64,
+    ) -> io::Result<AppendOutcome> {
+        let (mut stream, id) = (self.take_stream().await?, format!("{id:0ID_BYTES$}"));
+        let outcome = match method {
+            AppendMethod::OnlyRead => {
+                AppendOutcome::Found(parse_number(&stream.call(&["STRLEN", key]).await?)?)
+            }
+            AppendMethod::Script => {
+                let reply = stream.call(&["EVAL", APPEND_SCRIPT, "1", key, &id]).await?;
+                AppendOutcome::AppendedAt(parse_number(&reply)?)
+            }
+            AppendMethod::Transaction => {
+                let (start, end) = id.split_at(ID_BYTES / 2);
+                stream
+                    .execute(&[&["STRLEN", key], &["APPEND", key, start], &["APPEND", key, end]])
+                    .await?;
+                let before = parse_number(&stream.read_line().await?)?;
+                for _ in [start, end] {
+                    stream.read_line().await?;
+                }
+                AppendOutcome::AppendedAt(before)
+            }
+            AppendMethod::WatchedTransaction => {
+                stream.call(&["WATCH", key]).await?;
+                let old = stream.get(key).await?.unwrap_or_default();
+                match &stream.execute(&[&["SET", key, &format!("{old}{id}")]]).await?[..] {
+                    "*-1" => AppendOutcome::Aborted,
+                    _ => stream.read_line().await.map(|_| AppendOutcome::AppendedAt(old.len()))?,
+                }
+            }
+        };
+        self.idle = Some(stream);
+        Ok(outcome)
+    }
+
+    async fn take_stream(&mut self) -> io::Result<RedisStream> {
+        if let Some(stream) = self.idle.take() {
+            return Ok(stream);
+        }
+        let stream = TcpStream::connect(self.address).await?;
+        stream.set_nodelay(true)?;
+        let mut stream = RedisStream(BufReader::new(stream));
+        stream.call(&["AUTH", self.password]).await?;
+        Ok(stream)
+    }
+}
+
+/// The number after the marker of a line.
+fn parse_number(line: &str) -> io::Result<usize> {
+    let number = line.get(1..).and_then(|it| it.parse().ok()).filter(|it| *it <= REPLY_BYTES_MAX);
+    number.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, line))
+}
+
+struct RedisStream(BufReader<TcpStream>);
+
+impl RedisStream {
+    /// Returns the first line of the reply.
+    async fn call(&mut self, words: &[&str]) -> io::Result<String> {
+        let add =
+            |request: String, word: &&str| request + &format!("${}\r\n{word}\r\n", word.len());
+        self.0
+            .write_all(words.iter().fold(format!("*{}\r\n", words.len()), add).as_bytes())
+            .await?;
+        self.read_line().await
+    }
+
+    async fn read_line(&mut self) -> io::Result<String> {
+        let mut line = String::new();
+        self.0.read_line(&mut line).await?;
+        let whole = line.strip_suffix("\r\n").filter(|it| !it.starts_with('-'));
+        whole.map(str::to_owned).ok_or_else(|| io::Error::other(format!("the reply is `{line}`")))
+    }
+
+    async fn get(&mut self, key: &str) -> io::Result<Option<String>> {
+        let line = self.call(&["GET", key]).await?;
+        if line == "$-1" {
+            return Ok(None);
+        }
+        let mut data = vec![0; parse_number(&line)? + 2];
+        self.0.read_exact(&mut data).await?;
+        Ok(Some(String::from_utf8_lossy(&data[..data.len() - 2]).into_owned()))
+    }
+
+    /// Returns the first line of the reply to `EXEC`.
+    async fn execute(&mut self, commands: &[&[&str]]) -> io::Result<String> {
+        self.call(&["MULTI"]).await?;
+        for words in commands {
+            self.call(words).await?;
+        }
+        self.call(&["EXEC"]).await
+    }
+}

@@ -1,0 +1,52 @@
+//! Publications and the events of keys.
+
+use tokio::io::AsyncReadExt as _;
+
+use crate::{cluster::TestStores, harness::start, resp_client::RespClient, retries::wait_until};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn publications_and_removals_reach_the_subscribers_of_another_node() {
+    let nodes = TestStores::start().await;
+    let mut writer = RespClient::connect(&nodes.stores[0]).await;
+    let mut reader = RespClient::connect(&nodes.stores[1]).await;
+    let steps = "CONFIG SET notify-keyspace-events E$ => -ERR CONFIG SET failed
+                 CONFIG SET notify-keyspace-events Egx => OK
+                 SELECT 3 => OK";
+    writer.expect(steps).await;
+    let steps = "CONFIG GET notify* => [notify-keyspace-events gxE]
+                 PSUBSCRIBE __keyevent@*__:* => [psubscribe __keyevent@*__:* 1]
+                 SUBSCRIBE news => [subscribe news 2]
+                 GET k => -ERR Can't execute 'get'";
+    reader.expect(steps).await;
+    for (commands, publication) in [
+        ("PUBLISH news one", "[message news one]"),
+        ("EVAL \"redis.call('publish', 'news', 'two')\" 0", "[message news two]"),
+        ("SADD k m;SREM k m", "[pmessage __keyevent@*__:* __keyevent@3__:del k]"),
+        ("SET k v PX 1", "[pmessage __keyevent@*__:* __keyevent@3__:expired k]"),
+    ] {
+        for command in commands.split(';') {
+            writer.call(command).await;
+        }
+        assert_eq!(reader.read().await, publication);
+    }
+    reader.expect("RESET => RESET\nGET k => nil").await;
+    writer.expect("PUBLISH news three => 0").await;
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscriber_that_does_not_read_is_dropped_and_delays_nobody() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    let (mut writer, mut reader) =
+        (RespClient::connect(&store).await, RespClient::connect(&store).await);
+    reader.expect("SUBSCRIBE news => [subscribe news 1]").await;
+    let message = vec![b'x'; 1 << 20];
+    wait_until("the subscriber is gone", async || {
+        writer.call_with(&[b"PUBLISH", b"news", &message]).await == "0"
+    })
+    .await;
+    // The connection ends, whether or not the system still delivers what it had taken.
+    let _ = reader.0.read_to_end(&mut Vec::new()).await;
+    store.server.shutdown().await;
+}
