@@ -4,6 +4,9 @@
 
 #![forbid(unsafe_code)]
 
+mod limits;
 mod reply;
+mod scripts;
 
 pub use self::reply::{RespError, RespReply};
+pub use self::scripts::{LuaScript, ScriptInput};

@@ -1,0 +1,81 @@
+//! Runs the Lua scripts of `EVAL`, within limits, and without a trace of one run in the next.
+
+mod budget;
+mod conversion;
+mod failure;
+mod interpreter;
+mod libraries;
+mod native;
+mod pattern;
+mod shebang;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+
+use self::budget::RunLimits;
+use self::interpreter::with_interpreter;
+use crate::{RespError, RespReply};
+
+/// The source of a script, and its SHA-1.
+#[derive(Debug)]
+pub struct LuaScript {
+    source: Box<[u8]>,
+    digest: String,
+}
+
+/// What a client passes to one run of a script.
+#[derive(Clone, Debug, Default)]
+pub struct ScriptInput {
+    /// The script's `KEYS`.
+    pub keys: Vec<Bytes>,
+    /// The script's `ARGV`.
+    pub arguments: Vec<Bytes>,
+    /// True if the client speaks RESP3.
+    pub is_resp3: bool,
+}
+
+impl LuaScript {
+    /// Does not compile the source: see [`Self::check`].
+    #[must_use]
+    pub fn new(source: &[u8]) -> Self {
+        Self { source: source.into(), digest: libraries::sha1_hex(source) }
+    }
+
+    /// The name of the script in `EVALSHA`: 40 hexadecimal digits in lower case.
+    #[must_use]
+    pub fn digest(&self) -> &str {
+        &self.digest
+    }
+
+    /// The bytes that the client sent.
+    #[must_use]
+    pub fn source(&self) -> &[u8] {
+        &self.source
+    }
+
+    /// Compiles the script. Blocks the thread.
+    ///
+    /// # Errors
+    ///
+    /// The source is too large, or is not valid Lua.
+    pub fn check(&self) -> Result<(), RespError> {
+        with_interpreter(RunLimits::DEFAULT, |interpreter| interpreter.compile(self).map(drop))
+    }
+
+    /// Runs the script. Blocks the thread, which needs a stack of 2 MiB.
+    ///
+    /// `call` gets the words of each `redis.call` and `redis.pcall`, at least one. A script that
+    /// fails by itself gives `Ok` with an error reply, and Redis keeps its earlier writes.
+    ///
+    /// # Errors
+    ///
+    /// The script does not compile, or it reached a limit. Its writes should be discarded.
+    pub fn run(
+        &self,
+        input: &ScriptInput,
+        call: &mut dyn FnMut(Vec<Bytes>) -> RespReply,
+    ) -> Result<RespReply, RespError> {
+        with_interpreter(RunLimits::DEFAULT, |interpreter| interpreter.run(self, input, call))
+    }
+}

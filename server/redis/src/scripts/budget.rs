@@ -1,0 +1,129 @@
+//! Counts the steps, time and memory of one run.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use mlua::{Error, Result};
+
+use crate::RespError;
+use crate::limits::{
+    BYTES_PER_STEP, MAX_SCRIPT_MEMORY_BYTES, MAX_SCRIPT_STEPS, MAX_SCRIPT_TIME, STEPS_PER_CHECK,
+};
+
+/// What one run may use.
+#[derive(Clone, Copy)]
+pub(super) struct RunLimits {
+    pub(super) steps: usize,
+    pub(super) time: Duration,
+    pub(super) memory_bytes: usize,
+}
+
+impl RunLimits {
+    pub(super) const DEFAULT: Self = Self {
+        steps: MAX_SCRIPT_STEPS,
+        time: MAX_SCRIPT_TIME,
+        memory_bytes: MAX_SCRIPT_MEMORY_BYTES,
+    };
+}
+
+#[derive(Clone, Copy)]
+enum StopReason {
+    Steps,
+    Time,
+    Memory,
+    Panic,
+}
+
+/// Once a limit is reached, every further charge fails, so a script cannot catch the error.
+pub(super) struct Budget {
+    limits: Cell<RunLimits>,
+    start: Cell<Instant>,
+    steps: Cell<usize>,
+    /// The count of steps at which the limits are checked next.
+    next_check: Cell<usize>,
+    exhausted: Cell<Option<StopReason>>,
+}
+
+impl Budget {
+    pub(super) fn new(limits: RunLimits) -> Self {
+        Self {
+            limits: Cell::new(limits),
+            start: Cell::new(Instant::now()),
+            steps: Cell::new(0),
+            next_check: Cell::new(STEPS_PER_CHECK),
+            exhausted: Cell::new(None),
+        }
+    }
+
+    pub(super) fn restart(&self, limits: RunLimits) {
+        self.limits.set(limits);
+        self.start.set(Instant::now());
+        self.steps.set(0);
+        self.next_check.set(STEPS_PER_CHECK);
+    }
+
+    pub(super) fn charge(&self, steps: usize) -> Result<()> {
+        self.steps.set(self.steps.get().saturating_add(steps));
+        if self.steps.get() < self.next_check.get() { Ok(()) } else { self.check() }
+    }
+
+    /// Charges for copying or searching `length` bytes.
+    pub(super) fn charge_bytes(&self, length: usize) -> Result<()> {
+        self.charge(1 + length / BYTES_PER_STEP)
+    }
+
+    /// Fails if a limit is reached.
+    pub(super) fn check(&self) -> Result<()> {
+        let limits = self.limits.get();
+        if let Some(reason) = self.exhausted.get() {
+            Err(self.exhaust(reason))
+        } else if self.steps.get() > limits.steps {
+            Err(self.exhaust(StopReason::Steps))
+        } else if self.start.get().elapsed() >= limits.time {
+            Err(self.exhaust(StopReason::Time))
+        } else {
+            self.next_check.set(self.steps.get() + STEPS_PER_CHECK);
+            Ok(())
+        }
+    }
+
+    /// Fails if something of this size must not be built outside the interpreter.
+    pub(super) fn check_size(&self, bytes: usize) -> Result<()> {
+        if bytes > self.limits.get().memory_bytes { Err(self.exhaust_memory()) } else { Ok(()) }
+    }
+
+    /// Extends `output` within the limits.
+    pub(super) fn append(&self, output: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
+        self.charge_bytes(bytes.len())?;
+        self.check_size(output.len() + bytes.len())?;
+        output.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    pub(super) fn exhaust_memory(&self) -> Error {
+        self.exhaust(StopReason::Memory)
+    }
+
+    /// Ends the run after a panic, like a limit.
+    pub(super) fn abort(&self) {
+        self.exhaust(StopReason::Panic);
+    }
+
+    fn exhaust(&self, reason: StopReason) -> Error {
+        self.exhausted.set(self.exhausted.get().or(Some(reason)));
+        self.next_check.set(0);
+        Error::runtime("limit reached")
+    }
+
+    /// The reply for the first limit that was reached.
+    pub(super) fn limit_error(&self) -> Option<RespError> {
+        let limits = self.limits.get();
+        let limit = match self.exhausted.get()? {
+            StopReason::Steps => format!("{} instructions", limits.steps),
+            StopReason::Time => format!("{} seconds", limits.time.as_secs()),
+            StopReason::Memory => format!("{} MiB of memory", limits.memory_bytes >> 20),
+            StopReason::Panic => return Some(RespError::fixed("ERR internal error in a script")),
+        };
+        Some(RespError::new(format!("ERR script exceeded the limit of {limit}")))
+    }
+}
