@@ -54,6 +54,7 @@ use std::path::Path;
 mod limits {
     pub(crate) const RESP_ARGUMENTS_MAX: usize = 32;
     pub(crate) const RESP_LINE_BYTES_MAX: usize = 64;
+    pub(crate) const RESP_WORD_BYTES_MAX: usize = 256;
     pub(crate) const RESP_COMMAND_BYTES_MAX: usize = 320;
     pub(crate) const RESP_SKIPPED_BYTES_MAX: usize = 1_024;
 }

@@ -5,7 +5,10 @@
 #![forbid(unsafe_code)]
 
 mod dump;
+mod limits;
 mod reply;
+mod scripts;
 
 pub use self::dump::DumpedValue;
 pub use self::reply::{RespError, RespReply};
+pub use self::scripts::{LuaScript, ScriptInput};
