@@ -24,11 +24,13 @@ use switchboard_process::{
     BindError, Readiness, bind,
     grpc::AcceptedCallers,
     http,
-    tls::{CredentialsError, Identity, IdentityError, is_wrong_content},
+    tls::{CredentialsError, IdentityError, is_wrong_content},
 };
 use switchboard_raft::{BootstrapError, Node, NodeOpenError};
 use switchboard_transport::InProcessNetwork;
 use tokio::{net::TcpListener, task::JoinHandle};
+#[cfg(feature = "redis")]
+use {switchboard_node::RespListener, switchboard_process::tls::Identity};
 
 pub use self::api_key_file::ApiKeyFileError;
 use crate::{config::StoreConfig, limits};
@@ -292,19 +294,13 @@ fn node_options(config: &StoreConfig) -> StoreNodeOptions {
 }
 
 #[cfg(feature = "redis")]
-fn open_resp(
-    address: std::net::SocketAddr,
-    config: &StoreConfig,
-) -> Result<switchboard_node::RespListener, StoreStartError> {
+fn open_resp(address: SocketAddr, config: &StoreConfig) -> Result<RespListener, StoreStartError> {
     let listener = bind("listen_resp", address)?;
     let files = config.tls_resp_cert.as_ref().zip(config.tls_resp_key.as_ref());
-    let load = |(cert, key): (&std::path::PathBuf, &std::path::PathBuf)| {
-        switchboard_process::tls::Identity::load(cert, key)
-    };
-    let identity = files.map(load).transpose()?;
+    let identity = files.map(|(cert, key)| Identity::load(cert, key)).transpose()?;
     // Without certificates, the gRPC port gives every local process the values anyway.
     let needs_key = !address.ip().is_loopback() || config.credentials.are_set();
-    Ok(switchboard_node::RespListener::new(listener, identity, needs_key))
+    Ok(RespListener::new(listener, identity, needs_key))
 }
 
 /// Resolves with the reason when the node cannot continue.

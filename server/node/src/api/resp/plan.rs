@@ -202,7 +202,7 @@ impl CommandPlan {
         if words.len() == words_per_key {
             return self.push(step(self.key(&words[0])?, &words[1..]));
         }
-        let (namespace, words) = (self.namespace.clone(), words.to_vec().into_iter());
+        let (namespace, words) = (self.namespace.clone(), Vec::from(words).into_iter());
         self.push(RespStep::EachKey(KeyList { namespace, words, words_per_key, step }))
     }
 }
