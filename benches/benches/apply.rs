@@ -15,7 +15,7 @@ use switchboard_benches::workload::{
 use switchboard_engine::{Ack, Command, Rules};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 const USERS: u64 = 100_000;
 /// Commands per iteration. They are applied as one log entry.

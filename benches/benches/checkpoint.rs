@@ -17,7 +17,7 @@ use switchboard_engine::fs::{Files, OpenMode, RealFiles};
 use switchboard_engine::{Command, Rules};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 const USERS: u64 = 100_000;
 const MESSAGES: u64 = 100_000;

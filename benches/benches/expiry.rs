@@ -16,7 +16,7 @@ use switchboard_benches::workload::{BODY_BYTES, STAMP_MS, ShardDriver, message, 
 use switchboard_engine::{Command, Rules, limits::EXPIRY_ROUND_MS};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 const MESSAGES: u64 = 40_000;
 const USERS: u64 = 4_000;

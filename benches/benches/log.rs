@@ -16,7 +16,7 @@ use switchboard_engine::log::{Log, LogOptions, Record};
 use switchboard_engine::{EntryPayload, LogId};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 const BATCHES: [u64; 3] = [1, 64, 512];
 /// Number of records between two purges. A purge lets the log reuse segments.

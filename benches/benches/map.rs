@@ -14,7 +14,7 @@ use switchboard_benches::workload::{
 use switchboard_engine::Rules;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 /// Users in the map during look-ups.
 const USERS: u64 = 1_000_000;

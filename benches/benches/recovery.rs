@@ -14,7 +14,7 @@ use switchboard_benches::workload::{BODY_BYTES, device, message, user};
 use switchboard_engine::{Options, Store};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 const MESSAGES: u64 = 100_000;
 const USERS: u64 = 10_000;

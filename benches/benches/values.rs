@@ -13,7 +13,7 @@ use switchboard_benches::workload::{BODY_BYTES, UserName, mix, user};
 use switchboard_engine::{Batch, Durability, Options, Store};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 const KEYS: u64 = 1_000_000;
 const VALUE: [u8; BODY_BYTES] = [b'v'; BODY_BYTES];

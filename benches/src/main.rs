@@ -12,7 +12,7 @@ use switchboard_campaign as faults;
 
 /// The same allocator as in the Switchboard binary, so that memory measurements are comparable.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 /// Measure Switchboard beside comparable systems
 #[derive(Debug, Parser)]

@@ -18,6 +18,7 @@ mod rebalance;
 mod recovery;
 mod session_map;
 mod values_embedded;
+mod values_libraries;
 mod values_redis;
 mod values_size;
 mod values_three;
@@ -64,6 +65,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C19", title: "values, embedded", measure: values_embedded::measure },
     ReportRow { id: "C19x10", title: "ten million values", measure: values_embedded::measure_many },
     ReportRow { id: "C20", title: "values, Redis protocol", measure: values_redis::measure },
+    ReportRow { id: "C20lib", title: "hashes and scripts", measure: values_libraries::measure },
     ReportRow { id: "C21", title: "values, three nodes", measure: values_three::measure },
     ReportRow { id: "C22", title: "size of an embedded store", measure: values_size::measure },
 ];

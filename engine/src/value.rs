@@ -204,6 +204,9 @@ pub enum ValueChange {
     Deleted,
     /// Its time has passed.
     Expired,
+    /// A Redis client has renamed it, or has flushed its namespace. Only a [`Shard`](crate::Shard) tells
+    /// this apart from `Deleted`.
+    Dropped,
 }
 
 /// Totals of a shard's values. An expired value counts until its memory is freed.

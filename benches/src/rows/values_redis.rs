@@ -28,7 +28,7 @@ const EXPIRY_TIMEOUT: Duration = Duration::from_secs(120);
 const CALM_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-const RESP_SETTINGS: [(&str, &str); 1] = [("SWITCHBOARD_LISTEN_RESP", "127.0.0.1:0")];
+pub(super) const RESP_SETTINGS: [(&str, &str); 1] = [("SWITCHBOARD_LISTEN_RESP", "127.0.0.1:0")];
 
 struct RespLoad {
     command: &'static str,
@@ -190,27 +190,9 @@ impl RespServer<'_> {
 
     fn measure_load(&self, load: &RespLoad) -> Result<Throughput> {
         let RespLoad { command, clients, pipeline, .. } = load;
-        let (host, port) = (self.address.ip(), self.address.port());
         let (requests, keys, bytes) = (self.run.scaled(load.requests), self.keys, VALUE.len());
-        let arguments = format!(
-            "-h {host} -p {port} -t {command} -c {clients} -P {pipeline} -n {requests} -r {keys} \
-             -d {bytes} --csv"
-        );
-        let mut csv = String::new();
-        let Throughput { cpu_us, .. } = Throughput::measure(&self.pids, |_| {
-            let mut benchmark = Command::new("redis-benchmark");
-            let output = benchmark.args(arguments.split(' ')).stdin(Stdio::null()).output();
-            let output = output.context("cannot run redis-benchmark")?;
-            let errors = String::from_utf8_lossy(&output.stderr);
-            ensure!(output.status.success(), "redis-benchmark failed: {}", errors.trim());
-            csv = String::from_utf8(output.stdout)?;
-            Ok(requests)
-        })?;
-        let numbers: Vec<f64> = csv.split('"').filter_map(|field| field.parse().ok()).collect();
-        let [per_second, _mean, _min, p50_ms, _p95, p99_ms, _max] = numbers[..] else {
-            bail!("unexpected output of redis-benchmark: {csv}");
-        };
-        let figures = Throughput { per_second, cpu_us, p50_ms, p99_ms };
+        let options = format!("-t {command} -c {clients} -P {pipeline} -r {keys} -d {bytes}");
+        let figures = run_benchmark(self.address, &self.pids, requests, options.split(' '))?;
         self.run.print_progress(format_args!("C20: {command}, {clients} x {pipeline}: {figures}"));
         Ok(figures)
     }
@@ -242,6 +224,31 @@ impl RespServer<'_> {
         let ([p99, max], [calm_p99, calm_max]) = (summarize(&mut during), summarize(&mut calm));
         Ok([p99, max, calm_p99, calm_max, freed])
     }
+}
+
+/// Runs `redis-benchmark`. `pids` are the processes whose CPU time counts.
+pub(super) fn run_benchmark<'a>(
+    address: SocketAddr,
+    pids: &[u32],
+    requests: u64,
+    arguments: impl IntoIterator<Item = &'a str>,
+) -> Result<Throughput> {
+    let mut benchmark = Command::new("redis-benchmark");
+    let common = format!("-h {} -p {} -n {requests} --csv", address.ip(), address.port());
+    benchmark.args(common.split(' ')).args(arguments).stdin(Stdio::null());
+    let mut csv = String::new();
+    let Throughput { cpu_us, .. } = Throughput::measure(pids, |_| {
+        let output = benchmark.output().context("cannot run redis-benchmark")?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "redis-benchmark failed: {}", errors.trim());
+        csv = String::from_utf8(output.stdout)?;
+        Ok(requests)
+    })?;
+    let numbers: Vec<f64> = csv.split('"').filter_map(|field| field.parse().ok()).collect();
+    let [per_second, _mean, _min, p50_ms, _p95, p99_ms, _max] = numbers[..] else {
+        bail!("unexpected output of redis-benchmark: {csv}");
+    };
+    Ok(Throughput { per_second, cpu_us, p50_ms, p99_ms })
 }
 
 fn time_calls(client: &mut RedisClient, end: Instant) -> Result<Vec<Duration>> {

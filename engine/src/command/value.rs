@@ -62,6 +62,8 @@ pub enum ValueOperation {
     /// Removes all values without a user from the key's namespace, in one step. It takes no condition,
     /// and needs the same format. The number of the reply says how many shards there are.
     Flush,
+    /// Like `Delete`, for a value that now has another name. It needs the same format.
+    DeleteRenamed,
 }
 
 /// What a write does with its fields. The number of the reply says how many it has added or removed.
@@ -94,6 +96,7 @@ impl fmt::Debug for ValueOperation {
             Self::DeleteAll => f.write_str("DeleteAll"),
             Self::Fields(kind, action, fields) => write!(f, "{action:?}({kind:?}, {fields:?})"),
             Self::Flush => f.write_str("Flush"),
+            Self::DeleteRenamed => f.write_str("DeleteRenamed"),
         }
     }
 }
@@ -213,7 +216,8 @@ impl WriteValue {
             ValueOperation::Delete
             | ValueOperation::Touch
             | ValueOperation::DeleteAll
-            | ValueOperation::Flush => 0,
+            | ValueOperation::Flush
+            | ValueOperation::DeleteRenamed => 0,
         };
         2 + self.key.name().len() + 5 + numbers + request + operand
     }
@@ -252,6 +256,7 @@ impl WriteValue {
                 fields.append_to(out);
             }
             ValueOperation::Flush => out.put_u8(6),
+            ValueOperation::DeleteRenamed => out.put_u8(7),
         }
     }
 
@@ -296,6 +301,7 @@ impl WriteValue {
                 ValueOperation::Fields(kind, action, Fields::read(reader, len)?)
             }
             (_, 6) => ValueOperation::Flush,
+            (_, 7) => ValueOperation::DeleteRenamed,
             (at, tag) => return Err(DecodeError::Tag { what: "operation on a value", tag, at }),
         };
         let write = Self {

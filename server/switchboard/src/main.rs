@@ -9,7 +9,7 @@ use switchboard_cli::BuildInfo;
 /// Servers make many small allocations on many threads, which mimalloc serves from separate heaps.
 /// Every allocation passes through code of this crate, so `--release` must optimize it.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 fn main() -> ExitCode {
     let version = env!("BUILD_VERSION");

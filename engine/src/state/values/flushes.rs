@@ -72,7 +72,7 @@ impl ValueTable {
         rest.start_after(self.index.get(&mark).as_ref().and_then(|it| it.data()).unwrap_or(&[]));
         let records = self.index.list(&rest, ScanDirection::Forward, max);
         for record in records.iter().filter(|record| record.version() < version) {
-            self.remove(record.name(), ValueChange::Deleted);
+            self.remove(record.name(), ValueChange::Dropped);
         }
         match records.last().filter(|_| records.len() == max) {
             Some(last) => self.insert(ValueRecord::new(&mark, version, NEVER, last.name(), None)),

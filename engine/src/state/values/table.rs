@@ -101,7 +101,7 @@ impl ValueTable {
         order.remove(record.name(), id, cells, guard);
         hashes.remove(hashes.hash(record.name()), id);
         self.free_ids.push(id);
-        let cause = if self.flushes.hide(&record) { ValueChange::Deleted } else { cause };
+        let cause = if self.flushes.hide(&record) { ValueChange::Dropped } else { cause };
         self.expired +=
             u64::from(cause == ValueChange::Expired && !ValueKey::is_reserved(record.name()));
         self.watchers.notify(cause, &record, self.date_offset_ms);

@@ -95,6 +95,10 @@ impl ValueTable {
                 Ok((new, number))
             });
         match decided {
+            Ok(_) if matches!(write.operation, ValueOperation::DeleteRenamed) => {
+                self.remove(key.name(), ValueChange::Dropped);
+                applied
+            }
             Ok((new, number)) => {
                 let version = new.as_ref().map_or(0, |it| it.version());
                 self.publish(key, old.as_ref(), new);
@@ -161,7 +165,10 @@ pub(super) fn decide(
     }
     let (existing, mut number) = (old.ok_or(ValueOutcome::NotFound), 0);
     let new = match &write.operation {
-        ValueOperation::Delete | ValueOperation::DeleteAll | ValueOperation::Flush => {
+        ValueOperation::Delete
+        | ValueOperation::DeleteAll
+        | ValueOperation::Flush
+        | ValueOperation::DeleteRenamed => {
             return existing.map(|_| (None, 0));
         }
         ValueOperation::Touch => existing?.with_expiry(expiry_ms),

@@ -38,6 +38,7 @@ pub(crate) fn sample_commands() -> Vec<Command> {
         hash(Remove, &[("b", "")]),
         change("s", ValueKind::Set, Add, Fields::from_iter([("member", "")])),
         Command::WriteValue(touch),
+        Command::WriteValue(WriteValue::new(key("x"), ValueOperation::DeleteRenamed, Expiry::Keep)),
         put,
         flush,
     ]

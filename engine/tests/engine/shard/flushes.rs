@@ -23,7 +23,9 @@ fn a_flush_hides_all_at_once_through_restarts_and_imports_and_is_freed_in_small_
     let [mut one, mut other] = [1, 2].map(|seed| TestReplica::new(seed, PURGING));
     let mut driver = LogDriver::initialize(&[&one], Rules::default());
     let keys = (0..3_000).map(|n| key("", "web", n)).chain([key("ann", "web", 0), key("", "w", 0)]);
-    driver.propose(&[&one], &Vec::from_iter(keys.map(|key| write(key, Put("7".into())))));
+    for puts in Vec::from_iter(keys.map(|key| write(key, Put("7".into())))).chunks(500) {
+        driver.propose(&[&one], puts);
+    }
     let full_bytes = one.shard.value_stats().memory_bytes;
     // The increment comes right after the flush, and finds no value.
     let [first, last] = [0, 2_999].map(|number| key("", "web", number));

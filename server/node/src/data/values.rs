@@ -174,7 +174,7 @@ fn build_event(
 ) -> v1::WatchValuesResponse {
     let change = match change {
         ValueChange::Touched => Change::Touched,
-        ValueChange::Deleted => Change::Deleted,
+        ValueChange::Deleted | ValueChange::Dropped => Change::Deleted,
         ValueChange::Expired => Change::Expired,
         _ => Change::Written,
     };

@@ -108,7 +108,10 @@ async fn before_format_6_the_commands_of_release_0_3_0_work_and_new_ones_say_why
     let steps = "SET k 1 GET => nil
                  GETEX k EX 9000 => 1
                  GETDEL k => 1
-                 HSET k a 1 => -ERR a hash, a set, a flush or a value above 512 KiB needs storage format 6
+                 HSET k a 1 => -ERR a hash, a set
+                 SET k 1 => OK
+                 RENAME k new => -ERR a hash
+                 KEYS * => [k]
                  FLUSHDB => -ERR a hash";
     client.expect(steps).await;
     let reply = client.call_with(&[b"SET", b"k", &vec![0; VALUE_BYTES_MAX]]).await;

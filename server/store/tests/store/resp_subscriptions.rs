@@ -21,7 +21,10 @@ async fn publications_and_removals_reach_the_subscribers_of_another_node() {
     for (commands, publication) in [
         ("PUBLISH news one", "[message news one]"),
         ("EVAL \"redis.call('publish', 'news', 'two')\" 0", "[message news two]"),
-        ("SADD k m;SREM k m", "[pmessage __keyevent@*__:* __keyevent@3__:del k]"),
+        (
+            "SET f v;FLUSHDB;SADD old m;RENAME old k;SREM k m",
+            "[pmessage __keyevent@*__:* __keyevent@3__:del k]",
+        ),
         ("SET k v PX 1", "[pmessage __keyevent@*__:* __keyevent@3__:expired k]"),
     ] {
         for command in commands.split(';') {

@@ -52,7 +52,7 @@ pub(super) fn describe_server(plan: &mut CommandPlan, wanted: &[Bytes]) -> RespR
 
 /// Each section with its fields, separated by spaces.
 fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
-    let RespServer { store, totals, channels, port, connections_max, .. } = server;
+    let RespServer { store, totals, channels, port, connections_max, run_id, .. } = server;
     let (version, uptime) = (env!("CARGO_PKG_VERSION"), store.started_at.elapsed().as_secs());
     let replicas = store.replicas.shard_replicas();
     let used: u64 = replicas.iter().map(|it| it.shard().value_stats().memory_bytes).sum();
@@ -61,7 +61,7 @@ fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
         (store.values.memory_bytes_max(), |bytes| bytes as f64 / f64::from(1 << 20));
     let about = format!(
         "redis_version:{REDIS_VERSION} switchboard_version:{version} redis_mode:standalone \
-         process_id:{} tcp_port:{port} uptime_in_seconds:{uptime} uptime_in_days:{}",
+         process_id:{} run_id:{run_id} tcp_port:{port} uptime_in_seconds:{uptime} uptime_in_days:{}",
         std::process::id(),
         uptime / 86_400
     );

@@ -87,7 +87,12 @@ async fn move_value(
 ) -> RespResult<bool> {
     let write =
         async |write| check_write(store.values.write_value(write).await.map_err(from_status)?);
-    let delete = |key: &ValueRef| ValueWrite::new(Operation::Delete, key.clone());
+    let delete = |key: &ValueRef| ValueWrite::new(Operation::DeleteRenamed, key.clone());
+    store
+        .values
+        .check_format_supports_fields(&[&from, &to].map(delete))
+        .await
+        .map_err(from_status)?;
     let (deadline, mut copy_version) = (Instant::now() + VALUE_HOLD_MAX, None);
     let error = loop {
         let Some(value) = store.values.get_value(from.clone()).await.map_err(from_status)? else {

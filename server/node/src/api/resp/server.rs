@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use super::{
     channels::Channels, clients::ClientTable, key_queues::KeyQueues, script_cache::ScriptCache,
 };
-use crate::{limits::RESP_RUNNING_SCRIPTS_MAX, store_node::StoreNode};
+use crate::{convert::hex, limits::RESP_RUNNING_SCRIPTS_MAX, store_node::StoreNode};
 
 /// Clients choose their commands by this version. It is the first with `CLIENT SETINFO`.
 pub(super) const REDIS_VERSION: &str = "7.2.0";
@@ -21,6 +21,8 @@ pub(super) struct RespServer {
     pub(super) store: Arc<StoreNode>,
     pub(super) needs_key: bool,
     pub(super) port: u16,
+    /// Changes at each start. Clients then load their scripts again.
+    pub(super) run_id: String,
     pub(super) connections_max: usize,
     pub(super) clients: ClientTable,
     pub(super) channels: Arc<Channels>,
@@ -83,6 +85,7 @@ impl RespServer {
             store,
             needs_key,
             port,
+            run_id: hex(&rand::random::<[u8; 20]>()),
             connections_max,
             clients: ClientTable::default(),
             channels,

@@ -43,11 +43,11 @@ impl Values {
 
     /// Also asks the other cells that `writes` go to, once. A node of release 0.3.0 would take an
     /// operation that it does not know for a put.
-    pub(super) async fn check_format_supports_fields(
+    pub(crate) async fn check_format_supports_fields(
         &self,
         writes: &[ValueWrite],
     ) -> Result<(), Status> {
-        let what = "a hash, a set, a flush or a value above 512 KiB";
+        let what = "a hash, a set, a flush, a new name or a value above 512 KiB";
         self.check_format_supports_values()?;
         if !self.has_fields_format() {
             return Err(errors::format_too_old(what, FORMAT_FIELDS));

@@ -133,6 +133,7 @@ pub(crate) fn build_write(
         Operation::AddFields => on_fields(FieldAction::Add)?,
         Operation::RemoveFields => on_fields(FieldAction::Remove)?,
         Operation::IncrementField => on_fields(FieldAction::Increment)?,
+        Operation::DeleteRenamed => ValueOperation::DeleteRenamed,
         Operation::FlushShard => ValueOperation::Flush,
         Operation::Put => ValueOperation::Put(write.data),
         Operation::Delete => ValueOperation::Delete,

@@ -32,7 +32,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "switchboard-terminal",
         &["api", "transport", "core", "device", "messenger", "process", "output"],
     ),
-    ("switchboard", &["cli"]),
+    ("switchboard-allocator", &[]),
+    ("switchboard", &["allocator", "cli"]),
     (
         "switchboard-cli",
         &[
@@ -57,7 +58,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "switchboard-campaign",
         &["engine", "api", "sdk", "device", "messenger", "harness", "histories", "loadgen", "plot"],
     ),
-    ("switchboard-benches", &["engine", "api", "sdk", "harness", "loadgen", "plot", "campaign"]),
+    (
+        "switchboard-benches",
+        &["engine", "api", "sdk", "harness", "loadgen", "plot", "campaign", "allocator"],
+    ),
 ];
 
 /// Crates for networks, clocks and random numbers. The engine must be deterministic and

@@ -1,0 +1,89 @@
+//! mimalloc, asked for an alignment only where its blocks lack it.
+//!
+//! Its aligned calls add the alignment to the size, unless that is a power of two. A value of 158 bytes
+//! then takes a block of 192 and not of 160, and each allocation takes the slow path.
+
+use std::alloc::{GlobalAlloc, Layout};
+
+use libmimalloc_sys::{
+    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
+    mi_zalloc_aligned,
+};
+
+/// Like `malloc`, mimalloc aligns every block of at least this size to it.
+const PLAIN_ALIGN_MAX: usize = 16;
+
+/// For `#[global_allocator]`.
+#[derive(Debug)]
+pub struct Allocator;
+
+#[inline]
+fn is_plain(size: usize, align: usize) -> bool {
+    align <= PLAIN_ALIGN_MAX && align <= size
+}
+
+// SAFETY: each call returns null, or a block with the size and the alignment that were asked for.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let (size, align) = (layout.size(), layout.align());
+        // SAFETY: both take any size, and the alignment is a power of two.
+        unsafe {
+            if is_plain(size, align) { mi_malloc(size) } else { mi_malloc_aligned(size, align) }
+        }
+        .cast()
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        let (size, align) = (layout.size(), layout.align());
+        // SAFETY: as in `alloc`.
+        unsafe {
+            if is_plain(size, align) { mi_zalloc(size) } else { mi_zalloc_aligned(size, align) }
+        }
+        .cast()
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller has the block from this allocator, with this alignment.
+        unsafe {
+            match is_plain(size, layout.align()) {
+                true => mi_realloc(block.cast(), size).cast(),
+                false => mi_realloc_aligned(block.cast(), size, layout.align()).cast(),
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+        // SAFETY: the caller has the block from this allocator.
+        unsafe { mi_free(block.cast()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_of_every_size_are_aligned_also_after_they_have_grown() {
+        for (size, align) in
+            (1..600).flat_map(|size| [1, 8, 16, 32, 128].map(|align| (size, align)))
+        {
+            let layout = Layout::from_size_align(size, align).unwrap();
+            // SAFETY: no size is 0, and each block is given back once, with its layout.
+            unsafe {
+                let (plain, zeroed) = (Allocator.alloc(layout), Allocator.alloc_zeroed(layout));
+                let grown = Allocator.realloc(zeroed, layout, 3 * size);
+                assert!(
+                    [plain, zeroed, grown].iter().all(|it| it.addr() % align == 0),
+                    "{layout:?}"
+                );
+                assert_eq!(grown.add(size - 1).read(), 0);
+                Allocator.dealloc(plain, layout);
+                Allocator.dealloc(grown, Layout::from_size_align(3 * size, align).unwrap());
+            }
+        }
+    }
+}
