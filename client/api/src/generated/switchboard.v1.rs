@@ -8306,6 +8306,8 @@ pub mod value_write {
         IncrementField = 8,
         /// Removes all values without a user from the namespace, in the shard of `key`. Takes no condition.
         FlushShard = 9,
+        /// Like DELETE, but subscribers of the Redis protocol get no event.
+        DeleteRenamed = 10,
     }
     impl Operation {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -8324,6 +8326,7 @@ pub mod value_write {
                 Self::RemoveFields => "REMOVE_FIELDS",
                 Self::IncrementField => "INCREMENT_FIELD",
                 Self::FlushShard => "FLUSH_SHARD",
+                Self::DeleteRenamed => "DELETE_RENAMED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8339,6 +8342,7 @@ pub mod value_write {
                 "REMOVE_FIELDS" => Some(Self::RemoveFields),
                 "INCREMENT_FIELD" => Some(Self::IncrementField),
                 "FLUSH_SHARD" => Some(Self::FlushShard),
+                "DELETE_RENAMED" => Some(Self::DeleteRenamed),
                 _ => None,
             }
         }
@@ -8472,7 +8476,8 @@ pub struct WatchValuesRequest {
     /// Set by nodes: only these shards, from the replicas of the called node.
     #[prost(uint32, repeated, tag = "2")]
     pub shards: ::prost::alloc::vec::Vec<u32>,
-    /// Set by nodes: instead of the prefix, the deleted and expired values that belong to no user.
+    /// Set by nodes: instead of the prefix, the deleted and expired values that belong to no user. Renamed
+    /// and flushed ones are left out.
     #[prost(bool, tag = "3")]
     pub all_removals: bool,
 }
@@ -8642,8 +8647,8 @@ pub mod value_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
-    /// holds the request for up to 10 seconds. Needs format 5; hashes, sets, FLUSH_SHARD and EXPIRES_THEN
-    /// need format 6.
+    /// holds the request for up to 10 seconds. Needs format 5. Hashes, sets, EXPIRES_THEN and the
+    /// operations after DELETE_ALL need format 6.
     #[derive(Debug, Clone)]
     pub struct ValueServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -8832,8 +8837,8 @@ pub mod value_service_server {
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
     }
     /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
-    /// holds the request for up to 10 seconds. Needs format 5; hashes, sets, FLUSH_SHARD and EXPIRES_THEN
-    /// need format 6.
+    /// holds the request for up to 10 seconds. Needs format 5. Hashes, sets, EXPIRES_THEN and the
+    /// operations after DELETE_ALL need format 6.
     #[derive(Debug)]
     pub struct ValueServiceServer<T> {
         inner: Arc<T>,
