@@ -37,18 +37,37 @@ impl Value {
     /// Builds a value that another node has read, for a [`ValueBackend`](crate::ValueBackend).
     ///
     /// # Errors
-    /// If `data` is longer than any value.
+    /// If `data` is longer than any string.
     #[doc(hidden)]
     pub fn from_remote(
         key: &ValueKey,
+        kind: ValueKind,
         version: u64,
         expires_at_ms: Option<u64>,
         data: Bytes,
     ) -> Result<Self, ValueLimitError> {
-        ValueLimitError::check_data(&data)?;
-        let nowhere = FileLocation::nowhere_if_large(&data);
-        let record = ValueRecord::new(key, version, expires_at_ms.unwrap_or(NEVER), &data, nowhere);
-        Ok(Self { info: ValueInfo(record, 0), from_file: nowhere.map(|_| data) })
+        let expiry_ms = expires_at_ms.unwrap_or(NEVER);
+        let record = match kind {
+            ValueKind::String => {
+                ValueLimitError::check_data(&data)?;
+                ValueRecord::new(
+                    key,
+                    version,
+                    expiry_ms,
+                    &data,
+                    FileLocation::nowhere_if_large(&data),
+                )
+            }
+            _ => ValueRecord::with_fields(
+                key,
+                version,
+                expiry_ms,
+                kind,
+                Fields::decode(&data).unwrap_or_default(),
+            ),
+        };
+        let from_file = record.data().is_none().then_some(data);
+        Ok(Self { info: ValueInfo(record, 0), from_file })
     }
 
     /// The key, the version and the expiry.

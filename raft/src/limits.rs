@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use switchboard_engine::limits::LONG_ENTRY_BYTES_MAX;
 pub use switchboard_engine::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, SHARDS_MAX};
 
 #[allow(deprecated)]
@@ -217,9 +218,9 @@ pub const BALANCE_ENTRIES_BEHIND_MAX: u64 = 4;
 
 const _: () = assert!(ENTRY_BYTES_SLOW < ENTRY_BYTES_MAX);
 const _: () = assert!(SLOW_COMMIT.as_millis() < COMMIT_WAIT_MAX.as_millis());
-const _: () = assert!(APPEND_BYTES_MAX >= ENTRY_BYTES_MAX, "an append can hold one entry");
-const _: () = assert!(APPLY_READ_BYTES_MAX >= ENTRY_BYTES_MAX, "a read can hold one entry");
-const _: () = assert!(WAITING_BYTES_MAX >= ENTRY_BYTES_MAX, "the queue can fill an entry");
+const _: () = assert!(APPEND_BYTES_MAX >= LONG_ENTRY_BYTES_MAX, "an append can hold one entry");
+const _: () = assert!(APPLY_READ_BYTES_MAX >= LONG_ENTRY_BYTES_MAX, "a read can hold one entry");
+const _: () = assert!(WAITING_BYTES_MAX >= LONG_ENTRY_BYTES_MAX, "the queue can fill an entry");
 const _: () = assert!(LOG_BYTES_MAX >= CHECKPOINT_BYTES, "the log can hold one group's entries");
 const _: () = assert!(CLOCK_ANSWER_WAIT_MAX.as_millis() as u64 / 2 < CLOCK_JUMP_MAX_MS);
 // All clock readings from before a leap have expired by the time log time follows the leap.

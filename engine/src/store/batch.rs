@@ -10,7 +10,7 @@ use crate::{
     limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX},
 };
 
-/// Up to 1,024 writes and conditions, with 768 KiB of keys and values. [`Values::apply`](crate::Values::apply)
+/// Up to 1,024 writes and conditions, with 1.5 MiB of keys and values. [`Values::apply`](crate::Values::apply)
 /// makes all of them or none, also in a crash. They take effect in their order.
 ///
 /// ```

@@ -182,7 +182,7 @@ pub(crate) const RESP_CONNECTIONS_MAX: usize = 10_000;
 pub(crate) const RESP_DATABASES: i64 = 16;
 /// Maximum number of words in a command.
 pub const RESP_ARGUMENTS_MAX: usize = 4 << 20;
-/// Maximum length of a command, of a transaction, and of the reply to `KEYS`.
+/// Maximum length of a command, of a transaction and of its replies, and of the reply to `KEYS`.
 pub const RESP_COMMAND_BYTES_MAX: usize = 256 << 20;
 /// Maximum length of a word: a value with what `DUMP` adds to it.
 pub(crate) const RESP_WORD_BYTES_MAX: usize = limits::VALUE_BYTES_MAX + 64;
@@ -214,9 +214,11 @@ pub(crate) const RESP_OTHER_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const RESP_RUNNING_SCRIPTS_MAX: usize = 32;
 /// Above this total length, a node forgets the scripts that were not used for longest.
 pub(crate) const RESP_SCRIPT_BYTES_MAX: usize = 64 << 20;
-/// The transactions of a key run one after another. Keys share this many queues.
-pub(crate) const RESP_KEY_QUEUES: usize = 1_024;
-/// After this many transactions without a gap, a queue pauses, so that those of other nodes succeed too.
+/// A command works on a longer value on a thread of its own.
+pub(crate) const RESP_INLINE_VALUE_BYTES_MAX: usize = 16 << 10;
+/// A transaction lets other tasks run after this time.
+pub(crate) const RESP_TRANSACTION_SLICE: Duration = Duration::from_millis(1);
+/// After this many transactions of a key without a gap, a node pauses, so that those of other nodes succeed too.
 pub(crate) const RESP_TURNS_IN_A_ROW_MAX: u32 = 16;
 /// The longest such pause.
 pub(crate) const RESP_TURN_PAUSE_MAX: Duration = Duration::from_millis(200);

@@ -6,7 +6,7 @@ use super::write::decide;
 use crate::{
     command::{RecordRef, ValueOperation, WriteValue},
     reply::{ValueOutcome, ValueReply},
-    value::{Fields, FileLocation, NEVER, ValueInfo, ValueKey, ValueKind, ValueRecord},
+    value::{Value, ValueInfo, ValueKind, ValueRecord},
 };
 
 /// Writes have the effect that they would have in a shard without a memory limit. Time stands still,
@@ -33,23 +33,10 @@ impl ValueDraft {
         Self { now_ms, ..Self::default() }
     }
 
-    /// The draft of a value that was read. `None` if `data` is no value of that kind.
+    /// The draft of a value that was read.
     #[must_use]
-    pub fn of_value(
-        key: &ValueKey,
-        kind: ValueKind,
-        data: Bytes,
-        expires_at_ms: Option<u64>,
-        now_ms: u64,
-    ) -> Option<Self> {
-        let expiry_ms = expires_at_ms.unwrap_or(NEVER);
-        let record = match kind {
-            ValueKind::String => {
-                ValueRecord::new(key, 1, expiry_ms, &data, FileLocation::nowhere_if_large(&data))
-            }
-            _ => ValueRecord::with_fields(key, 1, expiry_ms, kind, Fields::decode(&data)?),
-        };
-        Some(Self { record: Some(record), data, now_ms })
+    pub fn of_value(value: Value, now_ms: u64) -> Self {
+        Self { record: Some(value.info.0.clone()), data: Bytes::from_owner(value), now_ms }
     }
 
     /// Makes a write, which must pass [`Command::check`](crate::Command::check).

@@ -27,7 +27,8 @@ use switchboard_api::{
     v1::{self, value_service_client::ValueServiceClient, watch_values_response::Change},
 };
 use switchboard_engine::{
-    CellId, ValueChange, ValueInfo, ValueKey, ValueKind, limits as engine_limits,
+    CellId, Value, ValueChange, ValueInfo, ValueKey, ValueKind, ValueLimitError,
+    limits as engine_limits,
 };
 use switchboard_raft::{Group, shard_of};
 use switchboard_transport::RequestIdPool;
@@ -98,7 +99,12 @@ pub(crate) fn engine_key(scope: &v1::ValueRef, key: &[u8]) -> Result<ValueKey, S
     ValueKey::new(&scope.user, &scope.namespace, key).map_err(errors::value_limit)
 }
 
-pub(crate) fn engine_kind(kind: v1::ValueKind) -> ValueKind {
+pub(crate) fn to_value(key: &ValueKey, stored: v1::StoredValue) -> Result<Value, ValueLimitError> {
+    let expires_at_ms = Some(stored.expires_at_ms).filter(|at_ms| *at_ms != 0);
+    Value::from_remote(key, engine_kind(stored.kind()), stored.version, expires_at_ms, stored.data)
+}
+
+fn engine_kind(kind: v1::ValueKind) -> ValueKind {
     match kind {
         v1::ValueKind::String => ValueKind::String,
         v1::ValueKind::Hash => ValueKind::Hash,

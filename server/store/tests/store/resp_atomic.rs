@@ -122,6 +122,7 @@ async fn what_needs_several_keys_to_be_atomic_is_refused_and_writes_nothing() {
         EVAL "redis.call('set', 'a', 1) redis.pcall('set', 'b', 1) return 1" 2 a b => -CROSSSLOT
         EVAL "redis.call('set', 'a', 1) return redis.call('keys', '*')" 1 a => -CROSSSLOT
         EVAL "redis.call('set', 'a', 1) return string.rep('x', 1e9)" 1 a => -ERR
+        EVAL "redis.call('mset', 'a', 1, 'a', 2) return redis.call('del', 'a', 'a')" 1 a => 1
         MSETNX a 1 b 1 => -CROSSSLOT
         WATCH a b => -CROSSSLOT
         MULTI => OK
@@ -146,5 +147,16 @@ async fn what_needs_several_keys_to_be_atomic_is_refused_and_writes_nothing() {
         DEL a b c => QUEUED
         EXEC => [OK 2 1 [2 nil nil] OK 2]"#;
     RespClient::connect(&store).await.expect(steps).await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_with_too_many_replies_is_refused_before_its_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    let mut client = RespClient::connect(&store).await;
+    client.call_with(&[b"SET", b"k", &vec![0; 1 << 20]]).await;
+    let steps = ["MULTI => OK\n", &"GET k => QUEUED\n".repeat(257), "DEL k => QUEUED\n"].concat();
+    client.expect(&(steps + "EXEC => -ERR the replies of a transaction\nEXISTS k => 1")).await;
     store.server.shutdown().await;
 }

@@ -118,3 +118,20 @@ async fn before_format_6_the_commands_of_release_0_3_0_work_and_new_ones_say_why
     assert!(reply.contains("needs storage format 6"), "{reply}");
     nodes.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_rename_one_key_at_once_never_lose_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    let (mut one, mut other) =
+        (RespClient::connect(&store).await, RespClient::connect(&store).await);
+    for target in ["a", "b"].repeat(10) {
+        one.expect("FLUSHDB => OK\nSET old v => OK").await;
+        let command = format!("RENAME old {target}");
+        let replies: [_; 2] = tokio::join!(one.call("RENAME old a"), other.call(&command)).into();
+        let succeeded = replies.iter().filter(|reply| *reply == "OK").count();
+        assert!(succeeded == 1 || (succeeded == 2 && target == "a"), "{replies:?}");
+        one.expect("EXISTS old => 0\nEXISTS a b => 1").await;
+    }
+    store.server.shutdown().await;
+}

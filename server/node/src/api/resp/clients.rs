@@ -1,6 +1,6 @@
 //! The open connections, and `CLIENT`.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Instant};
+use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -38,6 +38,10 @@ impl ClientTable {
             ClientDetails { address, connected_at, database: 0, name, library, library_version };
         self.0.lock().insert(id, details);
         ClientEntry { id, table: self.clone() }
+    }
+
+    pub(super) fn describe(&self, ids: RangeInclusive<i64>) -> RespReply {
+        RespReply::Verbatim(self.0.lock().range(ids).map(describe).collect())
     }
 
     pub(super) fn count(&self) -> usize {
@@ -82,7 +86,7 @@ impl ClientEntry {
         self.change(|it| it.database = number);
     }
 
-    /// `CLIENT`.
+    /// `CLIENT`, except for `CLIENT LIST`.
     pub(super) fn answer(&self, subcommand: &[u8], arguments: &[Bytes]) -> RespResult {
         let first = arguments.first().map(|it| quote(it).to_ascii_lowercase()).unwrap_or_default();
         match (&quote(subcommand).to_ascii_lowercase()[..], &first[..], arguments) {
@@ -91,12 +95,7 @@ impl ClientEntry {
                 let name = self.table.0.lock().get(&self.id).map(|it| it.name.clone());
                 return Ok(RespReply::Bulk(name.filter(|it| !it.is_empty()).map(Bytes::from)));
             }
-            (which @ ("info" | "list"), _, []) => {
-                let ids = if which == "info" { self.id..=self.id } else { 0..=i64::MAX };
-                return Ok(RespReply::Verbatim(
-                    self.table.0.lock().range(ids).map(describe).collect(),
-                ));
-            }
+            ("info", _, []) => return Ok(self.table.describe(self.id..=self.id)),
             ("setname", _, [name]) => self.set_name(name)?,
             ("setinfo", "lib-name", [_, name]) => {
                 read_word(name, "lib-name").map(|name| self.change(|it| it.library = name))?;

@@ -4,7 +4,7 @@ use CommandHandler::{Connection, Data, Listening, Queued, Transaction};
 use KeyArguments::{All, First, NoKey, Pairs, Two};
 use bytes::Bytes;
 use switchboard_api::{
-    limits::VALUE_BYTES_MAX,
+    limits::{ITEMS_PER_BATCH_MAX, VALUE_BYTES_MAX},
     v1::{
         ValueKind::{Hash, Set},
         value_write::Operation::{AddFields, RemoveFields, SetFields},
@@ -156,7 +156,7 @@ const COMMANDS: &[RespCommand] = &[
     ("hello", -1, NoKey, Connection(RespSession::hello)),
     ("auth", -2, NoKey, Connection(RespSession::auth)),
     ("select", 2, NoKey, Connection(|s, a| s.select(&a[0]))),
-    ("client", -2, NoKey, Connection(|s, a| s.pipeline.plan.reply(s.client.answer(&a[0], &a[1..])?))),
+    ("client", -2, NoKey, Connection(RespSession::client)),
     ("info", -1, NoKey, Data(info::describe_server)),
     ("time", 1, NoKey, Data(|p, _| info::tell_time(p))),
     ("config", -2, NoKey, Data(config::configure)),
@@ -271,17 +271,23 @@ fn refuse_unknown(session: &mut RespSession, name: &[u8]) -> RespError {
 
 fn describe_commands(plan: &mut CommandPlan, mut arguments: &[Bytes]) -> RespResult<()> {
     let subcommand = arguments.split_off_first().map(|it| quote(it).to_ascii_lowercase());
-    plan.reply(match (subcommand.as_deref().unwrap_or("info"), arguments) {
-        ("info", []) => RespReply::Array(COMMANDS.iter().map(describe).collect()),
-        ("info", names) => {
-            let find = |name: &Bytes| find(name).map_or(RespReply::NULL, describe);
-            RespReply::Array(names.iter().map(find).collect())
+    match (subcommand.as_deref().unwrap_or("info"), arguments) {
+        ("info", []) => {
+            plan.reply_later(|| RespReply::Array(COMMANDS.iter().map(describe).collect()))
         }
-        ("count", []) => RespReply::Integer(COMMANDS.len() as i64),
-        ("list", []) => RespReply::Array(COMMANDS.iter().map(|it| RespReply::text(it.0)).collect()),
+        ("info", names) if names.len() <= ITEMS_PER_BATCH_MAX => {
+            let find = |name: &Bytes| find(name).map_or(RespReply::NULL, describe);
+            let names = names.to_vec();
+            plan.reply_later(move || RespReply::Array(names.iter().map(find).collect()))
+        }
+        ("info", _) => Err(RespError::argument_count("command|info")),
+        ("count", []) => plan.reply(RespReply::Integer(COMMANDS.len() as i64)),
+        ("list", []) => plan.reply_later(|| {
+            RespReply::Array(COMMANDS.iter().map(|it| RespReply::text(it.0)).collect())
+        }),
         // After this error for DOCS, `redis-cli` uses its own help.
-        (name, _) => return Err(unknown_subcommand(name, "COUNT, INFO or LIST")),
-    })
+        (name, _) => Err(unknown_subcommand(name, "COUNT, INFO or LIST")),
+    }
 }
 
 /// Name, arity, flags, first key, last key, step between keys, and four lists that are empty here.

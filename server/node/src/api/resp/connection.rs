@@ -98,7 +98,12 @@ impl RespConnection {
         }
         let has_publications = self.take_publications(context);
         self.session.pipeline.plan.steps.shrink_to(64);
-        self.input.reserve(RESP_BUFFER_BYTES);
+        // Words that wait keep their buffer alive, so a new one is only for when that is nearly full.
+        if !self.input.try_reclaim(RESP_BUFFER_BYTES)
+            && self.input.capacity() - self.input.len() < RESP_BUFFER_BYTES / 4
+        {
+            self.input.reserve(RESP_BUFFER_BYTES);
+        }
         free_if_large(&mut self.input);
         let read = match self.backlog.pop_front() {
             Some(piece) => {

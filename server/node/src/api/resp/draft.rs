@@ -16,9 +16,10 @@ use switchboard_redis::RespError;
 use super::results::{RespResult, check_value_len, check_write, from_status, is_applied};
 use crate::{
     data::values::{
-        Values, describe, engine_key, engine_kind,
+        Values, describe, engine_key,
         memory::ShardMemoryLimit,
         read::read_fields,
+        to_value,
         write::{WriteResult, build_write, convert_reply},
     },
     store_node::StoreNode,
@@ -52,8 +53,9 @@ impl KeyDraft {
                 // The time of the leader, by which the value was still alive.
                 let now_ms = expiry_ms.map_or(date_ms, |at_ms| at_ms.saturating_sub(value.ttl_ms));
                 let key = engine_key(&name, &name.key).map_err(from_status)?;
-                ValueDraft::of_value(&key, engine_kind(value.kind()), value.data, expiry_ms, now_ms)
-                    .ok_or(RespError::new("ERR the fields of the value are damaged"))?
+                let value =
+                    to_value(&key, value).map_err(|it| RespError::new(format!("ERR {it}")))?;
+                ValueDraft::of_value(value, now_ms)
             }
         };
         Ok(Self { name: Some(name), read_state, after: before.clone(), before, ..Self::default() })

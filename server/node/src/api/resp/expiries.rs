@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use switchboard_api::v1::{
-    ValueWrite,
+    ValueRef, ValueWrite,
     value_write::{Condition, Expiry, Operation},
 };
 
@@ -66,14 +66,17 @@ pub(super) fn persist(plan: &mut CommandPlan, key: &Bytes) -> RespResult<()> {
     touch(plan, key, None, Condition::Expires)
 }
 
+pub(super) fn build_touch(key: ValueRef, expiry: Option<Expiry>) -> ValueWrite {
+    ValueWrite { expiry, ..ValueWrite::new(Operation::Touch, key) }
+}
+
 fn touch(
     plan: &mut CommandPlan,
     key: &Bytes,
     expiry: Option<Expiry>,
     condition: Condition,
 ) -> RespResult<()> {
-    let touch = ValueWrite::new(Operation::Touch, plan.key(key)?);
-    let touch = ValueWrite { expiry, condition: condition.into(), ..touch };
+    let touch = ValueWrite { condition: condition.into(), ..build_touch(plan.key(key)?, expiry) };
     plan.write(touch, count_applied)
 }
 

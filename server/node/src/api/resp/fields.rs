@@ -80,6 +80,9 @@ pub(super) fn add(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResult<()>
 
 pub(super) fn add_float(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResult<()> {
     let (name, by) = (arguments[1].clone(), parse_float(&arguments[2])?);
+    if by.is_infinite() {
+        return Err(RespError::new("ERR value is NaN or Infinity"));
+    }
     plan.update(&arguments[0], move |draft, key| {
         let request = GetValuesRequest { field_names: vec![name.clone()], ..Default::default() };
         let old = decode(draft.read(&request), ValueKind::Hash)?;

@@ -1,51 +1,69 @@
 //! Lets the transactions of a key take turns on this node, so that they do not undo each other's work.
 
-use std::hash::{BuildHasher as _, RandomState};
+use std::{collections::HashMap, sync::Arc};
 
+use bytes::Bytes;
 use switchboard_api::v1::ValueRef;
 use tokio::{
-    sync::{Mutex, MutexGuard},
+    sync::{Mutex, OwnedMutexGuard},
     time::{Duration, Instant, sleep},
 };
 
-use crate::limits::{RESP_KEY_QUEUES, RESP_TURN_PAUSE_MAX, RESP_TURNS_IN_A_ROW_MAX};
+use crate::limits::{RESP_TURN_PAUSE_MAX, RESP_TURNS_IN_A_ROW_MAX};
 
-pub(super) struct KeyQueues {
-    hasher: RandomState,
-    queues: Vec<Mutex<TurnHistory>>,
-}
+/// A namespace and a key.
+type QueueName = (Bytes, Bytes);
+
+/// The keys that have a transaction now, each with its queue and the number of its places.
+#[derive(Default)]
+pub(super) struct KeyQueues(
+    parking_lot::Mutex<HashMap<QueueName, (Arc<Mutex<TurnHistory>>, usize)>>,
+);
 
 #[derive(Default)]
-pub(super) struct TurnHistory {
-    /// Turns that had to wait for the one before.
+struct TurnHistory {
     in_a_row: u32,
     last_start: Option<Instant>,
 }
 
+/// A place in a queue. Dropping it ends the turn, or the wait for it.
+pub(super) struct KeyTurn<'a> {
+    queues: &'a KeyQueues,
+    name: QueueName,
+    history: Option<OwnedMutexGuard<TurnHistory>>,
+}
+
 impl KeyQueues {
-    pub(super) fn new() -> Self {
-        let queues = (0..RESP_KEY_QUEUES).map(|_| Mutex::default()).collect();
-        Self { hasher: RandomState::new(), queues }
+    pub(super) async fn wait_for_turn(&self, key: Option<&ValueRef>) -> Option<KeyTurn<'_>> {
+        let name = key.map(|it| (it.namespace.clone(), it.key.clone()))?;
+        let queue = self.join(name.clone());
+        let mut turn = KeyTurn { queues: self, name, history: None };
+        let history = turn.history.insert(queue.lock_owned().await);
+        history.in_a_row += 1;
+        if history.in_a_row > RESP_TURNS_IN_A_ROW_MAX {
+            // The leader's own clients read and commit faster, and would otherwise always win.
+            let last_turn = history.last_start.map_or(Duration::ZERO, |start| start.elapsed());
+            sleep((3 * last_turn).min(RESP_TURN_PAUSE_MAX)).await;
+            history.in_a_row = 0;
+        }
+        history.last_start = Some(Instant::now());
+        Some(turn)
     }
 
-    /// The turn lasts until the guard is dropped.
-    pub(super) async fn wait_for_turn(
-        &self,
-        key: Option<&ValueRef>,
-    ) -> Option<MutexGuard<'_, TurnHistory>> {
-        let queue = &self.queues[self.hasher.hash_one(&key?.key) as usize % RESP_KEY_QUEUES];
-        let (mut turn, has_waited) = match queue.try_lock() {
-            Ok(turn) => (turn, false),
-            Err(_) => (queue.lock().await, true),
-        };
-        turn.in_a_row = if has_waited { turn.in_a_row + 1 } else { 0 };
-        if turn.in_a_row >= RESP_TURNS_IN_A_ROW_MAX {
-            // The leader's own clients read and commit faster, and would otherwise always win.
-            let last_turn = turn.last_start.map_or(Duration::ZERO, |start| start.elapsed());
-            sleep((3 * last_turn).min(RESP_TURN_PAUSE_MAX)).await;
-            turn.in_a_row = 0;
+    fn join(&self, name: QueueName) -> Arc<Mutex<TurnHistory>> {
+        let mut queues = self.0.lock();
+        let (queue, places) = queues.entry(name).or_default();
+        *places += 1;
+        queue.clone()
+    }
+}
+
+impl Drop for KeyTurn<'_> {
+    fn drop(&mut self) {
+        let mut queues = self.queues.0.lock();
+        match queues.get_mut(&self.name) {
+            Some((_, places @ 2..)) => *places -= 1,
+            _ => drop(queues.remove(&self.name)),
         }
-        turn.last_start = Some(Instant::now());
-        Some(turn)
     }
 }

@@ -77,8 +77,10 @@ pub(super) fn rename(plan: &mut CommandPlan, keys: &[Bytes], replaces: bool) -> 
     })))
 }
 
-/// Writes the new key, and then deletes the old one if it is unchanged. So a value is never lost, and
-/// of several clients that rename one key, only one succeeds.
+/// Writes the new key, and then deletes the old one if it is unchanged. So a value is never lost.
+///
+/// If another client has removed the old key in between, a copy that only this call has written is taken
+/// back. Any other copy stays, and the call succeeds: it may be that client's result too.
 async fn move_value(
     store: &Arc<StoreNode>,
     from: ValueRef,
@@ -93,14 +95,16 @@ async fn move_value(
         .check_format_supports_fields(&[&from, &to].map(delete))
         .await
         .map_err(from_status)?;
-    let (deadline, mut copy_version) = (Instant::now() + VALUE_HOLD_MAX, None);
+    let deadline = Instant::now() + VALUE_HOLD_MAX;
+    // The version of the call's own copy, 0 before it has one, or `None` once it has replaced a value.
+    let mut own_version = Some(0);
     let error = loop {
-        let Some(value) = store.values.get_value(from.clone()).await.map_err(from_status)? else {
-            break RespError::new("ERR no such key");
+        let value = match store.values.get_value(from.clone()).await.map_err(from_status)? {
+            Some(_) if from == to => return Ok(false),
+            Some(value) => value,
+            None if own_version.is_none() => return Ok(true),
+            None => break RespError::new("ERR no such key"),
         };
-        if from == to {
-            return Ok(false);
-        }
         if let Err(error) = check_value_len(value.data.len()) {
             break error;
         }
@@ -110,20 +114,21 @@ async fn move_value(
             // The clock of another cell may be wrong.
             (_, true) => Some(Expiry::TtlMs(value.ttl_ms)),
         };
-        let if_version = (!replaces).then(|| copy_version.unwrap_or(0));
-        let put = ValueWrite::put(to.clone(), value.data);
-        let copied = write(ValueWrite { kind: value.kind, expiry, if_version, ..put }).await?;
-        if !is_applied(copied)
-            || is_applied(write(delete(&from).expecting_version(value.version)).await?)
-        {
-            return Ok(is_applied(copied));
+        let put =
+            ValueWrite { kind: value.kind, expiry, ..ValueWrite::put(to.clone(), value.data) };
+        let copied = write(ValueWrite { if_version: own_version, ..put.clone() }).await?;
+        own_version = own_version.and(is_applied(copied).then_some(copied.version));
+        if !is_applied(copied) && (!replaces || !is_applied(write(put).await?)) {
+            return Ok(false);
         }
-        copy_version = Some(copied.version);
+        if is_applied(write(delete(&from).expecting_version(value.version)).await?) {
+            return Ok(true);
+        }
         if Instant::now() >= deadline {
             break RespError::new("TRYAGAIN other clients keep changing this value");
         }
     };
-    if let Some(version) = copy_version {
+    if let Some(version @ 1..) = own_version {
         write(delete(&to).expecting_version(version)).await?;
     }
     Err(error)
@@ -160,7 +165,12 @@ pub(super) fn restore(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResult
             b"replace" => if_version = None,
             b"absttl" => is_date = true,
             // These two only tell Redis what to evict.
-            b"idletime" | b"freq" => _ = parse_number(options.next().ok_or(RespError::SYNTAX)?)?,
+            b"idletime" | b"freq" => {
+                if parse_number(options.next().ok_or(RespError::SYNTAX)?)? < 0 {
+                    let name = String::from_utf8_lossy(option).to_uppercase();
+                    return Err(RespError::new(format!("ERR Invalid {name} value, must be >= 0")));
+                }
+            }
             _ => return Err(RespError::SYNTAX),
         }
     }

@@ -7,21 +7,24 @@ use std::{sync::Arc, time::Instant};
 
 use switchboard_api::{
     limits::ITEMS_PER_BATCH_MAX,
-    v1::{GetValuesRequest, ItemStatus, StoredValue},
+    v1::{GetValuesRequest, ItemStatus, StoredValue, ValueRef, value_write::Expiry},
 };
 use switchboard_engine::ValueKind;
 use switchboard_redis::{RespError, RespReply};
 
 use super::{
-    plan::{AtomicSteps, CommandPlan, KeyList, RespStep},
+    expiries::build_touch,
+    plan::{AtomicSteps, CommandPlan, KeyList, ReadReply, RespStep},
     replies::ReplyBuffer,
-    results::{RespResult, check_write, from_status, reply_with_string},
+    results::{RespResult, check_write, from_status, is_applied, reply_with_string},
     server::RespServer,
 };
 use crate::{
     data::values::{Values, read::LocalReader},
     errors,
-    limits::{VALUE_BATCH_BYTES_MAX, VALUE_HOLD_MAX, VALUE_RESPONSE_BYTES},
+    limits::{
+        RESP_INLINE_VALUE_BYTES_MAX, VALUE_BATCH_BYTES_MAX, VALUE_HOLD_MAX, VALUE_RESPONSE_BYTES,
+    },
 };
 
 pub(super) struct RespPipeline {
@@ -32,6 +35,8 @@ pub(super) struct RespPipeline {
     steps_of_command: usize,
     /// The reads that have found no value, and those that have, since they were last reported.
     reads: [usize; 2],
+    /// Whether the latest step has ended with an error.
+    has_failed: bool,
 }
 
 /// A [`RespStep::Sum`] that waits for further steps.
@@ -50,6 +55,7 @@ impl RespPipeline {
             sum: None,
             steps_of_command: 0,
             reads: [0; 2],
+            has_failed: false,
         }
     }
 
@@ -74,6 +80,7 @@ impl RespPipeline {
             }
             reader = None;
             let started = Instant::now();
+            self.has_failed = false;
             match step {
                 RespStep::Reply(RespReply::Error(error)) => self.reply(Err(error)),
                 RespStep::Reply(reply) => self.reply(Ok(reply)),
@@ -88,7 +95,7 @@ impl RespPipeline {
                 // The box keeps the future of each connection small.
                 step => Box::pin(self.run_rare_step(step, server)).await,
             }
-            if started.elapsed() >= VALUE_HOLD_MAX {
+            if self.has_failed && started.elapsed() >= VALUE_HOLD_MAX {
                 // They have waited as long as the step before them. A hold for each would take minutes.
                 let error = from_status(errors::no_leader_of_value());
                 self.plan.steps.iter_mut().for_each(|step| step.refuse(&error));
@@ -111,14 +118,30 @@ impl RespPipeline {
                 self.reply(Ok(RespReply::Integer(server.publish(channel, message).await as i64)));
             }
             RespStep::Read(request, reply) => {
-                let value = server.store.values.get_one(request).await.map_err(from_status);
-                let reply = value.and_then(|value| reply(self.count_read(value)));
+                let reply = self.read_one(&server.store.values, request, reply).await;
                 self.reply(reply);
+            }
+            RespStep::GetAndTouch(key, expiry) => {
+                self.reply(get_and_touch(&server.store.values, key, expiry).await);
             }
             RespStep::EachKey(keys) => self.take_keys(keys).await,
             RespStep::Atomic(steps) => self.put_first(steps.run(server).await),
             step => self.put_first(AtomicSteps::of_one(step).run(server).await),
         }
+    }
+
+    async fn read_one(
+        &mut self,
+        values: &Values,
+        request: GetValuesRequest,
+        reply: ReadReply,
+    ) -> RespResult {
+        let value = self.count_read(values.get_one(request).await.map_err(from_status)?);
+        if value.as_ref().is_none_or(|it| it.data.len() <= RESP_INLINE_VALUE_BYTES_MAX) {
+            return reply(value);
+        }
+        let thread = tokio::task::spawn_blocking(move || reply(value));
+        thread.await.map_err(|it| RespError::new(format!("ERR {it}")))?
     }
 
     async fn take_keys(&mut self, mut keys: KeyList) {
@@ -132,6 +155,8 @@ impl RespPipeline {
     }
 
     fn put_first(&mut self, steps: Vec<RespStep>) {
+        self.has_failed =
+            steps.iter().any(|step| matches!(step, RespStep::Reply(RespReply::Error(_))));
         steps.into_iter().rev().for_each(|step| self.plan.steps.push_front(step));
     }
 
@@ -156,6 +181,7 @@ impl RespPipeline {
 
     fn reply(&mut self, mut reply: RespResult) {
         self.steps_of_command = self.steps_of_command.saturating_sub(1);
+        self.has_failed |= reply.is_err();
         if let Some(mut sum) = self.sum.take() {
             let add = |so_far| Ok(so_far + i64::from(matches!(reply?, RespReply::Integer(1))));
             (sum.so_far, sum.steps_left) = (sum.so_far.and_then(add), sum.steps_left - 1);
@@ -229,4 +255,19 @@ impl RespPipeline {
     fn fail(&mut self, steps: usize, error: &RespError) {
         (0..steps).for_each(|_| self.reply(Err(error.clone())));
     }
+}
+
+/// The touch has no condition, so that the requests of a busy session never have to start again.
+async fn get_and_touch(
+    values: &Arc<Values>,
+    key: ValueRef,
+    expiry: RespResult<Option<Expiry>>,
+) -> RespResult {
+    let old = values.get_value(key.clone()).await.map_err(from_status)?;
+    let old = reply_with_string(old, || Err(RespError::WRONG_TYPE))?;
+    if old == RespReply::NULL {
+        return Ok(old);
+    }
+    let touched = values.write_value(build_touch(key, expiry?)).await.map_err(from_status)?;
+    Ok(if is_applied(check_write(touched)?) { old } else { RespReply::NULL })
 }

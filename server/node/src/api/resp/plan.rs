@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchboard_api::{
     limits::ITEMS_PER_BATCH_MAX,
-    v1::{GetValuesRequest, StoredValue, ValueRef, ValueWrite},
+    v1::{GetValuesRequest, StoredValue, ValueRef, ValueWrite, value_write::Expiry},
     validate,
 };
 use switchboard_redis::{LuaScript, RespError, RespReply, ScriptInput};
@@ -24,7 +24,7 @@ use crate::data::values::write::WriteResult;
 /// Builds the step for a key and its arguments.
 pub(super) type KeyStep = fn(ValueRef, &[Bytes]) -> RespStep;
 pub(super) type PlanCommand = fn(&mut CommandPlan, &[Bytes]) -> RespResult<()>;
-type FieldsReply = Box<dyn Fn(Option<StoredValue>) -> RespResult + Send>;
+pub(super) type ReadReply = Box<dyn Fn(Option<StoredValue>) -> RespResult + Send>;
 type DraftChange = Box<dyn Fn(&mut KeyDraft, ValueRef) -> RespResult + Send>;
 
 pub(super) const NOT_IN_SCRIPT: RespError =
@@ -43,9 +43,11 @@ pub(super) enum RespStep {
     /// Reads all but the data.
     Inspect(ValueRef, fn(Option<StoredValue>) -> RespResult),
     /// Reads the data of one key, or some of its fields.
-    Read(GetValuesRequest, FieldsReply),
+    Read(GetValuesRequest, ReadReply),
     Write(ValueWrite, fn(WriteResult) -> RespReply),
     Update(ValueRef, DraftChange),
+    /// `GETEX`. Redis reports an invalid time only if there is a value.
+    GetAndTouch(ValueRef, RespResult<Option<Expiry>>),
     Script(Arc<ScriptCall>),
     /// Becomes a step for each key, some at a time.
     EachKey(KeyList),
@@ -107,7 +109,10 @@ impl RespStep {
     /// The key of a step that has one.
     pub(super) fn key(&self) -> Option<&ValueRef> {
         match self {
-            Self::Get(key, _) | Self::Inspect(key, _) | Self::Update(key, _) => Some(key),
+            Self::Get(key, _)
+            | Self::Inspect(key, _)
+            | Self::Update(key, _)
+            | Self::GetAndTouch(key, _) => Some(key),
             Self::Read(request, _) => request.keys.first(),
             Self::Write(write, _) => write.key.as_ref(),
             Self::Script(call) => call.first_key.as_ref(),
@@ -161,6 +166,14 @@ impl CommandPlan {
         self.push(RespStep::Reply(reply))
     }
 
+    /// Builds a long reply only when it is due, so that a pipeline does not hold thousands of them.
+    pub(super) fn reply_later(
+        &mut self,
+        build: impl FnOnce() -> RespReply + Send + 'static,
+    ) -> RespResult<()> {
+        self.push(RespStep::Run(Box::pin(async move { Ok(build()) })))
+    }
+
     /// Replies from what is known of a value without its data.
     pub(super) fn inspect(
         &mut self,
@@ -199,8 +212,9 @@ impl CommandPlan {
             self.key(&item[0])?;
             item[1..].iter().try_for_each(|value| check_value_len(value.len()))?;
         }
-        if words.len() == words_per_key {
-            return self.push(step(self.key(&words[0])?, &words[1..]));
+        let mut items = words.chunks(words_per_key);
+        if items.len() <= ITEMS_PER_BATCH_MAX && items.clone().all(|item| item[0] == words[0]) {
+            return items.try_for_each(|item| self.push(step(self.key(&item[0])?, &item[1..])));
         }
         let (namespace, words) = (self.namespace.clone(), Vec::from(words).into_iter());
         self.push(RespStep::EachKey(KeyList { namespace, words, words_per_key, step }))

@@ -8,6 +8,7 @@ use switchboard_redis::{RespError, RespReply};
 
 use super::{
     draft::KeyDraft,
+    expiries::build_touch,
     plan::{CommandPlan, NOT_IN_SCRIPT, PlanCommand, RespStep, ScriptCall},
     results::{RespResult, reply_with_string},
     server::RespServer,
@@ -28,6 +29,12 @@ pub(super) fn execute_on_draft(step: &RespStep, draft: &mut KeyDraft) -> Option<
         }
         RespStep::Read(request, reply) => reply(draft.read(request)),
         RespStep::Write(write, reply) => draft.write(write.clone()).map(reply),
+        RespStep::GetAndTouch(key, expiry) => draft.string().and_then(|old| {
+            if old.is_some() {
+                draft.write(build_touch(key.clone(), expiry.clone()?))?;
+            }
+            Ok(RespReply::Bulk(old))
+        }),
         RespStep::Update(key, change) => change(draft, key.clone()),
         _ => return None,
     })
@@ -47,6 +54,9 @@ pub(super) async fn run_script(
         let (call, permit) = (call.clone(), server.script_threads.clone().acquire_owned().await);
         let thread = tokio::task::spawn_blocking(move || {
             let ended = call.script.run(&call.input, &mut |words| run.call(&words));
+            if ended.is_err() && call.script.check().is_err() {
+                run.plan.server.scripts.forget(call.script.digest());
+            }
             drop(permit);
             (ended, run)
         });
@@ -117,7 +127,14 @@ impl ScriptRun {
         }
         match step {
             RespStep::Reply(reply) => Ok(reply),
-            RespStep::ArrayHead(_) => Ok(RespReply::Array(vec![self.execute_next()?])),
+            RespStep::ArrayHead(len) => (0..len)
+                .map(|_| self.execute_next())
+                .collect::<Result<_, _>>()
+                .map(RespReply::Array),
+            RespStep::Sum(len, reply) => {
+                let count = |_| Ok(i64::from(self.execute_next()? == RespReply::Integer(1)));
+                (0..len).map(count).sum::<RespResult<i64>>().map(reply)
+            }
             RespStep::Publish(channel, message) => {
                 self.published_bytes += size_of::<(Bytes, Bytes)>() + channel.len() + message.len();
                 self.publications.push((channel, message));
@@ -128,7 +145,7 @@ impl ScriptRun {
     }
 
     fn find_stop(&mut self, step: &RespStep) -> Option<ScriptStop> {
-        if step.has_several_keys() || matches!(step, RespStep::Sum(..)) {
+        if step.has_several_keys() {
             return Some(ScriptStop::Refused(SEVERAL_KEYS));
         }
         if self.published_bytes > RESP_REPLY_BYTES_MAX {

@@ -89,7 +89,7 @@ impl RespServer {
             connections_max,
             clients: ClientTable::default(),
             channels,
-            key_queues: KeyQueues::new(),
+            key_queues: KeyQueues::default(),
             scripts,
             script_threads: Arc::new(Semaphore::new(RESP_RUNNING_SCRIPTS_MAX)),
             totals: RespTotals::default(),

@@ -218,6 +218,14 @@ impl RespSession {
         self.plan().reply(RespReply::status("RESET"))
     }
 
+    pub(super) fn client(&mut self, arguments: &[Bytes]) -> RespResult<()> {
+        if matches!(arguments, [list] if list.eq_ignore_ascii_case(b"list")) {
+            let clients = self.server().clients.clone();
+            return self.plan().reply_later(move || clients.describe(0..=i64::MAX));
+        }
+        self.pipeline.plan.reply(self.client.answer(&arguments[0], &arguments[1..])?)
+    }
+
     pub(super) fn ping(&mut self, arguments: &[Bytes]) -> RespResult<()> {
         let reply = match arguments {
             [_, _, ..] => return Err(RespError::argument_count("ping")),

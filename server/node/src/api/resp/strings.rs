@@ -163,17 +163,7 @@ pub(super) fn get_and_touch(
     let options = StringOptions::parse(options, false).ok_or(RespError::SYNTAX)?;
     let Some((unit, time)) = options.expiry else { return get(plan, key) };
     let parsed = unit.map(|unit| unit.parse_positive(plan, &time, "getex")).transpose();
-    plan.update(key, move |draft, key| {
-        let old = draft.string()?;
-        // Redis reports an invalid time only if there is a value.
-        if old.is_some() {
-            draft.write(ValueWrite {
-                expiry: parsed.clone()?,
-                ..ValueWrite::new(Operation::Touch, key)
-            })?;
-        }
-        Ok(RespReply::Bulk(old))
-    })
+    plan.push(RespStep::GetAndTouch(plan.key(key)?, parsed))
 }
 
 pub(super) fn get_and_delete(plan: &mut CommandPlan, key: &Bytes) -> RespResult<()> {

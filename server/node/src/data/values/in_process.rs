@@ -17,7 +17,7 @@ use switchboard_engine::{
 use switchboard_raft::Group;
 use tonic::{Code, Status};
 
-use super::{Values, is_expired, read::load, retry::RetrySchedule};
+use super::{Values, is_expired, read::load, retry::RetrySchedule, to_value};
 use crate::cluster::watches::Watches;
 
 impl Values {
@@ -46,11 +46,11 @@ impl Values {
             if let Some(info) = group.shard().find_value(key).filter(|it| !is_expired(it, now_ms))
                 && let Ok(Some(stored)) = load(&group, info, now_ms).await
             {
-                return to_value(key, stored).map(Some);
+                return Ok(Some(to_value(key, stored)?));
             }
         }
         let stored = self.get_value(to_name(key)).await.map_err(|it| to_error(&it))?;
-        stored.map(|stored| to_value(key, stored)).transpose()
+        Ok(stored.map(|stored| to_value(key, stored)).transpose()?)
     }
 
     fn find_readable_replica(
@@ -161,11 +161,6 @@ fn to_name(key: &ValueKey) -> v1::ValueRef {
     let (user, namespace, key) = key.parts();
     let [user, namespace, key] = [user, namespace, key].map(Bytes::copy_from_slice);
     v1::ValueRef { key, namespace, user }
-}
-
-fn to_value(key: &ValueKey, stored: v1::StoredValue) -> Result<Value, ValueError> {
-    let expires_at_ms = Some(stored.expires_at_ms).filter(|at_ms| *at_ms != 0);
-    Ok(Value::from_remote(key, stored.version, expires_at_ms, stored.data)?)
 }
 
 fn to_event(response: v1::WatchValuesResponse) -> Option<ValueEvent> {
