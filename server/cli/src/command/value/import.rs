@@ -72,7 +72,7 @@ impl ValueImportArgs {
         // A node of release 0.3.0 would keep a hash as a string.
         if client.shard_map().await?.format_active < switchboard_engine::FORMAT_FIELDS {
             let why = "an import needs storage format 6: run `switchboard cluster upgrade` once every node has this release";
-            return Err(anyhow::anyhow!(why).into());
+            return Err(CommandError::new(why));
         }
         let target = ImportTarget::new(client, namespace);
         let (mut source, mut key_counts) = Box::pin(RedisSource::connect(&address)).await?;

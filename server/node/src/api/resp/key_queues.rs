@@ -14,11 +14,12 @@ use crate::limits::{RESP_TURN_PAUSE_MAX, RESP_TURNS_IN_A_ROW_MAX};
 /// A namespace and a key.
 type QueueName = (Bytes, Bytes);
 
-/// The keys that have a transaction now, each with its queue and the number of its places.
+/// A queue, and the number of its places.
+type KeyQueue = (Arc<Mutex<TurnHistory>>, usize);
+
+/// The queues of the keys that have a transaction now.
 #[derive(Default)]
-pub(super) struct KeyQueues(
-    parking_lot::Mutex<HashMap<QueueName, (Arc<Mutex<TurnHistory>>, usize)>>,
-);
+pub(super) struct KeyQueues(parking_lot::Mutex<HashMap<QueueName, KeyQueue>>);
 
 #[derive(Default)]
 struct TurnHistory {
