@@ -41,7 +41,31 @@ pub fn seeds() -> Vec<SeedInput> {
     let write = |n: u8| [32 + n % 2 * 8, n % 4 * 5, n / 3, n, n % 7, n / 2, n % 13, n];
     let values = (0..45)
         .flat_map(|n| [&write(n)[..], &[[26, 9], [28, 30], [29, n]][usize::from(n % 3)]].concat());
+    // Mostly changes of fields in two keys, without conditions. Now and then come a checkpoint, a restart
+    // and an import.
+    let fields = |seed: u64| {
+        let mut random = switchboard_engine::fs::sim::Random::new(seed);
+        let mut step = move |n: usize| {
+            let [name, operation, choice, expiry] =
+                [2, 8, 256, 4].map(|end| random.below(end) as u8);
+            let write = [
+                32,
+                name * 4,
+                [0, 3, 5, 12, 8, 8, 8, 8][usize::from(operation)],
+                choice,
+                expiry,
+                90,
+                3,
+                2,
+            ];
+            [&write[..], [&[28][..], &[29, 1], &[30]].get(n % 15).copied().unwrap_or_default()]
+                .concat()
+        };
+        (0..80).flat_map(&mut step).collect()
+    };
     vec![
+        ("fields", fields(1)),
+        ("more-fields", fields(2)),
         ("every", every(240)),
         ("few", every(30)),
         ("claims", claims),

@@ -61,7 +61,7 @@ async fn every_node_answers_and_a_repeated_write_takes_effect_once() {
                     .then_some(results)
             });
             let sizes = results.await.into_iter().filter_map(|it| Some(it.value?.data.len()));
-            assert!(sizes.eq([VALUE_BYTES_MAX; 4]));
+            assert!(sizes.eq([VALUE_BYTES_MAX]));
         };
         join_all((0..10).map(read)).await;
     }

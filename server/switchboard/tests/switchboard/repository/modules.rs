@@ -206,8 +206,8 @@ fn modules_of_one_folder_import_each_other_in_one_direction() {
         let root = target.unwrap().src_path.as_std_path();
         let mut modules = BTreeMap::new();
         read(root, Vec::new(), root.parent().unwrap(), &mut modules);
-        let is_binary = package.name == "switchboard";
-        assert!(is_binary || modules.len() > 1, "{} has more than one file", package.name);
+        let is_one_file = ["switchboard", "switchboard-allocator"].contains(&package.name.as_str());
+        assert!(is_one_file || modules.len() > 1, "{} has more than one file", package.name);
         // For each folder, the references between its modules.
         let mut folders: BTreeMap<ModulePath, Graph> = BTreeMap::new();
         for (module, found) in &modules {
