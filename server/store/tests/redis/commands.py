@@ -1,10 +1,12 @@
 """Random commands whose effects do not depend on the time at which they run."""
 
+import hashlib
 import random
 import time
+from collections.abc import Sequence
 
-Word = bytes | str | int
-Command = list[bytes]
+from lua import SCRIPTS
+from resp import Command, Word, command
 
 KEYS = [b"", b"a", b"b", b"ab", b"A", b"sess:a", b"sess:b", b"a*", b"[a]", b"a\\", b"a b", b"-"]
 KEYS += [b"\0", b"\xff\r\n\x80", "é".encode(), b"k" * 1024]
@@ -13,22 +15,91 @@ NOT_NUMBERS = ["", "x", "1.5", "+1", "01", "-0", " 1", "1 ", "1e3", 2**63, -(2**
 PATTERN_PARTS = ["*", "*", "?", "a", "b", "sess:", "[ab]", "[^a]", "[b-A]", "[a-]", "[]", "[a", "]"]
 PATTERN_PARTS += ["\\*", "\\[", "\\", "[\\]]", "\0", "é"]
 UNIT_OF_COMMAND = {"EXPIRE": "EX", "PEXPIRE": "PX", "EXPIREAT": "EXAT", "PEXPIREAT": "PXAT"}
-WITH_ONE_KEY = ["GET", "GETDEL", "TYPE", "STRLEN", "TTL", "PTTL", "PERSIST", "INCR", "DECR"]
-WITH_KEYS = ["MGET", "DEL", "UNLINK", "EXISTS"]
-NAMES = [*WITH_ONE_KEY, *WITH_KEYS, *UNIT_OF_COMMAND, "SET", "GETEX", "SETEX", "PSETEX", "SETNX"]
-NAMES += ["INCRBY", "DECRBY", "SCAN", "DBSIZE", "HELLO", "AUTH", "PING", "ECHO", "SELECT"]
-NAMES += ["CLIENT", "INFO", "COMMAND"]
+# With fewer than ten, Redis too returns a whole hash or set in one page.
+FIELDS: list[Word] = ["", "a", "b", "ab", 7, -1, "07", b"\xff\0" * 40]
+# Sums of these are exact in the precision of both servers.
+FLOATS: list[Word] = [0, 3, -3, "0.5", "-0.25", "1e3", "2.50", ".5", "+1", "-0"]
+NOT_FLOATS: list[Word] = ["", "x", " 1", "1 ", "nan", "inf", "-inf"]
+WITH_ONE_KEY = [
+    "GET",
+    "GETDEL",
+    "TYPE",
+    "STRLEN",
+    "TTL",
+    "PTTL",
+    "PERSIST",
+    "INCR",
+    "DECR",
+    "EXPIRETIME",
+    "PEXPIRETIME",
+    "DUMP",
+    "HGETALL",
+    "HLEN",
+    "HKEYS",
+    "HVALS",
+    "SMEMBERS",
+    "SCARD",
+]
+WITH_KEYS = ["MGET", "DEL", "UNLINK", "EXISTS", "TOUCH"]
+WITH_ONE_FIELD = ["HGET", "HEXISTS", "HSTRLEN", "SISMEMBER"]
+WITH_FIELDS = ["HMGET", "HDEL", "SADD", "SREM", "SMISMEMBER"]
+ON_KEYS = [*WITH_ONE_KEY, *WITH_KEYS, *WITH_ONE_FIELD, *WITH_FIELDS, *UNIT_OF_COMMAND]
+ON_KEYS += [
+    "SET",
+    "GETEX",
+    "SETEX",
+    "PSETEX",
+    "SETNX",
+    "INCRBY",
+    "DECRBY",
+    "MSET",
+    "MSETNX",
+    "GETSET",
+    "APPEND",
+    "GETRANGE",
+    "SUBSTR",
+    "SETRANGE",
+    "HSET",
+    "HSETNX",
+    "HMSET",
+    "HINCRBY",
+    "HSCAN",
+    "SSCAN",
+    "RENAME",
+    "RENAMENX",
+    "RESTORE",
+]
+NAMES = [*ON_KEYS, "SCAN", "DBSIZE", "HELLO", "AUTH", "PING", "ECHO", "SELECT", "CLIENT", "INFO"]
+NAMES += ["COMMAND", "KEYS", "TIME", "CONFIG", "SCRIPT", "EXEC", "DISCARD", "UNWATCH", "PUBLISH"]
+IN_BLOCKS = [
+    "QUIT",
+    "RESET",
+    "MULTI",
+    "WATCH",
+    "EVAL",
+    "EVALSHA",
+    "FLUSHDB",
+    "FLUSHALL",
+    "INCRBYFLOAT",
+    "HINCRBYFLOAT",
+    "SUBSCRIBE",
+    "PSUBSCRIBE",
+    "UNSUBSCRIBE",
+    "PUNSUBSCRIBE",
+]
+FREQUENT = [*["SET"] * 10, *["HSET", "SADD", "DEL", "PTTL"] * 4, "GET", "GETEX", "HGETALL"]
+CHANNELS = ["news", "new", "", "n*", b"\xff\r\n"]
+CHANNEL_PATTERNS = ["n*", "new?", "[a-n]ews", "n\\*"]
+REMOVALS = ["DEL a", "UNLINK a a", "GETDEL a", "EXPIRE a -1", "PEXPIREAT a 1", "GETEX a PXAT 1"]
+REMOVALS += ["HDEL a field", "SREM a member", "RENAME a b", "SET a 2", "FLUSHDB"]
+REMOVALS += ["MULTI; DEL a; EXEC", "MULTI; DEL a; SET a 2; EXEC", "EVAL redis.call('DEL','a') 1 a"]
 DATABASES = [0, 1, 15]
 DAY_S = 86_400
 
 
-def command(*words: Word) -> Command:
-    return [word if isinstance(word, bytes) else str(word).encode() for word in words]
-
-
 class CommandSource(random.Random):
-    def begin(self, password: str) -> None:
-        self.password, self.now_s = password, int(time.time())
+    def begin(self, password: str, payloads: list[bytes]) -> None:
+        self.password, self.payloads, self.now_s = password, payloads, int(time.time())
         self.keys = self.sample(KEYS, self.choice([2, 5, len(KEYS)]))
         # No duration is used twice, because GT and LT would then compare two clock readings.
         self.days = self.sample(range(1, 50_000), 5_000)
@@ -62,16 +133,27 @@ class CommandSource(random.Random):
         unit = self.choice(list(UNIT_OF_COMMAND.values()))
         return [unit, self.expiry(unit)]
 
-    def scan_options(self) -> list[Word]:
+    def pattern(self) -> str:
         pattern = "".join(self.choices(PATTERN_PARTS, k=self.randrange(4)))
         # In Redis, `*` matches the empty key and `**` does not.
-        match: list[Word] = ["MATCH", "*" if set(pattern) == {"*"} else pattern]
-        count, kind = self.one_of(1, 3, 5000), self.one_of("string", "STRING", "hash")
+        return "*" if set(pattern) == {"*"} else pattern
+
+    def scan_options(self) -> list[Word]:
+        match: list[Word] = ["MATCH", self.pattern()]
+        count, kind = self.one_of(1, 3, 5000), self.one_of("string", "STRING", "hash", "set")
         return self.some_of(match, match, match, ["COUNT", count], ["TYPE", kind])
 
-    def arguments(self, name: str) -> list[Word]:
-        key, password = self.choice(self.keys), self.one_of(self.password, "wrong")
-        client_name = self.one_of("web", "", "a b", "é")
+    def several(self, words: Sequence[Word]) -> list[Word]:
+        return self.choices(words, k=self.randint(1, 4))
+
+    def with_values(self, names: Sequence[Word]) -> list[Word]:
+        return [word for name in self.several(names) for word in (name, self.value())]
+
+    def offset(self) -> Word:
+        return self.one_of(0, 0, 1, 2, -1, -2, 199, -300, 5000, "x")
+
+    def key_arguments(self, name: str, keys: list[bytes]) -> list[Word]:
+        key, field = self.choice(keys), self.choice(FIELDS)
         match name:
             case "SET":
                 expiries = self.expiry_option(), self.expiry_option(), ["KEEPTTL"]
@@ -80,10 +162,64 @@ class CommandSource(random.Random):
                 return [key, *self.some_of(self.expiry_option(), self.expiry_option(), ["PERSIST"])]
             case "SETEX" | "PSETEX":
                 return [key, self.expiry("EX" if name == "SETEX" else "PX"), self.value()]
-            case "SETNX":
+            case "SETNX" | "MSETNX" | "GETSET":
                 return [key, self.value()]
             case "INCRBY" | "DECRBY":
                 return [key, self.number()]
+            case "MSET":
+                return self.with_values(keys)
+            case "APPEND":
+                return [key, self.one_of("", 1, "x" * 4000)]
+            case "GETRANGE" | "SUBSTR":
+                return [key, self.offset(), self.offset()]
+            case "SETRANGE":
+                return [key, self.offset(), self.one_of("", 1, "abc")]
+            case "HSET" | "HMSET":
+                return [key, *self.with_values(FIELDS)]
+            case "HSETNX":
+                return [key, field, self.value()]
+            case "HINCRBY":
+                return [key, field, self.number()]
+            case "HSCAN" | "SSCAN":
+                count: list[Word] = ["COUNT", self.one_of(100, 100, 0, "x")]
+                return [
+                    key,
+                    self.one_of(0, 0, "x"),
+                    *self.some_of(["MATCH", self.pattern()], count),
+                ]
+            case "RENAME" | "RENAMENX":
+                return [key, self.choice(keys)]
+            case "RESTORE":
+                return [key, *self.restore_arguments()]
+        if unit := UNIT_OF_COMMAND.get(name):
+            return [key, self.expiry(unit), *self.some_of(["NX"], ["XX"], ["GT"], ["LT"])]
+        if name in WITH_FIELDS:
+            return [key, *self.several(FIELDS)]
+        if name in WITH_KEYS:
+            return self.several(keys)
+        return [key, field] if name in WITH_ONE_FIELD else [key]
+
+    def restore_arguments(self) -> list[Word]:
+        whole = self.choice(self.payloads)
+        payload = self.one_of(whole, whole, whole, whole[1:], whole[:-1] + b"?", "")
+        options = self.some_of(["REPLACE"], ["REPLACE"], ["IDLETIME", self.one_of(5, -1)])
+        if self.random() < 0.3:
+            end_s = self.now_s + self.choice([-1, 20_000]) * DAY_S + DAY_S // 2
+            return [end_s * 1000, payload, "ABSTTL", *options]
+        return [self.one_of(0, 0, self.days.pop() * DAY_S * 1000, -1, "x"), payload, *options]
+
+    def other_arguments(self, name: str) -> list[Word]:
+        password = self.one_of(self.password, "wrong")
+        client_name = self.one_of("web", "", "a b", "é")
+        match name:
+            case "KEYS":
+                return [self.pattern()]
+            case "CONFIG":
+                return ["GET", self.one_of("databases", "DATABASES", "databas?s", "nothing")]
+            case "SCRIPT":
+                return self.choice([["EXISTS", "0" * 40, "x"], ["FLUSH", "x"], ["nothing"]])
+            case "PUBLISH":
+                return ["unheard", self.value()]
             case "PING" | "ECHO":
                 return [self.value()]
             case "SELECT":
@@ -98,20 +234,107 @@ class CommandSource(random.Random):
             case "INFO":
                 return [self.one_of("cluster", "CLUSTER", "nothing")]
             case "COMMAND":
-                return ["INFO", *self.sample([*NAMES, "QUIT", "nothing"], 3)]
+                return ["INFO", *self.sample([*NAMES, *IN_BLOCKS, "nothing"], 3)]
             # The valid forms of these two take several commands: see `compare_keys`.
             case "SCAN":
                 wrong = self.choice([["COUNT", 0], ["COUNT", "x"], ["nothing", 1]])
                 return [self.one_of(0, 0, "x", 2**64), *wrong, *self.scan_options()]
             case "DBSIZE":
-                return [key, key]
-        if unit := UNIT_OF_COMMAND.get(name):
-            return [key, self.expiry(unit), *self.some_of(["NX"], ["XX"], ["GT"], ["LT"])]
-        return [*self.choices(self.keys, k=self.randint(1, 4))] if name in WITH_KEYS else [key]
+                return ["a", "a"]
+        return []
 
-    def next_command(self) -> Command:
-        name = self.choice([*NAMES, *["SET"] * 10, "GET", "GETEX", "PTTL", "PTTL", "NOTHING"])
-        arguments = self.arguments(name)
-        if name != "INFO" and self.random() < 0.1:
+    def next_command(self, names: Sequence[str] = (*NAMES, "NOTHING")) -> Command:
+        name = self.choice([*names, *FREQUENT])
+        is_on_keys = name in ON_KEYS
+        arguments = (
+            self.key_arguments(name, self.keys) if is_on_keys else self.other_arguments(name)
+        )
+        if name not in ("INFO", "CONFIG") and self.random() < 0.1:
             arguments = self.choice([arguments[:-1], [*arguments, "extra"]])
         return command(self.any_case(name), *arguments)
+
+    def command_on(self, key: bytes) -> Command:
+        name = self.choice([*ON_KEYS, *FREQUENT])
+        return command(name, *self.key_arguments(name, [key]))
+
+    def transaction(self) -> list[Command]:
+        names = [*ON_KEYS, "PING", "SELECT", "MULTI", "PUBLISH", "UNWATCH", "NOTHING"]
+        queued = [self.next_command(names) for _ in range(self.randrange(6))]
+        queued += [self.call_in_script(self.choice(self.keys))] * self.randrange(2)
+        return [command("MULTI"), *queued, command(self.one_of(*["EXEC"] * 5, "DISCARD"))]
+
+    def watched_transaction(self) -> list[Command]:
+        key = self.choice(self.keys)
+        between = self.choice([[], [self.command_on(key)], [self.command_on(key)]])
+        between += [command("UNWATCH")] * (self.random() < 0.1)
+        queued = [self.command_on(key) for _ in range(self.randrange(4))]
+        queued += [command("WATCH", key)] * (self.random() < 0.1)
+        return [command("WATCH", key), *between, command("MULTI"), *queued, command("EXEC")]
+
+    def call_in_script(self, key: bytes) -> Command:
+        version, call = self.one_of(2, 3), self.one_of("call", "pcall")
+        script = f"redis.setresp({version}) return redis.{call}(unpack(ARGV))"
+        return command("EVAL", script, 1, key, *self.command_on(key))
+
+    def script(self) -> list[Command]:
+        text = self.choice(SCRIPTS)
+        digest = hashlib.sha1(text.encode()).hexdigest()
+        arguments = [self.one_of(*[1] * 20, -1, 9, "x"), "script", "first", 2]
+        by_digest = command("EVALSHA", self.one_of(digest, digest.upper()), *arguments)
+        load = self.choice([command("SCRIPT", "LOAD", text), command("EVAL", text, *arguments)])
+        flush = self.choice([[], [], [command("SCRIPT", "FLUSH"), by_digest]])
+        return [
+            load,
+            command("SCRIPT", "EXISTS", digest),
+            by_digest,
+            *flush,
+            command("DEL", "script"),
+        ]
+
+    def float_sums(self) -> list[Command]:
+        key, start = self.choice(self.keys), self.choice([*FLOATS, "x", " 1"])
+        first = self.choice([["SET", key, start], ["HSET", key, "a", start], ["DEL", key]])
+        forms: list[list[Word]] = [["INCRBYFLOAT", key], ["HINCRBYFLOAT", key, "a"]]
+        steps = self.choices([*FLOATS * 2, *NOT_FLOATS], k=4)
+        sums = [command(*self.choice(forms), step) for step in steps]
+        return [command("DEL", key), command(*first), *sums]
+
+    def next_block(self) -> list[Command]:
+        """One command, or some that belong together."""
+        blocks = [
+            (60, lambda: [self.next_command()]),
+            (6, lambda: [self.call_in_script(self.choice(self.keys))]),
+            (5, self.transaction),
+            (5, self.watched_transaction),
+            (5, self.script),
+            (2, self.float_sums),
+            (1, lambda: [command(self.one_of("FLUSHDB", "FLUSHALL"), *self.flush_options())]),
+        ]
+        weights, makers = zip(*blocks, strict=True)
+        return self.choices(makers, weights)[0]()
+
+    def flush_options(self) -> list[Word]:
+        return self.some_of(["SYNC"], ["ASYNC"], ["nothing"])
+
+    def subscriber_command(self) -> Command:
+        name = self.choice(["SUBSCRIBE", "PSUBSCRIBE"] * 2 + ["UNSUBSCRIBE", "PUNSUBSCRIBE"])
+        channels = self.several(CHANNEL_PATTERNS if name.startswith("P") else CHANNELS)
+        others = [command(name), command("GET", "a"), command("PING"), command("PING", "x")]
+        return self.choice([*[command(name, *channels)] * 6, *others])
+
+    def deletion(self) -> list[Command]:
+        """Creates the key `a`, and then removes it in one of the ways that there are."""
+        write = self.choice(["SET a 1", "HSET a field 1", "SADD a member"])
+        return [command(*it.split()) for it in (write, *self.choice(REMOVALS).split(";"))]
+
+    def large_value(self) -> Command:
+        """Writes the key `dumped`, in sizes for each encoding that Redis has for its type."""
+        count = self.choice([1, 5, 200, 600])
+        bits = self.choice([6, 12, 15, 23, 31, 63])
+        numbers: list[Word] = [self.randrange(-(2**bits), 2**bits) for _ in range(count)]
+        texts = [self.randbytes(self.choice([1, 20])) * self.choice([1, 3]) for _ in range(count)]
+        long = self.choice([self.randbytes(20_000), b"session " * 3000])
+        items = self.choice([numbers, texts, [*numbers, *texts], [*texts, long]])
+        fields = [word for pair in zip(items, reversed(items), strict=True) for word in pair]
+        name, words = self.choice([("SET", items[-1:]), ("SADD", items), ("HSET", fields)])
+        return command(name, "dumped", *words)

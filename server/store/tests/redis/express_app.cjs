@@ -1,12 +1,46 @@
-// The application of visitors.py, with express-session and connect-redis.
+// The application of visitors.py, with express-session and connect-redis. Redlock, on ioredis,
+// lets one request of a session run at a time.
+const assert = require("node:assert/strict");
 const { RedisStore } = require("connect-redis");
 const express = require("express");
 const session = require("express-session");
+const IoRedis = require("ioredis");
 const { createClient } = require("redis");
+const { default: Redlock } = require("redlock");
+
+// Longer than a visitor waits, so that a lock that is not freed fails the run.
+const LOCK_MS = 120_000;
 
 const client = createClient({ url: process.env.REDIS_URL });
 const store = new RedisStore({ client });
+const redlock = new Redlock([new IoRedis(process.env.REDIS_URL)], {
+  retryCount: -1,
+  retryDelay: 20,
+  retryJitter: 10,
+});
 const app = express();
+
+app.get("/check", async (_, response) => {
+  const staff = new RedisStore({ client, prefix: "staff:" });
+  const ids = ["a", "b", "c", "d", "e"];
+  await Promise.all(ids.map((id) => staff.set(id, { cookie: {}, user: id })));
+  assert.deepEqual((await staff.all()).map(({ user }) => user).sort(), ids);
+  await staff.clear();
+  assert.equal(await staff.length(), 0);
+
+  const lock = await redlock.acquire(["report"], LOCK_MS);
+  await assert.rejects(redlock.acquire(["report"], LOCK_MS, { retryCount: 0 }));
+  const extended = await lock.extend(10 * LOCK_MS);
+  assert.ok((await client.pTTL("report")) > LOCK_MS);
+  await extended.release();
+  response.send("ok");
+});
+
+app.use("/add", async (request, response, next) => {
+  const lock = await redlock.acquire([`lock:${request.headers.cookie}`], LOCK_MS);
+  response.on("close", () => lock.release());
+  next();
+});
 app.use(session({ store, secret: "for tests", resave: false, saveUninitialized: false }));
 app.get("/login/:user", (request, _, next) => {
   const { user } = request.params;
