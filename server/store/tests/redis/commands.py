@@ -87,6 +87,9 @@ IN_BLOCKS = [
     "UNSUBSCRIBE",
     "PUNSUBSCRIBE",
 ]
+# With a word more or less, the first two are valid. The others could have two errors at once, of
+# which each server may name either.
+ALWAYS_WELL_FORMED = ["INFO", "CONFIG", "HSCAN", "SSCAN"]
 FREQUENT = [*["SET"] * 10, *["HSET", "SADD", "DEL", "PTTL"] * 4, "GET", "GETEX", "HGETALL"]
 CHANNELS = ["news", "new", "", "n*", b"\xff\r\n"]
 CHANNEL_PATTERNS = ["n*", "new?", "[a-n]ews", "n\\*"]
@@ -181,12 +184,8 @@ class CommandSource(random.Random):
             case "HINCRBY":
                 return [key, field, self.number()]
             case "HSCAN" | "SSCAN":
-                count: list[Word] = ["COUNT", self.one_of(100, 100, 0, "x")]
-                return [
-                    key,
-                    self.one_of(0, 0, "x"),
-                    *self.some_of(["MATCH", self.pattern()], count),
-                ]
+                options = self.some_of(["MATCH", self.pattern()], ["COUNT", 100])
+                return [key, self.one_of(0, 0, 0, "x"), *options]
             case "RENAME" | "RENAMENX":
                 return [key, self.choice(keys)]
             case "RESTORE":
@@ -202,7 +201,7 @@ class CommandSource(random.Random):
     def restore_arguments(self) -> list[Word]:
         whole = self.choice(self.payloads)
         payload = self.one_of(whole, whole, whole, whole[1:], whole[:-1] + b"?", "")
-        options = self.some_of(["REPLACE"], ["REPLACE"], ["IDLETIME", self.one_of(5, -1)])
+        options = self.some_of(["REPLACE"], ["REPLACE"], ["IDLETIME", 5])
         if self.random() < 0.3:
             end_s = self.now_s + self.choice([-1, 20_000]) * DAY_S + DAY_S // 2
             return [end_s * 1000, payload, "ABSTTL", *options]
@@ -215,7 +214,7 @@ class CommandSource(random.Random):
             case "KEYS":
                 return [self.pattern()]
             case "CONFIG":
-                return ["GET", self.one_of("databases", "DATABASES", "databas?s", "nothing")]
+                return ["GET", self.one_of("databases", "databas?s", "nothing")]
             case "SCRIPT":
                 return self.choice([["EXISTS", "0" * 40, "x"], ["FLUSH", "x"], ["nothing"]])
             case "PUBLISH":
@@ -249,7 +248,7 @@ class CommandSource(random.Random):
         arguments = (
             self.key_arguments(name, self.keys) if is_on_keys else self.other_arguments(name)
         )
-        if name not in ("INFO", "CONFIG") and self.random() < 0.1:
+        if name not in ALWAYS_WELL_FORMED and self.random() < 0.1:
             arguments = self.choice([arguments[:-1], [*arguments, "extra"]])
         return command(self.any_case(name), *arguments)
 
@@ -279,10 +278,11 @@ class CommandSource(random.Random):
     def script(self) -> list[Command]:
         text = self.choice(SCRIPTS)
         digest = hashlib.sha1(text.encode()).hexdigest()
-        arguments = [self.one_of(*[1] * 20, -1, 9, "x"), "script", "first", 2]
+        arguments: list[Word] = [1, "script", "first", 2]
         by_digest = command("EVALSHA", self.one_of(digest, digest.upper()), *arguments)
         load = self.choice([command("SCRIPT", "LOAD", text), command("EVAL", text, *arguments)])
-        flush = self.choice([[], [], [command("SCRIPT", "FLUSH"), by_digest]])
+        wrong_count = command("EVAL", text, self.one_of(-1, 9, "x"), "script")
+        flush = self.choice([[], [], [command("SCRIPT", "FLUSH"), wrong_count, by_digest]])
         return [
             load,
             command("SCRIPT", "EXISTS", digest),

@@ -169,7 +169,7 @@ class Sequence:
             self.check(words, replies_to(ours, words), replies_to(redis, words))
             self.compare(command("PUBLISH", self.source.choice(CHANNELS), self.source.value()))
             self.compare_messages(ours, redis)
-        for words in command("RESET"), self.hello[:1]:
+        for words in command("RESET"), command("GET", "a"):
             self.compare_reply(words, *ours.call(words), *redis.call(words))
 
     def compare_events(self) -> None:

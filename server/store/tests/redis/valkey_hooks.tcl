@@ -8,6 +8,7 @@ set ::test_depth 0
 set ::has_assertion 0
 set ::has_encoding_assertion 0
 set ::READ_TIMEOUT_MS 15000
+set ::LONG_TESTS {10000 numeric|10000 now|SETNX against expired|issue #4906|leak in the Lua stack}
 
 # Gives PROC a new body, in which `original_PROC` is the old one.
 proc wrap {name arguments body} {
@@ -47,7 +48,10 @@ proc reason_of_error {words error} {
         }
         {unknown subcommand '([^']*)'} {
             set subcommand [string toupper [lindex $found 1]]
-            if {[is_valkey_command $name-$subcommand]} {return "$name $subcommand"}
+            # A client that reads its replies later has sent other commands since.
+            foreach parent [list $name CLIENT] {
+                if {[is_valkey_command $parent-$subcommand]} {return "$parent $subcommand"}
+            }
         }
         {unknown .*command called from script} {
             foreach {_ called} [regexp -all -inline {call\W+(\w+)} $words] {
@@ -57,10 +61,8 @@ proc reason_of_error {words error} {
             }
         }
         {CROSSSLOT} {return "several keys in one atomic step"}
-    }
-    if {$name eq "CONFIG" && [string equal -nocase [lindex $words 1] set]
-        && [lindex $words 2] ne "notify-keyspace-events"} {
-        return "CONFIG SET"
+        {Only notify-keyspace-events can be set} {return "CONFIG SET"}
+        {events only for deleted and expired keys} {return "other events"}
     }
 }
 
@@ -88,13 +90,22 @@ proc wait_for_reply {channel} {
 wrap ::valkey::valkey_read_reply {id channel} {
     wait_for_reply $channel
     set words $::valkey::curr_argv($id)
-    if {![catch {::valkey::original_valkey_read_reply $id $channel} reply]} {return $reply}
-    if {[set reason [reason_of_error [split $words] $reply]] ne ""} {
+    set code [catch {::valkey::original_valkey_read_reply $id $channel} reply]
+    set is_error [expr {$code || ($::valkey::readraw($id) && [string match -* $reply])}]
+    if {$is_error && [set reason [reason_of_error [split $words] $reply]] ne ""} {
         # A refused command between tests must not end the file.
         if {$::test_depth == 0} return
         refuse $reason
+        error $reply
     }
-    return -code error $reply
+    return -code $code $reply
+}
+
+# A missing figure would be the empty string, which is less than any limit that a test sets.
+wrap getInfoProperty {info name} {
+    set value [original_getInfoProperty $info $name]
+    if {$value eq ""} {refuse "INFO with $name"}
+    return $value
 }
 
 proc attach_to_replication_stream {} {
@@ -135,6 +146,7 @@ proc reset_clients {earlier_ids} {
 }
 
 wrap test {name code {pattern undefined} {tags {}}} {
+    if {$::env(QUICK) && [regexp $::LONG_TESTS $name]} {return [record skipped $name ""]}
     set earlier_ids [array names ::valkey::fd]
     set outer_refusal $::refusal
     lassign {"" "" 0 0} ::refusal ::outcome ::has_assertion ::has_encoding_assertion
@@ -150,7 +162,9 @@ wrap test {name code {pattern undefined} {tags {}}} {
     } elseif {$status eq "ok"} {
         record passed $name ""
     } elseif {$status eq "err"} {
-        record failed $name [join [lrange [split $message "\n"] 1 2]]
+        # The runner cuts the first line of an exception, and repeats it whole in the next.
+        set first [expr {[string match "*while executing*" $message] ? 2 : 1}]
+        record failed $name [join [lrange [split $message "\n"] $first end]]
     }
     if {$status eq "err"} {reset_clients $earlier_ids}
     set ::refusal $outer_refusal

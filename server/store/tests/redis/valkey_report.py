@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-RESULTS = ["passed", "not offered", "failed"]
+RESULTS = ["passed", "not offered", "failed", "skipped"]
 
 
 def known_reasons() -> list[tuple[str, str, str]]:
