@@ -89,7 +89,7 @@ IN_BLOCKS = [
 ]
 # With a word more or less, the first two are valid. The others could have two errors at once, of
 # which each server may name either.
-ALWAYS_WELL_FORMED = ["INFO", "CONFIG", "HSCAN", "SSCAN"]
+ALWAYS_WELL_FORMED = ["INFO", "CONFIG", "HSCAN", "SSCAN", "RESTORE"]
 FREQUENT = [*["SET"] * 10, *["HSET", "SADD", "DEL", "PTTL"] * 4, "GET", "GETEX", "HGETALL"]
 CHANNELS = ["news", "new", "", "n*", b"\xff\r\n"]
 CHANNEL_PATTERNS = ["n*", "new?", "[a-n]ews", "n\\*"]
@@ -199,13 +199,17 @@ class CommandSource(random.Random):
         return [key, field] if name in WITH_ONE_FIELD else [key]
 
     def restore_arguments(self) -> list[Word]:
-        whole = self.choice(self.payloads)
-        payload = self.one_of(whole, whole, whole, whole[1:], whole[:-1] + b"?", "")
+        payload = self.choice(self.payloads)
         options = self.some_of(["REPLACE"], ["REPLACE"], ["IDLETIME", 5])
-        if self.random() < 0.3:
-            end_s = self.now_s + self.choice([-1, 20_000]) * DAY_S + DAY_S // 2
-            return [end_s * 1000, payload, "ABSTTL", *options]
-        return [self.one_of(0, 0, self.days.pop() * DAY_S * 1000, -1, "x"), payload, *options]
+        end_s = self.now_s + self.choice([-1, 20_000]) * DAY_S + DAY_S // 2
+        forms: list[list[Word]] = [
+            [0, payload, *options],
+            [self.days.pop() * DAY_S * 1000, payload, *options],
+            [end_s * 1000, payload, "ABSTTL", *options],
+            [0, self.one_of(payload[1:], payload[:-1] + b"?", ""), "REPLACE"],
+            [self.one_of(-1, "x"), payload, "REPLACE"],
+        ]
+        return self.choice(forms)
 
     def other_arguments(self, name: str) -> list[Word]:
         password = self.one_of(self.password, "wrong")
@@ -253,7 +257,7 @@ class CommandSource(random.Random):
         return command(self.any_case(name), *arguments)
 
     def command_on(self, key: bytes) -> Command:
-        name = self.choice([*ON_KEYS, *FREQUENT])
+        name = self.choice([it for it in (*ON_KEYS, *FREQUENT) if not it.startswith("RENAME")])
         return command(name, *self.key_arguments(name, [key]))
 
     def transaction(self) -> list[Command]:
@@ -282,7 +286,7 @@ class CommandSource(random.Random):
         by_digest = command("EVALSHA", self.one_of(digest, digest.upper()), *arguments)
         load = self.choice([command("SCRIPT", "LOAD", text), command("EVAL", text, *arguments)])
         wrong_count = command("EVAL", text, self.one_of(-1, 9, "x"), "script")
-        flush = self.choice([[], [], [command("SCRIPT", "FLUSH"), wrong_count, by_digest]])
+        flush = self.choice([[], [], [wrong_count, command("SCRIPT", "FLUSH"), by_digest]])
         return [
             load,
             command("SCRIPT", "EXISTS", digest),
