@@ -54,6 +54,12 @@ impl LuaScript {
         &self.source
     }
 
+    /// Whether its first line has the flag `no-writes`. The caller of [`Self::run`] enforces that.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        shebang::forbids_writes(&self.source)
+    }
+
     /// Compiles the script. Blocks the thread.
     ///
     /// # Errors

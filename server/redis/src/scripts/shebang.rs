@@ -2,7 +2,7 @@
 
 use crate::RespError;
 
-/// The flags of Redis. They are accepted, and have no effect.
+/// The flags of Redis. Only the first has an effect.
 const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -28,4 +28,9 @@ pub(super) fn strip_shebang(source: &[u8]) -> Result<&[u8], RespError> {
         }
     }
     Ok(&source[end..])
+}
+
+pub(super) fn forbids_writes(source: &[u8]) -> bool {
+    let line = source.split(|byte| *byte == b'\n').next().filter(|line| line.starts_with(b"#!"));
+    line.is_some_and(|line| memchr::memmem::find(line, FLAGS[0].as_bytes()).is_some())
 }

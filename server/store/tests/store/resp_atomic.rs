@@ -27,6 +27,9 @@ async fn a_script_frees_only_its_own_lock_and_is_known_at_every_node() {
         }
         assert_eq!(reply, count.to_string());
     }
+    let read_only = b"#!lua flags=no-writes\nreturn redis.call('del', 'undeclared')";
+    let refusal = client.call_with(&[b"EVAL", read_only, b"0"]).await;
+    assert!(refusal.contains("not allowed from read-only scripts"), "{refusal}");
     client.expect(&format!("SCRIPT FLUSH => OK\nEVALSHA {digest} 0 => -NOSCRIPT")).await;
     nodes.shutdown().await;
 }

@@ -9,7 +9,7 @@ use switchboard_redis::{RespError, RespReply};
 use super::{
     draft::KeyDraft,
     expiries::build_touch,
-    plan::{CommandPlan, NOT_IN_SCRIPT, PlanCommand, RespStep, ScriptCall},
+    plan::{CommandPlan, NOT_IN_SCRIPT, RespStep, ScriptCall},
     results::{RespResult, reply_with_string},
     server::RespServer,
 };
@@ -50,7 +50,7 @@ pub(super) async fn run_script(
 ) -> RespResult<(RespReply, Vec<(Bytes, Bytes)>)> {
     loop {
         let plan = CommandPlan::new(server.clone(), call.namespace.clone());
-        let mut run = ScriptRun::new(plan, call.plan_command, draft.clone(), is_key_fixed);
+        let mut run = ScriptRun::new(plan, call.clone(), draft.clone(), is_key_fixed);
         let (call, permit) = (call.clone(), server.script_threads.clone().acquire_owned().await);
         let thread = tokio::task::spawn_blocking(move || {
             let ended = call.script.run(&call.input, &mut |words| run.call(&words));
@@ -84,7 +84,7 @@ enum ScriptStop {
 
 struct ScriptRun {
     plan: CommandPlan,
-    plan_command: PlanCommand,
+    call: Arc<ScriptCall>,
     draft: KeyDraft,
     is_key_fixed: bool,
     publications: Vec<(Bytes, Bytes)>,
@@ -93,15 +93,10 @@ struct ScriptRun {
 }
 
 impl ScriptRun {
-    fn new(
-        plan: CommandPlan,
-        plan_command: PlanCommand,
-        draft: KeyDraft,
-        is_key_fixed: bool,
-    ) -> Self {
+    fn new(plan: CommandPlan, call: Arc<ScriptCall>, draft: KeyDraft, is_key_fixed: bool) -> Self {
         Self {
             plan,
-            plan_command,
+            call,
             draft,
             is_key_fixed,
             publications: Vec::new(),
@@ -113,7 +108,7 @@ impl ScriptRun {
     /// Executes a command of `redis.call`.
     fn call(&mut self, words: &[Bytes]) -> RespReply {
         self.plan.steps.clear();
-        let planned = (self.plan_command)(&mut self.plan, words);
+        let planned = (self.call.plan_command)(&mut self.plan, words);
         planned.and_then(|()| self.execute_next()).unwrap_or_else(RespReply::Error)
     }
 
@@ -127,6 +122,11 @@ impl ScriptRun {
         }
         match step {
             RespStep::Reply(reply) => Ok(reply),
+            RespStep::Write(..) | RespStep::Update(..) | RespStep::GetAndTouch(..)
+                if self.call.script.is_read_only() =>
+            {
+                Err(RespError::fixed("ERR Write commands are not allowed from read-only scripts."))
+            }
             RespStep::ArrayHead(len) => (0..len)
                 .map(|_| self.execute_next())
                 .collect::<Result<_, _>>()
