@@ -15,6 +15,7 @@ mod counts;
 mod draft;
 mod expiry_tree;
 mod field_changes;
+mod flush_marks;
 mod flushes;
 mod index;
 mod name_hashes;

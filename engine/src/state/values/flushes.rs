@@ -4,51 +4,8 @@
 //! of a split. Each older record of the namespace is hidden. The data of the mark is the last name
 //! that was visited.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
-
-use parking_lot::RwLock;
-
-use super::{ScanDirection, table::ValueTable};
-use crate::value::{NEVER, NameRange, RecordBlock, ValueChange, ValueKey, ValueRecord};
-
-/// The scope and the version of each mark, in the order of the scopes.
-#[derive(Clone, Default)]
-pub(super) struct FlushMarks(Option<Arc<[(ValueKey, u64)]>>);
-
-impl FlushMarks {
-    fn list(&self) -> &[(ValueKey, u64)] {
-        self.0.as_deref().unwrap_or_default()
-    }
-
-    #[inline]
-    pub(super) fn hide(&self, block: &RecordBlock) -> bool {
-        let is_below = |(scope, version): &(ValueKey, u64)| {
-            block.version() < *version && block.name().starts_with(scope.name())
-        };
-        self.0.as_ref().is_some_and(|marks| marks.iter().any(is_below))
-    }
-}
-
-/// The readers' copy of the marks. They take the lock only while there are any.
-#[derive(Default)]
-pub(super) struct SharedFlushMarks {
-    has_marks: AtomicBool,
-    marks: RwLock<FlushMarks>,
-}
-
-impl SharedFlushMarks {
-    /// Call it before a record is read: afterwards, the mark that hid the record may be gone.
-    #[inline]
-    pub(super) fn load(&self) -> FlushMarks {
-        match self.has_marks.load(Ordering::Acquire) {
-            true => self.marks.read().clone(),
-            false => FlushMarks::default(),
-        }
-    }
-}
+use super::{ScanDirection, flush_marks::FlushMarks, table::ValueTable};
+use crate::value::{NEVER, NameRange, ValueChange, ValueKey, ValueRecord};
 
 impl ValueTable {
     /// Removes all values with the scope of `key`, which has no user.
@@ -62,7 +19,7 @@ impl ValueTable {
 
     /// Whether flushed records wait to be freed.
     pub(crate) fn is_flushing(&self) -> bool {
-        self.flushes.0.is_some()
+        !self.flushes.list().is_empty()
     }
 
     /// Visits the next `max` records of a flushed namespace.
@@ -97,9 +54,7 @@ impl ValueTable {
         let mut marks = self.flushes.list().to_vec();
         marks.retain(|mark| mark.0 != scope);
         marks.extend(version.map(|version| (scope, version)));
-        marks.sort();
-        self.flushes = FlushMarks((!marks.is_empty()).then(|| marks.into()));
-        *self.index.flushes.marks.write() = self.flushes.clone();
-        self.index.flushes.has_marks.store(self.is_flushing(), Ordering::Release);
+        self.flushes = FlushMarks::new(marks);
+        self.index.flushes.store(&self.flushes);
     }
 }

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::{
     cells::{RecordCells, RecordId},
-    flushes::SharedFlushMarks,
+    flush_marks::SharedFlushMarks,
     name_hashes::NameHashes,
     name_order::{NameOrder, ScanDirection},
 };

@@ -9,7 +9,7 @@ use super::{
     cells::RecordId,
     counts::ValueCounts,
     expiry_tree::{ExpiryRank, ExpiryTree},
-    flushes::FlushMarks,
+    flush_marks::FlushMarks,
     index::ValueIndex,
     reply_block::ReplyBlock,
     snapshot::SnapshotProgress,

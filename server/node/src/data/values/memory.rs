@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use switchboard_api::v1::WriteOutcome;
+use switchboard_api::v1::{WriteOutcome, write_values_response};
 use switchboard_engine::{FORMAT_COMPACT_VALUES, MetaState};
 
-use super::{Values, write::WriteResult};
+use super::Values;
 use crate::limits::{VALUE_MEMORY_ALARM_PERCENT, VALUE_MEMORY_ALARM_TIME};
 
 /// The memory that the values of one shard may take.
@@ -28,7 +28,7 @@ impl Values {
         })
     }
 
-    pub(super) fn note_memory_refusals(&self, results: &[WriteResult]) {
+    pub(super) fn note_memory_refusals(&self, results: &[write_values_response::Result]) {
         let count = results.iter().filter(|it| it.outcome() == WriteOutcome::MemoryFull).count();
         if count > 0 {
             metrics::counter!("switchboard_store_value_memory_full_total").increment(count as u64);
