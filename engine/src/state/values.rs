@@ -20,6 +20,7 @@ mod flushes;
 mod index;
 mod name_hashes;
 mod name_order;
+mod numbers;
 mod replies;
 mod reply_block;
 mod snapshot;
@@ -44,9 +45,9 @@ use crate::{
 
 pub use draft::ValueDraft;
 pub(crate) use name_order::ScanDirection;
+pub use numbers::parse_integer;
 pub(crate) use snapshot::ValueSnapshot;
 pub use watchers::ValueSubscription;
-pub use write::parse_integer;
 
 pub(crate) struct ValueState {
     pub(crate) index: Arc<ValueIndex>,

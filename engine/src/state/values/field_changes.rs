@@ -1,6 +1,6 @@
 //! Decides what a write makes of a hash or a set.
 
-use super::write::add_to_number;
+use super::numbers::{add_to_number, parse_integer};
 use crate::{
     command::FieldAction,
     limits::FIELDS_BYTES_MAX,
@@ -26,7 +26,7 @@ pub(super) fn change_fields(
         FieldAction::Remove => (old.merge(given, |_, _| None), None),
         FieldAction::Increment => {
             let (name, by) = given.iter().next().unwrap_or_default();
-            let by = super::parse_integer(by).ok_or(ValueOutcome::NotAnInteger)?;
+            let by = parse_integer(by).ok_or(ValueOutcome::NotAnInteger)?;
             let sum = add_to_number(old.get(name).unwrap_or(b"0"), by)?;
             let change = Fields::from_iter([(name, sum.to_string())]);
             (old.merge(&change, |_, given| Some(given)), Some(sum))

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{field_changes::change_fields, table::ValueTable};
+use super::{field_changes::change_fields, numbers::add_to_number, table::ValueTable};
 use crate::{
     command::{FieldAction, RecordRef, ValueCondition, ValueOperation, WriteValue},
     reply::{ValueOutcome, ValueReply},
@@ -11,24 +11,6 @@ use crate::{
         Expiry, FileLocation, NEVER, RecordSize, ValueChange, ValueKey, ValueKind, ValueRecord,
     },
 };
-
-/// Reads a decimal number in its shortest form, as an increment writes it: no `+`, space or leading 0.
-#[must_use]
-pub fn parse_integer(text: &[u8]) -> Option<i64> {
-    let (sign, digits) = match text {
-        b"0" | [b'1'..=b'9', ..] => (1, text),
-        [b'-', b'1'..=b'9', ..] => (-1, &text[1..]),
-        _ => return None,
-    };
-    digits.iter().try_fold(0_i64, |number, digit| {
-        number.checked_mul(10)?.checked_add(sign * i64::from(char::from(*digit).to_digit(10)?))
-    })
-}
-
-pub(super) fn add_to_number(number: &[u8], by: i64) -> Result<i64, ValueOutcome> {
-    let number = parse_integer(number).ok_or(ValueOutcome::NotAnInteger)?;
-    number.checked_add(by).ok_or(ValueOutcome::Overflow)
-}
 
 impl ValueTable {
     /// `in_entry` says where a large value is. The command's position becomes the version.
