@@ -130,6 +130,11 @@ pub trait FileHandle: Send + Sync + 'static {
     /// Maps the whole file into memory, read-only. The file stays mapped while any part of the
     /// returned bytes is alive.
     fn map(&self) -> io::Result<Bytes>;
+
+    /// True if the file is known to have no name any more, not even in another directory.
+    fn is_removed(&self) -> bool {
+        false
+    }
 }
 
 /// A lock on a file, released when it is dropped or when the process ends.
@@ -195,6 +200,13 @@ pub(crate) fn write_paced(file: &dyn FileHandle, bytes: &[u8], offset: u64) -> i
     file.write_at(bytes, offset)?;
     let end = offset.saturating_add(bytes.len() as u64);
     if end / FILE_SYNC_BYTES > offset / FILE_SYNC_BYTES { file.sync_data() } else { Ok(()) }
+}
+
+/// Frees the space of a removed file in parts. A disk that is told of a freed GiB at once stalls the log
+/// for 100 ms or more. No part of the file may be mapped.
+pub(crate) fn free_paced(file: &dyn FileHandle) -> io::Result<()> {
+    let parts = if file.is_removed() { file.size()? / FILE_SYNC_BYTES } else { 0 };
+    (0..parts).rev().try_for_each(|part| file.set_size(part * FILE_SYNC_BYTES))
 }
 
 /// Reads or writes a file as a stream, from its start.

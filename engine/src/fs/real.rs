@@ -209,6 +209,11 @@ impl FileHandle for RealFile {
     fn map(&self) -> io::Result<Bytes> {
         map::map_read_only(&self.file)
     }
+
+    #[cfg(unix)]
+    fn is_removed(&self) -> bool {
+        self.file.metadata().is_ok_and(|it| std::os::unix::fs::MetadataExt::nlink(&it) == 0)
+    }
 }
 
 #[cfg(test)]
@@ -238,6 +243,21 @@ mod tests {
         drop((file, map));
         RealFiles.sync_dir(dir.path()).unwrap();
         assert_eq!(RealFiles.list(dir.path()).unwrap(), ["second"], "the space is free again");
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn a_removed_file_is_freed_in_parts_unless_a_copy_has_a_hard_link_to_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = ["file", "link"].map(|name| dir.path().join(name));
+        let (file, bytes) = (create_file(&paths[0], b""), 2 * crate::limits::FILE_SYNC_BYTES);
+        file.set_size(bytes).unwrap();
+        fs::hard_link(&paths[0], &paths[1]).unwrap();
+        for (path, size) in paths.iter().zip([bytes, 0]) {
+            RealFiles.remove(path).unwrap();
+            super::super::free_paced(&*file).unwrap();
+            assert_eq!(file.size().unwrap(), size);
+        }
     }
 
     #[test]

@@ -39,8 +39,8 @@ use super::{
 };
 use crate::{
     GroupId, LogId,
-    fs::{FileCursor, Files, OpenMode},
-    limits::FILE_WRITE_BYTES,
+    fs::{FileCursor, Files, OpenMode, free_paced},
+    limits::{CHECKPOINT_FREED_AT_ONCE_BYTES, FILE_WRITE_BYTES},
     planted,
     state::{DedupWindow, ReplicatedState, encode_dedup_index, encode_user_count},
 };
@@ -67,6 +67,19 @@ pub(crate) struct CheckpointFiles {
     dir: PathBuf,
     group: GroupId,
     has_unadopted: AtomicBool,
+    /// Each map of a checkpoint has a clone.
+    maps: Arc<()>,
+}
+
+struct MappedCheckpoint {
+    bytes: Bytes,
+    _counted: Arc<()>,
+}
+
+impl AsRef<[u8]> for MappedCheckpoint {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl std::fmt::Debug for CheckpointFiles {
@@ -80,7 +93,7 @@ impl CheckpointFiles {
     pub(crate) fn open(files: Arc<dyn Files>, data_dir: &Path, group: GroupId) -> io::Result<Self> {
         let dir = data_dir.join("checkpoints");
         files.create_dir_all(&dir)?;
-        Ok(Self { files, dir, group, has_unadopted: AtomicBool::new(false) })
+        Ok(Self { files, dir, group, has_unadopted: AtomicBool::new(false), maps: Arc::default() })
     }
 
     /// The path of the checkpoint at a log index.
@@ -151,7 +164,8 @@ impl CheckpointFiles {
     ) -> Result<(ReplicatedState, BodyFileUsage), StateLoadError> {
         let opened = self.files.open(&self.path(index), OpenMode::Read);
         let map = opened.and_then(|file| file.map());
-        let map = map.map_err(|source| SectionError::Io { at: 0, source })?;
+        let bytes = map.map_err(|source| SectionError::Io { at: 0, source })?;
+        let map = Bytes::from_owner(MappedCheckpoint { bytes, _counted: self.maps.clone() });
         load::load(&SectionIndex::new(map, FILE_KIND)?, self.group, id_files)
     }
 
@@ -173,7 +187,16 @@ impl CheckpointFiles {
     /// Removes the group's checkpoints below a log index.
     pub(crate) fn remove_below(&self, index: u64) -> io::Result<()> {
         for older in self.list_log_indexes()?.into_iter().filter(|found| *found < index) {
-            self.files.remove(&self.path(older))?;
+            let path = self.path(older);
+            let is_large = self.size(older).is_ok_and(|size| size > CHECKPOINT_FREED_AT_ONCE_BYTES);
+            let is_paced = is_large && Arc::strong_count(&self.maps) == 1;
+            let file = is_paced.then(|| self.files.open(&path, OpenMode::Write).ok()).flatten();
+            self.files.remove(&path)?;
+            if let Some(file) = file {
+                // A crash must not bring back the name of a shortened file. After an error, closing
+                // the file frees the rest.
+                let _ = self.sync_dir().and_then(|()| free_paced(&*file));
+            }
         }
         Ok(())
     }

@@ -215,9 +215,10 @@ fn verify_stream(
     find_damage: impl FnOnce(&mut dyn Read) -> io::Result<Option<(u64, String)>>,
 ) -> Result<Vec<(u64, String)>, FileError> {
     let handle = open_file(files, &check.path)?;
-    let mut input = BufReader::with_capacity(FILE_WRITE_BYTES, FileCursor::new(handle));
+    let mut input = BufReader::with_capacity(FILE_WRITE_BYTES, FileCursor::new(handle.clone()));
     let fault = find_damage(&mut input).map_err(|e| FileError::new("read", &check.path, e))?;
-    Ok(fault.into_iter().collect())
+    // A running store shortens a checkpoint that it has removed.
+    Ok(fault.into_iter().filter(|_| !handle.is_removed()).collect())
 }
 
 fn find_section_damage(input: &mut dyn Read, kind: FileKind) -> io::Result<Option<(u64, String)>> {

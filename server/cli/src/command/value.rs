@@ -100,7 +100,7 @@ pub(crate) enum ValueCommand {
     /// Copy the strings, hashes and sets of a Redis database; a further run copies what has changed
     #[command(after_help = "Examples:
   switchboard value import --from redis://127.0.0.1:6379
-  switchboard value import --from rediss://shop:@cache.example.org:6380/2 --output json")]
+  switchboard value import --from rediss://shop:@cache.example.org:6380/2")]
     Import(ValueImportArgs),
 }
 

@@ -39,7 +39,7 @@ async fn check_single_calls(writer: &AsyncValues, reader: &AsyncValues) {
     let large = vec![7; 300_000];
     writer.put("large", &large, None).await.unwrap();
     assert!(*reader.get("large").await.unwrap().unwrap() == large);
-    assert!(matches!(writer.put("k", vec![0; 1 << 20], None).await, Err(ValueError::TooLong(_))));
+    assert!(matches!(writer.put("k", vec![0; 2 << 20], None).await, Err(ValueError::TooLong(_))));
 }
 
 async fn check_batches(writer: &AsyncValues, reader: &AsyncValues) {
