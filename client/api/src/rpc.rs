@@ -6,7 +6,7 @@
 
 pub mod client;
 
-use std::{fmt, marker::PhantomData, sync::Arc};
+use std::{any::Any, fmt, marker::PhantomData, pin::Pin, sync::Arc};
 
 use bytes::{Buf as _, Bytes};
 use tonic::{
@@ -45,7 +45,7 @@ pub fn split_path(path: &str) -> (&str, &str) {
 }
 
 /// A request or response of an rpc.
-pub trait WireMessage: Send + Sync + 'static {
+pub trait WireMessage: Any + Send + Sync {
     /// Appends the encoded message to `out`.
     fn write_to(&self, out: &mut EncodeBuf<'_>);
 
@@ -95,7 +95,16 @@ impl AnyMessage {
     pub fn shared(message: Arc<impl WireMessage>) -> Self {
         Self(message)
     }
+
+    /// The message, if it has this type.
+    #[must_use]
+    pub fn downcast_ref<M: WireMessage>(&self) -> Option<&M> {
+        (&*self.0 as &dyn Any).downcast_ref()
+    }
 }
+
+/// The response of a node in the same process to an [`AnyMessage`].
+pub type LocalResponse = Pin<Box<dyn Future<Output = Result<Box<dyn Any + Send>, Status>> + Send>>;
 
 impl fmt::Debug for AnyMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

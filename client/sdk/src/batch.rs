@@ -54,6 +54,7 @@ macro_rules! batch_responses {
 
 batch_responses! {
     AckResponse(ack_response),
+    EnqueueResponse(enqueue_response),
     ChangeAccessResponse(change_access_response),
     ChargeResponse(charge_response),
     CheckAccessResponse(check_access_response),

@@ -7,6 +7,7 @@ use std::{collections::HashMap, sync::Arc};
 use parking_lot::Mutex;
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
+    rpc::{AnyMessage, LocalResponse},
     v1::{
         cluster_service_client::ClusterServiceClient,
         gateway_event_service_client::GatewayEventServiceClient,
@@ -48,6 +49,7 @@ pub(crate) struct NodeClient {
     enqueue_by_runtime: Option<RuntimePipelines>,
     pub(crate) locate: Pipeline<LocateCall>,
     unary_calls: Channel,
+    local: InProcessNetwork,
     /// Ends the pipelines when the node is dropped.
     _stop: DropGuard,
 }
@@ -94,6 +96,7 @@ impl NodeClient {
                 DriverOptions { local: InProcessNetwork::default(), ..driver },
             ),
             unary_calls: endpoint.connect_lazy(),
+            local: options.local.clone(),
             _stop: stop.drop_guard(),
         })
     }
@@ -106,6 +109,12 @@ impl NodeClient {
             return started.lock().entry(runtime.id()).or_insert_with(start).clone();
         }
         self.enqueue.clone()
+    }
+
+    /// `None` unless the node runs in this process, and takes such a request without gRPC.
+    pub(crate) fn call_in_process(&self, request: &AnyMessage) -> Option<LocalResponse> {
+        let call = self.local.find::<AnyMessage, Option<LocalResponse>>(self.health.address())?;
+        call(request.clone())
     }
 
     /// A client for any rpc.

@@ -60,7 +60,7 @@ impl ClientOptions {
         self
     }
 
-    /// Passes messages in memory to a store node that listens in `local`. Other calls use gRPC.
+    /// Calls a store node that listens in `local` without gRPC, for messages and sessions.
     #[must_use]
     pub fn with_in_process_network(mut self, local: InProcessNetwork) -> Self {
         self.local = local;

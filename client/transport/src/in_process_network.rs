@@ -1,8 +1,8 @@
-//! Streams between servers in the same process. Their messages are moved, and never encoded.
+//! Calls and streams between servers in the same process. Their messages are moved, and never encoded.
 
 use std::{any::Any, collections::HashMap, sync::Arc};
 
-use futures::{Stream, StreamExt as _, stream::BoxStream};
+use futures::{Stream, StreamExt as _, future::BoxFuture, stream::BoxStream};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -21,19 +21,98 @@ pub struct LocalStream<Request, Response> {
     pub responses: mpsc::Sender<Result<Response, Status>>,
 }
 
-/// Takes a new stream, or refuses it.
-type StreamAcceptor<Request, Response> =
-    Arc<dyn Fn(LocalStream<Request, Response>) -> Result<(), Status> + Send + Sync>;
+/// A function that a server offers to the others in its process.
+pub type LocalFunction<Argument, Output> = Arc<dyn Fn(Argument) -> Output + Send + Sync>;
+
+/// Serves one stream, until it returns the error that ends the stream, if there is one.
+pub type StreamService = BoxFuture<'static, Result<(), Status>>;
+
+/// Takes the responses of a stream.
+#[non_exhaustive]
+pub enum Responder<Response> {
+    /// They wait for gRPC.
+    Remote(mpsc::Sender<Result<Response, Status>>),
+    /// The caller is in this process, and handles each at once.
+    Local(Box<dyn FnMut(Response) + Send>),
+}
+
+impl<Response> Responder<Response> {
+    /// Returns false if the caller has gone.
+    pub async fn send(&mut self, response: Response) -> bool {
+        match self {
+            Self::Remote(sender) => sender.send(Ok(response)).await.is_ok(),
+            Self::Local(handle) => {
+                handle(response);
+                true
+            }
+        }
+    }
+}
+
+type StreamEnds<Request, Response> = (IncomingMessages<Request>, Responder<Response>);
 
 /// Connects the servers that share a clone of this value. A server listens under the address that
 /// it advertises to other processes, so callers find it in the same way as any other server.
 #[derive(Clone, Debug, Default)]
 pub struct InProcessNetwork {
-    /// For each address, a `StreamAcceptor`. The lock guards only this map.
-    listeners: Arc<Mutex<HashMap<String, Box<dyn Any + Send>>>>,
+    /// For each address, its `LocalFunction`s. The lock guards only this map.
+    listeners: Arc<Mutex<HashMap<String, OfferedFunctions>>>,
 }
 
+type OfferedFunctions = Vec<Box<dyn Any + Send>>;
+
 impl InProcessNetwork {
+    /// Offers a function at `address`, in place of an earlier one of the same type. Call this before
+    /// the address is advertised. The function is kept as long as this network.
+    pub fn offer<Argument: 'static, Output: 'static>(
+        &self,
+        address: &str,
+        function: impl Fn(Argument) -> Output + Send + Sync + 'static,
+    ) {
+        let function: LocalFunction<Argument, Output> = Arc::new(function);
+        let mut listeners = self.listeners.lock();
+        let functions = listeners.entry(address.to_owned()).or_default();
+        functions.retain(|it| !it.is::<LocalFunction<Argument, Output>>());
+        functions.push(Box::new(function));
+    }
+
+    /// The function of this type that a server in this process offers at `address`.
+    #[must_use]
+    pub fn find<Argument: 'static, Output: 'static>(
+        &self,
+        address: &str,
+    ) -> Option<LocalFunction<Argument, Output>> {
+        self.listeners.lock().get(address)?.iter().find_map(|it| it.downcast_ref().cloned())
+    }
+
+    /// Offers streams that have no task of their own: see [`Self::start_stream`].
+    pub fn offer_streams<Request: 'static, Response: 'static>(
+        &self,
+        address: &str,
+        serve: impl Fn(IncomingMessages<Request>, Responder<Response>) -> Result<StreamService, Status>
+        + Send
+        + Sync
+        + 'static,
+    ) {
+        self.offer(address, move |(requests, responses)| serve(requests, responses));
+    }
+
+    /// Opens a stream to the server at `address`. The server runs while the caller awaits the result,
+    /// so a request and its response pass no channel and no other task.
+    ///
+    /// # Errors
+    /// The server's refusal, or UNAVAILABLE if no server in this process offers such a stream.
+    pub fn start_stream<Request: 'static, Response: 'static>(
+        &self,
+        address: &str,
+        requests: impl Stream<Item = Request> + Send + 'static,
+        on_response: impl FnMut(Response) + Send + 'static,
+    ) -> Result<StreamService, Status> {
+        let serve = self.find::<StreamEnds<Request, Response>, _>(address);
+        let ends = (requests.map(Ok).boxed(), Responder::Local(Box::new(on_response)));
+        serve.ok_or_else(|| missing_server(address))?(ends)
+    }
+
     /// Returns the streams that callers open to `address`. Call this before the address is
     /// advertised, because a caller that finds no listener keeps using gRPC.
     pub fn listen<Request: 'static, Response: Send + 'static>(
@@ -56,8 +135,7 @@ impl InProcessNetwork {
         address: &str,
         accept: impl Fn(LocalStream<Request, Response>) -> Result<(), Status> + Send + Sync + 'static,
     ) {
-        let accept: StreamAcceptor<Request, Response> = Arc::new(accept);
-        self.listeners.lock().insert(address.to_owned(), Box::new(accept));
+        self.offer(address, accept);
     }
 
     /// Whether a server in this process listens at `address`.
@@ -78,12 +156,14 @@ impl InProcessNetwork {
     ) -> Result<IncomingMessages<Response>, Status> {
         let (sender, mut responses) = mpsc::channel(responses_max);
         let stream = LocalStream { requests: requests.map(Ok).boxed(), responses: sender };
-        let accept: Option<StreamAcceptor<Request, Response>> =
-            self.listeners.lock().get(address).and_then(|accept| accept.downcast_ref().cloned());
-        let missing = || Status::unavailable(format!("no server in this process has {address}"));
-        accept.ok_or_else(missing)?(stream)?;
+        let accept = self.find::<_, Result<(), Status>>(address);
+        accept.ok_or_else(|| missing_server(address))?(stream)?;
         Ok(futures::stream::poll_fn(move |context| responses.poll_recv(context)).boxed())
     }
+}
+
+fn missing_server(address: &str) -> Status {
+    Status::unavailable(format!("no server in this process has {address}"))
 }
 
 #[cfg(test)]
@@ -104,6 +184,26 @@ mod tests {
         drop(stream);
         assert_eq!(responses.next().await.unwrap().unwrap(), "7");
         assert!(responses.next().await.is_none());
+    }
+
+    #[test]
+    fn an_offered_stream_is_served_by_its_caller_without_a_runtime() {
+        let network = InProcessNetwork::default();
+        network.offer("chat:1", |number: u8| number + 1);
+        network.offer_streams("chat:1", |mut requests: IncomingMessages<u8>, mut responses| {
+            Ok(Box::pin(async move {
+                while let Some(request) = requests.next().await {
+                    responses.send(request?.to_string()).await;
+                }
+                Ok(())
+            }))
+        });
+        let (sender, responses) = std::sync::mpsc::channel::<String>();
+        let on_response = move |response| sender.send(response).unwrap();
+        let service = network.start_stream("chat:1", iter([7_u8, 8]), on_response).unwrap();
+        assert!(futures::FutureExt::now_or_never(service).unwrap().is_ok());
+        assert_eq!(Vec::from_iter(responses), ["7", "8"]);
+        assert_eq!(network.find::<u8, u8>("chat:1").unwrap()(1), 2);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! | [`Credentials`] | certificates with which two processes prove who they are |
 //! | [`RequestSource`] | the requests of a long-lived stream, made when the transport can write |
 //! | [`open_stream`], [`for_each_response`] | the responses of a stream |
-//! | [`InProcessNetwork`] | streams between servers in one process |
+//! | [`InProcessNetwork`] | calls and streams between servers in one process |
 //! | [`InboundStreams`] | whether other processes can reach this process |
 //! | [`RequestIdPool`] | ids that make a request safe to repeat |
 //! | [`Backoff`] | the waits between attempts |
@@ -27,10 +27,15 @@ mod text_file;
 
 pub use credentials::{CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, read_key_pair};
 pub use endpoint::{Endpoint, KeepAlive, endpoint};
-pub use in_process_network::{InProcessNetwork, IncomingMessages, LocalStream};
+pub use in_process_network::{
+    InProcessNetwork, IncomingMessages, LocalFunction, LocalStream, Responder, StreamService,
+};
 pub use inbound_streams::{InboundStream, InboundStreams};
 pub use retries::{Backoff, PooledRequestId, RequestIdPool};
-pub use streams::{RequestQueue, RequestSource, RequestStream, for_each_response, open_stream};
+pub use streams::{
+    RequestQueue, RequestSource, RequestStream, for_each_response, open_stream, pass_on_responses,
+    run_until_ended,
+};
 pub use text_file::{
     decode_text, hash_file_content, normalize_pem, read_pem_file, read_text_file, text_from_bytes,
 };

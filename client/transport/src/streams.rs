@@ -24,6 +24,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::{Response, Status, Streaming};
 
+use crate::StreamService;
+
 /// How often `response_overdue` checks.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -185,6 +187,23 @@ pub async fn for_each_response<R>(
             Ok(None) => return Status::unavailable("stream closed by the server"),
             Err(status) => return status,
         }
+    }
+}
+
+/// Makes a gRPC stream look like one in this process: the result calls `on_response` for each response.
+pub fn pass_on_responses<R: Send + 'static>(
+    responses: Streaming<R>,
+    on_response: impl FnMut(R) + Send + 'static,
+) -> StreamService {
+    Box::pin(async move { Err(for_each_response(responses, on_response).await) })
+}
+
+/// Runs a stream until it ends or `overdue` resolves, and returns why it ended.
+pub async fn run_until_ended(stream: StreamService, overdue: impl Future<Output = ()>) -> Status {
+    tokio::select! {
+        biased;
+        end = stream => end.err().unwrap_or_else(|| Status::unavailable("stream closed by the server")),
+        () = overdue => Status::deadline_exceeded("a response is overdue"),
     }
 }
 

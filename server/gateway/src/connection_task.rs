@@ -10,11 +10,12 @@ mod traces;
 
 use std::{
     convert::Infallible,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use futures::poll;
 use switchboard_api::device::v1::{
     ServerFrame, client_frame, error::Code, redirect::Reason, server_frame::Frame,
 };
@@ -104,8 +105,17 @@ pub(crate) fn socket_failure_reason(gateway: &Gateway, error: &SocketError) -> C
     CloseReason::error(code, error.to_string(), Duration::ZERO)
 }
 
+fn set_timer(timer: &mut Option<Pin<Box<Sleep>>>, at: Option<Instant>) {
+    match (at.map(Into::into), timer.as_mut()) {
+        (None, _) => *timer = None,
+        (Some(at), None) => *timer = Some(Box::pin(sleep_until(at))),
+        (Some(at), Some(timer)) if at != timer.deadline() => timer.as_mut().reset(at),
+        (Some(_), Some(_)) => {}
+    }
+}
+
 /// Waits for the timer. If there is none, waits forever.
-async fn wait_for(timer: Option<Pin<Box<Sleep>>>) {
+async fn wait_for(timer: &mut Option<Pin<Box<Sleep>>>) {
     match timer {
         Some(timer) => timer.await,
         None => std::future::pending().await,
@@ -167,21 +177,29 @@ impl ConnectionTask {
     }
 
     async fn serve(&mut self) -> Result<Infallible, CloseReason> {
+        // The timer is boxed, so that an idle connection needs no memory for it.
+        let mut timer = None;
         loop {
             // Buffered frames and events need no I/O, so nothing else would make this task yield.
             consume_budget().await;
             let pushes_due_at = self.process_events()?;
+            // Most writes succeed at once, and then need no further turn and no timer.
+            let queued_bytes = self.socket.queued_bytes();
+            if queued_bytes > 0 && self.flush_now().await? && queued_bytes >= WRITE_QUEUE_BYTES_MAX
+            {
+                continue;
+            }
             let stall_at = self.write_stall_at()?;
             let wake_at = self.state.active().and_then(|conversation| conversation.wake_at());
             let read_at = self.poll_throttle();
             let wake_at = [wake_at, stall_at, read_at, pushes_due_at].into_iter().flatten().min();
-            // The timer is boxed, so that an idle connection needs no memory for it.
-            let timer = wake_at.map(|at| Box::pin(sleep_until(at.into())));
+            set_timer(&mut timer, wake_at);
             let can_read = read_at.is_none() && self.socket.queued_bytes() < WRITE_QUEUE_BYTES_MAX;
             let event = tokio::select! {
+                biased;
                 event = self.socket.drive(can_read) => event,
                 () = self.registration.handle.changed() => continue,
-                () = wait_for(timer) => continue,
+                () = wait_for(&mut timer) => continue,
             };
             match event {
                 Ok(SocketEvent::Received(frame)) => self.handle_frames(frame.frame)?,
@@ -190,6 +208,12 @@ impl ConnectionTask {
                 Err(error) => return Err(socket_failure_reason(self.gateway(), &error)),
             }
         }
+    }
+
+    /// Writes without waiting. Returns whether the queue is empty now.
+    async fn flush_now(&mut self) -> Result<bool, CloseReason> {
+        let flushed = poll!(pin!(self.socket.drive(false)));
+        Ok(flushed.map_err(|error| socket_failure_reason(self.gateway(), &error))?.is_ready())
     }
 
     fn poll_throttle(&mut self) -> Option<Instant> {
@@ -323,6 +347,9 @@ impl ConnectionTask {
                     self.gateway().store.fetch(self.handle().clone(), request);
                 }
                 ConversationAction::Ack { id, item, may_wait } => {
+                    if may_wait {
+                        self.gateway().ack_schedule.count_ack(now());
+                    }
                     self.gateway().store.ack(self.handle(), id, item, may_wait);
                 }
                 ConversationAction::RouteSends(sends) => self.route_sends(sends),

@@ -19,8 +19,11 @@ use crate::{
     metrics::GatewayMetrics,
     route::ChatStreams,
     sessions::{
-        drain_state::DrainState, replacement_notices::ReplacementNotifier, reports::ChatReports,
-        signal_relay::SignalRelay, store_requests::StoreRequests,
+        drain_state::DrainState,
+        replacement_notices::ReplacementNotifier,
+        reports::ChatReports,
+        signal_relay::SignalRelay,
+        store_requests::{BatchClient, StoreRequests},
     },
     tokens::{TokenChecker, TokenGrant},
     user_limits::UserLimits,
@@ -53,7 +56,7 @@ impl Gateway {
     /// Starts the tasks that all connections share. The tasks end when `stop` is cancelled.
     pub(crate) fn start(
         config: GatewayConfig,
-        client: &Client,
+        (client, batch_client): (&Client, BatchClient),
         local: InProcessNetwork,
         lease: watch::Receiver<Lease>,
         connections: Arc<ConnectionTable>,
@@ -71,12 +74,17 @@ impl Gateway {
         );
         let ack_schedule = AckSchedule::new(Duration::from_millis(config.ack_delay_ms), now());
         Ok(Arc::new(Self {
-            ack_schedule,
             files,
             cells: Arc::new(CellHealth::new(client.clone(), stop.clone())),
             reports: ChatReports::start(chat_streams.clone(), stop),
             chat_streams,
-            store: Arc::new(StoreRequests::start(client.clone(), ack_schedule.store_wait(), stop)),
+            store: Arc::new(StoreRequests::start(
+                client.clone(),
+                batch_client,
+                ack_schedule.store_wait(),
+                stop,
+            )),
+            ack_schedule,
             alarms: client.alarms(),
             notices: ReplacementNotifier::start(client, stop.clone()),
             signals: SignalRelay::start(
@@ -257,6 +265,7 @@ pub(crate) mod tests {
         let store = TcpListener::bind("127.0.0.1:0").unwrap();
         let addresses = vec![store.local_addr().unwrap().to_string()];
         let client = Client::connect(&addresses, ClientOptions::default()).unwrap();
+        let batch_client = BatchClient::connect(&addresses, ClientOptions::default()).unwrap();
         let config = GatewayConfig { store: addresses, ..GatewayConfig::default() };
         let tokens = Arc::new(TokenChecker::new(&config, TokenVerifier::accept_any()).unwrap());
         let (_, lease) = watch::channel(Lease {
@@ -269,7 +278,7 @@ pub(crate) mod tests {
         (
             Gateway::start(
                 config,
-                &client,
+                (&client, batch_client),
                 InProcessNetwork::default(),
                 lease,
                 Arc::default(),

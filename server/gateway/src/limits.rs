@@ -189,6 +189,10 @@ pub(crate) const ACK_BATCH_MESSAGES: usize = 5;
 /// An acknowledged message with a larger body does not wait, because an operator may limit a
 /// mailbox to 64 KiB.
 pub(crate) const ACK_WAITING_BODY_BYTES_MAX: usize = 1_024;
+/// A round of acks occupies its event loop for about 15 µs an ack. Beyond this size, rounds become shorter.
+pub(crate) const ACKS_PER_ROUND: u32 = 16;
+/// The shortest round is this many times shorter than the longest.
+pub(crate) const ACK_ROUND_SPLITS_MAX: u32 = 32;
 /// Default and maximum of `ack_delay_ms`.
 pub(crate) const ACK_DELAY_MS_MAX: u64 = 250;
 /// The first pause before an unacknowledged message is sent again. Jitter shortens it by up to
@@ -249,7 +253,7 @@ pub(crate) const RELAYED_QUEUED_MAX: usize = 16_384;
 
 /// Maximum number of items in a batch.
 pub(crate) const BATCH_ITEMS_MAX: usize = 512;
-/// How long a batch waits for further items.
+/// How long a batch waits for an earlier one, and so for further items.
 pub(crate) const BATCH_WAIT: Duration = Duration::from_millis(2);
 /// Maximum number of items queued for batching.
 pub(crate) const BATCH_QUEUE_MAX: usize = 16_384;
@@ -264,8 +268,6 @@ pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Maximum number of send and receipt batches queued for one Route stream.
 pub(crate) const ROUTE_QUEUE_MAX: usize = 16_384;
-/// Maximum number of unread responses from a chat in the same process.
-pub(crate) const LOCAL_RESPONSES_QUEUED_MAX: usize = 64;
 /// Maximum number of items in one Route request.
 pub(crate) const ROUTE_ITEMS_MAX: usize = 512;
 /// Maximum total body size of a Route request that combines several batches.

@@ -9,7 +9,7 @@ use switchboard_api::{
     v1::{methods::DeliveryService, register_request::Kind},
 };
 use switchboard_process::{
-    Readiness, Shutdown, bind,
+    Readiness, Shutdown, bind, event_loops,
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError},
     http,
     metrics::{report_at_scrapes, report_health},
@@ -34,6 +34,7 @@ use crate::{
         drain_service::{self, DrainServer},
         home_redirects, lease,
         reconciliation::{self, Reconciler},
+        store_requests::BatchClient,
     },
     start_error::GatewayStartError,
     tokens::{TokenChecker, TokenVerifier},
@@ -79,7 +80,7 @@ pub async fn start_in(
             require_loopback(&config, key, address, "accepting every token")?;
         }
     }
-    launch(config, TokenVerifier::accept_any(), local)
+    launch(config, TokenVerifier::accept_any(), &local)
 }
 
 /// Starts a gateway process. It listens at once and registers at the store in the background.
@@ -92,13 +93,13 @@ pub async fn start_with(
     config: GatewayConfig,
     token_verifier: TokenVerifier,
 ) -> Result<GatewayServer, GatewayStartError> {
-    launch(config, token_verifier, InProcessNetwork::default())
+    launch(config, token_verifier, &InProcessNetwork::default())
 }
 
 fn launch(
     config: GatewayConfig,
     token_verifier: TokenVerifier,
-    local: InProcessNetwork,
+    local: &InProcessNetwork,
 ) -> Result<GatewayServer, GatewayStartError> {
     let tokens = Arc::new(TokenChecker::new(&config, token_verifier)?);
     let listeners = Listeners::bind(&config)?;
@@ -112,8 +113,10 @@ fn launch(
     let name = config.name.clone().unwrap_or_else(|| format!("gateway@{advertise}"));
     let credentials = config.credentials.load()?;
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
-    let options = ClientOptions::default().with_credentials(accepted.credentials.clone());
-    let client = Client::connect(&config.store, options)?;
+    let options = ClientOptions::default()
+        .with_credentials(accepted.credentials.clone())
+        .with_in_process_network(local.clone());
+    let client = Client::connect(&config.store, options.clone())?;
     let (shutdown, stop) = (Shutdown::new(), CancellationToken::new());
     // Ends the tasks if a later step fails.
     let stop_on_error = stop.clone().drop_guard();
@@ -129,8 +132,17 @@ fn launch(
     let local_streams = local.listen(&advertise);
     let registration = Registration::start(client.clone(), &name, &advertise, Kind::Gateway, load)?;
     let lease = registration.lease();
-    let gateway = Gateway::start(config, &client, local, lease, connections, tokens, &stop)
-        .map_err(GatewayStartError::Attachments)?;
+    let batch_client = BatchClient::connect(&config.store, options)?;
+    let gateway = Gateway::start(
+        config,
+        (&client, batch_client),
+        local.clone(),
+        lease,
+        connections,
+        tokens,
+        &stop,
+    )
+    .map_err(GatewayStartError::Attachments)?;
     let inbound = Arc::default();
     let delivery = Arc::new(DeliveryServer {
         connections: gateway.connections.clone(),
@@ -142,6 +154,7 @@ fn launch(
         streams: Arc::clone(&inbound),
         stop: stop.clone(),
     });
+    delivery.offer_pushes(local, &advertise);
     spawn_until(&stop, delivery.clone().serve_local(local_streams));
     let grpc = grpc_server(&gateway, &delivery, &readiness, accepted)?;
     let grpc_failed = grpc.spawn(grpc_listener, &shutdown);
@@ -185,6 +198,8 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
 fn accept_devices(gateway: &Arc<Gateway>, listeners: Listeners, stop: &CancellationToken) {
     let login = LoginService::new(gateway.clone());
     for listener in listeners.tcp {
+        let event_loop = event_loops::pick();
+        let _entered = event_loop.enter();
         spawn_tracked(&gateway.tasks, accept_tcp(login.clone(), listener));
     }
     if let Some(endpoint) = listeners.quic {

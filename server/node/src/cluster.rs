@@ -6,10 +6,11 @@
 //!  leaders      which node leads a shard                      leases    gateway and chat processes
 //!      ▼
 //!  replicas     reads and proposals on this node              rules     the configured limits
-//!      ▼
+//!      ▼                                                      chats     calls to chat processes
 //!  peers        the connections to the other nodes
 //! ```
 
+pub(crate) mod chats;
 pub(crate) mod client_news;
 pub(crate) mod forwarding;
 pub(crate) mod leaders;

@@ -137,6 +137,10 @@ pub const API_ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the revocation or erasure of a user is repeated while no leader answers. An election
 /// takes about a second, and a machine that loses its network is noticed after three seconds.
 pub const API_REPEAT_MAX: Duration = Duration::from_secs(9);
+/// Messages of `Enqueue` that wait until a chat process is told about them.
+pub(crate) const ANNOUNCEMENTS_QUEUED_MAX: usize = 16_384;
+/// With the most devices and the longest names, this many stay below the size of a request.
+pub(crate) const ANNOUNCEMENTS_PER_REQUEST_MAX: usize = 256;
 /// How long a chat process may take to store a message, before another one is used.
 pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Only this many requests with an invalid API key get a detailed error each second. The rest get

@@ -14,6 +14,7 @@ use switchboard_transport::InProcessNetwork;
 
 use crate::{
     cluster::{
+        chats::ChatProcesses,
         client_news::ClientNews,
         forwarding::{Forwarder, PendingAnswer},
         leaders::Leaders,
@@ -69,6 +70,7 @@ pub struct StoreNode {
     pub watches: Arc<Watches>,
     /// The key-value store.
     pub values: Arc<Values>,
+    pub(crate) chats: Arc<ChatProcesses>,
     pub(crate) client_news: ClientNews,
     pub(crate) shard_map: Arc<ShardMap>,
     pub(crate) mailboxes: Arc<Mailboxes>,
@@ -128,9 +130,10 @@ impl StoreNode {
         shutdown.spawn(async move {
             token.run_until_cancelled(watched.watch_reachability()).await;
         });
-        mailboxes.serve_enqueue_streams_in(local);
+        mailboxes.offer_enqueue_streams_in(local);
 
         Arc::new(Self {
+            chats: ChatProcesses::start(&replicas, peers.credentials(), &shutdown),
             client_news: ClientNews::new(&replicas, &peers),
             peers,
             replicas,

@@ -250,8 +250,15 @@ async fn launch(
             .map_err(|error| serve_error(&error))?;
         addresses.push(("store-http", address));
     }
-    let grpc = serve_grpc(&store, admin_rpcs(&admin), grpc_listener, &readiness, accepted)
-        .map_err(|error| serve_error(&error))?;
+    let grpc = serve_grpc(
+        &store,
+        admin_rpcs(&admin),
+        grpc_listener,
+        &readiness,
+        accepted,
+        &environment.local,
+    )
+    .map_err(|error| serve_error(&error))?;
     store.shutdown.spawn(readiness::keep_up_to_date(store.clone(), readiness.clone()));
     #[cfg(feature = "redis")]
     if let Some(resp) = resp {

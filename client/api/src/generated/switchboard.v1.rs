@@ -2988,6 +2988,7 @@ pub mod mailbox_service_client {
         }
         /// Stores messages, and returns the sessions of their recipients. Both happen in one atomic step.
         /// The response follows once the messages are durable on a quorum.
+        /// A chat process then pushes the messages to normal gateways, and wakes up offline devices.
         pub async fn enqueue(
             &mut self,
             request: impl tonic::IntoRequest<super::EnqueueRequest>,
@@ -3074,6 +3075,7 @@ pub mod mailbox_service_server {
     pub trait MailboxService: std::marker::Send + std::marker::Sync + 'static {
         /// Stores messages, and returns the sessions of their recipients. Both happen in one atomic step.
         /// The response follows once the messages are durable on a quorum.
+        /// A chat process then pushes the messages to normal gateways, and wakes up offline devices.
         async fn enqueue(
             &self,
             request: tonic::Request<super::EnqueueRequest>,
@@ -11026,6 +11028,10 @@ pub struct RouteRequest {
     /// Chat passes each item on to the gateway of its connection, or drops it. There is no result.
     #[prost(message, repeated, tag = "6")]
     pub relayed: ::prost::alloc::vec::Vec<RelayedItem>,
+    /// Messages that were enqueued without a chat process. Chat pushes them and wakes up offline
+    /// devices. There is no result.
+    #[prost(message, repeated, tag = "7")]
+    pub stored: ::prost::alloc::vec::Vec<StoredMessage>,
 }
 /// Nested message and enum types in `RouteRequest`.
 pub mod route_request {
@@ -11073,6 +11079,14 @@ pub mod route_request {
         #[prost(uint64, tag = "6")]
         pub at_ms: u64,
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredMessage {
+    /// Without its body. The recipient's gateway fetches the message.
+    #[prost(message, optional, tag = "1")]
+    pub item: ::core::option::Option<enqueue_request::Item>,
+    #[prost(message, optional, tag = "2")]
+    pub result: ::core::option::Option<enqueue_response::Result>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConnectionChange {

@@ -17,13 +17,14 @@ use super::{Client, user_of};
 use crate::{
     Error, Lane,
     batch::{NodeBatch, ResultMerge, enqueue_with_retries, split_by_node},
-    core::RetryPolicy::{IfNotExecuted, WhenSlow},
+    core::RetryPolicy::{AfterFailure, IfNotExecuted, WhenSlow},
     pipeline::{BatchResults, EnqueueCall, PipelinedCall as _},
 };
 
 impl Client {
     /// Stores messages and looks up their recipients' sessions in one step. Items for one shard are
-    /// stored in the order given.
+    /// stored in the order given. If an item has `is_from_user`, a chat process then pushes the
+    /// messages to normal gateways, and wakes up offline devices.
     ///
     /// Items without an answer are sent again with the same message id. This happens while a shard
     /// has no leader, for example. If such an item was already stored, its result is `DUPLICATE`.
@@ -67,6 +68,12 @@ impl Client {
         &self,
         items: Vec<enqueue_request::Item>,
     ) -> Result<Vec<enqueue_response::Result>, Error> {
+        // The store announces only the messages of single calls.
+        if items.iter().any(|item| item.is_from_user) {
+            let (method, request) = (MailboxService::Enqueue, |items| v1::EnqueueRequest { items });
+            let user: fn(&enqueue_request::Item) -> &[u8] = |item| user_of(item.to.as_ref());
+            return self.core.call_by_node(method, AfterFailure, items, user, request).await;
+        }
         let (sender, receiver) = oneshot::channel();
         self.enqueue_then(items, |results| {
             // The receiver is gone if the caller has stopped waiting.

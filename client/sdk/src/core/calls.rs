@@ -64,6 +64,9 @@ impl OutgoingCall {
     }
 
     pub(super) fn send_to(&self, node: &NodeClient) -> PendingAttempt {
+        if let Some(response) = node.call_in_process(&self.request) {
+            return Box::pin(async move { response.await.map(AnyResponse) });
+        }
         (self.send)(node.grpc(), self.request.clone())
     }
 }

@@ -1,12 +1,18 @@
 //! The task behind a pipeline: opens the stream when there is something to send, passes results to
 //! the callers, and reopens the stream after a failure.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
-use futures::StreamExt as _;
 use switchboard_api::v1::ItemStatus;
 use switchboard_transport::{
-    Backoff, InProcessNetwork, IncomingMessages, RequestSource, for_each_response, open_stream,
+    Backoff, InProcessNetwork, RequestSource, StreamService, open_stream, pass_on_responses,
+    run_until_ended,
 };
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +20,7 @@ use tonic::{Status, transport::Channel};
 use tracing::{debug, warn};
 
 use super::{PipelinedCall, queue::PipelineQueue};
-use crate::{limits::REQUESTS_IN_FLIGHT_MAX, node_health::NodeHealth};
+use crate::node_health::NodeHealth;
 
 /// What a driver needs besides the channel.
 #[derive(Clone)]
@@ -46,12 +52,15 @@ async fn keep_stream_open<C: PipelinedCall>(
 ) {
     loop {
         source.wait_for_request().await;
-        match open(source, channel.clone(), options).await {
-            Ok(responses) => {
+        let has_responded = Arc::new(AtomicBool::new(false));
+        match open(source, channel.clone(), options, has_responded.clone()).await {
+            Ok(stream) => {
                 options.health.mark_reachable();
-                let (received, end) = receive(source, responses, options.stall_timeout).await;
+                let overdue =
+                    source.response_overdue(options.stall_timeout, PipelineQueue::oldest_in_flight);
+                let end = run_until_ended(stream, overdue).await;
                 debug!(call = C::NAME, node = options.health.address(), %end, "stream ended");
-                if received > 0 {
+                if has_responded.load(Ordering::Relaxed) {
                     options.backoff.reset();
                 }
             }
@@ -71,34 +80,19 @@ async fn open<C: PipelinedCall>(
     source: &PipelineSource<C>,
     channel: Channel,
     options: &DriverOptions,
-) -> Result<IncomingMessages<C::Response>, Status> {
+    has_responded: Arc<AtomicBool>,
+) -> Result<StreamService, Status> {
     let (address, requests) = (options.health.address(), source.begin_stream());
-    if options.local.has_listener(address) {
-        return options.local.open(address, requests, REQUESTS_IN_FLIGHT_MAX);
-    }
-    Ok(open_stream(options.stall_timeout, C::open(channel, requests)).await?.boxed())
-}
-
-/// Passes on results until the stream ends or a response is overdue. Returns the number of
-/// responses, and why the stream ended.
-async fn receive<C: PipelinedCall>(
-    source: &PipelineSource<C>,
-    responses: IncomingMessages<C::Response>,
-    stall_timeout: Duration,
-) -> (u64, Status) {
-    let mut received = 0;
-    let receiving = for_each_response(responses, |response| {
-        received += 1;
-        pass_on_results(source, response);
-    });
-    let end = tokio::select! {
-        biased;
-        end = receiving => end,
-        () = source.response_overdue(stall_timeout, PipelineQueue::oldest_in_flight) => {
-            Status::deadline_exceeded(format!("no response within {stall_timeout:?}"))
-        }
+    let source = source.clone();
+    let on_response = move |response| {
+        has_responded.store(true, Ordering::Relaxed);
+        pass_on_results(&source, response);
     };
-    (received, end)
+    if options.local.has_listener(address) {
+        return options.local.start_stream(address, requests, on_response);
+    }
+    let responses = open_stream(options.stall_timeout, C::open(channel, requests)).await?;
+    Ok(pass_on_responses(responses, on_response))
 }
 
 fn pass_on_results<C: PipelinedCall>(source: &PipelineSource<C>, response: C::Response) {

@@ -1,7 +1,8 @@
-//! Sends pushes to one gateway over a long-lived `Deliver` stream.
+//! Sends pushes to one gateway over a long-lived `Deliver` stream, or hands them to a gateway in this
+//! process.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -15,8 +16,8 @@ use switchboard_api::{
     },
 };
 use switchboard_transport::{
-    Backoff, Credentials, InProcessNetwork, IncomingMessages, KeepAlive, RequestSource, endpoint,
-    for_each_response, open_stream,
+    Backoff, Credentials, InProcessNetwork, IncomingMessages, KeepAlive, LocalFunction,
+    RequestSource, endpoint, for_each_response, open_stream,
 };
 use tokio::time::{Instant, sleep};
 use tonic::{Status, transport::Channel};
@@ -41,12 +42,20 @@ pub(super) struct PushSender {
     /// Wakes up devices that turn out not to be connected. `None` if wake-ups are not configured.
     notifier: Option<Arc<Notifier>>,
     is_open: AtomicBool,
+    /// Set if the gateway runs in this process.
+    local_gateway: OnceLock<LocalFunction<Push, ItemStatus>>,
 }
 
 impl PushSender {
     pub(super) fn new(metrics: Arc<PushMetrics>, notifier: Option<Arc<Notifier>>) -> Self {
         let source = RequestSource::new(PushQueue::new(notifier.is_some()));
-        Self { source, metrics, notifier, is_open: AtomicBool::new(false) }
+        Self {
+            source,
+            metrics,
+            notifier,
+            is_open: AtomicBool::new(false),
+            local_gateway: OnceLock::new(),
+        }
     }
 
     /// Whether the stream to the gateway is open.
@@ -57,13 +66,28 @@ impl PushSender {
     /// Queues a push. If the queue is full, drops and counts the push. Never blocks.
     pub(super) fn push(&self, push: Push) {
         let span = begin_span(&push);
-        let dropped = self.source.with_queue(|queue| queue.push(push));
+        let dropped = match self.local_gateway.get() {
+            Some(deliver) => {
+                self.push_in_process(deliver, push);
+                None
+            }
+            None => self.source.with_queue(|queue| queue.push(push)),
+        };
         if let Some(span) = span {
             span.end(if dropped.is_some() { "DROPPED" } else { "OK" });
         }
         if let Some(dropped) = dropped {
             self.metrics.dropped.increment(1);
             self.wake_up(device_to_wake_up(&dropped).into_iter().collect());
+        }
+    }
+
+    fn push_in_process(&self, deliver: &LocalFunction<Push, ItemStatus>, push: Push) {
+        let device = self.notifier.as_ref().and_then(|_| device_to_wake_up(&push));
+        self.metrics.sent.increment(1);
+        if deliver(push) == ItemStatus::Fenced {
+            self.metrics.fenced.increment(1);
+            self.wake_up(Vec::from_iter(device));
         }
     }
 
@@ -96,6 +120,9 @@ impl PushSender {
         credentials: &Credentials,
         local: &InProcessNetwork,
     ) {
+        if let Some(deliver) = local.find(address) {
+            self.local_gateway.get_or_init(|| deliver);
+        }
         let keep_alive = KeepAlive { interval: GATEWAY_KEEP_ALIVE, timeout: GATEWAY_KEEP_ALIVE };
         let endpoint = match endpoint(address, GATEWAY_CONNECT_TIMEOUT, keep_alive, credentials) {
             Ok(endpoint) => endpoint,

@@ -1,4 +1,4 @@
-//! The gRPC service `ChatService`. Each Route stream gets a task.
+//! The gRPC service `ChatService`. A stream from another process gets a task.
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use switchboard_api::v1::{RouteRequest, RouteResponse};
 use switchboard_process::Shutdown;
 use switchboard_transport::{
-    InProcessNetwork, InboundStream, InboundStreams, IncomingMessages, LocalStream,
+    InProcessNetwork, InboundStream, InboundStreams, IncomingMessages, Responder, StreamService,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,18 +32,18 @@ impl ChatApi {
         Self { router, shutdown, inbound }
     }
 
-    /// Serves the streams of a gateway in this process, each on the event loop that opens it.
+    /// Lets a gateway in this process serve its streams on its own event loops.
     pub(crate) fn serve_in(self: &Arc<Self>, local: &InProcessNetwork, address: &str) {
         let api = Arc::downgrade(self);
         // The reachability check counts these streams as one, because only one stream leads back to
         // the gateway.
         let shared_inbound = Mutex::new(Weak::new());
-        local.serve(address, move |LocalStream { requests, responses }| {
+        local.offer_streams(address, move |requests, responses| {
             let api = api.upgrade().ok_or_else(|| Status::unavailable("shutting down"))?;
             let mut shared = shared_inbound.lock();
             let inbound = shared.upgrade().unwrap_or_else(|| Arc::new(api.inbound.opened()));
             *shared = Arc::downgrade(&inbound);
-            api.spawn_stream(requests, responses, inbound)
+            api.open_stream(requests, responses, inbound)
         });
     }
 
@@ -52,27 +52,33 @@ impl ChatApi {
         requests: IncomingMessages<RouteRequest>,
     ) -> Result<ReceiverStream<Result<RouteResponse, Status>>, Status> {
         let (sender, responses) = mpsc::channel(STREAM_RESPONSES_MAX);
-        self.spawn_stream(requests, sender, Arc::new(self.inbound.opened()))?;
+        let inbound = Arc::new(self.inbound.opened());
+        let stream = self.open_stream(requests, Responder::Remote(sender.clone()), inbound)?;
+        self.shutdown.spawn(async move {
+            if let Err(status) = stream.await {
+                // Fails if the gateway has gone.
+                let _ = sender.send(Err(status)).await;
+            }
+        });
         Ok(ReceiverStream::new(responses))
     }
 
-    fn spawn_stream(
+    fn open_stream(
         &self,
         requests: IncomingMessages<RouteRequest>,
-        responses: mpsc::Sender<Result<RouteResponse, Status>>,
+        responses: Responder<RouteResponse>,
         inbound: Arc<InboundStream>,
-    ) -> Result<(), Status> {
+    ) -> Result<StreamService, Status> {
         if self.shutdown.is_triggered() {
             return Err(Status::unavailable("shutting down"));
         }
         let open_stream = OpenStream::new(self)
             .ok_or_else(|| Status::resource_exhausted("too many Route streams"))?;
-        let router = self.router.clone();
-        self.shutdown.spawn(async move {
-            route_stream::run(router, requests, responses).await;
-            drop((open_stream, inbound));
-        });
-        Ok(())
+        let (router, hold) = (self.router.clone(), self.shutdown.hold());
+        Ok(Box::pin(async move {
+            let _guards = (open_stream, inbound, hold);
+            route_stream::run(router, requests, responses).await
+        }))
     }
 }
 

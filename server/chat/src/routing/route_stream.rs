@@ -8,7 +8,7 @@
 //! of the store arrive over a channel. The task of the store client queues the pushes, in the order
 //! of the store's answers, and before the gateway gets its answer.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use futures::StreamExt as _;
 use switchboard_api::{
@@ -18,7 +18,7 @@ use switchboard_api::{
     validate::{self, ValidationError},
 };
 use switchboard_sdk::Lane;
-use switchboard_transport::IncomingMessages;
+use switchboard_transport::{IncomingMessages, Responder};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
@@ -35,8 +35,6 @@ use super::{
 };
 use crate::limits::{STREAM_BYTES_MAX, STREAM_ITEMS_MAX};
 
-type RouteResponseSender = mpsc::Sender<Result<RouteResponse, Status>>;
-
 /// A call with the outcomes of its items.
 enum AnsweredCall {
     Sends(Vec<QueuedSend>, Vec<ItemOutcome>),
@@ -48,8 +46,8 @@ enum AnsweredCall {
 pub(super) async fn run(
     router: Arc<Router>,
     mut requests: IncomingMessages<RouteRequest>,
-    responses: RouteResponseSender,
-) {
+    mut responses: Responder<RouteResponse>,
+) -> Result<(), Status> {
     // The channel needs no bound of its own, because the number of unanswered items is limited.
     let (completed, mut completed_calls) = mpsc::unbounded_channel();
     router.queues.get(Lane::HOME).lock().streams += 1;
@@ -66,9 +64,9 @@ pub(super) async fn run(
     if router.events.is_some() {
         let response = RouteResponse { wants_connections: true, ..RouteResponse::default() };
         // Fails if the stream has ended. The loop below notices that.
-        let _ = responses.send(Ok(response)).await;
+        responses.send(response).await;
     }
-    let mut is_reading = true;
+    let (mut is_reading, mut shutdown) = (true, pin!(router.shutdown.cancelled()));
     loop {
         let flush_at = stream.flush_at;
         tokio::select! {
@@ -80,32 +78,27 @@ pub(super) async fn run(
                     stream.complete(call);
                 }
             }
-            () = sleep_until(flush_at.unwrap_or_else(Instant::now)), if flush_at.is_some() => {
+            () = async { sleep_until(flush_at.unwrap_or_else(Instant::now)).await }, if flush_at.is_some() => {
                 stream.flush_receipts();
             }
-            () = router.shutdown.cancelled(), if is_reading => {
+            () = &mut shutdown, if is_reading => {
                 is_reading = false;
                 stream.flush_receipts();
             }
             request = requests.next(), if is_reading && stream.has_room() => match request.transpose() {
-                Ok(Some(request)) => {
-                    if let Err(status) = stream.accept(request) {
-                        let _ = responses.send(Err(status)).await;
-                        return;
-                    }
-                }
+                Ok(Some(request)) => stream.accept(request)?,
                 Ok(None) => {
                     is_reading = false;
                     stream.flush_receipts();
                 }
                 Err(status) => {
                     debug!(%status, "Route stream broken");
-                    return;
+                    return Ok(());
                 }
             },
         }
-        if !stream.send_answers(&responses).await || (!is_reading && !stream.is_busy()) {
-            return;
+        if !stream.send_answers(&mut responses).await || (!is_reading && !stream.is_busy()) {
+            return Ok(());
         }
     }
 }
@@ -169,6 +162,7 @@ impl RouteStream {
             mut disconnected,
             connections,
             relayed,
+            stored,
         } = request;
         for (field, count) in [
             ("sends", sends.len()),
@@ -176,6 +170,7 @@ impl RouteStream {
             ("disconnected", disconnected.len()),
             ("connections", connections.len()),
             ("relayed", relayed.len()),
+            ("stored", stored.len()),
         ] {
             validate::at_most(field, count, ROUTE_ITEMS_MAX)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -206,6 +201,11 @@ impl RouteStream {
         }
         for item in relayed.into_iter().filter(|item| validate::relayed_item(item).is_ok()) {
             self.router.dispatcher.relay(item);
+        }
+        for (item, mut result) in stored.into_iter().filter_map(|it| it.item.zip(it.result)) {
+            // A push that names itself as its predecessor makes the gateway fetch the body.
+            result.stored.iter_mut().for_each(|stored| stored.prev_seq = stored.seq);
+            self.router.announce(&item, &result, None);
         }
         if let Some(notifier) = &self.router.notifier {
             disconnected.retain(|device| validate::device("disconnected", Some(device)).is_ok());
@@ -241,15 +241,8 @@ impl RouteStream {
         let items = call.iter().map(|send| send.item.clone()).collect();
         let (router, completed) = (self.router.clone(), self.completed.clone());
         self.router.enqueue(items, move |results| {
-            let stored = call.iter().map(|send| &send.item).zip(&results);
             for (send, result) in call.iter().zip(&results) {
-                router.dispatcher.push_stored(&send.item, result, send.receipt_to);
-            }
-            if let Some(notifier) = &router.notifier {
-                notifier.schedule_all(stored.clone());
-            }
-            if let Some(events) = &router.events {
-                events.add_messages(stored);
+                router.announce(&send.item, result, send.receipt_to);
             }
             let outcomes = ItemOutcome::from_results(&results);
             router.metrics.count_sends(&outcomes);
@@ -302,7 +295,7 @@ impl RouteStream {
 
     /// Sends the collected answers in one response. Returns false if the gateway has closed the
     /// stream.
-    async fn send_answers(&mut self, responses: &RouteResponseSender) -> bool {
+    async fn send_answers(&mut self, responses: &mut Responder<RouteResponse>) -> bool {
         if self.answers.is_empty() {
             return true;
         }
@@ -322,6 +315,6 @@ impl RouteStream {
             in_flight_max: self.window() as u32,
             ..Default::default()
         };
-        responses.send(Ok(response)).await.is_ok()
+        responses.send(response).await
     }
 }

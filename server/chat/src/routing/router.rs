@@ -1,12 +1,13 @@
 //! Sends the items of all Route streams to the store.
 
 use std::{
+    iter::once,
     sync::{Arc, atomic::AtomicUsize},
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use switchboard_api::v1::{ItemStatus, enqueue_request, enqueue_response};
+use switchboard_api::v1::{ConnectionRef, ItemStatus, enqueue_request, enqueue_response};
 use switchboard_sdk::{Client, Lane, PerLane};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -63,6 +64,22 @@ impl Router {
             receipt_delay: Duration::from_millis(config.receipt_merge_ms),
             metrics: RoutingMetrics::new(),
             shutdown,
+        }
+    }
+
+    /// Pushes a stored message to connected devices, and reports the others.
+    pub(super) fn announce(
+        &self,
+        item: &enqueue_request::Item,
+        result: &enqueue_response::Result,
+        receipt_to: Option<ConnectionRef>,
+    ) {
+        self.dispatcher.push_stored(item, result, receipt_to);
+        if let Some(notifier) = &self.notifier {
+            notifier.schedule_all(once((item, result)));
+        }
+        if let Some(events) = &self.events {
+            events.add_messages(once((item, result)));
         }
     }
 

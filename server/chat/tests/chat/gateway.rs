@@ -207,3 +207,14 @@ fn prepend_failed(to_send: &mut VecDeque<u64>, failed: &mut Vec<u64>) {
         to_send.push_front(n);
     }
 }
+
+pub(crate) fn item_from_user(to: &str) -> switchboard_api::v1::enqueue_request::Item {
+    switchboard_api::v1::enqueue_request::Item {
+        from: device("carol"),
+        to: device(to),
+        message_id: vec![9; 16].into(),
+        body: "hello".into(),
+        is_from_user: true,
+        ..Default::default()
+    }
+}

@@ -20,7 +20,7 @@ use switchboard_store::StoreConfig;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-use crate::gateway::{RouteClient, device, send};
+use crate::gateway::{RouteClient, device, item_from_user, send};
 use crate::receiver::{WebhookAnswer, WebhookReceiver, WebhookRequest, push_service::PushService};
 
 const ANY: &str = "127.0.0.1:0";
@@ -205,6 +205,16 @@ async fn failed_and_slow_requests_are_retried_with_new_signatures() {
     }
     cluster.shut_down().await;
     assert!(receiver.is_quiet(), "an accepted request was repeated");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_from_a_gateway_of_the_users_own_wakes_a_phone() {
+    let mut receiver = WebhookReceiver::start().await;
+    let cluster = ClusterWithWebhook::start(receiver.url()).await;
+    cluster.register_offline_users(&["bob"]).await;
+    cluster.client.enqueue(vec![item_from_user("bob")]).await.unwrap();
+    assert_eq!(receiver.next().await.json()["wake_ups"][0]["push_token"], "apns:bob");
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use switchboard_chat::ChatConfig;
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 use switchboard_store::StoreConfig;
 
-use crate::gateway::{RouteClient, SimulatedGateway, device, send, send_in_order};
+use crate::gateway::{RouteClient, SimulatedGateway, device, item_from_user, send, send_in_order};
 
 const ANY: &str = "127.0.0.1:0";
 
@@ -74,6 +74,11 @@ async fn a_message_is_pushed_to_the_gateway_of_its_recipient() {
     let second = gateway.pushes.recv().await.unwrap().message.unwrap();
     assert_eq!((second.body.as_ref(), second.prev_seq), (&b"alice:2"[..], first.seq));
     assert!(second.seq > first.seq);
+
+    // A gateway of the user's own enqueues without a chat. The push then makes the gateway fetch.
+    let stored = client.enqueue(vec![item_from_user("bob")]).await.unwrap()[0].stored[0].seq;
+    let third = gateway.pushes.recv().await.unwrap().message.unwrap();
+    assert_eq!((third.seq, third.prev_seq), (stored, stored));
 
     drop(route);
     registration.deregister().await;

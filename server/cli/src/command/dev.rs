@@ -24,7 +24,7 @@ pub(crate) use self::config::DevConfig;
 use self::config::SERVER_ROLES;
 use self::instructions::print_instructions;
 use self::keys::{ensure_vapid_key, issue_certificate, prepare_token_key, read_vapid_public_key};
-use super::block_on_servers;
+use super::block_on_store;
 use super::chat::start_chat;
 use super::credentials::require_roles;
 use super::gateway::gateway_error;
@@ -85,7 +85,7 @@ impl DevCommand {
             .transpose()
             .context("cannot create a temporary directory")?;
         let data = ephemeral.as_ref().map_or(config.data.clone(), |dir| dir.path().to_owned());
-        block_on_servers(serve(&config, &data))
+        block_on_store(serve(&config, &data))
     }
 
     /// Gives port 0 to each listener that is on by default and has no flag on the command line.

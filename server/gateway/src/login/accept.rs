@@ -16,10 +16,10 @@ use switchboard_api::device::v1::error::Code;
 use switchboard_process::{event_loops, tasks::spawn_tracked};
 use tokio::{
     io::join,
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
     time::{Instant, sleep, timeout, timeout_at},
 };
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
 use super::{
     LoginService,
@@ -45,6 +45,11 @@ const WEBSOCKET_PREFIX: &[u8] = b"GE";
 /// Accepts connections until the gateway shuts down.
 pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
     let Listener { name, socket, protocol } = listener;
+    // The listener moves to the event loop of this task, so that no other thread has to notice a device.
+    let socket = match socket.into_std().and_then(TcpListener::from_std) {
+        Ok(socket) => socket,
+        Err(error) => return error!(%error, listener = name, "cannot accept connections"),
+    };
     loop {
         let event_loop = event_loops::pick();
         let accepted = tokio::select! {

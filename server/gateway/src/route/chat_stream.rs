@@ -20,7 +20,8 @@ use switchboard_api::{
 use switchboard_process::tasks::spawn;
 use switchboard_sdk::Lane;
 use switchboard_transport::{
-    Backoff, Credentials, InProcessNetwork, IncomingMessages, RequestSource, for_each_response,
+    Backoff, Credentials, InProcessNetwork, RequestSource, StreamService, pass_on_responses,
+    run_until_ended,
 };
 use tokio::{runtime, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -30,7 +31,7 @@ use tracing::{debug, info};
 use super::{batch::RouteBatch, connect_channel, queue::RouteQueue};
 use crate::{
     connection::ChatReply,
-    limits::{LOCAL_RESPONSES_QUEUED_MAX, RETRY_MAX, RETRY_MIN, ROUTE_QUEUE_MAX, ROUTE_STALL_MAX},
+    limits::{RETRY_MAX, RETRY_MIN, ROUTE_QUEUE_MAX, ROUTE_STALL_MAX},
     metrics::GatewayMetrics,
 };
 
@@ -127,7 +128,7 @@ impl ChatStream {
 
     /// Connects, and reconnects until the target is stopped. Calls `on_break` each time an open
     /// stream ends.
-    pub(super) async fn run(&self, on_break: impl Fn()) {
+    pub(super) async fn run(self: &Arc<Self>, on_break: impl Fn()) {
         let ChatTarget { address, stop, .. } = &*self.target;
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
@@ -153,37 +154,34 @@ impl ChatStream {
 
     /// Opens a stream and forwards its replies to the connections. Returns the reason why the
     /// stream ended.
-    async fn exchange(&self) -> Status {
-        let responses = match self.open().await {
-            Ok(responses) => responses,
+    async fn exchange(self: &Arc<Self>) -> Status {
+        let stream = match self.open().await {
+            Ok(stream) => stream,
             Err(status) => return status,
         };
         self.source.with_queue(RouteQueue::open);
         self.is_live.store(true, Ordering::Release);
         info!(address = self.target.address, "chat stream open");
-        tokio::select! {
-            biased;
-            end = for_each_response(responses, |response| self.handle_response(&response)) => end,
-            () = self.source.response_overdue(ROUTE_STALL_MAX, RouteQueue::waiting_since) => {
-                Status::deadline_exceeded(format!("no response within {ROUTE_STALL_MAX:?}"))
-            }
-        }
+        let overdue = self.source.response_overdue(ROUTE_STALL_MAX, RouteQueue::waiting_since);
+        run_until_ended(stream, overdue).await
     }
 
-    async fn open(&self) -> Result<IncomingMessages<RouteResponse>, Status> {
+    async fn open(self: &Arc<Self>) -> Result<StreamService, Status> {
         let ChatTarget { address, credentials, local, metrics, .. } = &*self.target;
         let metrics = metrics.clone();
         let count = move |request: &RouteRequest| {
             metrics.routed.increment((request.sends.len() + request.receipts.len()) as u64);
         };
         let requests = self.source.begin_stream().inspect(count);
+        let this = self.clone();
+        let on_response = move |response: RouteResponse| this.handle_response(&response);
         if let Some((local, _)) = local {
-            return local.open(address, requests, LOCAL_RESPONSES_QUEUED_MAX);
+            return local.start_stream(address, requests, on_response);
         }
         let channel = connect_channel(address, credentials).await;
         let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut chat = ChatServiceClient::new(channel).max_decoding_message_size(REQUEST_BYTES_MAX);
-        Ok(chat.route(requests).await?.into_inner().boxed())
+        Ok(pass_on_responses(chat.route(requests).await?.into_inner(), on_response))
     }
 
     fn handle_response(&self, response: &RouteResponse) {

@@ -15,7 +15,7 @@ use switchboard_api::v1::{
     release_request,
 };
 use switchboard_process::{event_loops, tasks::spawn};
-use switchboard_transport::{InboundStreams, IncomingMessages, LocalStream};
+use switchboard_transport::{InProcessNetwork, InboundStreams, IncomingMessages, LocalStream};
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -50,6 +50,18 @@ pub(crate) struct DeliveryServer {
 }
 
 impl DeliveryServer {
+    /// Lets a chat in this process hand its pushes to the connections itself.
+    pub(crate) fn offer_pushes(self: &Arc<Self>, local: &InProcessNetwork, address: &str) {
+        let server = Arc::downgrade(self);
+        local.offer(address, move |push: Push| {
+            let Some(server) = server.upgrade() else { return ItemStatus::Fenced };
+            let mut ended = Vec::new();
+            let status = handle_push(&server.connections, &server.metrics, push, &mut ended);
+            ended.into_iter().for_each(|session| server.store.try_release(session, |_| {}));
+            status
+        });
+    }
+
     /// Serves the streams that a chat in this process opens.
     pub(crate) async fn serve_local(
         self: Arc<Self>,
@@ -166,21 +178,9 @@ pub(crate) fn handle_request(
     for item in request.relayed {
         follow_ups.refusals.extend(deliver_relayed(connections, item));
     }
-    let sessions_to_release = &mut follow_ups.sessions_to_release;
-    let (mut queued, mut dropped, mut fenced) = (0, 0, 0);
-    let mut statuses = Vec::with_capacity(request.pushes.len());
-    for push in request.pushes {
-        let (count, status) = match handle_push(connections, push, sessions_to_release) {
-            PushOutcome::Queued => (&mut queued, ItemStatus::Ok),
-            PushOutcome::Dropped => (&mut dropped, ItemStatus::Ok),
-            PushOutcome::Fenced => (&mut fenced, ItemStatus::Fenced),
-        };
-        *count += 1;
-        statuses.push(status.into());
-    }
-    metrics.pushes.increment(queued);
-    metrics.pushes_dropped.increment(dropped);
-    metrics.pushes_fenced.increment(fenced);
+    let ended = &mut follow_ups.sessions_to_release;
+    let pushes = request.pushes.into_iter();
+    let statuses = pushes.map(|it| handle_push(connections, metrics, it, ended).into()).collect();
     DeliverResponse { id: request.id, statuses }
 }
 
@@ -204,6 +204,21 @@ fn handle_access_change(
 }
 
 fn handle_push(
+    connections: &ConnectionTable,
+    metrics: &GatewayMetrics,
+    push: Push,
+    sessions_to_release: &mut Vec<release_request::Item>,
+) -> ItemStatus {
+    let (counter, status) = match queue_push(connections, push, sessions_to_release) {
+        PushOutcome::Queued => (&metrics.pushes, ItemStatus::Ok),
+        PushOutcome::Dropped => (&metrics.pushes_dropped, ItemStatus::Ok),
+        PushOutcome::Fenced => (&metrics.pushes_fenced, ItemStatus::Fenced),
+    };
+    counter.increment(1);
+    status
+}
+
+fn queue_push(
     connections: &ConnectionTable,
     push: Push,
     sessions_to_release: &mut Vec<release_request::Item>,

@@ -1,15 +1,11 @@
 //! Combines items of many connections into batched requests.
 //!
-//! A batch that is not full at once waits for a short time. Several batches may be in
-//! flight. Each item gets exactly one result.
+//! A batch takes the items of one turn of the event loop. While another batch is in flight, it waits
+//! for that one, but only for a short time. Each item gets exactly one result.
 
-use std::{future::Future, sync::Arc};
-
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use switchboard_process::tasks::spawn_until;
-use tokio::{
-    sync::{Semaphore, mpsc},
-    time::sleep,
-};
+use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::limits::{BATCH_ITEMS_MAX, BATCH_QUEUE_MAX, BATCH_WAIT, BATCHES_IN_FLIGHT_MAX};
@@ -37,7 +33,7 @@ where
         F: Future<Output = Vec<R>> + Send + 'static,
     {
         let (queue, items) = mpsc::channel(BATCH_QUEUE_MAX);
-        spawn_until(stop, send_batches(items, Arc::new(send), missing_result));
+        spawn_until(stop, send_batches(items, send, missing_result));
         Self { queue }
     }
 
@@ -59,7 +55,7 @@ where
 
 async fn send_batches<I, R, C, F>(
     mut items: mpsc::Receiver<(I, OnResult<R>)>,
-    send: Arc<C>,
+    send: C,
     missing_result: fn() -> R,
 ) where
     I: Send + 'static,
@@ -67,30 +63,37 @@ async fn send_batches<I, R, C, F>(
     C: Fn(Vec<I>) -> F + Send + Sync + 'static,
     F: Future<Output = Vec<R>> + Send + 'static,
 {
-    let in_flight = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT_MAX));
-    while let Some(first) = items.recv().await {
-        // Sleep once. Awaiting each further item would cost a wake-up for each.
-        if 1 + items.len() < BATCH_ITEMS_MAX {
-            sleep(BATCH_WAIT).await;
+    let mut in_flight = FuturesUnordered::new();
+    loop {
+        let first = tokio::select! {
+            biased;
+            Some(()) = in_flight.next() => continue,
+            first = items.recv() => first,
+        };
+        let Some(first) = first else { return in_flight.collect().await };
+        if in_flight.len() >= BATCHES_IN_FLIGHT_MAX {
+            in_flight.next().await;
+        } else if !in_flight.is_empty() && 1 + items.len() < BATCH_ITEMS_MAX {
+            let _ = timeout(BATCH_WAIT, in_flight.next()).await;
         }
-        let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
-        let mut batch = vec![first];
-        batch.extend(std::iter::from_fn(|| items.try_recv().ok()).take(BATCH_ITEMS_MAX - 1));
-        let send = send.clone();
-        tokio::spawn(async move {
-            let (items, callbacks): (Vec<I>, Vec<OnResult<R>>) = batch.into_iter().unzip();
-            let mut results = send(items).await.into_iter();
+        let others = std::iter::from_fn(|| items.try_recv().ok()).take(BATCH_ITEMS_MAX - 1);
+        let (batch, callbacks): (Vec<I>, Vec<_>) = std::iter::once(first).chain(others).unzip();
+        let results = send(batch);
+        in_flight.push(async move {
+            let mut results = results.await.into_iter();
             for on_result in callbacks {
                 on_result(results.next().unwrap_or_else(missing_result));
             }
-            drop(permit);
         });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    };
 
     use tokio::sync::oneshot;
 

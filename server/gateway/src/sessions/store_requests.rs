@@ -7,8 +7,10 @@ use switchboard_api::v1::{
     DeviceRef, FetchRequest, ItemStatus, ack_request, ack_response, claim_request, claim_response,
     release_request, release_response,
 };
-use switchboard_sdk::{Client, Error, Lane, PerLane};
+use switchboard_process::event_loops;
+use switchboard_sdk::{Client, ClientOptions, Error, Lane, PerLane};
 use tokio::{
+    runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     time::{Instant, sleep},
 };
@@ -38,6 +40,21 @@ impl SessionClaim {
     pub(crate) fn without_push_token(&self) -> Self {
         let item = claim_request::Item { push_token: String::new(), ..self.item.clone() };
         Self { item, ..*self }
+    }
+}
+
+/// A client whose connections belong to the event loop that builds the batches. So a batch changes no
+/// thread, and the renewal of the lease, which has another client, never waits behind that loop.
+pub(crate) struct BatchClient {
+    client: Client,
+    event_loop: Handle,
+}
+
+impl BatchClient {
+    pub(crate) fn connect(addresses: &[String], options: ClientOptions) -> Result<Self, Error> {
+        let event_loop = event_loops::pick();
+        let _entered = event_loop.enter();
+        Ok(Self { client: Client::connect(addresses, options)?, event_loop: event_loop.clone() })
     }
 }
 
@@ -85,9 +102,17 @@ impl LaneRequests {
 }
 
 impl StoreRequests {
-    pub(crate) fn start(client: Client, ack_wait_max: Duration, stop: &CancellationToken) -> Self {
-        let (sending, stop) = (client.clone(), stop.clone());
-        let lanes = PerLane::new(move |_| LaneRequests::start(&sending, ack_wait_max, &stop));
+    pub(crate) fn start(
+        client: Client,
+        batches: BatchClient,
+        ack_wait_max: Duration,
+        stop: &CancellationToken,
+    ) -> Self {
+        let stop = stop.clone();
+        let lanes = PerLane::new(move |_| {
+            let _entered = batches.event_loop.enter();
+            LaneRequests::start(&batches.client, ack_wait_max, &stop)
+        });
         Self { client, lanes }
     }
 

@@ -5,11 +5,13 @@
 //!  table.rs        what a row says, and what is derived from it
 //!  checks.rs       checks of requests that several rows share
 //!  streams.rs      handlers that answer with a stream
+//!  local_calls.rs  the calls of a gateway in this process, which need no gRPC
 //!  peer_calls.rs   the streams that other nodes open
 //! ```
 //! `switchboard-admin` has a second table, with the rpcs of operators.
 
 mod checks;
+mod local_calls;
 mod peer_calls;
 pub(crate) mod rpcs;
 mod streams;
@@ -27,8 +29,10 @@ use switchboard_process::{
     Readiness, Shutdown,
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, Interceptor, ReflectionError, Rpc},
 };
+use switchboard_transport::InProcessNetwork;
 use tokio::{net::TcpListener, task::JoinHandle};
-use tonic::Code;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tonic::{Code, Status};
 
 use crate::{errors, limits, store_node::StoreNode};
 
@@ -47,7 +51,9 @@ pub fn serve_grpc(
     listener: TcpListener,
     readiness: &Readiness,
     accepted: AcceptedCallers,
+    local: &InProcessNetwork,
 ) -> Result<JoinHandle<Result<(), tonic::transport::Error>>, ReflectionError> {
+    local_calls::offer_calls(store, local);
     let mut rpcs = rpcs::rpcs(store);
     rpcs.extend(further_rpcs);
     let (interceptor, mut health_names) = (measure_calls(store.shutdown.clone()), BTreeSet::new());
@@ -76,18 +82,24 @@ pub fn serve_grpc(
 /// begins. A streaming response runs in a separate task, and the shutdown waits for that task too.
 fn measure_calls(shutdown: Shutdown) -> Interceptor {
     Arc::new(move |rpc, call| {
-        let (started, hold) = (Instant::now(), shutdown.hold());
-        Box::pin(async move {
-            let responses = call.await;
-            drop(hold);
-            if let Some(code) = responses.as_ref().err().map(tonic::Status::code) {
-                count_error(rpc, code);
-            }
-            metrics::histogram!("switchboard_store_rpc_seconds", "rpc" => rpc)
-                .record(started.elapsed());
-            responses.map_err(errors::unreadable_request)
-        })
+        let call = measure_call(rpc, shutdown.hold(), call);
+        Box::pin(async move { call.await.map_err(errors::unreadable_request) })
     })
+}
+
+async fn measure_call<T>(
+    rpc: &'static str,
+    hold: TaskTrackerToken,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let started = Instant::now();
+    let response = call.await;
+    drop(hold);
+    if let Err(status) = &response {
+        count_error(rpc, status.code());
+    }
+    metrics::histogram!("switchboard_store_rpc_seconds", "rpc" => rpc).record(started.elapsed());
+    response
 }
 
 fn count_error(rpc: &'static str, code: Code) {

@@ -37,7 +37,6 @@ use tokio::{sync::Semaphore, time::timeout};
 
 use self::{
     caller::{ApiCaller, LOCAL_PREFIX, LOCAL_SCOPES, LocalAccess, WrongKeyCounter},
-    chat_processes::ChatProcesses,
     problem::ProblemDetails,
     request::ApiRequest,
     routes::{BACK_END_ROUTES, BoundRoute},
@@ -55,7 +54,6 @@ pub type ApiResult = Result<Value, ProblemDetails>;
 /// The state from which the routes for back ends answer.
 pub struct HttpApi {
     store: Arc<StoreNode>,
-    chats: ChatProcesses,
     uuid_recipients: UuidRecipients,
 }
 
@@ -75,11 +73,8 @@ pub fn http_router(
     local_access: LocalAccess,
     further_routes: Vec<BoundRoute>,
 ) -> Router {
-    let api = Arc::new(HttpApi {
-        store: store.clone(),
-        chats: ChatProcesses::default(),
-        uuid_recipients: UuidRecipients::default(),
-    });
+    let api =
+        Arc::new(HttpApi { store: store.clone(), uuid_recipients: UuidRecipients::default() });
     let guard = Arc::new(RequestGuard {
         replicas: store.replicas.clone(),
         shutdown: store.shutdown.clone(),

@@ -76,7 +76,7 @@ rpc_table! {
     // Enqueuing, fetching and acknowledging messages.
     MailboxService::Enqueue for [Chat, Operator] {
         check: valid(validate::enqueue_request(&request)),
-        serve: store.mailboxes.clone().enqueue(request, false).await,
+        serve: store.chats.announce(request, |it| store.mailboxes.clone().enqueue(it, false)).await,
         forward: Enqueue,
         split: EnqueueRequest.items[v1::enqueue_request::Item] => enqueue_response,
         by: |item| user_of(&item.to),

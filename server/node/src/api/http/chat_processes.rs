@@ -1,115 +1,44 @@
 //! Sends messages through a chat process, which pushes them to connected devices and wakes up the
 //! others.
 
-use std::{
-    collections::HashMap,
-    sync::atomic::{AtomicUsize, Ordering},
-};
-
-use futures::stream;
-use parking_lot::Mutex;
 use switchboard_api::v1::{
-    EnqueueRequest, ItemStatus, RouteRequest, chat_service_client::ChatServiceClient,
-    enqueue_request, enqueue_response, message::Kind, route_request, route_response,
+    EnqueueRequest, ItemStatus, RouteRequest, enqueue_request, enqueue_response, message::Kind,
+    route_request, route_response,
 };
-use switchboard_engine::GatewayKind;
 use switchboard_process::traces::{TraceSpan, TraceStep, TracedItem};
-use switchboard_transport::{KeepAlive, endpoint};
-use tokio::time::timeout;
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
 use super::problem::ProblemDetails;
-use crate::{limits, store_node::StoreNode};
+use crate::store_node::StoreNode;
 
-/// Connections to the chat processes, which are opened when they are needed.
-#[derive(Default)]
-pub(super) struct ChatProcesses {
-    /// gRPC channels by address. The lock is held for one look-up or change.
-    channels: Mutex<HashMap<String, Channel>>,
-    next_process: AtomicUsize,
-}
-
-impl ChatProcesses {
-    /// Sends a message through one of the chat processes, or through a second one if the first
-    /// fails. If both fail or none is live, enqueues the message directly. Connected devices then
-    /// get the message when their gateway next checks their mailboxes. Returns OK or DUPLICATE.
-    pub(super) async fn send(
-        &self,
-        store: &std::sync::Arc<StoreNode>,
-        message: route_request::Send,
-    ) -> Result<ItemStatus, ProblemDetails> {
-        let traced = TracedItem::for_message(&message.message_id);
-        let span = traced.map(|item| TraceSpan::begin(TraceStep::Post, item));
-        let mut is_repeated = false;
-        for address in self.choose_addresses(store) {
-            let result =
-                timeout(limits::ROUTE_TIMEOUT, self.route(store, &address, message.clone()));
-            match result.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
-                Ok(result) => {
-                    if let Some(span) = span {
-                        span.end(result.status().as_str_name());
-                    }
-                    return check_result(&result, is_repeated);
+/// Sends a message through one of the chat processes, or through a second one if the first
+/// fails. If both fail or none is live, enqueues the message directly. Connected devices then
+/// get the message when their gateway next checks their mailboxes. Returns OK or DUPLICATE.
+pub(super) async fn send_through_chat(
+    store: &std::sync::Arc<StoreNode>,
+    message: route_request::Send,
+) -> Result<ItemStatus, ProblemDetails> {
+    let traced = TracedItem::for_message(&message.message_id);
+    let span = traced.map(|item| TraceSpan::begin(TraceStep::Post, item));
+    let mut is_repeated = false;
+    for address in store.chats.choose_addresses() {
+        let request = RouteRequest { sends: vec![message.clone()], ..RouteRequest::default() };
+        match store.chats.route(&address, request).await {
+            Ok(Some(result)) => {
+                if let Some(span) = span {
+                    span.end(result.status().as_str_name());
                 }
-                Err(error) => {
-                    tracing::debug!(address, %error, "chat process not reached");
-                    is_repeated = true;
-                }
+                return check_result(&result, is_repeated);
+            }
+            failure => {
+                tracing::debug!(address, ?failure, "chat process has not answered");
+                is_repeated = true;
             }
         }
-        let stored =
-            enqueue(store, message).await?.map_or(ItemStatus::Unavailable, |it| it.status());
-        let result = route_response::Result { status: stored.into(), ..Default::default() };
-        check_result(&result, is_repeated)
     }
-
-    /// Picks the addresses of up to two live chat processes, in round-robin order to spread the
-    /// load.
-    fn choose_addresses(&self, store: &StoreNode) -> Vec<String> {
-        let mut addresses: Vec<String> = store.replicas.read_meta(|meta| {
-            let live = meta.gateways().filter(|chat| chat.kind == GatewayKind::Chat && chat.live);
-            live.map(|chat| chat.address.clone()).collect()
-        });
-        self.channels.lock().retain(|address, _| addresses.contains(address));
-        if !addresses.is_empty() {
-            let first = self.next_process.fetch_add(1, Ordering::Relaxed) % addresses.len();
-            addresses.rotate_left(first);
-        }
-        addresses.truncate(2);
-        addresses
-    }
-
-    /// Sends one message to a chat process, over a new `Route` stream.
-    async fn route(
-        &self,
-        store: &StoreNode,
-        address: &str,
-        message: route_request::Send,
-    ) -> Result<route_response::Result, Status> {
-        let mut chat = ChatServiceClient::new(self.get_or_open_channel(store, address)?);
-        let request = RouteRequest { sends: vec![message], ..RouteRequest::default() };
-        let mut responses = chat.route(stream::iter([request])).await?.into_inner();
-        while let Some(response) = responses.message().await? {
-            if let Some(result) = response.results.into_iter().next() {
-                return Ok(result);
-            }
-        }
-        Err(Status::unavailable("the chat process ended the stream without an answer"))
-    }
-
-    fn get_or_open_channel(&self, store: &StoreNode, address: &str) -> Result<Channel, Status> {
-        if let Some(channel) = self.channels.lock().get(address) {
-            return Ok(channel.clone());
-        }
-        let (interval, timeout) = (limits::PEER_PING_INTERVAL, limits::PEER_PING_TIMEOUT);
-        let keep_alive = KeepAlive { interval, timeout };
-        let endpoint =
-            endpoint(address, limits::PEER_CONNECT_TIMEOUT, keep_alive, store.peers.credentials())
-                .map_err(|error| Status::unavailable(error.to_string()))?;
-        let channel = endpoint.connect_lazy();
-        self.channels.lock().insert(address.to_owned(), channel.clone());
-        Ok(channel)
-    }
+    let stored = enqueue(store, message).await?.map_or(ItemStatus::Unavailable, |it| it.status());
+    let result = route_response::Result { status: stored.into(), ..Default::default() };
+    check_result(&result, is_repeated)
 }
 
 /// Whether a message that was answered DUPLICATE waits in a mailbox of its recipient.

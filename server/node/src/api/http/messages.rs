@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::{
     ApiResult, HttpApi,
-    chat_processes::is_waiting,
+    chat_processes::{is_waiting, send_through_chat},
     problem::ProblemDetails,
     request::{ApiRequest, required_bytes, text_or_base64, with_whole_numbers},
     users::read_device_list,
@@ -73,7 +73,7 @@ pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     validate::route_send(&message).map_err(|fault| ProblemDetails::invalid(&fault))?;
     let locate = v1::LocateRequest { users: vec![to], read: v1::Read::Lease.into() };
     let (status, located) = tokio::join!(
-        api.chats.send(&api.store, message.clone()),
+        send_through_chat(&api.store, message.clone()),
         api.store.locator.locate_users(locate)
     );
     let is_online = located.into_response().results.iter().any(|user| !user.sessions.is_empty());
@@ -115,7 +115,7 @@ async fn copy_to_sender(api: &HttpApi, message: route_request::Send) -> Option<b
         to: Some(DeviceRef { user: from, device: 0 }),
         ..message
     };
-    Some(validate::route_send(&copy).is_ok() && api.chats.send(&api.store, copy).await.is_ok())
+    Some(validate::route_send(&copy).is_ok() && send_through_chat(&api.store, copy).await.is_ok())
 }
 
 /// Derives a message id from the caller's `id`, or generates one if `id` is `None`. The `id` is

@@ -1,14 +1,14 @@
 //! `EnqueueStream`: messages are proposed in the order in which they arrive; each request is
 //! answered as soon as its messages are durable.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use switchboard_api::{
     v1::{self, ItemStatus},
     validate,
 };
-use switchboard_transport::{InProcessNetwork, IncomingMessages, LocalStream};
+use switchboard_transport::{InProcessNetwork, IncomingMessages, Responder};
 use tonic::Status;
 
 use super::Mailboxes;
@@ -19,58 +19,63 @@ use crate::{
 };
 
 impl Mailboxes {
-    /// Serves the streams of a chat in this process, each on the event loop that opens it.
-    pub(crate) fn serve_enqueue_streams_in(self: &Arc<Self>, local: &InProcessNetwork) {
+    /// Lets a chat in this process serve its streams on its own event loops.
+    pub(crate) fn offer_enqueue_streams_in(self: &Arc<Self>, local: &InProcessNetwork) {
         let this = Arc::downgrade(self);
-        local.serve(
-            &self.replicas.raft().options().address,
-            move |LocalStream { requests, responses }| {
-                let this = this.upgrade().ok_or_else(errors::shutting_down)?;
-                this.shutdown.spawn(this.clone().serve_enqueue_stream(requests, responses));
-                Ok(())
-            },
-        );
+        local.offer_streams(&self.replicas.raft().options().address, move |requests, responses| {
+            let this = this.upgrade().ok_or_else(errors::shutting_down)?;
+            Ok(Box::pin(this.answer_requests(requests, responses)))
+        });
+    }
+
+    pub(crate) async fn serve_enqueue_stream(
+        self: Arc<Self>,
+        requests: IncomingMessages<v1::EnqueueStreamRequest>,
+        responses: StreamSender<v1::EnqueueStreamResponse>,
+    ) {
+        let answered = self.answer_requests(requests, Responder::Remote(responses.clone()));
+        if let Err(error) = answered.await {
+            end_with_error(&responses, error).await;
+        }
     }
 
     /// Serves a stream until the client or the node ends it. Before it returns, it answers every
     /// request that it has read.
-    pub(crate) async fn serve_enqueue_stream(
+    async fn answer_requests(
         self: Arc<Self>,
         mut requests: IncomingMessages<v1::EnqueueStreamRequest>,
-        responses: StreamSender<v1::EnqueueStreamResponse>,
-    ) {
+        mut responses: Responder<v1::EnqueueStreamResponse>,
+    ) -> Result<(), Status> {
         let mut in_flight = FuturesUnordered::new();
         let mut items_in_flight = 0;
-        // Set once no more requests are read. If it holds an error, the client gets that error
-        // after the last response.
+        // Set once no more requests are read.
         let mut end: Option<Result<(), Status>> = None;
-        let token = self.shutdown.token();
+        let (_hold, mut shutdown) = (self.shutdown.hold(), pin!(self.shutdown.triggered()));
         while end.is_none() || !in_flight.is_empty() {
             let has_room = in_flight.len() < limits::STREAM_REQUESTS_MAX
                 && items_in_flight < limits::STREAM_ITEMS_MAX;
             tokio::select! {
-                () = token.cancelled(), if end.is_none() => end = Some(Err(errors::shutting_down())),
+                biased;
+                Some((items, response)) = in_flight.next() => {
+                    items_in_flight -= items;
+                    if !responses.send(response).await {
+                        return Ok(());
+                    }
+                }
+                () = &mut shutdown, if end.is_none() => end = Some(Err(errors::shutting_down())),
                 request = requests.next(), if end.is_none() && has_room => match request.transpose() {
                     Ok(Some(request)) => {
                         let items = request.request.as_ref().map_or(0, |r| r.items.len());
-                        let response = self.clone().answer_on_stream(request);
                         items_in_flight += items;
-                        in_flight.push(async move { (items, response.await) });
+                        let response = self.clone().answer_on_stream(request);
+                        in_flight.push(response.map(move |response| (items, response)));
                     }
                     Ok(None) => end = Some(Ok(())),
                     Err(error) => end = Some(Err(errors::unreadable_request(error))),
                 },
-                Some((items, response)) = in_flight.next() => {
-                    items_in_flight -= items;
-                    if responses.send(Ok(response)).await.is_err() {
-                        return;
-                    }
-                }
             }
         }
-        if let Some(Err(error)) = end {
-            end_with_error(&responses, error).await;
-        }
+        end.unwrap_or(Ok(()))
     }
 
     /// Proposes or forwards a request's messages immediately. The returned future only waits for
