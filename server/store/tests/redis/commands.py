@@ -95,7 +95,7 @@ CHANNELS = ["news", "new", "", "n*", b"\xff\r\n"]
 CHANNEL_PATTERNS = ["n*", "new?", "[a-n]ews", "n\\*"]
 REMOVALS = ["DEL a", "UNLINK a a", "GETDEL a", "EXPIRE a -1", "PEXPIREAT a 1", "GETEX a PXAT 1"]
 REMOVALS += ["HDEL a field", "SREM a member", "RENAME a b", "SET a 2", "FLUSHDB"]
-REMOVALS += ["MULTI; DEL a; EXEC", "MULTI; DEL a; SET a 2; EXEC", "EVAL redis.call('DEL','a') 1 a"]
+REMOVALS += ["MULTI; DEL a; EXEC", "MULTI; SET a 2; DEL a; EXEC", "EVAL redis.call('DEL','a') 1 a"]
 DATABASES = [0, 1, 15]
 DAY_S = 86_400
 
