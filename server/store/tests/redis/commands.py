@@ -285,6 +285,9 @@ class CommandSource(random.Random):
         arguments: list[Word] = [1, "script", "first", 2]
         by_digest = command("EVALSHA", self.one_of(digest, digest.upper()), *arguments)
         load = self.choice([command("SCRIPT", "LOAD", text), command("EVAL", text, *arguments)])
+        # Within a pipeline, Switchboard knows a script until it has tried to compile it.
+        if text.endswith("+"):
+            return [load]
         wrong_count = command("EVAL", text, self.one_of(-1, 9, "x"), "script")
         flush = self.choice([[], [], [wrong_count, command("SCRIPT", "FLUSH"), by_digest]])
         return [
