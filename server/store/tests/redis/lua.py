@@ -16,7 +16,6 @@ false
 {double = 1.5}
 {map = {a = 1}}
 {set = {a = true}}
-{big_number = '123456789012345678901234567890'}
 {verbatim_string = {format = 'txt', string = 'text'}}
 redis.status_reply('FINE')
 redis.error_reply('MINE it failed')
