@@ -90,6 +90,8 @@ IN_BLOCKS = [
 # With a word more or less, the first two are valid. The others could have two errors at once, of
 # which each server may name either.
 ALWAYS_WELL_FORMED = ["INFO", "CONFIG", "HSCAN", "SSCAN", "RESTORE"]
+# Redis words the error of this one differently.
+ALWAYS_WELL_FORMED += ["EXEC"]
 FREQUENT = [*["SET"] * 10, *["HSET", "SADD", "DEL", "PTTL"] * 4, "GET", "GETEX", "HGETALL"]
 CHANNELS = ["news", "new", "", "n*", b"\xff\r\n"]
 CHANNEL_PATTERNS = ["n*", "new?", "[a-n]ews", "n\\*"]
