@@ -8,7 +8,6 @@ use std::time::Duration;
 use criterion::{Criterion, criterion_group, criterion_main};
 use crossbeam_skiplist::SkipMap;
 use parking_lot::RwLock;
-use switchboard_benches::measure::own_anonymous_bytes;
 use switchboard_benches::workload::{BODY_BYTES, UserName, mix, user};
 use switchboard_engine::{Batch, Durability, Options, Store};
 
@@ -30,19 +29,15 @@ fn bench_keys<T>(criterion: &mut Criterion, name: &str, mut call: impl FnMut(Use
     });
 }
 
-/// Puts all keys, and prints the memory that each takes.
-fn fill<T>(name: &str, put: impl Fn(UserName) -> T) {
-    let before = own_anonymous_bytes().expect("memory");
+fn fill<T>(put: impl Fn(UserName) -> T) {
     (0..KEYS).for_each(|number| drop(put(user(number))));
-    let bytes = own_anonymous_bytes().expect("memory").saturating_sub(before) / KEYS;
-    println!("{name}: {bytes} bytes for a key of 16 and a value of {BODY_BYTES}");
 }
 
 fn bench_values(criterion: &mut Criterion) {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open_with(&dir, Options::default(), Durability::Mapped).expect("a store");
     let values = store.values();
-    fill("values", |key| values.put(key, VALUE, TTL).expect("put"));
+    fill(|key| values.put(key, VALUE, TTL).expect("put"));
     bench_keys(criterion, "values/get", |key| values.get(key).expect("get").expect("a value")[0]);
     bench_keys(criterion, "values/scan for one key", |key| values.range(key..).next());
     bench_keys(criterion, "values/100 backwards", |key| {
@@ -58,19 +53,19 @@ fn bench_values(criterion: &mut Criterion) {
     });
 }
 
-/// The indexes alone, without versions, expiry or a log. Each keeps its memory until the end.
+/// The indexes alone, without versions, expiry or a log.
 fn bench_indexes(criterion: &mut Criterion) {
     let record = || Arc::<[u8]>::from(VALUE);
     let list = SkipMap::new();
-    fill("skip list", |key| drop(list.insert(key, record())));
+    fill(|key| drop(list.insert(key, record())));
     bench_keys(criterion, "index/skip list/get", |key| list.get(&key).expect("a value").value()[0]);
     bench_keys(criterion, "index/skip list/put", |key| drop(list.insert(key, record())));
     let tree = RwLock::new(BTreeMap::new());
-    fill("locked B-tree", |key| tree.write().insert(key, record()));
+    fill(|key| tree.write().insert(key, record()));
     bench_keys(criterion, "index/locked B-tree/get", |key| tree.read()[&key][0]);
     bench_keys(criterion, "index/locked B-tree/put", |key| tree.write().insert(key, record()));
     let table = papaya::HashMap::with_hasher(foldhash::fast::RandomState::default());
-    fill("papaya", |key| table.pin().insert(key, record()).is_some());
+    fill(|key| table.pin().insert(key, record()).is_some());
     bench_keys(criterion, "index/papaya/get", |key| table.pin().get(&key).expect("a value")[0]);
     bench_keys(criterion, "index/papaya/put", |key| table.pin().insert(key, record()).is_some());
 }
