@@ -305,8 +305,8 @@ pub const BODY_FILES_MAX: usize = 100_000;
 /// A checkpoint or a body file is synced after this many bytes. A sync of the log waits for all that the
 /// disk has been given, so one sync at the end would stall it.
 pub(crate) const FILE_SYNC_BYTES: u64 = 4 * 1024 * 1024;
-/// A larger checkpoint is freed in parts when it is replaced.
-pub(crate) const CHECKPOINT_FREED_AT_ONCE_BYTES: u64 = 32 * 1024 * 1024;
+/// A larger checkpoint or segment is freed in parts when it is removed.
+pub(crate) const FILE_FREED_AT_ONCE_BYTES: u64 = 32 * 1024 * 1024;
 /// Approximate length of one write to a checkpoint, body file or id file.
 pub const FILE_WRITE_BYTES: usize = 1024 * 1024;
 /// Body files below this size are small. The next checkpoint merges them if there are more than

@@ -26,7 +26,8 @@ use super::limits::{FULL_RETRY_MS, SPARES_MAX};
 use super::newest_mark::{NewestMark, NewestMarkFile};
 use super::segment::{SegmentFile, UNFINISHED_NAME, file_name};
 use super::segment_fill::fill_with_zeros;
-use crate::fs::{Files, OpenMode, lacks_descriptors};
+use crate::fs::{Files, OpenMode, free_paced, lacks_descriptors};
+use crate::limits::FILE_FREED_AT_ONCE_BYTES;
 use crate::planted;
 
 #[derive(Default)]
@@ -397,6 +398,10 @@ impl SegmentPool {
         while self.retired_count() > SPARES_MAX {
             let Some(unused) = self.take_unused() else { return };
             self.remove(&unused);
+            // A crash must not bring back the name of a shortened file.
+            if unused.bytes > FILE_FREED_AT_ONCE_BYTES && self.sync_dir().is_ok() {
+                let _ = free_paced(&*unused.handle);
+            }
         }
     }
 

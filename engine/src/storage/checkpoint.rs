@@ -40,7 +40,7 @@ use super::{
 use crate::{
     GroupId, LogId,
     fs::{FileCursor, Files, OpenMode, free_paced},
-    limits::{CHECKPOINT_FREED_AT_ONCE_BYTES, FILE_WRITE_BYTES},
+    limits::{FILE_FREED_AT_ONCE_BYTES, FILE_WRITE_BYTES},
     planted,
     state::{DedupWindow, ReplicatedState, encode_dedup_index, encode_user_count},
 };
@@ -188,7 +188,7 @@ impl CheckpointFiles {
     pub(crate) fn remove_below(&self, index: u64) -> io::Result<()> {
         for older in self.list_log_indexes()?.into_iter().filter(|found| *found < index) {
             let path = self.path(older);
-            let is_large = self.size(older).is_ok_and(|size| size > CHECKPOINT_FREED_AT_ONCE_BYTES);
+            let is_large = self.size(older).is_ok_and(|size| size > FILE_FREED_AT_ONCE_BYTES);
             let is_paced = is_large && Arc::strong_count(&self.maps) == 1;
             let file = is_paced.then(|| self.files.open(&path, OpenMode::Write).ok()).flatten();
             self.files.remove(&path)?;
