@@ -102,7 +102,12 @@ pub(super) fn recover(directory: &LogDirectory<'_>) -> Result<RecoveredLog, LogO
     let mut replay = LogReplay::new(directory, &oldest.header);
     check_in_order(directory, &segments, &mut |segment, records| replay.apply(segment, records))?;
     let (index, durable_groups, end) = replay.finish()?;
+    // This comes first: if a cut has taken a purge away, the purged entries seem to be missing.
     check_end_is_whole(directory, &newest, &end, mark)?;
+    if let Some((group, entry)) = index.find_missing_entry() {
+        let what = format!("no segment has entry {entry} of group {group}");
+        return Err(directory.missing_error("*.log", what));
+    }
     let retired = retired.into_iter().map(|sequence| directory.open_file(sequence));
     Ok(RecoveredLog {
         index,

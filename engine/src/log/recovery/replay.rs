@@ -54,13 +54,8 @@ impl<'a> LogReplay<'a> {
         Ok(())
     }
 
-    /// Checks that every entry was found, and returns the state of the log.
     pub(super) fn finish(self) -> Result<(LogIndex, DurableGroups, LogEnd), LogOpenError> {
         let end = self.end.ok_or_else(|| self.directory.no_segment_error())?;
-        if let Some((group, index)) = self.index.find_missing_entry() {
-            let what = format!("no segment has entry {index} of group {group}");
-            return Err(self.directory.missing_error("*.log", what));
-        }
         Ok((self.index, self.durable_groups, end))
     }
 }

@@ -223,6 +223,28 @@ fn a_truncated_newest_segment_is_refused_unless_the_log_ends_before_the_cut() {
 }
 
 #[test]
+fn a_truncated_segment_is_named_although_the_cut_has_taken_a_purge_away() {
+    let disk = SimFiles::new(1);
+    let (log, mut next) = (open(&disk).unwrap(), 0);
+    while log.stats().newest < 8 {
+        log.append_wait(vec![entry(1, next, 3_000)]).unwrap();
+        next += 1;
+    }
+    log.append_wait(vec![purge(1, next - 1)]).unwrap();
+    drop(log);
+    for retired in 1..8 {
+        let _ = disk.remove(&segment_path(retired));
+    }
+    open(&disk).unwrap();
+    disk.open(&segment_path(8), OpenMode::Write).unwrap().set_size(BLOCK).unwrap();
+    let error = open(&disk).unwrap_err();
+    assert!(
+        matches!(&error, LogOpenError::Corrupt { file, .. } if *file == segment_path(8)),
+        "{error}"
+    );
+}
+
+#[test]
 fn a_truncated_sealed_segment_is_refused() {
     let disk = create_log_with_segments();
     disk.open(&segment_path(1), OpenMode::Write).unwrap().set_size(4 * BLOCK).unwrap();

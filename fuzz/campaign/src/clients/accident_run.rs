@@ -108,6 +108,8 @@ impl<'a> AccidentRun<'a> {
             Ok(results.iter().any(|it| it.status() == ItemStatus::Ok))
         };
         self.wait("the reader is erased", erase).await?;
+        // These tokens have whole seconds, so a back end issues the next one a second after a revocation.
+        sleep(std::time::Duration::from_secs(1)).await;
         let new = self.start(&self.reader, 2, "2").await?.messenger;
         self.wait_for_new_key(2, writer).await?;
         Ok(new)
