@@ -2,13 +2,17 @@
 
 use std::{any::Any, collections::HashMap, sync::Arc};
 
-use futures::{Stream, StreamExt as _, future::BoxFuture, stream::BoxStream};
+use futures::{Stream, StreamExt as _, stream::BoxStream};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::streams::{StreamService, for_each_response};
+
 /// Maximum number of streams that wait to be accepted. A server has only one local caller.
 const UNACCEPTED_STREAMS_MAX: usize = 4;
+/// Maximum number of unread responses, if a started stream needs a channel.
+const RESPONSES_QUEUED_MAX: usize = 64;
 
 /// The messages that arrive over a stream, from gRPC or from the same process.
 pub type IncomingMessages<M> = BoxStream<'static, Result<M, Status>>;
@@ -23,9 +27,6 @@ pub struct LocalStream<Request, Response> {
 
 /// A function that a server offers to the others in its process.
 pub type LocalFunction<Argument, Output> = Arc<dyn Fn(Argument) -> Output + Send + Sync>;
-
-/// Serves one stream, until it returns the error that ends the stream, if there is one.
-pub type StreamService = BoxFuture<'static, Result<(), Status>>;
 
 /// Takes the responses of a stream.
 #[non_exhaustive]
@@ -102,15 +103,18 @@ impl InProcessNetwork {
     ///
     /// # Errors
     /// The server's refusal, or UNAVAILABLE if no server in this process offers such a stream.
-    pub fn start_stream<Request: 'static, Response: 'static>(
+    pub fn start_stream<Request: 'static, Response: Send + 'static>(
         &self,
         address: &str,
         requests: impl Stream<Item = Request> + Send + 'static,
         on_response: impl FnMut(Response) + Send + 'static,
     ) -> Result<StreamService, Status> {
-        let serve = self.find::<StreamEnds<Request, Response>, _>(address);
-        let ends = (requests.map(Ok).boxed(), Responder::Local(Box::new(on_response)));
-        serve.ok_or_else(|| missing_server(address))?(ends)
+        let Some(serve) = self.find::<StreamEnds<Request, Response>, _>(address) else {
+            // A server that uses `listen` or `serve` has a task of its own.
+            let responses = self.open(address, requests, RESPONSES_QUEUED_MAX)?;
+            return Ok(Box::pin(async { Err(for_each_response(responses, on_response).await) }));
+        };
+        serve((requests.map(Ok).boxed(), Responder::Local(Box::new(on_response))))
     }
 
     /// Returns the streams that callers open to `address`. Call this before the address is
@@ -157,13 +161,10 @@ impl InProcessNetwork {
         let (sender, mut responses) = mpsc::channel(responses_max);
         let stream = LocalStream { requests: requests.map(Ok).boxed(), responses: sender };
         let accept = self.find::<_, Result<(), Status>>(address);
-        accept.ok_or_else(|| missing_server(address))?(stream)?;
+        let missing = || Status::unavailable(format!("no server in this process has {address}"));
+        accept.ok_or_else(missing)?(stream)?;
         Ok(futures::stream::poll_fn(move |context| responses.poll_recv(context)).boxed())
     }
-}
-
-fn missing_server(address: &str) -> Status {
-    Status::unavailable(format!("no server in this process has {address}"))
 }
 
 #[cfg(test)]
@@ -204,6 +205,18 @@ mod tests {
         assert!(futures::FutureExt::now_or_never(service).unwrap().is_ok());
         assert_eq!(Vec::from_iter(responses), ["7", "8"]);
         assert_eq!(network.find::<u8, u8>("chat:1").unwrap()(1), 2);
+    }
+
+    #[tokio::test]
+    async fn a_started_stream_also_reaches_a_server_that_listens() {
+        let network = InProcessNetwork::default();
+        let mut streams = network.listen::<u8, u8>("store:1");
+        let (sender, responses) = std::sync::mpsc::channel::<u8>();
+        let on_response = move |response| sender.send(response).unwrap();
+        let service = network.start_stream("store:1", iter([7_u8]), on_response).unwrap();
+        streams.recv().await.unwrap().responses.send(Ok(8)).await.unwrap();
+        assert!(service.await.is_err());
+        assert_eq!(Vec::from_iter(responses), [8]);
     }
 
     #[test]

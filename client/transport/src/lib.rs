@@ -28,13 +28,13 @@ mod text_file;
 pub use credentials::{CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, read_key_pair};
 pub use endpoint::{Endpoint, KeepAlive, endpoint};
 pub use in_process_network::{
-    InProcessNetwork, IncomingMessages, LocalFunction, LocalStream, Responder, StreamService,
+    InProcessNetwork, IncomingMessages, LocalFunction, LocalStream, Responder,
 };
 pub use inbound_streams::{InboundStream, InboundStreams};
 pub use retries::{Backoff, PooledRequestId, RequestIdPool};
 pub use streams::{
-    RequestQueue, RequestSource, RequestStream, for_each_response, open_stream, pass_on_responses,
-    run_until_ended,
+    RequestQueue, RequestSource, RequestStream, StreamService, for_each_response, open_stream,
+    pass_on_responses, run_until_ended,
 };
 pub use text_file::{
     decode_text, hash_file_content, normalize_pem, read_pem_file, read_text_file, text_from_bytes,

@@ -19,12 +19,13 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::{Response, Status, Streaming};
 
-use crate::StreamService;
+/// Serves one stream, until it returns the error that ends the stream, if there is one.
+pub type StreamService = BoxFuture<'static, Result<(), Status>>;
 
 /// How often `response_overdue` checks.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
