@@ -8,7 +8,7 @@ use crate::SeedInput;
 const BYTES_MAX: usize = 1_024;
 /// Payloads that Redis and Valkey have written. Each line has a server, a name and hex digits.
 const PAYLOADS: &str = include_str!("../../server/redis/src/dump/payloads.txt");
-/// The version and the checksum.
+/// A payload ends with its version and its checksum.
 const TRAILER_BYTES: usize = 10;
 
 /// Decodes the input, and checks the value.

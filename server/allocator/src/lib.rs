@@ -1,7 +1,7 @@
 //! mimalloc, asked for an alignment only where its blocks lack it.
 //!
-//! Its aligned calls add the alignment to the size, unless that is a power of two. A value of 158 bytes
-//! then takes a block of 192 and not of 160, and each allocation takes the slow path.
+//! mimalloc's aligned calls pad every size that is not a power of two, and take its slow path. With
+//! them, a value of 158 bytes would take 192 bytes instead of 160.
 
 use std::alloc::{GlobalAlloc, Layout};
 

@@ -218,7 +218,7 @@ pub(crate) const RESP_OTHER_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const RESP_RUNNING_SCRIPTS_MAX: usize = 32;
 /// Above this total length, a node forgets the scripts that were not used for longest.
 pub(crate) const RESP_SCRIPT_BYTES_MAX: usize = 64 << 20;
-/// A command works on a longer value on a thread of its own.
+/// Commands on longer values run on a separate thread.
 pub(crate) const RESP_INLINE_VALUE_BYTES_MAX: usize = 16 << 10;
 /// A transaction lets other tasks run after this time.
 pub(crate) const RESP_TRANSACTION_SLICE: Duration = Duration::from_millis(1);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-/// The length of an id, which is a decimal number.
+/// The number of decimal digits in an id.
 pub const ID_BYTES: usize = 8;
 
 /// What a client has learned from a call.

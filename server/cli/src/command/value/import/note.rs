@@ -54,8 +54,8 @@ impl ImportNote {
         Some(Self { state, version, source_ttl_ms, digest: bytes.try_into().ok()? })
     }
 
-    /// The time that the key has left in Redis if its expiry is still the noted one. The time that
-    /// the note itself has left gives its age, so no two clocks are compared.
+    /// The ttl that Redis reports now, unless the key's expiry has changed since the import. The
+    /// note's age follows from `note_left_ms`, so the clocks of Redis and the store may differ.
     pub(super) fn expected_source_ttl_ms(&self, note_left_ms: u64) -> u64 {
         match self.source_ttl_ms {
             NEVER_EXPIRES => NEVER_EXPIRES,

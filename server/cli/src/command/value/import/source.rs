@@ -177,7 +177,7 @@ impl RedisSource {
         Ok(())
     }
 
-    /// Keeps the pipeline short, because its replies wait in the memory of Redis.
+    /// Requests only a few values at a time, because Redis holds unread replies in memory.
     fn request_values(&mut self) {
         let mut bytes = 0;
         while bytes < IMPORT_BATCH_BYTES
