@@ -90,15 +90,14 @@ impl Admin {
         let bootstrap = Bootstrap::new(replicas, peers, &members, &upgrades, &lock, shards_default);
 
         shutdown.spawn(members.clone().follow_membership());
-        shutdown.spawn(members.clone().refresh_membership());
-        shutdown.spawn(members.clone().keep_cells_connected());
-        shutdown.spawn(mover.clone().run(shutdown.clone()));
+        shutdown.spawn_until_triggered(members.clone().refresh_membership());
+        shutdown.spawn_until_triggered(members.clone().keep_cells_connected());
+        shutdown.spawn_until_triggered(mover.clone().run(shutdown.clone()));
         if http_address.is_some() {
             let metrics = report_metrics(replicas.clone(), statuses.clone(), readiness.clone());
-            shutdown.spawn(shutdown.token().run_until_cancelled_owned(metrics));
+            shutdown.spawn_until_triggered(metrics);
         }
-        let load = watch_shard_load(replicas.clone(), statuses.clone());
-        shutdown.spawn(shutdown.token().run_until_cancelled_owned(load));
+        shutdown.spawn_until_triggered(watch_shard_load(replicas.clone(), statuses.clone()));
 
         let admin = Arc::new(Self {
             replicas: replicas.clone(),

@@ -99,7 +99,7 @@ impl StoreNode {
     ) -> Arc<Self> {
         let shutdown = Shutdown::new();
         let replicas = Replicas::new(&peers, raft);
-        let leaders = Leaders::new(&replicas, &peers, &shutdown);
+        let leaders = Leaders::new(&replicas, &peers);
         let forwarder = Forwarder::new(&replicas, &peers, &leaders);
         let shard_map = ShardMap::new(&replicas, &leaders, &shutdown);
         let leases = Leases::new(&replicas, &shutdown, options.lease, options.login_limit);
@@ -110,26 +110,23 @@ impl StoreNode {
         let notices = GatewayNotices::new(&replicas, peers.credentials(), &shutdown);
         let sessions = Sessions::new(&replicas, &notices);
         let locator = Locator::new(&replicas, &peers, &leaders, &shutdown);
-        let revocations = Revocations::new(&replicas, &notices, &shutdown);
+        let revocations = Revocations::new(&replicas, &notices);
         let session_events = SessionEvents::new(&replicas, &peers, &leaders, &locator, &shutdown);
         let gateway_events = GatewayEvents::new(&replicas, &watches, &shutdown);
         let access = AccessLists::new(&replicas, &notices, options.default_policy);
         let keys = KeyDirectory::new(&replicas, &notices, &revocations, &access);
 
-        shutdown.spawn(leases.clone().expire_leases());
-        shutdown.spawn(leases.clone().sweep_ended_sessions());
-        shutdown.spawn(rules::keep_up_to_date(
+        shutdown.spawn_until_triggered(leases.clone().expire_leases());
+        shutdown.spawn_until_triggered(leases.clone().sweep_ended_sessions());
+        shutdown.spawn_until_triggered(rules::keep_up_to_date(
             replicas.clone(),
             options.default_policy,
-            shutdown.token(),
         ));
-        shutdown.spawn(revocations.clone().close_revoked_sessions());
-        shutdown.spawn(leaders.clone().poll_leaders());
-        shutdown.spawn(shard_map.clone().publish_shard_map());
-        let (token, watched) = (shutdown.token(), peers.clone());
-        shutdown.spawn(async move {
-            token.run_until_cancelled(watched.watch_reachability()).await;
-        });
+        shutdown.spawn_until_triggered(revocations.clone().close_revoked_sessions());
+        shutdown.spawn_until_triggered(leaders.clone().poll_leaders());
+        shutdown.spawn_until_triggered(shard_map.clone().publish_shard_map());
+        let watched = peers.clone();
+        shutdown.spawn_until_triggered(async move { watched.watch_reachability().await });
         mailboxes.offer_enqueue_streams_in(local);
 
         Arc::new(Self {

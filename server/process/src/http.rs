@@ -36,7 +36,7 @@ pub fn serve(
             tracing::error!(%error, "HTTP server failed");
         }
     });
-    shutdown.spawn(shutdown.token().run_until_cancelled_owned(maintain_metrics()));
+    shutdown.spawn_until_triggered(maintain_metrics());
     Ok(address)
 }
 

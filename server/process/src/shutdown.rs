@@ -69,6 +69,12 @@ impl Shutdown {
         spawn_boxed_tracked(&self.tasks, Box::pin(task.map(drop)))
     }
 
+    /// Spawns a task that is dropped when the shutdown begins, whatever it waits for. Other servers may
+    /// stop at the same time, so that their answers never come.
+    pub fn spawn_until_triggered(&self, task: impl Future + Send + 'static) {
+        self.spawn(self.token().run_until_cancelled_owned(task));
+    }
+
     /// Returns a guard. [`Shutdown::drain`] waits until the guard is dropped.
     pub fn hold(&self) -> TaskTrackerToken {
         self.tasks.token()
@@ -178,5 +184,13 @@ mod tests {
         drop(release);
         assert!(shutdown.drain(Duration::from_secs(60)).await);
         assert!(shutdown.is_triggered());
+    }
+
+    #[tokio::test]
+    async fn a_background_task_that_waits_for_ever_does_not_delay_the_shutdown() {
+        let shutdown = Shutdown::new();
+        shutdown.spawn_until_triggered(std::future::pending::<()>());
+        shutdown.trigger();
+        assert!(shutdown.drain(Duration::from_secs(60)).await);
     }
 }

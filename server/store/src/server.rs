@@ -259,7 +259,9 @@ async fn launch(
         &environment.local,
     )
     .map_err(|error| serve_error(&error))?;
-    store.shutdown.spawn(readiness::keep_up_to_date(store.clone(), readiness.clone()));
+    store
+        .shutdown
+        .spawn_until_triggered(readiness::keep_up_to_date(store.clone(), readiness.clone()));
     #[cfg(feature = "redis")]
     if let Some(resp) = resp {
         addresses.push(("store-resp", resp.start(&store).map_err(|error| serve_error(&error))?));
@@ -386,7 +388,8 @@ impl StoreServer {
     /// replicate. The calls may wait for requests that this node forwarded, or for entries that it
     /// proposed.
     pub async fn shutdown(self) -> bool {
-        self.stop().await.has_drained
+        let outcome = self.stop().await;
+        outcome.has_drained && outcome.have_clients_left
     }
 
     /// Like [`Self::shutdown`].
@@ -434,12 +437,19 @@ impl StoreServer {
         if !is_released {
             tracing::warn!(data = %data_dir.display(), "data directory still in use");
         }
-        ShutdownOutcome { has_drained: drained && ended, has_log_failed, is_released }
+        ShutdownOutcome {
+            has_drained: drained,
+            have_clients_left: ended,
+            has_log_failed,
+            is_released,
+        }
     }
 }
 
 struct ShutdownOutcome {
     has_drained: bool,
+    /// All gRPC connections have ended. That of a peer that is cut off never does.
+    have_clients_left: bool,
     has_log_failed: bool,
     /// The data directory can be opened again.
     is_released: bool,

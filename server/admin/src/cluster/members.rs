@@ -212,22 +212,17 @@ impl Members {
         }
     }
 
-    /// Each time this node refuses a peer, it asks the other members for a newer membership. Runs
-    /// until the shutdown.
+    /// Each time this node refuses a peer, it asks the other members for a newer membership.
     ///
     /// Suppose that the disk of another node was replaced while this node was down. This node does
     /// not know the new disk, so it refuses the other node. If the other node leads the meta group,
     /// this node learns of the new disk only through this refresh.
     pub(crate) async fn refresh_membership(self: Arc<Self>) {
-        let token = self.shutdown.token();
-        let refresh = async {
-            loop {
-                self.peers.membership_invalidated().await;
-                self.fetch_newer_membership().await;
-                tokio::time::sleep(limits::MEMBERSHIP_REFRESH_PAUSE).await;
-            }
-        };
-        token.run_until_cancelled(refresh).await;
+        loop {
+            self.peers.membership_invalidated().await;
+            self.fetch_newer_membership().await;
+            tokio::time::sleep(limits::MEMBERSHIP_REFRESH_PAUSE).await;
+        }
     }
 
     async fn fetch_newer_membership(&self) {
@@ -298,13 +293,12 @@ impl Members {
     }
 
     pub(crate) async fn keep_cells_connected(self: Arc<Self>) {
-        let (token, mut entries) = (self.shutdown.token(), self.replicas.meta().watch_applied());
+        let mut entries = self.replicas.meta().watch_applied();
         loop {
             let is_cell =
                 self.replicas.raft().cell_map().map(|map| self.peers.connect_cells(&map)).is_ok();
             tokio::select! {
-                () = token.cancelled() => return,
-                Ok(()) = entries.changed() => {}
+                changed = entries.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(limits::CELL_LINK_CHECK_INTERVAL), if is_cell => {}
             }
         }

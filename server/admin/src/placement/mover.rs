@@ -62,14 +62,10 @@ impl Mover {
         })
     }
 
-    /// Carries out moves until the shutdown.
+    /// Carries out moves. If a step is interrupted, the next leader of the meta group takes it again.
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
-        let token = shutdown.token();
         loop {
-            tokio::select! {
-                () = token.cancelled() => return,
-                () = tokio::time::sleep(limits::MOVE_CHECK_INTERVAL) => {}
-            }
+            tokio::time::sleep(limits::MOVE_CHECK_INTERVAL).await;
             let meta = self.replicas.meta();
             if !meta.is_leader() || meta.barrier(Consistency::Lease).await.is_err() {
                 self.progress.clear();
@@ -85,16 +81,15 @@ impl Mover {
             }
             for moving in select_moves(self.possible_moves()) {
                 if self.progress.start_task(moving.replica.shard) {
-                    shutdown.spawn(self.clone().advance_until_shutdown(moving, token.clone()));
+                    shutdown.spawn_until_triggered(self.clone().run_move(moving));
                 }
             }
         }
     }
 
-    async fn advance_until_shutdown(self: Arc<Self>, moving: ActiveMove, token: CancellationToken) {
+    async fn run_move(self: Arc<Self>, moving: ActiveMove) {
         let shard = moving.replica.shard;
-        // If a step is interrupted, the next leader of the meta group takes it again.
-        token.run_until_cancelled(self.advance(moving)).await;
+        self.advance(moving).await;
         self.progress.end_task(shard);
     }
 

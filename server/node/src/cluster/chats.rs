@@ -48,8 +48,7 @@ impl ChatProcesses {
             next_process: AtomicUsize::new(0),
             announcements,
         });
-        let sending = chats.clone().send_announcements(queue);
-        shutdown.spawn(shutdown.token().run_until_cancelled_owned(sending));
+        shutdown.spawn_until_triggered(chats.clone().send_announcements(queue));
         chats
     }
 

@@ -11,7 +11,6 @@ mod table;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use switchboard_api::v1::{self, leads_response::Shard as LedShard};
-use switchboard_process::Shutdown;
 use switchboard_raft::{Group, NodeId, shard_of};
 use tonic::Status;
 
@@ -26,20 +25,14 @@ use crate::{errors, limits};
 pub struct Leaders {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
-    shutdown: Shutdown,
     table: LeaderTable,
 }
 
 impl Leaders {
-    pub(crate) fn new(
-        replicas: &Arc<Replicas>,
-        peers: &Arc<PeerNodes>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
+    pub(crate) fn new(replicas: &Arc<Replicas>, peers: &Arc<PeerNodes>) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
-            shutdown: shutdown.clone(),
             table: LeaderTable::default(),
         })
     }
@@ -154,9 +147,8 @@ impl Leaders {
         v1::LeadsResponse { shards: led.collect(), shard_count: table.len() as u32 }
     }
 
-    /// Keeps the reported leaders up to date until the shutdown.
+    /// Keeps the reported leaders up to date.
     pub(crate) async fn poll_leaders(self: Arc<Self>) {
-        let token = self.shutdown.token();
         let mut numbered_for = 0;
         loop {
             let count = self.replicas.shard_table().len() as u32;
@@ -165,20 +157,12 @@ impl Leaders {
             }
             self.table.set_in_transition(self.groups_in_transition());
             let polls = self.nodes_to_poll().into_iter().map(|node| self.poll_led_shards(node));
-            tokio::select! {
-                () = token.cancelled() => return,
-                reports = futures::future::join_all(polls) => {
-                    for (node, led) in reports {
-                        if [0, count].contains(&led.shard_count) {
-                            self.table.update(node, &led.shards);
-                        }
-                    }
+            for (node, led) in futures::future::join_all(polls).await {
+                if [0, count].contains(&led.shard_count) {
+                    self.table.update(node, &led.shards);
                 }
             }
-            tokio::select! {
-                () = token.cancelled() => return,
-                _ = self.table.wait_for_refresh(self.leader_poll_interval()) => {}
-            }
+            self.table.wait_for_refresh(self.leader_poll_interval()).await;
         }
     }
 

@@ -197,18 +197,14 @@ impl Leases {
         meta.gateways().filter(is_listed).map(info).collect()
     }
 
-    /// Ends expired incarnations while this node leads the meta group, until the shutdown.
+    /// Ends expired incarnations while this node leads the meta group.
     pub(crate) async fn expire_leases(self: Arc<Self>) {
-        let token = self.shutdown.token();
         let mut checks = tokio::time::interval(limits::LEASE_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut last_check, mut was_leader) = (Instant::now(), false);
         let mut last_check_at = self.replicas.clock().monotonic();
         loop {
-            tokio::select! {
-                () = token.cancelled() => return,
-                _ = checks.tick() => {}
-            }
+            checks.tick().await;
             // This node may have missed renewals if its process was paused, or if it has just
             // become the leader. Tokio's clock does not count the time in which the machine slept,
             // but the node's clock does.

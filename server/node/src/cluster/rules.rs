@@ -10,7 +10,6 @@ use std::sync::Arc;
 use switchboard_api::limits::SHARDS_DEFAULT;
 use switchboard_engine::{AccessPolicy, Command, FORMAT_ACCESS, MetaState, RaiseFormat};
 use switchboard_raft::{Group, Node, Overloaded, ProposeError};
-use tokio_util::sync::CancellationToken;
 
 use super::replicas::Replicas;
 use crate::limits;
@@ -25,30 +24,20 @@ pub enum SetRulesError {
     Propose(#[from] ProposeError),
 }
 
-/// Sets the limits of all shards that this node leads, until the shutdown.
-pub(crate) async fn keep_up_to_date(
-    replicas: Arc<Replicas>,
-    default_policy: AccessPolicy,
-    token: CancellationToken,
-) {
+/// Sets the limits of all shards that this node leads.
+pub(crate) async fn keep_up_to_date(replicas: Arc<Replicas>, default_policy: AccessPolicy) {
     let mut checks = tokio::time::interval(limits::RULES_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut must_check_policy = default_policy == AccessPolicy::AllowedOnly;
     loop {
-        tokio::select! {
-            () = token.cancelled() => return,
-            _ = checks.tick() => {}
-        }
+        checks.tick().await;
         for group in replicas.shard_replicas().iter().filter(|group| group.is_leader()) {
             if std::mem::take(&mut must_check_policy) && replicas.active_format() < FORMAT_ACCESS {
                 tracing::warn!("`access_policy` has no effect until `switchboard cluster upgrade`");
             }
-            let set = set_rules(replicas.raft(), group);
-            match token.run_until_cancelled(set).await {
-                Some(Ok(())) => {}
-                // The next check tries again.
-                Some(Err(error)) => tracing::debug!(group = group.id(), %error, "limits not set"),
-                None => return,
+            // After an error, the next check tries again.
+            if let Err(error) = set_rules(replicas.raft(), group).await {
+                tracing::debug!(group = group.id(), %error, "limits not set");
             }
         }
     }

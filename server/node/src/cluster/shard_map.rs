@@ -55,14 +55,12 @@ impl ShardMap {
         })
     }
 
-    /// Publishes every change of the shard map to its watchers, until the shutdown.
+    /// Publishes every change of the shard map to its watchers.
     pub(crate) async fn publish_shard_map(self: Arc<Self>) {
-        let token = self.shutdown.token();
         let mut roles = self.replicas.raft().watch_roles();
         let mut meta_entries = self.replicas.meta().watch_applied();
         loop {
             tokio::select! {
-                () = token.cancelled() => return,
                 Ok(()) = roles.changed() => {}
                 Ok(()) = meta_entries.changed() => {}
                 () = self.leaders.changed() => {}

@@ -29,31 +29,26 @@ pub(super) async fn wait_until_ready(store: &StoreNode) {
     }
 }
 
-/// Keeps `readiness` up to date until the shutdown. The node stays ready during an election,
+/// Keeps `readiness` up to date. The node stays ready during an election,
 /// because requests wait for the new leader. It also stays ready while it serves half of the
 /// shards: otherwise one lost shard would take every node out of a load balancer.
 pub(super) async fn keep_up_to_date(store: Arc<StoreNode>, readiness: Readiness) {
-    let update = async {
-        wait_until_ready(&store).await;
-        let mut led_at = Instant::now();
-        loop {
-            if serves_half_of_the_shards(&store) && is_full_replica(&store, true) {
-                led_at = Instant::now();
-            }
-            store.values.update_lost_shards();
-            let is_replaced = matches!(
-                store.replicas.cell_phase(),
-                Some(CellPhase::Replaced | CellPhase::Removed)
-            );
-            readiness.set(
-                led_at.elapsed() < limits::LEADERLESS_MAX
-                    && !is_replaced
-                    && !store.replicas.raft().has_old_disk(),
-            );
-            sleep(limits::READINESS_INTERVAL).await;
+    wait_until_ready(&store).await;
+    let mut led_at = Instant::now();
+    loop {
+        if serves_half_of_the_shards(&store) && is_full_replica(&store, true) {
+            led_at = Instant::now();
         }
-    };
-    let _ = store.shutdown.token().run_until_cancelled(update).await;
+        store.values.update_lost_shards();
+        let is_replaced =
+            matches!(store.replicas.cell_phase(), Some(CellPhase::Replaced | CellPhase::Removed));
+        readiness.set(
+            led_at.elapsed() < limits::LEADERLESS_MAX
+                && !is_replaced
+                && !store.replicas.raft().has_old_disk(),
+        );
+        sleep(limits::READINESS_INTERVAL).await;
+    }
 }
 
 fn is_every_group_led(store: &StoreNode) -> bool {

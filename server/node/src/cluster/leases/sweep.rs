@@ -21,10 +21,8 @@ use crate::limits;
 type SweptIncarnations = HashMap<(GroupId, u32), u64>;
 
 impl Leases {
-    /// Removes the sessions of ended gateway incarnations from the shards that this node leads,
-    /// until the shutdown.
+    /// Removes the sessions of ended gateway incarnations from the shards that this node leads.
     pub(crate) async fn sweep_ended_sessions(self: Arc<Self>) {
-        let token = self.shutdown.token();
         let mut applied = self.replicas.meta().watch_applied();
         // The checks are periodic, because this node may take over a shard whose previous leader
         // did not finish the sweep.
@@ -35,11 +33,8 @@ impl Leases {
         loop {
             applied.borrow_and_update();
             let ended = self.ended_incarnations(&mut seen);
-            if token.run_until_cancelled(self.sweep_led_shards(ended, &mut swept)).await.is_none() {
-                return;
-            }
+            self.sweep_led_shards(ended, &mut swept).await;
             tokio::select! {
-                () = token.cancelled() => return,
                 changed = applied.changed() => if changed.is_err() { return },
                 _ = checks.tick() => {}
             }

@@ -11,7 +11,6 @@ use switchboard_api::{
 use switchboard_engine::{
     Command, Erase, EraseReply, FORMAT_REVOCATIONS, Reply, Revoke, RevokeReply, Session,
 };
-use switchboard_process::Shutdown;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -34,21 +33,15 @@ use crate::{
 pub(crate) struct Revocations {
     replicas: Arc<Replicas>,
     notices: Arc<GatewayNotices>,
-    shutdown: Shutdown,
     /// Notified after a revocation, so that its sessions end at once.
     applied: Notify,
 }
 
 impl Revocations {
-    pub(crate) fn new(
-        replicas: &Arc<Replicas>,
-        notices: &Arc<GatewayNotices>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
+    pub(crate) fn new(replicas: &Arc<Replicas>, notices: &Arc<GatewayNotices>) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
             notices: notices.clone(),
-            shutdown: shutdown.clone(),
             applied: Notify::new(),
         })
     }

@@ -29,9 +29,8 @@ use crate::{
 };
 
 impl Revocations {
-    /// Closes the revoked sessions of all shards that this node leads, until the shutdown.
+    /// Closes the revoked sessions of all shards that this node leads.
     pub(crate) async fn close_revoked_sessions(self: Arc<Self>) {
-        let token = self.shutdown.token();
         let mut checks = interval(limits::REVOCATION_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // For each group, the log position up to which revocations are complete: all their sessions
@@ -47,7 +46,6 @@ impl Revocations {
                 }
             }
             tokio::select! {
-                () = token.cancelled() => return,
                 () = self.applied.notified() => {}
                 Some(gateway) = closing.next() => {
                     busy.remove(&gateway);
