@@ -42,6 +42,12 @@ pub const SPARES_MAX: usize = 2;
 /// While a new segment is filled with zeros, it is synced each time this many bytes are written. A
 /// single sync at the end would stall the log's own syncs until the whole segment is on disk.
 pub const FILL_BYTES: usize = 4 * 1024 * 1024;
+/// The same while the log is in use, and three quarters of its active segment are free.
+pub(super) const PACED_FILL_BYTES: usize = 256 * 1024;
+/// The pause before each such part.
+pub(super) const PACED_FILL_PAUSE: std::time::Duration = std::time::Duration::from_millis(2);
+/// The log counts as in use for this many parts after a frame.
+pub(super) const PACED_FILL_PARTS: u8 = 16;
 /// Bytes that recovery reads at once.
 pub const SCAN_BYTES: usize = 1024 * 1024;
 /// Maximum number of threads that check segments during recovery.

@@ -16,13 +16,13 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
 use super::error::FileError;
-use super::limits::{FULL_RETRY_MS, SPARES_MAX};
+use super::limits::{FULL_RETRY_MS, PACED_FILL_PARTS, SPARES_MAX};
 use super::newest_mark::{NewestMark, NewestMarkFile};
 use super::segment::{SegmentFile, UNFINISHED_NAME, file_name};
 use super::segment_fill::fill_with_zeros;
@@ -93,6 +93,8 @@ pub(super) struct SegmentPool {
     pub(super) mark: NewestMarkFile,
     /// Whether the last attempt to prepare a segment found no file descriptor.
     lacks_descriptors: AtomicBool,
+    /// How many further parts of a new segment are filled slowly.
+    paced_parts: AtomicU8,
     /// The state that the writer and the pool's thread share. The lock is never held during I/O.
     state: Mutex<PoolState>,
     changed: Condvar,
@@ -114,6 +116,7 @@ impl SegmentPool {
             sizes,
             reserved_bytes,
             lacks_descriptors: AtomicBool::new(false),
+            paced_parts: AtomicU8::new(0),
             state: Mutex::default(),
             changed: Condvar::new(),
         }
@@ -127,6 +130,11 @@ impl SegmentPool {
     pub(super) fn set_next_bytes(&self, bytes: u64) {
         self.next_bytes
             .store(bytes.clamp(*self.sizes.start(), *self.sizes.end()), Ordering::Relaxed);
+    }
+
+    /// Says after a frame whether the next segment may take its time.
+    pub(super) fn set_paced(&self, is_paced: bool) {
+        self.paced_parts.store(if is_paced { PACED_FILL_PARTS } else { 0 }, Ordering::Relaxed);
     }
 
     /// Asks the pool to prepare the file for segment `sequence`.
@@ -362,7 +370,12 @@ impl SegmentPool {
     }
 
     fn fill(&self, file: &SegmentFile) -> Result<(), FileError> {
-        let filled = fill_with_zeros(&*self.files, file, || self.state.lock().is_stopped);
+        let must_yield = || {
+            let take_part = |parts: u8| parts.checked_sub(1);
+            self.paced_parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_part).is_ok()
+        };
+        let filled =
+            fill_with_zeros(&*self.files, file, || self.state.lock().is_stopped, must_yield);
         filled.map_err(|e| FileError::new("fill", &file.path, e))
     }
 

@@ -26,6 +26,7 @@ use super::frame::buffer::FrameBuffer;
 use super::frame::{FRAME_HEADER_BYTES, FrameBuilder, FrameKind, LogPlace, crc_seed};
 use super::limits::{BLOCK_BYTES, FRAME_BYTES_MAX, frame_bytes_max};
 use super::newest_mark::NewestMark;
+use super::options::WriterMode;
 use super::record::GroupChange;
 use super::segment::{Segment, SegmentFile};
 use super::segment_header;
@@ -150,6 +151,8 @@ impl FrameWriter {
         self.apply_to_durable_groups(&records);
         self.set_entry_locations_in_index(shared, &records);
         self.update_queue(shared).frames_written += 1;
+        let has_time = self.end < self.active.file.bytes / 4;
+        shared.segment_pool.set_paced(has_time && shared.options.writer == WriterMode::Thread);
         if records.iter().any(|(record, _)| record.change.removes_entries()) {
             self.retire_segments(shared);
         }
