@@ -3,12 +3,16 @@
 //! mimalloc's aligned calls pad every size that is not a power of two, and take its slow path. With
 //! them, a value of 158 bytes would take 192 bytes instead of 160.
 
+mod recent_blocks;
+
 use std::alloc::{GlobalAlloc, Layout};
 
 use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
     mi_zalloc_aligned,
 };
+
+use self::recent_blocks::pad;
 
 /// Like `malloc`, mimalloc aligns every block of at least this size to it.
 const PLAIN_ALIGN_MAX: usize = 16;
@@ -27,9 +31,18 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let (size, align) = (layout.size(), layout.align());
+        if is_plain(size, align)
+            && let Some(block) = recent_blocks::take(size)
+        {
+            return block;
+        }
         // SAFETY: both take any size, and the alignment is a power of two.
         unsafe {
-            if is_plain(size, align) { mi_malloc(size) } else { mi_malloc_aligned(size, align) }
+            if is_plain(size, align) {
+                mi_malloc(pad(size))
+            } else {
+                mi_malloc_aligned(size, align)
+            }
         }
         .cast()
     }
@@ -39,7 +52,11 @@ unsafe impl GlobalAlloc for Allocator {
         let (size, align) = (layout.size(), layout.align());
         // SAFETY: as in `alloc`.
         unsafe {
-            if is_plain(size, align) { mi_zalloc(size) } else { mi_zalloc_aligned(size, align) }
+            if is_plain(size, align) {
+                mi_zalloc(pad(size))
+            } else {
+                mi_zalloc_aligned(size, align)
+            }
         }
         .cast()
     }
@@ -49,22 +66,57 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the caller has the block from this allocator, with this alignment.
         unsafe {
             match is_plain(size, layout.align()) {
-                true => mi_realloc(block.cast(), size).cast(),
+                true => mi_realloc(block.cast(), pad(size)).cast(),
                 false => mi_realloc_aligned(block.cast(), size, layout.align()).cast(),
             }
         }
     }
 
     #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
-        // SAFETY: the caller has the block from this allocator.
-        unsafe { mi_free(block.cast()) }
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the caller has the block from this allocator, for this size.
+        unsafe {
+            if !is_plain(layout.size(), layout.align())
+                || !recent_blocks::keep(block, layout.size())
+            {
+                mi_free(block.cast());
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_freed_block_is_the_next_one_and_live_blocks_never_overlap() {
+        let layout = |size| Layout::from_size_align(size, 1).unwrap();
+        // A thread of its own, so that its kept blocks are freed at its end.
+        let check = move || {
+            for size in 1..1_100 {
+                // SAFETY: no size is 0, and each block is given back once, with its layout.
+                unsafe {
+                    let blocks = Vec::from_iter((0..40).map(|_| Allocator.alloc(layout(size))));
+                    blocks.iter().zip(0..).for_each(|(it, byte)| it.write_bytes(byte, size));
+                    for (block, byte) in blocks.into_iter().zip(0..) {
+                        assert!(
+                            std::slice::from_raw_parts(block, size).iter().all(|it| *it == byte)
+                        );
+                        Allocator.dealloc(block, layout(size));
+                    }
+                }
+            }
+            // SAFETY: as above.
+            unsafe {
+                let block = Allocator.alloc(layout(100));
+                Allocator.dealloc(block, layout(100));
+                assert_eq!(Allocator.alloc(layout(112)), block);
+                Allocator.dealloc(block, layout(112));
+            }
+        };
+        std::thread::spawn(check).join().unwrap();
+    }
 
     #[test]
     fn blocks_of_every_size_are_aligned_also_after_they_have_grown() {
