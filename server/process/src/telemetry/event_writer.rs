@@ -31,6 +31,9 @@ impl<W: Write> Write for EventWriter<W> {
 /// Indents all lines of an event but the first, and replaces control characters.
 fn indent_event(event: &str) -> String {
     let event = event.strip_suffix('\n').unwrap_or(event);
+    if event.bytes().fold(true, |is_plain, byte| is_plain & (b' '..=b'~').contains(&byte)) {
+        return [event, "\n"].concat();
+    }
     let mut marked = String::with_capacity(event.len() + 1);
     for (at, character) in event.char_indices() {
         match character {

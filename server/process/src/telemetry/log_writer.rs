@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use crate::limits::LOG_LINES_MAX;
+use crate::limits::{LOG_LINES_MAX, LOG_PAUSE};
 
 /// A command for the writing thread.
 enum WriterCommand {
@@ -74,7 +74,14 @@ impl Write for LogWriter {
 /// Writes queued lines to `out` until every `LogWriter` is dropped. Errors are ignored, so that the
 /// queue is emptied even if the pipe is closed.
 fn write_lines(mut out: impl Write, commands: &Receiver<WriterCommand>, dropped_lines: &AtomicU64) {
-    while let Ok(command) = commands.recv() {
+    // After a line, the thread sleeps for a moment, so that further lines need not wake it.
+    let next = || {
+        commands.try_recv().or_else(|_| {
+            std::thread::sleep(LOG_PAUSE);
+            commands.recv()
+        })
+    };
+    while let Ok(command) = next() {
         match command {
             WriterCommand::Write(line) => {
                 let _ = out.write_all(&line);
