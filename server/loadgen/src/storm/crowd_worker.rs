@@ -84,33 +84,42 @@ pub fn run_worker(
     options: CrowdOptions,
     tokens: LoginTokens,
 ) -> LocalBoxFuture<'static, Result<(), LoadError>> {
-    Box::pin(async move {
-        // Lowering the priority needs no privilege. If it fails nevertheless, the run is still valid.
+    // On Linux, each thread has its own priority. So the devices run on one thread, which lowers it.
+    let worker = tokio::task::spawn_blocking(|| {
+        // That needs no privilege. If it fails nevertheless, the run is still valid.
         let _ = rustix::process::nice(WORKER_NICENESS);
-        let tokens = tokens.tokens(&options.user_prefix, options.first_device, options.devices)?;
-        let state = Arc::new(CrowdCounters::default());
-        let devices: Arc<Mutex<Vec<Device>>> = Arc::default();
-        tokio::spawn(start_devices(options, tokens, state.clone(), devices.clone()));
-        let mut input = stdin_lines();
-        let mut report_timer = tokio::time::interval(REPORT_INTERVAL);
-        loop {
-            tokio::select! {
-                line = input.recv() => match line {
-                    Some(line) => {
-                        let kill_unix_ms = line.trim().parse().unwrap_or(0);
-                        state.kill_unix_ms.store(kill_unix_ms, Ordering::Relaxed);
-                        print_report(&state.build_report(None))?;
-                    }
-                    None => break,
-                },
-                _ = report_timer.tick() => print_report(&state.build_report(None))?,
-            }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // The devices end with the process, which is quicker than dropping them.
+        let runtime = std::mem::ManuallyDrop::new(runtime.map_err(LoadError::Report)?);
+        runtime.block_on(run_devices(options, tokens))
+    });
+    Box::pin(async { worker.await.unwrap_or_else(|error| Err(LoadError::Report(error.into()))) })
+}
+
+async fn run_devices(options: CrowdOptions, tokens: LoginTokens) -> Result<(), LoadError> {
+    let tokens = tokens.tokens(&options.user_prefix, options.first_device, options.devices)?;
+    let state = Arc::new(CrowdCounters::default());
+    let devices: Arc<Mutex<Vec<Device>>> = Arc::default();
+    tokio::spawn(start_devices(options, tokens, state.clone(), devices.clone()));
+    let mut input = stdin_lines();
+    let mut report_timer = tokio::time::interval(REPORT_INTERVAL);
+    loop {
+        tokio::select! {
+            line = input.recv() => match line {
+                Some(line) => {
+                    let kill_unix_ms = line.trim().parse().unwrap_or(0);
+                    state.kill_unix_ms.store(kill_unix_ms, Ordering::Relaxed);
+                    print_report(&state.build_report(None))?;
+                }
+                None => break,
+            },
+            _ = report_timer.tick() => print_report(&state.build_report(None))?,
         }
-        let mut results = std::mem::take(&mut *state.results.lock());
-        results.repeats_dropped =
-            devices.lock().iter().map(|device| device.stats().repeats_dropped).sum();
-        print_report(&state.build_report(Some(results)))
-    })
+    }
+    let mut results = std::mem::take(&mut *state.results.lock());
+    results.repeats_dropped =
+        devices.lock().iter().map(|device| device.stats().repeats_dropped).sum();
+    print_report(&state.build_report(Some(results)))
 }
 
 impl CrowdCounters {
