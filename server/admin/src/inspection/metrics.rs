@@ -30,6 +30,7 @@ const COUNTERS: &[(&str, &str)] = &[
         "switchboard_store_kept_out_total",
         "Messages and receipts of senders who are blocked or not allowed, by reason.",
     ),
+    ("switchboard_store_unannounced_total", "Messages of `Enqueue` about which no chat was told."),
     ("switchboard_store_value_memory_full_total", "Writes of values refused at the memory limit."),
     ("switchboard_store_rpc_errors_total", "Calls that failed as a whole."),
     ("switchboard_store_http_api_errors_total", "Failed requests of back ends, by reason."),

@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use futures::stream;
 use parking_lot::Mutex;
+use prost::Message as _;
 use switchboard_api::v1::{
     EnqueueRequest, EnqueueResponse, RouteRequest, StoredMessage,
     chat_service_client::ChatServiceClient, enqueue_request::Item, route_response,
@@ -64,8 +65,12 @@ impl ChatProcesses {
         let response = enqueue(request).await?;
         let results = items.into_iter().zip(&response.results);
         for (item, result) in results.filter(|(_, result)| !result.stored.is_empty()) {
-            let (item, result) = (Some(item), Some(result.clone()));
-            let _ = self.announcements.try_send(StoredMessage { item, result });
+            let stored = StoredMessage { item: Some(item), result: Some(result.clone()) };
+            // The names are copied, because slices would keep the whole request in memory.
+            let copy = StoredMessage::decode(&stored.encode_to_vec()[..]);
+            if !copy.is_ok_and(|copy| self.announcements.try_send(copy).is_ok()) {
+                count_unannounced(1);
+            }
         }
         Ok(response)
     }
@@ -74,11 +79,18 @@ impl ChatProcesses {
         let mut stored = Vec::new();
         while queue.recv_many(&mut stored, limits::ANNOUNCEMENTS_PER_REQUEST_MAX).await > 0 {
             let request = RouteRequest { stored: std::mem::take(&mut stored), ..<_>::default() };
-            for address in self.choose_addresses() {
-                match self.route(&address, request.clone()).await {
-                    Ok(_) => break,
-                    Err(error) => tracing::debug!(address, %error, "chat process not reached"),
-                }
+            let addresses = self.choose_addresses();
+            // Without a chat process, no device can be told.
+            let mut is_lost = !addresses.is_empty();
+            for address in addresses {
+                let Err(error) = self.route(&address, request.clone()).await else {
+                    is_lost = false;
+                    break;
+                };
+                tracing::debug!(address, %error, "chat process not reached");
+            }
+            if is_lost {
+                count_unannounced(request.stored.len());
             }
         }
     }
@@ -132,4 +144,8 @@ impl ChatProcesses {
         self.channels.lock().insert(address.to_owned(), channel.clone());
         Ok(channel)
     }
+}
+
+fn count_unannounced(messages: usize) {
+    metrics::counter!("switchboard_store_unannounced_total").increment(messages as u64);
 }
