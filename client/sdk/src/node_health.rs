@@ -39,7 +39,8 @@ impl NodeHealth {
     }
 
     pub(crate) fn is_avoided(&self) -> bool {
-        self.now_ms() < self.avoided_until_ms.load(Ordering::Relaxed)
+        let until_ms = self.avoided_until_ms.load(Ordering::Relaxed);
+        until_ms > 0 && self.now_ms() < until_ms
     }
 
     /// Asks for a new shard map, because this node may not lead its shards any more.

@@ -23,7 +23,7 @@ pub(crate) fn split_by_node<T>(
     user: impl Fn(&T) -> &[u8],
 ) -> Vec<NodeBatch<T>> {
     let mut batches: Vec<NodeBatch<T>> = Vec::new();
-    if routes.is_single() && !routes.has_other_cells() && !items.is_empty() {
+    if routes.has_one_destination() && !items.is_empty() {
         let positions = (0..items.len()).collect();
         return vec![NodeBatch { node: routes.any(attempt).clone(), items, positions }];
     }

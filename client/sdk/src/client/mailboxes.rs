@@ -135,7 +135,11 @@ impl Client {
     /// results of each node without waiting for the other nodes. The items of one user stay
     /// together and in order.
     pub fn by_node<T>(&self, items: Vec<T>, user: impl Fn(&T) -> &[u8]) -> Vec<Vec<T>> {
-        let batches = split_by_node(&self.core.routes(), items, 0, user);
+        let routes = self.core.routes();
+        if routes.has_one_destination() && !items.is_empty() {
+            return vec![items];
+        }
+        let batches = split_by_node(&routes, items, 0, user);
         batches.into_iter().map(|batch| batch.items).collect()
     }
 

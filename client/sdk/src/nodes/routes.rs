@@ -123,6 +123,11 @@ impl ShardRoutes {
         self.nodes.len() == 1
     }
 
+    /// Whether all requests go to one node, and in one lane.
+    pub(crate) fn has_one_destination(&self) -> bool {
+        self.is_single() && !self.has_other_cells()
+    }
+
     /// Returns the leader of the user's shard, or another node if the leader failed recently. Each
     /// increment of `attempt` starts the search one node further on.
     pub(crate) fn for_user(&self, user: &[u8], attempt: usize) -> &Arc<NodeClient> {

@@ -16,10 +16,10 @@
 //! - A failed key is removed as soon as a request shows that the gateway has read its last failure.
 //!   This is safe, because all later requests have at least the same `failures_seen`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, hash_map::Entry};
 
 use bytes::Bytes;
-use foldhash::{HashMap, HashSet};
+use foldhash::HashMap;
 use switchboard_api::v1::{
     ConnectionRef, DeviceRef, ItemStatus, enqueue_request, message::Kind, route_request::Send,
     route_response::Result as SendAnswer,
@@ -95,11 +95,23 @@ pub(super) struct SendActions {
     pub(super) answers: Vec<SendAnswer>,
 }
 
+/// The batch of one key at the store.
+#[derive(Debug, Default)]
+struct BatchInFlight {
+    /// The request that has started the batch. Its later messages join the batch.
+    request: u64,
+    unanswered: usize,
+    has_failed: bool,
+    /// The messages behind the batch.
+    waiting: VecDeque<QueuedSend>,
+}
+
 /// The unanswered messages of one stream.
 #[derive(Debug, Default)]
 pub(super) struct OrderedSends {
-    /// Keys with a batch in flight, each with the messages that wait behind the batch.
-    waiting: HashMap<OrderingKey, VecDeque<QueuedSend>>,
+    batches: HashMap<OrderingKey, BatchInFlight>,
+    /// The number of the latest request.
+    request: u64,
     /// Failed keys, each with the number of its last failure.
     last_failures: HashMap<OrderingKey, u64>,
     /// The keys of `last_failures`, sorted by the number of their last failure.
@@ -142,9 +154,7 @@ impl OrderedSends {
         }
         let mut actions = SendActions::default();
         let mut call: Vec<QueuedSend> = Vec::with_capacity(sends.len());
-        // Keys for which this request starts a new batch. Later messages of the request with such a
-        // key join that batch.
-        let mut started_keys: HashSet<OrderingKey> = HashSet::default();
+        self.request += 1;
         for send in sends {
             let Some(send) = QueuedSend::new(send) else { continue };
             if self.last_failures.contains_key(&send.key) {
@@ -153,14 +163,13 @@ impl OrderedSends {
             }
             self.items += 1;
             self.bytes += send.item.body.len();
-            if started_keys.contains(&send.key) {
+            let start = || BatchInFlight { request: self.request, ..BatchInFlight::default() };
+            let batch = self.batches.entry(send.key.clone()).or_insert_with(start);
+            if batch.request == self.request {
+                batch.unanswered += 1;
                 call.push(send);
-            } else if let Some(waiting) = self.waiting.get_mut(&send.key) {
-                waiting.push_back(send);
             } else {
-                self.waiting.insert(send.key.clone(), VecDeque::new());
-                started_keys.insert(send.key.clone());
-                call.push(send);
+                batch.waiting.push_back(send);
             }
         }
         if !call.is_empty() {
@@ -177,62 +186,37 @@ impl OrderedSends {
         outcomes: &[ItemOutcome],
     ) -> SendActions {
         let mut actions = SendActions::default();
-        // The keys in the order of the call, and whether one of their messages failed.
-        let mut keys: Vec<(OrderingKey, bool)> = Vec::new();
-        let mut positions: HashMap<OrderingKey, usize> = HashMap::default();
         for (index, send) in call.into_iter().enumerate() {
             let ItemOutcome { status, at_ms } =
                 outcomes.get(index).copied().unwrap_or(ItemOutcome::MISSING);
             self.items -= 1;
             self.bytes -= send.item.body.len();
-            let position = *positions.entry(send.key.clone()).or_insert(keys.len());
-            if position == keys.len() {
-                keys.push((send.key.clone(), false));
-            }
-            if is_retryable(status) {
+            let has_failed = is_retryable(status);
+            if has_failed {
                 self.fail(send.id, &send.key, status, &mut actions.answers);
-                if let Some((_, has_failed)) = keys.get_mut(position) {
-                    *has_failed = true;
-                }
             } else {
                 let (id, status) = (send.id, status.into());
                 actions.answers.push(SendAnswer { id, status, at_ms, retry_after_ms: 0 });
             }
-        }
-        for (key, has_failed) in keys {
-            if has_failed {
-                self.fail_waiting(&key, &mut actions.answers);
-            } else {
-                self.start_next_batch(&key, &mut actions.calls);
+            let Entry::Occupied(mut entry) = self.batches.entry(send.key) else { continue };
+            let batch = entry.get_mut();
+            batch.has_failed |= has_failed;
+            batch.unanswered -= 1;
+            if batch.unanswered > 0 {
+                continue;
+            }
+            if !batch.has_failed && !batch.waiting.is_empty() {
+                batch.start_next(&mut actions.calls);
+                continue;
+            }
+            let (key, batch) = entry.remove_entry();
+            for send in batch.waiting {
+                self.items -= 1;
+                self.bytes -= send.item.body.len();
+                self.fail(send.id, &key, ItemStatus::Unavailable, &mut actions.answers);
             }
         }
         actions
-    }
-
-    fn fail_waiting(&mut self, key: &OrderingKey, answers: &mut Vec<SendAnswer>) {
-        for send in self.waiting.remove(key).unwrap_or_default() {
-            self.items -= 1;
-            self.bytes -= send.item.body.len();
-            self.fail(send.id, key, ItemStatus::Unavailable, answers);
-        }
-    }
-
-    fn start_next_batch(&mut self, key: &OrderingKey, calls: &mut Vec<Vec<QueuedSend>>) {
-        let Some(waiting) = self.waiting.get_mut(key) else { return };
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < KEY_BATCH_ITEMS_MAX && bytes < KEY_BATCH_BYTES_MAX {
-            let Some(next) = waiting.pop_front() else { break };
-            bytes += next.item.body.len();
-            batch.push(next);
-        }
-        if batch.is_empty() {
-            self.waiting.remove(key);
-            return;
-        }
-        match calls.last_mut() {
-            Some(call) if has_room(call, &batch, bytes) => call.extend(batch),
-            _ => calls.push(batch),
-        }
     }
 
     fn fail(
@@ -248,6 +232,22 @@ impl OrderedSends {
         }
         self.failed_keys.insert(self.failures, key.clone());
         answers.push(SendAnswer { id, status: status.into(), at_ms: 0, retry_after_ms: 0 });
+    }
+}
+
+impl BatchInFlight {
+    fn start_next(&mut self, calls: &mut Vec<Vec<QueuedSend>>) {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < KEY_BATCH_ITEMS_MAX && bytes < KEY_BATCH_BYTES_MAX {
+            let Some(next) = self.waiting.pop_front() else { break };
+            bytes += next.item.body.len();
+            batch.push(next);
+        }
+        self.unanswered = batch.len();
+        match calls.last_mut() {
+            Some(call) if has_room(call, &batch, bytes) => call.extend(batch),
+            _ => calls.push(batch),
+        }
     }
 }
 

@@ -97,7 +97,7 @@ fn many_waiting_messages_are_stored_in_bounded_batches() {
         actions = sends.complete(call, &outcomes);
     }
     assert_eq!(next_id, count + 1);
-    assert_eq!((sends.items(), sends.bytes(), sends.waiting.len()), (0, 0, 0));
+    assert_eq!((sends.items(), sends.bytes(), sends.batches.len()), (0, 0, 0));
 }
 
 /// A gateway with numbered messages of several senders, and a store.
@@ -299,6 +299,6 @@ proptest! {
         let stored: usize = simulation.stored.iter().map(Vec::len).sum();
         prop_assert_eq!(stored as u64, simulation.last_message, "a message was lost");
         prop_assert_eq!((simulation.sends.items(), simulation.sends.bytes()), (0, 0));
-        prop_assert!(simulation.sends.waiting.is_empty());
+        prop_assert!(simulation.sends.batches.is_empty());
     }
 }
