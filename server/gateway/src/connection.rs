@@ -9,6 +9,7 @@
 //!   to send events to the connection.
 
 mod ack_queue;
+mod busy_meter;
 mod chat_reply;
 mod close_reason;
 mod conversation;
@@ -25,6 +26,7 @@ mod table;
 mod write_stall;
 
 pub(crate) use self::{
+    busy_meter::BusyMeter,
     chat_reply::ChatReply,
     close_reason::CloseReason,
     conversation::{

@@ -10,34 +10,32 @@ mod traces;
 
 use std::{
     convert::Infallible,
-    pin::{Pin, pin},
+    future::poll_fn,
+    pin::Pin,
     sync::Arc,
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
-use futures::poll;
 use switchboard_api::device::v1::{
     ServerFrame, client_frame, error::Code, redirect::Reason, server_frame::Frame,
 };
-use switchboard_process::event_loops::spawn_connection;
-use tokio::{
-    task::coop::consume_budget,
-    time::{Sleep, sleep_until, timeout},
-};
+use switchboard_process::event_loops::spawn_yielding_connection;
+use tokio::time::{Sleep, sleep_until, timeout};
 
 use self::{read_throttle::ReadThrottle, traces::ConnectionTraces};
 use crate::{
     clock::{now, unix_ms},
     connection::{
-        CloseReason, ConnectionHandle, ConnectionState, ConversationAction, ConversationContext,
-        ConversationInput, DeviceConversation, WriteStallDetector,
+        BusyMeter, CloseReason, ConnectionHandle, ConnectionState, ConversationAction,
+        ConversationContext, ConversationInput, DeviceConversation, WriteStallDetector,
     },
     gateway::{Gateway, RegisteredConnection},
     limits::{CLOSE_TIMEOUT, FINAL_ACKS_TIMEOUT, FRAMES_PER_TURN_MAX, WRITE_QUEUE_BYTES_MAX},
     metrics::GatewayMetrics,
     route::ChatStream,
     sessions::receipt_relay::build_answer,
-    transport::{DeviceSocket, SocketError, SocketEvent},
+    transport::{DeviceSocket, SocketError},
     user_limits::Demand,
 };
 
@@ -47,6 +45,9 @@ struct ConnectionTask {
     registration: RegisteredConnection,
     state: ConnectionState,
     throttle: ReadThrottle,
+    busy_meter: BusyMeter,
+    /// Boxed, so that an idle connection needs no memory for it.
+    timer: Option<Pin<Box<Sleep>>>,
     /// The stream to a chat. The connection uses the same stream until the stream ends.
     chat_stream: Option<Arc<ChatStream>>,
     write_stall: WriteStallDetector,
@@ -64,23 +65,27 @@ pub(crate) fn spawn(
     conversation: Box<DeviceConversation>,
     guard: impl Send + 'static,
 ) {
-    let gateway = registration.gateway.clone();
+    let (gateway, handle) = (registration.gateway.clone(), Arc::downgrade(&registration.handle));
     let mut task = ConnectionTask {
         socket,
         registration,
         state: ConnectionState::Active(conversation),
         throttle: ReadThrottle::default(),
+        busy_meter: BusyMeter::new(gateway.connections.coarse_now()),
+        timer: None,
         chat_stream: None,
         write_stall: WriteStallDetector::default(),
         is_renewing_token: false,
         traces: ConnectionTraces::default(),
     };
-    spawn_connection(gateway.tasks.track_future(async move {
+    let serving = gateway.tasks.track_future(async move {
         let Err(reason) = task.serve().await;
         // Boxed, so that this future needs no memory while the device is connected.
         Box::pin(task.finish(reason)).await;
         drop(guard);
-    }));
+    });
+    // The reference is weak, because the handle holds the task's waker.
+    spawn_yielding_connection(serving, move || handle.upgrade().is_some_and(|it| it.is_busy()));
 }
 
 /// Sends the last frame to the device and closes the socket.
@@ -103,23 +108,6 @@ pub(crate) fn socket_failure_reason(gateway: &Gateway, error: &SocketError) -> C
     let Some(code) = error.code() else { return CloseReason::DeviceGone };
     gateway.metrics.frames_refused.increment(1);
     CloseReason::error(code, error.to_string(), Duration::ZERO)
-}
-
-fn set_timer(timer: &mut Option<Pin<Box<Sleep>>>, at: Option<Instant>) {
-    match (at.map(Into::into), timer.as_mut()) {
-        (None, _) => *timer = None,
-        (Some(at), None) => *timer = Some(Box::pin(sleep_until(at))),
-        (Some(at), Some(timer)) if at != timer.deadline() => timer.as_mut().reset(at),
-        (Some(_), Some(_)) => {}
-    }
-}
-
-/// Waits for the timer. If there is none, waits forever.
-async fn wait_for(timer: &mut Option<Pin<Box<Sleep>>>) {
-    match timer {
-        Some(timer) => timer.await,
-        None => std::future::pending().await,
-    }
 }
 
 impl ConnectionTask {
@@ -154,7 +142,7 @@ impl ConnectionTask {
         self.gateway().user_limits.charge_soon(self.handle().user());
         close(&mut self.socket, reason).await;
         if applies_acks {
-            let _ = timeout(FINAL_ACKS_TIMEOUT, self.apply_final_acks()).await;
+            let _ = timeout(FINAL_ACKS_TIMEOUT, poll_fn(|cx| self.poll_final_acks(cx))).await;
         }
         let has_missed_messages =
             applies_acks && self.state.active().is_some_and(|it| it.has_missed_messages());
@@ -177,43 +165,57 @@ impl ConnectionTask {
     }
 
     async fn serve(&mut self) -> Result<Infallible, CloseReason> {
-        // The timer is boxed, so that an idle connection needs no memory for it.
-        let mut timer = None;
-        loop {
-            // Buffered frames and events need no I/O, so nothing else would make this task yield.
-            consume_budget().await;
-            let pushes_due_at = self.process_events()?;
-            // Most writes succeed at once, and then need no further turn and no timer.
-            let queued_bytes = self.socket.queued_bytes();
-            if queued_bytes > 0 && self.flush_now().await? && queued_bytes >= WRITE_QUEUE_BYTES_MAX
-            {
-                continue;
-            }
-            let stall_at = self.write_stall_at()?;
-            let wake_at = self.state.active().and_then(|conversation| conversation.wake_at());
-            let read_at = self.poll_throttle();
-            let wake_at = [wake_at, stall_at, read_at, pushes_due_at].into_iter().flatten().min();
-            set_timer(&mut timer, wake_at);
-            let can_read = read_at.is_none() && self.socket.queued_bytes() < WRITE_QUEUE_BYTES_MAX;
-            let event = tokio::select! {
-                biased;
-                event = self.socket.drive(can_read) => event,
-                () = self.registration.handle.changed() => continue,
-                () = wait_for(&mut timer) => continue,
-            };
-            match event {
-                Ok(SocketEvent::Received(frame)) => self.handle_frames(frame.frame)?,
-                Ok(SocketEvent::Flushed) => {}
-                Ok(SocketEvent::Closed) => return Err(CloseReason::DeviceGone),
-                Err(error) => return Err(socket_failure_reason(self.gateway(), &error)),
-            }
+        // What the login has started comes before the answer to any frame.
+        poll_fn(|cx| Poll::Ready(self.process_events(self.context(), cx))).await?;
+        poll_fn(|cx| match self.take_turn(cx) {
+            Ok(()) => Poll::Pending,
+            Err(reason) => Poll::Ready(Err(reason)),
+        })
+        .await
+    }
+
+    /// Reads what has arrived, handles it and the events of other tasks, and writes the socket once. If
+    /// there is more to do, the connection queues for another turn.
+    fn take_turn(&mut self, cx: &mut Context<'_>) -> Result<(), CloseReason> {
+        let context = self.context();
+        let read = self.read_frames(context, cx)?;
+        let pushes_due_at = self.process_events(context, cx)?;
+        let was_full = self.is_write_queue_full();
+        if self.socket.queued_bytes() > 0
+            && let Poll::Ready(Err(error)) = self.socket.poll_flush(cx)
+        {
+            return Err(socket_failure_reason(self.gateway(), &error));
+        }
+        let has_read_all = read.map(|ended| ended.map_or(Ok(()), Err))?.is_pending();
+        let read_at = self.poll_throttle();
+        if !self.is_write_queue_full() && (was_full || (!has_read_all && read_at.is_none())) {
+            cx.waker().wake_by_ref();
+        }
+        let stall_at = self.write_stall_at(context.now)?;
+        let wake_at = self.state.active().and_then(|conversation| conversation.wake_at());
+        self.set_timer([wake_at, stall_at, read_at, pushes_due_at].into_iter().flatten().min(), cx);
+        Ok(())
+    }
+
+    fn is_write_queue_full(&self) -> bool {
+        self.socket.queued_bytes() >= WRITE_QUEUE_BYTES_MAX
+    }
+
+    fn set_timer(&mut self, at: Option<Instant>, cx: &mut Context<'_>) {
+        let Some(at) = at.map(Into::into) else { return self.timer = None };
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(at)));
+        if at != timer.deadline() {
+            timer.as_mut().reset(at);
+        }
+        if timer.as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
         }
     }
 
-    /// Writes without waiting. Returns whether the queue is empty now.
-    async fn flush_now(&mut self) -> Result<bool, CloseReason> {
-        let flushed = poll!(pin!(self.socket.drive(false)));
-        Ok(flushed.map_err(|error| socket_failure_reason(self.gateway(), &error))?.is_ready())
+    fn count_items(&mut self, items: usize, now: Instant) {
+        let RegisteredConnection { gateway, handle, .. } = &self.registration;
+        let now = gateway.connections.to_coarse(now);
+        handle.set_busy(self.busy_meter.count(items, handle.is_busy(), now));
     }
 
     fn poll_throttle(&mut self) -> Option<Instant> {
@@ -223,11 +225,11 @@ impl ConnectionTask {
 
     /// Returns the time by which the device has to read more; `None` while nothing is queued. Fails
     /// if that time has passed, which ends the connection.
-    fn write_stall_at(&mut self) -> Result<Option<Instant>, CloseReason> {
+    fn write_stall_at(&mut self, now: Instant) -> Result<Option<Instant>, CloseReason> {
         let gateway = &self.registration.gateway;
         let timeout = Duration::from_millis(gateway.config.write_stall_ms);
         let (queued, written) = (self.socket.queued_bytes(), self.socket.bytes_written());
-        let now_coarse = gateway.connections.coarse_now();
+        let now_coarse = gateway.connections.to_coarse(now);
         match self.write_stall.time_left(queued, written, now_coarse, timeout) {
             None => Ok(None),
             Some(Duration::ZERO) => {
@@ -235,30 +237,43 @@ impl ConnectionTask {
                 let message = "the device does not read what is sent to it";
                 Err(CloseReason::error(Code::Overloaded, message, Duration::from_secs(1)))
             }
-            Some(time_left) => Ok(Some(now() + time_left)),
+            Some(time_left) => Ok(Some(now + time_left)),
         }
     }
 
     /// Handles the events that other tasks have sent, and then polls the conversation. Early pushes
     /// stay queued; the result is the time at which they stop waiting.
-    fn process_events(&mut self) -> Result<Option<Instant>, CloseReason> {
-        let (context, mut actions) = (self.context(), Vec::new());
-        let (pending, pushes_due_at) = self.handle().take_due_events(context.now);
-        if pending.tail != 0 {
-            self.handle_input(ConversationInput::TailAdvanced(pending.tail), context, &mut actions);
-        }
-        for event in pending.events {
-            if let Some(input) = event.into_input(self.handle().epoch())? {
+    fn process_events(
+        &mut self,
+        context: ConversationContext,
+        cx: &Context<'_>,
+    ) -> Result<Option<Instant>, CloseReason> {
+        let (pending, pushes_due_at) = self.handle().take_due_events(context.now, cx.waker());
+        let (mut actions, mut fetched) = (Vec::new(), 0);
+        if let Some(pending) = pending {
+            if pending.tail != 0 {
+                self.handle_input(
+                    ConversationInput::TailAdvanced(pending.tail),
+                    context,
+                    &mut actions,
+                );
+            }
+            for event in pending.events {
+                let Some(input) = event.into_input(self.handle().epoch())? else { continue };
+                if let ConversationInput::FetchCompleted { page: Some(page), .. } = &input {
+                    fetched += page.messages.len();
+                }
                 self.handle_input(input, context, &mut actions);
                 self.execute(&mut actions)?;
             }
+            for signal in pending.signals {
+                self.write_signal(signal);
+            }
+            if let Some(checked) = pending.checked_token {
+                self.complete_renewal(checked);
+            }
         }
-        for signal in pending.signals {
-            self.write_signal(signal);
-        }
-        if let Some(checked) = pending.checked_token {
-            self.complete_renewal(checked);
-        }
+        self.count_items(fetched, context.now);
         let context = self.with_queued_bytes(context);
         if let Some(conversation) = self.state.active() {
             conversation.poll(context, &mut actions);
@@ -269,37 +284,46 @@ impl ConnectionTask {
         Ok(pushes_due_at)
     }
 
-    /// Handles `first`, and then the frames that are already in the socket's read buffer. Stops
-    /// after `FRAMES_PER_TURN_MAX` frames, when the throttle is due, or when the write queue is
-    /// full.
-    fn handle_frames(&mut self, first: Option<client_frame::Frame>) -> Result<(), CloseReason> {
-        self.handle().record_data(self.gateway().connections.coarse_now());
-        let (context, mut actions) = (self.context(), Vec::new());
-        let mut next = first;
-        for handled in 1.. {
-            self.throttle.count_received(next.as_ref());
-            match next {
-                Some(client_frame::Frame::Renew(renew)) => self.renew_token(renew.token),
-                Some(client_frame::Frame::KeyRequest(request)) => self.answer_key_request(request),
-                Some(client_frame::Frame::Signal(signal)) => self.relay_signal(&signal)?,
-                Some(frame) => {
+    /// Handles frames until the socket has no more, and then returns `Pending`. Stops earlier after
+    /// `FRAMES_PER_TURN_MAX` frames, when the throttle demands it, or when the write queue is full.
+    ///
+    /// The end of the socket is a result and no error, because the sends before it must still go to a chat.
+    fn read_frames(
+        &mut self,
+        context: ConversationContext,
+        cx: &mut Context<'_>,
+    ) -> Result<Poll<Option<CloseReason>>, CloseReason> {
+        let mut actions = Vec::new();
+        for _ in 0..FRAMES_PER_TURN_MAX {
+            if !self.throttle.allows_reading(context.now) || self.is_write_queue_full() {
+                break;
+            }
+            let frame = match self.socket.poll_next(cx) {
+                Poll::Pending => return Ok(Poll::Pending),
+                Poll::Ready(Ok(Some(frame))) => frame.frame,
+                Poll::Ready(Ok(None)) => return Ok(Some(CloseReason::DeviceGone).into()),
+                Poll::Ready(Err(error)) => {
+                    return Ok(Some(socket_failure_reason(self.gateway(), &error)).into());
+                }
+            };
+            self.handle().record_data(self.gateway().connections.to_coarse(context.now));
+            self.throttle.count_received(frame.as_ref());
+            // A newer device may send frames of a kind that this gateway does not know.
+            let Some(frame) = frame else { continue };
+            if !matches!(frame, client_frame::Frame::Ack(_)) {
+                self.count_items(1, context.now);
+            }
+            match frame {
+                client_frame::Frame::Renew(renew) => self.renew_token(renew.token),
+                client_frame::Frame::KeyRequest(request) => self.answer_key_request(request),
+                client_frame::Frame::Signal(signal) => self.relay_signal(&signal)?,
+                frame => {
                     self.handle_input(ConversationInput::Frame(frame), context, &mut actions);
                     self.execute(&mut actions)?;
                 }
-                // A newer device may send frames of a kind that this gateway does not know.
-                None => {}
             }
-            if handled >= FRAMES_PER_TURN_MAX
-                || self.throttle.is_due()
-                || self.socket.queued_bytes() >= WRITE_QUEUE_BYTES_MAX
-            {
-                break;
-            }
-            // An error can be ignored here, because the next call of `drive` returns it again.
-            let Ok(Some(frame)) = self.socket.next_buffered() else { break };
-            next = frame.frame;
         }
-        Ok(())
+        Ok(Poll::Ready(None))
     }
 
     fn handle_input(
@@ -365,21 +389,17 @@ impl ConnectionTask {
     }
 
     /// Waits until the store has applied what the device acknowledged before the connection ended.
-    async fn apply_final_acks(&mut self) {
+    fn poll_final_acks(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // A compacted conversation has no pending acknowledgements.
-        if self.state.active().is_none() {
-            return;
-        }
-        while self.process_events().is_ok()
+        if self.state.active().is_some()
+            && self.process_events(self.context(), cx).is_ok()
             && let Some(conversation) = self.state.active()
             && !conversation.has_applied_acks()
         {
             let wake_at = conversation.wake_at();
-            let wake_at = wake_at.unwrap_or_else(|| now() + Duration::from_secs(1));
-            tokio::select! {
-                () = self.registration.handle.changed() => {}
-                () = sleep_until(wake_at.into()) => {}
-            }
+            self.set_timer(wake_at, cx);
+            return Poll::Pending;
         }
+        Poll::Ready(())
     }
 }

@@ -39,7 +39,15 @@ pub(crate) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Burst size of the login rate limit. As many logins are accepted at once as the rate allows in
 /// this time.
-pub(crate) const LOGIN_BURST: Duration = Duration::from_millis(250);
+pub(crate) const LOGIN_BURST: Duration = Duration::from_millis(50);
+/// A login beyond the rate waits if its turn is expected within this time.
+pub(crate) const LOGIN_QUEUE_TIME: Duration = Duration::from_secs(8);
+/// It is refused after this time, so that the claim still ends before a device gives up after 15 s.
+pub(crate) const LOGIN_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Maximum number of logins that wait for their turn.
+pub(crate) const LOGINS_WAITING_MAX: usize = 32_768;
+/// How often waiting logins are admitted. Those of one interval share a claim request.
+pub(crate) const LOGIN_RELEASE_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest retry delay for a device that the login rate limit refuses.
 pub(crate) const LOGIN_RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 /// The login rate limit that applies until the store has sent its login budget.
@@ -98,6 +106,12 @@ pub(crate) const TOKENS_CACHED_MAX: usize = 65_536;
 
 /// Maximum number of frames that the task of a connection handles before it looks for other events.
 pub(crate) const FRAMES_PER_TURN_MAX: usize = 64;
+/// A connection stays calm with one request or fetched message in this time.
+pub(crate) const CALM_INTERVAL_MS: u32 = 250;
+/// It may also have this many at once.
+pub(crate) const CALM_BURST: u32 = 12;
+/// Bounds how long a connection stays busy after its last request.
+pub(crate) const BUSY_DEBT_MS_MAX: u32 = 2 * CALM_BURST * CALM_INTERVAL_MS;
 /// Maximum number of pushes queued for a connection's task. Further pushes are dropped, and the
 /// task fetches their messages.
 pub(crate) const PUSHES_QUEUED_MAX: usize = 128;
@@ -268,6 +282,12 @@ pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Maximum number of send and receipt batches queued for one Route stream.
 pub(crate) const ROUTE_QUEUE_MAX: usize = 16_384;
+/// Maximum number of sends of busy connections that are in flight on one `Route` stream.
+pub(crate) const BACKLOG_IN_FLIGHT_MAX: usize = 1_024;
+/// That bound is lifted after so many items without a send of another connection.
+pub(crate) const BACKLOG_ALONE_AFTER: u64 = 16_384;
+/// While other sends wait too, one in so many items in flight is of a busy connection.
+pub(crate) const BACKLOG_SHARE: usize = 8;
 /// Maximum number of items in one Route request.
 pub(crate) const ROUTE_ITEMS_MAX: usize = 512;
 /// Maximum total body size of a Route request that combines several batches.
@@ -390,6 +410,8 @@ pub(crate) const ACCOUNT_STRIPES: usize = 64;
 pub(crate) const ACCOUNT_IDLE_MAX: Duration = Duration::from_secs(30);
 /// The store learns what users have spent at least this often.
 pub(crate) const CHARGE_INTERVAL: Duration = Duration::from_secs(2);
+/// A step of a round of charges ends with the stripe in which it reaches this many.
+pub(crate) const CHARGES_PER_STEP: usize = 48;
 /// A user whose uncharged spending reaches this share of a budget, as refill time, is charged
 /// before the next round.
 pub(crate) const UNCHARGED_NS_MAX: u64 = switchboard_api::limits::BUDGET_REFILL_NS / 32;

@@ -3,7 +3,7 @@
 //! ```text
 //!   accept ─▶ address_limit ─▶ transport's handshake ─▶ handshake: Hello
 //!     └─ trusted_proxies: the device's address             ├─ tokens: is it valid for the device?
-//!                                                          ├─ rate_limit: is it within the budget?
+//!                                                          ├─ queue: wait for a turn within the budget
 //!                                                          └─ claim the session ─▶ Welcome
 //! ```
 //! Then `connection_task` serves the device.
@@ -11,7 +11,7 @@
 mod accept;
 mod address_limit;
 mod handshake;
-mod rate_limit;
+mod queue;
 mod trusted_proxies;
 
 pub(crate) use self::accept::{accept_quic, accept_tcp};
@@ -19,17 +19,25 @@ pub(crate) use self::accept::{accept_quic, accept_tcp};
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use switchboard_process::tasks::spawn;
+use tokio::time::{Instant, sleep, timeout};
 
-use self::{address_limit::AddressLimiter, rate_limit::LoginRateLimiter};
-use crate::{clock::now, gateway::Gateway};
+use self::{
+    address_limit::AddressLimiter,
+    queue::{LoginAdmission, LoginQueue},
+};
+use crate::{
+    clock::now,
+    gateway::Gateway,
+    limits::{LOGIN_QUEUE_TIME, LOGIN_RELEASE_INTERVAL, LOGIN_WAIT_MAX},
+};
 
 /// The checks that a device has to pass.
 pub(crate) struct LoginService {
     gateway: Arc<Gateway>,
     address_limiter: Arc<AddressLimiter>,
     /// Each login holds the lock for only a few instructions.
-    rate_limiter: Mutex<LoginRateLimiter>,
+    queue: Mutex<LoginQueue>,
 }
 
 impl LoginService {
@@ -40,13 +48,47 @@ impl LoginService {
             config.limit_loopback,
             gateway.metrics.connections.clone(),
         );
-        let rate_limiter = Mutex::new(LoginRateLimiter::new(now()));
-        Arc::new(Self { gateway, address_limiter, rate_limiter })
+        Arc::new(Self { gateway, address_limiter, queue: Mutex::new(LoginQueue::new(now())) })
     }
 
-    /// Accepts a login within the store's budget, or returns how long the device should wait.
-    fn check_rate(&self, budget_per_s: u32) -> Result<(), Duration> {
-        self.rate_limiter.lock().check(budget_per_s, now(), rand::random_range(0.0..=1.0))
+    fn budget_per_s(&self) -> u32 {
+        self.gateway.lease.borrow().reconnect_budget_per_s
+    }
+
+    /// Waits for a login's turn or for the shutdown, or returns when the device should come back.
+    async fn wait_for_turn(self: &Arc<Self>) -> Result<(), Duration> {
+        let jitter = rand::random_range(0.0..=1.0);
+        let (is_first, admission) = {
+            let mut queue = self.queue.lock();
+            (queue.is_empty(), queue.admit(self.budget_per_s(), now(), jitter))
+        };
+        let turn = match admission {
+            LoginAdmission::Now => return Ok(()),
+            LoginAdmission::RetryAfter(pause) => return Err(pause),
+            LoginAdmission::Waiting(turn) => turn,
+        };
+        if is_first {
+            spawn(self.clone().release_waiting());
+        }
+        tokio::select! {
+            biased;
+            turn = timeout(LOGIN_WAIT_MAX, turn) => {
+                turn.map(drop).map_err(|_| LOGIN_QUEUE_TIME.mul_f64(jitter))
+            }
+            () = self.gateway.drain.wait_for_shutdown() => Ok(()),
+        }
+    }
+
+    /// Runs until no login waits.
+    async fn release_waiting(self: Arc<Self>) {
+        loop {
+            sleep(LOGIN_RELEASE_INTERVAL).await;
+            let mut queue = self.queue.lock();
+            queue.release(self.budget_per_s(), now());
+            if queue.is_empty() {
+                return;
+            }
+        }
     }
 
     /// How long a device may take from the start of its connection to its Hello.

@@ -177,7 +177,7 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
     );
     spawn_until(stop, home_redirects::run(client.clone(), connections.clone()));
     spawn_until(stop, close_overdue_connections(connections.clone(), gateway.config.keepalive()));
-    spawn_until(stop, charging::run(gateway.user_limits.clone(), client.clone()));
+    gateway.store.spawn_on_loop(stop, |client| charging::run(gateway.user_limits.clone(), client));
     let sweep_interval = Duration::from_millis(gateway.config.attachments.sweep_ms);
     spawn_until(stop, gateway.files.clone().sweep_regularly(sweep_interval));
     spawn_until(stop, gateway.files.clone().check_regularly());

@@ -34,7 +34,7 @@ use tokio::{
     sync::oneshot,
 };
 
-pub use self::connection_queue::spawn_connection;
+pub use self::connection_queue::{spawn_connection, spawn_yielding_connection};
 use crate::limits::{LOOP_INBOX_INTERVAL, LOOP_SLEEP_MAX, LOOP_TASKS_PER_TURN_MAX};
 
 static LOOPS: OnceLock<Vec<Handle>> = OnceLock::new();

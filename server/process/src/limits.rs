@@ -7,6 +7,8 @@ use std::time::Duration;
 pub(crate) const LOOP_CONNECTION_TIME: Duration = Duration::from_millis(4);
 /// Batches of connections in one turn. Tokio ends a batch after 61 connections.
 pub(crate) const LOOP_CONNECTION_BATCHES_MAX: u32 = 8;
+/// After so many turns of calm connections, a busy one has its turn.
+pub(crate) const LOOP_CALM_TURNS_MAX: u32 = 8;
 /// Tasks of streams and Raft groups that run in one turn.
 pub(crate) const LOOP_TASKS_PER_TURN_MAX: u32 = 256;
 /// Of this many such tasks, one is a task that another thread has woken.
@@ -33,6 +35,8 @@ pub const LISTEN_BACKLOG: u32 = 4096;
 /// Maximum number of log lines that wait to be written to standard error. Further lines are dropped
 /// and counted.
 pub const LOG_LINES_MAX: usize = 4096;
+/// How long a log line may wait if it follows another one closely.
+pub(crate) const LOG_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long a process that exits waits until its last log lines are written.
 pub const LOG_FLUSH_MAX: Duration = Duration::from_secs(1);

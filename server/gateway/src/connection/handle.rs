@@ -6,6 +6,7 @@
 use std::{
     num::NonZeroU32,
     sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    task::Waker,
     time::{Duration, Instant},
 };
 
@@ -16,7 +17,6 @@ use switchboard_api::{
     silent_message::wakes_device,
     v1::{ConnectionRef, DeviceRef, Message, release_request},
 };
-use tokio::sync::{Notify, futures::Notified};
 
 use super::{
     close_reason::CloseReason,
@@ -75,10 +75,17 @@ pub(crate) struct ConnectionHandle {
     accepts_home_redirect: AtomicBool,
     accepts_signals: AtomicBool,
     accepts_direct_receipts: AtomicBool,
-    /// `None` while there are no events, to save memory. Many tasks add events and one takes them;
-    /// each holds the lock for a few instructions.
-    pending: Mutex<Option<Box<PendingEvents>>>,
-    changed: Notify,
+    is_busy: AtomicBool,
+    /// Many tasks add events and one takes them; each holds the lock for a few instructions.
+    inbox: Mutex<Inbox>,
+}
+
+#[derive(Debug, Default)]
+struct Inbox {
+    /// `None` while there are no events, to save memory.
+    pending: Option<Box<PendingEvents>>,
+    /// Set while the task of the connection waits for an event.
+    task: Option<Waker>,
 }
 
 impl ConnectionHandle {
@@ -101,8 +108,8 @@ impl ConnectionHandle {
             accepts_home_redirect: AtomicBool::new(false),
             accepts_signals: AtomicBool::new(false),
             accepts_direct_receipts: AtomicBool::new(false),
-            pending: Mutex::default(),
-            changed: Notify::new(),
+            is_busy: AtomicBool::new(false),
+            inbox: Mutex::default(),
         }
     }
 
@@ -176,6 +183,26 @@ impl ConnectionHandle {
         self.accepts_home_redirect.store(accepts, Ordering::Relaxed);
     }
 
+    /// See [`BusyMeter`](super::BusyMeter).
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_busy.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_busy(&self, is_busy: bool) {
+        self.is_busy.store(is_busy, Ordering::Relaxed);
+    }
+
+    /// Changes the pending events, and wakes the task of the connection.
+    fn notify<R>(&self, change: impl FnOnce(&mut PendingEvents) -> R) -> R {
+        let mut inbox = self.inbox.lock();
+        let (result, task) = (change(inbox.pending.get_or_insert_default()), inbox.task.take());
+        drop(inbox);
+        if let Some(task) = task {
+            task.wake();
+        }
+        result
+    }
+
     pub(crate) fn send_event(&self, event: ConnectionEvent) {
         if matches!(
             event,
@@ -183,8 +210,7 @@ impl ConnectionHandle {
         ) {
             self.is_redirected.store(true, Ordering::Relaxed);
         }
-        self.pending.lock().get_or_insert_default().events.push_back(event);
-        self.changed.notify_one();
+        self.notify(|pending| pending.events.push_back(event));
     }
 
     pub(crate) fn send_input(&self, input: ConversationInput) {
@@ -202,22 +228,18 @@ impl ConnectionHandle {
         if current != 0 && current != epoch {
             return PushOutcome::Fenced;
         }
-        let mut guard = self.pending.lock();
-        let pending = guard.get_or_insert_default();
-        if pending.is_closed {
-            return PushOutcome::Fenced;
-        }
-        let outcome = if pending.pushes >= PUSHES_QUEUED_MAX {
-            pending.tail = pending.tail.max(message.seq);
-            PushOutcome::Dropped
-        } else {
+        self.notify(|pending| {
+            if pending.is_closed {
+                return PushOutcome::Fenced;
+            }
+            if pending.pushes >= PUSHES_QUEUED_MAX {
+                pending.tail = pending.tail.max(message.seq);
+                return PushOutcome::Dropped;
+            }
             pending.pushes += 1;
             pending.insert_push(epoch, message, receipt_to);
             PushOutcome::Queued
-        };
-        drop(guard);
-        self.changed.notify_one();
-        outcome
+        })
     }
 
     /// Whether the device gets direct receipts.
@@ -232,17 +254,15 @@ impl ConnectionHandle {
     /// Queues a direct receipt. Returns false if the connection has ended, or if too many pushes
     /// are queued.
     pub(crate) fn queue_direct_receipt(&self, receipt: Receipt, answer_to: AnswerAddress) -> bool {
-        let mut guard = self.pending.lock();
-        let pending = guard.get_or_insert_default();
-        if pending.is_closed || pending.pushes >= PUSHES_QUEUED_MAX {
-            return false;
-        }
-        pending.pushes += 1;
-        let input = ConversationInput::DirectReceipt { receipt, answer_to };
-        pending.events.push_back(ConnectionEvent::Input(input));
-        drop(guard);
-        self.changed.notify_one();
-        true
+        self.notify(|pending| {
+            if pending.is_closed || pending.pushes >= PUSHES_QUEUED_MAX {
+                return false;
+            }
+            pending.pushes += 1;
+            let input = ConversationInput::DirectReceipt { receipt, answer_to };
+            pending.events.push_back(ConnectionEvent::Input(input));
+            true
+        })
     }
 
     /// Whether the device has asked for signals in its Hello.
@@ -256,22 +276,20 @@ impl ConnectionHandle {
 
     /// Queues a signal. Returns false if too many signals are queued.
     pub(crate) fn queue_signal(&self, signal: Signal) -> bool {
-        let mut guard = self.pending.lock();
-        let signals = &mut guard.get_or_insert_default().signals;
-        if signals.len() >= SIGNALS_PER_CONNECTION_MAX {
-            return false;
-        }
-        signals.push(signal);
-        drop(guard);
-        self.changed.notify_one();
-        true
+        self.notify(|pending| {
+            let has_room = pending.signals.len() < SIGNALS_PER_CONNECTION_MAX;
+            pending.signals.extend(has_room.then_some(signal));
+            has_room
+        })
     }
 
     /// Refuses all further pushes. Returns true if the connection's task has not yet handled a new
     /// mailbox tail, or a pushed message that wakes the device.
     pub(crate) fn close(&self) -> bool {
         let closed = PendingEvents { is_closed: true, ..PendingEvents::default() };
-        let Some(pending) = self.pending.lock().replace(Box::new(closed)) else { return false };
+        let Some(pending) = self.inbox.lock().pending.replace(Box::new(closed)) else {
+            return false;
+        };
         let is_message = |event: &ConnectionEvent| match event {
             ConnectionEvent::Push { message, .. } => wakes_device(message, &self.device_ref().user),
             _ => false,
@@ -281,36 +299,33 @@ impl ConnectionHandle {
 
     /// Tells the connection that its mailbox has a message at `tail`.
     pub(crate) fn advance_tail(&self, tail: u64) {
-        let mut guard = self.pending.lock();
-        let pending = guard.get_or_insert_default();
-        pending.tail = pending.tail.max(tail);
-        drop(guard);
-        self.changed.notify_one();
+        self.notify(|pending| pending.tail = pending.tail.max(tail));
     }
 
     /// Tells the connection the result of checking a token that its device has sent.
     pub(crate) fn complete_token_check(&self, result: Result<TokenGrant, TokenRefusal>) {
-        self.pending.lock().get_or_insert_default().checked_token = Some(result);
-        self.changed.notify_one();
+        self.notify(|pending| pending.checked_token = Some(result));
     }
 
-    /// Takes all events except early pushes. Also returns the time at which the early pushes stop
-    /// waiting. If there are none, the queue's memory is freed, since most connections are idle.
-    pub(crate) fn take_due_events(&self, now: Instant) -> (PendingEvents, Option<Instant>) {
-        let mut pending = self.pending.lock();
-        let Some(mut due) = pending.take() else { return Default::default() };
-        *pending = due.split_off_early_pushes(self.delivered_up_to(), now);
-        (*due, pending.as_ref().and_then(|early| early.early_pushes_due_at))
+    /// Takes all events except early pushes, and has the next event wake `task`. Also returns the time
+    /// at which the early pushes stop waiting. If there are none, the queue's memory is freed, since
+    /// most connections are idle.
+    pub(crate) fn take_due_events(
+        &self,
+        now: Instant,
+        task: &Waker,
+    ) -> (Option<Box<PendingEvents>>, Option<Instant>) {
+        let mut inbox = self.inbox.lock();
+        inbox.task.get_or_insert_with(|| task.clone()).clone_from(task);
+        let mut due = inbox.pending.take();
+        inbox.pending =
+            due.as_mut().and_then(|it| it.split_off_early_pushes(self.delivered_up_to(), now));
+        (due, inbox.pending.as_ref().and_then(|early| early.early_pushes_due_at))
     }
 
     #[cfg(test)]
     pub(crate) fn take_events(&self) -> PendingEvents {
-        self.pending.lock().take().map(|pending| *pending).unwrap_or_default()
-    }
-
-    /// Resolves when there are new events for [`ConnectionHandle::take_due_events`].
-    pub(crate) fn changed(&self) -> Notified<'_> {
-        self.changed.notified()
+        self.inbox.lock().pending.take().map(|pending| *pending).unwrap_or_default()
     }
 }
 

@@ -71,7 +71,11 @@ impl ConnectionTable {
     }
 
     pub(crate) fn coarse_now(&self) -> CoarseInstant {
-        CoarseInstant::from_elapsed(now().saturating_duration_since(self.created_at))
+        self.to_coarse(now())
+    }
+
+    pub(crate) fn to_coarse(&self, at: Instant) -> CoarseInstant {
+        CoarseInstant::from_elapsed(at.saturating_duration_since(self.created_at))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -162,7 +166,7 @@ mod tests {
             connection
         });
         tokio::spawn(close_overdue_connections(table, Duration::from_secs(30)));
-        expired.changed().await;
+        sleep(Duration::from_secs(4)).await;
         let event = expired.take_events().events.pop_front().unwrap();
         let Err(CloseReason::Error(error)) = event.into_input(0) else { panic!("not closed") };
         assert_eq!(error.code(), Code::ExpiredToken);

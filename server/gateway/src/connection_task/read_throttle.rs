@@ -82,8 +82,12 @@ impl ReadThrottle {
         self.work_bytes = self.work_bytes.saturating_add(work_bytes);
     }
 
-    /// Whether [`Self::poll`] must be called before the next frame.
-    pub(super) fn is_due(&self) -> bool {
+    /// False during a pause, and if [`Self::poll`] must be called before the next frame.
+    pub(super) fn allows_reading(&self, now: Instant) -> bool {
+        !self.is_due() && self.paused_until.as_ref().is_none_or(|until| **until <= now)
+    }
+
+    fn is_due(&self) -> bool {
         self.work_bytes >= WORK_STEP * WORK_UNIT_BYTES
     }
 

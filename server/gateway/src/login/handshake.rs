@@ -1,6 +1,6 @@
 //! The login itself: reads the Hello, checks the token, claims the session and sends the Welcome.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use switchboard_api::{
@@ -23,7 +23,8 @@ use crate::{
     connection_task::socket_failure_reason,
     gateway::{Gateway, RegisteredConnection},
     limits::{
-        CLAIM_RETRY_AFTER, CUT_OFF_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX, NEW_DEVICE_NUMBERS,
+        CLAIM_RETRY_AFTER, CUT_OFF_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX,
+        LOGIN_RELEASE_INTERVAL, NEW_DEVICE_NUMBERS,
     },
     metrics::GatewayMetrics,
     sessions::{home_redirects::find_redirect, store_requests::SessionClaim},
@@ -34,7 +35,7 @@ use crate::{
 /// Logs a device in, if its Hello arrives by `hello_deadline`. The Welcome frame is only queued,
 /// not written.
 pub(super) async fn log_in(
-    login: &LoginService,
+    login: &Arc<LoginService>,
     socket: &mut DeviceSocket,
     hello_deadline: Instant,
 ) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
@@ -57,10 +58,11 @@ pub(super) async fn log_in(
     if let Some(pause) = login.gateway.user_limits.admit_login(&hello.user, now()) {
         return Err(CloseReason::error(Code::RateLimited, "too many logins of this user", pause));
     }
+    wait_for_turn(login, &hello.user, socket).await?;
     if has_random_number && !is_number_free(&login.gateway, &hello).await {
         return Err(claim_failed_reason(&login.gateway, Code::Unavailable));
     }
-    claim_session(login, hello, token, socket).await
+    claim_session(&login.gateway, hello, token, socket).await
 }
 
 fn token_refused_reason(refusal: TokenRefusal) -> CloseReason {
@@ -103,24 +105,36 @@ async fn read_first_frame(
     }
 }
 
+async fn wait_for_turn(
+    login: &Arc<LoginService>,
+    user: &[u8],
+    socket: &mut DeviceSocket,
+) -> Result<(), CloseReason> {
+    let gateway = &login.gateway;
+    current_lease(gateway)?;
+    // All devices of a lost cell may try this gateway. Refuse them before they use up its login
+    // rate.
+    if gateway.cells.is_user_cut_off(user) {
+        let message = "the servers of this user cannot be reached";
+        return Err(CloseReason::error(Code::Unavailable, message, CUT_OFF_RETRY_AFTER));
+    }
+    let arrived_at = Instant::now();
+    login.wait_for_turn().await.map_err(|retry_after| {
+        gateway.metrics.logins_held_back.increment(1);
+        CloseReason::error(Code::Overloaded, "too many devices are logging in at once", retry_after)
+    })?;
+    // The device may have left for another gateway. This claim would then replace its session there.
+    let has_left = arrived_at.elapsed() >= LOGIN_RELEASE_INTERVAL && socket.has_ended();
+    if has_left { Err(CloseReason::DeviceGone) } else { Ok(()) }
+}
+
 async fn claim_session(
-    login: &LoginService,
+    gateway: &Arc<Gateway>,
     hello: Hello,
     token: TokenGrant,
     socket: &mut DeviceSocket,
 ) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
-    let gateway = &login.gateway;
     let lease = current_lease(gateway)?;
-    // All devices of a lost cell may try this gateway. Refuse them before they use up its login
-    // rate.
-    if gateway.cells.is_user_cut_off(&hello.user) {
-        let message = "the servers of this user cannot be reached";
-        return Err(CloseReason::error(Code::Unavailable, message, CUT_OFF_RETRY_AFTER));
-    }
-    login.check_rate(lease.reconnect_budget_per_s).map_err(|retry_after| {
-        gateway.metrics.logins_held_back.increment(1);
-        CloseReason::error(Code::Overloaded, "too many devices are logging in at once", retry_after)
-    })?;
     // The user id is copied, because a slice would keep the frame's buffer in memory until the
     // connection ends.
     let user = Bytes::copy_from_slice(&hello.user);

@@ -3,121 +3,156 @@
 //!
 //! When a gateway dies, all its devices log in elsewhere at once. Each login is a durable write. If
 //! there are more logins than the store can take, they fill the queues that messages use too. So a
-//! device beyond the budget is refused at once with a retry time of its own. The retry times are
-//! spaced to match the budget, so the devices return as a steady stream.
+//! device beyond the budget waits for its turn on its connection: a refusal would cost another
+//! connection and handshake. Only a device that would wait too long is told when to return.
 //!
 //! Invariants:
-//! - In any second, the number of accepted logins is at most the budget plus one burst.
-//! - Devices that are refused one after another get retry times that are at least one login
-//!   interval apart. Once the longest retry time is reached, further retry times are random.
+//! - In any second, the number of admitted logins is at most the budget plus one burst.
+//! - Logins are admitted in the order of their arrival, at the budget of that moment.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use tokio::sync::oneshot;
 
 use crate::{
-    limits::{LOGIN_BURST, LOGIN_RETRY_AFTER_MAX, LOGINS_PER_SECOND_DEFAULT},
+    limits::{
+        LOGIN_BURST, LOGIN_QUEUE_TIME, LOGIN_RETRY_AFTER_MAX, LOGINS_PER_SECOND_DEFAULT,
+        LOGINS_WAITING_MAX,
+    },
     rate_limiter::RateLimiter,
 };
 
 #[derive(Debug)]
-pub(crate) struct LoginRateLimiter {
+pub(super) enum LoginAdmission {
+    Now,
+    /// The login's turn comes in a call of [`LoginQueue::release`].
+    Waiting(oneshot::Receiver<()>),
+    RetryAfter(Duration),
+}
+
+#[derive(Debug)]
+pub(super) struct LoginQueue {
     limiter: RateLimiter,
+    waiting: VecDeque<oneshot::Sender<()>>,
     /// The last retry time given to a refused device.
     last_retry_at: Instant,
 }
 
-impl LoginRateLimiter {
-    pub(crate) fn new(now: Instant) -> Self {
-        Self { limiter: RateLimiter::new(now), last_retry_at: now }
+/// `budget_per_s` is 0 until the store has sent a budget.
+fn login_interval(budget_per_s: u32) -> Duration {
+    Duration::from_secs(1)
+        / if budget_per_s == 0 { LOGINS_PER_SECOND_DEFAULT } else { budget_per_s }
+}
+
+impl LoginQueue {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { limiter: RateLimiter::new(now), waiting: VecDeque::new(), last_retry_at: now }
     }
 
-    /// Accepts a login, or returns how long its device should wait. `budget_per_s` is 0 until the
-    /// store has sent a budget. `jitter` is a random number from 0 to 1.
-    pub(crate) fn check(
-        &mut self,
-        budget_per_s: u32,
-        now: Instant,
-        jitter: f64,
-    ) -> Result<(), Duration> {
-        let budget = if budget_per_s == 0 { LOGINS_PER_SECOND_DEFAULT } else { budget_per_s };
-        let interval = Duration::from_secs(1) / budget;
-        let Err(distance) = self.limiter.check(interval, LOGIN_BURST, now) else { return Ok(()) };
-        // The retry will use up budget too, so schedule it at least one `interval` after
-        // `last_retry_at`.
-        let retry_at = self.last_retry_at.max(now + distance) + interval;
-        let retry_after = retry_at.saturating_duration_since(now);
-        if retry_after <= LOGIN_RETRY_AFTER_MAX {
-            self.last_retry_at = retry_at;
-            return Err(retry_after);
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// `jitter` is a random number from 0 to 1.
+    pub(super) fn admit(&mut self, budget_per_s: u32, now: Instant, jitter: f64) -> LoginAdmission {
+        let interval = login_interval(budget_per_s);
+        if self.waiting.is_empty() && self.limiter.check(interval, LOGIN_BURST, now).is_ok() {
+            return LoginAdmission::Now;
         }
-        Err(LOGIN_RETRY_AFTER_MAX.mul_f64(0.5 + jitter.clamp(0.0, 1.0) / 2.0))
+        let count = self.waiting.len();
+        if count < LOGINS_WAITING_MAX && interval * (count as u32) < LOGIN_QUEUE_TIME {
+            let (turn, receiver) = oneshot::channel();
+            self.waiting.push_back(turn);
+            return LoginAdmission::Waiting(receiver);
+        }
+        // The device returns when the queue has room for it, and is half empty if the budget stays.
+        let retry_at = self.last_retry_at.max(now + LOGIN_QUEUE_TIME / 2) + interval;
+        let retry_after = retry_at.saturating_duration_since(now);
+        if retry_after > LOGIN_RETRY_AFTER_MAX {
+            let part = 0.5 + jitter.clamp(0.0, 1.0) / 2.0;
+            return LoginAdmission::RetryAfter(LOGIN_RETRY_AFTER_MAX.mul_f64(part));
+        }
+        self.last_retry_at = retry_at;
+        LoginAdmission::RetryAfter(retry_after)
+    }
+
+    /// Admits the logins whose turn has come. Those that have stopped waiting take no turn.
+    pub(super) fn release(&mut self, budget_per_s: u32, now: Instant) {
+        let (limiter, interval) = (&mut self.limiter, login_interval(budget_per_s));
+        while let Some(turn) = self.waiting.pop_front_if(|turn| {
+            turn.is_closed() || limiter.check(interval, LOGIN_BURST, now).is_ok()
+        }) {
+            let _ = turn.send(());
+        }
+        if self.waiting.is_empty() {
+            self.waiting = VecDeque::new();
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{cmp::Reverse, collections::BinaryHeap};
-
-    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-
     use super::*;
+    use crate::limits::LOGIN_RELEASE_INTERVAL;
 
-    #[test]
-    fn many_devices_log_in_at_the_budget_and_in_the_shortest_possible_time() {
-        const BUDGET: u32 = 2_000;
-        const DEVICES: u32 = 30_000;
+    /// Lets all devices arrive at once, and return at their retry times. Returns the time of each
+    /// login, and the number of refusals.
+    fn run_storm(devices: usize, budget_at: impl Fn(Duration) -> u32) -> (Vec<Duration>, usize) {
         let start = Instant::now();
-        let mut random = StdRng::seed_from_u64(24);
-        let mut limiter = LoginRateLimiter::new(start);
-        // All devices arrive within 200 ms, and return at their retry times.
-        let mut arrivals: BinaryHeap<Reverse<Instant>> = (0..DEVICES)
-            .map(|_| Reverse(start + Duration::from_micros(random.random_range(0..200_000))))
-            .collect();
-        let mut accepted = Vec::new();
-        let mut refusals = 0;
-        while let Some(Reverse(now)) = arrivals.pop() {
-            match limiter.check(BUDGET, now, random.random_range(0.0..=1.0)) {
-                Ok(()) => accepted.push(now),
-                Err(retry_after) => {
-                    refusals += 1;
-                    arrivals.push(Reverse(now + retry_after));
+        let mut queue = LoginQueue::new(start);
+        let mut arrivals = VecDeque::from(vec![Duration::ZERO; devices]);
+        let (mut waiting, mut logins, mut refusals) = (VecDeque::new(), Vec::new(), 0);
+        for time in (0..).map(|step| LOGIN_RELEASE_INTERVAL * step) {
+            while arrivals.pop_front_if(|at| *at <= time).is_some() {
+                match queue.admit(budget_at(time), start + time, 0.5) {
+                    LoginAdmission::Now => logins.push(time),
+                    LoginAdmission::Waiting(turn) => waiting.push_back(turn),
+                    LoginAdmission::RetryAfter(pause) => {
+                        refusals += 1;
+                        let position = arrivals.partition_point(|at| *at <= time + pause);
+                        arrivals.insert(position, time + pause);
+                    }
                 }
             }
+            queue.release(budget_at(time), start + time);
+            while waiting.pop_front_if(|turn| turn.try_recv().is_ok()).is_some() {
+                logins.push(time);
+            }
+            if logins.len() == devices {
+                break;
+            }
         }
-        assert_eq!(accepted.len(), DEVICES as usize);
-        let burst = (f64::from(BUDGET) * LOGIN_BURST.as_secs_f64()) as usize + 1;
-        for (index, first) in accepted.iter().enumerate() {
-            let end = *first + Duration::from_secs(1);
-            let in_one_second = accepted[index..].partition_point(|at| *at < end);
-            assert!(in_one_second <= BUDGET as usize + burst + 1, "{in_one_second} in one second");
-        }
-        let elapsed = accepted[accepted.len() - 1] - start;
-        let min = Duration::from_secs(u64::from(DEVICES / BUDGET));
-        assert!(elapsed < min + min / 2, "{elapsed:?} instead of {min:?}");
-        assert!(refusals < 3 * DEVICES, "{refusals} refusals");
+        (logins, refusals)
     }
 
     #[test]
-    fn each_refused_device_gets_its_own_retry_time() {
-        let start = Instant::now();
-        let mut limiter = LoginRateLimiter::new(start);
-        let waits: Vec<Duration> =
-            (0..10_000).filter_map(|_| limiter.check(100, start, 0.5).err()).collect();
-        let distinct = waits.iter().take_while(|wait| **wait < LOGIN_RETRY_AFTER_MAX).count();
-        assert!(waits[..distinct].windows(2).all(|w| w[1] >= w[0] + Duration::from_millis(10)));
-        assert!(waits.iter().all(|wait| *wait <= LOGIN_RETRY_AFTER_MAX));
-        let random = LOGIN_RETRY_AFTER_MAX.mul_f64(0.75);
-        assert!(waits[distinct + 1..].iter().all(|wait| *wait == random));
+    fn many_devices_log_in_at_the_budget_and_are_refused_at_most_once() {
+        let (logins, refusals) = run_storm(30_000, |_| 2_000);
+        let burst = (2_000.0 * LOGIN_BURST.as_secs_f64()) as usize + 1;
+        for (index, first) in logins.iter().enumerate() {
+            let count = logins[index..].partition_point(|at| *at < *first + Duration::from_secs(1));
+            assert!(count <= 2_000 + burst, "{count} in one second");
+        }
+        assert!(logins[29_999] <= Duration::from_secs(15), "{:?}", logins[29_999]);
+        assert!(refusals < 20_000, "{refusals} refusals");
     }
 
     #[test]
-    fn a_second_without_logins_restores_the_burst() {
+    fn waiting_devices_log_in_sooner_when_the_budget_grows() {
+        let (logins, refusals) = run_storm(500, |at| if at.as_secs() < 1 { 100 } else { 1_000 });
+        assert!(logins[499] < Duration::from_millis(1_500) && refusals == 0, "{:?}", logins[499]);
+    }
+
+    #[test]
+    fn a_device_that_has_stopped_waiting_takes_no_turn() {
         let start = Instant::now();
-        let mut limiter = LoginRateLimiter::new(start);
-        let burst = |limiter: &mut LoginRateLimiter, now| {
-            (0..1_000).take_while(|_| limiter.check(1_000, now, 0.0).is_ok()).count()
-        };
-        let first = burst(&mut limiter, start);
-        assert!(first > 100);
-        assert_eq!(burst(&mut limiter, start + Duration::from_secs(2)), first);
+        let mut queue = LoginQueue::new(start);
+        (0..3).for_each(|_| drop(queue.admit(1, start, 0.0)));
+        let LoginAdmission::Waiting(mut turn) = queue.admit(1, start, 0.0) else { panic!() };
+        queue.release(1, start + Duration::from_secs(1));
+        assert!(turn.try_recv().is_ok() && queue.is_empty());
     }
 }

@@ -41,6 +41,12 @@ impl RouteBatch {
         [Lane::HOME, lane].contains(&copy_lane).then_some(lane)
     }
 
+    /// Whether the batch lets others go first. Receipts never wait, because they keep their order.
+    pub(super) fn is_backlog(&self) -> bool {
+        let RouteItems::Sends(sends) = &self.items else { return false };
+        sends.first().is_some_and(|(pending, _)| pending.connection.is_busy())
+    }
+
     pub(super) fn item_count(&self) -> usize {
         match &self.items {
             RouteItems::Sends(sends) => sends.len(),

@@ -1,5 +1,9 @@
 //! The batches that wait for one chat process, and the replies that are expected from it. Does no
 //! I/O.
+//!
+//! The sends of busy connections are *backlog*. They wait in a queue of their own. While others send
+//! too, only some are in flight, so that they fill no queue of the chat or the store. A connection has one batch at a time for
+//! each recipient, so the two queues change no order.
 
 use std::collections::VecDeque;
 
@@ -15,7 +19,10 @@ use tokio::time::Instant;
 use super::batch::{PendingReply, RouteBatch, RouteItems};
 use crate::{
     connection::ChatReply,
-    limits::{RELAYED_QUEUED_MAX, ROUTE_BYTES_MAX, ROUTE_ITEMS_MAX},
+    limits::{
+        BACKLOG_ALONE_AFTER, BACKLOG_IN_FLIGHT_MAX, BACKLOG_SHARE, RELAYED_QUEUED_MAX,
+        ROUTE_BYTES_MAX, ROUTE_ITEMS_MAX,
+    },
 };
 
 /// The queue of the current stream. Dropping it replies UNAVAILABLE to all its items.
@@ -25,10 +32,14 @@ pub(super) struct RouteQueue {
     is_open: bool,
     /// The items in flight, by their id on the stream. Declared before `waiting`, so that on drop
     /// these older items get their replies first.
-    in_flight: HashMap<u64, PendingReply>,
+    in_flight: HashMap<u64, ItemInFlight>,
+    backlog_in_flight: usize,
+    /// The id of the last send that was no backlog.
+    last_fresh_id: Option<u64>,
     /// The window: the maximum number of items in flight. Each response of the chat updates it.
     in_flight_max: usize,
     waiting: VecDeque<RouteBatch>,
+    backlog: VecDeque<RouteBatch>,
     /// Devices that disconnected before they got their messages, for the next request.
     disconnected: Vec<DeviceRef>,
     /// Connects and disconnects, for the next request.
@@ -45,15 +56,24 @@ pub(super) struct RouteQueue {
     waiting_since: Option<Instant>,
 }
 
+#[derive(Debug)]
+struct ItemInFlight {
+    pending: PendingReply,
+    is_backlog: bool,
+}
+
 impl RouteQueue {
-    /// Creates a queue for up to `batches_max` batches. It refuses batches until `open` is called.
+    /// Creates a queue for up to `batches_max` batches, and as many of backlog. It refuses batches until `open` is called.
     pub(super) fn new(batches_max: usize) -> Self {
         Self {
             batches_max,
             is_open: false,
             in_flight: HashMap::default(),
             in_flight_max: usize::MAX,
+            backlog_in_flight: 0,
+            last_fresh_id: None,
             waiting: VecDeque::new(),
+            backlog: VecDeque::new(),
             disconnected: Vec::new(),
             connection_changes: Vec::new(),
             relayed: VecDeque::new(),
@@ -83,10 +103,11 @@ impl RouteQueue {
         if !self.is_open {
             return Err((ItemStatus::Unavailable, batch));
         }
-        if self.waiting.len() >= self.batches_max {
+        let queue = if batch.is_backlog() { &mut self.backlog } else { &mut self.waiting };
+        if queue.len() >= self.batches_max {
             return Err((ItemStatus::Overloaded, batch));
         }
-        self.waiting.push_back(batch);
+        queue.push_back(batch);
         Ok(())
     }
 
@@ -129,7 +150,8 @@ impl RouteQueue {
         };
         let mut replies = Vec::with_capacity(response.results.len());
         for result in &response.results {
-            if let Some(pending) = self.in_flight.remove(&result.id) {
+            if let Some(ItemInFlight { pending, is_backlog }) = self.in_flight.remove(&result.id) {
+                self.backlog_in_flight -= usize::from(is_backlog);
                 let reply = ChatReply {
                     status: result.status(),
                     at_ms: result.at_ms,
@@ -151,13 +173,24 @@ impl RouteQueue {
         self.in_flight_max.saturating_sub(self.in_flight.len())
     }
 
-    fn add(&mut self, request: &mut RouteRequest, batch: RouteBatch) {
+    /// Whether the next batch is backlog. `None` if no batch may leave.
+    fn is_backlog_next(&self) -> Option<bool> {
+        let is_alone = self.last_fresh_id.is_none_or(|id| self.last_id - id > BACKLOG_ALONE_AFTER);
+        let may_leave = !self.backlog.is_empty()
+            && (is_alone || self.backlog_in_flight < BACKLOG_IN_FLIGHT_MAX);
+        let lacks_share = self.backlog_in_flight <= self.in_flight.len() / BACKLOG_SHARE;
+        let is_backlog = may_leave && (self.waiting.is_empty() || lacks_share);
+        (self.room_in_window() > 0 && (is_backlog || !self.waiting.is_empty()))
+            .then_some(is_backlog)
+    }
+
+    fn add(&mut self, request: &mut RouteRequest, batch: RouteBatch, is_backlog: bool) {
         let RouteBatch { from, receipt_to, items } = batch;
         match items {
             RouteItems::Sends(sends) => {
                 for (pending, send) in sends {
                     request.sends.push(Send {
-                        id: self.register(pending),
+                        id: self.register(pending, is_backlog),
                         from: Some(from.clone()),
                         to: Some(DeviceRef { user: send.to_user, device: send.to_device }),
                         message_id: send.message_id,
@@ -168,11 +201,14 @@ impl RouteQueue {
                         receipt_to,
                     });
                 }
+                if !is_backlog {
+                    self.last_fresh_id = Some(self.last_id);
+                }
             }
             RouteItems::Receipts(pending, batch) => {
                 let message_ids = batch.message_ids.iter().map(|id| Bytes::copy_from_slice(id));
                 request.receipts.push(Receipts {
-                    id: self.register(pending),
+                    id: self.register(pending, is_backlog),
                     by: Some(from),
                     to: Some(DeviceRef { user: batch.to.0, device: batch.to.1 }),
                     state: batch.state.into(),
@@ -184,9 +220,10 @@ impl RouteQueue {
     }
 
     /// Adds an item in flight. Returns the id that its reply will have.
-    fn register(&mut self, pending: PendingReply) -> u64 {
+    fn register(&mut self, pending: PendingReply, is_backlog: bool) -> u64 {
         self.last_id += 1;
-        self.in_flight.insert(self.last_id, pending);
+        self.backlog_in_flight += usize::from(is_backlog);
+        self.in_flight.insert(self.last_id, ItemInFlight { pending, is_backlog });
         self.last_id
     }
 }
@@ -196,8 +233,7 @@ impl RequestQueue for RouteQueue {
 
     fn has_request(&self) -> bool {
         let has_report = !self.disconnected.is_empty() || !self.connection_changes.is_empty();
-        let has_batch = !self.waiting.is_empty() && self.room_in_window() > 0;
-        has_report || has_batch || !self.relayed.is_empty()
+        has_report || self.is_backlog_next().is_some() || !self.relayed.is_empty()
     }
 
     /// Returns a request with as many waiting batches as fit. The first batch always fits.
@@ -213,21 +249,21 @@ impl RequestQueue for RouteQueue {
             ..Default::default()
         };
         let items_max = self.room_in_window().min(ROUTE_ITEMS_MAX);
+        let (mut items, mut bytes) = (0, 0);
         // Relayed items go first. Each send causes two of them, and they time out if they lag.
-        let Some(first) = self.waiting.pop_front_if(|_| items_max > 0 && self.relayed.is_empty())
-        else {
-            return Some(request);
-        };
-        let (mut items, mut bytes) = (first.item_count(), first.bytes());
-        self.add(&mut request, first);
-        while let Some(next) = self.waiting.pop_front_if(|next| {
-            items += next.item_count();
-            bytes += next.bytes();
-            items <= items_max && bytes <= ROUTE_BYTES_MAX
-        }) {
-            self.add(&mut request, next);
+        while self.relayed.is_empty()
+            && let Some(is_backlog) = self.is_backlog_next()
+            && let queue = if is_backlog { &mut self.backlog } else { &mut self.waiting }
+            && let Some(next) = queue.pop_front_if(|next| {
+                let is_first = items == 0;
+                items += next.item_count();
+                bytes += next.bytes();
+                is_first || (items <= items_max && bytes <= ROUTE_BYTES_MAX)
+            })
+        {
+            self.add(&mut request, next, is_backlog);
+            self.waiting_since.get_or_insert_with(Instant::now);
         }
-        self.waiting_since.get_or_insert_with(Instant::now);
         Some(request)
     }
 }
@@ -311,6 +347,27 @@ mod tests {
         assert_eq!(next(&mut queue), Some((0, 1)));
         queue.complete(&RouteResponse::default());
         assert_eq!(next(&mut queue), Some((3, 0)));
+    }
+
+    #[test]
+    fn a_fresh_message_passes_a_backlog_and_the_backlog_keeps_a_share() {
+        let (busy, calm, mut queue) = (connection(), connection(), open_queue(10_000));
+        busy.set_busy(true);
+        let count_sends = |queue: &mut RouteQueue| {
+            let sends = std::iter::from_fn(|| queue.next_request()).flat_map(|it| it.sends);
+            let (fresh, backlog): (Vec<_>, Vec<_>) = sends.partition(|it| it.body.is_empty());
+            (fresh.len(), backlog.len())
+        };
+        queue.push(batch(&calm, 0..1, 0)).unwrap();
+        (0..5_000).for_each(|id| queue.push(batch(&busy, id..id + 1, 1)).unwrap());
+        assert_eq!(count_sends(&mut queue), (1, BACKLOG_IN_FLIGHT_MAX));
+        queue.push(batch(&calm, 0..1, 0)).unwrap();
+        assert_eq!(count_sends(&mut queue), (1, 0));
+        (0..5_000).for_each(|id| queue.push(batch(&calm, id..id + 1, 0)).unwrap());
+        let results = (1..2_000).map(|id| route_response::Result { id, ..Default::default() });
+        let results = results.collect();
+        queue.complete(&RouteResponse { results, in_flight_max: 80, ..RouteResponse::default() });
+        assert_eq!(count_sends(&mut queue), (70, 10));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use switchboard_api::v1::{
     DeviceRef, FetchRequest, ItemStatus, ack_request, ack_response, claim_request, claim_response,
     release_request, release_response,
 };
-use switchboard_process::event_loops;
+use switchboard_process::{event_loops, tasks::spawn_until};
 use switchboard_sdk::{Client, ClientOptions, Error, Lane, PerLane};
 use tokio::{
     runtime::Handle,
@@ -45,6 +45,7 @@ impl SessionClaim {
 
 /// A client whose connections belong to the event loop that builds the batches. So a batch changes no
 /// thread, and the renewal of the lease, which has another client, never waits behind that loop.
+#[derive(Clone)]
 pub(crate) struct BatchClient {
     client: Client,
     event_loop: Handle,
@@ -60,6 +61,7 @@ impl BatchClient {
 
 pub(crate) struct StoreRequests {
     client: Client,
+    batches: BatchClient,
     lanes: PerLane<LaneRequests>,
 }
 
@@ -108,12 +110,23 @@ impl StoreRequests {
         ack_wait_max: Duration,
         stop: &CancellationToken,
     ) -> Self {
-        let stop = stop.clone();
+        let (stop, BatchClient { client: batch_client, event_loop }) =
+            (stop.clone(), batches.clone());
         let lanes = PerLane::new(move |_| {
-            let _entered = batches.event_loop.enter();
-            LaneRequests::start(&batches.client, ack_wait_max, &stop)
+            let _entered = event_loop.enter();
+            LaneRequests::start(&batch_client, ack_wait_max, &stop)
         });
-        Self { client, lanes }
+        Self { client, batches, lanes }
+    }
+
+    /// Runs a task that calls the store often on the loop of the batches, with their client.
+    pub(crate) fn spawn_on_loop<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        stop: &CancellationToken,
+        task: impl FnOnce(Client) -> F,
+    ) {
+        let _entered = self.batches.event_loop.enter();
+        spawn_until(stop, task(self.batches.client.clone()));
     }
 
     fn lane_of(&self, device: Option<&DeviceRef>) -> Arc<LaneRequests> {

@@ -57,7 +57,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
     }
 
     /// Returns the next frame if the socket has read it already.
-    pub(super) fn next_buffered(&mut self) -> Result<Option<ClientFrame>, SocketError> {
+    fn next_buffered(&mut self) -> Result<Option<ClientFrame>, SocketError> {
         match &mut self.buffers {
             Some(buffers) => Ok(Decoder::new().next(&mut buffers.read)?),
             None => Ok(None),

@@ -93,11 +93,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DeviceSocket<S> {
             if !can_read {
                 return Poll::Pending;
             }
-            let next = match &mut self.0 {
-                Framing::Delimited(socket) => socket.poll_next(cx),
-                Framing::WebSocket(socket) => socket.poll_next(cx),
-            };
-            next.map_ok(|frame| frame.map_or(SocketEvent::Closed, SocketEvent::Received))
+            self.poll_next(cx)
+                .map_ok(|frame| frame.map_or(SocketEvent::Closed, SocketEvent::Received))
         })
         .await
     }
@@ -114,12 +111,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DeviceSocket<S> {
         }
     }
 
-    /// Returns the next frame if the socket has read it already.
-    pub(crate) fn next_buffered(&mut self) -> Result<Option<ClientFrame>, SocketError> {
+    /// Returns the next frame, or `None` after the last one. The frame is empty if only a part has arrived.
+    pub(crate) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<ClientFrame>, SocketError>> {
         match &mut self.0 {
-            Framing::Delimited(socket) => socket.next_buffered(),
-            // The buffer of a WebSocket is private. `drive` returns its next frame at once.
-            Framing::WebSocket(_) => Ok(None),
+            Framing::Delimited(socket) => socket.poll_next(cx),
+            Framing::WebSocket(socket) => socket.poll_next(cx),
         }
     }
 
@@ -135,7 +134,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DeviceSocket<S> {
         }
     }
 
-    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SocketError>> {
+    pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SocketError>> {
         match &mut self.0 {
             Framing::Delimited(socket) => socket.poll_flush(cx),
             Framing::WebSocket(socket) => socket.poll_flush(cx),

@@ -12,29 +12,46 @@ use switchboard_api::{
 };
 use switchboard_process::tasks::spawn;
 use switchboard_sdk::Client;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::sleep;
 use tracing::debug;
 
 use super::UserLimits;
 use crate::{
     clock::now,
-    limits::{CHARGE_BATCH_RECIPIENTS_MAX, CHARGE_INTERVAL, URGENT_CHARGE_INTERVAL},
+    limits::{
+        ACCOUNT_STRIPES, CHARGE_BATCH_RECIPIENTS_MAX, CHARGE_INTERVAL, CHARGES_PER_STEP,
+        URGENT_CHARGE_INTERVAL,
+    },
     metrics::GatewayMetrics,
 };
 
+/// Visits all accounts once in each `CHARGE_INTERVAL`. A round is spread over its interval in small
+/// steps, because messages wait while the store applies a batch of charges.
 pub(crate) async fn run(limits: Arc<UserLimits>, client: Client) {
-    let mut rounds = interval(CHARGE_INTERVAL);
-    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        let items = tokio::select! {
-            _ = rounds.tick() => limits.begin_round(now()),
-            () = limits.urgent_added.notified() => limits.begin_urgent_charges(),
-        };
+    let charge = |items: Vec<Item>| {
+        // A user has at most one charge in flight, which bounds these tasks.
         if !items.is_empty() {
-            // A user has at most one charge in flight, which bounds these tasks.
             spawn(send(limits.clone(), client.clone(), items));
+        }
+    };
+    let steps = async {
+        let mut round = ChargeRound::default();
+        loop {
+            let (items, stripes) = limits.continue_round(&mut round, CHARGES_PER_STEP, now());
+            charge(items);
+            sleep(CHARGE_INTERVAL * stripes / ACCOUNT_STRIPES as u32).await;
+        }
+    };
+    let urgent = async {
+        loop {
+            limits.urgent_added.notified().await;
+            charge(limits.begin_urgent_charges());
             sleep(URGENT_CHARGE_INTERVAL).await;
         }
+    };
+    tokio::select! {
+        () = steps => {}
+        () = urgent => {}
     }
 }
 
@@ -76,24 +93,51 @@ async fn send_in_lane(limits: &UserLimits, client: &Client, mut items: Vec<Item>
     }
 }
 
+/// What a round has found so far.
+#[derive(Default)]
+struct ChargeRound {
+    next_stripe: usize,
+    limited_users: u32,
+    heavy_users: u32,
+}
+
 impl UserLimits {
+    /// Makes a whole round at once.
     pub(super) fn begin_round(&self, now: Instant) -> Vec<Item> {
-        self.login_counters.iter().for_each(|counter| counter.store(0, Ordering::Relaxed));
-        let (mut items, mut limited_users, mut heavy_users) = (Vec::new(), 0, 0);
-        for stripe in &self.stripes {
+        self.continue_round(&mut ChargeRound::default(), usize::MAX, now).0
+    }
+
+    /// Visits stripes until there are `items_min` charges or the round ends. Returns the charges, and
+    /// the number of stripes.
+    fn continue_round(
+        &self,
+        round: &mut ChargeRound,
+        items_min: usize,
+        now: Instant,
+    ) -> (Vec<Item>, u32) {
+        let (mut items, first) = (Vec::new(), round.next_stripe);
+        while items.len() < items_min
+            && let Some(stripe) = self.stripes.get(round.next_stripe)
+        {
+            round.next_stripe += 1;
             stripe.lock().retain(|user, account| {
                 if let Some(limit) = account.limited_by.take() {
-                    limited_users += 1;
+                    round.limited_users += 1;
                     debug!(user = %user.escape_ascii(), limit, "user is held back");
                 }
-                heavy_users += u32::from(account.workload.shares_rate(now));
+                round.heavy_users += u32::from(account.workload.shares_rate(now));
                 items.extend(account.begin_charge(user, &self.prices));
                 !account.can_be_forgotten(now)
             });
         }
-        self.fair_share.begin_round(heavy_users);
-        GatewayMetrics::report_limited_users(limited_users);
-        items
+        let stripes = (round.next_stripe - first) as u32;
+        if round.next_stripe == ACCOUNT_STRIPES {
+            let ended = std::mem::take(round);
+            self.login_counters.iter().for_each(|counter| counter.store(0, Ordering::Relaxed));
+            self.fair_share.begin_round(ended.heavy_users);
+            GatewayMetrics::report_limited_users(ended.limited_users);
+        }
+        (items, stripes)
     }
 
     fn begin_urgent_charges(&self) -> Vec<Item> {

@@ -3,6 +3,7 @@
 #[path = "../../../../benches/src/rows/misbehaving_clients/bad_requests.rs"]
 #[allow(dead_code, reason = "devices do not use HTTP/2")]
 mod bad_requests;
+mod bursts;
 mod cells;
 mod direct_receipts;
 mod drain;

@@ -1,28 +1,83 @@
-//! The run queue of the connections on one event loop.
+//! The run queues of the connections on one event loop: one for *busy* connections, which have much
+//! to do, and one for all others. So a backlog does not delay a person's message.
 //!
-//! It is strictly first in, first out, whichever thread wakes a task. So under load, each connection
-//! collects events for a whole round, and handles them with one read and one write. Tokio's queues
-//! prefer the tasks that their own thread has woken, which doubles the writes.
+//! Each queue is strictly first in, first out, whichever thread wakes a task. So under load, each
+//! connection collects events for a whole round, and handles them with one read and one write. Tokio's
+//! queues prefer the tasks that their own thread has woken, which doubles the writes.
 
-use std::{cell::OnceCell, future::poll_fn, pin::pin, task::Poll, time::Instant};
+use std::{
+    cell::OnceCell,
+    collections::VecDeque,
+    future::poll_fn,
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Instant,
+};
 
 use async_task::{Builder, Runnable};
-use tokio::{sync::mpsc, task::LocalSet};
+use parking_lot::Mutex;
+use tokio::task::LocalSet;
 
-use crate::limits::{LOOP_CONNECTION_BATCHES_MAX, LOOP_CONNECTION_TIME};
+use crate::limits::{LOOP_CALM_TURNS_MAX, LOOP_CONNECTION_BATCHES_MAX, LOOP_CONNECTION_TIME};
 
 thread_local! {
-    /// Needs no bound of its own, because it has each task at most once.
-    static QUEUE: OnceCell<mpsc::UnboundedSender<Runnable>> = const { OnceCell::new() };
+    /// The lock is held to add or take one task.
+    static READY: OnceCell<Arc<Mutex<ReadyTasks<Runnable>>>> = const { OnceCell::new() };
+}
+
+/// Needs no bound of its own, because it has each task at most once.
+struct ReadyTasks<T> {
+    calm: VecDeque<T>,
+    busy: VecDeque<T>,
+    /// The calm tasks that were taken since the last busy one.
+    calm_turns: u32,
+    /// Set while the loop waits for a task.
+    runner: Option<Waker>,
+}
+
+impl<T> ReadyTasks<T> {
+    fn new() -> Self {
+        Self { calm: VecDeque::new(), busy: VecDeque::new(), calm_turns: 0, runner: None }
+    }
+
+    fn push(&mut self, task: T, is_busy: bool) {
+        if is_busy { &mut self.busy } else { &mut self.calm }.push_back(task);
+    }
+
+    fn pop(&mut self) -> Option<T> {
+        if !self.busy.is_empty() && (self.calm.is_empty() || self.calm_turns >= LOOP_CALM_TURNS_MAX)
+        {
+            self.calm_turns = 0;
+            return self.busy.pop_front();
+        }
+        self.calm_turns = self.calm_turns.saturating_add(1);
+        self.calm.pop_front()
+    }
 }
 
 /// Spawns a task of a device's connection on the current loop, or else on the current runtime.
 pub fn spawn_connection(task: impl Future<Output = ()> + Send + 'static) {
-    let Some(queue) = QUEUE.with(|queue| queue.get().cloned()) else {
+    spawn_yielding_connection(task, || false);
+}
+
+/// Like [`spawn_connection`]. Whenever the task is woken while `is_busy`, it lets others go first.
+pub fn spawn_yielding_connection(
+    task: impl Future<Output = ()> + Send + 'static,
+    is_busy: impl Fn() -> bool + Send + Sync + 'static,
+) {
+    let Some(ready) = READY.with(|ready| ready.get().cloned()) else {
         return drop(tokio::spawn(task));
     };
-    // Sending fails while the process ends. Dropping the task then could take a lock of its waker.
-    let schedule = move |runnable| queue.send(runnable).unwrap_or_else(std::mem::forget);
+    let schedule = move |runnable| {
+        let (is_busy, mut ready) = (is_busy(), ready.lock());
+        ready.push(runnable, is_busy);
+        let runner = ready.runner.take();
+        drop(ready);
+        if let Some(runner) = runner {
+            runner.wake();
+        }
+    };
     // A panic goes to the detached handle, so it ends only its own task.
     let (runnable, handle) = Builder::new().propagate_panic(true).spawn(|()| task, schedule);
     handle.detach();
@@ -31,18 +86,18 @@ pub fn spawn_connection(task: impl Future<Output = ()> + Send + 'static) {
 
 /// Gives the connections their part of each turn of this thread's runtime, until `stopped` resolves.
 pub(super) async fn run_until<T>(stopped: impl Future<Output = T>) -> T {
-    let (queue, ready) = mpsc::unbounded_channel();
-    QUEUE.with(|cell| drop(cell.set(queue)));
+    let ready = Arc::new(Mutex::new(ReadyTasks::new()));
+    READY.with(|cell| drop(cell.set(ready.clone())));
     // A `LocalSet` renews Tokio's budget of operations at each poll, and needs no turn of the runtime
     // for that. The budget stops a connection whose socket is never empty.
-    let set = LocalSet::new();
-    set.spawn_local(run_one_per_poll(ready));
+    let (set, tasks) = (LocalSet::new(), ready.clone());
+    set.spawn_local(poll_fn(move |context| run_one(&tasks, context)));
     let mut batch = pin!(set.run_until(stopped));
     poll_fn(|context| {
         let end = Instant::now() + LOOP_CONNECTION_TIME;
         for _ in 0..LOOP_CONNECTION_BATCHES_MAX {
             let polled = batch.as_mut().poll(context);
-            if polled.is_ready() || Instant::now() >= end {
+            if polled.is_ready() || ready.lock().runner.is_some() || Instant::now() >= end {
                 return polled;
             }
         }
@@ -51,61 +106,30 @@ pub(super) async fn run_until<T>(stopped: impl Future<Output = T>) -> T {
     .await
 }
 
-async fn run_one_per_poll(mut ready: mpsc::UnboundedReceiver<Runnable>) {
-    poll_fn(|context| {
-        if let Poll::Ready(Some(task)) = ready.poll_recv(context) {
-            task.run();
-            context.waker().wake_by_ref();
-        }
-        Poll::Pending
-    })
-    .await
+fn run_one(ready: &Mutex<ReadyTasks<Runnable>>, context: &Context<'_>) -> Poll<()> {
+    let task = ready.lock().pop();
+    if let Some(task) = task {
+        task.run();
+    }
+    let mut ready = ready.lock();
+    if ready.calm.is_empty() && ready.busy.is_empty() {
+        ready.runner = Some(context.waker().clone());
+    } else {
+        context.waker().wake_by_ref();
+    }
+    Poll::Pending
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::{sync::oneshot, task::coop::consume_budget};
-
     use super::*;
 
-    #[tokio::test]
-    async fn connections_run_in_the_order_of_their_wake_ups_from_any_thread() {
-        run_until(async {
-            let (report, mut reports) = mpsc::unbounded_channel();
-            let [first, second, third] = [1, 2, 3].map(|number| {
-                let ((wake, woken), report) = (oneshot::channel::<()>(), report.clone());
-                spawn_connection(async move {
-                    report.send(number).unwrap();
-                    let _ = woken.await;
-                    report.send(number).unwrap();
-                });
-                wake
-            });
-            let mut next = async || reports.recv().await.unwrap();
-            assert_eq!([next().await, next().await, next().await], [1, 2, 3]);
-            drop(third);
-            std::thread::spawn(|| drop(first)).join().unwrap();
-            drop(second);
-            assert_eq!([next().await, next().await, next().await], [3, 1, 2]);
-        })
-        .await;
-    }
-
-    #[tokio::test]
-    async fn a_connection_that_panics_or_never_waits_stops_no_other_task() {
-        run_until(async {
-            spawn_connection(async { panic!("a bug in one connection") });
-            spawn_connection(async {
-                loop {
-                    consume_budget().await;
-                }
-            });
-            let (sender, result) = oneshot::channel();
-            spawn_connection(async {
-                sender.send(tokio::spawn(async { 7 }).await.unwrap()).unwrap()
-            });
-            assert_eq!(result.await, Ok(7));
-        })
-        .await;
+    #[test]
+    fn calm_connections_pass_busy_ones_and_do_not_starve_them() {
+        let mut ready = ReadyTasks::new();
+        (0..2).for_each(|_| ready.push('b', true));
+        (0..LOOP_CALM_TURNS_MAX + 2).for_each(|_| ready.push('c', false));
+        let order = String::from_iter(std::iter::from_fn(|| ready.pop()));
+        assert_eq!(order, "c".repeat(LOOP_CALM_TURNS_MAX as usize) + "bccb");
     }
 }

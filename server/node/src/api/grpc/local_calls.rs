@@ -22,6 +22,10 @@ pub(super) fn offer_calls(store: &Arc<StoreNode>, local: &InProcessNetwork) {
         answer_batch::<v1::AckRequest>(&store, "Ack", &request)
             .or_else(|| answer_batch::<v1::ClaimRequest>(&store, "Claim", &request))
             .or_else(|| answer_batch::<v1::ReleaseRequest>(&store, "Release", &request))
+            .or_else(|| {
+                store.replicas.check_format_supports_access().ok()?;
+                answer_batch::<v1::ChargeRequest>(&store, "Charge", &request)
+            })
             .or_else(|| fetch(store, &request))
     });
 }

@@ -1,0 +1,45 @@
+//! Finds out whether a connection is *busy*: it sends, or fetches a backlog, faster than a person writes.
+//! Such a connection lets others go first, on its event loop and on its way to a chat.
+
+use super::handle::CoarseInstant;
+use crate::limits::{BUSY_DEBT_MS_MAX, CALM_BURST, CALM_INTERVAL_MS};
+
+#[derive(Debug)]
+pub(crate) struct BusyMeter {
+    /// How long the items so far would still take at the rate of a calm connection.
+    debt_ms: u32,
+    updated_at: CoarseInstant,
+}
+
+impl BusyMeter {
+    pub(crate) fn new(now: CoarseInstant) -> Self {
+        Self { debt_ms: 0, updated_at: now }
+    }
+
+    /// Counts requests of the device or fetched messages. Returns whether the connection is busy. It
+    /// stays so until its debt is paid, or waiting for its turn would make it calm.
+    pub(crate) fn count(&mut self, items: usize, was_busy: bool, now: CoarseInstant) -> bool {
+        let passed = now.duration_since(std::mem::replace(&mut self.updated_at, now));
+        let left_ms = self.debt_ms.saturating_sub(passed.as_millis() as u32);
+        let added_ms = u32::try_from(items).unwrap_or(u32::MAX).saturating_mul(CALM_INTERVAL_MS);
+        self.debt_ms = left_ms.saturating_add(added_ms).min(BUSY_DEBT_MS_MAX);
+        self.debt_ms > CALM_BURST * CALM_INTERVAL_MS || (was_busy && left_ms > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_person_stays_calm_and_a_backlog_is_busy_for_a_few_seconds() {
+        let at = |seconds| CoarseInstant::from_elapsed(Duration::from_secs(seconds));
+        let mut meter = BusyMeter::new(at(0));
+        assert!((0..1_000).all(|second| !meter.count(3, false, at(second))));
+        assert!(meter.count(1_000_000, false, at(1_000)));
+        assert!(meter.count(1, true, at(1_005)));
+        assert!(!meter.count(1, true, at(1_007)));
+    }
+}
