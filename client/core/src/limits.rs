@@ -100,6 +100,9 @@ pub(crate) const UNREACHABLE_RECIPIENTS_MAX: usize = 800;
 /// Messages to unreachable recipients that wait for an answer, in addition to [`IN_FLIGHT_MAX`].
 pub(crate) const PROBES_IN_FLIGHT_MAX: usize = 16;
 
+/// The messages that have waited for a recipient fill the window only this far.
+pub(crate) const BACKLOG_IN_FLIGHT_MAX: usize = 8;
+
 /// Each refusal makes the pause before the next probe this much longer.
 pub(crate) const PROBE_PAUSE_STEP_MS: u64 = 200;
 

@@ -153,6 +153,9 @@ impl Outbox {
             return None;
         }
         let next = self.next;
+        if next == self.entries.len() {
+            self.return_backlog();
+        }
         let entry = self.entries.get_mut(next)?;
         let bytes = self.in_flight_bytes.saturating_add(entry.outgoing.body.len());
         if next > 0 && bytes > IN_FLIGHT_BYTES_MAX {
@@ -170,11 +173,11 @@ impl Outbox {
     /// Removes a message that a gateway has accepted or refused permanently. Returns `None` if the
     /// message is no longer in the outbox, because an earlier attempt was answered.
     pub(crate) fn complete(&mut self, message_id: &[u8], now: Duration) -> Option<ResultCallback> {
-        let position = self.find(message_id).or_else(|| {
-            self.mark_reachable(message_id);
-            self.find(message_id)
-        });
-        let Some(position) = position else {
+        let Some(position) = self.find(message_id) else {
+            if let Some(entry) = self.take_answered_probe(message_id) {
+                self.window_reduction = self.window_reduction.saturating_sub(1);
+                return Some(entry.on_result);
+            }
             let position =
                 self.set_aside.iter().position(|it| it.outgoing.message_id == message_id)?;
             return self.set_aside.remove(position).map(|entry| entry.on_result);

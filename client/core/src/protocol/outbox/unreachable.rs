@@ -1,7 +1,8 @@
 //! Keeps the messages to unreachable recipients out of the way of all others.
 //!
 //! Only the oldest message to such a recipient is repeated, as a *probe* outside the window. When
-//! it is accepted or refused permanently, the later ones return to the window.
+//! it is accepted or refused permanently, the later ones return to the window. They do so a few at a
+//! time, so that new messages to others pass them.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -9,7 +10,9 @@ use bytes::Bytes;
 
 use super::{Outbox, OutboxEntry};
 use crate::{
-    limits::{ANSWER_TIMEOUT, PROBES_IN_FLIGHT_MAX, UNREACHABLE_RECIPIENTS_MAX},
+    limits::{
+        ANSWER_TIMEOUT, BACKLOG_IN_FLIGHT_MAX, PROBES_IN_FLIGHT_MAX, UNREACHABLE_RECIPIENTS_MAX,
+    },
     protocol::retry::ProbeBackoff,
 };
 
@@ -20,6 +23,8 @@ pub(super) struct UnreachableRecipient {
     pub(super) entries: VecDeque<OutboxEntry>,
     probe_at: Duration,
     is_probing: bool,
+    /// The probe was answered, and the other messages are returning to the window.
+    is_back: bool,
     backoff: ProbeBackoff,
 }
 
@@ -54,6 +59,9 @@ impl Outbox {
                 false => self.set_aside.push_back(entry),
             }
         }
+        if let Some(position) = self.unreachable.iter().position(|it| it.user == recipient.user) {
+            recipient.entries.extend(self.unreachable.swap_remove(position).entries);
+        }
         self.paused_recipients.retain(|user| *user != recipient.user);
         self.unreachable.push(recipient);
     }
@@ -69,16 +77,38 @@ impl Outbox {
         }
     }
 
-    /// Returns the messages to the recipient of an answered message to the window.
-    pub(super) fn mark_reachable(&mut self, message_id: &[u8]) {
-        let has_message = |recipient: &UnreachableRecipient| {
-            recipient.entries.iter().any(|it| it.outgoing.message_id == message_id)
-        };
-        if let Some(position) = self.unreachable.iter().position(has_message) {
-            for entry in self.unreachable.swap_remove(position).entries {
-                self.entries.push_back(entry);
-            }
+    /// Removes an answered message to an unreachable recipient, who is back then.
+    pub(super) fn take_answered_probe(&mut self, message_id: &[u8]) -> Option<OutboxEntry> {
+        let (recipient, position) = self.unreachable.iter().enumerate().find_map(|(at, it)| {
+            Some((at, it.entries.iter().position(|it| it.outgoing.message_id == message_id)?))
+        })?;
+        self.take_waiting(recipient, position)
+    }
+
+    /// Moves the next message to a recipient who is back into the window. Behind many other messages, it
+    /// does so only for one at a time.
+    pub(super) fn return_backlog(&mut self) -> Option<()> {
+        let may_return =
+            |it: &UnreachableRecipient| it.is_back && !self.paused_recipients.contains(&it.user);
+        let recipient = self.unreachable.iter().position(may_return)?;
+        let is_returning =
+            |it: &OutboxEntry| it.outgoing.to_user == self.unreachable[recipient].user;
+        if self.entries.len() >= BACKLOG_IN_FLIGHT_MAX
+            && self.entries.iter().rev().any(is_returning)
+        {
+            return None;
         }
+        self.take_waiting(recipient, 0).map(|entry| self.entries.push_back(entry))
+    }
+
+    fn take_waiting(&mut self, recipient: usize, position: usize) -> Option<OutboxEntry> {
+        let waiting = &mut self.unreachable[recipient];
+        (waiting.is_back, waiting.is_probing) = (true, false);
+        let entry = waiting.entries.remove(position);
+        if waiting.entries.is_empty() {
+            self.unreachable.swap_remove(recipient);
+        }
+        entry
     }
 
     /// The time of the next probe, and the position of its recipient.
@@ -87,7 +117,7 @@ impl Outbox {
             self.unreachable.iter().filter(|it| it.is_probing).count() < PROBES_IN_FLIGHT_MAX;
         let recipients = self.unreachable.iter().enumerate();
         recipients
-            .filter(|(_, it)| has_room || it.is_probing)
+            .filter(|(_, it)| !it.is_back && (has_room || it.is_probing))
             .map(|(at, it)| (it.probe_at, at))
             .min()
     }

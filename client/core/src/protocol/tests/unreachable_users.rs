@@ -94,6 +94,31 @@ fn a_day_of_waiting_messages_delays_no_other_and_keeps_its_order() {
 }
 
 #[test]
+fn a_returning_backlog_leaves_the_window_to_new_messages_and_keeps_its_order_through_another_outage()
+ {
+    let (mut protocol, mut gateway) = (connected_protocol(false), Gateway::default());
+    (0..500).for_each(|number| send(&mut protocol, 1, number));
+    gateway.serve(&mut protocol, 0);
+    (gateway.is_healed, gateway.now) = (true, Duration::from_secs(60));
+    for probe in take_frames(&mut protocol, gateway.now) {
+        protocol.receive_frame(gateway.answer(probe), gateway.now).unwrap();
+    }
+    let mut in_flight = take_frames(&mut protocol, gateway.now);
+    assert_eq!(in_flight.len(), crate::limits::BACKLOG_IN_FLIGHT_MAX);
+    send(&mut protocol, 1, 500);
+    send(&mut protocol, 0, 0);
+    in_flight.extend(take_frames(&mut protocol, gateway.now));
+    gateway.is_healed = false;
+    for frame in in_flight {
+        protocol.receive_frame(gateway.answer(frame), gateway.now).unwrap();
+    }
+    assert_eq!(gateway.stored, [id(1, 0), id(0, 0)]);
+    gateway.is_healed = true;
+    gateway.serve(&mut protocol, 60);
+    assert_eq!(gateway.stored[2..], Vec::from_iter((1..=500).map(|number| id(1, number))));
+}
+
+#[test]
 fn unanswered_probes_are_bounded_and_repeated_and_leave_the_window_free() {
     let (mut protocol, mut gateway) = (connected_protocol(false), Gateway::default());
     (1..=200).for_each(|user| send(&mut protocol, user, 0));
