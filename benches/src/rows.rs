@@ -5,6 +5,7 @@ mod claim_three;
 mod connections;
 mod dead_gateway;
 mod drain;
+mod encrypted_messages;
 mod end_to_end;
 mod enqueue_one;
 mod enqueue_three;
@@ -57,6 +58,11 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C9", title: "drain", measure: drain::measure },
     ReportRow { id: "C10", title: "write amplification", measure: write_amplification::measure },
     ReportRow { id: "C11", title: "end to end", measure: end_to_end::measure },
+    ReportRow {
+        id: "C11tls",
+        title: "end to end, three nodes",
+        measure: encrypted_messages::measure,
+    },
     ReportRow { id: "C12", title: "connections", measure: connections::measure },
     ReportRow { id: "C13", title: "logins and storms", measure: logins::measure },
     ReportRow { id: "C14", title: "failover", measure: failover::measure },

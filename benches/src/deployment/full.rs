@@ -1,4 +1,4 @@
-//! A complete deployment: a store node, a chat process and gateways.
+//! A complete deployment: store nodes, a chat process and gateways.
 
 use anyhow::Result;
 use switchboard_harness::TestProcess;
@@ -34,15 +34,25 @@ pub struct FullDeployment {
 impl FullDeployment {
     /// Starts all processes and waits until they are ready.
     pub fn start(run: &BenchRun, gateways: usize, security: DeploymentSecurity) -> Result<Self> {
-        Self::start_processes(run, gateways, security, false)
+        Self::start_processes::<1>(run, gateways, security, false)
     }
 
     /// Starts a store node and one `gateway --with-chat`, and waits until they are ready.
     pub fn start_gateway_with_chat(run: &BenchRun) -> Result<Self> {
-        Self::start_processes(run, 1, DeploymentSecurity::Open, true)
+        Self::start_processes::<1>(run, 1, DeploymentSecurity::Open, true)
     }
 
-    fn start_processes(
+    /// Like [`Self::start_gateway_with_chat`], with three store nodes and TLS everywhere.
+    pub fn start_replicated(run: &BenchRun) -> Result<Self> {
+        Self::start_processes::<3>(run, 1, DeploymentSecurity::AllTls, true)
+    }
+
+    /// The certificate that devices have to trust.
+    pub fn authority(&self) -> std::path::PathBuf {
+        self.files.authority()
+    }
+
+    fn start_processes<const NODES: usize>(
         run: &BenchRun,
         gateways: usize,
         security: DeploymentSecurity,
@@ -57,8 +67,11 @@ impl FullDeployment {
             _ => &[UNLIMITED_LOGINS, LONG_LEASE],
         };
         let settings = [limits, &environment].concat();
-        let store =
-            StoreCluster::start_with_settings::<1>(run, StoreCluster::DEFAULT_SHARDS, &settings)?;
+        let store = StoreCluster::start_with_settings::<NODES>(
+            run,
+            StoreCluster::DEFAULT_SHARDS,
+            &settings,
+        )?;
         let addresses = store.addresses();
         let any_port = ["--listen", ANY_PORT, "--http", ANY_PORT];
         let chat = ["chat", "--name", "chat", "--store", &addresses];
@@ -84,7 +97,7 @@ impl FullDeployment {
     /// Returns the gateway addresses, formatted as the `--gateway` argument.
     pub fn gateway_addresses(&self) -> Result<String> {
         let (listener, scheme) = match self.security {
-            DeploymentSecurity::DeviceTls => ("gateway-tls", "tls"),
+            DeploymentSecurity::DeviceTls | DeploymentSecurity::AllTls => ("gateway-tls", "tls"),
             DeploymentSecurity::Open | DeploymentSecurity::TokensAndRoles => ("gateway-tcp", "tcp"),
         };
         self.gateway_urls(listener, scheme)
@@ -126,7 +139,9 @@ impl FullDeployment {
         let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
         let arguments = [&["message", "--quiet"], &servers[..], arguments].concat();
         match self.security {
-            DeploymentSecurity::DeviceTls => bench(&arguments, &self.files.environment()),
+            DeploymentSecurity::DeviceTls | DeploymentSecurity::AllTls => {
+                bench(&arguments, &self.files.environment())
+            }
             DeploymentSecurity::Open | DeploymentSecurity::TokensAndRoles => self.bench(&arguments),
         }
     }

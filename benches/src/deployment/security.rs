@@ -1,5 +1,7 @@
 //! The security checks of a deployment, their keys and certificates, and what they cost.
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 use tempfile::TempDir;
 
@@ -17,13 +19,15 @@ pub enum DeploymentSecurity {
     /// Each device logs in with a token of its own, signed with Ed25519, and processes connect to
     /// each other with mutual TLS 1.3. Devices use plain text.
     TokensAndRoles,
+    /// Devices connect with TLS 1.3, and processes with mutual TLS 1.3.
+    AllTls,
 }
 
 /// Keys and certificates that are created for a run, and the settings and arguments that pass them
 /// to the processes.
 pub(super) struct SecurityFiles {
     /// Holds the key and certificate files. Deleted on drop.
-    _dir: TempDir,
+    dir: TempDir,
     environment: Vec<(&'static str, String)>,
     gateway_arguments: Vec<String>,
     bench_arguments: Vec<String>,
@@ -36,13 +40,23 @@ impl SecurityFiles {
         let path = |name: &str| format!("{dir_path}/{name}");
         let binary = quiet_binary(&[])?;
         let issue = |arguments: &[&str]| {
-            binary.run(["cert", "init", "--dir", &dir_path])?;
             binary.run([&["cert", "issue", "--dir", &dir_path], arguments].concat())
         };
         let (mut environment, mut gateway_arguments, mut bench_arguments) = Default::default();
+        if security != DeploymentSecurity::Open {
+            binary.run(["cert", "init", "--dir", &dir_path])?;
+        }
+        if matches!(security, DeploymentSecurity::TokensAndRoles | DeploymentSecurity::AllTls) {
+            issue(&["all", "--role", "node,gateway,chat,operator"])?;
+            environment = vec![
+                ("SWITCHBOARD_CLUSTER_CA", path("ca.pem")),
+                ("SWITCHBOARD_CLUSTER_CERT", path("all.pem")),
+                ("SWITCHBOARD_CLUSTER_KEY", path("all.key")),
+            ];
+        }
         match security {
             DeploymentSecurity::Open => {}
-            DeploymentSecurity::DeviceTls => {
+            DeploymentSecurity::DeviceTls | DeploymentSecurity::AllTls => {
                 issue(&["gateway"])?;
                 let (certificate, key) = (path("gateway.pem"), path("gateway.key"));
                 gateway_arguments = vec!["--tls-cert".to_owned(), certificate];
@@ -53,18 +67,16 @@ impl SecurityFiles {
                 bench_arguments = vec!["--ca".to_owned(), path("ca.pem")];
             }
             DeploymentSecurity::TokensAndRoles => {
-                issue(&["all", "--role", "node,gateway,chat,operator"])?;
                 binary.run(["token", "key", &path("login-key")])?;
-                environment = vec![
-                    ("SWITCHBOARD_CLUSTER_CA", path("ca.pem")),
-                    ("SWITCHBOARD_CLUSTER_CERT", path("all.pem")),
-                    ("SWITCHBOARD_CLUSTER_KEY", path("all.key")),
-                ];
                 gateway_arguments = vec!["--auth-keys".to_owned(), path("login-key.pub")];
                 bench_arguments = vec!["--token-key".to_owned(), path("login-key")];
             }
         }
-        Ok(Self { _dir: dir, environment, gateway_arguments, bench_arguments })
+        Ok(Self { dir, environment, gateway_arguments, bench_arguments })
+    }
+
+    pub(super) fn authority(&self) -> PathBuf {
+        self.dir.path().join("ca.pem")
     }
 
     /// Environment variables of all processes.

@@ -2,9 +2,9 @@
 //!
 //! 2,000 devices of one client send messages of 256 bytes to each other, and acknowledge what they
 //! receive, including delivery receipts. There are four loads: two fixed rates, and two numbers of
-//! messages in flight per device. Switchboard runs in three layouts. The peer is mosquitto with
-//! QoS 1, which sends no receipts. The highest load also runs on a gateway that has its own chat,
-//! and on ejabberd, whose devices send receipts. Neither peer can make a message durable.
+//! messages in flight per device. Switchboard runs in four layouts. The peer is mosquitto with
+//! QoS 1, which sends no receipts. The highest load also runs on ejabberd, whose devices send
+//! receipts. Neither peer can make a message durable.
 //!
 //! Each run starts new servers. The systems run in turns, and the report shows medians. Growth is
 //! measured with 0.25 and 4 times as many devices, and the same total number of messages in flight.
@@ -50,9 +50,14 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     Ok(entries)
 }
 
-fn create_plan(run: &BenchRun, devices: u64, load: MessageLoad) -> MessagePlan {
+/// The four loads, each with the name that it has in ids.
+pub(super) fn list_loads() -> impl Iterator<Item = (&'static str, MessageLoad)> {
+    LOADS.iter().map(|load| (load.ids[0], load.messages))
+}
+
+pub(super) fn create_plan(run: &BenchRun, load: MessageLoad) -> MessagePlan {
     MessagePlan {
-        devices: run.scaled(devices) as usize,
+        devices: run.scaled(DEVICES) as usize,
         load,
         warm_up: Duration::from_secs(run.scaled_seconds(WARM_UP_SECONDS)),
         measured: Duration::from_secs(run.scaled_seconds(SECONDS)),
@@ -61,7 +66,7 @@ fn create_plan(run: &BenchRun, devices: u64, load: MessageLoad) -> MessagePlan {
 
 /// Runs each system once per round, so that drift in the machine's speed affects all of them.
 fn measure_in_turns(run: &BenchRun, load: &RowLoad) -> Result<LoadRuns> {
-    let plan = create_plan(run, DEVICES, load.messages);
+    let plan = create_plan(run, load.messages);
     let mut runs = LoadRuns::new();
     for _ in 0..run.scaled(ROUNDS).max(1) {
         for (layout, _) in load.layouts {
@@ -111,7 +116,8 @@ fn print_run(run: &BenchRun, plan: MessagePlan, system: &str, figures: Throughpu
 fn measure_growth(run: &BenchRun, usual: Throughput) -> Result<ReportEntry> {
     run.print_progress("C11: growth");
     let cpu_us = |devices, in_flight| {
-        let plan = create_plan(run, devices, MessageLoad::InFlight(in_flight));
+        let usual = create_plan(run, MessageLoad::InFlight(in_flight));
+        let plan = MessagePlan { devices: run.scaled(devices) as usize, ..usual };
         measure_layout(run, Layout::Separate, plan).map(|figures| figures.throughput.cpu_us)
     };
     let few = cpu_us(DEVICES / 4, IN_FLIGHT_MAX * 4)?;

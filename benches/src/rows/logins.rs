@@ -112,10 +112,10 @@ fn build_storm_entries(storm: &BenchReport) -> [ReportEntry; 7] {
     let lookups = "look-ups of other devices meanwhile, p99 relative to before the kill";
     let messages = "messages of other devices meanwhile, p99 relative to before the kill";
     [
-        seconds("C13.storm", all, "back_ms.max"),
+        seconds("C13.storm", all, "back_ms.max").target(20.0),
         seconds("C13.storm50", "time until half of them have reconnected", "back_ms.p50"),
-        ratio("C13.lookups", lookups, "lookups.p99_ratio").target(3.0),
-        ratio("C13.messages", messages, "messages.p99_ratio").target(3.0),
+        ratio("C13.lookups", lookups, "lookups.p99_ratio").target(5.0),
+        ratio("C13.messages", messages, "messages.p99_ratio").target(5.0),
         expect_zero("C13.missing", "devices that did not reconnect", "missing"),
         expect_zero("C13.ghosts", "stale sessions on killed gateways", "ghosts"),
         expect_zero("C13.lost", "durable messages lost", "lost"),

@@ -17,13 +17,19 @@ pub(super) const LOADS: [RowLoad; 4] = [
     RowLoad {
         messages: MessageLoad::PerSecond(200),
         ids: ["light", "light_cpu", "light50", "light99"],
-        layouts: &[(Dev, Cpu(3.0)), (Separate, Cpu(5.0)), (FourGateways, Cpu(6.0))],
+        layouts: &[
+            (Dev, Cpu(3.0)),
+            (GatewayWithChat, Cpu(4.5)),
+            (Separate, Cpu(5.0)),
+            (FourGateways, Cpu(7.0)),
+        ],
     },
     RowLoad {
         messages: MessageLoad::PerSecond(2_000),
         ids: ["open", "open_cpu", "open50", "open99"],
         layouts: &[
-            (Dev, CpuAndMedian(2.5, 4.0)),
+            (Dev, CpuAndMedian(2.3, 3.2)),
+            (GatewayWithChat, CpuAndMedian(3.5, 5.0)),
             (Separate, CpuAndMedian(4.0, 8.0)),
             (FourGateways, CpuAndMedian(5.0, 12.0)),
         ],
@@ -31,14 +37,19 @@ pub(super) const LOADS: [RowLoad; 4] = [
     RowLoad {
         messages: MessageLoad::InFlight(1),
         ids: ["single", "single_cpu", "single50", "single99"],
-        layouts: &[(Dev, Rate(1.25)), (Separate, Rate(1.0)), (FourGateways, Rate(0.8))],
+        layouts: &[
+            (Dev, Rate(1.3)),
+            (GatewayWithChat, Rate(1.1)),
+            (Separate, Rate(1.0)),
+            (FourGateways, Rate(0.8)),
+        ],
     },
     RowLoad {
         messages: MessageLoad::InFlight(IN_FLIGHT_MAX),
         ids: ["rate", "cpu", "p50", "p99"],
         layouts: &[
-            (Dev, Rate(2.5)),
-            (GatewayWithChat, Unset),
+            (Dev, Rate(3.5)),
+            (GatewayWithChat, Rate(2.5)),
             (Separate, Rate(2.0)),
             (FourGateways, Rate(1.5)),
         ],
@@ -87,7 +98,7 @@ pub(super) enum TimesPeer {
 pub(super) struct RowLoad {
     pub(super) messages: MessageLoad,
     /// The names of its figures in ids: rate, CPU, p50 and p99.
-    ids: [&'static str; 4],
+    pub(super) ids: [&'static str; 4],
     pub(super) layouts: &'static [(Layout, TimesPeer)],
 }
 

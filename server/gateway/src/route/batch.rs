@@ -41,7 +41,7 @@ impl RouteBatch {
         [Lane::HOME, lane].contains(&copy_lane).then_some(lane)
     }
 
-    /// Whether the batch lets others go first. Receipts never wait, because they keep their order.
+    /// Whether the batch lets others go first. Receipts never do, because mailboxes wait for them.
     pub(super) fn is_backlog(&self) -> bool {
         let RouteItems::Sends(sends) = &self.items else { return false };
         sends.first().is_some_and(|(pending, _)| pending.connection.is_busy())
