@@ -178,6 +178,9 @@ impl ConnectionTask {
     /// there is more to do, the connection queues for another turn.
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Result<(), CloseReason> {
         let context = self.context();
+        if self.handle().is_busy() {
+            self.count_items(0, context.now);
+        }
         let read = self.read_frames(context, cx)?;
         let pushes_due_at = self.process_events(context, cx)?;
         let was_full = self.is_write_queue_full();
@@ -212,7 +215,7 @@ impl ConnectionTask {
         }
     }
 
-    fn count_items(&mut self, items: usize, now: Instant) {
+    fn count_items(&mut self, items: u32, now: Instant) {
         let RegisteredConnection { gateway, handle, .. } = &self.registration;
         let now = gateway.connections.to_coarse(now);
         handle.set_busy(self.busy_meter.count(items, handle.is_busy(), now));
@@ -249,7 +252,7 @@ impl ConnectionTask {
         cx: &Context<'_>,
     ) -> Result<Option<Instant>, CloseReason> {
         let (pending, pushes_due_at) = self.handle().take_due_events(context.now, cx.waker());
-        let (mut actions, mut fetched) = (Vec::new(), 0);
+        let mut actions = Vec::new();
         if let Some(pending) = pending {
             if pending.tail != 0 {
                 self.handle_input(
@@ -260,9 +263,6 @@ impl ConnectionTask {
             }
             for event in pending.events {
                 let Some(input) = event.into_input(self.handle().epoch())? else { continue };
-                if let ConversationInput::FetchCompleted { page: Some(page), .. } = &input {
-                    fetched += page.messages.len();
-                }
                 self.handle_input(input, context, &mut actions);
                 self.execute(&mut actions)?;
             }
@@ -273,7 +273,6 @@ impl ConnectionTask {
                 self.complete_renewal(checked);
             }
         }
-        self.count_items(fetched, context.now);
         let context = self.with_queued_bytes(context);
         if let Some(conversation) = self.state.active() {
             conversation.poll(context, &mut actions);
@@ -285,7 +284,8 @@ impl ConnectionTask {
     }
 
     /// Handles frames until the socket has no more, and then returns `Pending`. Stops earlier after
-    /// `FRAMES_PER_TURN_MAX` frames, when the throttle demands it, or when the write queue is full.
+    /// `FRAMES_PER_TURN_MAX` frames, when the connection becomes busy, when the throttle demands it, or
+    /// when the write queue is full.
     ///
     /// The end of the socket is a result and no error, because the sends before it must still go to a chat.
     fn read_frames(
@@ -293,11 +293,16 @@ impl ConnectionTask {
         context: ConversationContext,
         cx: &mut Context<'_>,
     ) -> Result<Poll<Option<CloseReason>>, CloseReason> {
-        let mut actions = Vec::new();
+        let (mut actions, was_calm) = (Vec::new(), !self.handle().is_busy());
         for _ in 0..FRAMES_PER_TURN_MAX {
-            if !self.throttle.allows_reading(context.now) || self.is_write_queue_full() {
+            let has_become_busy = was_calm && self.handle().is_busy();
+            if has_become_busy
+                || !self.throttle.allows_reading(context.now)
+                || self.is_write_queue_full()
+            {
                 break;
             }
+            let bytes_read = self.socket.bytes_read();
             let frame = match self.socket.poll_next(cx) {
                 Poll::Pending => return Ok(Poll::Pending),
                 Poll::Ready(Ok(Some(frame))) => frame.frame,
@@ -307,12 +312,11 @@ impl ConnectionTask {
                 }
             };
             self.handle().record_data(self.gateway().connections.to_coarse(context.now));
-            self.throttle.count_received(frame.as_ref());
+            let work = self.throttle.count_received(frame.as_ref());
+            let kibibytes = self.socket.bytes_read().wrapping_sub(bytes_read) / 1024;
+            self.count_items(work.saturating_add(kibibytes), context.now);
             // A newer device may send frames of a kind that this gateway does not know.
             let Some(frame) = frame else { continue };
-            if !matches!(frame, client_frame::Frame::Ack(_)) {
-                self.count_items(1, context.now);
-            }
             match frame {
                 client_frame::Frame::Renew(renew) => self.renew_token(renew.token),
                 client_frame::Frame::KeyRequest(request) => self.answer_key_request(request),

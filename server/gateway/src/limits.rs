@@ -106,8 +106,9 @@ pub(crate) const TOKENS_CACHED_MAX: usize = 65_536;
 
 /// Maximum number of frames that the task of a connection handles before it looks for other events.
 pub(crate) const FRAMES_PER_TURN_MAX: usize = 64;
-/// A connection stays calm with one request or fetched message in this time.
-pub(crate) const CALM_INTERVAL_MS: u32 = 250;
+/// A connection stays calm with one unit of work in this time. Each
+/// KiB that the device sends counts as one more.
+pub(crate) const CALM_INTERVAL_MS: u32 = 200;
 /// It may also have this many at once.
 pub(crate) const CALM_BURST: u32 = 12;
 /// Bounds how long a connection stays busy after its last request.
@@ -145,6 +146,8 @@ pub(crate) const PAGE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of public-key requests in flight, over all connections. Further requests are
 /// refused.
 pub(crate) const KEY_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
+/// Of those, so many of busy connections are at the store of this cell at a time. The others wait.
+pub(crate) const BUSY_KEY_REQUESTS_MAX: usize = 16;
 /// Requests about files in flight, over all connections. Each holds at most one chunk.
 pub(crate) const FILE_REQUESTS_IN_FLIGHT_MAX: usize = 512;
 /// The chunks of a file in one object, 1.9 MiB. This number is part of the storage's format.
@@ -282,7 +285,8 @@ pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Maximum number of send and receipt batches queued for one Route stream.
 pub(crate) const ROUTE_QUEUE_MAX: usize = 16_384;
-/// Maximum number of sends of busy connections that are in flight on one `Route` stream.
+/// Maximum number of sends and receipts of busy connections that are in flight on one `Route` stream. Each
+/// KiB of a body counts as one more.
 pub(crate) const BACKLOG_IN_FLIGHT_MAX: usize = 1_024;
 /// That bound is lifted after so many items without a send of another connection.
 pub(crate) const BACKLOG_ALONE_AFTER: u64 = 16_384;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// How long an event loop runs connections in one turn. It always finishes the current batch.
+/// How long an event loop runs connections in one turn.
 /// A longer time makes larger log entries, and lets each wait longer.
 pub(crate) const LOOP_CONNECTION_TIME: Duration = Duration::from_millis(4);
 /// Batches of connections in one turn. Tokio ends a batch after 61 connections.

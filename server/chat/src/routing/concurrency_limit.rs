@@ -13,7 +13,7 @@
 //! When the limit is reached, calls wait in this process. A short wait costs less than a refusal,
 //! because gateways send refused items again. The number of waiting items is bounded by a multiple
 //! of the limit, so the waiting time is bounded too. Further calls are answered OVERLOADED.
-//! Receipts and copies belong to messages that were already accepted. So they start before waiting
+//! Receipts and copies belong to messages that were already accepted. So they take turns with the waiting
 //! calls, and this limit never refuses them.
 //!
 //! Invariants:

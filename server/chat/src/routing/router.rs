@@ -115,7 +115,7 @@ impl Router {
         }
     }
 
-    /// Stores receipts or copies as soon as the concurrency limit allows it, before new messages.
+    /// Stores receipts or copies as soon as the concurrency limit allows it, in turns with new messages.
     /// They are never refused because of the limit: a refused item would be sent again, and would
     /// delay the message that it belongs to.
     pub(super) fn enqueue_with_priority(

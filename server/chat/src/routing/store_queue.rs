@@ -44,9 +44,10 @@ pub(super) struct StoreQueue {
     pub(super) limit: ConcurrencyLimit,
     /// Calls with new messages. Bounded by [`ConcurrencyLimit`] and by the limits of the streams.
     pub(super) new_calls: VecDeque<QueuedEnqueue>,
-    /// Calls with receipts and copies. These calls start first, because receipts and copies belong
-    /// to messages that were already accepted. Bounded by the limits of the streams.
+    /// Calls with receipts and copies. They get every second start, however many messages wait,
+    /// because they belong to messages that were already accepted. Bounded by the limits of the streams.
     pub(super) priority_calls: VecDeque<QueuedEnqueue>,
+    is_turn_of_messages: bool,
     /// Set while a task is starting waiting calls. Other tasks then leave the remaining calls to
     /// that task.
     pub(super) is_starting: bool,
@@ -60,6 +61,7 @@ impl StoreQueue {
             limit: ConcurrencyLimit::new(latency_target, Instant::now()),
             new_calls: VecDeque::new(),
             priority_calls: VecDeque::new(),
+            is_turn_of_messages: false,
             is_starting: false,
             streams: 0,
         }
@@ -71,7 +73,10 @@ impl StoreQueue {
         if self.is_starting {
             return None;
         }
-        let (queue, has_started) = match self.priority_calls.front() {
+        let must_wait = self.is_turn_of_messages && !self.new_calls.is_empty();
+        let priority_call = self.priority_calls.front().filter(|_| !must_wait);
+        let is_priority = priority_call.is_some();
+        let (queue, has_started) = match priority_call {
             Some(call) => {
                 let has_started = self.limit.start_priority(call.items.len());
                 (&mut self.priority_calls, has_started)
@@ -85,7 +90,7 @@ impl StoreQueue {
             return None;
         }
         let call = queue.pop_front();
-        self.is_starting = call.is_some();
+        (self.is_starting, self.is_turn_of_messages) = (call.is_some(), is_priority);
         call
     }
 }
@@ -117,5 +122,23 @@ mod tests {
         }
         assert!(queue.take_next().is_none());
         assert_eq!(queue.limit.in_flight(), 3);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_receipts_takes_turns_with_messages() {
+        let mut queue = StoreQueue::new(Duration::from_millis(100));
+        let call = |items| QueuedEnqueue::new(vec![Default::default(); items], drop);
+        queue.priority_calls.extend([call(9), call(9), call(9)]);
+        queue.new_calls.push_back(call(1));
+        let next = || {
+            queue.is_starting = false;
+            queue.take_next().map(|call| call.items.len())
+        };
+        assert_eq!(Vec::from_iter(std::iter::from_fn(next)), [9, 1, 9, 9]);
     }
 }

@@ -1,4 +1,5 @@
-//! Finds out whether a connection is *busy*: it sends, or fetches a backlog, faster than a person writes.
+//! Finds out whether a connection is *busy*: it sends faster than a person writes. What it receives does not
+//! count, or a flood would hold up its victim.
 //! Such a connection lets others go first, on its event loop and on its way to a chat.
 
 use super::handle::CoarseInstant;
@@ -16,12 +17,12 @@ impl BusyMeter {
         Self { debt_ms: 0, updated_at: now }
     }
 
-    /// Counts requests of the device or fetched messages. Returns whether the connection is busy. It
+    /// Counts work that the device causes. Returns whether the connection is busy. It
     /// stays so until its debt is paid, or waiting for its turn would make it calm.
-    pub(crate) fn count(&mut self, items: usize, was_busy: bool, now: CoarseInstant) -> bool {
+    pub(crate) fn count(&mut self, items: u32, was_busy: bool, now: CoarseInstant) -> bool {
         let passed = now.duration_since(std::mem::replace(&mut self.updated_at, now));
         let left_ms = self.debt_ms.saturating_sub(passed.as_millis() as u32);
-        let added_ms = u32::try_from(items).unwrap_or(u32::MAX).saturating_mul(CALM_INTERVAL_MS);
+        let added_ms = items.saturating_mul(CALM_INTERVAL_MS);
         self.debt_ms = left_ms.saturating_add(added_ms).min(BUSY_DEBT_MS_MAX);
         self.debt_ms > CALM_BURST * CALM_INTERVAL_MS || (was_busy && left_ms > 0)
     }
@@ -39,7 +40,7 @@ mod tests {
         let mut meter = BusyMeter::new(at(0));
         assert!((0..1_000).all(|second| !meter.count(3, false, at(second))));
         assert!(meter.count(1_000_000, false, at(1_000)));
-        assert!(meter.count(1, true, at(1_005)));
+        assert!(meter.count(1, true, at(1_004)));
         assert!(!meter.count(1, true, at(1_007)));
     }
 }

@@ -52,7 +52,14 @@ impl ConnectionTask {
             }
         };
         let (gateway, may_reset) = (self.gateway().clone(), self.registration.may_reset);
+        let is_backlog =
+            handle.is_busy() && lane == Lane::HOME && !matches!(request, Request::File(_));
         spawn(async move {
+            let _turn = if is_backlog {
+                Some(gateway.store.busy_key_requests.acquire().await)
+            } else {
+                None
+            };
             let response = tokio::select! {
                 response = ask_store(&gateway, handle.device_ref(), may_reset, request) => response,
                 () = gateway.cells.wait_until_cut_off(lane) => Ok(build_cut_off_response()),

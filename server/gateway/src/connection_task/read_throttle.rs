@@ -31,10 +31,13 @@ pub(super) struct ReadThrottle {
 }
 
 impl ReadThrottle {
-    /// Counts the work of a received frame. `frame` is `None` for a partial or unknown frame.
-    pub(super) fn count_received(&mut self, frame: Option<&Frame>) {
+    /// Counts the work of a received frame, and returns it. `frame` is `None` for a partial or unknown frame.
+    pub(super) fn count_received(&mut self, frame: Option<&Frame>) -> u32 {
         let units = match frame {
-            None => return self.add(WORK_UNIT_BYTES / 16),
+            None => {
+                self.add(WORK_UNIT_BYTES / 16);
+                0
+            }
             Some(Frame::Ack(_)) => self.count_unexpected(1),
             Some(Frame::Read(read)) => self.count_unexpected(read.message_ids.len().max(1) as u32),
             Some(Frame::KeyRequest(KeyRequest { request: Some(request), .. })) => match request {
@@ -52,6 +55,7 @@ impl ReadThrottle {
             Some(_) => 1,
         };
         self.add(units.saturating_mul(WORK_UNIT_BYTES));
+        units
     }
 
     pub(super) fn count_written(&mut self, frame: &Response) {

@@ -41,10 +41,14 @@ impl RouteBatch {
         [Lane::HOME, lane].contains(&copy_lane).then_some(lane)
     }
 
-    /// Whether the batch lets others go first. Receipts never do, because mailboxes wait for them.
+    /// Whether the batch lets others go first.
     pub(super) fn is_backlog(&self) -> bool {
-        let RouteItems::Sends(sends) = &self.items else { return false };
-        sends.first().is_some_and(|(pending, _)| pending.connection.is_busy())
+        match &self.items {
+            RouteItems::Sends(sends) => {
+                sends.first().is_some_and(|(it, _)| it.connection.is_busy())
+            }
+            RouteItems::Receipts(pending, _) => pending.connection.is_busy(),
+        }
     }
 
     pub(super) fn item_count(&self) -> usize {

@@ -1,7 +1,7 @@
 //! The batches that wait for one chat process, and the replies that are expected from it. Does no
 //! I/O.
 //!
-//! The sends of busy connections are *backlog*. They wait in a queue of their own. While others send
+//! The batches of busy connections are *backlog*. They wait in a queue of their own. While others send
 //! too, only some are in flight, so that they fill no queue of the chat or the store. A connection has one batch at a time for
 //! each recipient, so the two queues change no order.
 
@@ -33,6 +33,7 @@ pub(super) struct RouteQueue {
     /// The items in flight, by their id on the stream. Declared before `waiting`, so that on drop
     /// these older items get their replies first.
     in_flight: HashMap<u64, ItemInFlight>,
+    /// The sum of their weights.
     backlog_in_flight: usize,
     /// The id of the last send that was no backlog.
     last_fresh_id: Option<u64>,
@@ -59,7 +60,8 @@ pub(super) struct RouteQueue {
 #[derive(Debug)]
 struct ItemInFlight {
     pending: PendingReply,
-    is_backlog: bool,
+    /// 0 unless it is backlog. Then 1 for each message, each KiB of a body and each receipt.
+    backlog_weight: usize,
 }
 
 impl RouteQueue {
@@ -150,8 +152,10 @@ impl RouteQueue {
         };
         let mut replies = Vec::with_capacity(response.results.len());
         for result in &response.results {
-            if let Some(ItemInFlight { pending, is_backlog }) = self.in_flight.remove(&result.id) {
-                self.backlog_in_flight -= usize::from(is_backlog);
+            if let Some(ItemInFlight { pending, backlog_weight }) =
+                self.in_flight.remove(&result.id)
+            {
+                self.backlog_in_flight -= backlog_weight;
                 let reply = ChatReply {
                     status: result.status(),
                     at_ms: result.at_ms,
@@ -189,8 +193,9 @@ impl RouteQueue {
         match items {
             RouteItems::Sends(sends) => {
                 for (pending, send) in sends {
+                    let weight = if is_backlog { 1 + send.body.len() / 1024 } else { 0 };
                     request.sends.push(Send {
-                        id: self.register(pending, is_backlog),
+                        id: self.register(pending, weight),
                         from: Some(from.clone()),
                         to: Some(DeviceRef { user: send.to_user, device: send.to_device }),
                         message_id: send.message_id,
@@ -208,7 +213,7 @@ impl RouteQueue {
             RouteItems::Receipts(pending, batch) => {
                 let message_ids = batch.message_ids.iter().map(|id| Bytes::copy_from_slice(id));
                 request.receipts.push(Receipts {
-                    id: self.register(pending, is_backlog),
+                    id: self.register(pending, if is_backlog { message_ids.len() } else { 0 }),
                     by: Some(from),
                     to: Some(DeviceRef { user: batch.to.0, device: batch.to.1 }),
                     state: batch.state.into(),
@@ -220,10 +225,10 @@ impl RouteQueue {
     }
 
     /// Adds an item in flight. Returns the id that its reply will have.
-    fn register(&mut self, pending: PendingReply, is_backlog: bool) -> u64 {
+    fn register(&mut self, pending: PendingReply, backlog_weight: usize) -> u64 {
         self.last_id += 1;
-        self.backlog_in_flight += usize::from(is_backlog);
-        self.in_flight.insert(self.last_id, ItemInFlight { pending, is_backlog });
+        self.backlog_in_flight += backlog_weight;
+        self.in_flight.insert(self.last_id, ItemInFlight { pending, backlog_weight });
         self.last_id
     }
 }
@@ -368,6 +373,16 @@ mod tests {
         let results = results.collect();
         queue.complete(&RouteResponse { results, in_flight_max: 80, ..RouteResponse::default() });
         assert_eq!(count_sends(&mut queue), (70, 10));
+    }
+
+    #[test]
+    fn a_backlog_of_large_messages_has_about_a_mebibyte_in_flight() {
+        let (busy, calm, mut queue) = (connection(), connection(), open_queue(1_000));
+        busy.set_busy(true);
+        queue.push(batch(&calm, 0..1, 0)).unwrap();
+        (0..100).for_each(|id| queue.push(batch(&busy, id..id + 1, 63 * 1024)).unwrap());
+        let sends = std::iter::from_fn(|| queue.next_request()).flat_map(|it| it.sends);
+        assert_eq!(sends.count(), 1 + 16);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use super::request_batcher::{BatchQueueFull, RequestBatcher};
 use crate::{
     connection::{ConnectionHandle, ConversationInput, FetchedPage, PageRequest},
     limits::{
-        CELL_MOVE_RETRY_PAUSE, CELL_MOVE_WAIT_MAX, FETCHES_IN_FLIGHT_MAX,
+        BUSY_KEY_REQUESTS_MAX, CELL_MOVE_RETRY_PAUSE, CELL_MOVE_WAIT_MAX, FETCHES_IN_FLIGHT_MAX,
         KEY_REQUESTS_IN_FLIGHT_MAX, RELEASE_ATTEMPTS_MAX, RELEASE_RETRY_PAUSE,
     },
     metrics::GatewayMetrics,
@@ -63,6 +63,7 @@ pub(crate) struct StoreRequests {
     client: Client,
     batches: BatchClient,
     lanes: PerLane<LaneRequests>,
+    pub(crate) busy_key_requests: Semaphore,
 }
 
 struct LaneRequests {
@@ -116,7 +117,7 @@ impl StoreRequests {
             let _entered = event_loop.enter();
             LaneRequests::start(&batch_client, ack_wait_max, &stop)
         });
-        Self { client, batches, lanes }
+        Self { client, batches, lanes, busy_key_requests: Semaphore::new(BUSY_KEY_REQUESTS_MAX) }
     }
 
     /// Runs a task that calls the store often on the loop of the batches, with their client.

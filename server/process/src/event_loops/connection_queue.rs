@@ -34,11 +34,21 @@ struct ReadyTasks<T> {
     calm_turns: u32,
     /// Set while the loop waits for a task.
     runner: Option<Waker>,
+    turn_ends_at: Instant,
+    /// Set instead of `runner` while the connections wait for the next turn of the loop.
+    paused: Option<Waker>,
 }
 
 impl<T> ReadyTasks<T> {
     fn new() -> Self {
-        Self { calm: VecDeque::new(), busy: VecDeque::new(), calm_turns: 0, runner: None }
+        Self {
+            calm: VecDeque::new(),
+            busy: VecDeque::new(),
+            calm_turns: 0,
+            runner: None,
+            turn_ends_at: Instant::now(),
+            paused: None,
+        }
     }
 
     fn push(&mut self, task: T, is_busy: bool) {
@@ -94,13 +104,25 @@ pub(super) async fn run_until<T>(stopped: impl Future<Output = T>) -> T {
     set.spawn_local(poll_fn(move |context| run_one(&tasks, context)));
     let mut batch = pin!(set.run_until(stopped));
     poll_fn(|context| {
-        let end = Instant::now() + LOOP_CONNECTION_TIME;
+        let paused = {
+            let mut ready = ready.lock();
+            ready.turn_ends_at = Instant::now() + LOOP_CONNECTION_TIME;
+            ready.paused.take()
+        };
+        if let Some(paused) = paused {
+            paused.wake();
+        }
         for _ in 0..LOOP_CONNECTION_BATCHES_MAX {
             let polled = batch.as_mut().poll(context);
-            if polled.is_ready() || ready.lock().runner.is_some() || Instant::now() >= end {
+            let ready = ready.lock();
+            if ready.paused.is_some() && polled.is_pending() {
+                break;
+            }
+            if polled.is_ready() || ready.runner.is_some() {
                 return polled;
             }
         }
+        context.waker().wake_by_ref();
         Poll::Pending
     })
     .await
@@ -114,6 +136,8 @@ fn run_one(ready: &Mutex<ReadyTasks<Runnable>>, context: &Context<'_>) -> Poll<(
     let mut ready = ready.lock();
     if ready.calm.is_empty() && ready.busy.is_empty() {
         ready.runner = Some(context.waker().clone());
+    } else if Instant::now() >= ready.turn_ends_at {
+        ready.paused = Some(context.waker().clone());
     } else {
         context.waker().wake_by_ref();
     }
