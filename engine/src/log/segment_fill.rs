@@ -7,18 +7,18 @@ use std::io;
 
 use memmap2::MmapMut;
 
-use super::limits::{FILL_BYTES, PACED_FILL_BYTES, PACED_FILL_PAUSE};
+use super::limits::{FILL_BYTES, PACED_FILL_BYTES};
 use super::segment::SegmentFile;
 use super::segment_output::open_direct;
 use crate::fs::Files;
 
-/// The zeros are durable when this returns. It gives up once `is_stopped` returns true. While
-/// `must_yield` returns true, it writes small parts with pauses, because a commit waits for each part.
+/// The zeros are durable when this returns. It gives up once `is_stopped` returns true. If
+/// `pause_for_commits` returns true, the next part is small, because a commit waits for a whole part.
 pub(super) fn fill_with_zeros(
     files: &dyn Files,
     file: &SegmentFile,
     is_stopped: impl Fn() -> bool,
-    must_yield: impl Fn() -> bool,
+    pause_for_commits: impl Fn() -> bool,
 ) -> io::Result<()> {
     let chunk = usize::try_from(file.bytes).unwrap_or(FILL_BYTES).min(FILL_BYTES);
     // Pages that are only read take no memory.
@@ -30,8 +30,7 @@ pub(super) fn fill_with_zeros(
             return Err(io::ErrorKind::Interrupted.into());
         }
         let mut left = usize::try_from(file.bytes - offset).unwrap_or(chunk).min(chunk);
-        if must_yield() {
-            std::thread::sleep(PACED_FILL_PAUSE);
+        if pause_for_commits() {
             left = left.min(PACED_FILL_BYTES);
         }
         output.write_durable(zeros.get(..left).unwrap_or_default(), offset)?;

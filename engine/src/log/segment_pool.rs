@@ -22,7 +22,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::error::FileError;
-use super::limits::{FULL_RETRY_MS, PACED_FILL_PARTS, SPARES_MAX};
+use super::limits::{FULL_RETRY_MS, PACED_FILL_PARTS, PACED_FILL_PAUSE, SPARES_MAX};
 use super::newest_mark::{NewestMark, NewestMarkFile};
 use super::segment::{SegmentFile, UNFINISHED_NAME, file_name};
 use super::segment_fill::fill_with_zeros;
@@ -370,12 +370,17 @@ impl SegmentPool {
     }
 
     fn fill(&self, file: &SegmentFile) -> Result<(), FileError> {
-        let must_yield = || {
+        let pause_for_commits = || {
             let take_part = |parts: u8| parts.checked_sub(1);
-            self.paced_parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_part).is_ok()
+            let parts =
+                self.paced_parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_part);
+            if parts.is_ok() {
+                self.changed.wait_for(&mut self.state.lock(), PACED_FILL_PAUSE);
+            }
+            parts.is_ok()
         };
         let filled =
-            fill_with_zeros(&*self.files, file, || self.state.lock().is_stopped, must_yield);
+            fill_with_zeros(&*self.files, file, || self.state.lock().is_stopped, pause_for_commits);
         filled.map_err(|e| FileError::new("fill", &file.path, e))
     }
 

@@ -123,18 +123,12 @@ mod tests {
         assert!(queue.take_next().is_none());
         assert_eq!(queue.limit.in_flight(), 3);
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn a_flood_of_receipts_takes_turns_with_messages() {
         let mut queue = StoreQueue::new(Duration::from_millis(100));
-        let call = |items| QueuedEnqueue::new(vec![Default::default(); items], drop);
-        queue.priority_calls.extend([call(9), call(9), call(9)]);
-        queue.new_calls.push_back(call(1));
+        queue.priority_calls.extend([9, 9, 9].map(call_with_items));
+        queue.new_calls.push_back(call_with_items(1));
         let next = || {
             queue.is_starting = false;
             queue.take_next().map(|call| call.items.len())
