@@ -1,6 +1,6 @@
-//! Finds out whether a connection is *busy*: it sends faster than a person writes. What it receives does not
-//! count, or a flood would hold up its victim.
-//! Such a connection lets others go first, on its event loop and on its way to a chat.
+//! Finds out whether a connection is *busy*: it sends faster than a person writes. Such a connection
+//! lets others go first, on its event loop and on its way to a chat. What it receives does not count,
+//! or a flood would hold up its victim.
 
 use super::handle::CoarseInstant;
 use crate::limits::{BUSY_DEBT_MS_MAX, CALM_BURST, CALM_INTERVAL_MS};
@@ -17,8 +17,8 @@ impl BusyMeter {
         Self { debt_ms: 0, updated_at: now }
     }
 
-    /// Counts work that the device causes. Returns whether the connection is busy. It
-    /// stays so until its debt is paid, or waiting for its turn would make it calm.
+    /// Counts work that the device causes, and returns whether the connection is busy. It stays so
+    /// until its debt is paid. Otherwise the wait for its turn would make it calm again.
     pub(crate) fn count(&mut self, items: u32, was_busy: bool, now: CoarseInstant) -> bool {
         let passed = now.duration_since(std::mem::replace(&mut self.updated_at, now));
         let left_ms = self.debt_ms.saturating_sub(passed.as_millis() as u32);

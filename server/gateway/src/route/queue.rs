@@ -2,8 +2,8 @@
 //! I/O.
 //!
 //! The batches of busy connections are *backlog*. They wait in a queue of their own. While others send
-//! too, only some are in flight, so that they fill no queue of the chat or the store. A connection has one batch at a time for
-//! each recipient, so the two queues change no order.
+//! too, only some are in flight, so that they fill no queue of the chat or the store. A connection has
+//! one batch at a time for each recipient, so the two queues change no order.
 
 use std::collections::VecDeque;
 
@@ -65,7 +65,8 @@ struct ItemInFlight {
 }
 
 impl RouteQueue {
-    /// Creates a queue for up to `batches_max` batches, and as many of backlog. It refuses batches until `open` is called.
+    /// Creates a queue for up to `batches_max` batches, and as many of backlog. It refuses batches
+    /// until `open` is called.
     pub(super) fn new(batches_max: usize) -> Self {
         Self {
             batches_max,
