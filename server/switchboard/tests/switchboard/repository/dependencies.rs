@@ -60,7 +60,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "switchboard-benches",
-        &["engine", "api", "sdk", "harness", "loadgen", "plot", "campaign", "allocator"],
+        &[
+            "engine",
+            "api",
+            "sdk",
+            "device",
+            "messenger",
+            "harness",
+            "loadgen",
+            "plot",
+            "campaign",
+            "allocator",
+        ],
     ),
 ];
 
