@@ -200,7 +200,7 @@ mod tests {
         let entries = build_entries(Ok(vec![run(5_000.0), run(1_000.0), run(900.0)]));
         let verdicts = ["C11.rate.dev", "C11.rate", "C11.rate.with_chat"]
             .map(|id| find(&entries, id).is_reached);
-        assert_eq!(verdicts, [Some(false), Some(true), None]);
+        assert_eq!(verdicts, [Some(false), Some(true), Some(false)]);
     }
 
     #[test]
