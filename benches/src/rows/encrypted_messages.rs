@@ -57,7 +57,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     Ok(entries)
 }
 
-/// Devices that each write to the next one.
+/// Device N sends its messages to device N + 1, and the last one to the first.
 struct DeviceRing {
     devices: Vec<Messenger>,
     updates: Box<dyn Stream<Item = Update> + Unpin>,

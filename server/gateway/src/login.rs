@@ -79,7 +79,7 @@ impl LoginService {
         }
     }
 
-    /// Runs until no login waits.
+    /// Admits waiting logins at the rate of the budget, until the queue is empty.
     async fn release_waiting(self: Arc<Self>) {
         loop {
             sleep(LOGIN_RELEASE_INTERVAL).await;

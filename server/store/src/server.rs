@@ -448,7 +448,7 @@ impl StoreServer {
 
 struct ShutdownOutcome {
     has_drained: bool,
-    /// All gRPC connections have ended. That of a peer that is cut off never does.
+    /// All gRPC connections have ended. A peer that is cut off never ends its connection.
     have_clients_left: bool,
     has_log_failed: bool,
     /// The data directory can be opened again.

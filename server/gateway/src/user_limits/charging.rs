@@ -102,7 +102,7 @@ struct ChargeRound {
 }
 
 impl UserLimits {
-    /// Makes a whole round at once.
+    /// Visits all accounts at once, and returns their charges.
     pub(super) fn begin_round(&self, now: Instant) -> Vec<Item> {
         self.continue_round(&mut ChargeRound::default(), usize::MAX, now).0
     }
