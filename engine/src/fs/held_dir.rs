@@ -8,23 +8,28 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::real::{RealFile, lock_file, lock_file_shared};
 use super::{FileHandle, FileLock, Files, OpenMode, RealFiles};
+use crate::limits::{AMPLE_SPACE_BYTES, AMPLE_SPACE_INTERVAL};
 use crate::os;
 
 pub(super) struct HeldDir {
     /// The name by which callers refer to the directory.
     path: PathBuf,
     dir: File,
+    /// The free bytes, if they were ample, and the monotonic time until which they are reported again.
+    ample_space: Mutex<(u64, Duration)>,
 }
 
 impl HeldDir {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), dir: File::open(path)? })
+        Ok(Self { path: path.to_owned(), dir: File::open(path)?, ample_space: Mutex::default() })
     }
 
     /// Makes a path relative to the directory. A path outside of it stays absolute, and the system
@@ -109,7 +114,18 @@ impl Files for HeldDir {
     }
 
     fn space_free(&self, dir: &Path) -> io::Result<u64> {
-        self.with_dir(dir, os::space_free_at)
+        if dir != self.path {
+            return self.with_dir(dir, os::space_free_at);
+        }
+        let (now, (last_bytes, valid_until)) = (os::monotonic_time(), *self.ample_space.lock());
+        if now < valid_until {
+            return Ok(last_bytes);
+        }
+        let bytes = os::space_free_at(&self.dir)?;
+        if bytes >= AMPLE_SPACE_BYTES {
+            *self.ample_space.lock() = (bytes, now + AMPLE_SPACE_INTERVAL);
+        }
+        Ok(bytes)
     }
 
     fn fill_random(&self, bytes: &mut [u8]) -> io::Result<()> {
