@@ -38,7 +38,8 @@ impl DiskReports {
 
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         stop.run_until_cancelled(self.exchange_repeatedly()).await;
-        if self.history().is_in_use() {
+        // A node that stops before its first exchange needs the file too: its directory may be copied.
+        if self.history().is_in_use() || !self.list_peers().is_empty() {
             self.history().save(true).await;
         }
     }

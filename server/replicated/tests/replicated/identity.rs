@@ -79,17 +79,11 @@ async fn a_founder_that_lost_its_disk_founds_nothing_and_is_readmitted() {
     three.close().await.unwrap();
 }
 
-/// A copy from before the first report does not wait for the reports of its peers (ADR 0057).
-async fn wait_for_history(dir: &Path) {
-    wait_until("the disk has a history", async || dir.join("disk-history").exists()).await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_on_an_older_copy_of_its_directory_stops() {
     let copies = Copies::new(3);
     let [one, two, three] = copies.start([1, 2, 3]).await;
     let (dir, saved) = (copies.dir(3), copies.root.path().join("saved"));
-    wait_for_history(&dir).await;
     three.close().await.unwrap();
     copy_dir(&dir, &saved);
     let [three] = copies.start([3]).await;
@@ -109,14 +103,15 @@ async fn a_copy_on_an_older_copy_of_its_directory_stops() {
 async fn a_copied_directory_at_another_address_does_not_displace_its_original() {
     let (copies, elsewhere) = (Copies::new(3), Copies::new(1));
     let [one, two, three] = copies.start([1, 2, 3]).await;
-    wait_for_history(&copies.dir(3)).await;
     three.close().await.unwrap();
     copy_dir(&copies.dir(3), &elsewhere.dir(3));
     let [three] = copies.start([3]).await;
+    // This write needs copy 2, which therefore knows of the original's new run.
+    one.close().await.unwrap();
+    three.put("k", "v", None).await.unwrap();
     let peers = [copies.peers[0], copies.peers[1], (3, elsewhere.peers[0].1)];
     let error = refusal(elsewhere.options_with(3, &peers)).await;
     assert!(matches!(error, ClusterError::OldDisk { .. }), "{error}");
-    one.close().await.unwrap();
-    three.put("k", "v", None).await.unwrap();
+    three.put("k", "w", None).await.unwrap();
     close_all([two, three]).await;
 }
