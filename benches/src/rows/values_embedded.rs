@@ -22,7 +22,8 @@ use crate::run::BenchRun;
 use crate::workload::{STAMP_MS, user};
 
 const KEYS: u64 = 1_000_000;
-const FILL_BATCH: u64 = 250_000;
+/// Each commit of random keys makes redb write most of its tree again.
+const FILL_BATCHES: u64 = 4;
 const SECONDS: u64 = 2;
 /// Long enough to include checkpoints and compactions.
 const MAPPED_SECONDS: u64 = 5;
@@ -123,8 +124,8 @@ fn measure_store<S: ExpiringStore>(run: &BenchRun, keys: u64) -> Result<LoadFigu
     };
     let scratch = run.scratch_dir()?;
     let store = S::open_in(scratch.path(), Durability::Mapped)?;
-    for first in (0..keys).step_by(FILL_BATCH as usize) {
-        store.put_values(first..keys.min(first + FILL_BATCH))?;
+    for batch in 0..FILL_BATCHES {
+        store.put_values(keys * batch / FILL_BATCHES..keys * (batch + 1) / FILL_BATCHES)?;
     }
     // Fills the caches.
     (0..keys).try_for_each(|key| get(&store, key))?;
