@@ -8,6 +8,7 @@
 mod caller;
 mod cancellable_streams;
 mod certificate_expiry;
+mod connection;
 mod dispatch;
 mod incoming;
 mod loop_servers;
@@ -110,7 +111,8 @@ impl GrpcServer {
         Ok(Self { server, accepted, dispatcher, health, health_names, readiness, end_streams })
     }
 
-    /// Serves until `shutdown` is cancelled and all calls have ended.
+    /// Serves until `shutdown` is cancelled and all calls have ended. Dropping the future closes the
+    /// connections that are left.
     ///
     /// # Errors
     /// When connections cannot be accepted.

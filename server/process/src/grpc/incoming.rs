@@ -3,27 +3,19 @@
 //! Each handshake has a timeout, and the number of concurrent handshakes is limited. So a slow or
 //! malicious client can delay the new connections of other clients, but never their calls.
 
-use std::{
-    io,
-    net::SocketAddr,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt as _, stream};
 use rustls::ServerConfig;
 use switchboard_transport::{Credentials, TLS_READ_BUFFER_BYTES};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, BufReader, ReadBuf},
+    io::BufReader,
     net::{TcpListener, TcpStream},
     runtime,
     time::timeout,
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{either::Either, task::AbortOnDropHandle};
-use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
 use super::Caller;
@@ -50,10 +42,11 @@ struct HandshakeLimits {
     duration: Duration,
 }
 
-/// An accepted connection.
+pub(super) type PlainOrTlsStream = Either<TcpStream, TlsStream<BufReader<TcpStream>>>;
+
 pub(super) struct AcceptedConnection {
-    stream: Either<TcpStream, TlsStream<BufReader<TcpStream>>>,
-    caller: Caller,
+    pub(super) stream: PlainOrTlsStream,
+    pub(super) caller: Caller,
 }
 
 /// Why a connection was refused.
@@ -172,54 +165,6 @@ impl RefusedConnection {
         } else {
             debug!(%address, "connection refused: {self}");
         }
-    }
-}
-
-impl Connected for AcceptedConnection {
-    type ConnectInfo = Caller;
-
-    fn connect_info(&self) -> Caller {
-        self.caller.clone()
-    }
-}
-
-impl AsyncRead for AcceptedConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for AcceptedConnection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
 

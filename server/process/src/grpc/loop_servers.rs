@@ -8,7 +8,7 @@ use tokio::{runtime, sync::mpsc, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Error, Server};
 
-use super::{dispatch::Dispatcher, incoming::AcceptedConnection};
+use super::{connection::ServedConnection, dispatch::Dispatcher, incoming::AcceptedConnection};
 use crate::{event_loops, limits::HANDSHAKES_MAX};
 
 /// Serves until `shutdown` is cancelled and all calls have ended.
@@ -19,13 +19,16 @@ pub(super) async fn serve(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let (mut inboxes, mut servers) = (HashMap::new(), JoinSet::new());
+    let server_end = CancellationToken::new();
+    let _ends_connections_on_drop = server_end.clone().drop_guard();
     for event_loop in event_loops::all() {
         let (inbox, mut connections) = mpsc::channel(HANDSHAKES_MAX);
         inboxes.insert(event_loop.id(), inbox);
         let connections = stream::poll_fn(move |context| connections.poll_recv(context));
+        let end = server_end.clone();
         let serving = server.clone().serve_with_incoming_shutdown(
             dispatcher.clone(),
-            connections.map(Ok::<AcceptedConnection, Infallible>),
+            connections.map(move |it| Ok::<_, Infallible>(ServedConnection::new(it, &end))),
             shutdown.clone().cancelled_owned(),
         );
         servers.spawn_on(serving, &event_loop);

@@ -1,6 +1,10 @@
 //! Starting and closing copies.
 
-use std::{net::TcpListener, time::Duration};
+use std::{
+    io::Write as _,
+    net::{TcpListener, TcpStream},
+    time::Duration,
+};
 
 use switchboard_api::v1::NodeInfo;
 use switchboard_harness::free_addresses;
@@ -101,6 +105,22 @@ async fn copies_with_certificates_form_a_cluster_and_refuse_plain_text() {
     let plain = switchboard_sdk::Client::connect(&[stores[0].address().to_string()], options);
     assert!(plain.unwrap().status().await.is_err());
     close_all(stores).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_never_answer_do_not_keep_the_directory_after_close() {
+    let copies = Copies::new(1);
+    let [store] = copies.start([1]).await;
+    store.put("k", "v", None).await.unwrap();
+    let [_silent, mut frozen] = [(); 2].map(|()| TcpStream::connect(store.address()).unwrap());
+    // The preface of HTTP/2, and an empty frame of settings.
+    frozen.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
+    // Connections are accepted in order, so this call shows that both are served.
+    copies.operator(1).status().await.unwrap();
+    store.close().await.unwrap();
+    let [store] = copies.start([1]).await;
+    assert_eq!(read(&store, "k").await.as_deref(), Some("v"));
+    close_all([store]).await;
 }
 
 #[tokio::test]

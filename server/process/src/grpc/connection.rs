@@ -1,0 +1,94 @@
+//! A connection that ends with its server.
+//!
+//! tonic runs each connection in a task of its own, which only the client can end. A client that is
+//! silent would keep that task, and so the handlers and all that they own, such as a locked directory.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::transport::server::Connected;
+
+use super::{
+    Caller,
+    incoming::{AcceptedConnection, PlainOrTlsStream},
+};
+
+pub(super) struct ServedConnection {
+    accepted: AcceptedConnection,
+    server_end: Pin<Box<WaitForCancellationFutureOwned>>,
+}
+
+impl ServedConnection {
+    pub(super) fn new(accepted: AcceptedConnection, server_end: &CancellationToken) -> Self {
+        // A token of its own, because each poll takes the token's lock.
+        Self { accepted, server_end: Box::pin(server_end.child_token().cancelled_owned()) }
+    }
+
+    /// After the end of the server, a call fails instead of waiting.
+    fn poll_stream<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        call: impl FnOnce(Pin<&mut PlainOrTlsStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        match call(Pin::new(&mut self.accepted.stream), context) {
+            Poll::Pending => {
+                let end = self.server_end.as_mut().poll(context);
+                end.map(|()| Err(io::ErrorKind::ConnectionAborted.into()))
+            }
+            ready => ready,
+        }
+    }
+}
+
+impl Connected for ServedConnection {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.accepted.caller.clone()
+    }
+}
+
+impl AsyncRead for ServedConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.poll_stream(context, |stream, context| stream.poll_read(context, buffer))
+    }
+}
+
+impl AsyncWrite for ServedConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_stream(context, |stream, context| stream.poll_write(context, bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_stream(context, |stream, context| stream.poll_write_vectored(context, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.accepted.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_stream(context, |stream, context| stream.poll_flush(context))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_stream(context, |stream, context| stream.poll_shutdown(context))
+    }
+}
