@@ -7,6 +7,7 @@ mod disk_use;
 mod mapped;
 mod model;
 mod opening;
+mod released;
 mod small_disk;
 mod values;
 
