@@ -11,7 +11,7 @@ use std::{borrow::Cow, fmt, ops::Deref, time::Duration};
 
 use bytes::Bytes;
 
-pub(crate) use block::{BlockCell, BlockRef, EpochGuard, RecordBlock};
+pub(crate) use block::{BlockCell, BlockRef, EpochGuard, NAME_BYTES_MAX, RecordBlock};
 pub use fields::Fields;
 pub(crate) use key::bucket_of_name;
 pub use key::{ValueKey, ValueLimitError};

@@ -95,7 +95,7 @@ impl Shard {
             checkpoint_file_bytes: file_bytes.map_err(directory)?.into(),
         };
         shard.remove_leftover_files(newest).map_err(directory)?;
-        shard.replay_log()?;
+        shard.state().values.replay(|| shard.replay_log())?;
         Ok(shard)
     }
 

@@ -21,6 +21,7 @@ mod index;
 mod name_hashes;
 mod name_order;
 mod numbers;
+mod order_replay;
 mod replies;
 mod reply_block;
 mod snapshot;
@@ -84,6 +85,17 @@ impl ValueState {
             Self { index, table, log_time_ms: log_time_ms.into(), date_offset_ms: 0.into() };
         state.set_date_offset(date_offset_ms);
         state
+    }
+
+    /// Calls `apply` for many entries. No other thread may use the values meanwhile.
+    pub(crate) fn replay<T>(&self, apply: impl FnOnce() -> T) -> T {
+        let ValueIndex { order, cells, .. } = &*self.index;
+        order.replay.begin(self.table.lock().next_id as usize);
+        let result = apply();
+        if order.replay.end() {
+            order.rebuild(cells);
+        }
+        result
     }
 
     pub(super) fn set_date_offset(&self, offset_ms: i64) {

@@ -24,7 +24,7 @@ const NAME_LEN_BITS: u32 = 11;
 const TAIL_LEN_BITS: u32 = 13;
 const HAS_FIELDS: u32 = 1 << (NAME_LEN_BITS + TAIL_LEN_BITS);
 const TAG_SHIFT: u32 = NAME_LEN_BITS + TAIL_LEN_BITS + 1;
-pub(super) const NAME_BYTES_MAX: usize = (1 << NAME_LEN_BITS) - 1;
+pub(crate) const NAME_BYTES_MAX: usize = (1 << NAME_LEN_BITS) - 1;
 const TAIL_BYTES_MAX: usize = (1 << TAIL_LEN_BITS) - 1;
 
 #[repr(C)]

@@ -43,6 +43,11 @@ impl RecordCells {
         self.chunk(id as usize)?[id as usize % CHUNK_CELLS].load(guard)
     }
 
+    pub(super) fn used_ids(&self, guard: &EpochGuard) -> impl Iterator<Item = RecordId> {
+        let ids = (0..=RecordId::MAX).take_while(|id| self.chunk(*id as usize).is_some());
+        ids.filter(move |id| self.load(*id, guard).is_some())
+    }
+
     pub(super) fn get_or_create(&self, id: RecordId) -> &BlockCell {
         let id = id as usize;
         let shelf = self.0[id / SHELF_CELLS].get_or_init(allocate);

@@ -20,7 +20,10 @@ use crossbeam_skiplist::{SkipMap, map::Entry};
 use crossbeam_utils::Backoff;
 use smallvec::SmallVec;
 
-use super::cells::{RecordCells, RecordId};
+use super::{
+    cells::{RecordCells, RecordId},
+    order_replay::{OrderReplay, sort_ids},
+};
 use crate::{
     state::seqlock,
     value::{BlockRef, EpochGuard, NameRange, ValueKey, parallel::map_parts},
@@ -103,11 +106,15 @@ fn upper_bound(leaf: &LeafEntry<'_>) -> Option<ValueKey> {
 
 /// Any thread may read. One thread at a time writes. An id is added before its cell is filled, and
 /// removed after it is emptied.
-pub(super) struct NameOrder(SkipMap<ValueKey, Leaf>);
+pub(super) struct NameOrder {
+    leaves: SkipMap<ValueKey, Leaf>,
+    pub(super) replay: OrderReplay,
+}
 
 impl Default for NameOrder {
     fn default() -> Self {
-        Self(SkipMap::from_iter([(ValueKey::join(&[]), Leaf::default())]))
+        let leaves = SkipMap::from_iter([(ValueKey::join(&[]), Leaf::default())]);
+        Self { leaves, replay: OrderReplay::default() }
     }
 }
 
@@ -125,7 +132,18 @@ fn list_names<'a>(records: &'a [(RecordId, BlockRef<'_>)]) -> LeafNames<'a> {
 
 impl NameOrder {
     fn find_leaf(&self, at_most: Bound<&[u8]>) -> LeafEntry<'_> {
-        self.0.upper_bound::<[u8]>(at_most).expect("the first leaf stays, and has the lowest bound")
+        self.leaves
+            .upper_bound::<[u8]>(at_most)
+            .expect("the first leaf stays, and has the lowest bound")
+    }
+
+    /// The first skipped change drops the leaves, so that the rest of the replay reuses their memory.
+    fn skips_change(&self) -> bool {
+        let is_skipped = !self.replay.allows_change();
+        if is_skipped && !self.leaves.is_empty() {
+            self.leaves.clear();
+        }
+        is_skipped
     }
 
     pub(super) fn insert(
@@ -135,6 +153,9 @@ impl NameOrder {
         cells: &RecordCells,
         guard: &EpochGuard,
     ) {
+        if self.skips_change() {
+            return;
+        }
         let found = self.find_leaf(Bound::Included(name));
         let (leaf, new) = (found.value(), found.value().build_entry(name, id));
         let at = leaf.used().partition_point(|entry| {
@@ -168,7 +189,7 @@ impl NameOrder {
         right.refill(bound.name(), upper_bound(left).as_ref().map(ValueKey::name), &names[kept..]);
         seqlock::write(&left.value().version, || {
             left.value().refill(left.key().name(), Some(bound.name()), &names[..kept]);
-            self.0.insert(bound, right);
+            self.leaves.insert(bound, right);
         });
     }
 
@@ -179,6 +200,9 @@ impl NameOrder {
         cells: &RecordCells,
         guard: &EpochGuard,
     ) {
+        if self.skips_change() {
+            return;
+        }
         let found = self.find_leaf(Bound::Included(name));
         let (leaf, len) = (found.value(), found.value().used().len());
         let Some(at) = leaf.ids().position(|it| it == id) else { return };
@@ -208,6 +232,9 @@ impl NameOrder {
         (cells, guard): (&'a RecordCells, &'a EpochGuard),
         mut visit: impl FnMut(&[(RecordId, BlockRef<'a>)]) -> bool,
     ) {
+        if self.replay.note_read() {
+            self.rebuild(cells);
+        }
         let (mut rest, backoff) = (range.clone(), Backoff::new());
         while !rest.is_empty() {
             let found = self.find_leaf(match (direction, &rest.end) {
@@ -242,25 +269,31 @@ impl NameOrder {
         }
     }
 
-    /// Fills the empty order on all cores. The ids below `count` are in the order of their names.
-    pub(super) fn fill(&self, count: usize, cells: &RecordCells) {
-        map_parts(count.div_ceil(FILLED_IDS), FILLED_IDS, |leaves| {
+    /// Fills the order again, after a replay has skipped changes.
+    #[cold]
+    pub(super) fn rebuild(&self, cells: &RecordCells) {
+        self.fill(&sort_ids(cells), cells);
+    }
+
+    /// Fills the empty order on all cores. `ids` are in the order of their names.
+    pub(super) fn fill(&self, ids: &[RecordId], cells: &RecordCells) {
+        map_parts(ids.len().div_ceil(FILLED_IDS).max(1), FILLED_IDS, |leaves| {
             let guard = &EpochGuard::pin();
-            let bound_before = |id: usize| {
-                let before = cells.load(id.checked_sub(1)? as RecordId, guard)?;
-                Some(find_bound(before.name(), cells.load(id as RecordId, guard)?.name()))
+            let load = |place: usize| cells.load(*ids.get(place)?, guard);
+            let bound_before = |place: usize| {
+                Some(find_bound(load(place.checked_sub(1)?)?.name(), load(place)?.name()))
             };
             for first in leaves.map(|leaf| leaf * FILLED_IDS) {
                 let lower = bound_before(first).unwrap_or_else(|| ValueKey::join(&[]));
                 let (upper, leaf) = (bound_before(first + FILLED_IDS), Leaf::default());
-                let ids = (first..first + FILLED_IDS).map(|id| id as RecordId);
-                let records = load_records(ids, cells, guard);
+                let records =
+                    load_records(ids[first..].iter().copied().take(FILLED_IDS), cells, guard);
                 leaf.refill(
                     lower.name(),
                     upper.as_ref().map(ValueKey::name),
                     &list_names(&records),
                 );
-                self.0.insert(lower, leaf);
+                self.leaves.insert(lower, leaf);
             }
         });
     }

@@ -219,7 +219,7 @@ impl ValueTable {
             self.set_cell(self.next_id, Some(record), guard);
             self.next_id += 1;
         }
-        self.index.order.fill(self.next_id as usize, &self.index.cells);
+        self.index.order.fill(&Vec::from_iter(0..self.next_id), &self.index.cells);
         true
     }
 }

@@ -107,6 +107,41 @@ fn the_table_agrees_with_a_sorted_map_through_snapshots_and_reloads() {
 }
 
 #[test]
+fn the_order_is_right_during_and_after_a_replay() {
+    let (mut random, mut model) = (Random::new(2), SortedRecords::new());
+    let (state, mut step) = (ValueState::new(0, 0), 0);
+    for round in 0..if cfg!(miri) { 4 } else { 24 } {
+        // Reads are frequent enough to keep the order, or rebuild it, or never come.
+        let steps_per_read = [KEYS / 20, KEYS / 2, u64::MAX][round % 3];
+        state.replay(|| {
+            for _ in 0..KEYS {
+                step += 1;
+                change_at_random(&state, &mut model, &mut random, step);
+                if step % steps_per_read == 0 {
+                    check_reads(&state, &model, &mut random);
+                }
+            }
+        });
+        let all = state.index.list(&NameRange::all(), ScanDirection::Forward, usize::MAX);
+        assert!(all.iter().eq(model.values()), "round {round}");
+    }
+}
+
+#[test]
+fn a_replay_may_remove_all_names_and_sorts_those_that_end_in_zeros() {
+    let state = ValueState::new(0, 0);
+    let keys = Vec::from_iter((0..20).map(|len| ValueKey::new(b"", b"", &vec![0; len]).unwrap()));
+    let list = || state.index.list(&NameRange::all(), ScanDirection::Forward, usize::MAX);
+    let insert = |key| state.table.lock().insert(record(key, 1, 5));
+    state.replay(|| keys.iter().rev().for_each(insert));
+    assert!(list().iter().map(|it| it.key()).eq(keys.clone()));
+    state.replay(|| state.table.lock().remove_expired(5, usize::MAX));
+    assert!(list().is_empty());
+    insert(&keys[0]);
+    assert_eq!(list().len(), 1);
+}
+
+#[test]
 fn a_name_that_occurs_twice_is_not_loaded() {
     let records = [1, 2, 1].map(|number| record(&key(number), number, NEVER));
     assert!(!ValueState::new(0, 0).table.lock().fill(records.into()));
