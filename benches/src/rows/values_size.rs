@@ -67,7 +67,9 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
             figure("open", "open after a checkpoint", without_log, "s")
                 .peer(&redis, |it| it.1)
                 .target_peer_divided_by(2.0),
-            figure("replay", "open as the puts have left it", with_log, "s"),
+            figure("replay", "open as the puts have left it", with_log, "s")
+                .peer(&redis, |it| it.1)
+                .target_peer_divided_by(2.0),
             figure("close", "close", filled.close_seconds, "s").target(1.0),
             figure("scan", "a scan for one key, p50", filled.scan_us, "us").target(20.0),
         ]);
