@@ -187,8 +187,8 @@ pub(crate) const OPEN_ENTRY_BYTES_MAX: usize = 128 * 1024;
 pub(crate) const OPEN_ENTRY_WAIT: std::time::Duration = std::time::Duration::from_millis(1);
 /// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
 pub(crate) const SPACE_CHECK_BYTES: usize = 256 * 1024;
-/// A disk with this much free space is measured only once in [`AMPLE_SPACE_INTERVAL`]. The system call
-/// would add a twentieth to each synced write on a fast disk.
+/// If a disk has at least this much free space, that figure is cached for [`AMPLE_SPACE_INTERVAL`].
+/// Measuring it for each synced write would cost 5 % on a fast disk.
 #[cfg(unix)]
 pub(crate) const AMPLE_SPACE_BYTES: u64 = 4 << 30;
 #[cfg(unix)]

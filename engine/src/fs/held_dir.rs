@@ -23,7 +23,7 @@ pub(super) struct HeldDir {
     /// The name by which callers refer to the directory.
     path: PathBuf,
     dir: File,
-    /// The free bytes, if they were ample, and the monotonic time until which they are reported again.
+    /// The cached free space in bytes, and the monotonic time at which that figure expires.
     ample_space: Mutex<(u64, Duration)>,
 }
 

@@ -21,7 +21,7 @@ mod index;
 mod name_hashes;
 mod name_order;
 mod numbers;
-mod order_replay;
+mod order_rebuild;
 mod replies;
 mod reply_block;
 mod snapshot;
@@ -87,12 +87,12 @@ impl ValueState {
         state
     }
 
-    /// Calls `apply` for many entries. No other thread may use the values meanwhile.
+    /// Runs `apply`, which replays the log. No other thread may use the values meanwhile.
     pub(crate) fn replay<T>(&self, apply: impl FnOnce() -> T) -> T {
         let ValueIndex { order, cells, .. } = &*self.index;
-        order.replay.begin(self.table.lock().next_id as usize);
+        order.policy.begin_replay(self.table.lock().next_id as usize);
         let result = apply();
-        if order.replay.end() {
+        if order.policy.end_replay() {
             order.rebuild(cells);
         }
         result

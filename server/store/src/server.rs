@@ -448,7 +448,7 @@ impl StoreServer {
 
 struct ShutdownOutcome {
     has_drained: bool,
-    /// All gRPC connections have ended. A peer that is cut off never ends its connection.
+    /// True if all gRPC clients have closed their connections in time. An unreachable one never does.
     have_clients_left: bool,
     has_log_failed: bool,
     /// The data directory can be opened again.

@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 
 use super::{
     cells::{RecordCells, RecordId},
-    order_replay::{OrderReplay, sort_ids},
+    order_rebuild::{RebuildPolicy, list_ids_by_name},
 };
 use crate::{
     state::seqlock,
@@ -108,13 +108,13 @@ fn upper_bound(leaf: &LeafEntry<'_>) -> Option<ValueKey> {
 /// removed after it is emptied.
 pub(super) struct NameOrder {
     leaves: SkipMap<ValueKey, Leaf>,
-    pub(super) replay: OrderReplay,
+    pub(super) policy: RebuildPolicy,
 }
 
 impl Default for NameOrder {
     fn default() -> Self {
         let leaves = SkipMap::from_iter([(ValueKey::join(&[]), Leaf::default())]);
-        Self { leaves, replay: OrderReplay::default() }
+        Self { leaves, policy: RebuildPolicy::default() }
     }
 }
 
@@ -137,9 +137,9 @@ impl NameOrder {
             .expect("the first leaf stays, and has the lowest bound")
     }
 
-    /// The first skipped change drops the leaves, so that the rest of the replay reuses their memory.
-    fn skips_change(&self) -> bool {
-        let is_skipped = !self.replay.allows_change();
+    /// The first skipped change drops the leaves, so the rest of the replay can reuse their memory.
+    fn should_skip_change(&self) -> bool {
+        let is_skipped = !self.policy.should_apply_change();
         if is_skipped && !self.leaves.is_empty() {
             self.leaves.clear();
         }
@@ -153,7 +153,7 @@ impl NameOrder {
         cells: &RecordCells,
         guard: &EpochGuard,
     ) {
-        if self.skips_change() {
+        if self.should_skip_change() {
             return;
         }
         let found = self.find_leaf(Bound::Included(name));
@@ -200,7 +200,7 @@ impl NameOrder {
         cells: &RecordCells,
         guard: &EpochGuard,
     ) {
-        if self.skips_change() {
+        if self.should_skip_change() {
             return;
         }
         let found = self.find_leaf(Bound::Included(name));
@@ -232,7 +232,7 @@ impl NameOrder {
         (cells, guard): (&'a RecordCells, &'a EpochGuard),
         mut visit: impl FnMut(&[(RecordId, BlockRef<'a>)]) -> bool,
     ) {
-        if self.replay.note_read() {
+        if self.policy.must_rebuild_before_read() {
             self.rebuild(cells);
         }
         let (mut rest, backoff) = (range.clone(), Backoff::new());
@@ -272,7 +272,7 @@ impl NameOrder {
     /// Fills the order again, after a replay has skipped changes.
     #[cold]
     pub(super) fn rebuild(&self, cells: &RecordCells) {
-        self.fill(&sort_ids(cells), cells);
+        self.fill(&list_ids_by_name(cells), cells);
     }
 
     /// Fills the empty order on all cores. `ids` are in the order of their names.

@@ -107,7 +107,7 @@ fn the_table_agrees_with_a_sorted_map_through_snapshots_and_reloads() {
 }
 
 #[test]
-fn the_order_is_right_during_and_after_a_replay() {
+fn scans_agree_with_a_sorted_map_during_and_after_a_replay() {
     let (mut random, mut model) = (Random::new(2), SortedRecords::new());
     let (state, mut step) = (ValueState::new(0, 0), 0);
     for round in 0..if cfg!(miri) { 4 } else { 24 } {

@@ -17,8 +17,8 @@ impl BusyMeter {
         Self { debt_ms: 0, updated_at: now }
     }
 
-    /// Counts work that the device causes, and returns whether the connection is busy. It stays so
-    /// until its debt is paid. Otherwise the wait for its turn would make it calm again.
+    /// Adds `items` of work to the debt, and returns whether the connection is busy. A busy connection
+    /// stays busy until its debt is zero. Otherwise it would become calm just by waiting for its turn.
     pub(crate) fn count(&mut self, items: u32, was_busy: bool, now: CoarseInstant) -> bool {
         let passed = now.duration_since(std::mem::replace(&mut self.updated_at, now));
         let left_ms = self.debt_ms.saturating_sub(passed.as_millis() as u32);

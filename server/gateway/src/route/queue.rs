@@ -65,8 +65,8 @@ struct ItemInFlight {
 }
 
 impl RouteQueue {
-    /// Creates a queue for up to `batches_max` batches, and as many of backlog. It refuses batches
-    /// until `open` is called.
+    /// Creates a queue for `batches_max` batches of calm connections, and as many of busy ones. It
+    /// refuses batches until `open` is called.
     pub(super) fn new(batches_max: usize) -> Self {
         Self {
             batches_max,

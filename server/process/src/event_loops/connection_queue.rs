@@ -22,7 +22,7 @@ use tokio::task::LocalSet;
 use crate::limits::{LOOP_CALM_TURNS_MAX, LOOP_CONNECTION_BATCHES_MAX, LOOP_CONNECTION_TIME};
 
 thread_local! {
-    /// The connections of this thread's loop that can run. Any thread adds to them, under a short lock.
+    /// The connection tasks that are ready to run on this thread. Any thread may add one.
     static READY: OnceCell<Arc<Mutex<ReadyTasks<Runnable>>>> = const { OnceCell::new() };
 }
 

@@ -1,7 +1,7 @@
 //! A connection that ends with its server.
 //!
-//! tonic runs each connection in a task of its own, which only the client can end. A client that is
-//! silent would keep that task, and so the handlers and all that they own, such as a locked directory.
+//! tonic runs each connection in a task of its own, which outlives the server until the client answers.
+//! That task holds the handlers, so a silent client would keep the data directory locked.
 
 use std::{
     io,
@@ -29,13 +29,13 @@ impl ServedConnection {
         Self { accepted, server_end: Box::pin(server_end.child_token().cancelled_owned()) }
     }
 
-    /// After the end of the server, a call fails instead of waiting.
+    /// Polls a read or a write. Once the server has ended, it fails instead of waiting.
     fn poll_stream<T>(
         &mut self,
         context: &mut Context<'_>,
-        call: impl FnOnce(Pin<&mut PlainOrTlsStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+        poll_io: impl FnOnce(Pin<&mut PlainOrTlsStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        match call(Pin::new(&mut self.accepted.stream), context) {
+        match poll_io(Pin::new(&mut self.accepted.stream), context) {
             Poll::Pending => {
                 let end = self.server_end.as_mut().poll(context);
                 end.map(|()| Err(io::ErrorKind::ConnectionAborted.into()))

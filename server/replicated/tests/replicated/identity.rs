@@ -106,12 +106,17 @@ async fn a_copied_directory_at_another_address_does_not_displace_its_original() 
     three.close().await.unwrap();
     copy_dir(&copies.dir(3), &elsewhere.dir(3));
     let [three] = copies.start([3]).await;
-    // This write needs copy 2, which therefore knows of the original's new run.
+    // Each write needs the one peer that is up, so both peers learn of the original's new run.
     one.close().await.unwrap();
-    three.put("k", "v", None).await.unwrap();
+    three.put("k", "1", None).await.unwrap();
+    let [one] = copies.start([1]).await;
+    two.close().await.unwrap();
+    three.put("k", "2", None).await.unwrap();
+    let [two] = copies.start([2]).await;
     let peers = [copies.peers[0], copies.peers[1], (3, elsewhere.peers[0].1)];
     let error = refusal(elsewhere.options_with(3, &peers)).await;
     assert!(matches!(error, ClusterError::OldDisk { .. }), "{error}");
-    three.put("k", "w", None).await.unwrap();
+    one.close().await.unwrap();
+    three.put("k", "v", None).await.unwrap();
     close_all([two, three]).await;
 }

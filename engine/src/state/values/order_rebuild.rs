@@ -1,47 +1,47 @@
-//! Lets a long replay skip the order of names, and sorts all names at its end.
+//! Rebuilds the ordered index of names after a long replay of the log.
 //!
-//! Finding the leaf of a new or removed name takes half of a replay, and about ten times as long as
-//! sorting one name. No other thread reads during a replay.
+//! Updating the index for one name costs about ten times as much as sorting one name. So a replay that
+//! adds or removes many names stops updating it. No other thread reads during a replay.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::cells::{RecordCells, RecordId};
 use crate::value::{EpochGuard, NAME_BYTES_MAX};
 
-/// The order is given up when one name in this many has changed, and no command has read it meanwhile.
+/// A replay stops updating the index after one change per this many names, unless a command reads it.
 const NAMES_PER_CHANGE: usize = 16;
-/// A sort key has this many bytes of the name, above the id.
+/// A sort key is a `u128`: this many bytes of a name, followed by the id of its record.
 const KEY_BYTES: usize = 12;
-/// So few names are compared whole.
+/// Up to this many names are sorted by comparing them directly, without sort keys.
 const COMPARED_NAMES_MAX: usize = 16;
 
-/// Decides whether changes are made to the order.
+/// Decides between updating the index for each change and rebuilding it later.
 #[derive(Default)]
-pub(super) struct OrderReplay {
-    /// 0 unless a replay may give up the order.
+pub(super) struct RebuildPolicy {
+    /// The index is stale after more changes than this. 0 while every change has to update it.
     changes_max: AtomicUsize,
-    /// Counted since the order was last read.
+    /// The names that the replay has added or removed since the index was last read.
     changes: AtomicUsize,
 }
 
-impl OrderReplay {
-    pub(super) fn begin(&self, names: usize) {
+impl RebuildPolicy {
+    pub(super) fn begin_replay(&self, names: usize) {
         self.changes_max.store(names / NAMES_PER_CHANGE + 1, Relaxed);
     }
 
-    /// Counts a change. Returns false if it is skipped.
-    pub(super) fn allows_change(&self) -> bool {
+    /// Counts an added or removed name. Returns false if the index will be rebuilt instead.
+    pub(super) fn should_apply_change(&self) -> bool {
         if self.changes_max.load(Relaxed) > 0 {
             self.changes.fetch_add(1, Relaxed);
         }
-        !self.has_skipped()
+        !self.is_order_stale()
     }
 
-    /// Returns whether the order has to be rebuilt first. That happens at most once in a replay.
+    /// Called before each read of the index. After a rebuild, the rest of the replay updates the index.
     #[inline]
-    pub(super) fn note_read(&self) -> bool {
-        if self.has_skipped() {
-            return self.end();
+    pub(super) fn must_rebuild_before_read(&self) -> bool {
+        if self.is_order_stale() {
+            return self.end_replay();
         }
         if self.changes.load(Relaxed) > 0 {
             self.changes.store(0, Relaxed);
@@ -49,32 +49,32 @@ impl OrderReplay {
         false
     }
 
-    /// Returns whether the order has to be rebuilt.
-    pub(super) fn end(&self) -> bool {
+    /// Returns true if the index has to be rebuilt.
+    pub(super) fn end_replay(&self) -> bool {
         self.changes.swap(0, Relaxed) > self.changes_max.swap(0, Relaxed)
     }
 
     #[inline]
-    fn has_skipped(&self) -> bool {
+    fn is_order_stale(&self) -> bool {
         self.changes.load(Relaxed) > self.changes_max.load(Relaxed)
     }
 }
 
 /// The ids of all records, in the order of their names.
-pub(super) fn sort_ids(cells: &RecordCells) -> Vec<RecordId> {
+pub(super) fn list_ids_by_name(cells: &RecordCells) -> Vec<RecordId> {
     let guard = &EpochGuard::pin();
     let mut ids: Vec<_> = cells.used_ids(guard).collect();
     let mut keys: Vec<_> = ids.iter().copied().map(u128::from).collect();
-    sort_from(0, &mut keys, cells, guard);
+    sort_by_name(0, &mut keys, cells, guard);
     ids.iter_mut().zip(keys).for_each(|(id, key)| *id = key as RecordId);
     ids
 }
 
 /// Sorts names that share their first `offset` bytes. It reads each name once for every
 /// [`KEY_BYTES`], whereas a comparison of two names would have two cache misses.
-fn sort_from(offset: usize, keys: &mut [u128], cells: &RecordCells, guard: &EpochGuard) {
+fn sort_by_name(offset: usize, keys: &mut [u128], cells: &RecordCells, guard: &EpochGuard) {
     let load = |key: u128| cells.load(key as RecordId, guard);
-    // Names that differ only in zeros at their ends have equal keys at every offset.
+    // Keys are padded with zeros, so they never tell `a` from `a\0`. The offset ends that recursion.
     if keys.len() <= COMPARED_NAMES_MAX || offset > NAME_BYTES_MAX {
         return keys.sort_unstable_by(|one, other| {
             let (one, other) = (load(*one), load(*other));
@@ -89,6 +89,6 @@ fn sort_from(offset: usize, keys: &mut [u128], cells: &RecordCells, guard: &Epoc
     }
     keys.sort_unstable();
     for equal in keys.chunk_by_mut(|one, next| one >> RecordId::BITS == next >> RecordId::BITS) {
-        sort_from(offset + KEY_BYTES, equal, cells, guard);
+        sort_by_name(offset + KEY_BYTES, equal, cells, guard);
     }
 }
