@@ -96,11 +96,24 @@ stop() {
 listening() { sed -n "s/^listening $2 //p" "$work/$1.out"; }
 address() { listening "store-$1" store-grpc; }
 
-# start_store NODE [ADDRESS]: starts a store on a free port, or on its previous address. The store
-# then waits for its cluster. `segment_bytes`, if set, is the size of its log segments.
+# find_address NAME: gives a server an address in `own_address`, which it keeps for its restarts. The
+# port is below those that the system chooses, so no other socket gets it while the server is down.
+declare -gA own_address=()
+find_address() {
+  local port
+  while [ -z "${own_address[$1]:-}" ]; do
+    port=$((10000 + RANDOM % 20000))
+    [[ "${own_address[*]:-}" = *:$port* ]] || grep -qs ":$(printf %04X $port) " /proc/net/tcp{,6} ||
+      own_address[$1]=127.0.0.1:$port
+  done
+}
+
+# start_store NODE: starts a store, which then waits for its cluster. `segment_bytes`, if set, is the
+# size of its log segments.
 start_store() {
+  find_address "store-$1"
   start "store-$1" env ${segment_bytes:+SWITCHBOARD_SEGMENT_BYTES="$segment_bytes"} "$binary" store \
-    --node-id "$1" --data "$work/data-$1" --listen "${2:-127.0.0.1:0}" --http 127.0.0.1:0
+    --node-id "$1" --data "$work/data-$1" --listen "${own_address[store-$1]}" --http 127.0.0.1:0
   wait_for "store-$1" "listening store-http"
 }
 

@@ -33,6 +33,16 @@ pub fn free_addresses(count: usize) -> Result<Vec<SocketAddr>> {
     Ok(addresses)
 }
 
+/// An address for a server that a test restarts, or starts late. A port that the system chose
+/// could go to another socket in the meantime.
+///
+/// # Panics
+/// If no port is free.
+#[must_use]
+pub fn free_address() -> SocketAddr {
+    free_addresses(1).expect("a port is free")[0]
+}
+
 impl TestBinary {
     /// Starts a server with a free address for each flag in `address_flags`, and waits until it
     /// listens. The server keeps these addresses when it is restarted.

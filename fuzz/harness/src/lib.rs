@@ -17,7 +17,7 @@ mod inbox;
 mod process;
 
 pub use binary::{TestBinary, run_command};
-pub use cluster::{cluster_init_args, dev_args, free_addresses, store_addresses};
+pub use cluster::{cluster_init_args, dev_args, free_address, free_addresses, store_addresses};
 pub use failover::{Failover, measure_failovers};
 pub use inbox::{InboxMessage, check_inbox};
 pub use process::{ErrorOutput, TIMEOUT, TestProcess, http_get, wait_until};

@@ -7,10 +7,11 @@ mod child;
 mod switchboard;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use rand::seq::SliceRandom as _;
 pub use rustix::process::Signal;
+use tokio::net::TcpSocket;
 
 pub use self::child::ChildProcess;
 pub use self::switchboard::{StartupError, SwitchboardProcess};
@@ -33,8 +34,7 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
     let mut ports: Vec<u16> = (PORT_MIN..ephemeral_port_min).collect();
     ports.shuffle(&mut rand::rng());
     let addresses = ports.into_iter().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let free: Vec<_> =
-        addresses.filter(|address| TcpListener::bind(address).is_ok()).take(count).collect();
+    let free: Vec<_> = addresses.filter(|&address| try_bind(address).is_ok()).take(count).collect();
     if free.len() < count {
         return Err(io::Error::new(
             io::ErrorKind::AddrInUse,
@@ -44,8 +44,18 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
     Ok(free)
 }
 
+/// Binds without listening. A child process that is just starting has a copy of this socket, and a
+/// listening copy would keep the server from binding.
+fn try_bind(address: SocketAddr) -> io::Result<()> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)
+}
+
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
 
     #[test]
@@ -53,5 +63,12 @@ mod tests {
         let addresses = free_addresses(3).unwrap();
         let listeners: Vec<_> = addresses.iter().map(TcpListener::bind).collect();
         assert!(listeners.len() == 3 && listeners.iter().all(Result::is_ok), "{listeners:?}");
+    }
+
+    #[test]
+    fn the_port_of_a_listener_is_not_free() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let error = try_bind(listener.local_addr().unwrap()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 }

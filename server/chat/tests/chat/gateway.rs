@@ -54,9 +54,7 @@ impl DeliveryService for TestDeliveryService {
 
 impl SimulatedGateway {
     pub(crate) async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        drop(listener);
+        let address = switchboard_harness::free_address();
         let (sender, pushes) = mpsc::unbounded_channel();
         let mut gateway = Self { address, pushes, sender, runtime: None };
         gateway.restart();

@@ -219,7 +219,7 @@ async fn a_message_from_a_gateway_of_the_users_own_wakes_a_phone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_that_starts_later_gets_earlier_wake_ups() {
-    let unused_address = tokio::net::TcpListener::bind(ANY).await.unwrap().local_addr().unwrap();
+    let unused_address = switchboard_harness::free_address();
     let cluster = ClusterWithWebhook::start(format!("http://{unused_address}/wake")).await;
     cluster.register_offline_users(&["bob", "carol"]).await;
     let mut route = RouteClient::open(cluster.chat_address()).await.unwrap();

@@ -106,7 +106,8 @@ async fn no_message_is_lost_or_reordered_while_the_store_restarts() {
     const SENDERS: usize = 4;
     const COUNT: u64 = 400;
     let data = tempfile::tempdir().unwrap();
-    let (mut running, address) = start_store(data.path(), ANY.parse().unwrap()).await;
+    let (mut running, address) =
+        start_store(data.path(), switchboard_harness::free_address()).await;
     let (chat, chat_address) = start_chat(address).await;
     let client = Client::connect(&[address.to_string()], ClientOptions::default()).unwrap();
     let senders: Vec<_> = (0..SENDERS)

@@ -10,6 +10,7 @@ use switchboard_api::v1::{
     register_request::Kind, session_service_client::SessionServiceClient,
 };
 use switchboard_engine::{ManualClock, fs::Files};
+use switchboard_harness::free_address;
 use switchboard_store::{Environment, StoreConfig, StoreServer, StoreStartError};
 use tonic::{Code, Status, transport::Channel};
 use tonic_types::StatusExt as _;
@@ -38,7 +39,7 @@ pub(crate) fn config(data: &Path) -> StoreConfig {
         data: data.to_owned(),
         single: true,
         shards: 4,
-        listen: any,
+        listen: free_address(),
         http: any,
         listen_resp: Some(any),
         ..StoreConfig::default()

@@ -9,7 +9,7 @@ use serde_json::Value;
 use switchboard_api::device::v1::error::Code;
 use switchboard_device::{Device, DeviceOptions, Event};
 use switchboard_harness::{
-    Signal, TIMEOUT, TestProcess, dev_args, free_addresses, store_addresses, wait_until,
+    Signal, TIMEOUT, TestProcess, dev_args, free_address, store_addresses, wait_until,
 };
 use tokio::sync::mpsc;
 
@@ -402,7 +402,7 @@ fn a_chat_process_warns_that_events_are_lost() {
     let mut store = start_server("store", &fixed, &["--listen", "--http"]);
     store.wait_ready().unwrap();
     // No process listens at this address.
-    let webhook = free_addresses(1).unwrap()[0];
+    let webhook = free_address();
     std::fs::write(path("secret"), "0123456789abcdef".repeat(4)).unwrap();
     let settings = format!(
         "[push]\nattempts_max = 1\n\n[events]\nwebhook = 'http://{webhook}/'\n\

@@ -202,9 +202,7 @@ impl FakeStore {
     }
 
     pub(crate) async fn with_lease(lease_ms: u64) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        drop(listener);
+        let address = switchboard_harness::free_address();
         let mut store = Self {
             shared: Arc::new_cyclic(|this| StoreState {
                 stored: Mutex::default(),
