@@ -113,11 +113,44 @@ impl Write for ProxyStream {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    /// Without vectored writes, hyper copies each body into a buffer that the connection keeps.
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http_client::tls_config;
+
+    #[tokio::test]
+    async fn a_connection_takes_a_head_and_a_body_in_one_write() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let uri = format!("http://{}", server.local_addr().unwrap()).parse().unwrap();
+        let no_proxies = Arc::new(Proxies::from_variables(|_| None));
+        let connector = ProxyConnector::new(tls_config([]).unwrap(), no_proxies);
+        let mut stream = connector.connect(uri).await.unwrap();
+        assert!(stream.is_write_vectored());
+        let slices = [b"head", b"body"].map(|it| io::IoSlice::new(it));
+        let write =
+            std::future::poll_fn(|it| Pin::new(&mut stream).poll_write_vectored(it, &slices));
+        assert_eq!(write.await.unwrap(), 8);
     }
 }
