@@ -92,7 +92,10 @@ impl ChunkStore {
         let path = object_path(name, index);
         match self {
             Self::Directory { root, .. } => {
-                on_disk(root.join(path), move |it| directory::read(it, range)).await
+                // On a blocking thread, this allocation would make the allocator reserve megabytes for
+                // that thread alone, and a download uses many such threads.
+                let buffer = Vec::with_capacity((range.end - range.start) as usize);
+                on_disk(root.join(path), move |it| directory::read(it, range, buffer)).await
             }
             Self::S3(bucket) => bucket.read(&path, range).await,
         }

@@ -88,13 +88,13 @@ fn sync_folders(folder: &Path, depth: usize) -> io::Result<()> {
     folders.map(File::open).try_for_each(|folder| folder?.sync_all())
 }
 
-pub(super) fn read(path: &Path, range: Range<u64>) -> io::Result<Option<Bytes>> {
+/// Reads into the empty buffer `data`.
+pub(super) fn read(path: &Path, range: Range<u64>, mut data: Vec<u8>) -> io::Result<Option<Bytes>> {
     let mut file = match File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
     file.seek(SeekFrom::Start(range.start))?;
-    let mut data = Vec::with_capacity((range.end - range.start) as usize);
     file.take(range.end - range.start).read_to_end(&mut data)?;
     Ok(Some(data.into()))
 }

@@ -13,7 +13,7 @@ use tokio::{sync::Notify, time::Instant};
 use super::{
     FileRequestError, FileService,
     name::FileName,
-    packs::{OTHER_CONTENT, head_of},
+    packs::{JoinedPack, OTHER_CONTENT, head_of},
 };
 use crate::limits::{
     HELD_PACK_IDLE_MAX, HELD_PACKS_MAX, HELD_PACKS_PER_USER_MAX, IDLE_PACK_WRITES_MAX, PACK_CHUNKS,
@@ -30,7 +30,7 @@ struct HeldPack {
 
 enum HoldOutcome {
     Held,
-    Complete(Vec<(u32, Bytes)>),
+    Complete(JoinedPack),
     /// There will be room when a pack of this user is written.
     Wait,
     NoRoom,
@@ -72,7 +72,7 @@ impl HeldPacks {
         }
         pack.is_complete = pack.chunks.keys().copied().eq(head..count.min(head + PACK_CHUNKS));
         Ok(match pack.is_complete {
-            true => HoldOutcome::Complete(pack.chunks.clone().into_iter().collect()),
+            true => HoldOutcome::Complete(JoinedPack::join(&mut pack.chunks)),
             false => HoldOutcome::Held,
         })
     }
@@ -104,8 +104,8 @@ impl FileService {
                 HoldOutcome::Held => return Ok(()),
                 HoldOutcome::Wait => freed.await,
                 HoldOutcome::NoRoom => return self.chunks.store_chunk(name, index, data).await,
-                HoldOutcome::Complete(chunks) => {
-                    self.chunks.store_pack(name, head_of(index), chunks).await?;
+                HoldOutcome::Complete(pack) => {
+                    self.chunks.store_pack(name, head_of(index), pack).await?;
                     self.held.take(|it| it.head == head_of(index) && it.name == *name);
                     return Ok(());
                 }
@@ -114,10 +114,10 @@ impl FileService {
     }
 
     async fn store_held(&self, pack: HeldPack) -> Result<(), FileRequestError> {
-        let chunks = pack.chunks.into_iter().collect();
+        let HeldPack { name, head, mut chunks, .. } = pack;
         match pack.is_complete {
-            true => self.chunks.store_pack(&pack.name, pack.head, chunks).await,
-            false => self.chunks.store_each(&pack.name, chunks).await,
+            true => self.chunks.store_pack(&name, head, JoinedPack::join(&mut chunks)).await,
+            false => self.chunks.store_each(&name, chunks).await,
         }
     }
 

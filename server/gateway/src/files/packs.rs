@@ -7,7 +7,7 @@
 //! No object is ever overwritten, and no chunk can be read before its head exists. So each chunk
 //! that is read once stays the same.
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -23,6 +23,22 @@ pub(super) const OTHER_CONTENT: FileRequestError =
 
 pub(super) fn head_of(index: u32) -> u32 {
     index - index % PACK_CHUNKS
+}
+
+/// All chunks of one group, in one buffer.
+pub(super) struct JoinedPack {
+    bytes: Bytes,
+    chunks: BTreeMap<u32, Bytes>,
+}
+
+impl JoinedPack {
+    /// Replaces each chunk by its part of the buffer, so that a pack is in memory only once.
+    pub(super) fn join(chunks: &mut BTreeMap<u32, Bytes>) -> Self {
+        let bytes = Bytes::from(chunks.values().map(|it| &it[..]).collect::<Vec<_>>().concat());
+        let mut rest = bytes.clone();
+        chunks.values_mut().for_each(|chunk| *chunk = rest.split_to(chunk.len()));
+        Self { bytes, chunks: chunks.clone() }
+    }
 }
 
 impl ChunkStore {
@@ -80,23 +96,36 @@ impl ChunkStore {
     pub(super) async fn store_each(
         &self,
         name: &FileName,
-        chunks: Vec<(u32, Bytes)>,
+        chunks: BTreeMap<u32, Bytes>,
     ) -> Result<(), FileRequestError> {
         let writes = chunks.into_iter().map(|(index, data)| self.store_chunk(name, index, data));
         try_join_all(writes).await.map(drop)
     }
 
-    /// Stores all chunks of one group, which come in their order.
     pub(super) async fn store_pack(
         &self,
         name: &FileName,
         head: u32,
-        chunks: Vec<(u32, Bytes)>,
+        pack: JoinedPack,
     ) -> Result<(), FileRequestError> {
-        let pack = chunks.iter().map(|it| &it.1[..]).collect::<Vec<_>>().concat();
-        if self.create_object(name, head, pack.into()).await? {
+        if self.create_object(name, head, pack.bytes).await? {
             return Ok(());
         }
-        self.store_each(name, chunks).await
+        self.store_each(name, pack.chunks).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_chunks_of_a_joined_pack_take_no_memory_of_their_own() {
+        let mut chunks = BTreeMap::from([(17, "last".into()), (16, "first".into())]);
+        let before = chunks.clone();
+        let pack = JoinedPack::join(&mut chunks);
+        assert_eq!(pack.bytes, "firstlast");
+        assert_eq!([&chunks, &pack.chunks], [&before; 2]);
+        assert!(chunks.values().all(|it| pack.bytes.as_ptr_range().contains(&it.as_ptr())));
     }
 }
