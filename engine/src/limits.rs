@@ -188,7 +188,7 @@ pub(crate) const OPEN_ENTRY_WAIT: std::time::Duration = std::time::Duration::fro
 /// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
 pub(crate) const SPACE_CHECK_BYTES: usize = 256 * 1024;
 /// If a disk has at least this much free space, that figure is cached for [`AMPLE_SPACE_INTERVAL`].
-/// Measuring it for each synced write would cost 5 % on a fast disk.
+/// Without the cache, synced writes to a fast disk are about 5 % slower.
 #[cfg(unix)]
 pub(crate) const AMPLE_SPACE_BYTES: u64 = 4 << 30;
 #[cfg(unix)]

@@ -18,9 +18,9 @@ const COMPARED_NAMES_MAX: usize = 16;
 /// Decides between updating the index for each change and rebuilding it later.
 #[derive(Default)]
 pub(super) struct RebuildPolicy {
-    /// The index is stale after more changes than this. 0 while every change has to update it.
+    /// After this many changes, the replay stops updating the index. 0 means that it never stops.
     changes_max: AtomicUsize,
-    /// The names that the replay has added or removed since the index was last read.
+    /// How many names the replay has added or removed since the index was last read.
     changes: AtomicUsize,
 }
 

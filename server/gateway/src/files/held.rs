@@ -30,7 +30,7 @@ struct HeldPack {
 
 enum HoldOutcome {
     Held,
-    Complete(JoinedPack),
+    Complete(BTreeMap<u32, Bytes>),
     /// There will be room when a pack of this user is written.
     Wait,
     NoRoom,
@@ -72,9 +72,21 @@ impl HeldPacks {
         }
         pack.is_complete = pack.chunks.keys().copied().eq(head..count.min(head + PACK_CHUNKS));
         Ok(match pack.is_complete {
-            true => HoldOutcome::Complete(JoinedPack::join(&mut pack.chunks)),
+            true => HoldOutcome::Complete(pack.chunks.clone()),
             false => HoldOutcome::Held,
         })
+    }
+
+    /// Joins the chunks of a complete pack. The held pack then shares that buffer, so it is in memory
+    /// only once.
+    fn join(&self, name: &FileName, head: u32, chunks: BTreeMap<u32, Bytes>) -> JoinedPack {
+        // Copies before it takes the lock, which the uploads of all users share.
+        let joined = JoinedPack::join(chunks);
+        let is_same = |it: &&mut HeldPack| it.is_complete && it.head == head && it.name == *name;
+        if let Some(held) = self.packs.lock().iter_mut().find(is_same) {
+            held.chunks.clone_from(&joined.chunks);
+        }
+        joined
     }
 
     fn take(&self, is_taken: impl Fn(&HeldPack) -> bool) -> Vec<HeldPack> {
@@ -104,7 +116,8 @@ impl FileService {
                 HoldOutcome::Held => return Ok(()),
                 HoldOutcome::Wait => freed.await,
                 HoldOutcome::NoRoom => return self.chunks.store_chunk(name, index, data).await,
-                HoldOutcome::Complete(pack) => {
+                HoldOutcome::Complete(chunks) => {
+                    let pack = self.held.join(name, head_of(index), chunks);
                     self.chunks.store_pack(name, head_of(index), pack).await?;
                     self.held.take(|it| it.head == head_of(index) && it.name == *name);
                     return Ok(());
@@ -114,9 +127,9 @@ impl FileService {
     }
 
     async fn store_held(&self, pack: HeldPack) -> Result<(), FileRequestError> {
-        let HeldPack { name, head, mut chunks, .. } = pack;
+        let HeldPack { name, head, chunks, .. } = pack;
         match pack.is_complete {
-            true => self.chunks.store_pack(&name, head, JoinedPack::join(&mut chunks)).await,
+            true => self.chunks.store_pack(&name, head, JoinedPack::join(chunks)).await,
             false => self.chunks.store_each(&name, chunks).await,
         }
     }
@@ -145,5 +158,25 @@ impl FileService {
             tokio::time::sleep(HELD_PACK_IDLE_MAX).await;
             self.store_idle(idle_since).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_chunks_of_a_joined_pack_take_no_memory_of_their_own() {
+        let (held, name) =
+            (HeldPacks::default(), FileName::new("alice".into(), &[1; 16], false).unwrap());
+        held.hold(&name, 17, 18, b"last").unwrap();
+        let Ok(HoldOutcome::Complete(before)) = held.hold(&name, 16, 18, b"first") else {
+            panic!("the pack is not complete");
+        };
+        let pack = held.join(&name, 16, before.clone());
+        let chunks = held.take(|_| true).remove(0).chunks;
+        assert_eq!(pack.bytes, "firstlast");
+        assert_eq!([&chunks, &pack.chunks], [&before; 2]);
+        assert!(chunks.values().all(|it| pack.bytes.as_ptr_range().contains(&it.as_ptr())));
     }
 }
