@@ -48,16 +48,16 @@ pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A server exits at most 25 s after SIGTERM.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Guarantee 2: a connected device gets a message within this time.
+/// Guarantee 7: a connected device gets a message within this time.
 pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Guarantee 8: how far log time may be ahead of the true time.
+/// Guarantee 4: how far log time may be ahead of the true time.
 pub(super) const LOG_TIME_AHEAD_MS_MAX: u64 = 700;
-/// Guarantee 12: how far log time may be behind the true time, while all clocks are right.
+/// Guarantee 2: how far log time may be behind the true time, while all clocks are right.
 pub(super) const LOG_TIME_BEHIND_MS_MAX: u64 = 1_000;
 /// How long log time may lag after a step of a clock. If only two clocks are known, it follows the
 /// slower one, and catches up 20 s after that clock is right again.
 pub(super) const CLOCK_STEP_EFFECT: Duration = Duration::from_secs(60);
-/// Guarantee 6: how long nodes may take to apply the end of an incarnation.
+/// Guarantee 11: how long nodes may take to apply the end of an incarnation.
 pub(super) const HIDING_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client that checks sessions waits for a login.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(8);

@@ -1,4 +1,4 @@
-//! Checks guarantee 7: records histories of calls to the store, and searches for an order.
+//! Checks guarantee 3: records histories of calls to the store, and searches for an order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

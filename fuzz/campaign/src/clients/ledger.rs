@@ -1,4 +1,4 @@
-//! Follows each message between devices, and checks guarantees 1 to 4 and the receipts.
+//! Follows each message between devices, and checks guarantees 1 and 7 to 9, and the receipts.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Checks guarantee 5 with devices that log in twice, and with revoked tokens.
+//! Checks guarantee 10 with devices that log in twice, and with revoked tokens.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Checks guarantee 12: records histories of calls to the key-value store, and searches for an order.
+//! Checks guarantee 2: records histories of calls to the key-value store, and searches for an order.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

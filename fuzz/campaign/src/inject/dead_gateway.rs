@@ -1,4 +1,4 @@
-//! Lets the lease of a gateway end, and checks guarantee 6 with a device on this gateway.
+//! Lets the lease of a gateway end, and checks guarantee 11 with a device on this gateway.
 
 use std::time::Instant;
 

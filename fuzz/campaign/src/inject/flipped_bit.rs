@@ -1,4 +1,4 @@
-//! Flips a bit in the files of a stopped store, and checks guarantee 9.
+//! Flips a bit in the files of a stopped store, and checks guarantee 5.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
