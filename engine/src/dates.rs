@@ -1,5 +1,5 @@
 //! The date is log time minus an offset. The offset is replicated, and corrections change it
-//! (ADR 0055).
+//! (`docs/design/time.md`).
 
 use bytes::{BufMut, BytesMut};
 

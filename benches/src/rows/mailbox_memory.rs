@@ -50,7 +50,7 @@ const ENTRIES_PER_PAUSE: u64 = 200;
 /// A user without messages.
 const UNUSED_USER: u64 = u64::MAX / 2;
 
-/// Arguments of the probe. ADR 0011 documents a command that uses the serialized field names.
+/// Arguments of the probe. A command in `docs/benchmarks/README.md` uses the serialized names.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MailboxArguments {
     dir: PathBuf,

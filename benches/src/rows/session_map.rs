@@ -39,7 +39,7 @@ const SWITCHBOARD: &str = "ours";
 const LOCKED_MAPS: &str = "64 locks around hashbrown";
 const PEERS: [&str; 4] = [LOCKED_MAPS, "papaya", "dashmap", "scc"];
 
-/// Arguments of the probe. ADR 0008 documents a command that uses these field names.
+/// Arguments of the probe. A command in `docs/benchmarks/README.md` uses these field names.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MapArguments {
     map: String,

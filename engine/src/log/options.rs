@@ -30,7 +30,7 @@ pub(crate) enum LogUse {
     ReadOnlyStore,
 }
 
-/// How frames are written; see ADR 0009.
+/// How frames are written; see `docs/design/storage.md`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WriteMethod {
     /// The faster method on this disk. Opening the log measures both methods, which takes some

@@ -1,4 +1,4 @@
-//! The values of a shard (ADRs 0052 and 0063).
+//! The values of a shard (`docs/design/values.md`).
 //!
 //! ```text
 //!   get ───▶ hash tables, one for each bucket ───┐

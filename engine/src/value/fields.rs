@@ -1,4 +1,4 @@
-//! The fields of a hash, or the members of a set (ADR 0065).
+//! The fields of a hash, or the members of a set (`docs/design/values.md`).
 //!
 //! They are sorted by name. Each is encoded as its name and then its value, both after their length as
 //! a varint. In memory the encoding is cut into pages, and a change copies only the pages that it

@@ -2,7 +2,7 @@
 //!
 //! The engine, the log and the replication are the production code. Disks lose and tear writes, the
 //! network delays, loses and repeats messages, and clocks are wrong. See
-//! `docs/adr/0015-deterministic-simulation.md` for how the simulation is made deterministic.
+//! `docs/testing.md` for how the simulation is made deterministic.
 //!
 //! | variable | effect |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Threads that verify the signatures of login tokens, so that the event loop stays free for the
-//! messages of other devices (ADR 0033).
+//! messages of other devices (`docs/design/connections.md`).
 
 use std::{io, sync::Arc, thread};
 

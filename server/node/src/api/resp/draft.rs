@@ -1,4 +1,5 @@
-//! Executes steps on a copy of one value, and commits what they have changed (ADR 0066).
+//! Executes steps on a copy of one value, and commits what they have changed
+//! (`docs/design/values.md`).
 //!
 //! The commit requires the version that was read. So the steps are atomic, and the log gets only their
 //! effect.
