@@ -54,6 +54,8 @@ pub use command::{Enqueue, MessageKind};
 pub use device::DeviceId;
 #[doc(hidden)]
 pub use state::BareUserMap;
+#[doc(hidden)]
+pub use storage::owner;
 pub use store::{
     AsyncStore, AsyncValues, Batch, Durability, Options, Store, StoreError, StoreOpenError,
     ValueError, Values,
@@ -78,6 +80,7 @@ pub mod types {
         },
         shard::{CheckpointError, ExportError, FetchError, Page, StoredMessage},
         state::{MailboxStat, SessionRecord, ShardStats, UserPresence},
+        storage::owner::{DirectoryKind, WrongDirectory},
         store::{
             AsyncValueWatch, StoreRestoreError, StoreUsage, ValueEvent, ValueIter, ValueWatch,
         },

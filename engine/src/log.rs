@@ -80,7 +80,7 @@ pub use stats::{LogStats, OldestSegment, Space, SpaceLevel};
 pub use writer::LogStep;
 
 pub(crate) use options::LogUse;
-pub(crate) use recovery::{missing_disk_id, read_disk_id};
+pub(crate) use recovery::{GroupStates, missing_disk_id, read_disk_id, read_group_states};
 
 use self::append_queue::QueuedAppend;
 use self::index::GroupIndex;
@@ -89,7 +89,7 @@ use self::shared::LogShared;
 use self::writer::FrameWriter;
 #[allow(deprecated)]
 pub use crate::deprecated::log::{Done, Fault};
-use crate::fs::Files;
+use crate::fs::{FileLock, Files};
 use crate::{EntryPayload, GroupId, LogId};
 
 /// A handle to an open log. Clones share the log.
@@ -137,20 +137,22 @@ impl Log {
         dir: &Path,
         options: LogOptions,
     ) -> Result<Self, LogOpenError> {
-        Self::open_for(LogUse::Node, files, dir, options)
+        Self::open_for(LogUse::Node, files, dir, options, &|_| Ok(()))
     }
 
-    pub(crate) fn open_for(
+    /// `check` sees the groups before any file is changed, and may refuse the directory.
+    pub(crate) fn open_for<E: From<LogOpenError>>(
         log_use: LogUse,
         files: Arc<dyn Files>,
         dir: &Path,
         options: LogOptions,
-    ) -> Result<Self, LogOpenError> {
-        let (shared, writer) = recovery::open(files, dir, options, log_use)?;
+        check: &dyn Fn(&GroupStates) -> Result<(), E>,
+    ) -> Result<Self, E> {
+        let (shared, writer) = recovery::open(files, dir, options, log_use, check)?;
         let (writer, threads) = (Arc::new(Mutex::new(writer)), Mutex::new(None));
         let handle = LogHandle { shared, writer, threads };
         if handle.shared.options.writer == WriterMode::Thread {
-            *handle.threads.lock() = Some(LogThreads::start(&handle)?);
+            *handle.threads.lock() = Some(LogThreads::start(&handle).map_err(LogOpenError::from)?);
         }
         Ok(Self { handle: Arc::new(handle) })
     }
@@ -160,6 +162,12 @@ impl Log {
     #[must_use]
     pub fn is_closed(files: &dyn Files, dir: &Path) -> bool {
         recovery::is_unlocked(files, dir)
+    }
+
+    /// Keeps writers out of `dir` until the lock is dropped. Creates no file, so a directory without
+    /// a lock file stays unlocked.
+    pub fn lock_for_reading(files: &dyn Files, dir: &Path) -> Result<FileLock, LogOpenError> {
+        recovery::lock_for_reading(files, dir)
     }
 
     fn shared(&self) -> &LogShared {

@@ -8,11 +8,13 @@
 //!
 //! Checkpoints, id files, exports and backups consist of [`sections`]. [`scrub`] verifies a whole
 //! directory offline, including the log. [`backup`] reads and writes the backup of a cluster.
+//! [`owner`] tells the directory of an embedded store from that of a node.
 
 pub mod backup;
 pub(crate) mod body_files;
 pub(crate) mod checkpoint;
 pub(crate) mod id_files;
+pub mod owner;
 pub mod scrub;
 pub(crate) mod sections;
 pub(crate) mod state_sections;

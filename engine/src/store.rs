@@ -52,16 +52,13 @@ use self::{
 
 use crate::{
     Ack, AckReply, CheckpointError, Claim, ClaimReply, Clock, Command, CommandStatus, DeviceId,
-    Enqueue, EnqueueReply, GroupId, LogId, MailboxStat, Page, Purge, PurgeReply, Release, Reply,
-    Rules, SessionRecord, Shard, ShardStats, SystemClock, Unregister, UnregisterReply,
-    UserPresence,
+    Enqueue, EnqueueReply, LogId, MailboxStat, Page, Purge, PurgeReply, Release, Reply, Rules,
+    SessionRecord, Shard, ShardStats, SystemClock, Unregister, UnregisterReply, UserPresence,
     fs::{Files, RealFiles},
-    group_of_shard,
     limits::STORE_CHECKPOINT_BYTES,
     log::LogOptions,
+    storage::owner::STORE_GROUP as GROUP,
 };
-
-const GROUP: GroupId = group_of_shard(0);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CommitMode {

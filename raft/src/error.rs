@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use switchboard_engine::log::LogOpenError;
+use switchboard_engine::owner::{DirectoryKind, STORE_GROUP, WrongDirectory};
 use switchboard_engine::{CommandStatus, Formats, GroupId, ShardOpenError};
 
 use crate::NodeId;
@@ -182,7 +183,25 @@ pub enum NodeOpenError {
     },
 }
 
+impl From<WrongDirectory> for NodeOpenError {
+    fn from(wrong: WrongDirectory) -> Self {
+        if wrong.found == DirectoryKind::UnfinishedRestore {
+            return Self::RestoreUnfinished;
+        }
+        Self::Shard { group: STORE_GROUP, source: wrong.into() }
+    }
+}
+
 impl NodeOpenError {
+    /// What the directory holds, if it was refused because it is not that of a node.
+    #[must_use]
+    pub fn wrong_directory(&self) -> Option<&WrongDirectory> {
+        match self {
+            Self::Shard { source: ShardOpenError::WrongDirectory(wrong), .. } => Some(wrong),
+            _ => None,
+        }
+    }
+
     /// Whether files are damaged or missing, so that this directory can never be opened again.
     #[must_use]
     pub fn is_damage(&self) -> bool {

@@ -22,6 +22,7 @@ use openraft::Membership;
 use switchboard_engine::backup::{BackupError, BackupReader, Manifest, Part};
 use switchboard_engine::fs::{Files, RealFiles};
 use switchboard_engine::log::{AppendError, Log, LogOpenError, LogOptions, Record};
+use switchboard_engine::owner::RESTORING_FILE;
 use switchboard_engine::{
     Clock as _, GroupId, ImportError, LogId, Position, Restoration, Shard, ShardOpenError,
     ShardOptions, ShardStats, SystemClock,
@@ -30,9 +31,6 @@ use switchboard_engine::{
 use crate::NodeId;
 use crate::openraft::codec::{encode_membership, encode_vote};
 use crate::openraft::types::RaftVote;
-
-/// The empty file that marks a directory as incomplete.
-const MARKER_FILE: &str = "restoring";
 
 /// Why a backup is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -250,7 +248,7 @@ fn choose_start(
 
 /// Whether a restore into `dir` is running or was interrupted.
 pub(crate) fn is_restore_unfinished(dir: &Path) -> bool {
-    dir.join(MARKER_FILE).exists()
+    dir.join(RESTORING_FILE).exists()
 }
 
 fn check_empty(dir: &Path) -> Result<(), RestoreError> {
@@ -269,14 +267,14 @@ fn check_empty(dir: &Path) -> Result<(), RestoreError> {
 /// Creates the marker durably. A missing directory is created for its owner only.
 fn create_marker(dir: &Path) -> io::Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    std::fs::File::create_new(dir.join(MARKER_FILE))?;
+    std::fs::File::create_new(dir.join(RESTORING_FILE))?;
     RealFiles.sync_dir(dir)?;
     RealFiles.sync_dir(&dir.join(".."))
 }
 
 fn remove_marker(dir: &Path) -> io::Result<()> {
     RealFiles.sync_dir(dir)?;
-    RealFiles.remove(&dir.join(MARKER_FILE))?;
+    RealFiles.remove(&dir.join(RESTORING_FILE))?;
     RealFiles.sync_dir(dir)
 }
 

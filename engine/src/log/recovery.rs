@@ -22,11 +22,12 @@ mod segments;
 mod start;
 mod torn_tail;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) use directory::read_disk_id;
-pub(super) use directory::{LogDirectory, is_unlocked};
+pub(super) use directory::{LogDirectory, is_unlocked, lock_for_reading};
 pub(crate) use new_log::missing_disk_id;
 
 use self::parallel_check::check_in_order;
@@ -35,6 +36,7 @@ use self::segments::{FoundSegment, LogSegments, check_end_is_whole};
 use self::torn_tail::LogEnd;
 use super::durable_groups::DurableGroups;
 use super::error::LogOpenError;
+use super::group_state::GroupState;
 use super::index::LogIndex;
 use super::limits::FIRST_SEGMENT_BYTES;
 use super::newest_mark::NewestMark;
@@ -43,7 +45,10 @@ use super::segment::SegmentFile;
 use super::segment_pool::SegmentPool;
 use super::shared::LogShared;
 use super::writer::FrameWriter;
+use crate::GroupId;
 use crate::fs::Files;
+
+pub(crate) type GroupStates = BTreeMap<GroupId, GroupState>;
 
 /// The state of a log on disk.
 pub(super) struct RecoveredLog {
@@ -61,26 +66,49 @@ pub(super) struct RecoveredLog {
     retired: Vec<SegmentFile>,
 }
 
-/// Opens the log in `dir`, or creates one.
-pub(super) fn open(
+impl RecoveredLog {
+    fn group_states(&self) -> GroupStates {
+        self.index.groups().map(|(id, group)| (id, group.state.clone())).collect()
+    }
+}
+
+/// Reads the groups of the log in `dir` without changing it. A new directory has none.
+pub(crate) fn read_group_states(
+    files: &dyn Files,
+    dir: &Path,
+) -> Result<GroupStates, LogOpenError> {
+    let Some(disk_id) = read_disk_id(files, dir)? else { return Ok(GroupStates::new()) };
+    Ok(recover(&LogDirectory::new(files, dir, disk_id).read_only())?.group_states())
+}
+
+/// Opens the log in `dir`, or creates one, unless `check` refuses its groups.
+pub(super) fn open<E: From<LogOpenError>>(
     files: Arc<dyn Files>,
     dir: &Path,
     options: LogOptions,
     log_use: LogUse,
-) -> Result<(Arc<LogShared>, FrameWriter), LogOpenError> {
+    check: &dyn Fn(&GroupStates) -> Result<(), E>,
+) -> Result<(Arc<LogShared>, FrameWriter), E> {
     options.validate()?;
+    // A copy of a directory may lack the empty lock file, and a refusal must not create it.
+    if directory::lacks_lock_file(&*files, dir) {
+        check(&read_group_states(&*files, dir)?)?;
+    }
     let lock = directory::create_and_lock(&*files, dir)?;
     let reserved_bytes = options.reserve_bytes / 2;
-    let mark = NewestMark::read(&*files, dir)?;
+    let mark = NewestMark::read(&*files, dir).map_err(LogOpenError::from)?;
     let first_bytes = if log_use == LogUse::Node { u64::MAX } else { FIRST_SEGMENT_BYTES };
     let sizes = first_bytes.min(options.segment_bytes)..=options.segment_bytes;
     let segment_pool = SegmentPool::new(files.clone(), dir, sizes, reserved_bytes, mark);
     let disk_id = match read_disk_id(&*files, dir)? {
         Some(id) if options.disk_id.is_some_and(|expected| expected != id) => {
-            return Err(LogOpenError::DiskId { dir: dir.to_path_buf() });
+            return Err(LogOpenError::DiskId { dir: dir.to_path_buf() }.into());
         }
         Some(id) => id,
-        None => new_log::create(&*files, dir, &options, &segment_pool)?,
+        None => {
+            check(&GroupStates::new())?;
+            new_log::create(&*files, dir, &options, &segment_pool)?
+        }
     };
     let mut directory = LogDirectory::new(&*files, dir, disk_id);
     if log_use == LogUse::ReadOnlyStore {
@@ -89,7 +117,8 @@ pub(super) fn open(
         directory = directory.with_threads();
     }
     let recovered = recover(&directory)?;
-    start::start(files, dir, (options, log_use), disk_id, segment_pool, lock, recovered)
+    check(&recovered.group_states())?;
+    Ok(start::start(files, dir, (options, log_use), disk_id, segment_pool, lock, recovered)?)
 }
 
 /// Reads the whole log without changing it.

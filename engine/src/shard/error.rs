@@ -5,7 +5,7 @@ use std::{io, path::PathBuf};
 use thiserror::Error;
 
 use crate::{
-    BodyError, DecodeError, GroupId, LogId, SectionError,
+    BodyError, DecodeError, GroupId, LogId, SectionError, WrongDirectory,
     limits::GENERATION_MAX,
     log::{AppendError, ReadError},
     state::ApplyError,
@@ -72,6 +72,9 @@ pub enum ShardOpenError {
     /// A body file is missing or cut short, or their directory cannot be opened.
     #[error(transparent)]
     Bodies(#[from] BodyError),
+    /// The directory has another owner.
+    #[error(transparent)]
+    WrongDirectory(#[from] WrongDirectory),
 }
 
 impl ShardOpenError {
@@ -81,7 +84,7 @@ impl ShardOpenError {
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
-            Self::Directory { .. } => false,
+            Self::Directory { .. } | Self::WrongDirectory(_) => false,
             Self::Checkpoint { source: CheckpointLoadError(source), .. } => source.is_damage(),
             Self::CheckpointMissing { .. } | Self::Gap { .. } | Self::Missing { .. } => true,
             Self::Log(error) => {

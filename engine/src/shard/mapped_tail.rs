@@ -23,9 +23,9 @@ use crate::{
     limits::{MAPPED_TAIL_BYTES, OLD_MAPPED_TAIL_BYTES},
     log::{FileError, Log, LogOpenError},
     os,
+    storage::owner::MAPPED_TAIL_FILE,
 };
 
-const FILE_NAME: &str = "mapped.tail";
 const HEAD_BYTES: usize = 16;
 
 pub(crate) struct MappedTail {
@@ -42,7 +42,7 @@ enum TailOutput {
 
 impl MappedTail {
     pub(crate) fn create(files: &dyn Files, dir: &Path) -> Result<Self, FileError> {
-        let path = dir.join(FILE_NAME);
+        let path = dir.join(MAPPED_TAIL_FILE);
         let create = || {
             // A write to a hole would end the process if the disk were full. With the sync, no
             // power cut shortens the file.
@@ -105,7 +105,7 @@ impl MappedTail {
         log: &Log,
         first: u64,
     ) -> Result<Option<Vec<Bytes>>, LogOpenError> {
-        let path = dir.join(FILE_NAME);
+        let path = dir.join(MAPPED_TAIL_FILE);
         let bytes = match read_whole(files, &path, OLD_MAPPED_TAIL_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|e| FileError::new("read", &path, e))?,
@@ -132,7 +132,7 @@ impl MappedTail {
 
     /// Entries behind a gap must never come back, because new entries get their indexes.
     pub(crate) fn remove(files: &dyn Files, dir: &Path) -> Result<(), FileError> {
-        let path = dir.join(FILE_NAME);
+        let path = dir.join(MAPPED_TAIL_FILE);
         let removed = files.remove(&path).and_then(|()| files.sync_dir(dir));
         removed.map_err(|e| FileError::new("remove", &path, e))
     }

@@ -26,9 +26,9 @@ use crate::{
     planted,
     state::{GroupHeader, ReplicatedState},
     storage::{
-        body_files::{BodyFileUsage, BodyFiles},
+        body_files::{self, BodyFileUsage, BodyFiles},
         checkpoint::{self, CheckpointFiles},
-        id_files::IdFiles,
+        id_files::{self, IdFiles},
         remove_files,
     },
 };
@@ -175,9 +175,9 @@ impl Shard {
     /// # Errors
     /// The system's error for the first file that cannot be removed.
     pub fn remove_files(files: &Arc<dyn Files>, data_dir: &Path, group: GroupId) -> io::Result<()> {
-        for kind in ["bodies", "ids"] {
+        for (kind, suffix) in [("bodies", body_files::SUFFIX), ("ids", id_files::SUFFIX)] {
             let dir = data_dir.join(kind).join(group.to_string());
-            remove_files(&**files, &dir, |_| true)?;
+            remove_files(&**files, &dir, |name| name.ends_with(suffix))?;
         }
         checkpoint::remove_all(&**files, data_dir, group)
     }

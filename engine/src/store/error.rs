@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::{
     ApplyError, CheckpointError, CommandStatus, FetchError, ImportError, ShardOpenError,
-    ValueLimitError,
+    ValueLimitError, WrongDirectory,
     limits::{BATCH_WRITES_MAX, USER_VALUES_MAX, WATCH_CHANGES_MAX},
     log::{AppendError, LogOpenError},
 };
@@ -17,7 +17,7 @@ pub enum StoreOpenError {
     /// The log cannot be opened, for example because another process uses the directory.
     #[error(transparent)]
     Log(#[from] LogOpenError),
-    /// The state cannot be loaded.
+    /// The state cannot be loaded, or the directory [has another owner](Self::wrong_directory).
     #[error(transparent)]
     Shard(#[from] ShardOpenError),
     /// The log cannot be written.
@@ -32,6 +32,23 @@ pub enum StoreOpenError {
     /// A new store cannot be initialized.
     #[error(transparent)]
     Begin(#[from] StoreError),
+}
+
+impl StoreOpenError {
+    /// What the directory holds, if it was refused because it is not that of an embedded store.
+    #[must_use]
+    pub fn wrong_directory(&self) -> Option<&WrongDirectory> {
+        match self {
+            Self::Shard(ShardOpenError::WrongDirectory(wrong)) => Some(wrong),
+            _ => None,
+        }
+    }
+}
+
+impl From<WrongDirectory> for StoreOpenError {
+    fn from(wrong: WrongDirectory) -> Self {
+        Self::Shard(wrong.into())
+    }
 }
 
 /// Why a call on a store has failed.
@@ -148,6 +165,9 @@ pub enum StoreRestoreError {
     /// A restore never overwrites data.
     #[error("{0} has a store already: restore into a new directory")]
     NotEmpty(PathBuf),
+    /// The backup was not made by [`Store::back_up`](crate::Store::back_up).
+    #[error("the backup is that of a cluster: restore it with `switchboard backup restore`")]
+    ClusterBackup,
     /// The backup cannot be read twice.
     #[error("cannot seek in the backup: {0}")]
     Seek(#[from] io::Error),

@@ -18,6 +18,7 @@ use crate::{
     hold_data_dir,
     limits::SWEEP_SESSIONS_MAX,
     log::{AppendError, Space},
+    storage::{backup::BackupReader, owner::DirectoryKind},
 };
 
 /// What a store holds and takes.
@@ -121,6 +122,10 @@ impl Store {
         mut backup: impl Read + Seek,
     ) -> Result<Self, StoreRestoreError> {
         let start = backup.stream_position()?;
+        if BackupReader::new(&mut backup).is_ok() {
+            return Err(StoreRestoreError::ClusterBackup);
+        }
+        backup.seek(io::SeekFrom::Start(start))?;
         let ExportHeader { generation, at, .. } = Shard::read_export_header(&mut backup)?;
         let last = Position::new(generation, at.map_or(0, |it| it.index), u16::MAX);
         let next = last.and_then(|it| Position::after_restore(it, options.clock.unix_ms()));
@@ -130,10 +135,13 @@ impl Store {
         let held = hold_data_dir(&options.files, dir.as_ref());
         let (files, dir) = held.map_err(StoreOpenError::from)?;
         let options = Options { files, ..options };
-        let (log, shard) = open_shard(&dir, &options, CommitMode::Synced)?;
-        if shard.applied().is_some() {
-            return Err(StoreRestoreError::NotEmpty(dir));
-        }
+        let opened = open_shard(&dir, &options, CommitMode::Synced, &[DirectoryKind::Unused]);
+        let (log, shard) = opened.map_err(|error| match error.wrong_directory() {
+            Some(wrong) if wrong.found == DirectoryKind::Store => {
+                StoreRestoreError::NotEmpty(dir.clone())
+            }
+            _ => error.into(),
+        })?;
         let generation = next.generation();
         let restoration = Restoration { generation, membership: Bytes::new(), cluster_id: [0; 16] };
         shard.restore_at(&mut backup, &restoration, next.index())?;

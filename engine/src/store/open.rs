@@ -18,6 +18,7 @@ use crate::{
     limits::VALUE_MEMORY_BYTES_MAX,
     log::{FileError, Log, LogOpenError, LogUse, Record, WriterMode, read_disk_id},
     shard::MappedTail,
+    storage::owner::{DirectoryKind, open_log},
 };
 
 impl Store {
@@ -66,7 +67,8 @@ impl Store {
     }
 
     fn open_held(dir: &Path, options: &Options, mode: CommitMode) -> Result<Self, StoreOpenError> {
-        let (log, shard) = open_shard(dir, options, mode)?;
+        let accepted = [DirectoryKind::Unused, DirectoryKind::Store];
+        let (log, shard) = open_shard(dir, options, mode, &accepted)?;
         if mode != CommitMode::ReadOnly {
             log.mark_newest_segment().map_err(LogOpenError::from)?;
         }
@@ -144,10 +146,11 @@ pub(super) fn open_shard(
     dir: &Path,
     options: &Options,
     mode: CommitMode,
+    accepted: &[DirectoryKind],
 ) -> Result<(Log, Arc<Shard>), StoreOpenError> {
     let (files, writes) = (&options.files, mode != CommitMode::ReadOnly);
     let log_use = if writes { LogUse::Store } else { LogUse::ReadOnlyStore };
-    let log = Log::open_for(log_use, Arc::clone(files), dir, options.log.clone())?;
+    let log = open_log::<StoreOpenError>(log_use, files, dir, options.log.clone(), accepted)?;
     let first = log.group_state(GROUP).last.map_or(1, |last| last.index + 1);
     if let Some(entries) = MappedTail::read_entries(&**files, dir, &log, first)? {
         for (index, payload) in (first..).zip(entries) {

@@ -26,6 +26,7 @@ use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use switchboard_engine::GroupId;
 use switchboard_engine::fs::{Files, write_atomic};
+use switchboard_engine::owner::NEW_REPLICAS_DIR;
 
 use crate::openraft::convert::to_engine;
 use crate::openraft::types::{TypeConfig, vote_parts};
@@ -68,7 +69,7 @@ pub(crate) struct NewReplicaMark {
 }
 
 fn mark_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("newcomers")
+    data_dir.join(NEW_REPLICAS_DIR)
 }
 
 impl NewReplicaMark {

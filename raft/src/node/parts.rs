@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use switchboard_engine::log::Log;
+use switchboard_engine::owner::{DirectoryKind, open_node_log};
 use switchboard_engine::{CompactionSchedule, META_GROUP, hold_data_dir};
 use tokio::sync::{Notify, watch};
 
@@ -179,12 +180,22 @@ async fn open_groups(local: &LocalNode, opener: &GroupOpener) -> Result<GroupTab
         return Err(NodeOpenError::Format { active, formats });
     }
     // Loading is CPU-bound, so load one group per CPU at a time.
-    let groups: BTreeMap<_, _> = stream::iter(opener.stored_groups())
-        .map(|id| opener.open(id).map_ok(move |group| (id, group)))
-        .buffer_unordered(tasks::parallelism())
-        .try_collect()
-        .await?;
-    Ok(GroupTable::new(meta, groups))
+    let mut openings = stream::iter(opener.stored_groups())
+        .map(|id| opener.open(id))
+        .buffer_unordered(tasks::parallelism());
+    let mut groups = BTreeMap::new();
+    let mut first_error = None;
+    // A group that is still loading or running would keep the directory locked after an error.
+    while let Some(opened) = openings.next().await {
+        match opened {
+            Ok(group) => _ = groups.insert(group.id(), group),
+            Err(error) => _ = first_error.get_or_insert(error),
+        }
+    }
+    let table = GroupTable::new(meta, groups);
+    let Some(error) = first_error else { return Ok(table) };
+    tasks::join_all(table.all().iter().map(|group| group.shutdown())).await;
+    Err(error)
 }
 
 async fn open_files(
@@ -192,7 +203,13 @@ async fn open_files(
 ) -> Result<(Log, SnapshotDir, DiskHistory), NodeOpenError> {
     let options = options.clone();
     tasks::run_or_panic(move || {
-        let log = Log::open(options.files.clone(), &options.data_dir, options.log)?;
+        let accepted = [DirectoryKind::Unused, DirectoryKind::NewNode, DirectoryKind::Node];
+        let log = open_node_log::<NodeOpenError>(
+            &options.files,
+            &options.data_dir,
+            options.log,
+            &accepted,
+        )?;
         if let Some(bytes) = log.stats().cut_at_open {
             tracing::warn!(
                 bytes,

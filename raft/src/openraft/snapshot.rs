@@ -29,6 +29,13 @@ pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotD
 
 /// Name of the directory for snapshot files in a node's data directory.
 pub(crate) const SNAPSHOT_DIR: &str = "snapshots";
+const SUFFIX: &str = ".snapshot";
+
+/// Operators and other programs may keep files of their own in a folder with so common a name.
+fn is_snapshot_name(name: &str) -> bool {
+    name.strip_suffix(SUFFIX)
+        .is_some_and(|number| number.len() >= 8 && number.parse::<u64>().is_ok())
+}
 
 /// The directory for snapshot files.
 #[derive(Clone)]
@@ -43,7 +50,7 @@ impl SnapshotDir {
     pub(crate) fn open(files: Arc<dyn Files>, data_dir: &Path) -> io::Result<Self> {
         let dir = data_dir.join(SNAPSHOT_DIR);
         files.create_dir_all(&dir)?;
-        for name in files.list(&dir)? {
+        for name in files.list(&dir)?.into_iter().filter(|name| is_snapshot_name(name)) {
             files.remove(&dir.join(name))?;
         }
         Ok(Self { files, dir, next_number: Arc::default() })
@@ -69,7 +76,7 @@ impl SnapshotDir {
     /// Creates an empty file. Writing to it blocks.
     pub(crate) fn create_partial(&self) -> io::Result<PartialSnapshot> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let (files, path) = (self.files.clone(), self.dir.join(format!("{number:08}.snapshot")));
+        let (files, path) = (self.files.clone(), self.dir.join(format!("{number:08}{SUFFIX}")));
         let handle = files.open(&path, OpenMode::CreateNew)?;
         let file = SnapshotFile(Arc::new(TemporaryFile { files, path, number }));
         Ok(PartialSnapshot { file, writer: FileStream { handle, position: 0 } })

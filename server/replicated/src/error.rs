@@ -2,6 +2,8 @@
 
 use std::{error::Error, path::PathBuf, sync::Arc};
 
+use switchboard_engine::WrongDirectory;
+
 /// Why a node does not start, or has stopped.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -84,6 +86,9 @@ pub enum ClusterError {
         /// The data directory.
         dir: PathBuf,
     },
+    /// A directory is of another kind, such as that of a `Store` in place of that of a node.
+    #[error(transparent)]
+    WrongDirectory(#[from] WrongDirectory),
     /// Another store has the directory open.
     #[error("{} is in use: each copy needs a directory of its own", .dir.display())]
     InUse {

@@ -12,7 +12,8 @@ mod supervisor;
 
 #[doc(no_inline)]
 pub use switchboard_engine::{
-    AsyncValueWatch, AsyncValues, Batch, Expiry, Value, ValueChange, ValueError, ValueEvent,
+    AsyncValueWatch, AsyncValues, Batch, DirectoryKind, Expiry, Value, ValueChange, ValueError,
+    ValueEvent, WrongDirectory,
 };
 
 pub use self::{error::ClusterError, options::ClusterOptions, store::ReplicatedStore};

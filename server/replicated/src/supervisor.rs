@@ -101,6 +101,9 @@ fn explain_start_error(error: StoreStartError, options: &ClusterOptions) -> Clus
     match error {
         StoreStartError::OldDisk { .. } => ClusterError::OldDisk { node_id, address },
         StoreStartError::SecondCluster { .. } => ClusterError::SecondCluster { node_id, address },
+        StoreStartError::Open(ref error) if let Some(wrong) = error.wrong_directory() => {
+            wrong.clone().into()
+        }
         _ if error.is_in_use() => ClusterError::InUse { dir },
         _ if error.is_of_another_node() => ClusterError::OtherNode { node_id, dir },
         _ => ClusterError::Open(Arc::new(error)),

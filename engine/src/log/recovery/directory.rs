@@ -18,10 +18,25 @@ const DISK_ID_BYTES_MAX: usize = 256;
 /// Creates a directory if it is missing, and locks it.
 pub(super) fn create_and_lock(files: &dyn Files, dir: &Path) -> Result<FileLock, LogOpenError> {
     files.create_dir_all(dir).map_err(|e| FileError::new("create", dir, e))?;
-    files.lock(&dir.join(LOCK_NAME)).map_err(|e| match e.kind() {
+    files.lock(&dir.join(LOCK_NAME)).map_err(|error| lock_error(dir, error))
+}
+
+pub(crate) fn lock_for_reading(files: &dyn Files, dir: &Path) -> Result<FileLock, LogOpenError> {
+    match files.lock_shared(&dir.join(LOCK_NAME)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(FileLock::new(())),
+        locked => locked.map_err(|error| lock_error(dir, error)),
+    }
+}
+
+fn lock_error(dir: &Path, error: io::Error) -> LogOpenError {
+    match error.kind() {
         io::ErrorKind::WouldBlock => LogOpenError::InUse { dir: dir.to_path_buf() },
-        _ => FileError::new("lock", dir, e).into(),
-    })
+        _ => FileError::new("lock", dir, error).into(),
+    }
+}
+
+pub(super) fn lacks_lock_file(files: &dyn Files, dir: &Path) -> bool {
+    files.list(dir).is_ok_and(|names| !names.iter().any(|name| name == LOCK_NAME))
 }
 
 pub(crate) fn is_unlocked(files: &dyn Files, dir: &Path) -> bool {

@@ -9,7 +9,7 @@ use super::super::durable_groups::DurableGroups;
 use super::super::error::{FileError, LogOpenError};
 use super::super::frame::LogPlace;
 use super::super::frame::buffer::FrameBuffer;
-use super::super::limits::{BLOCK_BYTES, SCAN_BYTES};
+use super::super::limits::{BLOCK_BYTES, SCAN_BYTES, SEGMENT_BYTES_MIN};
 use super::super::newest_mark::NewestMark;
 use super::super::options::LogOptions;
 use super::super::segment::{file_name, list_sequences};
@@ -60,7 +60,7 @@ fn remove_unfinished(files: &dyn Files, dir: &Path) -> Result<(), LogOpenError> 
     let sequences = list_sequences(files, dir)?;
     let Some(last) = sequences.last() else { return Ok(()) };
     let path = dir.join(file_name(*last));
-    if sequences != [1] || has_frames_after_header(files, &path)? {
+    if sequences != [1] || may_have_data(files, &path)? {
         return Err(missing_disk_id(dir, &path));
     }
     files.remove(&path).map_err(|e| FileError::new("remove", &path, e))?;
@@ -72,11 +72,14 @@ pub(crate) fn missing_disk_id(dir: &Path, evidence: &Path) -> LogOpenError {
     LogOpenError::Missing { dir: dir.to_path_buf(), file: dir.join(DISK_ID_NAME), what }
 }
 
-/// Whether the segment has frames after its header. Scans the whole file, because a damaged block
-/// may read as zeros and look like the end.
-fn has_frames_after_header(files: &dyn Files, path: &Path) -> Result<bool, FileError> {
+/// True if the file has frames after its header, or has a size that no new segment has. Scans the
+/// whole file, because a damaged block may read as zeros and look like the end.
+fn may_have_data(files: &dyn Files, path: &Path) -> Result<bool, FileError> {
     let read_error = |e| FileError::new("read", path, e);
     let file = files.open(path, OpenMode::Read).map_err(read_error)?;
+    if (1..SEGMENT_BYTES_MIN).contains(&file.size().map_err(read_error)?) {
+        return Ok(true);
+    }
     let (mut chunk, mut offset) = (vec![0; SCAN_BYTES], BLOCK_BYTES);
     loop {
         let read = file.read_at(&mut chunk, offset).map_err(read_error)?;

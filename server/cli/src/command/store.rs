@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use switchboard_output::CommandError;
@@ -44,10 +45,17 @@ impl StoreCommand {
         start_traces(&config.traces, format!("node-{}", config.node_id))?;
         block_on_store(async {
             let data = config.data.clone();
-            let write = |bound: &[_]| write_addresses(&data, bound);
+            let has_started = AtomicBool::new(false);
+            let write = |bound: &[_]| {
+                has_started.store(true, Ordering::Relaxed);
+                write_addresses(&data, bound);
+            };
             let start = start_store(config, Environment::default(), ServerLayout::Separate);
             let result = Box::pin(run_server(start, write)).await;
-            addresses::remove(&data);
+            // After a refused start, the file belongs to the process that has the directory.
+            if has_started.load(Ordering::Relaxed) {
+                addresses::remove(&data);
+            }
             result
         })
     }
@@ -65,6 +73,9 @@ pub(super) async fn start_store(
             start_error("store", format_with_causes(&error), error.is_configuration_error());
         match error {
             StoreStartError::Bind(error) => layout.bind_error("store", &error),
+            StoreStartError::Open(ref error) if let Some(wrong) = error.wrong_directory() => {
+                start_error("store", wrong, true)
+            }
             StoreStartError::Open(error) if error.is_damage() => command_error.with_help(format!(
                 "run `switchboard log inspect {data}` to see the damage. If other nodes have \
                  replicas: move {data} away, start this node with an empty directory, and run \

@@ -5,6 +5,7 @@ mod abuse;
 mod blocking;
 mod conversations;
 mod dev;
+mod directories;
 mod encrypted_devices;
 mod encrypted_kills;
 mod encrypted_traffic;

@@ -35,8 +35,12 @@ pub(super) fn prepare_token_key(
     }
     let (key, public_key) = (data.join("token-key"), data.join("token-key.pub"));
     if !key.exists() || !public_key.exists() {
-        // If an earlier start was interrupted, only one of the two files exists.
-        let _ = (fs::remove_file(&key), fs::remove_file(&public_key));
+        // An interrupted start leaves one of the two files. But so does a user who has moved the
+        // other one, so the file is kept.
+        for path in [&key, &public_key].into_iter().filter(|path| path.exists()) {
+            fs::rename(path, path.with_added_extension("old"))
+                .context(format_args!("cannot rename {}", path.display()))?;
+        }
         SigningKey::create(&key).map_err(CommandError::new)?;
     }
     gateway.additional_auth_key = Some(public_key);

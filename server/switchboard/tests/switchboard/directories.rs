@@ -1,0 +1,232 @@
+//! Every way to open a directory, on every kind of directory.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Cursor;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use switchboard_engine::fs::RealFiles;
+use switchboard_engine::log::Log;
+use switchboard_engine::{DirectoryKind, Durability, Options, Store, StoreRestoreError};
+use switchboard_harness::{TIMEOUT, dev_args, free_addresses};
+use switchboard_replicated::{ClusterError, ClusterOptions, ReplicatedStore};
+
+use crate::support::{run, run_successfully, start_process, text};
+
+/// Has `cluster.sbb`, `store.backup`, and directories. All that have data have the value `greeting`.
+const RELEASE_4: &str = "tests/switchboard/released/directories-0.4.tar.gz";
+const STORES_OF_RELEASE_3: &str = "../../engine/tests/engine/store/released/stores-0.3.tar.gz";
+const EARLY_NODE: &str = "tests/switchboard/released/data.tar.gz";
+const ANY_PORT: &str = "127.0.0.1:0";
+
+fn unpack(archive: &str) -> tempfile::TempDir {
+    let root = tempfile::tempdir().unwrap();
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(archive);
+    let tar = Command::new("tar").arg("-xzf").arg(archive).current_dir(&root).status();
+    assert!(tar.unwrap().success());
+    root
+}
+
+/// All files below `dir` with their bytes, and all folders.
+fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+    let mut tree = BTreeMap::new();
+    for entry in fs::read_dir(dir).into_iter().flatten() {
+        let path = entry.unwrap().path();
+        tree.extend(read_tree(&path));
+        tree.insert(path.clone(), fs::read(path).ok());
+    }
+    tree
+}
+
+fn alone(dir: &Path) -> ClusterOptions {
+    ClusterOptions::new(1, dir, [(1, ANY_PORT)]).start_timeout(TIMEOUT)
+}
+
+/// The options of a copy whose peers never answer.
+fn one_of_three(dir: &Path) -> ClusterOptions {
+    let peers = (1..).zip(free_addresses(3).unwrap());
+    ClusterOptions::new(1, dir, peers).start_timeout(Duration::ZERO)
+}
+
+fn check_command_fails(args: &[&str], dir: &Path, advice: &str) {
+    let output = run([args, &["--data", dir.to_str().unwrap()]].concat());
+    let error = text(&output.stderr);
+    assert!(!output.status.success() && error.contains(advice), "{args:?} {dir:?}: {error}");
+}
+
+fn check_stores_refuse(dir: &Path, kind: DirectoryKind) {
+    for opened in [
+        Store::open(dir, Options::default()),
+        Store::open_with(dir, Options::default(), Durability::Mapped),
+        Store::open_read_only(dir, Options::default()),
+    ] {
+        let error = opened.unwrap_err();
+        assert_eq!(error.wrong_directory().map(|wrong| wrong.found), Some(kind), "{error}");
+    }
+}
+
+async fn check_nodes_refuse(dir: &Path, kind: DirectoryKind) {
+    let is_store = kind == DirectoryKind::Store;
+    let advice = if is_store { "`Store::open`" } else { "restore again" };
+    for options in [alone(dir), one_of_three(dir), one_of_three(dir).join(true)] {
+        let error = ReplicatedStore::start(options).await.unwrap_err();
+        assert_eq!(matches!(error, ClusterError::WrongDirectory(_)), is_store, "{error}");
+        assert!(error.to_string().contains(advice), "{error}");
+    }
+    let node = ["store", "--listen", ANY_PORT, "--http", ANY_PORT];
+    check_command_fails(&node, dir, advice);
+    check_command_fails(&[&node[..], &["--single"]].concat(), dir, advice);
+    check_command_fails(&["dev", "--free-ports"], dir, advice);
+}
+
+fn check_restores_refuse(dir: &Path, kind: DirectoryKind, backups: &Path) {
+    let backup = fs::File::open(backups.join("store.backup")).unwrap();
+    let found = match Store::restore(dir, Options::default(), backup).unwrap_err() {
+        StoreRestoreError::NotEmpty(_) => DirectoryKind::Store,
+        StoreRestoreError::Open(error) => error.wrong_directory().unwrap().found,
+        error => panic!("{error}"),
+    };
+    assert_eq!(found, kind);
+    for backup in ["cluster.sbb", "store.backup"].map(|name| backups.join(name)) {
+        check_command_fails(&["backup", "restore", backup.to_str().unwrap()], dir, "not empty");
+    }
+}
+
+/// Tries every opening that is not meant for `kind`.
+async fn check_others_refuse(dir: &Path, kind: DirectoryKind, backups: &Path) {
+    let before = read_tree(dir);
+    assert_eq!(DirectoryKind::read(&RealFiles, dir).unwrap(), kind, "{dir:?}");
+    if kind != DirectoryKind::Store {
+        check_stores_refuse(dir, kind);
+    }
+    if matches!(kind, DirectoryKind::Store | DirectoryKind::UnfinishedRestore) {
+        check_nodes_refuse(dir, kind).await;
+    }
+    check_restores_refuse(dir, kind, backups);
+    assert!(read_tree(dir) == before, "{dir:?} has changed");
+    assert!(Log::is_closed(&RealFiles, dir));
+}
+
+async fn check_node_greets(options: ClusterOptions) {
+    let node = ReplicatedStore::start(options).await.unwrap();
+    assert_eq!(*node.get("greeting").await.unwrap().unwrap(), *b"hello");
+    node.close().await.unwrap();
+}
+
+fn restore(backup: &Path, dir: &Path) {
+    run_successfully([
+        "backup",
+        "restore",
+        backup.to_str().unwrap(),
+        "--data",
+        dir.to_str().unwrap(),
+    ]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_store_opens_the_directory_of_a_store() {
+    let released = unpack(RELEASE_4);
+    let root = released.path();
+    let store = Store::open(root.join("store-of-today"), Options::default()).unwrap();
+    store.put("greeting", "hello", None).unwrap();
+    store.compact().unwrap();
+    store.close().unwrap();
+    fs::remove_file(root.join("store-closed/lock")).unwrap();
+
+    // A node of 0.4.0 has failed to start in `visited`, and left its files there.
+    for name in ["of-today", "closed", "compacted", "killed", "restored", "visited"] {
+        let dir = root.join(format!("store-{name}"));
+        check_others_refuse(&dir, DirectoryKind::Store, root).await;
+        let store = Store::open(&dir, Options::default()).unwrap();
+        assert_eq!(*store.get("greeting").unwrap().unwrap(), *b"hello", "{name}");
+    }
+    let earlier = unpack(STORES_OF_RELEASE_3);
+    for entry in fs::read_dir(&earlier).unwrap() {
+        check_others_refuse(&entry.unwrap().path(), DirectoryKind::Store, root).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_node_opens_the_directory_of_a_node() {
+    let released = unpack(RELEASE_4);
+    let root = released.path();
+    let node = ReplicatedStore::start(alone(&root.join("node-of-today"))).await.unwrap();
+    node.put("greeting", "hello", None).await.unwrap();
+    node.close().await.unwrap();
+    for name in ["node-of-today", "node-single", "node-killed"] {
+        check_others_refuse(&root.join(name), DirectoryKind::Node, root).await;
+        check_node_greets(alone(&root.join(name))).await;
+    }
+    check_others_refuse(&root.join("node-member"), DirectoryKind::Node, root).await;
+    check_others_refuse(unpack(EARLY_NODE).path(), DirectoryKind::Node, root).await;
+
+    ReplicatedStore::start(one_of_three(&root.join("waiting-today"))).await.unwrap_err();
+    for name in ["waiting-today", "node-waiting"] {
+        check_others_refuse(&root.join(name), DirectoryKind::NewNode, root).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_opens_a_restored_directory_until_the_restore_is_finished() {
+    let released = unpack(RELEASE_4);
+    let root = released.path();
+    let dir = root.join("restored");
+    restore(&root.join("cluster.sbb"), &dir);
+    fs::write(dir.join("restoring"), "").unwrap();
+    check_others_refuse(&dir, DirectoryKind::UnfinishedRestore, root).await;
+    fs::remove_file(dir.join("restoring")).unwrap();
+    check_others_refuse(&dir, DirectoryKind::Node, root).await;
+    check_node_greets(alone(&dir)).await;
+
+    let backup = Cursor::new(fs::read(root.join("cluster.sbb")).unwrap());
+    let restored = Store::restore(root.join("new"), Options::default(), backup);
+    assert!(matches!(restored, Err(StoreRestoreError::ClusterBackup)));
+    assert!(!root.join("new").exists());
+}
+
+#[tokio::test]
+async fn a_start_that_fails_at_a_damaged_shard_frees_the_directory() {
+    let released = unpack(RELEASE_4);
+    let dir = released.path().join("restored");
+    restore(&released.path().join("cluster.sbb"), &dir);
+    for (checkpoint, bytes) in read_tree(&dir.join("checkpoints")) {
+        fs::write(&checkpoint, "damaged").unwrap();
+        ReplicatedStore::start(alone(&dir)).await.unwrap_err();
+        assert!(Log::is_closed(&RealFiles, &dir), "{checkpoint:?}");
+        fs::write(&checkpoint, bytes.unwrap()).unwrap();
+    }
+    let renumbered = ClusterOptions::new(2, &dir, [(2, ANY_PORT)]);
+    ReplicatedStore::start(renumbered).await.unwrap_err();
+    assert!(Log::is_closed(&RealFiles, &dir));
+    check_node_greets(alone(&dir)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_keeps_the_files_of_other_programs() {
+    let dir = tempfile::tempdir().unwrap();
+    let names = ["snapshots/monday.tar", "checkpoints/1-model.bin", "bodies/1/a.txt", "ids/0/b"];
+    let paths = names.map(|name| dir.path().join(name));
+    for path in &paths {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "not ours").unwrap();
+    }
+    ReplicatedStore::start(alone(dir.path())).await.unwrap().close().await.unwrap();
+    assert!(paths.iter().all(|path| path.exists()));
+
+    let other = tempfile::tempdir().unwrap();
+    let log = other.path().join("0000000000000001.log");
+    fs::write(&log, "not ours").unwrap();
+    Store::open(&other, Options::default()).unwrap_err();
+    assert_eq!(fs::read(log).unwrap(), b"not ours");
+}
+
+#[test]
+fn a_refused_process_leaves_the_addresses_of_the_running_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = start_process(dev_args(dir.path()));
+    running.wait_ready().unwrap();
+    check_command_fails(&["store", "--listen", ANY_PORT, "--http", ANY_PORT], dir.path(), "in use");
+    assert!(dir.path().join("addresses.json").exists());
+}
