@@ -235,6 +235,18 @@ impl Node {
         self.parts.bootstrap.add_members().await
     }
 
+    /// Set from [the import of an embedded store](crate::import_store) until its cluster is founded.
+    /// This node must be the founder, with one shard. Imports of the same state have the same id.
+    #[must_use]
+    pub fn import_id(&self) -> Option<u128> {
+        self.parts.local.import_id()
+    }
+
+    /// Deletes the imported shard of a node without a cluster, so that it can join another founder.
+    pub async fn discard_import(&self) -> Result<(), NodeOpenError> {
+        self.parts.placement.discard_import().await
+    }
+
     /// Returns random bytes. They come from the node's `Files` implementation, so they are
     /// deterministic in a simulation.
     pub fn random_bytes(&self) -> Result<[u8; 16], BootstrapError> {

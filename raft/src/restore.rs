@@ -10,6 +10,10 @@
 //!
 //! A marker file is in the directory until everything is durable, and no node starts while it is
 //! there. The directory itself is never replaced: it may be a mount point, and keeps its owner.
+//!
+//! The backup of an embedded store takes the way of [`store_import`].
+
+mod store_import;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirEntry;
@@ -22,12 +26,13 @@ use openraft::Membership;
 use switchboard_engine::backup::{BackupError, BackupReader, Manifest, Part};
 use switchboard_engine::fs::{Files, RealFiles};
 use switchboard_engine::log::{AppendError, Log, LogOpenError, LogOptions, Record};
-use switchboard_engine::owner::RESTORING_FILE;
+use switchboard_engine::owner::{RESTORING_FILE, STORE_GROUP};
 use switchboard_engine::{
-    Clock as _, GroupId, ImportError, LogId, Position, Restoration, Shard, ShardOpenError,
-    ShardOptions, ShardStats, SystemClock,
+    Clock as _, GroupId, ImportError, LogId, Position, Restoration, SectionError, Shard,
+    ShardOpenError, ShardOptions, ShardStats, StoreOpenError, SystemClock, WrongDirectory,
 };
 
+pub use self::store_import::{import_store, restore_store_dir};
 use crate::NodeId;
 use crate::openraft::codec::{encode_membership, encode_vote};
 use crate::openraft::types::RaftVote;
@@ -85,6 +90,24 @@ pub enum RestoreError {
     /// The log cannot be written.
     #[error(transparent)]
     Append(#[from] AppendError),
+    /// The source of an import is not an embedded store, or its target is not for a node.
+    #[error(transparent)]
+    WrongDirectory(#[from] WrongDirectory),
+    /// The embedded store cannot be read.
+    #[error(transparent)]
+    Store(Box<StoreOpenError>),
+    /// The data of the embedded store cannot be written to the data directory.
+    #[error(transparent)]
+    Import(Box<ImportError>),
+    /// The embedded store was used after an interrupted attempt to found a cluster from it.
+    #[error(
+        "{} has changed since an unfinished cluster took its data: start all nodes on empty \
+         directories", path.display()
+    )]
+    StoreChanged {
+        /// The directory of the store.
+        path: PathBuf,
+    },
 }
 
 /// Where and how to restore a backup.
@@ -113,7 +136,7 @@ pub struct VerifiedGroup {
 pub struct RestoredCluster {
     /// The backup's manifest.
     pub manifest: Manifest,
-    /// The id of the new cluster.
+    /// The id of the new cluster. All zeros for an embedded store, whose cluster is founded later.
     pub cluster_id: [u8; 16],
     /// The generation of all new positions.
     pub generation: u8,
@@ -126,6 +149,7 @@ pub type ValueCounts = BTreeMap<GroupId, u64>;
 
 /// Reads a whole backup, and checks its structure, its checksums and the state of every group.
 ///
+/// The backup of an embedded store has one group, and zeros for its cluster id and its time.
 /// `on_progress` gets the number of bytes read, after each group.
 ///
 /// # Errors
@@ -145,7 +169,14 @@ pub fn verify_with_values(
     input: &mut dyn Read,
     mut on_progress: impl FnMut(u64),
 ) -> Result<(Manifest, Vec<VerifiedGroup>, ValueCounts), VerifyError> {
-    let mut backup = BackupReader::new(input)?;
+    let mut magic = Vec::new();
+    let peeked = input.take(Shard::EXPORT_MAGIC.len() as u64).read_to_end(&mut magic);
+    peeked.map_err(|source| BackupError::from(SectionError::Io { at: 0, source }))?;
+    let mut input = magic.chain(input);
+    if magic == Shard::EXPORT_MAGIC {
+        return store_import::verify_backup(&mut input);
+    }
+    let mut backup = BackupReader::new(&mut input)?;
     let (mut groups, mut values) = (Vec::new(), ValueCounts::new());
     while let Some(mut reader) = backup.next_part()? {
         let part = reader.part();
@@ -191,14 +222,23 @@ pub fn restore_with_values(
 ) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
     let dir = &options.data_dir;
     let at = |path: &Path, source| RestoreError::Directory { path: path.to_owned(), source };
-    check_empty(dir)?;
+    store_import::check_empty_or_interrupted(options)?;
     let (_, groups, values) =
         verify_with_values(&mut open().map_err(|e| at(dir, e))?, &mut on_progress)?;
-    let start = choose_start(&groups, options.generation, SystemClock.unix_ms())?;
+    let start = choose_start(
+        groups.iter().map(|group| group.part),
+        options.generation,
+        SystemClock.unix_ms(),
+    )?;
+    let mut input = open().map_err(|error| at(dir, error))?;
+    if let [only] = &groups[..]
+        && only.part.group == STORE_GROUP
+    {
+        return store_import::restore_backup(&mut input, only.part, options);
+    }
     let mut cluster_id = [0; 16];
     RealFiles.fill_random(&mut cluster_id).map_err(|error| at(dir, error))?;
     let identity = ClusterIdentity { node_id: options.node_id, start, cluster_id };
-    let mut input = open().map_err(|error| at(dir, error))?;
     // A node may have been started on the directory while the backup was verified.
     check_empty(dir)?;
     create_marker(dir).map_err(|error| at(dir, error))?;
@@ -216,7 +256,7 @@ pub fn restore_with_values(
 #[cfg(feature = "simulation")]
 pub fn restore_node(backup: &[u8], node: &crate::NodeOptions) -> Result<(), RestoreError> {
     let (_, groups) = verify(&mut &backup[..], |_| {})?;
-    let start = choose_start(&groups, None, node.clock.unix_ms())?;
+    let start = choose_start(groups.iter().map(|group| group.part), None, node.clock.unix_ms())?;
     let cluster_id = u128::from(start.get()).to_le_bytes();
     let identity = ClusterIdentity { node_id: node.node_id, start, cluster_id };
     let log = Log::open(node.files.clone(), &node.data_dir, node.log.clone())?;
@@ -226,11 +266,11 @@ pub fn restore_node(backup: &[u8], node: &crate::NodeOptions) -> Result<(), Rest
 
 /// The position after which the logs of all groups continue.
 fn choose_start(
-    groups: &[VerifiedGroup],
+    parts: impl IntoIterator<Item = Part>,
     generation: Option<u8>,
     unix_ms: u64,
 ) -> Result<Position, VerifyError> {
-    let ends = groups.iter().map(|it| (it.part.generation, it.part.at.index, it.part.group));
+    let ends = parts.into_iter().map(|part| (part.generation, part.at.index, part.group));
     let (found, index, group) = ends.max().unwrap_or_default();
     let last = Position::new(found, index, u16::MAX);
     let dated = last.and_then(|last| Position::after_restore(last, unix_ms));
@@ -286,6 +326,14 @@ struct ClusterIdentity {
 }
 
 impl ClusterIdentity {
+    /// Lets the log start after the checkpoint, as it does after the installation of a snapshot.
+    fn begin_log(&self, log: &Log, part: Part) -> Result<(), AppendError> {
+        let group = part.group;
+        let bytes = encode_vote(&RaftVote::new(part.at.term, self.node_id));
+        let upto = LogId::new(part.at.term, self.start.index());
+        log.append_wait(vec![Record::Vote { group, bytes }, Record::Purge { group, upto }])
+    }
+
     fn to_restoration(&self) -> Restoration {
         let voters = BTreeSet::from([self.node_id]);
         let membership = Membership::new_with_defaults(vec![voters], []);
@@ -319,11 +367,7 @@ fn restore_groups(
             .map_err(|source| VerifyError::Group { group: part.group, source: source.into() })?;
         on_progress(reader.bytes_read());
         reader.finish().map_err(VerifyError::from)?;
-        let vote = RaftVote::new(part.at.term, identity.node_id);
-        let vote = Record::Vote { group: part.group, bytes: encode_vote(&vote) };
-        // The log starts after the checkpoint, as it does after the installation of a snapshot.
-        let purge = Record::Purge { group: part.group, upto: LogId::new(part.at.term, index) };
-        log.append_wait(vec![vote, purge])?;
+        identity.begin_log(log, part)?;
     }
     let manifest = backup.manifest().clone();
     log.flush()?;

@@ -31,9 +31,13 @@ use crate::{
 };
 
 pub(super) const RECORDS: u8 = 5;
-pub(super) const FILE_KIND: FileKind = FileKind { magic: *b"SBEXPT01", name: "shard export" };
+pub(super) const FILE_KIND: FileKind =
+    FileKind { magic: Shard::EXPORT_MAGIC, name: "shard export" };
 
 impl Shard {
+    /// The first bytes of an export, and so of the backup of an embedded store.
+    pub const EXPORT_MAGIC: [u8; 8] = *b"SBEXPT01";
+
     /// Writes the state as of the last applied entry, with every message body. Other threads can
     /// apply entries meanwhile.
     ///

@@ -24,6 +24,8 @@ use crate::{
 pub const STORE_GROUP: GroupId = group_of_shard(0);
 /// An empty file that exists while a backup is restored into the directory of a node.
 pub const RESTORING_FILE: &str = "restoring";
+/// A file that exists while a node has the only copy of a shard that it took from an embedded store.
+pub const IMPORT_FILE: &str = "store-import";
 /// The folder in which a node marks its new replicas, beginning at its first start.
 pub const NEW_REPLICAS_DIR: &str = "newcomers";
 /// The file in which a node keeps the members of its cluster.
@@ -90,7 +92,7 @@ impl DirectoryKind {
             Self::Store
         } else if has_file(MEMBERS_FILE) || groups.keys().any(|group| *group != STORE_GROUP) {
             Self::Node
-        } else if shard.vote.is_some() {
+        } else if shard.vote.is_some() || has_file(IMPORT_FILE) {
             Self::NewNode
         } else if has_file(MAPPED_TAIL_FILE)
             || list_if_present(files, &dir.join("checkpoints"))?.iter().any(is_checkpoint)
@@ -108,8 +110,9 @@ impl DirectoryKind {
         match self {
             Self::Unused => "holds no store: check the path, and that its disk is mounted",
             Self::Store => {
-                "belongs to an embedded store: open it with `Store::open`, and give the node \
-                 another directory"
+                "belongs to an embedded store: open it with `Store::open`. To take its data into a \
+                 cluster, give the node another directory, and pass this one to \
+                 `ClusterOptions::grow_from` or `switchboard backup restore`"
             }
             Self::NewNode | Self::Node => {
                 "belongs to a node of a cluster: open it with `ReplicatedStore::start` or \

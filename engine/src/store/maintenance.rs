@@ -109,6 +109,7 @@ impl Store {
     }
 
     /// Writes the whole store as of one moment, while other threads continue to use it.
+    /// [`Self::restore`] makes a store of the backup, and `switchboard backup restore` a cluster.
     pub fn back_up(&self, mut out: impl Write) -> Result<(), ExportError> {
         self.shard.export(&mut out)
     }

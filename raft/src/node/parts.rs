@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use switchboard_engine::log::Log;
 use switchboard_engine::owner::{DirectoryKind, open_node_log};
 use switchboard_engine::{CompactionSchedule, META_GROUP, hold_data_dir};
 use tokio::sync::{Notify, watch};
@@ -25,7 +24,7 @@ use crate::disk_history::DiskHistory;
 use crate::error::{NodeFailure, NodeOpenError};
 use crate::hand_over::{CopyInstaller, CopySource, HandOverMonitor, ShardCopier, StepProposer};
 use crate::local_node::options::NodeOptions;
-use crate::local_node::{GroupOpener, GroupTable, LocalNode};
+use crate::local_node::{GroupOpener, GroupTable, ImportMark, LocalNode};
 use crate::openraft::snapshot::SnapshotDir;
 use crate::replicas::bootstrap::Bootstrap;
 use crate::replicas::disk_replacement::DiskReplacement;
@@ -62,8 +61,7 @@ impl NodeParts {
             let (files, dir) = (options.files.clone(), options.data_dir.clone());
             (options.files, options.data_dir) =
                 tasks::run_or_panic(move || hold_data_dir(&files, &dir)).await?;
-            let (log, snapshots, disk_history) = open_files(&options).await?;
-            let local = Arc::new(LocalNode::new(options, log, disk_history));
+            let (local, snapshots) = open_files(options).await?;
             let opener = Arc::new(GroupOpener::new(local.clone(), snapshots));
             let groups = Arc::new(open_groups(&local, &opener).await?);
             clock_exchange::update_peers(opener.clocks(), local.id(), &groups.all()).await;
@@ -198,18 +196,18 @@ async fn open_groups(local: &LocalNode, opener: &GroupOpener) -> Result<GroupTab
     Err(error)
 }
 
-async fn open_files(
-    options: &NodeOptions,
-) -> Result<(Log, SnapshotDir, DiskHistory), NodeOpenError> {
-    let options = options.clone();
+async fn open_files(options: NodeOptions) -> Result<(Arc<LocalNode>, SnapshotDir), NodeOpenError> {
     tasks::run_or_panic(move || {
+        check_import(&options)?;
         let accepted = [DirectoryKind::Unused, DirectoryKind::NewNode, DirectoryKind::Node];
         let log = open_node_log::<NodeOpenError>(
             &options.files,
             &options.data_dir,
-            options.log,
+            options.log.clone(),
             &accepted,
         )?;
+        // An import may have run until the directory was locked.
+        let import_id = check_import(&options)?;
         if let Some(bytes) = log.stats().cut_at_open {
             tracing::warn!(
                 bytes,
@@ -218,9 +216,21 @@ async fn open_files(
         }
         let snapshots = SnapshotDir::open(options.files.clone(), &options.data_dir)
             .map_err(NodeOpenError::Snapshots)?;
-        let NodeOptions { node_id, files, data_dir, .. } = options;
+        let NodeOptions { node_id, files, data_dir, .. } = options.clone();
         let disk_history = DiskHistory::open(node_id, log.clone(), files, data_dir)?;
-        Ok((log, snapshots, disk_history))
+        Ok((Arc::new(LocalNode::new(options, log, disk_history, import_id)), snapshots))
     })
     .await
+}
+
+/// Returns the id of an import that this node may found a cluster with.
+fn check_import(options: &NodeOptions) -> Result<Option<u128>, NodeOpenError> {
+    match ImportMark::read(options)? {
+        ImportMark::Unfinished => Err(NodeOpenError::RestoreUnfinished),
+        ImportMark::Imported { node_id, .. } if node_id != options.node_id => {
+            let reason = format!("the data was imported for node {node_id}: start with that id");
+            Err(NodeOpenError::Options { option: "node_id", reason })
+        }
+        mark => Ok(mark.import_id()),
+    }
 }

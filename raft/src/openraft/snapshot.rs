@@ -62,15 +62,20 @@ impl SnapshotDir {
         F: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
     {
         let dir = self.clone();
-        let task = tasks::run_blocking(move || {
-            let mut partial = dir.create_partial()?;
-            let mut writer = BufWriter::with_capacity(SNAPSHOT_BUFFER_BYTES, &mut partial.writer);
-            export(&mut writer)?;
-            writer.flush()?;
-            drop(writer);
-            Ok(partial.finish())
-        });
-        task.await.map_err(io::Error::other)?
+        tasks::run_blocking(move || dir.write(export)).await.map_err(io::Error::other)?
+    }
+
+    /// Like [`Self::create`], on the calling thread.
+    pub(crate) fn write(
+        &self,
+        export: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<SnapshotFile> {
+        let mut partial = self.create_partial()?;
+        let mut writer = BufWriter::with_capacity(SNAPSHOT_BUFFER_BYTES, &mut partial.writer);
+        export(&mut writer)?;
+        writer.flush()?;
+        drop(writer);
+        Ok(partial.finish())
     }
 
     /// Creates an empty file. Writing to it blocks.

@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use openraft::RaftMetrics;
 use openraft::errors::RaftError;
 use switchboard_engine::command::{Init, InitCluster, RaiseFormat, SetNode, SetPlacement};
+use switchboard_engine::owner::STORE_GROUP;
 use switchboard_engine::{Command, GroupId};
 use tokio::time::Instant;
 
@@ -57,7 +58,7 @@ impl Bootstrap {
             self.record_placement(shards, &[node_id]).await?;
             self.create_shards(shards, deadline).await?;
             self.groups.update_shard_table();
-            Ok(())
+            Ok(self.local.end_import().await?)
         })
     }
 
@@ -119,13 +120,20 @@ impl Bootstrap {
         format: u32,
         cluster_id: &(dyn Fn() -> Result<[u8; 16], BootstrapError> + Sync),
     ) -> Result<(), BootstrapError> {
+        let imported = self.local.import_id().and_then(|_| self.groups.get(STORE_GROUP));
         match self.groups.shard_count() {
             Some(found) if found != shards => {
                 Err(BootstrapError::OtherShardCount { requested: shards, found })
             }
             Some(_) => Ok(()),
+            None if imported.is_some() && shards != 1 => {
+                Err(BootstrapError::OtherShardCount { requested: shards, found: 1 })
+            }
             None => {
-                let command = InitCluster { cluster_id: cluster_id()?, shards, generation: 0 };
+                // As after a restore, the meta group has the generation of the shards.
+                let generation =
+                    imported.map_or(0, |group| group.shard().last_position().generation());
+                let command = InitCluster { cluster_id: cluster_id()?, shards, generation };
                 let raise_format = Command::RaiseFormat(RaiseFormat { to: format });
                 propose(self.groups.meta(), vec![Command::InitCluster(command), raise_format]).await
             }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use switchboard_engine::log::{Log, Record};
+use switchboard_engine::owner::STORE_GROUP;
 use switchboard_engine::{GroupId, META_GROUP, MetaState, Shard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -26,7 +27,7 @@ use crate::error::NodeOpenError;
 use crate::group::Group;
 use crate::hand_over::arrival;
 use crate::limits::{DROP_REPLICA_WAIT_MAX, PLACEMENT_RETRY_INTERVAL};
-use crate::local_node::{GroupOpener, GroupTable, LocalNode};
+use crate::local_node::{GroupOpener, GroupTable, ImportMark, LocalNode};
 use crate::openraft::transport::{PeerRequest, PeerResponse};
 use crate::tasks::{self, join_all};
 
@@ -204,6 +205,24 @@ impl PlacementFollower {
         true
     }
 
+    pub(crate) async fn discard_import(&self) -> Result<(), NodeOpenError> {
+        let writer = self.groups.lock().await;
+        if self.local.import_id().is_none() || self.groups.shard_count().is_some() {
+            return Ok(());
+        }
+        // After a crash, the node must not found a cluster with what is left.
+        self.local.write_import_mark(ImportMark::Unfinished).await?;
+        if let Some(group) = self.groups.get(STORE_GROUP) {
+            writer.remove(STORE_GROUP);
+            self.drop_replica(group).await;
+        }
+        let log = self.local.log();
+        if log.stats().closed || log.group_state(STORE_GROUP).vote.is_some() {
+            return Err(NodeOpenError::RestoreUnfinished);
+        }
+        self.local.end_import().await
+    }
+
     /// Stops a replica that was removed from the group table, and deletes its data.
     fn drop_replica(&self, group: Arc<Group>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
@@ -223,7 +242,7 @@ impl PlacementFollower {
                 return;
             }
             drop(group);
-            tracing::info!(group = id, "replica dropped: it was moved to another node");
+            tracing::info!(group = id, "replica dropped: another node has its data");
             let (files, dir) =
                 (self.local.options().files.clone(), self.local.options().data_dir.clone());
             let removed = tasks::run_blocking(move || Shard::remove_files(&files, &dir, id)).await;

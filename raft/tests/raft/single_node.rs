@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod faults;
+mod imports;
 mod node;
 mod released;
 mod support;

@@ -134,6 +134,12 @@ impl Admin {
         self.members.identity()
     }
 
+    /// Lets a node with `founders` answer its peers. With `needs_import`, it tells them that a new
+    /// cluster must begin with the data of an embedded store.
+    pub fn begin_founding(&self, needs_import: bool) {
+        self.members.begin_founding(needs_import);
+    }
+
     /// Asks another node for its identity. It need not be a member.
     pub async fn identify(&self, node: &v1::NodeInfo) -> Result<v1::IdentifyResponse, Status> {
         self.members.identify_node(node.node_id, &node.address).await

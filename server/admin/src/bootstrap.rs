@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use switchboard_api::v1;
 use switchboard_engine::NodeInfo;
-use switchboard_node::{Membership, PeerNodes, Replicas, convert::hex, set_rules};
+use switchboard_node::{
+    HandshakeError, Membership, PeerNodes, Replicas, convert::hex, reported_formats, set_rules,
+};
 use switchboard_raft::NodeId;
 use tonic::Status;
 
@@ -80,8 +82,12 @@ impl Bootstrap {
     ) -> Result<v1::InitClusterResponse, Status> {
         let _placement = self.lock.lock().await;
         let named = [request.shards, self.shards_default].into_iter().find(|it| *it != 0);
-        let default = shards_for_this_machine();
+        let has_import = self.replicas.raft().import_id().is_some();
+        let default = if has_import { 1 } else { shards_for_this_machine() };
         let shards = named.or(self.replicas.shard_count()).unwrap_or(default);
+        if has_import && shards != 1 {
+            return Err(errors::import_has_one_shard(shards));
+        }
         let (members, invited) = self.identify_members(&request.peers).await?;
         let membership = match self.peers.membership() {
             Some(membership) if membership.members == members => {
@@ -139,6 +145,20 @@ impl Bootstrap {
         Ok(v1::InitClusterResponse { cluster_id, shards, ..Default::default() })
     }
 
+    /// Only the founder may have imported an embedded store, and `other` must be able to read it.
+    fn check_imports(&self, other: &v1::IdentifyResponse) -> Result<(), Status> {
+        if !other.import_id.is_empty() {
+            return Err(errors::has_import(other.node_id));
+        }
+        let active = self.replicas.raft().formats().newest;
+        let formats = reported_formats(other.format_oldest, other.format_newest);
+        if self.replicas.raft().import_id().is_some() && !formats.reads(active) {
+            let error = HandshakeError::Format { node: other.node_id, active, formats };
+            return Err(errors::from_handshake_error(error.reason(), &error));
+        }
+        Ok(())
+    }
+
     /// Asks each node of a new cluster for its identity. Fails if one belongs to another cluster.
     /// Returns the members. If another node has already joined this cluster, also returns its id.
     async fn identify_members(
@@ -159,6 +179,9 @@ impl Bootstrap {
             if response.is_claimed {
                 let claim = self.peers.address_claim().filter(|_| is_own);
                 return Err(errors::address_claimed(*node_id, claim.map(|it| it.explain(own_id))));
+            }
+            if !is_own {
+                self.check_imports(&response)?;
             }
             let is_free = response.cluster_id.is_empty();
             if !is_free && own_cluster.as_ref().is_none_or(|id| *id != response.cluster_id) {

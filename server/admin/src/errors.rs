@@ -41,6 +41,22 @@ pub(crate) fn already_in_cluster(node: u64) -> Status {
     status(Code::FailedPrecondition, "ALREADY_IN_CLUSTER", message, None)
 }
 
+pub(crate) fn has_import(node: u64) -> Status {
+    let message = format!(
+        "node {node} has the data of an embedded store, so it cannot join another node: run \
+         `switchboard cluster init` with its address as --store, and with empty other nodes"
+    );
+    status(Code::FailedPrecondition, "NOT_FOUNDED", message, None)
+}
+
+pub(crate) fn import_has_one_shard(shards: u32) -> Status {
+    let message = format!(
+        "invalid shard count {shards}: the data of an embedded store begins as one shard. Run \
+         `switchboard shard split` afterwards"
+    );
+    status(Code::FailedPrecondition, "NOT_FOUNDED", message, None)
+}
+
 /// Only the claimed node knows who calls it, and so has an `explanation`.
 pub(crate) fn address_claimed(node: u64, explanation: Option<String>) -> Status {
     let message = explanation.unwrap_or_else(|| {

@@ -8,7 +8,7 @@ use switchboard_engine::WrongDirectory;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {
-    /// Nothing was opened.
+    /// An option is invalid, or does not fit the cluster.
     #[error("invalid option `{option}`: {reason}")]
     InvalidOption {
         /// A method or an argument of [`ClusterOptions`](crate::ClusterOptions).
@@ -90,7 +90,7 @@ pub enum ClusterError {
     #[error(transparent)]
     WrongDirectory(#[from] WrongDirectory),
     /// Another store has the directory open.
-    #[error("{} is in use: each copy needs a directory of its own", .dir.display())]
+    #[error("{} is in use: close the store that has it open. Each copy needs a directory of its own", .dir.display())]
     InUse {
         /// The data directory.
         dir: PathBuf,

@@ -1,11 +1,12 @@
 //! Brings a running node into its cluster (`docs/design/membership.md`).
 //!
 //! ```text
-//!  new:     ask all peers ─▶ all are new and agree ─▶ the lowest id founds the cluster
+//!  new:     ask all peers ─▶ all are new and agree ─▶ the lowest id founds the cluster,
+//!           or the node that has imported a `Store`
 //!  member:  check the directory ─▶ finish an interrupted founding, record a new address ─▶ ready
 //! ```
 
-use std::convert::Infallible;
+use std::{convert::Infallible, sync::Arc};
 
 use futures::{FutureExt as _, future::join_all};
 use switchboard_admin::Admin;
@@ -16,9 +17,9 @@ use switchboard_store::StoreServer;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    ClusterError, ClusterOptions,
+    ClusterError, ClusterOptions, growth,
     limits::{DISAGREEMENT_LINGER, STATE_CHECK_INTERVAL, SURVEY_INTERVAL, WAIT_WARNING_INTERVAL},
-    peers::{self, PeerAnswer},
+    peers::{self, FoundingStep, PeerAnswer},
 };
 
 pub(crate) struct Formation<'a> {
@@ -54,6 +55,7 @@ impl<'a> Formation<'a> {
     }
 
     async fn become_ready(&self) -> Result<(), ClusterError> {
+        self.admin().begin_founding(self.options.growth_source().is_some());
         while self.admin().identity().cluster_id.is_empty() {
             self.try_founding().await?;
         }
@@ -69,7 +71,7 @@ impl<'a> Formation<'a> {
             self.server.ready().await;
         };
         tokio::select! {
-            () = ready => Ok(()),
+            () = ready => growth::check_grown(self.options, self.replicas().raft()),
             Err(error) = self.assist_member(is_moving) => Err(error),
         }
     }
@@ -81,11 +83,17 @@ impl<'a> Formation<'a> {
         } else {
             let answers = self.ask(|_| true).await;
             match peers::check_new_node(self.options, &self.admin().identity(), &answers) {
-                Ok(Some(waiting_for)) => waiting_for,
-                Ok(None) => match self.init_cluster(self.options.peers.clone()).await {
-                    Some(failure) => failure,
-                    None => return Ok(()),
-                },
+                Ok(FoundingStep::Wait(waiting_for)) => waiting_for,
+                Ok(FoundingStep::DiscardImport) => {
+                    let discarded = self.replicas().raft().discard_import().await;
+                    return discarded.map_err(|error| ClusterError::Open(Arc::new(error)));
+                }
+                Ok(FoundingStep::Found) => {
+                    match self.init_cluster(self.options.peers.clone()).await {
+                        Some(failure) => failure,
+                        None => return Ok(()),
+                    }
+                }
                 Err(error @ ClusterError::Disagreement { .. }) => {
                     sleep(DISAGREEMENT_LINGER).await;
                     return Err(error);
@@ -157,7 +165,8 @@ impl<'a> Formation<'a> {
     fn is_interrupted_founder(&self, own: &IdentifyResponse) -> bool {
         let replicas = self.replicas();
         let last = replicas.raft().log().group_state(META_GROUP).last;
-        own.members.first().is_some_and(|first| first.node_id == own.node_id)
+        let is_first = own.members.first().is_some_and(|first| first.node_id == own.node_id);
+        (is_first || !own.import_id.is_empty())
             && !self.options.is_joining
             && last <= replicas.meta().shard().applied()
             && replicas.active_format() <= FORMAT_OLDEST

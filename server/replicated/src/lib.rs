@@ -4,6 +4,7 @@
 mod backend;
 mod error;
 mod formation;
+mod growth;
 mod limits;
 mod options;
 mod peers;

@@ -2,7 +2,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -13,7 +13,7 @@ use switchboard_store::{LimitsConfig, StoreConfig};
 use crate::ClusterError;
 
 /// Smaller than in a server, because each segment of the log takes its whole size at once.
-const SEGMENT_BYTES: u64 = 16 << 20;
+pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
 const MEMORY_LIMIT_BYTES_MIN: u64 = 1 << 20;
 
 /// Which node this copy of the program is, and where the others are.
@@ -26,6 +26,7 @@ pub struct ClusterOptions {
     pub(crate) peers: Vec<NodeInfo>,
     pub(crate) is_joining: bool,
     pub(crate) start_timeout: Option<Duration>,
+    store_dir: Option<PathBuf>,
     listen: Option<SocketAddr>,
     credentials: CredentialFiles,
     shards: u32,
@@ -51,6 +52,7 @@ impl ClusterOptions {
             peers,
             is_joining: false,
             start_timeout: None,
+            store_dir: None,
             listen: None,
             credentials: CredentialFiles::default(),
             shards: 0,
@@ -84,6 +86,20 @@ impl ClusterOptions {
     /// cluster grows, and how a node returns that has lost its directory.
     pub fn join(self, is_joining: bool) -> Self {
         Self { is_joining, ..self }
+    }
+
+    /// Begins a new cluster with the values, sessions and mailboxes of the closed `Store` in `dir`, which
+    /// is only read. The cluster has one shard. Once it serves, the option imports nothing more.
+    ///
+    /// All copies may have this option, also those whose machine lacks `dir`. The first start fails
+    /// if no copy finds a `Store`, or if they find different ones.
+    pub fn grow_from(self, dir: impl Into<PathBuf>) -> Self {
+        Self { store_dir: Some(dir.into()), ..self }
+    }
+
+    /// The directory of `grow_from`, unless this node gets its data from a running cluster.
+    pub(crate) fn growth_source(&self) -> Option<&Path> {
+        self.store_dir.as_deref().filter(|_| !self.is_joining)
     }
 
     /// The number of shards of a new cluster, a power of two. Default: one for every four cores, from
@@ -140,6 +156,11 @@ impl ClusterOptions {
             ("dir", "the path is empty".to_owned())
         } else if shards != 0 && (!shards.is_power_of_two() || shards > SHARDS_MAX) {
             ("shards", format!("{shards} is not a power of two up to {SHARDS_MAX}"))
+        } else if shards > 1 && self.growth_source().is_some() {
+            (
+                "shards",
+                "`grow_from` begins with one: run `switchboard shard split` later".to_owned(),
+            )
         } else if bytes < MEMORY_LIMIT_BYTES_MIN {
             ("memory_limit", format!("{bytes} bytes are less than 1 MiB"))
         } else {

@@ -3,20 +3,28 @@
 use switchboard_api::v1::{IdentifyResponse, NodeInfo};
 use tonic::Status;
 
-use crate::{ClusterError, ClusterOptions};
+use crate::{ClusterError, ClusterOptions, growth};
 
 /// A peer, and what it says about itself.
 pub(crate) type PeerAnswer = (NodeInfo, Result<IdentifyResponse, Status>);
 
-/// Checks a node without a cluster against its peers. Returns what it has to wait for, or `None` if it
-/// is to found the cluster.
+/// What a node without a cluster does next.
+pub(crate) enum FoundingStep {
+    Found,
+    /// The founder has imported the same `Store`, and will send its data.
+    DiscardImport,
+    /// With the reason.
+    Wait(String),
+}
+
+/// Checks a node without a cluster against its peers.
 ///
 /// Founding needs the answer of every peer. So a node that has lost its disk always meets a member.
 pub(crate) fn check_new_node(
     options: &ClusterOptions,
     own: &IdentifyResponse,
     answers: &[PeerAnswer],
-) -> Result<Option<String>, ClusterError> {
+) -> Result<FoundingStep, ClusterError> {
     if own.is_claimed {
         return Err(ClusterError::LostDisk { node_id: own.node_id, address: options.address() });
     }
@@ -30,10 +38,18 @@ pub(crate) fn check_new_node(
             check_same_plan(own, other)?;
         }
     }
-    let founder = options.peers[0].node_id;
-    let is_founder = founder == own.node_id && !is_begun;
-    let wait = (!is_founder).then(|| format!("node {founder} has not founded the cluster yet"));
-    Ok(describe_silent(answers).or(wait))
+    if let Some(silent) = describe_silent(answers) {
+        return Ok(FoundingStep::Wait(silent));
+    }
+    let copies: Vec<_> = list_answered(answers).map(|(_, other)| other).chain([own]).collect();
+    let founder = growth::choose_importer(&copies)?.unwrap_or(options.peers[0].node_id);
+    Ok(if founder == own.node_id && !is_begun {
+        FoundingStep::Found
+    } else if founder != own.node_id && !own.import_id.is_empty() {
+        FoundingStep::DiscardImport
+    } else {
+        FoundingStep::Wait(format!("node {founder} has not founded the cluster yet"))
+    })
 }
 
 /// Checks that the options fit the cluster that the directory belongs to. `outsiders` are the peers

@@ -6,12 +6,13 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use switchboard_engine::fs::FileLock;
 use switchboard_node::StoreNode;
 use switchboard_store::{StoreFailure, StoreServer, StoreStartError, start_in_program};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{ClusterError, ClusterOptions, formation::Formation};
+use crate::{ClusterError, ClusterOptions, formation::Formation, growth};
 
 /// A node that serves. Dropping it begins the shutdown.
 pub(crate) struct RunningNode {
@@ -68,9 +69,12 @@ async fn run(
     report_start: oneshot::Sender<(Weak<StoreNode>, SocketAddr)>,
 ) -> Result<(), ClusterError> {
     let founders = if options.is_joining { Vec::new() } else { options.peers.clone() };
-    let started = start_in_program(options.build_config()?, founders).await;
+    let config = options.build_config()?;
+    let source_lock = growth::import_store(options).await?;
+    let started = start_in_program(config, founders).await;
     let mut server = started.map_err(|error| explain_start_error(error, options))?;
-    let served = stop.run_until_cancelled(serve(&mut server, options, report_start)).await;
+    let served =
+        stop.run_until_cancelled(serve(&mut server, options, source_lock, report_start)).await;
     let closed = server.close().await;
     served.map_or(closed.map_err(|it| ClusterError::Failed { reason: it.reason }), Err)
 }
@@ -79,6 +83,7 @@ async fn run(
 async fn serve(
     server: &mut StoreServer,
     options: &ClusterOptions,
+    source_lock: Option<FileLock>,
     report_start: oneshot::Sender<(Weak<StoreNode>, SocketAddr)>,
 ) -> ClusterError {
     let formation = Formation::new(server, options);
@@ -88,6 +93,7 @@ async fn serve(
         formed = formation.run() => if let Err(error) = formed { return error },
     }
     drop(formation);
+    drop(source_lock);
     // Sending fails if the caller has left, which also stops the node.
     let _ = report_start.send((Arc::downgrade(server.node()), server.addresses()[0].1));
     let failure = server.wait().await;

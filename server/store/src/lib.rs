@@ -29,5 +29,5 @@ pub use switchboard_node::{ParsedCommand, RespParser, RespSyntaxError};
 /// For verifying and restoring backups without a running store.
 pub use switchboard_raft::{
     RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,
-    restore, restore_with_values, verify, verify_with_values,
+    restore, restore_store_dir, restore_with_values, verify, verify_with_values,
 };

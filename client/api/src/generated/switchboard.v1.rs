@@ -9172,6 +9172,13 @@ pub struct IdentifyResponse {
     /// The number of shards that this node wants for a new cluster. 0: the default.
     #[prost(uint32, tag = "11")]
     pub founding_shards: u32,
+    /// Set while the node has imported an embedded store whose cluster is not complete. No other node
+    /// may found that cluster. Imports of the same state have the same id.
+    #[prost(bytes = "bytes", tag = "12")]
+    pub import_id: ::prost::bytes::Bytes,
+    /// The node wants no new cluster unless some node has an `import_id`.
+    #[prost(bool, tag = "13")]
+    pub needs_import: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

@@ -76,7 +76,7 @@ impl Bootstrap {
             });
             futures::future::try_join_all(created).await?;
             self.groups.update_shard_table();
-            Ok(())
+            Ok(self.local.end_import().await.map_err(BootstrapError::Open)?)
         })
     }
 

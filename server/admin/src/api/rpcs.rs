@@ -61,7 +61,7 @@ rpc_table! {
         serve: admin.probes.probe(request).await,
     }
     PeerService::Identify for [Node] {
-        serve: Ok(admin.members.identity()),
+        serve: admin.members.answer_identify(),
     }
     PeerService::Join for [Node] {
         serve: admin.members.join_cluster(request).await.map(|()| v1::JoinResponse {}),

@@ -1,7 +1,7 @@
 //! Identifies this node to others, joins a cluster, and keeps the saved membership up to date with
 //! the meta group and with the other nodes.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::future::join_all;
 use switchboard_api::v1::{self, peer_service_client::PeerServiceClient};
@@ -22,6 +22,7 @@ pub(crate) struct Members {
     /// See the fields of the same names in `IdentifyResponse`.
     founders: Vec<v1::NodeInfo>,
     founding_shards: u32,
+    needs_import: OnceLock<bool>,
 }
 
 impl Members {
@@ -38,7 +39,20 @@ impl Members {
             shutdown: shutdown.clone(),
             founders,
             founding_shards,
+            needs_import: OnceLock::new(),
         })
+    }
+
+    pub(crate) fn begin_founding(&self, needs_import: bool) {
+        let _ = self.needs_import.set(needs_import);
+    }
+
+    /// A peer could found an empty cluster, if it got an answer before `needs_import` is known.
+    pub(crate) fn answer_identify(&self) -> Result<v1::IdentifyResponse, Status> {
+        if !self.founders.is_empty() && self.needs_import.get().is_none() {
+            return Err(errors::not_yet("the node is starting"));
+        }
+        Ok(self.identity())
     }
 
     /// Builds the `Identify` response: this node's identity and the membership that it knows.
@@ -49,6 +63,7 @@ impl Members {
                 self.replicas.read_meta(|meta| meta.cluster()).map(|cluster| cluster.cluster_id)
             });
         let formats = self.replicas.raft().formats();
+        let import_id = self.replicas.raft().import_id();
         v1::IdentifyResponse {
             protocol: PROTOCOL,
             node_id: self.replicas.node_id(),
@@ -61,6 +76,8 @@ impl Members {
             members_as_of: membership.map_or(0, |membership| membership.as_of),
             founders: self.founders.clone(),
             founding_shards: self.founding_shards,
+            import_id: import_id.map_or_else(Vec::new, |id| id.to_be_bytes().to_vec()).into(),
+            needs_import: self.needs_import.get() == Some(&true),
         }
     }
 
@@ -87,6 +104,9 @@ impl Members {
         }
         if request.has_new_addresses {
             return self.redirect(&membership).await;
+        }
+        if self.replicas.raft().import_id().is_some() {
+            return Err(errors::has_import(node));
         }
         // A node with log entries but no saved membership already belongs to another cluster. It
         // may not have applied the entry with that cluster's id yet.

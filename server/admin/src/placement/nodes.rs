@@ -199,6 +199,9 @@ impl Placement {
         if !response.cluster_id.is_empty() && response.cluster_id != cluster_id.as_slice() {
             return Err(errors::already_in_cluster(node_id));
         }
+        if !response.import_id.is_empty() {
+            return Err(errors::has_import(node_id));
+        }
         let formats = reported_formats(response.format_oldest, response.format_newest);
         let active = self.replicas.active_format();
         if !formats.reads(active) {

@@ -106,7 +106,7 @@ fn open_backup(path: &Path, bar: &ProgressBar) -> io::Result<Box<dyn Read>> {
   switchboard backup verify /backup/monday.sbb
   switchboard backup verify /backup/monday.sbb --output json")]
 pub(crate) struct BackupVerifyArgs {
-    /// Backup file
+    /// Backup of a cluster or of an embedded `Store`
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }

@@ -3,5 +3,6 @@
 mod copies;
 mod failover;
 mod formation;
+mod growth;
 mod identity;
 mod values;

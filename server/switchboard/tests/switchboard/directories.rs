@@ -10,7 +10,7 @@ use std::time::Duration;
 use switchboard_engine::fs::RealFiles;
 use switchboard_engine::log::Log;
 use switchboard_engine::{DirectoryKind, Durability, Options, Store, StoreRestoreError};
-use switchboard_harness::{TIMEOUT, dev_args, free_addresses};
+use switchboard_harness::{TIMEOUT, dev_args, free_addresses, wait_until};
 use switchboard_replicated::{ClusterError, ClusterOptions, ReplicatedStore};
 
 use crate::support::{run, run_successfully, start_process, text};
@@ -105,6 +105,13 @@ async fn check_others_refuse(dir: &Path, kind: DirectoryKind, backups: &Path) {
         check_nodes_refuse(dir, kind).await;
     }
     check_restores_refuse(dir, kind, backups);
+    if kind != DirectoryKind::Store {
+        let grown = backups.join("grown");
+        let error = ReplicatedStore::start(alone(&grown).grow_from(dir)).await.unwrap_err();
+        assert!(matches!(error, ClusterError::WrongDirectory(wrong) if wrong.found == kind));
+        check_command_fails(&["backup", "restore", dir.to_str().unwrap()], &grown, "a node");
+        assert!(!grown.exists());
+    }
     assert!(read_tree(dir) == before, "{dir:?} has changed");
     assert!(Log::is_closed(&RealFiles, dir));
 }
@@ -139,6 +146,9 @@ async fn only_a_store_opens_the_directory_of_a_store() {
     for name in ["of-today", "closed", "compacted", "killed", "restored", "visited"] {
         let dir = root.join(format!("store-{name}"));
         check_others_refuse(&dir, DirectoryKind::Store, root).await;
+        let before = read_tree(&dir);
+        check_node_greets(alone(&root.join(format!("grown-{name}"))).grow_from(&dir)).await;
+        assert!(read_tree(&dir) == before, "growing has changed {name}");
         let store = Store::open(&dir, Options::default()).unwrap();
         assert_eq!(*store.get("greeting").unwrap().unwrap(), *b"hello", "{name}");
     }
@@ -229,4 +239,64 @@ fn a_refused_process_leaves_the_addresses_of_the_running_one() {
     running.wait_ready().unwrap();
     check_command_fails(&["store", "--listen", ANY_PORT, "--http", ANY_PORT], dir.path(), "in use");
     assert!(dir.path().join("addresses.json").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_verify_and_restore_the_backup_of_a_store() {
+    let released = unpack(RELEASE_4);
+    let root = released.path();
+    let backup = root.join("store.backup");
+    let report = run_successfully(["backup", "verify", backup.to_str().unwrap(), "--output=json"]);
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&report).unwrap()["values"], 1);
+
+    let dir = root.join("volume");
+    let cut = root.join("cut.backup");
+    fs::write(&cut, fs::read(&backup).unwrap().split_last().unwrap().1).unwrap();
+    check_command_fails(&["backup", "restore", cut.to_str().unwrap()], &dir, "damaged");
+    assert!(!dir.exists());
+
+    fs::create_dir_all(dir.join("lost+found")).unwrap();
+    restore(&backup, &dir);
+    // This is what an interruption just before the end leaves.
+    fs::write(dir.join("store-import"), "").unwrap();
+    check_nodes_refuse(&dir, DirectoryKind::UnfinishedRestore).await;
+    restore(&backup, &dir);
+    check_others_refuse(&dir, DirectoryKind::NewNode, root).await;
+    let renumbered = ReplicatedStore::start(ClusterOptions::new(2, &dir, [(2, ANY_PORT)])).await;
+    assert!(renumbered.unwrap_err().to_string().contains("imported for node 1"));
+    check_node_greets(alone(&dir).shards(4)).await;
+}
+
+#[test]
+fn only_the_server_that_has_imported_a_store_founds_its_cluster() {
+    let released = unpack(RELEASE_4);
+    let root = released.path();
+    restore(&root.join("store-killed"), &root.join("1"));
+    let addresses: Vec<_> = free_addresses(3).unwrap().iter().map(ToString::to_string).collect();
+    let mut peers = Vec::new();
+    let mut servers = Vec::new();
+    for (id, address) in ["1", "2", "3"].into_iter().zip(&addresses) {
+        let data = format!("--data={}", root.join(id).display());
+        servers.push(start_process([
+            "store",
+            &data,
+            "--node-id",
+            id,
+            "--listen",
+            address,
+            "--http",
+            ANY_PORT,
+        ]));
+        peers.push(format!("{id}={address}"));
+    }
+    let init_at =
+        |address: &str| run(["cluster", "init", "--peers", &peers.join(","), "--store", address]);
+    wait_until("node 2 names the founder", || {
+        text(&init_at(&addresses[1]).stderr).contains("node 1 has the data of an embedded store")
+    });
+    wait_until("node 1 founds the cluster", || init_at(&addresses[0]).status.success());
+    drop(servers.remove(0));
+    wait_until("the others have the value", || {
+        text(&run(["value", "get", "greeting", "--store", &addresses[2]]).stdout).contains("hello")
+    });
 }

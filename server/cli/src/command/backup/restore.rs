@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use switchboard_engine::{Clock as _, SystemClock};
+use switchboard_engine::{Clock as _, META_GROUP, SystemClock};
 use switchboard_output::format::{format_id, format_time, format_with_causes};
 use switchboard_output::{CommandError, OutputFormat, object};
 use switchboard_store::RestoreOptions;
@@ -19,14 +19,18 @@ const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 /// continue above those of the old cluster and of all earlier restores. They come from the date, so
 /// the clock of this machine must be right. Gateways and chats register again. The new cluster
 /// deletes no attachments until `backup claim-files`.
+///
+/// Also takes the backup of an embedded `Store`, or its directory, which is only read. The node then
+/// founds a cluster of one shard: with --single, or by `cluster init` with its address as --store.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard backup restore /backup/monday.sbb --data ./store-data
   switchboard store --data ./store-data --node-id 1 --single
+  switchboard backup restore ./sessions --data ./store-data     from a `Store`
 
 To restore a cluster of several nodes, run this command on only one of them.")]
 pub(crate) struct BackupRestoreArgs {
-    /// Backup file
+    /// Backup file, or the directory of a closed `Store`
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Data directory to create
@@ -61,7 +65,11 @@ impl BackupRestoreArgs {
             bar.set_message(if times_opened == 1 { "verifying" } else { "restoring" });
             open_backup(&self.file, &bar)
         };
-        let restored = switchboard_store::restore_with_values(open, &options, |_| {});
+        let restored = if self.file.is_dir() {
+            switchboard_store::restore_store_dir(&self.file, &options)
+        } else {
+            switchboard_store::restore_with_values(open, &options, |_| {})
+        };
         bar.finish_and_clear();
         let (restored, values) = restored.map_err(|error| {
             let (file, error) = (self.file.display(), format_with_causes(&error));
@@ -78,10 +86,17 @@ impl BackupRestoreArgs {
         let (groups, table) = describe_groups(&restored.groups, &values);
         let (data, node_id, generation) =
             (self.data.display().to_string(), self.node_id, restored.generation);
+        let is_cluster = restored.groups.iter().any(|group| group.part.group == META_GROUP);
+        let advice = if is_cluster {
+            "The copy of a cell serves nobody yet. Unless this is a trial, end with `switchboard \
+             backup claim-files`"
+        } else {
+            "For several nodes, leave out --single, and run `switchboard cluster init` with this \
+             node as --store"
+        };
         let next_step = format!(
             "restored with generation {generation}; start the node with `switchboard store --data \
-             {data} --node-id {node_id} --single`. The copy of a cell serves nobody yet. \
-             Unless this is a trial, end with `switchboard backup claim-files`"
+             {data} --node-id {node_id} --single`. {advice}"
         );
         let result = object! {
             data,

@@ -23,7 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-node", &["engine", "raft", "api", "transport", "process", "redis"]),
     ("switchboard-admin", &["engine", "raft", "api", "transport", "process", "node"]),
     ("switchboard-store", &["engine", "raft", "api", "transport", "process", "node", "admin"]),
-    ("switchboard-replicated", &["engine", "api", "process", "node", "admin", "store"]),
+    ("switchboard-replicated", &["engine", "raft", "api", "process", "node", "admin", "store"]),
     ("switchboard-gateway", &["api", "transport", "sdk", "process"]),
     ("switchboard-chat", &["api", "transport", "sdk", "process"]),
     ("switchboard-loadgen", &["api", "transport", "sdk", "device"]),

@@ -1,0 +1,185 @@
+//! Imports an embedded store into the directory of a new node.
+//!
+//! ```text
+//!  Store, read-only ─▶ export ─▶ shard 0 of the node ─▶ the node founds a cluster of one shard
+//!         or its backup ──┘                             ─▶ the other nodes get a snapshot
+//! ```
+//! Unlike a restored cluster, the directory has no meta group. So the node founds its cluster like any
+//! new node, alone or with peers. Until then the shard is only a copy, and another import replaces it.
+
+use std::io::{self, Read};
+use std::path::Path;
+
+use switchboard_engine::backup::{Manifest, Part};
+use switchboard_engine::log::{Log, Record};
+use switchboard_engine::owner::{STORE_GROUP, open_node_log};
+use switchboard_engine::{
+    DirectoryKind, ExportHeader, ImportError, Options, Shard, ShardOptions, Store,
+};
+
+use super::{
+    ClusterIdentity, RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup,
+    VerifyError, check_empty, choose_start,
+};
+use crate::local_node::ImportMark;
+use crate::local_node::options::NodeOptions;
+use crate::openraft::snapshot::SnapshotDir;
+
+/// The id of a cluster that is not founded yet.
+const NO_CLUSTER: [u8; 16] = [0; 16];
+
+/// Copies the closed [`Store`] in `source` into the directory of `node`, unless that belongs to a cluster
+/// already. Changes nothing in `source`, and is safe to repeat. Blocks the calling thread.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn import_store(source: &Path, node: &NodeOptions) -> Result<(), RestoreError> {
+    use DirectoryKind::{NewNode, Node, Unused};
+    let target = DirectoryKind::read(&*node.files, &node.data_dir)?;
+    target.require(&node.data_dir, &[Unused, NewNode, Node])?;
+    let imported = ImportMark::read(node)?.import_id();
+    if target == Node && imported.is_none() {
+        return Ok(());
+    }
+    if imported.is_some() && DirectoryKind::read(&*node.files, source)? == Unused {
+        return Ok(());
+    }
+    let store = open_store(source, node)?;
+    if target != Node {
+        return copy_store(store, node, None).map(drop);
+    }
+    // The founding was interrupted, and other nodes may have the shard already.
+    if imported == Some(store.state_hash().1) {
+        return Ok(());
+    }
+    Err(RestoreError::StoreChanged { path: source.to_owned() })
+}
+
+/// Like [`restore_with_values`](crate::restore_with_values), from the directory of a closed [`Store`].
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore_store_dir(
+    source: &Path,
+    options: &RestoreOptions,
+) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
+    check_empty_or_interrupted(options)?;
+    let node = node_options(options);
+    copy_store(open_store(source, &node)?, &node, options.generation)
+}
+
+/// Verifies what [`Store::back_up`] has written.
+pub(super) fn verify_backup(
+    input: &mut dyn Read,
+) -> Result<(Manifest, Vec<VerifiedGroup>, ValueCounts), VerifyError> {
+    let (header, stats, values) =
+        Shard::verify_export_with_values(STORE_GROUP, input).map_err(invalid_state)?;
+    let group = VerifiedGroup { part: describe_part(&header), stats };
+    Ok((describe_backup(), vec![group], [(STORE_GROUP, values.values)].into()))
+}
+
+/// Restores a backup that [`verify_backup`] has described as `part`.
+pub(super) fn restore_backup(
+    input: &mut dyn Read,
+    part: Part,
+    options: &RestoreOptions,
+) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
+    let node = node_options(options);
+    let log = begin_import(&node)?;
+    let import_id = u128::from_be_bytes(log.disk_id());
+    finish_import(&node, &log, input, part, options.generation, import_id)
+}
+
+/// Accepts an empty directory, and what an interrupted import has left.
+pub(super) fn check_empty_or_interrupted(options: &RestoreOptions) -> Result<(), RestoreError> {
+    let Err(refusal) = check_empty(&options.data_dir) else { return Ok(()) };
+    let node = node_options(options);
+    let is_interrupted = match DirectoryKind::read(&*node.files, &node.data_dir) {
+        // The log is created before the mark.
+        Ok(DirectoryKind::Unused) => node.data_dir.join("lock").exists(),
+        Ok(DirectoryKind::NewNode) => ImportMark::read(&node)? == ImportMark::Unfinished,
+        _ => false,
+    };
+    if is_interrupted { Ok(()) } else { Err(refusal) }
+}
+
+fn node_options(options: &RestoreOptions) -> NodeOptions {
+    NodeOptions::new(&options.data_dir, options.node_id, "")
+}
+
+fn open_store(source: &Path, node: &NodeOptions) -> Result<Store, RestoreError> {
+    DirectoryKind::read(&*node.files, source)?.require(source, &[DirectoryKind::Store])?;
+    let options =
+        Options { clock: node.clock.clone(), files: node.files.clone(), ..Options::default() };
+    Store::open_read_only(source, options).map_err(|error| RestoreError::Store(error.into()))
+}
+
+fn copy_store(
+    store: Store,
+    node: &NodeOptions,
+    generation: Option<u8>,
+) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
+    let failed = |source| RestoreError::Directory { path: node.data_dir.clone(), source };
+    let (_, import_id) = store.state_hash();
+    let log = begin_import(node)?;
+    // The export goes through a file, so that the state is in memory only once.
+    let snapshots = SnapshotDir::open(node.files.clone(), &node.data_dir).map_err(failed)?;
+    let export = snapshots.write(|out| store.back_up(out).map_err(io::Error::other));
+    let export = export.map_err(failed)?;
+    drop(store);
+    let header = Shard::read_export_header(&mut export.reader().map_err(failed)?);
+    let part = describe_part(&header.map_err(invalid_state)?);
+    finish_import(node, &log, &mut export.reader().map_err(failed)?, part, generation, import_id)
+}
+
+/// Removes an earlier import. The log stays, because a founder may have noted its disk id.
+fn begin_import(node: &NodeOptions) -> Result<Log, RestoreError> {
+    let NodeOptions { files, data_dir, .. } = node;
+    let accepted = [DirectoryKind::Unused, DirectoryKind::NewNode];
+    let log = open_node_log::<RestoreError>(files, data_dir, node.log.clone(), &accepted)?;
+    ImportMark::Unfinished.write(node)?;
+    log.append_wait(vec![Record::Drop { group: STORE_GROUP }])?;
+    Shard::remove_files(files, data_dir, STORE_GROUP)
+        .map_err(|source| RestoreError::Directory { path: data_dir.clone(), source })?;
+    Ok(log)
+}
+
+fn finish_import(
+    node: &NodeOptions,
+    log: &Log,
+    export: &mut dyn Read,
+    part: Part,
+    generation: Option<u8>,
+    import_id: u128,
+) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
+    let start = choose_start([part], generation, node.clock.unix_ms())?;
+    let identity = ClusterIdentity { node_id: node.node_id, start, cluster_id: NO_CLUSTER };
+    let options = ShardOptions::default();
+    let shard = Shard::open(log.clone(), node.files.clone(), &node.data_dir, part.group, options)?;
+    shard
+        .restore_at(export, &identity.to_restoration(), start.index())
+        .map_err(|error| RestoreError::Import(error.into()))?;
+    identity.begin_log(log, part)?;
+    log.flush()?;
+    ImportMark::Imported { node_id: node.node_id, import_id }.write(node)?;
+    let restored = RestoredCluster {
+        manifest: describe_backup(),
+        cluster_id: NO_CLUSTER,
+        generation: start.generation(),
+        groups: vec![VerifiedGroup { part, stats: shard.stats() }],
+    };
+    Ok((restored, [(STORE_GROUP, shard.value_stats().values)].into()))
+}
+
+fn describe_backup() -> Manifest {
+    let made_by = "an embedded store".to_owned();
+    Manifest { cluster_id: NO_CLUSTER, shards: 1, created_at_ms: 0, made_by }
+}
+
+fn describe_part(header: &ExportHeader) -> Part {
+    Part { group: STORE_GROUP, at: header.at.unwrap_or_default(), generation: header.generation }
+}
+
+fn invalid_state(source: ImportError) -> VerifyError {
+    VerifyError::Group { group: STORE_GROUP, source: source.into() }
+}

@@ -1,0 +1,75 @@
+//! Takes the data of a `Store` into a new cluster: [`ClusterOptions::grow_from`].
+
+use std::{path::Path, sync::Arc};
+
+use switchboard_api::v1::IdentifyResponse;
+use switchboard_engine::{
+    DirectoryKind,
+    fs::{FileLock, RealFiles},
+    log::{Log, LogOpenError},
+};
+use switchboard_raft::{Node, NodeOptions, RestoreError};
+
+use crate::{ClusterError, ClusterOptions, options::SEGMENT_BYTES};
+
+/// Imports the `Store` before the node starts. Keep the lock until the cluster serves: the cluster
+/// would miss what the old program writes meanwhile.
+pub(crate) async fn import_store(
+    options: &ClusterOptions,
+) -> Result<Option<FileLock>, ClusterError> {
+    let Some(source) = options.growth_source().map(Path::to_owned) else { return Ok(None) };
+    let mut node = NodeOptions::new(&options.dir, options.node_id, options.address());
+    node.log.segment_bytes = SEGMENT_BYTES;
+    let import = tokio::task::spawn_blocking(move || {
+        // The import reports a store that is in use, if it needs that store.
+        let lock = Log::lock_for_reading(&RealFiles, &source).ok();
+        switchboard_raft::import_store(&source, &node).map(|()| lock)
+    });
+    match import.await.map_err(|error| ClusterError::Open(Arc::new(error)))? {
+        Ok(lock) => Ok(lock),
+        Err(RestoreError::WrongDirectory(wrong)) => {
+            let may_be_at_peer = wrong.found == DirectoryKind::Unused && options.peers.len() > 1;
+            if may_be_at_peer { Ok(None) } else { Err(wrong.into()) }
+        }
+        Err(RestoreError::Log(LogOpenError::InUse { dir })) => Err(ClusterError::InUse { dir }),
+        Err(error) => Err(ClusterError::Open(Arc::new(error))),
+    }
+}
+
+/// Chooses among all copies of a new cluster the one whose import it begins with. `None` if the cluster
+/// is to begin empty.
+pub(crate) fn choose_importer(copies: &[&IdentifyResponse]) -> Result<Option<u64>, ClusterError> {
+    let mut importers = copies.iter().filter(|copy| !copy.import_id.is_empty());
+    // A copy that has begun to found the cluster stays its founder.
+    let chosen = importers.clone().min_by_key(|copy| (copy.cluster_id.is_empty(), copy.node_id));
+    let Some(chosen) = chosen else {
+        let is_begun = copies.iter().any(|copy| !copy.cluster_id.is_empty());
+        let Some(waiting) = copies.iter().find(|copy| copy.needs_import && !is_begun) else {
+            return Ok(None);
+        };
+        let reason = "it has `grow_from`, but no copy has found a `Store` there: check the path";
+        return Err(ClusterError::Disagreement { node_id: waiting.node_id, reason: reason.into() });
+    };
+    let Some(other) = importers.find(|copy| copy.import_id != chosen.import_id) else {
+        return Ok(Some(chosen.node_id));
+    };
+    let reason = format!(
+        "it has imported another `Store` than node {}, and a cluster grows from only one. Start \
+         one of the two on an empty directory and without `grow_from`",
+        chosen.node_id
+    );
+    Err(ClusterError::Disagreement { node_id: other.node_id, reason })
+}
+
+/// Refuses a serving cluster that began empty, although the program expects the data of its `Store`.
+pub(crate) fn check_grown(options: &ClusterOptions, node: &Node) -> Result<(), ClusterError> {
+    // Only an import or a restore raises the generation.
+    let began_empty = node.meta().shard().last_position().generation() == 0;
+    let Some(source) = options.growth_source().filter(|_| began_empty) else { return Ok(()) };
+    let reason = format!(
+        "the cluster was founded without the `Store` in {}: start all copies on empty directories, \
+         or leave out the option",
+        source.display()
+    );
+    Err(ClusterError::InvalidOption { option: "grow_from", reason })
+}
