@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!  api/           the operators' gRPC calls and HTTP routes
+//!  backup_file/   collects a backup from the nodes, for the command line and for programs
 //!    ▼
 //!  admin.rs       holds the parts below, and starts their tasks
 //!    ▼
@@ -21,6 +22,7 @@
 mod admin;
 mod api;
 mod backup;
+pub mod backup_file;
 mod bootstrap;
 mod cluster;
 mod errors;

@@ -109,3 +109,5 @@ pub const PROBE_PAUSE: Duration = Duration::from_millis(20);
 pub const COMPARE_TRIES_MAX: u32 = 50;
 /// Pause between two attempts to compare replicas.
 pub const COMPARE_PAUSE: Duration = Duration::from_millis(50);
+/// A backup fails once this many nodes have failed. A few failures are expected while replicas move.
+pub(crate) const BACKUP_FAILED_NODES_MAX: usize = 8;

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod backend;
+mod backup;
 mod error;
 mod formation;
 mod growth;
@@ -11,6 +12,7 @@ mod peers;
 mod store;
 mod supervisor;
 
+pub use switchboard_admin::backup_file::BackupFileError;
 #[doc(no_inline)]
 pub use switchboard_engine::{
     AsyncValueWatch, AsyncValues, Batch, DirectoryKind, Expiry, Value, ValueChange, ValueError,

@@ -1,10 +1,13 @@
 //! The handle of a node.
 
-use std::{fmt, net::SocketAddr, ops::Deref, sync::Arc, time::Duration};
+use std::{fmt, net::SocketAddr, ops::Deref, path::Path, sync::Arc, time::Duration};
 
 use switchboard_engine::AsyncValues;
 
-use crate::{ClusterError, ClusterOptions, backend::NodeBackend, supervisor::RunningNode};
+use crate::{
+    BackupFileError, ClusterError, ClusterOptions, backend::NodeBackend, backup,
+    supervisor::RunningNode,
+};
 
 /// A store node inside this program. It has all calls of [`AsyncValues`], which must be made on a Tokio
 /// runtime. A write returns when a majority of the nodes has it on disk.
@@ -39,6 +42,15 @@ impl ReplicatedStore {
     pub fn allow_stale(&self, age_max: Duration) -> AsyncValues {
         let backend = NodeBackend { running: self.running.clone(), age_max: Some(age_max) };
         self.values.with_backend(Arc::new(backend))
+    }
+
+    /// Backs up the whole cluster to a new file, for `switchboard backup restore`. The backup has every
+    /// write that returned before this call, and the cluster serves meanwhile.
+    ///
+    /// # Errors
+    /// See [`BackupFileError`]. The file appears only when it is complete.
+    pub async fn backup(&self, file: impl AsRef<Path>) -> Result<(), BackupFileError> {
+        backup::back_up(&self.running, file.as_ref()).await
     }
 
     /// Where this node listens. The command line takes it as `--store`.

@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use switchboard_admin::Admin;
 use switchboard_engine::fs::FileLock;
 use switchboard_node::StoreNode;
 use switchboard_store::{StoreFailure, StoreServer, StoreStartError, start_in_program};
@@ -18,6 +19,7 @@ use crate::{ClusterError, ClusterOptions, formation::Formation, growth};
 pub(crate) struct RunningNode {
     /// Weak, so that a handle which outlives `close` does not keep the directory.
     pub(crate) node: Weak<StoreNode>,
+    pub(crate) admin: Weak<Admin>,
     pub(crate) address: SocketAddr,
     stop: CancellationToken,
     /// Set when the port and the directory are free.
@@ -36,7 +38,9 @@ impl RunningNode {
             report_end.send_replace(Some(Box::pin(run(&options, &token, report_start)).await));
         });
         match started.await {
-            Ok((node, address)) => Ok(Self { node, address, stop, end, _stops_on_drop }),
+            Ok((node, admin, address)) => {
+                Ok(Self { node, admin, address, stop, end, _stops_on_drop })
+            }
             Err(_) => Err(wait_for_end(end).await.err().unwrap_or(ClusterError::Closed)),
         }
     }
@@ -66,7 +70,7 @@ async fn wait_for_end(
 async fn run(
     options: &ClusterOptions,
     stop: &CancellationToken,
-    report_start: oneshot::Sender<(Weak<StoreNode>, SocketAddr)>,
+    report_start: oneshot::Sender<(Weak<StoreNode>, Weak<Admin>, SocketAddr)>,
 ) -> Result<(), ClusterError> {
     let founders = if options.is_joining { Vec::new() } else { options.peers.clone() };
     let config = options.build_config()?;
@@ -84,7 +88,7 @@ async fn serve(
     server: &mut StoreServer,
     options: &ClusterOptions,
     source_lock: Option<FileLock>,
-    report_start: oneshot::Sender<(Weak<StoreNode>, SocketAddr)>,
+    report_start: oneshot::Sender<(Weak<StoreNode>, Weak<Admin>, SocketAddr)>,
 ) -> ClusterError {
     let formation = Formation::new(server, options);
     tokio::select! {
@@ -95,7 +99,11 @@ async fn serve(
     drop(formation);
     drop(source_lock);
     // Sending fails if the caller has left, which also stops the node.
-    let _ = report_start.send((Arc::downgrade(server.node()), server.addresses()[0].1));
+    let _ = report_start.send((
+        Arc::downgrade(server.node()),
+        Arc::downgrade(server.admin()),
+        server.addresses()[0].1,
+    ));
     let failure = server.wait().await;
     let error = explain_failure(failure, server, options);
     tracing::error!(%error, "the replicated store stops");

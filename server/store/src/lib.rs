@@ -23,6 +23,7 @@ pub use server::{
     start_in_program, start_with,
 };
 pub use switchboard_admin::PERMISSIONS as ADMIN_PERMISSIONS;
+pub use switchboard_admin::backup_file;
 pub use switchboard_node::{MembershipFileError, PERMISSIONS as NODE_PERMISSIONS};
 #[cfg(feature = "redis")]
 pub use switchboard_node::{ParsedCommand, RespParser, RespSyntaxError};

@@ -344,7 +344,7 @@ impl StoreServer {
 
     /// The parts that serve operators.
     #[must_use]
-    pub fn admin(&self) -> &Admin {
+    pub fn admin(&self) -> &Arc<Admin> {
         &self.admin
     }
 

@@ -51,7 +51,7 @@ rpc_table! {
             admin.comparison.compare_replicas(request).await
         },
     }
-    ClusterService::Backup for [Operator] {
+    ClusterService::Backup for [Node, Operator] {
         serve: admin.backups.backup(request.groups),
     }
     ClusterService::Verify for [Operator] {

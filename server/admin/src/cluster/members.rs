@@ -163,18 +163,18 @@ impl Members {
     }
 
     /// Connects to the node at an address. The node need not be a member of this cluster.
-    async fn connect(
+    pub(crate) async fn open_channel(
         &self,
         node_id: NodeId,
         address: &str,
-    ) -> Result<PeerServiceClient<Channel>, Status> {
+    ) -> Result<Channel, Status> {
         let unreachable = |_| errors::member_unreachable(node_id, address);
         let keep_alive =
             KeepAlive { interval: limits::PEER_PING_INTERVAL, timeout: limits::PEER_PING_TIMEOUT };
         let (timeout, credentials) = (limits::PEER_CONNECT_TIMEOUT, self.peers.credentials());
         let endpoint = endpoint(address, timeout, keep_alive, credentials).map_err(unreachable)?;
         let endpoint = endpoint.call_timeout(limits::FORWARD_TIMEOUT);
-        endpoint.connect().await.map(PeerServiceClient::new).map_err(unreachable)
+        endpoint.connect().await.map_err(unreachable)
     }
 
     /// Asks the node at an address for its identity.
@@ -183,7 +183,7 @@ impl Members {
         node_id: NodeId,
         address: &str,
     ) -> Result<v1::IdentifyResponse, Status> {
-        let mut client = self.connect(node_id, address).await?;
+        let mut client = PeerServiceClient::new(self.open_channel(node_id, address).await?);
         Ok(client.identify(v1::IdentifyRequest {}).await?.into_inner())
     }
 
@@ -202,7 +202,8 @@ impl Members {
         membership: &Membership,
         has_new_addresses: bool,
     ) -> Result<(), Status> {
-        let mut client = self.connect(member.node_id, &member.address).await?;
+        let mut client =
+            PeerServiceClient::new(self.open_channel(member.node_id, &member.address).await?);
         let request = v1::JoinRequest {
             protocol: PROTOCOL,
             cluster_id: membership.cluster_id.to_vec().into(),

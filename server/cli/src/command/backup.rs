@@ -1,10 +1,8 @@
 //! `backup create|verify|restore|claim-files`
 
 mod claim_files;
-mod collect;
 mod create;
 mod restore;
-mod sources;
 
 use std::{
     io::{self, Read},
@@ -21,11 +19,11 @@ use switchboard_output::{
     format::{format_id, format_with_causes},
     object, progress_style, row, table,
 };
-use switchboard_store::{ValueCounts, VerifiedGroup};
+use switchboard_store::{ValueCounts, VerifiedGroup, backup_file::format_group};
 
 use super::block_on;
 
-/// Size of the buffer between a backup file and the code that reads or writes it.
+/// Size of the buffer between a backup file and the code that reads it.
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// Back up a cluster to a file, verify a backup, or restore it into a new cluster
@@ -50,11 +48,6 @@ impl BackupCommand {
             BackupCommand::ClaimFiles(claim) => block_on(claim.run(output)),
         }
     }
-}
-
-/// A backup does not say which shard a group has, because splits renumber the shards.
-fn format_group(group: u32) -> String {
-    if group == 0 { "meta".to_owned() } else { format!("group {group}") }
 }
 
 /// Formats the groups of a backup both as JSON objects and as a table.

@@ -1,5 +1,6 @@
 //! Clusters of copies in one process.
 
+mod backup;
 mod copies;
 mod failover;
 mod formation;

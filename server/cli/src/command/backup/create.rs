@@ -1,16 +1,19 @@
 //! `backup create FILE`
 
-use std::fs::File;
-use std::io::{self, BufWriter};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
+use indicatif::ProgressBar;
+use switchboard_api::v1::{self, cluster_service_client::ClusterServiceClient};
 use switchboard_output::format::format_id;
-use switchboard_output::{CommandError, ErrorContext, OutputFormat, object, row};
+use switchboard_output::{CommandError, OutputFormat, object, row};
+use switchboard_store::backup_file::{
+    BackupClient, BackupSource, BackupSources, BackupStream, create_backup,
+};
+use tonic::Status;
 
-use super::collect::{collect_groups, list_sources};
-use super::{BUFFER_BYTES, new_progress_bar};
-use crate::command::store_client::StoreArgs;
+use super::new_progress_bar;
+use crate::command::store_client::{StoreArgs, channel};
 
 /// Back up a running cluster to a file
 ///
@@ -34,24 +37,17 @@ pub(crate) struct BackupCreateArgs {
 impl BackupCreateArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let file = self.file.display().to_string();
-        let failure = format!("cannot write {file}");
         if self.file.exists() {
             return Err(CommandError::new(format!("{file} already exists"))
                 .with_help("choose another file, or remove this one"));
         }
-        let sources = list_sources(&self.store).await?;
-        let partial_path = partial_path(&self.file);
-        let out = File::create(&partial_path).context(&failure)?;
-        let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
+        // A wrong address or certificate has an exit code and a help of its own.
+        self.store.member_channel().await?;
         let bar = new_progress_bar(None).with_message("backing up");
-        let manifest = collect_groups(&self.store, sources, &mut out, &bar).await;
-        bar.finish_and_clear();
-        let manifest = manifest.inspect_err(|_| drop(std::fs::remove_file(&partial_path)))?;
-        let out = out.get_ref();
-        out.sync_all().context(&failure)?;
-        let bytes = out.metadata().context(&failure)?.len();
-        std::fs::rename(&partial_path, &self.file).context(&failure)?;
-        sync_parent_dir(&self.file).context(&failure)?;
+        let client = OperatorBackup { store: self.store, bar };
+        let created = create_backup(&client, &self.file).await;
+        client.bar.finish_and_clear();
+        let (manifest, bytes) = created.map_err(CommandError::new)?;
         let (cluster_id, shards) = (format_id(&manifest.cluster_id), manifest.shards);
         let row = row![file, shards, bytes];
         let created = object! { file, cluster_id, shards, bytes };
@@ -59,14 +55,39 @@ impl BackupCreateArgs {
     }
 }
 
-/// The path of the file while it is incomplete.
-fn partial_path(file: &Path) -> PathBuf {
-    let mut name = file.file_name().unwrap_or_default().to_owned();
-    name.push(".partial");
-    file.with_file_name(name)
+/// Reaches the nodes with the rights of an operator.
+struct OperatorBackup {
+    store: StoreArgs,
+    bar: ProgressBar,
 }
 
-fn sync_parent_dir(file: &Path) -> io::Result<()> {
-    let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+impl BackupClient for OperatorBackup {
+    async fn list_sources(&self) -> Result<BackupSources, String> {
+        let connected = self.store.member_channel().await;
+        let (channel, address) = connected.map_err(|error| error.message().to_owned())?;
+        let mut client = ClusterServiceClient::new(channel);
+        let sources = async {
+            let chosen = client.status(v1::StatusRequest {}).await?.into_inner().node_id;
+            let nodes = client.list_nodes(v1::ListNodesRequest {}).await?.into_inner().nodes;
+            let shards = client.list_shards(v1::ListShardsRequest {}).await?.into_inner().shards;
+            Ok(BackupSources::new(chosen, address, nodes, shards))
+        };
+        sources.await.map_err(|status: Status| status.message().to_owned())
+    }
+
+    async fn open_stream(&self, source: &BackupSource) -> Result<BackupStream, Status> {
+        let connect = async { channel(&source.address, &self.store.credentials()?).await };
+        let channel = connect.await.map_err(|error| Status::unavailable(error.message()))?;
+        let request = v1::BackupRequest { groups: source.groups.clone() };
+        Ok(Box::pin(ClusterServiceClient::new(channel).backup(request).await?.into_inner()))
+    }
+
+    fn warn(&self, warning: &str) {
+        self.bar.suspend(|| eprintln!("warning: {warning}"));
+    }
+
+    fn show_progress(&self, bytes: u64, group: usize, groups: usize) {
+        self.bar.inc(bytes);
+        self.bar.set_message(format!("backing up group {group} of {groups}"));
+    }
 }

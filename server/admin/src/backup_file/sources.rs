@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use switchboard_api::v1::{list_nodes_response, list_shards_response};
-
-/// The group with the registry and the placement.
-const META_GROUP: u32 = 0;
+use switchboard_engine::META_GROUP;
 
 /// Older releases name no group.
 fn group_of(shard: &list_shards_response::Shard) -> u32 {
@@ -14,15 +12,17 @@ fn group_of(shard: &list_shards_response::Shard) -> u32 {
 
 /// A node, and the groups to read from it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct BackupSource {
+pub struct BackupSource {
     pub(super) node_id: u64,
-    pub(super) address: String,
-    pub(super) groups: Vec<u32>,
+    /// `host:port` of the node.
+    pub address: String,
+    /// The groups to request.
+    pub groups: Vec<u32>,
 }
 
 /// The nodes of a cluster with their replicas.
 #[derive(Debug, Default)]
-pub(super) struct BackupSources {
+pub struct BackupSources {
     /// The node that the operator chose; it is preferred for all groups that it has.
     chosen: u64,
     addresses: BTreeMap<u64, String>,
@@ -32,7 +32,8 @@ pub(super) struct BackupSources {
 impl BackupSources {
     /// `chosen_address` is the address at which the operator reaches the chosen node. It may differ
     /// from the address that the node advertises.
-    pub(super) fn new(
+    #[must_use]
+    pub fn new(
         chosen: u64,
         chosen_address: &str,
         nodes: Vec<list_nodes_response::Node>,

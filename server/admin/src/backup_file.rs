@@ -1,0 +1,238 @@
+//! Collects all groups of a cluster in one backup file.
+//!
+//! Nodes may fail and replicas may move during a backup. If a node does not deliver all its groups,
+//! the missing groups are read from another node. If a node has sent only a part of a group, the
+//! backup fails, because this part is already in the file.
+
+mod own_cluster;
+mod sources;
+mod writer;
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
+
+use futures::{TryStreamExt as _, stream::BoxStream};
+use switchboard_api::v1::{self, backup_response::Content};
+use switchboard_engine::{
+    GroupId, LogId, META_GROUP,
+    backup::{Manifest, Part},
+};
+use tokio::{sync::mpsc, task::spawn_blocking};
+use tonic::Status;
+
+pub use self::sources::{BackupSource, BackupSources};
+use self::writer::{BackupPiece, PartialFile};
+use crate::limits::{BACKUP_CHUNKS_AHEAD_MAX, BACKUP_FAILED_NODES_MAX};
+
+/// The responses of one node to a `BackupRequest`.
+pub type BackupStream = BoxStream<'static, Result<v1::BackupResponse, Status>>;
+
+/// How a backup reaches the nodes: from the command line, or from one of them.
+pub trait BackupClient {
+    /// Finds out which nodes have which groups.
+    fn list_sources(&self) -> impl Future<Output = Result<BackupSources, String>> + Send;
+
+    /// Requests the groups of `source`.
+    fn open_stream(
+        &self,
+        source: &BackupSource,
+    ) -> impl Future<Output = Result<BackupStream, Status>> + Send;
+
+    /// Passes on the warning of a node.
+    fn warn(&self, warning: &str);
+
+    /// Called after each chunk, with its size, and with the number of its group from 1.
+    fn show_progress(&self, _bytes: u64, _group: usize, _groups: usize) {}
+}
+
+/// Why no backup was made.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupFileError {
+    /// The file exists already, or cannot be written.
+    #[error("cannot write {}: {source}", .path.display())]
+    File {
+        /// The backup file.
+        path: PathBuf,
+        /// The error of the file system.
+        source: io::Error,
+    },
+    /// The cluster has not delivered all data, for example without a majority. Try again later.
+    #[error("backup failed: {reason}")]
+    Cluster {
+        /// What was missing.
+        reason: String,
+    },
+}
+
+/// Writes every group to a new file. Returns the manifest and the size of the file.
+pub async fn create_backup(
+    client: &impl BackupClient,
+    path: &Path,
+) -> Result<(Manifest, u64), BackupFileError> {
+    let file_error = |source| BackupFileError::File { path: path.to_owned(), source };
+    let target = path.to_owned();
+    let created = spawn_blocking(move || PartialFile::create(target)).await;
+    let file = created.map_err(io::Error::other).flatten().map_err(file_error)?;
+    let (pieces, receiver) = mpsc::channel(BACKUP_CHUNKS_AHEAD_MAX);
+    let writer = spawn_blocking(move || file.write(receiver));
+    let collected = collect_groups(client, &pieces).await;
+    let has_writer_ended = pieces.is_closed();
+    drop(pieces);
+    match (collected, writer.await.map_err(io::Error::other).flatten()) {
+        (Err(_), Err(error)) if has_writer_ended => Err(file_error(error)),
+        (Err(reason), _) => Err(BackupFileError::Cluster { reason }),
+        (Ok(manifest), written) => Ok((manifest, written.map_err(file_error)?)),
+    }
+}
+
+/// A backup does not say which shard a group has, because splits renumber the shards.
+#[must_use]
+pub fn format_group(group: GroupId) -> String {
+    if group == META_GROUP { "meta".to_owned() } else { format!("group {group}") }
+}
+
+async fn collect_groups(
+    client: &impl BackupClient,
+    pieces: &mpsc::Sender<BackupPiece>,
+) -> Result<Manifest, String> {
+    let mut sources = client.list_sources().await?;
+    let groups = sources.groups();
+    let mut backup =
+        PartialBackup { pieces, manifest: None, missing: groups.clone(), groups, incomplete: None };
+    let mut failed_nodes = BTreeSet::new();
+    let mut last_error = String::new();
+    while !backup.missing.is_empty() {
+        let source = sources.next(&backup.missing, &failed_nodes);
+        let Some(source) = source.filter(|_| failed_nodes.len() < BACKUP_FAILED_NODES_MAX) else {
+            let groups: Vec<String> = backup.missing.iter().copied().map(format_group).collect();
+            return Err(format!("no node delivers {} ({last_error})", groups.join(", ")));
+        };
+        match backup.read_from(&source, client).await {
+            Ok(()) => {}
+            // All groups in the file are complete, so another node can deliver the missing ones.
+            Err(BackupReadError::Node(status)) if backup.incomplete.is_none() => {
+                last_error = format!("node {}: {}", source.node_id, status.message());
+                failed_nodes.insert(source.node_id);
+                sources = client.list_sources().await?;
+            }
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+    backup.send(BackupPiece::End).await.map_err(|error| error.to_string())?;
+    backup.manifest.ok_or_else(|| "the cluster has no shards".to_owned())
+}
+
+/// Why a node did not deliver all groups.
+#[derive(Debug, thiserror::Error)]
+enum BackupReadError {
+    #[error("{}", .0.message())]
+    Node(#[from] Status),
+    #[error("a node sent an invalid backup stream")]
+    InvalidStream,
+    #[error("the file cannot be written")]
+    WriterEnded,
+}
+
+/// A group whose bytes are being written.
+struct IncompleteGroup {
+    group: GroupId,
+    bytes: u64,
+}
+
+struct PartialBackup<'a> {
+    pieces: &'a mpsc::Sender<BackupPiece>,
+    /// `None` until the first node has sent its manifest.
+    manifest: Option<Manifest>,
+    /// All groups that the cluster had at the start.
+    groups: BTreeSet<GroupId>,
+    missing: BTreeSet<GroupId>,
+    incomplete: Option<IncompleteGroup>,
+}
+
+impl PartialBackup<'_> {
+    async fn read_from(
+        &mut self,
+        source: &BackupSource,
+        client: &impl BackupClient,
+    ) -> Result<(), BackupReadError> {
+        let mut stream = client.open_stream(source).await?;
+        let first = stream.try_next().await?;
+        let Some(Content::Manifest(manifest)) = first.and_then(|first| first.content) else {
+            return Err(BackupReadError::InvalidStream);
+        };
+        self.check_manifest(manifest).await?;
+        while let Some(message) = stream.try_next().await? {
+            if !message.warning.is_empty() {
+                client.warn(&message.warning);
+            }
+            let piece = message.content.and_then(|content| self.accept(content));
+            if let Some(BackupPiece::Chunk(chunk)) = &piece {
+                let total = self.groups.len();
+                client.show_progress(chunk.len() as u64, total - self.missing.len() + 1, total);
+            }
+            self.send(piece.ok_or(BackupReadError::InvalidStream)?).await?;
+        }
+        if self.incomplete.is_some() { Err(BackupReadError::InvalidStream) } else { Ok(()) }
+    }
+
+    /// Starts the file with the manifest of the first node. Later nodes must belong to the same
+    /// cluster, and its shards must not have been split or moved to another cell meanwhile.
+    async fn check_manifest(
+        &mut self,
+        sent: v1::backup_response::Manifest,
+    ) -> Result<(), BackupReadError> {
+        let cluster_id = <[u8; 16]>::try_from(&sent.cluster_id[..]);
+        let manifest = Manifest {
+            cluster_id: cluster_id.map_err(|_| BackupReadError::InvalidStream)?,
+            shards: sent.shards,
+            created_at_ms: sent.created_at_ms,
+            made_by: format!("switchboard {}", sent.version),
+        };
+        let has_same_groups = match &sent.cell_groups[..] {
+            [] => self.groups.len() as u64 == u64::from(manifest.shards) + 1,
+            groups => self.groups == groups.iter().copied().collect(),
+        };
+        let first = self.manifest.as_ref().unwrap_or(&manifest);
+        if !has_same_groups
+            || first.cluster_id != manifest.cluster_id
+            || first.shards != manifest.shards
+        {
+            return Err(BackupReadError::InvalidStream);
+        }
+        if self.manifest.is_some() {
+            return Ok(());
+        }
+        self.manifest = Some(manifest.clone());
+        self.send(BackupPiece::Manifest { manifest, cell_groups: sent.cell_groups }).await
+    }
+
+    /// Returns `None` if `content` is out of place.
+    fn accept(&mut self, content: Content) -> Option<BackupPiece> {
+        match (content, &mut self.incomplete) {
+            (Content::Part(sent), None) if self.missing.contains(&sent.group) => {
+                let generation = u8::try_from(sent.generation).ok()?;
+                let at = LogId::new(sent.term, sent.index);
+                self.incomplete = Some(IncompleteGroup { group: sent.group, bytes: 0 });
+                Some(BackupPiece::Part(Part { group: sent.group, at, generation }))
+            }
+            (Content::Chunk(chunk), Some(incomplete)) => {
+                incomplete.bytes += chunk.len() as u64;
+                Some(BackupPiece::Chunk(chunk))
+            }
+            (Content::End(end), Some(incomplete)) if end.bytes == incomplete.bytes => {
+                self.missing.remove(&incomplete.group);
+                self.incomplete = None;
+                Some(BackupPiece::PartEnd)
+            }
+            _ => None,
+        }
+    }
+
+    async fn send(&self, piece: BackupPiece) -> Result<(), BackupReadError> {
+        self.pieces.send(piece).await.map_err(|_| BackupReadError::WriterEnded)
+    }
+}
