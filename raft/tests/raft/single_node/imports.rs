@@ -5,12 +5,12 @@ use std::path::Path;
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_engine::log::{Log, LogOptions, Record, WriterMode};
 use switchboard_engine::{
-    Command, EntryBuilder, EntryPayload, Expiry, FieldAction, Fields, LogId, Options, Store,
-    ValueKey, ValueKind, ValueOperation, WriteValue,
+    Command, DirectoryKind, EntryBuilder, EntryPayload, Expiry, FieldAction, Fields, LogId,
+    Options, Shard, Store, ValueKey, ValueKind, ValueOperation, WriteValue,
 };
 use switchboard_raft::{Node, NodeOpenError, RestoreError, import_store};
 
-use super::support::{START_MS, claim, enqueue, fetch_bodies, open_node, options, sim_disk};
+use super::support::{START_MS, claim, device, enqueue, open_node, options, sim_disk};
 
 const SOURCE: &str = "/store";
 
@@ -63,9 +63,12 @@ fn read_source(disk: &SimFiles) -> Vec<Option<Vec<u8>>> {
     paths.map(|path| disk.content(&path)).collect()
 }
 
-fn check_contents(node: &Node) {
-    let group = node.group(1).unwrap();
-    let shard = group.shard();
+/// Reads the shard without a node, whose large segments would make the test slow.
+fn check_contents(disk: &SimFiles) {
+    let node = options(disk);
+    let log = Log::open(node.files.clone(), &node.data_dir, small_log()).unwrap();
+    assert!(log.group_state(1).vote.is_some());
+    let shard = Shard::open(log, node.files, &node.data_dir, 1, node.shard).unwrap();
     let large = shard.load_value(shard.find_value(&key("large")).unwrap()).unwrap();
     assert_eq!(*large.unwrap(), [7; 9_000]);
     for (name, kind) in [("hash", ValueKind::Hash), ("set", ValueKind::Set)] {
@@ -75,7 +78,7 @@ fn check_contents(node: &Node) {
         assert_eq!(info.expires_at_ms(), Some(START_MS + 60_000));
     }
     assert_eq!(shard.session(b"bob", 1).unwrap().connection_id, 5);
-    assert_eq!(fetch_bodies(&group, "bob"), ["hello"]);
+    assert_eq!(shard.fetch(&device("bob"), 0, 1, 100).unwrap().messages[0].body, "hello");
 }
 
 #[tokio::test]
@@ -94,21 +97,19 @@ async fn a_power_cut_at_any_write_of_an_import_loses_nothing() {
             return;
         }
         disk.power_cut();
-        match Node::open(options(&disk)).await {
-            Ok(node) => {
-                match node.import_id() {
-                    Some(_) => check_contents(&node),
-                    None => assert!(node.group(1).is_none(), "operation {operation}"),
-                }
-                node.shutdown().await;
+        match disk.content(Path::new("/data/store-import")).as_deref() {
+            None => {
+                let kind = DirectoryKind::read(&disk, Path::new("/data")).unwrap();
+                assert_eq!(kind, DirectoryKind::Unused, "operation {operation}");
             }
-            Err(error) => assert!(matches!(error, NodeOpenError::RestoreUnfinished), "{error}"),
+            Some([]) => {
+                let opened = Node::open(options(&disk)).await;
+                assert!(matches!(opened, Err(NodeOpenError::RestoreUnfinished)), "{opened:?}");
+            }
+            Some(_) => check_contents(&disk),
         }
         import(&disk).unwrap();
-        let node = open_node(&disk).await;
-        node.bootstrap_single_node(1).await.unwrap();
-        check_contents(&node);
-        node.shutdown().await;
+        check_contents(&disk);
         assert!(read_source(&disk) == source, "operation {operation}");
     }
 }
