@@ -109,11 +109,12 @@ impl Gateway {
     /// Adds a connection to the table. Dropping the returned guard removes the connection.
     pub(crate) fn register(
         self: &Arc<Self>,
+        connection_id: u64,
         device: &DeviceRef,
         token: TokenGrant,
         incarnation: u64,
     ) -> RegisteredConnection {
-        let handle = self.connections.register(device, incarnation);
+        let handle = self.connections.insert(connection_id, device, incarnation);
         let gateway = self.clone();
         let mut connection = RegisteredConnection {
             gateway,
@@ -293,7 +294,14 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn while_the_queue_is_full_only_releases_wait_and_not_the_tasks_of_connections() {
         let (gateway, _store) = start_with_silent_store();
-        let register = || gateway.register(&DeviceRef::default(), TokenGrant::UNLIMITED, 1);
+        let register = || {
+            gateway.register(
+                gateway.connections.new_id(),
+                &DeviceRef::default(),
+                TokenGrant::UNLIMITED,
+                1,
+            )
+        };
         let (missed, read) = (register(), register());
         let ids = [&missed, &read].map(|connection| connection.handle.connection_id);
         // The queue fills up, because the batcher cannot run until this test yields.

@@ -4,12 +4,14 @@
 //!   accept ─▶ address_limit ─▶ transport's handshake ─▶ handshake: Hello
 //!     └─ trusted_proxies: the device's address             ├─ tokens: is it valid for the device?
 //!                                                          ├─ queue: wait for a turn within the budget
+//!                                                          ├─ arrival: has a newer login overtaken it?
 //!                                                          └─ claim the session ─▶ Welcome
 //! ```
 //! Then `connection_task` serves the device.
 
 mod accept;
 mod address_limit;
+mod arrival;
 mod handshake;
 mod queue;
 mod trusted_proxies;

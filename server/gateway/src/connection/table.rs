@@ -49,9 +49,24 @@ impl Default for ConnectionTable {
 }
 
 impl ConnectionTable {
+    /// Later calls return higher ids.
+    pub(crate) fn new_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Adds a connection under a new id.
+    #[cfg(test)]
     pub(crate) fn register(&self, device: &DeviceRef, incarnation: u64) -> Arc<ConnectionHandle> {
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        self.insert(self.new_id(), device, incarnation)
+    }
+
+    /// `id` comes from [`Self::new_id`].
+    pub(crate) fn insert(
+        &self,
+        id: u64,
+        device: &DeviceRef,
+        incarnation: u64,
+    ) -> Arc<ConnectionHandle> {
         let now = self.coarse_now();
         let connection = Arc::new(ConnectionHandle::new(id, device, incarnation, now));
         self.stripe(id).lock().insert(id, connection.clone());

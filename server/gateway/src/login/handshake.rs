@@ -1,8 +1,9 @@
 //! The login itself: reads the Hello, checks the token, claims the session and sends the Welcome.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::{FutureExt as _, TryFutureExt as _};
 use switchboard_api::{
     NO_PUSH_TOKEN,
     device::v1::{
@@ -10,21 +11,20 @@ use switchboard_api::{
         server_frame::Frame,
     },
     limits::TOKEN_BYTES_MAX,
-    v1::{DeviceRef, ItemStatus, Read, SessionInfo, claim_request, claim_response},
+    v1::{DeviceRef, ItemStatus, SessionInfo, claim_request, claim_response},
     validate,
 };
 use switchboard_sdk::Lease;
 use tokio::time::{Instant, timeout_at};
 
-use super::LoginService;
+use super::{LoginService, arrival::LoginArrival};
 use crate::{
     clock::{now, unix_ms},
     connection::{ClaimedSession, CloseReason, ConnectionTable, DeviceConversation},
     connection_task::socket_failure_reason,
     gateway::{Gateway, RegisteredConnection},
     limits::{
-        CLAIM_RETRY_AFTER, CUT_OFF_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX,
-        LOGIN_RELEASE_INTERVAL, NEW_DEVICE_NUMBERS,
+        CLAIM_RETRY_AFTER, CUT_OFF_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX, NEW_DEVICE_NUMBERS,
     },
     metrics::GatewayMetrics,
     sessions::{home_redirects::find_redirect, store_requests::SessionClaim},
@@ -40,6 +40,8 @@ pub(super) async fn log_in(
     hello_deadline: Instant,
 ) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
     let mut hello = read_hello(login, socket, hello_deadline).await?;
+    let connection_id = login.gateway.connections.new_id();
+    let mut arrival = LoginArrival { connection_id, unix_ms: unix_ms(), known_epoch: None };
     let has_random_number = hello.device == 0 && assign_number(&mut hello);
     validate::hello(&hello).map_err(|fault| {
         if hello.token.len() > TOKEN_BYTES_MAX {
@@ -58,11 +60,11 @@ pub(super) async fn log_in(
     if let Some(pause) = login.gateway.user_limits.admit_login(&hello.user, now()) {
         return Err(CloseReason::error(Code::RateLimited, "too many logins of this user", pause));
     }
-    wait_for_turn(login, &hello.user, socket).await?;
+    wait_for_turn(login, &hello, &mut arrival, socket).await?;
     if has_random_number && !is_number_free(&login.gateway, &hello).await {
         return Err(claim_failed_reason(&login.gateway, Code::Unavailable));
     }
-    claim_session(&login.gateway, hello, token, socket).await
+    claim_session(&login.gateway, hello, &arrival, token, socket).await
 }
 
 fn token_refused_reason(refusal: TokenRefusal) -> CloseReason {
@@ -107,30 +109,61 @@ async fn read_first_frame(
 
 async fn wait_for_turn(
     login: &Arc<LoginService>,
-    user: &[u8],
+    hello: &Hello,
+    arrival: &mut LoginArrival,
     socket: &mut DeviceSocket,
 ) -> Result<(), CloseReason> {
     let gateway = &login.gateway;
     current_lease(gateway)?;
     // All devices of a lost cell may try this gateway. Refuse them before they use up its login
     // rate.
-    if gateway.cells.is_user_cut_off(user) {
+    if gateway.cells.is_user_cut_off(&hello.user) {
         let message = "the servers of this user cannot be reached";
         return Err(CloseReason::error(Code::Unavailable, message, CUT_OFF_RETRY_AFTER));
     }
-    let arrived_at = Instant::now();
-    login.wait_for_turn().await.map_err(|retry_after| {
+    let held_back_reason = |retry_after| {
         gateway.metrics.logins_held_back.increment(1);
         CloseReason::error(Code::Overloaded, "too many devices are logging in at once", retry_after)
-    })?;
-    // The device may have left for another gateway. This claim would then replace its session there.
-    let has_left = arrived_at.elapsed() >= LOGIN_RELEASE_INTERVAL && socket.has_ended();
-    if has_left { Err(CloseReason::DeviceGone) } else { Ok(()) }
+    };
+    let mut turn = pin!(login.wait_for_turn());
+    if let Some(admission) = turn.as_mut().now_or_never() {
+        return admission.map_err(held_back_reason);
+    }
+    let turn = turn.map_err(held_back_reason);
+    let ((), known) = tokio::try_join!(turn, find_session(gateway, hello))?;
+    arrival.known_epoch = Some(known.map_or(0, |session| session.epoch));
+    if socket.has_ended() {
+        return Err(CloseReason::DeviceGone);
+    }
+    let lease = current_lease(gateway)?;
+    let current = find_session(gateway, hello).await?;
+    if current.is_some_and(|session| arrival.is_overtaken_by(&session, &lease, unix_ms())) {
+        return Err(overtaken_reason());
+    }
+    Ok(())
+}
+
+async fn find_session(
+    gateway: &Gateway,
+    hello: &Hello,
+) -> Result<Option<SessionInfo>, CloseReason> {
+    let located = gateway.store.locate(hello.user.clone()).await;
+    let located = located.ok_or_else(|| claim_failed_reason(gateway, Code::Unavailable))?;
+    let is_of_device = |session: &SessionInfo| {
+        session.device.as_ref().is_some_and(|device| device.device == hello.device)
+    };
+    Ok(located.sessions.into_iter().find(is_of_device))
+}
+
+fn overtaken_reason() -> CloseReason {
+    let message = "this device has logged in on another connection meanwhile";
+    CloseReason::error(Code::Unavailable, message, CLAIM_RETRY_AFTER)
 }
 
 async fn claim_session(
     gateway: &Arc<Gateway>,
     hello: Hello,
+    arrival: &LoginArrival,
     token: TokenGrant,
     socket: &mut DeviceSocket,
 ) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
@@ -141,7 +174,7 @@ async fn claim_session(
     let device = DeviceRef { user, device: hello.device };
     // The connection is registered before the claim, so that the first push after the claim finds
     // it.
-    let mut connection = gateway.register(&device, token, lease.incarnation);
+    let mut connection = gateway.register(arrival.connection_id, &device, token, lease.incarnation);
     connection.parks_sends = hello.parks_sends;
     let handle = &connection.handle;
     handle.set_accepts_home_redirect(hello.accepts_home_redirect);
@@ -171,8 +204,10 @@ async fn claim_session(
         gateway.user_limits.update(&device.user, budgets, now());
     }
     if let Some(session) = result.replaced {
-        // The claim may have waited for so long that the device has left for another gateway.
-        let is_device_gone = socket.has_ended();
+        // The claim may have waited for so long that the device has left for another connection.
+        // That one is then told to connect again.
+        let is_device_gone =
+            socket.has_ended() || arrival.is_overtaken_by(&session, &lease, unix_ms());
         let replaced_device = Some(session.device.unwrap_or_else(|| device.clone()));
         let session = SessionInfo { device: replaced_device, ..session };
         gateway.close_replaced(handle, session, is_device_gone);
@@ -299,10 +334,8 @@ fn assign_number(hello: &mut Hello) -> bool {
 
 /// True if the store confirms that the user has no device with the number `hello.device`.
 async fn is_number_free(gateway: &Gateway, hello: &Hello) -> bool {
-    let located = gateway.store.client().locate(vec![hello.user.clone()], Read::Lease).await;
-    let devices = located.ok().and_then(|it| it.results.into_iter().next()).map(|it| it.devices);
-    // Every user has a device, so an empty list means that the look-up has failed.
-    devices.is_some_and(|devices| !devices.is_empty() && !devices.contains(&hello.device))
+    let located = gateway.store.locate(hello.user.clone()).await;
+    located.is_some_and(|located| !located.devices.contains(&hello.device))
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
-//! The gateway's requests to the store. Claims, releases and acknowledgements of all connections
-//! are sent in batches. Each cell has its own batches and slots.
+//! The gateway's requests to the store. Claims, look-ups, releases and acknowledgements of all
+//! connections are sent in batches. Each cell has its own batches and slots.
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use switchboard_api::v1::{
-    DeviceRef, FetchRequest, ItemStatus, ack_request, ack_response, claim_request, claim_response,
-    release_request, release_response,
+    DeviceRef, FetchRequest, ItemStatus, Read, ack_request, ack_response, claim_request,
+    claim_response, locate_response, release_request, release_response,
 };
 use switchboard_process::{event_loops, tasks::spawn_until};
 use switchboard_sdk::{Client, ClientOptions, Error, Lane, PerLane};
@@ -68,6 +69,7 @@ pub(crate) struct StoreRequests {
 
 struct LaneRequests {
     claims: RequestBatcher<SessionClaim, claim_response::Result>,
+    look_ups: RequestBatcher<Bytes, Option<locate_response::Result>>,
     releases: RequestBatcher<release_request::Item, ItemStatus>,
     acks: RequestBatcher<ack_request::Item, ItemStatus>,
     /// Acks that the store may delay. They are batched separately, so that they do not delay urgent
@@ -80,6 +82,7 @@ struct LaneRequests {
 impl LaneRequests {
     fn start(client: &Client, ack_wait_max: Duration, stop: &CancellationToken) -> Self {
         let (claiming, releasing) = (client.clone(), client.clone());
+        let locating = client.clone();
         let start_acks = |wait_max| {
             let client = client.clone();
             let send = move |items| send_acks(client.clone(), items, wait_max);
@@ -89,6 +92,11 @@ impl LaneRequests {
             claims: RequestBatcher::start(
                 move |claims| send_claims(claiming.clone(), claims),
                 || failed_claim(ItemStatus::Unavailable),
+                stop,
+            ),
+            look_ups: RequestBatcher::start(
+                move |users| send_look_ups(locating.clone(), users),
+                || None,
                 stop,
             ),
             releases: RequestBatcher::start(
@@ -174,6 +182,14 @@ impl StoreRequests {
             Ok(()) => result.await.ok(),
             Err(BatchQueueFull) => Some(failed_claim(ItemStatus::Overloaded)),
         }
+    }
+
+    /// The sessions and devices of a user. `None` if the store has not answered.
+    pub(crate) async fn locate(&self, user: Bytes) -> Option<locate_response::Result> {
+        let lane = self.lanes.get(self.client.lane_of(&user));
+        let (sender, result) = oneshot::channel();
+        lane.look_ups.submit(user, |located| drop(sender.send(located))).await;
+        result.await.ok()?.filter(|located| located.status() == ItemStatus::Ok)
     }
 
     /// Releases a session in the background, and then calls `done` with the status: FENCED if a
@@ -278,6 +294,16 @@ async fn send_claims(client: Client, claims: Vec<SessionClaim>) -> Vec<claim_res
     }
     let unavailable = || failed_claim(ItemStatus::Unavailable);
     results.into_iter().map(|result| result.unwrap_or_else(unavailable)).collect()
+}
+
+async fn send_look_ups(client: Client, users: Vec<Bytes>) -> Vec<Option<locate_response::Result>> {
+    match client.locate(users, Read::Lease).await {
+        Ok(located) => located.results.into_iter().map(Some).collect(),
+        Err(error) => {
+            debug!(%error, "batch of look-ups failed");
+            Vec::new()
+        }
+    }
 }
 
 async fn send_releases(client: Client, items: Vec<release_request::Item>) -> Vec<ItemStatus> {

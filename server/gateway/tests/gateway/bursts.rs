@@ -3,12 +3,18 @@
 use bytes::BytesMut;
 use futures::future::join_all;
 use switchboard_api::{
-    device::v1::{ClientFrame, Send, client_frame, server_frame::Frame},
+    device::v1::{
+        ClientFrame, Send, client_frame, error::Code, redirect::Reason, server_frame::Frame,
+    },
     frame,
 };
-use tokio::io::AsyncWriteExt as _;
+use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 
-use crate::support::{TestCluster, raw_device::RawDevice};
+use crate::support::{
+    TestCluster,
+    raw_device::{RawDevice, hello},
+    start_gateway_named,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logins_beyond_the_budget_wait_and_are_not_refused() {
@@ -39,5 +45,50 @@ async fn sends_of_many_turns_arrive_although_the_end_of_the_socket_follows_them(
         assert!(matches!(recipient.next_frame().await, Some(Frame::Deliver(_))));
     }
     drop(alice);
+    cluster.shutdown().await;
+}
+
+async fn begin_login(cluster: &TestCluster, user: &str) -> RawDevice {
+    let mut device = RawDevice::connect(cluster).await;
+    device.write_frame(client_frame::Frame::Hello(hello(user))).await;
+    device
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_login_that_has_waited_replaces_an_older_one_but_no_newer_one() {
+    let cluster = TestCluster::start_with_store(|config| config.logins_per_second = 500).await;
+    let other = start_gateway_named(cluster.store_address, "gateway-2").await;
+    let log_in_elsewhere = async |user| {
+        let stream = TcpStream::connect(other.listener_address("gateway-tcp")).await.unwrap();
+        let mut device = RawDevice::from_stream(stream);
+        device.log_in(user).await;
+        device
+    };
+    let mut older_alice = log_in_elsewhere("alice").await;
+    let mut crowd = Vec::new();
+    for _ in 0..600 {
+        crowd.push(RawDevice::connect(&cluster).await);
+    }
+    for (number, device) in crowd.iter_mut().enumerate() {
+        device.write_frame(client_frame::Frame::Hello(hello(&format!("user-{number}")))).await;
+    }
+    let mut waiting_alice = begin_login(&cluster, "alice").await;
+    let mut waiting_bob = begin_login(&cluster, "bob").await;
+    // The gateway has read those two when it refuses a later one.
+    begin_login(&cluster, "").await.expect_close(Code::Invalid).await;
+    let mut newer_bob = log_in_elsewhere("bob").await;
+
+    assert!(matches!(waiting_alice.next_frame().await, Some(Frame::Welcome(_))));
+    let Some(Frame::Redirect(redirect)) = older_alice.next_frame().await else { panic!() };
+    assert_eq!(redirect.reason(), Reason::Replaced);
+    // On a slow machine, the waiting login has had its turn first.
+    if let Some(Frame::Error(error)) = waiting_bob.next_frame().await {
+        assert_eq!(error.code(), Code::Unavailable);
+    }
+    let busy_gateway_id = cluster.locate("alice").await[0].gateway_id;
+    assert_ne!(cluster.locate("bob").await[0].gateway_id, busy_gateway_id);
+    newer_bob.check_gateway_answers().await;
+    drop((crowd, older_alice, waiting_alice, waiting_bob, newer_bob));
+    other.server.shutdown().await;
     cluster.shutdown().await;
 }
