@@ -1,5 +1,5 @@
 //! Fuzz targets for the engine, for the messages between replicas, for the protocol between
-//! devices and gateways, and for the Redis protocol.
+//! devices and gateways, for the Redis protocol, and for pictures and videos.
 //!
 //! ```text
 //!   libFuzzer ──bytes──▶ fuzz_targets/NAME.rs ──▶ src/NAME.rs: run(bytes)
@@ -19,6 +19,7 @@
 //! | [`device_conversation`] | actions of a device, the store and a chat process | delivery is in order and within the window, receipts come first, and in the end all messages are delivered and acknowledged |
 //! | [`resp_parser`] | the byte stream of a Redis client | the size of reads does not change the commands or the error; buffer and commands stay within their limits; every command survives a round trip |
 //! | [`dump_parser`] | the payload of `RESTORE` with a corrected CRC | a value that decodes is within the limit, and survives a round trip |
+//! | [`media_cleaner`] | a picture or a video | reads stay within the file and end; cleaning only erases, and does not depend on the size of chunks |
 //!
 //! A target is deterministic: it reads no clock, no file and no randomness of the system. The
 //! engine loads and recovers with several threads, whose order does not change the result. So an
@@ -39,6 +40,7 @@ pub mod frames;
 mod fuzz_replica;
 pub mod input;
 pub mod log_recovery;
+pub mod media_cleaner;
 pub mod peer_codec;
 pub mod resp_parser;
 pub mod sections;
@@ -102,5 +104,6 @@ mod tests {
         check(device_conversation::seeds(), device_conversation::run);
         check(resp_parser::seeds(), resp_parser::run);
         check(dump_parser::seeds(), dump_parser::run);
+        check(media_cleaner::seeds(), media_cleaner::run);
     }
 }

@@ -106,6 +106,17 @@ class MessengerTest(unittest.IsolatedAsyncioTestCase):
         message = (await expect(recipient, Event.MESSAGE)).message
         self.assertEqual((message.id, message.text), (queued, "Look"))
 
+    async def test_a_file_is_checked_for_a_location_and_forwarded(self) -> None:
+        sender, recipient = await self.introduce("filmer", "forwarder")
+        source = server.directory / "cat.avi"
+        source.write_text("RIFF")
+        self.assertTrue(await sender.may_reveal_location(str(source)))
+        await sender.send_file("forwarder", str(source), FileOptions(caption="Look"))
+        original = (await expect(recipient, Event.MESSAGE)).message.file
+        assert original
+        await recipient.forward_file("filmer", original)
+        self.assertEqual((await expect(sender, Event.MESSAGE)).message.text, "Look")
+
     def test_known_envelopes_are_decrypted(self) -> None:
         file = Path(os.environ["CHECKOUT"], "client/core/tests/known_answers.json")
         answers = json.loads(file.read_bytes())

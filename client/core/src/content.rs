@@ -145,6 +145,11 @@ pub enum ContentError {
          as a file"
     )]
     UncleanablePicture,
+    #[error(
+        "the video is damaged or has an unusual form, so its location cannot be removed: send it as \
+         a file"
+    )]
+    UncleanableVideo,
 }
 
 macro_rules! define_details {

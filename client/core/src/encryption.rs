@@ -44,8 +44,8 @@ pub use envelope::{MessageHeader, is_envelope};
 pub(crate) use envelope::{has_unknown_version, is_for_one_device};
 pub use error::{DeviceListError, OpenError, SealError, SessionError, StoredStateError};
 pub(crate) use extension::{
-    EarlierMessages, Extension, Head, Heads, KeyPrefix, Notice, Stamp, TimerSetting, Unblock,
-    Unblocks, Withdrawal, key_prefix,
+    EarlierMessages, Extension, Head, Heads, KeyPrefix, Notice, Stamp, TimerSetting, TimerStart,
+    TimerStarts, Unblock, Unblocks, Withdrawal, key_prefix,
 };
 pub use identity::{DeviceIdentity, OneTimeKey};
 pub use keyring::{Keyring, StoredRecord};

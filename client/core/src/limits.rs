@@ -259,6 +259,16 @@ pub(crate) const PICTURE_BYTES_MAX: u64 = 256 << 20;
 pub(crate) const JPEG_STRAY_BYTES_MAX: usize = 64;
 /// The levels of boxes in a HEIC or AVIF picture that are searched for metadata.
 pub(crate) const HEIF_DEPTH_MAX: usize = 8;
+/// The largest description of a video's tracks that is read into memory to be cleaned.
+pub(crate) const VIDEO_HEADER_BYTES_MAX: usize = 64 << 20;
+/// The levels of boxes in that description.
+pub(crate) const VIDEO_DEPTH_MAX: usize = 8;
+/// The boxes at the top level of a video. Each costs a read.
+pub(crate) const VIDEO_BOXES_MAX: usize = 100_000;
+/// The places in a video that are overwritten: two hours with one for each frame.
+pub(crate) const VIDEO_ERASURES_MAX: usize = 1 << 18;
+/// The boxes within one box of a picture or a video.
+pub(crate) const CHILD_BOXES_MAX: usize = 1 << 16;
 /// The shortest time between two updates of the backup.
 pub(crate) const BACKUP_INTERVAL_MS: u64 = 30_000;
 /// The same after a failure.

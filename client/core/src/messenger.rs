@@ -57,5 +57,5 @@ pub use self::{
 pub(crate) use self::{
     backup::PartRows,
     local_message::{SendAttempt, StampedMessage},
-    output::{RowTask, RowWork},
+    output::{DeviceAddress, RowTask, RowWork},
 };

@@ -271,8 +271,11 @@ impl Runtime {
                         // After a sleep, the request may come in the same transaction as the expiry.
                         self.remove_expired(store).await?;
                         let from_user = self.messenger.user().to_vec();
-                        let sent =
+                        let mut sent =
                             store.find_stamped(&MessageKey { from_user, message_id }).await?;
+                        if let Some((message, stamp)) = &mut sent {
+                            self.messenger.correct_timer(&message.key, stamp);
+                        }
                         let (sent, stamp) = sent.unzip();
                         self.messenger.send_stamped_again(
                             request_id,
@@ -282,8 +285,11 @@ impl Runtime {
                         )
                     }
                     Action::LoadHistory { for_device: device, messages_sent } => {
-                        let (next, total) =
+                        let (mut next, total) =
                             store.stamped_history(messages_sent, HISTORY_MESSAGES_MAX).await?;
+                        for (message, stamp) in next.iter_mut().flatten() {
+                            self.messenger.correct_timer(&message.key, stamp);
+                        }
                         self.messenger.send_stamped_history(device, &next, total, now_ms)
                     }
                     action => {

@@ -304,7 +304,8 @@ impl Messenger {
         self.show_messages(from_user.into(), message_ids, true).await
     }
 
-    /// Like [`Self::show`], but the messages stay unread on the other devices of this user.
+    /// Like [`Self::show`], but the messages stay unread on the other devices of this user. One
+    /// that disappears still has one timer for all of them.
     pub async fn show_on_this_device(
         &self,
         from_user: impl Into<Vec<u8>>,
@@ -314,7 +315,7 @@ impl Messenger {
     }
 
     /// The user has passed these messages without seeing them. They are no longer unread on any
-    /// device of this user, and their sender is not told.
+    /// device of this user, and their sender is not told. A message that disappears stays unread.
     pub async fn skip(
         &self,
         from_user: impl Into<Vec<u8>>,

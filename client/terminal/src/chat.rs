@@ -1,8 +1,9 @@
 //! `device chat TO`: an interactive chat with one message per line.
 //!
 //! A mark shows when a message of the user is sent (✓), delivered (✓✓) or read. Received messages
-//! are shown and marked as read. A [`Conversation`] sends and receives them, with or without
-//! encryption, and a [`Console`] is the side of the user: a terminal, or pipes.
+//! are shown, and marked as read once the terminal has the focus. A [`Conversation`] sends and
+//! receives them, with or without encryption, and a [`Console`] is the side of the user: a
+//! terminal, or pipes.
 
 mod chat_line;
 mod chat_message;
@@ -66,6 +67,9 @@ pub(super) trait Conversation {
         console: &mut Console,
     ) -> Result<(), CommandError>;
 
+    /// Marks the received messages that were printed as read.
+    async fn report_seen(&mut self) -> Result<(), CommandError>;
+
     /// Starts to send a text. Returns `None` if there is nothing to send.
     async fn send(&mut self, text: &str) -> Result<Option<MessageKey>, CommandError>;
 
@@ -111,6 +115,7 @@ async fn converse<C: Conversation>(
     console: &mut Console,
 ) -> Result<(), CommandError> {
     conversation.show_start(console).await?;
+    conversation.report_seen().await?;
     let (mut quit_at, mut has_skipped_line) = (None, false);
     // After the last line, the command waits until everything is sent.
     while quit_at.is_none()
@@ -130,6 +135,7 @@ async fn converse<C: Conversation>(
                         has_skipped_line = true;
                         false
                     }
+                    UserInput::Return => false,
                     UserInput::End => true,
                     UserInput::Interrupt => break,
                 };
@@ -143,6 +149,9 @@ async fn converse<C: Conversation>(
             }
             event = conversation.next_event() => conversation.show_event(event?, console).await?,
             () = sleep_until(give_up_at.unwrap_or_else(Instant::now)), if give_up_at.is_some() => {}
+        }
+        if console.is_in_use() {
+            conversation.report_seen().await?;
         }
     }
     match has_skipped_line {

@@ -34,6 +34,8 @@ pub(super) struct PlainConversation {
     sent: HashMap<[u8; 16], ChatMessage>,
     encrypted: EncryptedMessageCounter,
     connection: ConnectionNotice,
+    /// The messages that are printed, and do not count as read yet.
+    unseen: Vec<MessageKey>,
 }
 
 impl PlainConversation {
@@ -42,7 +44,17 @@ impl PlainConversation {
         let user = login.options.user.clone();
         let (device, events) = connect(login).await?;
         let (postponed, sent, encrypted, connection) = Default::default();
-        Ok(Self { device, events, postponed, user, to, sent, encrypted, connection })
+        Ok(Self {
+            device,
+            events,
+            postponed,
+            user,
+            to,
+            sent,
+            encrypted,
+            connection,
+            unseen: Vec::new(),
+        })
     }
 
     fn show_message(
@@ -56,9 +68,9 @@ impl PlainConversation {
             return self.encrypted.add();
         }
         let key = MessageKey { from_user: from_user.to_vec(), message_id: *message_id };
-        console.print(&ChatMessage::received(key, body))?;
+        console.print(&ChatMessage::received(key.clone(), body))?;
         self.device.acknowledge(message.seq);
-        self.device.read(from_user, vec![*message_id]);
+        self.unseen.push(key);
         Ok(())
     }
 }
@@ -112,6 +124,13 @@ impl Conversation for PlainConversation {
         let Some(message) = self.sent.get_mut(&message_id) else { return Ok(()) };
         (message.state, message.refusal) = (state, refusal);
         console.show(message).map(drop)
+    }
+
+    async fn report_seen(&mut self) -> Result<(), CommandError> {
+        for key in self.unseen.drain(..) {
+            self.device.read(&key.from_user.into(), vec![key.message_id]);
+        }
+        Ok(())
     }
 
     async fn send(&mut self, text: &str) -> Result<Option<MessageKey>, CommandError> {

@@ -32,7 +32,7 @@ pub(super) struct DeviceSendArgs {
     /// Attach a file of up to 2 GiB; needs --data. It waits on this device until it is sent
     #[arg(long, value_name = "PATH")]
     pub(super) file: Option<PathBuf>,
-    /// Send a picture unchanged, with its location and other metadata
+    /// Send a picture or a video unchanged, with its location and other metadata
     #[arg(long, requires = "file")]
     pub(super) as_file: bool,
     /// Answer the message with this id; needs --data

@@ -1,9 +1,11 @@
 /**
  * Notifications of new messages. While no tab is open, the server wakes the service worker by Web
- * Push. A hidden tab is connected and gets no wake-ups, so it shows the notification itself.
+ * Push. An open tab gets no wake-ups, so it notifies of each message that the user has not seen.
  */
 import { find } from "./page.js";
 
+/** A tab that is in use has reported a message as seen after this time. */
+const SEEN_WITHIN_MS = 1_000;
 const toggle = find("notify", "input");
 const problem = find("notify-problem");
 
@@ -88,8 +90,12 @@ export async function startNotifications({ messenger, signOutSteps }, pushKey) {
   toggle.onchange = applyChoice;
   signOutSteps.push(() => registration?.unregister());
   messenger.on("pushTokenRefused", ({ reason }) => showProblem(reason));
-  messenger.on("message", async ({ from, state }) => {
-    if (!toggle.checked || !document.hidden || state !== "unread" || !registration?.active) return;
+  messenger.on("message", async ({ from, id, state }) => {
+    if (!toggle.checked || state !== "unread" || !registration?.active) return;
+    await new Promise((resolve) => setTimeout(resolve, SEEN_WITHIN_MS));
+    // The user may have signed out meanwhile.
+    const message = await messenger.message(from, id).catch(() => undefined);
+    if (message?.state !== "unread") return;
     if ((await messenger.conversationSettings(from)).muted) return;
     const options = { body: `New message from ${from}`, tag: name };
     registration

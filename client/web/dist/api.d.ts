@@ -292,7 +292,7 @@ export interface CoreChanges {
     cancel(id: string): void;
     /** Marks messages from `user` as shown. Their sender sees them as read. */
     markShown(user: string, ids: string[]): void;
-    /** The user has passed these messages without seeing them. They are no longer unread, and their sender is not told. */
+    /** The user has passed these messages without seeing them. They are no longer unread, and their sender is not told. A message that disappears stays unread. */
     markSkipped(user: string, ids: string[]): void;
     /** Tells a user whether this user is typing. Call it at every key press. Typing ends by itself after 6 seconds, and with the next message. */
     setTyping(to: string, typing: boolean): void;

@@ -3,6 +3,12 @@ import type { QueueOptions } from "./files.js";
 import type { Activity, Attachment, QueuedFile, Status, Upload } from "./types.js";
 export type StepName = "beginUpload" | "finishUpload" | "backUp" | "deleteBackup" | "restore";
 export type FileReference = Pick<Attachment, "reference" | "bytes">;
+/** The content of a file, or the attachment at the server that it is a copy of. */
+export type QueueSource = Blob | {
+    reference: string;
+    size: number;
+    type: string;
+};
 /**
  * The calls that any tab can make. Each of them may be repeated if the tab that runs the device has
  * closed.
@@ -17,7 +23,7 @@ export interface DeviceCalls {
     /** A `FileRequest` of the device protocol. The core encrypts and decrypts the chunk. */
     transfer(file: FileReference, operation: number, index: number, chunk?: Uint8Array, mayHold?: boolean): Uint8Array<ArrayBuffer>;
     /** Returns the id, which is that of a failed file if this one replaces it. */
-    queueFile(id: string, to: string, blob: Blob, options: QueueOptions & {
+    queueFile(id: string, to: string, source: QueueSource, options: QueueOptions & {
         name: string;
     }): string;
     queuedFiles(): QueuedFile[];

@@ -1,6 +1,6 @@
 /** Keeps files on the device until their messages are written. Each recipient's go in order. */
 import type { Database } from "./database.js";
-import type { DeviceCalls } from "./device_calls.js";
+import type { DeviceCalls, QueueSource } from "./device_calls.js";
 import { type QueueOptions } from "./files.js";
 import type { QueuedFile } from "./types.js";
 export interface QueueHost {
@@ -16,7 +16,7 @@ export declare class FileQueue {
     close(): void;
     list(): Promise<QueuedFile[]>;
     /** Resolves with the id when the description is stored. The content follows. */
-    add(id: string, to: string, blob: Blob, options: QueueOptions & {
+    add(id: string, to: string, source: QueueSource, options: QueueOptions & {
         name: string;
     }): Promise<string>;
     retry(id: string): Promise<void>;

@@ -73,6 +73,13 @@ export declare class BaseMessenger implements CoreMethods {
      * this device. It is sent as soon as possible, also after a restart.
      */
     queueFile(to: string, blob: Blob, options?: QueueOptions): Promise<string>;
+    /**
+     * Like `queueFile`, for a copy of the attachment of a message, with its caption. It need not be
+     * downloaded: the device reads it from the server when its turn comes.
+     */
+    forwardFile(to: string, file: Attachment): Promise<string>;
+    /** Whether a picture or a video cannot be cleaned. If so, tell the user before sending it. */
+    mayRevealLocation(blob: Blob, { name }?: QueueOptions): Promise<boolean>;
     /** The files that wait on this device, oldest first. See the event `queuedFilesChanged`. */
     queuedFiles(): Promise<QueuedFile[]>;
     /** Sends a queued file again that has failed. */
@@ -119,9 +126,15 @@ export declare class BaseMessenger implements CoreMethods {
     retry(id: string): Promise<void>;
     /** Makes a waiting message fail, unless it has left this device. The event `notSent` reports it. */
     cancel(id: string): Promise<void>;
-    /** The application has shown these messages of a user. The user sees them as read. */
+    /**
+     * These messages of a user were shown whole, in a window that is in use. Their sender sees them as
+     * read, and their timers start on all devices of this user.
+     */
     markShown(from: string, ids: string[]): Promise<void>;
-    /** The user has passed these messages without seeing them. Their sender is not told. */
+    /**
+     * The user has passed these messages without seeing them. Their sender is not told. A message that
+     * disappears stays unread.
+     */
     markSkipped(from: string, ids: string[]): Promise<void>;
     /** Sets whether senders learn that this user has read their messages, on all devices. */
     setReadReceipts(enabled: boolean): Promise<void>;

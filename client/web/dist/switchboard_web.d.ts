@@ -135,6 +135,27 @@ export class Task {
     resume(answer: any): { request: [string, ...unknown[]] } | { result: unknown };
 }
 
+export class VideoCleaner {
+    free(): void;
+    [Symbol.dispose](): void;
+    clean(offset: number, bytes: Uint8Array | number[]): Uint8Array;
+    /**
+     * The end of that part; 0 when all metadata is found.
+     */
+    end(): number;
+    constructor(file_bytes: number);
+    read(bytes: Uint8Array | number[]): void;
+    /**
+     * The start of the part to read next.
+     */
+    start(): number;
+}
+
+/**
+ * Returns the number of a `MediaKind`.
+ */
+export function classify(name: string, media_type: string, start: Uint8Array | number[], bytes: number): number;
+
 /**
  * Encodes `text` as a QR code. Returns its square matrix, row by row: 1 for a dark module, 0 for a
  * light one.
@@ -151,8 +172,6 @@ export function encryptPlainRows(key: Uint8Array | number[]): Task;
  */
 export function hashChunk(digest: Uint8Array | number[], chunk: Uint8Array | number[]): Uint8Array;
 
-export function isPicture(name: string, media_type: string, start: Uint8Array | number[], bytes: number): boolean;
-
 /**
  * Returns the content of an envelope. `records` are those of the recipient. `from_keys` is the
  * agreement key of the sending device, followed by its signing key.
@@ -168,6 +187,8 @@ export interface InitOutput {
     readonly __wbg_devicecore_free: (a: number, b: number) => void;
     readonly __wbg_filehasher_free: (a: number, b: number) => void;
     readonly __wbg_task_free: (a: number, b: number) => void;
+    readonly __wbg_videocleaner_free: (a: number, b: number) => void;
+    readonly classify: (a: number, b: number, c: number, d: number, e: number, f: number, g: number) => [number, number, number];
     readonly devicecore_call: (a: number, b: number, c: number, d: any, e: number, f: number) => [number, number, number];
     readonly devicecore_commit: (a: number) => any;
     readonly devicecore_dueAfter: (a: number) => number;
@@ -200,10 +221,14 @@ export interface InitOutput {
     readonly filehasher_new: () => number;
     readonly filehasher_update: (a: number, b: number, c: number) => void;
     readonly hashChunk: (a: number, b: number, c: number, d: number) => [number, number];
-    readonly isPicture: (a: number, b: number, c: number, d: number, e: number, f: number, g: number) => [number, number, number];
     readonly openEnvelope: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number, l: number, m: number) => [number, number, number];
     readonly removeMetadata: (a: number, b: number) => [number, number, number, number];
     readonly task_resume: (a: number, b: any) => [number, number, number];
+    readonly videocleaner_clean: (a: number, b: number, c: number, d: number) => [number, number];
+    readonly videocleaner_end: (a: number) => number;
+    readonly videocleaner_new: (a: number) => number;
+    readonly videocleaner_read: (a: number, b: number, c: number) => [number, number];
+    readonly videocleaner_start: (a: number) => number;
     readonly __wbindgen_malloc: (a: number, b: number) => number;
     readonly __wbindgen_realloc: (a: number, b: number, c: number, d: number) => number;
     readonly __wbindgen_free: (a: number, b: number, c: number) => void;

@@ -48,9 +48,40 @@ impl FileHasher {
     }
 }
 
-#[wasm_bindgen(js_name = isPicture)]
-pub fn is_picture(name: &str, media_type: &str, start: &[u8], bytes: u32) -> Result<bool, JsError> {
-    Ok(picture::is_picture(name, media_type, start, bytes.into())?)
+/// Returns the number of a `MediaKind`.
+#[wasm_bindgen]
+pub fn classify(name: &str, media_type: &str, start: &[u8], bytes: u32) -> Result<u8, JsError> {
+    Ok(picture::classify(name, media_type, start, bytes.into())? as u8)
+}
+
+#[wasm_bindgen]
+pub struct VideoCleaner(picture::VideoCleaner);
+
+#[wasm_bindgen]
+impl VideoCleaner {
+    #[wasm_bindgen(constructor)]
+    pub fn new(file_bytes: usize) -> Self {
+        Self(picture::VideoCleaner::new(file_bytes))
+    }
+
+    /// The start of the part to read next.
+    pub fn start(&self) -> usize {
+        self.0.wanted().unwrap_or_default().start
+    }
+
+    /// The end of that part; 0 when all metadata is found.
+    pub fn end(&self) -> usize {
+        self.0.wanted().unwrap_or_default().end
+    }
+
+    pub fn read(&mut self, bytes: &[u8]) -> Result<(), JsError> {
+        Ok(self.0.read(bytes)?)
+    }
+
+    pub fn clean(&self, offset: usize, mut bytes: Vec<u8>) -> Vec<u8> {
+        self.0.clean(offset, &mut bytes);
+        bytes
+    }
 }
 
 #[wasm_bindgen(js_name = removeMetadata)]
@@ -78,6 +109,7 @@ fn to_call(step: &str, argument: JsValue, id: &str) -> Result<Call, String> {
             caption: text_field(&argument, "caption"),
             details: FromScript::from_js(field(&argument, "details"))?,
             digest: *bytes_field(&argument, "digest").first_chunk().ok_or("no digest")?,
+            timer_seconds: FromScript::from_js(field(&argument, "timerSeconds"))?,
         })),
         "finishUpload" => ContentCall::FinishUpload,
         "backUp" => ContentCall::BackUp { new_key: argument.is_truthy() },

@@ -1,4 +1,4 @@
-/** Chromium for a test, and the web chat in it. */
+/** Chromium or Firefox for a test, and the web chat in it. */
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFile } from "node:fs/promises";
@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { extname, resolve } from "node:path";
 import axe from "axe-core";
 import jsQR from "jsqr";
-import { chromium } from "playwright-core";
+import { chromium, firefox } from "playwright-core";
 import { PNG } from "pngjs";
 import { eventually, TIMEOUT_MS } from "./server.mjs";
 
@@ -16,7 +16,7 @@ const CONTENT_TYPES = { ".js": "text/javascript", ".wasm": "application/wasm" };
 /** While a server is stopped or starts, Chromium reports attempts to connect or to copy the page. */
 const SERVER_IS_AWAY =
   /WebSocket connection|net::ERR_|status of 503|Cache\.addAll|when fetching the script/;
-const LAUNCH_OPTIONS = {
+const CHROMIUM_OPTIONS = {
   executablePath: process.env.CHROMIUM,
   args: [
     "--disable-gpu",
@@ -27,16 +27,30 @@ const LAUNCH_OPTIONS = {
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE ::1",
   ],
 };
+/** This channel drives an unchanged Firefox, by WebDriver BiDi. */
+const FIREFOX_OPTIONS = {
+  channel: "moz-firefox",
+  executablePath: process.env.FIREFOX,
+  firefoxUserPrefs: {
+    "media.navigator.streams.fake": true,
+    "media.navigator.permission.disabled": true,
+    // The browser reaches nothing but this machine.
+    "network.proxy.type": 0,
+    "network.dns.disabled": true,
+  },
+};
+const BROWSER = process.env.FIREFOX ? firefox : chromium;
+const LAUNCH_OPTIONS = process.env.FIREFOX ? FIREFOX_OPTIONS : CHROMIUM_OPTIONS;
 
 /** Errors of all pages of the web chat. @type {string[]} */
 export const problems = [];
 
 /** Its contexts are private windows. */
-export const launchBrowser = () => chromium.launch(LAUNCH_OPTIONS);
+export const launchBrowser = () => BROWSER.launch(LAUNCH_OPTIONS);
 
 /** A context that keeps its data on disk. @param {string} directory */
 export const launchProfile = (directory) =>
-  chromium.launchPersistentContext(directory, LAUNCH_OPTIONS);
+  BROWSER.launchPersistentContext(directory, LAUNCH_OPTIONS);
 
 /**
  * Serves the installed package, and an empty page for all other paths. `?policy=` sets the Content

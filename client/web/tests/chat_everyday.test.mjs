@@ -23,11 +23,11 @@ const expectEqual = (read, expected) =>
 const messagesOf = async (device) => (await device.history("me", { count: 2 * UNREAD })).messages;
 const readTextsOf = async (device) =>
   (await messagesOf(device)).filter(({ state }) => state === "read").map(({ text }) => text);
-/** The texts of the messages of which at least half is on the screen. */
+/** The texts of the messages that are wholly on the screen. */
 const listOnScreen = () =>
   page.getByRole("log").evaluate((log) => {
     const { top, bottom } = log.getBoundingClientRect();
-    const isOnScreen = ({ y, height }) => y + height / 2 >= top && y + height / 2 <= bottom;
+    const isOnScreen = ({ y, height }) => y >= top - 1 && y + height <= bottom + 1;
     const shown = [...log.querySelectorAll("li")].filter((it) =>
       isOnScreen(it.getBoundingClientRect()),
     );

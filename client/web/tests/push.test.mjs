@@ -110,6 +110,16 @@ test("a closed tab gets a notification, also after a restart of `dev`", async (t
   await bob.expect(["hello", "wake up"]);
   await bob.press("Settings");
   await eventually(async () => assert.ok(await toggle.isChecked()));
+  // The dialog covers the conversation, so the open tab notifies.
+  await bob.page.evaluate(() => {
+    ServiceWorkerRegistration.prototype.showNotification = async (_, { body }) => {
+      globalThis.notified = body;
+    };
+  });
+  await alice.send("bob", "unseen");
+  await eventually(async () =>
+    assert.equal(await bob.page.evaluate(() => globalThis.notified), "New message from alice"),
+  );
   await toggle.uncheck();
   const countWorkers = async () =>
     (await navigator.serviceWorker.getRegistrations()).filter(({ scope }) => /push/.test(scope))

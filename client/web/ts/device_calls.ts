@@ -4,6 +4,8 @@ import type { Activity, Attachment, QueuedFile, Status, Upload } from "./types.j
 
 export type StepName = "beginUpload" | "finishUpload" | "backUp" | "deleteBackup" | "restore";
 export type FileReference = Pick<Attachment, "reference" | "bytes">;
+/** The content of a file, or the attachment at the server that it is a copy of. */
+export type QueueSource = Blob | { reference: string; size: number; type: string };
 
 /**
  * The calls that any tab can make. Each of them may be repeated if the tab that runs the device has
@@ -25,7 +27,12 @@ export interface DeviceCalls {
     mayHold?: boolean,
   ): Uint8Array<ArrayBuffer>;
   /** Returns the id, which is that of a failed file if this one replaces it. */
-  queueFile(id: string, to: string, blob: Blob, options: QueueOptions & { name: string }): string;
+  queueFile(
+    id: string,
+    to: string,
+    source: QueueSource,
+    options: QueueOptions & { name: string },
+  ): string;
   queuedFiles(): QueuedFile[];
   retryFile(id: string): void;
   cancelFile(id: string): void;

@@ -1,9 +1,9 @@
 /** Keeps files on the device until their messages are written. Each recipient's go in order. */
 import type { Database } from "./database.js";
-import type { DeviceCalls } from "./device_calls.js";
+import type { DeviceCalls, QueueSource } from "./device_calls.js";
 import { MessengerError, OwnerChangedError, reasonOf } from "./errors.js";
 import { FileRows } from "./file_rows.js";
-import { type QueueOptions, sendFile } from "./files.js";
+import { downloadBlob, type QueueOptions, sendFile, type Transfer } from "./files.js";
 import type { QueuedFile } from "./types.js";
 
 const QUEUED_FILES_MAX = 256;
@@ -21,7 +21,10 @@ interface Description {
   bytes: number;
   type: string;
   options: Omit<QueueOptions, "thumbnail"> & { name: string; thumbnail?: number[] | undefined };
+  /** True if the file outlasts a restart. */
   isKept: boolean;
+  /** Of a forwarded file, whose content is at the server. */
+  reference?: string | undefined;
   failure?: string | undefined;
 }
 
@@ -80,7 +83,8 @@ export class FileQueue {
   }
 
   /** Resolves with the id when the description is stored. The content follows. */
-  add(id: string, to: string, blob: Blob, options: QueueOptions & { name: string }) {
+  add(id: string, to: string, source: QueueSource, options: QueueOptions & { name: string }) {
+    const blob = source instanceof Blob ? source : undefined;
     return this.#change(async () => {
       // The same file takes the place of one that has failed.
       const earlier = this.#entries.find(
@@ -89,7 +93,7 @@ export class FileQueue {
           (it.failure &&
             it.to === to &&
             it.options.name === options.name &&
-            it.bytes === blob.size),
+            it.bytes === source.size),
       );
       if (earlier && !earlier.description.failure) return id;
       if (!earlier && this.#entries.length >= QUEUED_FILES_MAX)
@@ -98,14 +102,15 @@ export class FileQueue {
         id: earlier?.description.id ?? id,
         order: (this.#entries.at(-1)?.description.order ?? 0) + 1,
         to,
-        bytes: blob.size,
-        type: blob.type,
+        bytes: source.size,
+        type: source.type,
         options: { ...options, thumbnail: options.thumbnail && Array.from(options.thumbnail) },
-        isKept: false,
+        isKept: !blob,
+        reference: source instanceof Blob ? undefined : source.reference,
       };
       await this.#rows.describe(description.id, description);
       const entry: Entry = { description, blob, sentBytes: 0, cancellation: new AbortController() };
-      if (blob.size <= KEPT_BYTES_MAX) entry.storing = this.#storeContent(entry, blob);
+      if (blob && blob.size <= KEPT_BYTES_MAX) entry.storing = this.#storeContent(entry, blob);
       this.#entries = [...this.#entries.filter((it) => it !== earlier), entry];
       return description.id;
     });
@@ -203,9 +208,16 @@ export class FileQueue {
     this.#continue();
   }
 
+  async #loadContent({ description, blob, cancellation }: Entry): Promise<Blob | undefined> {
+    const { id, bytes, type, reference, isKept } = description;
+    if (!reference) return isKept ? this.#rows.content(id, bytes, type) : blob;
+    const transfer = ((...args) => this.#host.call("transfer", args)) as Transfer;
+    return downloadBlob(transfer, { reference, bytes }, type, cancellation);
+  }
+
   async #upload(entry: Entry): Promise<void> {
-    const { id, to, bytes, type, options, isKept } = entry.description;
-    const blob = isKept ? await this.#rows.content(id, bytes, type) : entry.blob;
+    const { id, to, options } = entry.description;
+    const blob = await this.#loadContent(entry);
     if (!blob) throw new Error(NOT_KEPT);
     await sendFile(this.#host, id, to, blob, {
       ...options,

@@ -1,13 +1,24 @@
 /** Moves attachments between blobs and the gateway, several chunks at a time. */
 import type { DeviceCalls, FileReference, Promised } from "./device_calls.js";
 import { MessengerError, reasonOf, TransferError, toMessengerError } from "./errors.js";
-import { FileHasher, hashChunk, isPicture, removeMetadata } from "./switchboard_web.js";
+import {
+  classify,
+  FileHasher,
+  hashChunk,
+  removeMetadata,
+  VideoCleaner,
+} from "./switchboard_web.js";
 import type { MessageDetails, Upload } from "./types.js";
 
 // Numbers of the device protocol.
 const FILE_BYTES_MAX = 2 ** 31;
 const CHUNK_BYTES = 120 * 1024;
 const [READ, CREATE, WRITE] = [0, 1, 2] as const;
+
+// Numbers of `MediaKind` in the core.
+const PICTURE = 0;
+const VIDEO = 1;
+const UNSUPPORTED = 2;
 
 const CHUNKS_IN_FLIGHT_MAX = 16;
 /** Types that a browser shows without running anything. */
@@ -27,11 +38,21 @@ export interface FileOptions extends TransferOptions {
   thumbnail?: Uint8Array | undefined;
   width?: number | undefined;
   height?: number | undefined;
-  /** Sends a picture unchanged. By default it loses its location and other metadata. */
+  /** Sends a picture or a video unchanged. By default it loses its location and other metadata. */
   asFile?: boolean | undefined;
+  /** The timer when the user pressed Send, if that was before this call. Default: the present one. */
+  timerSeconds?: number | undefined;
 }
 
 export type QueueOptions = Omit<FileOptions, keyof TransferOptions>;
+
+/** A file as it leaves the device. */
+export interface FileContent {
+  size: number;
+  /** True for a picture or a video in a format that keeps its metadata. */
+  isUnsupported: boolean;
+  readChunk(index: number): Promise<Uint8Array>;
+}
 
 export interface BlobDigests {
   /** Of the whole content, in hexadecimal. */
@@ -103,30 +124,40 @@ export function checkBlob(blob: Blob): void {
   }
 }
 
-/** Returns a picture without its metadata, and any other file as it is. */
-async function cleanPicture(blob: Blob, name: string): Promise<Blob> {
+/** Removes the metadata of a picture or a video, unless `asFile` is set. */
+export async function openContent(blob: Blob, options: QueueOptions): Promise<FileContent> {
   checkBlob(blob);
   try {
-    if (!isPicture(String(name), blob.type, await readChunk(blob, 0), blob.size)) return blob;
-    const cleaned = removeMetadata(await readBlob(blob)) as Uint8Array<ArrayBuffer>;
-    return new Blob([cleaned], { type: blob.type });
+    const name = String(nameOf(blob, options));
+    const kind = !options.asFile && classify(name, blob.type, await readChunk(blob, 0), blob.size);
+    const cleaned = kind === PICTURE && removeMetadata(await readBlob(blob));
+    const source = cleaned ? new Blob([cleaned as Uint8Array<ArrayBuffer>]) : blob;
+    // It changes nothing unless it has read a video. The garbage collector frees it.
+    const cleaner = new VideoCleaner(source.size);
+    while (kind === VIDEO && cleaner.end() > 0)
+      cleaner.read(await readBlob(source.slice(cleaner.start(), cleaner.end())));
+    return {
+      size: source.size,
+      isUnsupported: kind === UNSUPPORTED,
+      readChunk: async (index) =>
+        cleaner.clean(index * CHUNK_BYTES, await readChunk(source, index)),
+    };
   } catch (error) {
     throw error instanceof MessengerError ? error : new MessengerError("invalid", reasonOf(error));
   }
 }
 
-async function hashBlob(blob: Blob, signal: AbortSignal | undefined): Promise<BlobDigests> {
-  checkBlob(blob);
+async function hashContent(content: FileContent, signal?: AbortSignal): Promise<BlobDigests> {
   let [digest, bytes]: [Uint8Array, number] = [new Uint8Array(32), 0];
   const [chain, hasher] = [[digest], new FileHasher()];
   try {
-    for await (const chunk of mapChunks(blob.size, 0, { signal }, (at) => readChunk(blob, at))) {
+    for await (const chunk of mapChunks(content.size, 0, { signal }, content.readChunk)) {
       hasher.update(chunk);
       digest = hashChunk(digest, chunk);
       chain.push(digest);
       bytes += chunk.length;
     }
-    if (bytes !== blob.size) throw new FileChangedError();
+    if (bytes !== content.size) throw new FileChangedError();
     return { sha256: hasher.digest(), chain, digest };
   } finally {
     hasher.free();
@@ -137,7 +168,7 @@ async function hashBlob(blob: Blob, signal: AbortSignal | undefined): Promise<Bl
 async function upload(
   transfer: Transfer,
   file: FileReference,
-  blob: Blob,
+  content: FileContent,
   { chain }: BlobDigests,
   { signal, onProgress }: TransferOptions,
 ) {
@@ -145,7 +176,7 @@ async function upload(
     const durable = await abortable(transfer(file, CREATE, 0), signal);
     const chunks = mapChunks(file.bytes, 0, options, async (index) => {
       if (durable[index]) return;
-      const chunk = await readChunk(blob, index);
+      const chunk = await content.readChunk(index);
       // A changed chunk is never encrypted, because an earlier attempt may have used its nonce.
       if (`${hashChunk(chain[index] as Uint8Array, chunk)}` !== `${chain[index + 1]}`) {
         throw new FileChangedError();
@@ -174,8 +205,8 @@ export async function sendFile(
 ): Promise<string> {
   const { signal, onProgress, asFile, ...fields } = options;
   const name = nameOf(blob, options);
-  const content = asFile ? blob : await cleanPicture(blob, name);
-  const digests = await hashBlob(content, signal);
+  const content = await openContent(blob, options);
+  const digests = await hashContent(content, signal);
   const [{ digest, sha256 }, bytes] = [digests, content.size];
   const mediaType = blob.type || "application/octet-stream";
   const begin = { ...fields, to, name, mediaType, digest, sha256, bytes };
@@ -191,6 +222,18 @@ export async function sendFile(
   }
   await device.call("step", ["finishUpload", undefined, id]);
   return id;
+}
+
+export async function downloadBlob(
+  transfer: Transfer,
+  file: FileReference,
+  type: string,
+  options: TransferOptions,
+): Promise<Blob> {
+  // A browser can move blobs to its disk.
+  const parts = [];
+  for await (const chunk of download(transfer, file, 0, options)) parts.push(new Blob([chunk]));
+  return new Blob(parts, { type });
 }
 
 export async function* download(

@@ -1,12 +1,14 @@
 /** The methods that an application calls, on all platforms. */
 import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
-import type { DeviceCalls, Promised, StepName } from "./device_calls.js";
+import type { DeviceCalls, Promised, QueueSource, StepName } from "./device_calls.js";
 import { MessengerError, TransferError, toMessengerError } from "./errors.js";
 import {
   checkBlob,
   download,
+  downloadBlob,
   type FileOptions,
   nameOf,
+  openContent,
   passiveType,
   type QueueOptions,
   sendFile,
@@ -77,6 +79,10 @@ function checkDevice(device: number): void {
   }
 }
 
+function checkTimer(seconds: number): void {
+  if (seconds !== seconds >>> 0) throw new MessengerError("invalid", "invalid timer: use whole seconds");
+}
+
 function checkUser(user: string): void {
   // The text of an id that is not UTF-8, as events and messages have it.
   const isHex = /^\uFFFD([0-9a-f]{2})*$/i.test(user);
@@ -114,6 +120,7 @@ export class BaseMessenger implements CoreMethods {
   readonly #listeners: Listeners;
   readonly #host: DeviceHost;
   readonly #tabId = newMessageId();
+  #lastQueued: Promise<void> | undefined;
 
   protected constructor(options: MessengerOptions, listeners: Listeners, host: DeviceHost) {
     this.user = options.user;
@@ -190,7 +197,7 @@ export class BaseMessenger implements CoreMethods {
 
   /** Lets new messages of both users disappear this long after they were sent or shown; 0: never. */
   async setTimer(user: string, seconds: number): Promise<string> {
-    if (seconds !== seconds >>> 0) throw new MessengerError("invalid", "invalid timer: use whole seconds");
+    checkTimer(seconds);
     return this.#change("setTimer", user, seconds);
   }
 
@@ -214,8 +221,7 @@ export class BaseMessenger implements CoreMethods {
    * a restart, a call with the same recipient, name and content resumes the upload.
    */
   async sendFile(to: string, blob: Blob, options: FileOptions = {}): Promise<string> {
-    const details = withoutProxies(options.details) as MessageDetails | undefined;
-    return sendFile(this.#host, newMessageId(), to, blob, { ...options, details });
+    return sendFile(this.#host, newMessageId(), to, blob, await this.#completeOptions(to, options));
   }
 
   /**
@@ -223,10 +229,42 @@ export class BaseMessenger implements CoreMethods {
    * this device. It is sent as soon as possible, also after a restart.
    */
   async queueFile(to: string, blob: Blob, options: QueueOptions = {}): Promise<string> {
-    checkUser(to);
     checkBlob(blob);
-    const fields = { ...options, name: nameOf(blob, options), details: withoutProxies(options.details) };
-    const id = (await this.#host.call("queueFile", [newMessageId(), to, blob, fields])) as string;
+    return this.#queue(to, blob, { ...options, name: nameOf(blob, options) });
+  }
+
+  /**
+   * Like `queueFile`, for a copy of the attachment of a message, with its caption. It need not be
+   * downloaded: the device reads it from the server when its turn comes.
+   */
+  async forwardFile(to: string, file: Attachment): Promise<string> {
+    if (!file?.reference) throw new MessengerError("invalid", "invalid file: use the `file` of a message");
+    const { reference, bytes, mediaType, ...fields } = file;
+    const options = { ...fields, details: { forwarded: {} }, asFile: true };
+    return this.#queue(to, { reference, size: bytes, type: mediaType }, options);
+  }
+
+  /** Whether a picture or a video cannot be cleaned. If so, tell the user before sending it. */
+  async mayRevealLocation(blob: Blob, { name }: QueueOptions = {}): Promise<boolean> {
+    checkBlob(blob);
+    const content = await openContent(blob, { name }).catch(() => undefined);
+    return content?.isUnsupported ?? true;
+  }
+
+  /** Fixes the timer of a file, however long that waits. */
+  async #completeOptions(to: string, options: FileOptions): Promise<FileOptions> {
+    const timerSeconds = options.timerSeconds ?? (await this.conversationSettings(to)).timerSeconds;
+    checkTimer(timerSeconds);
+    return { ...options, timerSeconds, details: withoutProxies(options.details) as MessageDetails | undefined };
+  }
+
+  async #queue(to: string, source: QueueSource, options: QueueOptions): Promise<string> {
+    checkUser(to);
+    // Files keep the order of the calls, although the reads of their timers may not.
+    const completed = Promise.all([this.#completeOptions(to, options), this.#lastQueued]);
+    this.#lastQueued = completed.then(() => undefined, () => undefined);
+    const [fields] = await completed;
+    const id = (await this.#host.call("queueFile", [newMessageId(), to, source, fields])) as string;
     // One long call would make this tab replace the one that runs the device.
     while ((await this.queuedFiles()).some((it) => it.id === id && it.copy === "storing"))
       await new Promise((resolve) => setTimeout(resolve, CHECK_INTERVAL_MS));
@@ -271,10 +309,7 @@ export class BaseMessenger implements CoreMethods {
 
   /** A whole attachment. Only pictures, audio and video keep their type, so no HTML or SVG can run. */
   async downloadFile(file: Attachment, options: TransferOptions = {}): Promise<Blob> {
-    // A browser can move blobs to its disk.
-    const parts = [];
-    for await (const chunk of this.readFile(file, options)) parts.push(new Blob([chunk]));
-    return new Blob(parts, { type: passiveType(file.mediaType) });
+    return downloadBlob(this.#transfer, file, passiveType(file?.mediaType), options);
   }
 
   readonly #transfer: Transfer = ({ reference, bytes }, ...args) =>
@@ -344,13 +379,19 @@ export class BaseMessenger implements CoreMethods {
     return this.#change("cancel", id);
   }
 
-  /** The application has shown these messages of a user. The user sees them as read. */
+  /**
+   * These messages of a user were shown whole, in a window that is in use. Their sender sees them as
+   * read, and their timers start on all devices of this user.
+   */
   async markShown(from: string, ids: string[]): Promise<void> {
     checkUser(from);
     return this.#change("markShown", from, ids);
   }
 
-  /** The user has passed these messages without seeing them. Their sender is not told. */
+  /**
+   * The user has passed these messages without seeing them. Their sender is not told. A message that
+   * disappears stays unread.
+   */
   async markSkipped(from: string, ids: string[]): Promise<void> {
     checkUser(from);
     return this.#change("markSkipped", from, ids);

@@ -113,7 +113,12 @@ impl ConversationHistory {
         let (to, text) = (USERS[1 - side], self.new_text());
         let life_ms = u64::from(self.world.settings(device, to).timer_seconds) * 1_000;
         let (how, message_id) = match self.world.rng.random_range(0..8) {
-            0 if may_close => ("with a queued file", self.world.queue_file(device, to, &text)),
+            0 if may_close => {
+                let changes_timer = !self.screens.has_seen_wrong_clock() && self.world.rng.random();
+                let meanwhile = changes_timer.then(|| self.random_timer(side));
+                self.describe(side, device, &format!("has a file wait during {meanwhile:?}"));
+                ("with a queued file", self.world.queue_file(device, to, &text, meanwhile))
+            }
             0 | 1 => ("with a file", self.world.send_file(device, to, &text)),
             2 if may_close => {
                 let (message_id, world) = (self.world.new_message_id(), &mut self.world);
@@ -126,13 +131,14 @@ impl ConversationHistory {
         };
         self.describe(side, device, &format!("writes {text} {how}, to live {life_ms} ms"));
         let key = MessageKey { from_user: USERS[side].into(), message_id };
-        self.model.add(key.clone(), text, device, life_ms, self.world.devices.len());
+        self.model.add(key.clone(), text, device, life_ms);
         key
     }
 
     fn read(&mut self, side: Side, device: DeviceIndex) {
         self.model.note_reading(side, &read_screen(&self.world, side, device));
-        self.world.read(device, USERS[1 - side]);
+        let on_all_devices = self.world.rng.random_ratio(3, 4);
+        self.world.show(device, USERS[1 - side], on_all_devices);
     }
 
     fn random_event(&mut self) -> Result<(), String> {
@@ -171,7 +177,7 @@ impl ConversationHistory {
             }
             56..61 if self.has_wrong_clocks => {
                 let days = [-400, -1, 0, 1, 400][self.world.rng.random_range(0..5)];
-                self.screens.note_clock(device, days);
+                self.screens.note_clock(side, device, days);
                 self.world.set_clock(device, days);
                 format!("gets a clock that is {days} days ahead")
             }
@@ -181,6 +187,10 @@ impl ConversationHistory {
             }
             64..67 => return self.recover(side, device),
             67..69 => return self.block(side, device),
+            69..71 => {
+                self.world.skip(device, USERS[1 - side]);
+                "scrolls past its messages".to_owned()
+            }
             _ => return self.random_change(side, device),
         };
         self.describe(side, device, &what);
@@ -195,6 +205,7 @@ impl ConversationHistory {
         self.describe(side, device, "is purged");
         self.world.disconnect(device);
         self.world.purge(device);
+        self.screens.note_loss(device);
         self.model.note_loss(side);
         // The notice of the unblock may be lost. Only another device of the user can repeat it.
         if self.model.away_in_block.remove(&device) {
@@ -217,6 +228,7 @@ impl ConversationHistory {
         devices.extract_if(.., |_| loses_all).for_each(|it| world.lose(it));
         let new = world.recover(USERS[side], number, &key);
         devices.push(new);
+        self.screens.note_loss(new);
         self.model.note_loss(side);
         self.describe(side, new, &format!("is recovered as {number:?}"));
         Ok(())
@@ -235,7 +247,6 @@ impl ConversationHistory {
             self.describe(side, bystander, "is away");
         }
         self.world.call(device, Call::ChangeAccess(AccessChange::Block(other.into())));
-        self.model.note_reading(side, &read_screen(&self.world, side, device));
         for _ in 0..self.world.rng.random_range(1..4) {
             let key = self.write(other_side, writer, false);
             self.model.blocked.insert(key);

@@ -293,10 +293,15 @@ impl World {
 
     /// The person reads a conversation.
     pub fn read(&mut self, index: DeviceIndex, user: &str) {
+        self.show(index, user, true);
+    }
+
+    /// Shows a conversation. Without `on_all_devices`, it stays unread on the user's other devices.
+    pub fn show(&mut self, index: DeviceIndex, user: &str, on_all_devices: bool) {
         let messages = self.page(index, user).messages.into_iter();
         let unread = messages.filter(|message| message.state == MessageState::Unread);
         let message_ids = unread.map(|message| message.key.message_id).collect();
-        self.call(index, Call::Show { from_user: user.into(), message_ids, on_all_devices: true });
+        self.call(index, Call::Show { from_user: user.into(), message_ids, on_all_devices });
     }
 
     /// The person compares the safety number, and confirms a new key unless it is an impostor's.

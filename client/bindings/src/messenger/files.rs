@@ -37,7 +37,7 @@ pub struct FileOptions {
     /// Like `width`.
     #[uniffi(default = 0)]
     pub height: u32,
-    /// Sends a picture unchanged. By default it loses its location and other metadata.
+    /// Sends a picture or a video unchanged. By default it loses its location and other metadata.
     #[uniffi(default = false)]
     pub as_file: bool,
 }
@@ -50,6 +50,18 @@ fn to_native(options: Option<FileOptions>) -> native::FileOptions {
     (options.details, options.thumbnail) = (details.convert(), thumbnail.unwrap_or_default());
     (options.width, options.height, options.as_file) = (width, height, as_file);
     options
+}
+
+fn to_native_attachment(file: Attachment) -> native::Attachment {
+    let mut converted = native::Attachment::default();
+    converted.parse_reference(&file.reference);
+    converted.name = file.name;
+    converted.media_type = file.media_type;
+    converted.bytes = file.bytes;
+    converted.thumbnail = file.thumbnail.unwrap_or_default();
+    converted.width = file.width;
+    converted.height = file.height;
+    converted
 }
 
 /// A file that waits on this device.
@@ -149,6 +161,31 @@ impl Messenger {
             .map(format_message_id)
     }
 
+    /// Like `queue_file`, for a copy of the attachment of a message, with its caption. It need not
+    /// be downloaded.
+    pub async fn forward_file(
+        &self,
+        to: String,
+        file: Attachment,
+    ) -> Result<String, TransferError> {
+        let caption = file.caption.clone();
+        let file = to_native_attachment(file);
+        run_transfer(self.native()?.forward_file(parse_user(&to)?, file, caption))
+            .await
+            .map(format_message_id)
+    }
+
+    /// Whether a file is a picture or a video whose location cannot be removed. If so, tell the
+    /// user before sending it.
+    #[uniffi::method(default(options = None))]
+    pub async fn may_reveal_location(
+        &self,
+        path: String,
+        options: Option<FileOptions>,
+    ) -> Result<bool, TransferError> {
+        run_transfer(self.native()?.may_reveal_location(path, &to_native(options))).await
+    }
+
     /// The files that wait on this device, oldest first.
     pub async fn queued_files(&self) -> Result<Vec<QueuedFile>, MessengerError> {
         let files = with_runtime(self.native()?.queued_files()).await?;
@@ -176,9 +213,7 @@ impl Messenger {
         path: String,
         progress: Option<Arc<TransferProgress>>,
     ) -> Result<(), TransferError> {
-        let mut source = native::Attachment::default();
-        source.bytes = file.bytes;
-        source.parse_reference(&file.reference);
+        let source = to_native_attachment(file);
         run_transfer(self.native()?.save_file(&source, path, report_to(progress))).await
     }
 }

@@ -408,7 +408,7 @@ macro_rules! with_call_definition {
                     Call::Show { from_user: parse_valid_user(&user)?, message_ids, on_all_devices: true }
                 }
                 /// The user has passed these messages without seeing them. They are no longer
-                /// unread, and their sender is not told.
+                /// unread, and their sender is not told. A message that disappears stays unread.
                 fn mark_skipped(user: String, ids: Vec<String>) {
                     let message_ids = parse_all(&ids, parse_message_id)?;
                     Call::Skip { from_user: parse_valid_user(&user)?, message_ids }

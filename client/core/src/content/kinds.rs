@@ -77,6 +77,9 @@ define_amendment_kinds! {
     Tombstone = 8: Nothing;
     ReadReceipts = 14: Nothing, is_private;
     DeviceName = 15: Nothing, is_private;
+    /// Never sent. It keeps the start of a timer until its message arrives. The version is that
+    /// time with all bits inverted, so that the earliest start wins.
+    TimerStart = 16: Nothing, is_private;
 }
 
 /// A call that writes content. A user is the other user of a conversation. An id without a
@@ -120,6 +123,8 @@ pub struct NewUpload {
     pub details: Option<MessageDetails>,
     /// Any cryptographic hash of the content.
     pub digest: [u8; 32],
+    /// The timer that was in force when the user sent the file. `None`: the present one.
+    pub timer_seconds: Option<u32>,
 }
 
 /// What an amendment is aimed at.

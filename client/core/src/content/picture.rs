@@ -1,18 +1,21 @@
-//! Removes the location and other metadata from a picture. The pixels are not encoded again, and the
-//! rotation and the colour profile stay.
+//! Removes the location and other metadata from a picture or a video. The pixels are not encoded
+//! again, and the rotation and the colour profile stay.
 //!
 //! The result depends only on the input, so an interrupted upload finds the same bytes again.
 
+mod boxes;
 mod heif;
 mod streams;
 #[cfg(test)]
 mod tests;
 mod tiff;
+mod video;
 
+pub use self::video::VideoCleaner;
 use super::ContentError;
 use crate::limits::PICTURE_BYTES_MAX;
 
-/// [`is_picture`] needs this much of a file.
+/// [`classify`] needs this much of a file.
 pub const SIGNATURE_BYTES: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,7 +59,8 @@ pub fn guess_media_type(name: &str) -> &'static str {
         "mp3" => "audio/mpeg",
         "ogg" | "opus" => "audio/ogg",
         "m4a" => "audio/mp4",
-        "mp4" => "video/mp4",
+        "mp4" | "m4v" => "video/mp4",
+        "mov" => "video/quicktime",
         "webm" => "video/webm",
         "pdf" => "application/pdf",
         "txt" => "text/plain",
@@ -64,28 +68,59 @@ pub fn guess_media_type(name: &str) -> &'static str {
     }
 }
 
-/// Whether a file that begins with `start` needs [`remove_metadata`]. Its name or type must say that
-/// it is a picture. The content gives the format, because extensions are often wrong.
+/// Extensions that [`guess_media_type`] does not know.
+const OTHER_VIDEOS: &str = "3gp 3g2 qt lrv insv 360 mkv avi mts m2ts mpg mpeg wmv flv ogv";
+const OTHER_PICTURES: &str = "jxl jp2 psd dng cr2 cr3 nef arw raf orf rw2 pef srw";
+
+/// How a file loses its metadata. The web client knows the variants by their position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MediaKind {
+    /// By [`remove_metadata`].
+    Picture,
+    /// By a [`VideoCleaner`].
+    Video,
+    /// A picture or a video in another format. It keeps its metadata.
+    Unsupported,
+    /// Neither a picture nor a video.
+    Other,
+}
+
+/// Classifies a file that begins with `start`. Its name or type must say that it is a picture or a
+/// video. The content gives the format, because extensions are often wrong.
 ///
 /// # Errors
 /// When it is a picture, and its size `bytes` is too large for the memory.
-pub fn is_picture(
+pub fn classify(
     name: &str,
     media_type: &str,
     start: &[u8],
     bytes: u64,
-) -> Result<bool, ContentError> {
+) -> Result<MediaKind, ContentError> {
     let guessed = guess_media_type(name);
-    let is_picture = match detect_format(start) {
-        // The raw files of cameras begin like a TIFF, and cannot be read without their metadata.
-        Some(PictureFormat::Tiff) => guessed == "image/tiff",
-        Some(_) => guessed.starts_with("image/") || media_type.starts_with("image/"),
-        None => false,
+    let extension = name.rsplit_once('.').unwrap_or_default().1;
+    let is_named = |prefix: &str, others: &str| {
+        guessed.starts_with(prefix)
+            || media_type.starts_with(prefix)
+            || others.split(' ').any(|other| other.eq_ignore_ascii_case(extension))
     };
-    if is_picture && bytes > PICTURE_BYTES_MAX {
-        return Err(ContentError::UncleanablePicture);
-    }
-    Ok(is_picture)
+    let is_named_picture = is_named("image/", OTHER_PICTURES);
+    let is_named_video = is_named("video/", OTHER_VIDEOS);
+    // Older MOV files have no `ftyp`.
+    let has_boxes =
+        matches!(start.get(4..8), Some(b"ftyp" | b"moov" | b"mdat" | b"wide" | b"free" | b"skip"));
+    Ok(match detect_format(start) {
+        _ if !is_named_picture && !is_named_video => MediaKind::Other,
+        // The raw files of cameras begin like a TIFF, and cannot be read without their metadata.
+        Some(PictureFormat::Tiff) if guessed != "image/tiff" => MediaKind::Unsupported,
+        Some(_) if is_named_picture && bytes > PICTURE_BYTES_MAX => {
+            return Err(ContentError::UncleanablePicture);
+        }
+        Some(_) if is_named_picture => MediaKind::Picture,
+        None if is_named_video && has_boxes => MediaKind::Video,
+        // A voice note is often a WebM file.
+        _ if media_type.starts_with("audio/") => MediaKind::Other,
+        _ => MediaKind::Unsupported,
+    })
 }
 
 /// Returns the picture without its metadata. Any other file stays as it is.

@@ -1,7 +1,10 @@
 //! The timer of a conversation, as each message carries it.
 
-use super::{Amendment, AmendmentKind};
-use crate::{encryption::TimerSetting, limits::ESTIMATED_LIFE_MIN_MS};
+use super::{Amendment, AmendmentKind, MessageKey};
+use crate::{
+    encryption::{TimerSetting, TimerStart},
+    limits::ESTIMATED_LIFE_MIN_MS,
+};
 
 impl TimerSetting {
     /// `amendment` must have won at the settings of a conversation.
@@ -35,6 +38,12 @@ impl TimerSetting {
     }
 }
 
+impl TimerStart {
+    pub(crate) fn new(key: MessageKey, at_ms: u64) -> Self {
+        Self { from_user: key.from_user, message_id: key.message_id.to_vec(), at_ms }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
@@ -45,6 +54,8 @@ mod tests {
     fn the_encoded_form_is_stable() {
         let timer = TimerSetting { seconds: 60, version: 300, change_id: vec![7; 2] };
         assert_eq!(timer.encode_to_vec(), [8, 60, 16, 172, 2, 26, 2, 7, 7]);
+        let start = TimerStart { from_user: vec![5], message_id: vec![7], at_ms: 9 };
+        assert_eq!(start.encode_to_vec(), [10, 1, 5, 18, 1, 7, 24, 9]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub(crate) struct Extension {
     #[prost(message, optional, tag = "12")]
     pub(crate) stamp: Option<Stamp>,
     /// Comes with a `Resend`, which may have no ids.
-    #[prost(oneof = "Notice", tags = "13, 14, 15, 16, 17, 18, 22, 23")]
+    #[prost(oneof = "Notice", tags = "13, 14, 15, 16, 17, 18, 22, 23, 24")]
     pub(crate) notice: Option<Notice>,
 }
 
@@ -55,9 +55,13 @@ pub(crate) struct Stamp {
     /// that never had a timer.
     #[prost(message, optional, tag = "9")]
     pub(crate) timer: Option<TimerSetting>,
-    /// Whether the timer of the message runs. Only the history and the backup pass it on.
+    /// Whether the timer of the message runs. Only the devices of the same user learn it.
     #[prost(bool, tag = "10")]
     pub(crate) has_timer_started: bool,
+    /// True if the timer of a received message holds on all devices of the user. The timer of a
+    /// tombstone does not: another device may have the text, unread.
+    #[prost(bool, tag = "14")]
+    pub(crate) is_timer_shared: bool,
     /// When the message left its device, by the servers' clock; 0 if the time of writing is close
     /// to that.
     #[prost(uint64, tag = "11")]
@@ -95,7 +99,22 @@ impl Stamp {
         self.life_ms().filter(|_| !self.has_timer_started)
     }
 
-    /// Stops the timer, so that the next device gives the message its whole life.
+    /// When the timer has started, by the servers' clock; 0 if it has ended.
+    pub(crate) fn timer_started_at_ms(&self) -> Option<u64> {
+        let life_ms = self.life_ms().filter(|_| self.has_timer_started)?;
+        Some(self.expires_at_ms.saturating_sub(life_ms))
+    }
+
+    /// Lets the timer run from this time of the servers, unless it has started earlier.
+    pub(crate) fn start_timer(&mut self, at_ms: u64) {
+        if let Some(life_ms) = self.life_ms() {
+            let earliest_ms = self.timer_started_at_ms().unwrap_or(at_ms).min(at_ms);
+            self.expires_at_ms = earliest_ms.saturating_add(life_ms);
+            self.has_timer_started = true;
+        }
+    }
+
+    /// Stops the timer, so that the other user gives the message its whole life.
     pub(crate) fn rewind_timer(&mut self, server_time_ms: u64) {
         self.has_timer_started = false;
         if let Some(life_ms) = self.unstarted_life_ms() {
@@ -133,6 +152,27 @@ pub(crate) enum Notice {
     /// The other device has written with an outdated timer. This one is in force.
     #[prost(message, tag = "23")]
     Timer(TimerSetting),
+    /// For the other devices of the same user. Release 0.4 ignores it.
+    #[prost(message, tag = "24")]
+    TimerStarts(TimerStarts),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct TimerStarts {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) starts: Vec<TimerStart>,
+}
+
+/// When the user has first seen a received message that disappears.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct TimerStart {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) from_user: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) message_id: Vec<u8>,
+    /// By the servers' clock; 0 if the timer has ended.
+    #[prost(uint64, tag = "3")]
+    pub(crate) at_ms: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

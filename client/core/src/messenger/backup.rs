@@ -72,6 +72,10 @@ pub(crate) struct Backup {
     update: Option<BackupUpdate>,
     /// When the last update ended, by the clock of this device.
     ended_at_ms: u64,
+    /// When an update has last read rows, by the servers' clock.
+    scanned_at_ms: u64,
+    /// True if the next update follows without a pause.
+    is_urgent: bool,
     is_changed: bool,
 }
 
@@ -122,7 +126,18 @@ impl Backup {
     /// Like [`Self::note_change`], and ends the pause between two updates.
     pub(crate) fn note_urgent_change(&mut self) {
         self.note_change();
-        self.ended_at_ms = 0;
+        self.is_urgent = true;
+    }
+
+    /// If the backup has a message as unread, a restored device would show it after its time.
+    pub(crate) fn note_timer_start(&mut self, arrived_at_ms: u64) {
+        if arrived_at_ms <= self.scanned_at_ms {
+            self.note_urgent_change();
+        }
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        !self.stored.restore_key.is_empty()
     }
 
     pub(crate) fn note_row(&mut self, row_id: u64) {
@@ -153,9 +168,7 @@ impl Backup {
     }
 
     fn may_back_up(&self, account: &Account, contacts: &Contacts) -> bool {
-        account.is_linked(contacts)
-            && !account.awaits_history(contacts)
-            && self.stored.restore_key.is_empty()
+        account.is_linked(contacts) && !account.awaits_history(contacts) && !self.is_restoring()
     }
 
     /// Asks for an update, or with `is_on` false for the deletion of the backup. Returns the
@@ -220,7 +233,7 @@ impl Backup {
         io.is_online()
             && (stored.is_requested
                 || (stored.is_behind
-                    && has_rested
+                    && (has_rested || self.is_urgent)
                     && self.may_back_up(account, contacts)
                     && self.recovery_key(account).is_some()))
     }
@@ -236,11 +249,13 @@ impl Backup {
         if self.update.is_none() && self.is_due(account, contacts, io) {
             let ranges_left = self.recovery_key(account).map_or(0, |_| self.stored.parts.len());
             self.update = Some(BackupUpdate { ranges_left, ..<_>::default() });
+            self.is_urgent = false;
         }
         let update = self.update.as_mut().filter(|it| it.request.is_none())?;
         let ranges = &self.stored.parts;
         if let Some(at) = ranges.iter().take(update.ranges_left).rposition(|it| !it.is_current) {
             update.ranges_left = at;
+            self.scanned_at_ms = io.server_time_ms();
             return Some(
                 ranges[at].first_row..ranges.get(at + 1).map_or(u64::MAX, |it| it.first_row),
             );

@@ -68,8 +68,13 @@ impl TimerClock {
     }
 
     /// Converts a time of the servers.
-    pub(crate) fn time_of_server(&self, server_ms: u64) -> u64 {
+    fn time_of_server(&self, server_ms: u64) -> u64 {
         server_ms.saturating_add_signed(self.server_ahead_ms.unwrap_or(0).saturating_neg())
+    }
+
+    /// Converts a time of this clock to that of the servers.
+    pub(crate) fn to_server_time(&self, at_ms: u64) -> u64 {
+        at_ms.saturating_add_signed(self.server_ahead_ms.unwrap_or(0))
     }
 
     /// Returns whether the clock of the device has jumped.

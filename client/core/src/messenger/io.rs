@@ -140,6 +140,12 @@ impl MessengerIo {
         self.server_ms.filter(is_far).unwrap_or(self.now_ms)
     }
 
+    /// The time from now to a time of the servers. Unlike [`Self::server_time_ms`], it follows the
+    /// gateway even if the clocks are close, because a timer may last only seconds.
+    pub(crate) fn time_until_ms(&self, server_ms: u64) -> u64 {
+        server_ms.saturating_sub(self.server_ms.unwrap_or(self.now_ms))
+    }
+
     /// The time to remember for a change of a user's key. The later of the two clocks is safe: it
     /// only makes more messages wait for the confirmation.
     pub(crate) fn key_change_time_ms(&self) -> u64 {

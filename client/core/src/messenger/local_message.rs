@@ -178,7 +178,7 @@ struct MessageRecord {
     body: Option<BodyRecord>,
     #[prost(string, optional, tag = "10")]
     refusal: Option<String>,
-    // Tags 11 to 21 belong to `store::stored_message::ProgressRecord`.
+    // Tags 11 to 25 belong to `store::stored_message::ProgressRecord`.
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]

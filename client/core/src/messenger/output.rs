@@ -374,4 +374,7 @@ pub(crate) enum RowTask {
     AddHeads { sender: DeviceAddress, missing: Vec<LocalMessage> },
     /// This user has named the timer of the conversation.
     AdoptTimer { user: Vec<u8>, timer: TimerSetting },
+    /// Another device has shown a message by this time of the servers. `is_awaited`: the message is
+    /// known to disappear, so the time matters even if it has not arrived.
+    ContinueTimer { key: MessageKey, started_at_ms: u64, is_awaited: bool },
 }

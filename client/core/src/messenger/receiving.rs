@@ -2,11 +2,16 @@
 
 mod expiries;
 mod held;
+mod withheld;
 
 use switchboard_api::back_end_copy;
 
 pub use self::held::{HeldMessages, ReceivedReceipt};
-pub(crate) use self::{expiries::Expiries, held::HeldMessage};
+pub(crate) use self::{
+    expiries::Expiries,
+    held::HeldMessage,
+    withheld::{WithheldMessage, WithheldMessages},
+};
 use super::{
     access::AccessState,
     account::Account,
@@ -19,7 +24,7 @@ use super::{
 use crate::content::AmendmentKind;
 use crate::encryption::{
     Content, DeviceIdentity, Extension, FrankingTag, MessageHeader, OpenError, Stamp, TimerSetting,
-    encode_proof, is_envelope,
+    TimerStarts, encode_proof, is_envelope,
 };
 
 /// A message from the mailbox of this device.
@@ -228,7 +233,8 @@ pub(crate) fn accept_stamp(
     io.learn_attempt(key, SendAttempt::new(stamp.as_ref(), None));
     // The first text with this key stays, and must not get the proof of another one.
     let Some(mut stamp) = stamp.filter(|_| !io.has_emitted_message(key)) else { return };
-    // No time of the sender decides when the message disappears here.
+    let started_at_ms = stamp.timer_started_at_ms().unwrap_or(stored_at_ms);
+    // No time of another user decides when the message disappears here.
     let deadline_ms = std::mem::take(&mut stamp.expires_at_ms);
     if message.amendment().is_some_and(|it| it.kind() != AmendmentKind::Tombstone) {
         stamp.timer = None;
@@ -237,6 +243,9 @@ pub(crate) fn accept_stamp(
         stamp.timer = Some(TimerSetting::from_deadline(deadline_ms, written_at_ms, stored_at_ms));
     }
     stamp.rewind_timer(io.server_time_ms());
+    if key.from_user == io.user() {
+        stamp.start_timer(started_at_ms.min(stored_at_ms));
+    }
     if key.from_user == io.user()
         && contacts.learn_written_for(conversation, &stamp.user_key, false, io)
     {
@@ -272,9 +281,16 @@ pub(crate) fn store_message(
 pub(crate) fn accept_read_notice(
     conversation: Vec<u8>,
     mut message_ids: Vec<[u8; 16]>,
+    stored_at_ms: u64,
     missing: &MissingMessages,
     io: &mut MessengerIo,
 ) {
+    // Release 0.4 sends no starts of timers, so the time of its notice stands for them.
+    for &message_id in &message_ids {
+        let key = MessageKey { from_user: conversation.clone(), message_id };
+        let started_at_ms = stored_at_ms;
+        io.add_row_task(RowTask::ContinueTimer { key, started_at_ms, is_awaited: false });
+    }
     // Do not mark an unreadable message as read: its readable version could then no longer replace
     // it.
     message_ids.retain(|id| {
@@ -283,6 +299,17 @@ pub(crate) fn accept_read_notice(
     if !message_ids.is_empty() {
         io.raise_received_state(&conversation, &message_ids, MessageState::ReadReported);
         io.emit(MessengerEvent::ReadOnOtherDevice { conversation, message_ids });
+    }
+}
+
+/// Continues the timers that another device of this user has started. None has started after the
+/// store got the notice, whatever the clock of that device says.
+pub(crate) fn accept_timer_starts(notice: TimerStarts, stored_at_ms: u64, io: &mut MessengerIo) {
+    for start in notice.starts {
+        let Ok(message_id) = start.message_id.try_into() else { continue };
+        let key = MessageKey { from_user: start.from_user, message_id };
+        let started_at_ms = start.at_ms.min(stored_at_ms);
+        io.add_row_task(RowTask::ContinueTimer { key, started_at_ms, is_awaited: true });
     }
 }
 

@@ -21,7 +21,7 @@ mod uploads;
 pub(crate) use self::{
     file_deletions::{FileDeletions, delete_file},
     outbox::{NOT_ALLOWED, Outbox, SendPass, Setback, UnsentMessage},
-    read_notices::ReadNotices,
+    read_notices::{ReadNoticeKind, ReadNotices},
     reports::UnsentReports,
     signals::{SignalChannel, SignalState},
     undelivered::UndeliveredMessages,

@@ -37,7 +37,7 @@ use super::{
     linking::DeviceSetups,
     local_message::MessageKey,
     output::{MessengerOutput, RowWork},
-    receiving::{Expiries, HeldMessages},
+    receiving::{Expiries, HeldMessages, WithheldMessages},
     repair::{CatchUp, MissingMessages, ResendRequests},
     sending::{
         FileDeletions, Outbox, ReadNotices, SignalChannel, SignalState, UndeliveredMessages,
@@ -66,6 +66,7 @@ pub struct MessengerState {
     resends: ResendRequests,
     held: HeldMessages,
     expiries: Expiries,
+    withheld: WithheldMessages,
     setups: DeviceSetups,
     backup: Backup,
     backup_search: BackupSearch,
@@ -165,7 +166,7 @@ impl MessengerState {
         self.look_up_undelivered();
         self.drop_surplus_of_strangers();
         self.resends.load_messages(&self.contacts, &mut self.io);
-        self.read_notices.queue_next(&mut self.outbox, &self.io);
+        self.queue_read_notices();
         self.send_all_waiting();
         self.continue_setups();
     }

@@ -31,7 +31,8 @@ pub enum Call {
         message_ids: Vec<[u8; 16]>,
         on_all_devices: bool,
     },
-    /// Ends the state `Unread` of messages that were not shown. Their sender is not told.
+    /// Ends the state `Unread` of messages that were not shown. Their sender is not told. A message
+    /// that disappears stays unread.
     Skip {
         from_user: Vec<u8>,
         message_ids: Vec<[u8; 16]>,
@@ -123,7 +124,7 @@ impl Runtime {
         let output = match call {
             Call::Send { message_id, to_user, body } => {
                 result.message_id = message_id;
-                let written = self.write(store, message_id, &to_user, body).await?;
+                let written = self.write(store, message_id, &to_user, body, None).await?;
                 return Ok(written.map(|()| result).map_err(CallError::Write));
             }
             Call::Content(id, call) => {

@@ -6,9 +6,9 @@ use super::Runtime;
 use crate::{
     content::{
         Amendment, AmendmentDraft, AmendmentKind, ContentCall, ContentError, DELETION_TEXT, Extras,
-        MessageDetails, Scope, Target,
+        Scope, Target,
     },
-    encryption::random_bytes,
+    encryption::{TimerSetting, random_bytes},
     limits::{DELETED_IDS_MAX, NAME_BYTES_MAX, TRANSIENT_LIFE_MS},
     messenger::{MessageBody, Upload, WriteError},
     store::{Rows, Store, settings_key},
@@ -18,6 +18,7 @@ use crate::{
 enum Draft {
     Nothing,
     Upload(Box<Upload>),
+    UploadedFile(Box<Upload>),
     Message(Vec<u8>, MessageBody),
     Amendment(AmendmentDraft),
     Deletions(Vec<u8>),
@@ -27,18 +28,26 @@ enum Draft {
 pub(super) type ContentOutput = Result<([u8; 16], Option<Box<Upload>>), ContentError>;
 
 impl Runtime {
-    /// Does nothing if the message is stored already.
+    /// Does nothing if the message is stored already. `timer_seconds` is for content that the user
+    /// has sent earlier.
     pub(super) async fn write<R: Rows>(
         &mut self,
         store: &Store<'_, R>,
         message_id: [u8; 16],
         to_user: &[u8],
         body: MessageBody,
+        timer_seconds: Option<u32>,
     ) -> Result<Result<(), WriteError>, R::Error> {
         if store.find(&self.messenger.own_key(message_id)).await?.is_some() {
             return Ok(Ok(()));
         }
-        let timer = store.timer(to_user).await?.filter(|_| body.extras().amendment.is_none());
+        let mut timer = store.timer(to_user).await?.filter(|_| body.extras().amendment.is_none());
+        if let Some(seconds) = timer_seconds
+            && seconds != timer.as_ref().map_or(0, |timer| timer.seconds)
+        {
+            // With the lowest version, it replaces no change of the conversation's timer.
+            timer = Some(TimerSetting { seconds, ..<_>::default() });
+        }
         match self.messenger.send_with_timer(message_id, to_user, body, timer, self.now_ms) {
             Ok(output) => self.store_output(store, output).await.map(Ok),
             Err(error) => Ok(Err(error)),
@@ -49,7 +58,7 @@ impl Runtime {
         &mut self,
         store: &Store<'_, R>,
         mut id: [u8; 16],
-        call: ContentCall,
+        mut call: ContentCall,
     ) -> Result<ContentOutput, R::Error> {
         let is_silent = match &call {
             ContentCall::SendCustom { content, .. } => content.is_silent,
@@ -64,10 +73,20 @@ impl Runtime {
         if store.find(&self.messenger.own_key(id)).await?.is_some() {
             return Ok(Ok((id, None)));
         }
+        if let ContentCall::BeginUpload(new) = &mut call
+            && new.timer_seconds.is_none()
+        {
+            new.timer_seconds = Some(store.settings(&new.to_user).await?.timer_seconds);
+        }
+        let mut timer_seconds = None;
         let messages = match self.draft(id, call) {
             Ok(Draft::Nothing) => Vec::new(),
             Ok(Draft::Upload(upload)) => {
                 return Ok(Ok((upload.message.key.message_id, Some(upload))));
+            }
+            Ok(Draft::UploadedFile(upload)) => {
+                timer_seconds = upload.timer_seconds;
+                vec![(upload.message.conversation, upload.message.body)]
             }
             Ok(Draft::Message(to_user, body)) => vec![(to_user, body)],
             Ok(Draft::Deletions(user)) => self.delete_all(store, &user).await?,
@@ -82,7 +101,7 @@ impl Runtime {
         };
         let mut next_id = id;
         for (to_user, body) in messages {
-            if self.write(store, next_id, &to_user, body).await?.is_err() {
+            if self.write(store, next_id, &to_user, body, timer_seconds).await?.is_err() {
                 return Ok(Err(ContentError::TooLong));
             }
             next_id = silent_message::mark(
@@ -116,18 +135,11 @@ impl Runtime {
                 Draft::Message(to_user, MessageBody::Data(extras.pack(&text)))
             }
             ContentCall::BeginUpload(new) => {
-                let details = new.details.as_ref().map(MessageDetails::to_json).unwrap_or_default();
-                let extras = Extras { file: Some(new.file), details, ..<_>::default() };
-                Draft::Upload(
-                    messenger
-                        .begin_upload(id, new.to_user, &new.caption, extras, new.digest)?
-                        .into(),
-                )
+                Draft::Upload(messenger.begin_upload(id, *new)?.into())
             }
-            ContentCall::FinishUpload => {
-                let message = messenger.take_upload(id).ok_or(ContentError::Cancelled)?.message;
-                Draft::Message(message.conversation, message.body)
-            }
+            ContentCall::FinishUpload => Draft::UploadedFile(
+                messenger.take_upload(id).ok_or(ContentError::Cancelled)?.into(),
+            ),
             ContentCall::CancelUpload => {
                 messenger.cancel_upload(id);
                 Draft::Nothing

@@ -7,10 +7,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Runtime, RuntimeEvent, effects::UnreadableMessage};
 use crate::{
-    encryption::Stamp,
+    encryption::{Stamp, TimerStart},
     messenger::{
-        Action, LocalMessage, MessageKey, MessageState, MessengerEvent, MessengerOutput, RowTask,
-        SendAttempt, StampedMessage,
+        Action, DeviceAddress, LocalMessage, MessageKey, MessageState, MessengerEvent,
+        MessengerOutput, RowTask, SendAttempt, StampedMessage,
     },
     store::{AddedRow, Placement, Rows, Store},
 };
@@ -59,6 +59,7 @@ impl Runtime {
         };
         let placement = if follows_gap { Placement::AfterGap } else { Placement::End };
         let timer = stamp.as_ref().and_then(|it| it.timer.clone());
+        let disappears = stamp.as_ref().and_then(Stamp::life_ms).is_some();
         let Some(row) = store.add_stamped(message, stamp, placement).await? else {
             let stored = store.find(&key).await?;
             if is_missing && stored.is_none_or(|it| it.state != MessageState::Missing) {
@@ -77,11 +78,13 @@ impl Runtime {
         if let Some(previous) = previous {
             self.open_gap(store, previous, conversation, Placement::Before(row.id), gaps).await?;
         }
-        if let Some(message) = &row.visible
-            && !is_written_here
-            && message.amendment().is_none()
-        {
-            self.compare_settings(store, message, timer).await?;
+        if let Some(message) = row.visible.as_ref().filter(|_| !is_written_here) {
+            if message.amendment().is_none() {
+                self.compare_settings(store, message, timer).await?;
+            }
+            if self.messenger.withhold(message, disappears, false) {
+                return store.set_withheld(&key, true).await;
+            }
         }
         Ok(row.visible)
     }
@@ -100,10 +103,23 @@ impl Runtime {
         }
         let (key, conversation) = (message.key.clone(), message.conversation.clone());
         let is_missing = message.state == MessageState::Missing;
-        match store.add_stamped(message, stamp, placement).await? {
-            Some(row) if gaps.is_late(&key, &row) => self.late_messages.add(&conversation, &key),
-            None if is_missing && self.has_text(store, &key).await? => gaps.closed.push(key),
-            _ => {}
+        let is_unstarted = stamp.as_ref().and_then(Stamp::unstarted_life_ms).is_some();
+        let shared = stamp.as_ref().filter(|stamp| stamp.is_timer_shared);
+        let started_at_ms = shared.and_then(Stamp::timer_started_at_ms);
+        let Some(row) = store.add_stamped(message, stamp, placement).await? else {
+            if is_missing && self.has_text(store, &key).await? {
+                gaps.closed.push(key);
+            } else if let Some(at_ms) = started_at_ms {
+                store.continue_timer(&key, at_ms, false).await?;
+            }
+            return Ok(());
+        };
+        if gaps.is_late(&key, &row) {
+            self.late_messages.add(&conversation, &key);
+        }
+        if row.visible.is_some_and(|message| self.messenger.withhold(&message, is_unstarted, true))
+        {
+            store.set_withheld(&key, true).await?;
         }
         Ok(())
     }
@@ -229,9 +245,10 @@ impl Runtime {
                 }
             }
             RowTask::FindHeads { asker } => {
-                let [heads, attempts] =
-                    store.heads(Some(&asker.0[..]).filter(|user| **user != own_user)).await?;
-                return Ok(Some(self.messenger.send_heads(&asker, &heads, &attempts, now_ms)));
+                return self.answer_with_heads(store, &asker).await.map(Some);
+            }
+            RowTask::ContinueTimer { key, started_at_ms, is_awaited } => {
+                store.continue_timer(&key, started_at_ms, is_awaited).await?;
             }
             RowTask::AddHeads { sender, missing } => {
                 let known = gaps.opened.len();
@@ -244,6 +261,25 @@ impl Runtime {
             }
         }
         Ok(None)
+    }
+
+    /// A device of this user also gets the starts of timers, because it may have lost their notices.
+    async fn answer_with_heads<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+        asker: &DeviceAddress,
+    ) -> Result<MessengerOutput, R::Error> {
+        let contact = Some(&asker.0[..]).filter(|user| *user != self.messenger.user());
+        let mut starts = Vec::new();
+        let add_start = |key: &MessageKey, stamp: &Stamp| {
+            let mut stamp = contact.is_none().then(|| stamp.clone());
+            self.messenger.correct_timer(key, &mut stamp);
+            if let Some(at_ms) = stamp.as_ref().and_then(Stamp::timer_started_at_ms) {
+                starts.push(TimerStart::new(key.clone(), at_ms));
+            }
+        };
+        let [heads, attempts] = store.heads(contact, add_start).await?;
+        Ok(self.messenger.send_heads(asker, &heads, &attempts, starts, self.now_ms))
     }
 
     async fn withdraw<R: Rows>(

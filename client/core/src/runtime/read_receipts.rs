@@ -3,11 +3,17 @@
 
 use super::{Input, Runtime, RuntimeEvent};
 use crate::{
+    content::Annotations,
     limits::SCANNED_MESSAGES_MAX,
-    messenger::{Action, MessageKey, MessageState, MessengerOutput},
+    messenger::{Action, LocalMessage, MessageKey, MessageState, MessengerOutput},
     protocol::Event,
     store::{Rows, Store},
 };
+
+/// A message that disappears stays unread until it is shown, because its timer would run out unseen.
+fn may_skip(message: &LocalMessage, annotations: &Annotations) -> bool {
+    message.state == MessageState::Unread && annotations.expires_at_ms.is_none()
+}
 
 impl Runtime {
     /// Sends the read receipts that no gateway has accepted. The protocol drops those in flight.
@@ -40,9 +46,12 @@ impl Runtime {
     ) -> Result<MessengerOutput, R::Error> {
         let mut ids = Vec::new();
         for message_id in message_ids {
-            let found =
-                store.find(&MessageKey { from_user: from_user.clone(), message_id }).await?;
-            ids.extend(found.filter(|it| it.state == MessageState::Unread).map(|_| message_id));
+            let key = MessageKey { from_user: from_user.clone(), message_id };
+            if let Some((message, annotations)) = store.find_annotated(&key).await?
+                && may_skip(&message, &annotations)
+            {
+                ids.push(message_id);
+            }
         }
         if ids.is_empty() {
             return Ok(MessengerOutput::default());
@@ -83,8 +92,8 @@ pub(super) async fn dismiss_unread<R: Rows>(
     loop {
         let page = store.page(user, before, SCANNED_MESSAGES_MAX).await?;
         before = None;
-        for message in &page.messages {
-            if matches!(message.state, MessageState::Unread | MessageState::Shown) {
+        for (message, annotations) in page.messages.iter().zip(&page.annotations) {
+            if message.state == MessageState::Shown || may_skip(message, annotations) {
                 store.raise(&message.key, MessageState::ReadReported).await?;
                 before = page.before;
             }

@@ -2,7 +2,7 @@
 
 use super::{Runtime, RuntimeEvent};
 use crate::{
-    messenger::{MessageKey, MessengerEvent, PartRows},
+    messenger::{MessageKey, MessengerEvent, PartRows, StampedMessage},
     store::{RowChange, Rows, Store},
 };
 
@@ -22,10 +22,11 @@ impl Runtime {
         store: &Store<'_, R>,
     ) -> Result<(), R::Error> {
         let mut amended = Vec::new();
+        let mut has_shared_timers = false;
         loop {
             self.remove_expired(store).await?;
             let changes = store.take_changes();
-            if changes.is_empty() {
+            if changes.is_empty() && !self.release_withheld(store).await? {
                 break;
             }
             let mut timers = Vec::<(Vec<u8>, bool)>::new();
@@ -39,16 +40,10 @@ impl Runtime {
                         }
                     }
                     RowChange::TimerStarts(key) => {
-                        let now_ms = self.messenger.server_time_ms();
-                        if let Some(life_ms) = store.start_timer(&key, now_ms).await? {
-                            self.messenger.start_timer(key, life_ms);
-                        }
+                        has_shared_timers |= self.start_timer(store, key).await?;
                     }
                     RowChange::Expires { key, at_ms, life_ms } => {
-                        // The other device may have started the timer by a wrong clock.
-                        let now_ms = self.messenger.server_time_ms();
-                        let latest_ms = now_ms.saturating_add(life_ms.unwrap_or(u64::MAX));
-                        self.messenger.resume_timer(key, at_ms.min(latest_ms));
+                        self.messenger.resume_timer(key, at_ms, life_ms);
                     }
                     RowChange::Mute(user) => self.share_mute(store, &user).await?,
                     RowChange::Unsent(tombstone) => self.messenger.replace_unsent(&tombstone),
@@ -63,6 +58,7 @@ impl Runtime {
                     RowChange::Forbidden(from_user) => {
                         self.report(MessengerEvent::Forged { from_user })
                     }
+                    RowChange::Amended(_, key) if self.messenger.is_withheld(&key) => {}
                     RowChange::Amended(conversation, key) => {
                         let change = (conversation, key);
                         if amended.last() != Some(&change) {
@@ -82,16 +78,55 @@ impl Runtime {
             ));
         }
         self.effects.events.append(&mut events);
-        if let Some(row_ids) = self.messenger.continue_backup() {
-            let mut rows = PartRows::default();
-            // A restored device would show a message that has not left as sent.
-            store
-                .scan(row_ids, |id, it| self.messenger.is_held_back(&it.0) || rows.add(id, &it))
-                .await?;
-            self.messenger.upload_rows(rows);
+        if has_shared_timers {
+            self.messenger.send_timer_starts();
         }
+        self.continue_backup(store).await?;
         let output = self.messenger.take_output();
         self.store_output(store, output).await
+    }
+
+    /// Returns whether the user's other devices have to learn of it.
+    async fn start_timer<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+        key: MessageKey,
+    ) -> Result<bool, R::Error> {
+        let started = store.start_timer(&key, self.messenger.server_time_ms()).await?;
+        let Some(timer) = started else { return Ok(false) };
+        if timer.is_shared {
+            self.messenger.share_timer(&key, timer.arrived_at_ms);
+        }
+        self.messenger.start_timer(key, timer.life_ms);
+        Ok(timer.is_shared)
+    }
+
+    /// Shows the withheld messages that have not run out, once the device has caught up. Returns
+    /// whether any row has changed.
+    async fn release_withheld<R: Rows>(&mut self, store: &Store<'_, R>) -> Result<bool, R::Error> {
+        let released = self.messenger.release_withheld();
+        for withheld in &released {
+            let Some(message) = store.set_withheld(&withheld.key, false).await? else { continue };
+            if withheld.is_history {
+                self.report(MessengerEvent::GapFilled { conversation: message.conversation });
+            } else {
+                self.effects.events.push(RuntimeEvent::Messenger(MessengerEvent::Message(message)));
+            }
+        }
+        Ok(!released.is_empty())
+    }
+
+    async fn continue_backup<R: Rows>(&mut self, store: &Store<'_, R>) -> Result<(), R::Error> {
+        let Some(row_ids) = self.messenger.continue_backup() else { return Ok(()) };
+        let mut rows = PartRows::default();
+        let add_row = |id, (message, mut stamp): StampedMessage| {
+            self.messenger.correct_timer(&message.key, &mut stamp);
+            // A restored device would show a message that has not left as sent.
+            self.messenger.is_held_back(&message) || rows.add(id, &(message, stamp))
+        };
+        store.scan(row_ids, add_row).await?;
+        self.messenger.upload_rows(rows);
+        Ok(())
     }
 
     /// Also corrects the event of a message that has just arrived, so that no notification shows a

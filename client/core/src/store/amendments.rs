@@ -32,7 +32,7 @@ pub(crate) enum RowChange {
     },
     /// A disappearing message was sent or shown.
     TimerStarts(MessageKey),
-    /// A message has come with a running timer, which ends at this time of the servers.
+    /// Another device has started the timer of a message. It ends at this time of the servers.
     Expires {
         key: MessageKey,
         at_ms: u64,
@@ -122,6 +122,10 @@ impl<R: Rows> Store<'_, R> {
             self.rows.purge_message(note_id).await;
             self.put(note_id, &note).await?;
         }
+        if let Some(start) = new.amendments.get(AmendmentKind::TimerStart) {
+            new.adopt_timer_start(!start.version);
+        }
+        let LocalMessage { key, conversation, .. } = &new.message;
         if let Some(at_ms) = new.expires_at_ms().filter(|_| new.unstarted_life_ms().is_none()) {
             let life_ms = new.stamp.as_ref().and_then(Stamp::life_ms);
             self.record(RowChange::Expires { key: key.clone(), at_ms, life_ms });
@@ -200,8 +204,8 @@ impl<R: Rows> Store<'_, R> {
         Ok(())
     }
 
-    /// Removes a message whose time has come. Its file stays at the servers, because the timer on
-    /// another device may end later.
+    /// Removes a message whose time has come. Its file stays at the servers, because the timer of
+    /// the other user may end later.
     pub(crate) async fn expire(&self, key: &MessageKey) -> Result<(), R::Error> {
         let Some((id, mut stored)) = self.find_stored(key).await? else { return Ok(()) };
         if let Some(stamp) = &mut stored.stamp {

@@ -52,6 +52,7 @@ impl<R: Rows> Store<'_, R> {
         let old = stored.stamp.take().unwrap_or_default();
         (stamp.timer, stamp.has_timer_started) = (old.timer, old.has_timer_started);
         stamp.expires_at_ms = old.expires_at_ms;
+        stamp.is_timer_shared = old.is_timer_shared;
         stored.stamp = Some(stamp);
         self.put(id, &stored).await
     }
@@ -164,10 +165,11 @@ impl<R: Rows> Store<'_, R> {
 
     /// The stamped or missing messages that no later one follows, oldest first, of one conversation
     /// or of all. Messages that were not sent do not count. The second list has all messages that
-    /// have failed or were retried.
+    /// have failed or were retried. `on_shared_timer` gets those whose timer holds on all devices.
     pub(crate) async fn heads(
         &self,
         user: Option<&[u8]>,
+        mut on_shared_timer: impl FnMut(&MessageKey, &Stamp),
     ) -> Result<[Vec<StampedMessage>; 2], R::Error> {
         let (mut heads, mut followed, mut before) = (Vec::new(), HashSet::new(), ID_END);
         let mut failed_or_retried = Vec::new();
@@ -182,6 +184,9 @@ impl<R: Rows> Store<'_, R> {
             for StoredMessage { message, stamp, .. } in stored.filter(|it| it.note.is_none()) {
                 if SendAttempt::last_of(&message, stamp.as_ref()).is_failure_or_retry() {
                     failed_or_retried.push((message.clone(), stamp.clone()));
+                }
+                if let Some(stamp) = stamp.as_ref().filter(|stamp| stamp.is_timer_shared) {
+                    on_shared_timer(&message.key, stamp);
                 }
                 let is_chained = stamp.is_some() || message.state == MessageState::Missing;
                 let is_unsent =

@@ -83,6 +83,18 @@ impl Page {
     }
 }
 
+/// `None` for a note.
+fn into_message(stored: StoredMessage) -> Option<LocalMessage> {
+    if stored.note.is_some() {
+        return None;
+    }
+    // A waiting message is sent with its first text.
+    let is_plain = stored.amendments.0.is_empty()
+        || stored.is_hidden()
+        || stored.message.state == MessageState::Waiting;
+    if is_plain { Some(stored.message) } else { stored.into_visible() }
+}
+
 impl<R: Rows> Store<'_, R> {
     /// The message with this key, also if it lacks its text.
     pub async fn find(&self, key: &MessageKey) -> Result<Option<LocalMessage>, R::Error> {
@@ -92,12 +104,7 @@ impl<R: Rows> Store<'_, R> {
 
     /// `None` if the row is damaged, or is no message.
     pub fn to_message(&self, row: &MessageRow) -> Option<LocalMessage> {
-        let stored = self.decode(row).filter(|stored| stored.note.is_none())?;
-        // A waiting message is sent with its first text.
-        let is_plain = stored.amendments.0.is_empty()
-            || stored.is_hidden()
-            || stored.message.state == MessageState::Waiting;
-        if is_plain { Some(stored.message) } else { stored.into_visible() }
+        into_message(self.decode(row)?)
     }
 
     /// A message as the application sees it.
@@ -138,7 +145,8 @@ impl<R: Rows> Store<'_, R> {
         let mut messages = Vec::new();
         for state in states {
             let rows = self.rows.unfinished_messages(*state as u8).await?;
-            messages.extend(rows.iter().filter_map(|row| self.to_message(row)));
+            let stored = rows.iter().filter_map(|row| self.decode(row));
+            messages.extend(stored.filter(|it| !it.is_withheld).filter_map(into_message));
         }
         Ok(messages)
     }

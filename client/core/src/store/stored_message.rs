@@ -25,6 +25,8 @@ struct ProgressRecord {
     is_key_change: bool,
     #[prost(message, repeated, tag = "21")]
     amendments: Vec<Amendment>,
+    #[prost(bool, tag = "25")]
+    is_withheld: bool,
 }
 
 /// What a row stands for if it is no message.
@@ -43,6 +45,8 @@ pub(super) struct StoredMessage {
     pub(super) note: Option<Note>,
     /// `message` keeps its first text, which repeats and reports need.
     pub(super) amendments: Amendments,
+    /// True while the message is hidden because its timer may have ended on another device.
+    pub(super) is_withheld: bool,
     progress_without_text: Option<MessageState>,
 }
 
@@ -67,6 +71,7 @@ impl StoredMessage {
             stamp: None,
             note: None,
             amendments: Amendments::default(),
+            is_withheld: false,
             progress_without_text,
         }
     }
@@ -126,9 +131,19 @@ impl StoredMessage {
         self.stamp.as_ref().filter(|_| self.note.is_none())?.unstarted_life_ms()
     }
 
+    /// Another device has shown the message at this time. Returns false unless it disappears.
+    pub(super) fn adopt_timer_start(&mut self, at_ms: u64) -> bool {
+        let timed = self.stamp.as_mut().filter(|stamp| stamp.life_ms().is_some());
+        let Some(stamp) = timed else { return false };
+        stamp.start_timer(at_ms);
+        stamp.is_timer_shared = true;
+        true
+    }
+
     /// An amendment that has failed is visible, so that its sender can retry it.
     pub(super) fn is_hidden(&self) -> bool {
         self.message.key.from_user.is_empty()
+            || self.is_withheld
             || self.amendments.is_removed()
             || self.message.amendment().is_some_and(|it| match it.kind() {
                 AmendmentKind::Timer => false,
@@ -142,13 +157,14 @@ impl StoredMessage {
         let mut content = self.message.encode();
         let (stamp, is_key_change) = (self.stamp.clone(), self.note == Some(Note::KeyChange));
         let amendments = self.amendments.0.clone();
-        content
-            .extend(ProgressRecord { progress, stamp, is_key_change, amendments }.encode_to_vec());
+        let is_withheld = self.is_withheld;
+        let record = ProgressRecord { progress, stamp, is_key_change, amendments, is_withheld };
+        content.extend(record.encode_to_vec());
         content
     }
 
     pub(super) fn decode(content: &[u8], state: u8) -> Option<Self> {
-        let ProgressRecord { progress, stamp, is_key_change, amendments } =
+        let ProgressRecord { progress, stamp, is_key_change, amendments, is_withheld } =
             ProgressRecord::decode(content).ok()?;
         let kind = if is_key_change { Note::KeyChange } else { Note::Withdrawn };
         let note = (state == NOTE_STATE).then_some(kind);
@@ -158,6 +174,7 @@ impl StoredMessage {
             stamp,
             note,
             amendments: Amendments(amendments),
+            is_withheld,
             ..Self::new(LocalMessage::decode(content, state)?)
         };
         if !stored.has_text()

@@ -2,10 +2,12 @@
 //!
 //! Invariant: the last notice of the timer in a conversation names the timer that is in force.
 
-use super::{ID_END, Placement, RowChange, Rows, Store, settings_key};
+use super::{
+    ID_END, Placement, RowChange, Rows, Store, settings_key, stored_message::StoredMessage,
+};
 use crate::{
     content::{Amendment, AmendmentKind, Extras, describe_timer},
-    encryption::TimerSetting,
+    encryption::{Stamp, TimerSetting},
     messenger::{LocalMessage, MessageBody, MessageKey, MessageState},
 };
 
@@ -20,24 +22,78 @@ pub(super) fn is_seen(state: MessageState) -> bool {
     }
 }
 
+/// A timer that has just started on this device.
+pub(crate) struct StartedTimer {
+    pub(crate) life_ms: u64,
+    /// When this device got the message, by the servers' clock.
+    pub(crate) arrived_at_ms: u64,
+    /// See [`Stamp::is_timer_shared`].
+    pub(crate) is_shared: bool,
+}
+
 impl<R: Rows> Store<'_, R> {
-    /// Returns the life of the message, unless its timer runs already.
+    /// Starts the timer of a message that has left this device, or was shown on it. Returns `None`
+    /// if the timer runs already.
     pub(crate) async fn start_timer(
         &self,
         key: &MessageKey,
         server_time_ms: u64,
-    ) -> Result<Option<u64>, R::Error> {
+    ) -> Result<Option<StartedTimer>, R::Error> {
         let Some((id, mut stored)) = self.find_stored(key).await? else { return Ok(None) };
         let (Some(life_ms), Some(stamp)) = (stored.unstarted_life_ms(), &mut stored.stamp) else {
             return Ok(None);
         };
-        stamp.expires_at_ms = server_time_ms.saturating_add(life_ms);
-        stamp.has_timer_started = true;
-        self.put(id, &stored).await?;
-        if !stored.is_hidden() {
-            self.record(RowChange::Amended(stored.message.conversation, key.clone()));
+        let arrived_at_ms = stamp.expires_at_ms.saturating_sub(life_ms);
+        let is_received = stored.message.state >= MessageState::Unread;
+        let is_shared = is_received && stored.message.amendment().is_none();
+        stamp.start_timer(server_time_ms);
+        stamp.is_timer_shared = is_shared;
+        self.put_amended(id, &stored).await?;
+        Ok(Some(StartedTimer { life_ms, arrived_at_ms, is_shared }))
+    }
+
+    /// Lets the timer of a received message run from the time at which another device has shown it.
+    /// If the message is absent and `is_awaited`, the time is kept for it.
+    pub(crate) async fn continue_timer(
+        &self,
+        key: &MessageKey,
+        started_at_ms: u64,
+        is_awaited: bool,
+    ) -> Result<(), R::Error> {
+        let found = self.find_stored(key).await?;
+        if let Some((id, mut stored)) = found.filter(|(_, stored)| stored.has_text()) {
+            if !stored.amendments.is_removed() && stored.adopt_timer_start(started_at_ms) {
+                let life_ms = stored.stamp.as_ref().and_then(Stamp::life_ms);
+                let at_ms = started_at_ms.saturating_add(life_ms.unwrap_or(0));
+                self.record(RowChange::Expires { key: key.clone(), at_ms, life_ms });
+                self.put_amended(id, &stored).await?;
+            }
+        } else if is_awaited {
+            let mut start = Amendment::new(AmendmentKind::TimerStart, &[]);
+            start.version = !started_at_ms;
+            self.amend(&key.from_user, key, start).await?;
         }
-        Ok(Some(life_ms))
+        Ok(())
+    }
+
+    /// Hides a message, or shows it again. Returns it as the application sees it from now on.
+    pub(crate) async fn set_withheld(
+        &self,
+        key: &MessageKey,
+        is_withheld: bool,
+    ) -> Result<Option<LocalMessage>, R::Error> {
+        let Some((id, mut stored)) = self.find_stored(key).await? else { return Ok(None) };
+        stored.is_withheld = is_withheld;
+        self.put_amended(id, &stored).await?;
+        Ok(stored.into_visible())
+    }
+
+    async fn put_amended(&self, id: u64, stored: &StoredMessage) -> Result<(), R::Error> {
+        if !stored.is_hidden() {
+            let LocalMessage { conversation, key, .. } = &stored.message;
+            self.record(RowChange::Amended(conversation.clone(), key.clone()));
+        }
+        self.put(id, stored).await
     }
 
     /// The timer of the conversation with `user`. `None` if it never had one.

@@ -18,7 +18,7 @@ pub(super) fn create_tables(connection: &Connection) -> rusqlite::Result<()> {
 pub(crate) struct FileDescription {
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) to_user: Vec<u8>,
-    /// Without a reference and a digest.
+    /// Only a forwarded file has a reference and a digest: those of its original.
     #[prost(message, required, tag = "2")]
     pub(crate) file: Attachment,
     #[prost(string, tag = "3")]
@@ -36,6 +36,9 @@ pub(crate) struct FileDescription {
     pub(crate) version: Vec<u8>,
     #[prost(string, optional, tag = "8")]
     pub(crate) failure: Option<String>,
+    /// The timer at the moment of queueing. `None` if release 0.4 has queued the file.
+    #[prost(uint32, optional, tag = "9")]
+    pub(crate) timer_seconds: Option<u32>,
 }
 
 fn content_row(id: [u8; 16]) -> Vec<u8> {

@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use switchboard_core::MessageDetails;
+use switchboard_core::{Attachment, FileError, MessageDetails};
 use switchboard_device::new_message_id;
 use tokio::{sync::watch, task::spawn_blocking};
 
@@ -53,7 +53,8 @@ fn version_of(metadata: &fs::Metadata) -> io::Result<Vec<u8>> {
     Ok([&metadata.len().to_le_bytes()[..], &date.as_nanos().to_le_bytes()].concat())
 }
 
-/// Returns the description of a file, and its content unless that is too large. Blocks.
+/// Returns the description of a file, and its content unless that is too large. A picture or a
+/// video that cannot be cleaned is refused now, while the user is there. Blocks.
 fn read_file(
     to_user: Vec<u8>,
     path: &Path,
@@ -71,15 +72,17 @@ fn read_file(
     let opened = fs::File::open(path)?;
     description.file.bytes = metadata.len();
     if metadata.len() > COPIED_FILE_BYTES_MAX {
+        if !options.as_file {
+            FileSource::check_cleaning(path, &description.file)?;
+        }
         description.path = std::path::absolute(path)?.into_os_string().into_encoded_bytes();
         description.version = version_of(&metadata)?;
         return Ok((description, None));
     }
     let mut content = Vec::new();
     opened.take(metadata.len()).read_to_end(&mut content)?;
-    // A picture that cannot be cleaned is refused now, while the user is there.
     let source = FileSource::from_bytes(content.clone(), &description.file, options.as_file)?;
-    description.version = source.digest.into();
+    description.version = source.digest;
     Ok((description, Some(content)))
 }
 
@@ -89,7 +92,8 @@ impl Messenger {
     /// [`Update::FileFailed`](crate::Update) reports a failure.
     ///
     /// The database gets a copy of a file of up to 32 MiB. A larger one has to stay at `path`,
-    /// unchanged. If the same file waits already, with the same options, it is not queued again.
+    /// unchanged. If the same file waits already, with the same options and timer, it is not
+    /// queued again.
     pub async fn queue_file(
         &self,
         to_user: impl Into<Vec<u8>>,
@@ -106,14 +110,45 @@ impl Messenger {
         options: FileOptions,
     ) -> BoxFuture<'_, Result<[u8; 16], ConversationError>> {
         Box::pin(async move {
+            let timer_seconds = self.timer_seconds(&to_user).await?;
             let read = spawn_blocking(move || read_file(to_user, &path, options));
             let (description, content) = read.await.map_err(io::Error::from)??;
-            let id = self.choose_file_id(&description).await?;
-            self.read_database(move |it| it.queue_file(id, &description, content.as_deref()))
-                .await?;
-            self.file_queue.is_online.send_modify(|_| {});
-            Ok(id)
+            self.store_queued(FileDescription { timer_seconds, ..description }, content).await
         })
+    }
+
+    /// Like [`Self::queue_file`], for a copy of the attachment of a message. It need not be
+    /// downloaded: the device reads it from the server when its turn comes.
+    pub async fn forward_file(
+        &self,
+        to_user: impl Into<Vec<u8>>,
+        file: Attachment,
+        caption: impl Into<String>,
+    ) -> Result<[u8; 16], ConversationError> {
+        let to_user = check_user(to_user)?;
+        if file.reference.is_empty() {
+            return Err(FileError::NotFound.into());
+        }
+        let description = FileDescription {
+            caption: caption.into(),
+            timer_seconds: self.timer_seconds(&to_user).await?,
+            details: MessageDetails::Forwarded {}.to_json(),
+            to_user,
+            file,
+            ..<_>::default()
+        };
+        self.store_queued(description, None).await
+    }
+
+    async fn store_queued(
+        &self,
+        description: FileDescription,
+        content: Option<Vec<u8>>,
+    ) -> Result<[u8; 16], ConversationError> {
+        let id = self.choose_file_id(&description).await?;
+        self.read_database(move |it| it.queue_file(id, &description, content.as_deref())).await?;
+        self.file_queue.is_online.send_modify(|_| {});
+        Ok(id)
     }
 
     /// The id of the same file in the queue, or of its interrupted upload, or else a new one.

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use switchboard_core::{
     Attachment, ContentError, MessageDetails,
     messenger::Upload,
-    picture::guess_media_type,
+    picture::{MediaKind, guess_media_type},
     runtime::{Call, ContentCall, NewUpload},
 };
 use switchboard_device::new_message_id;
@@ -37,7 +37,7 @@ pub struct FileOptions {
     pub width: u32,
     /// Like `width`.
     pub height: u32,
-    /// Sends a picture unchanged. By default it loses its location and other metadata.
+    /// Sends a picture or a video unchanged. By default it loses its location and other metadata.
     pub as_file: bool,
 }
 
@@ -88,13 +88,44 @@ impl Messenger {
         options: FileOptions,
         on_progress: OnProgress<'_>,
     ) -> Result<[u8; 16], ConversationError> {
+        let timer_seconds = self.timer_seconds(&to_user).await?;
         let file = describe_file(path, &options);
         let FileOptions { caption, details, as_file, .. } = options;
         let (path, described) = (path.to_owned(), file.clone());
         let source = spawn_blocking(move || FileSource::open(&path, &described, as_file));
         let source = source.await.map_err(io::Error::from)??;
-        let new = NewUpload { to_user, file, caption, details, digest: source.resume_digest() };
+        let new = NewUpload {
+            to_user,
+            file,
+            caption,
+            details,
+            digest: source.resume_digest(),
+            timer_seconds,
+        };
         self.upload_source(new_message_id(), new, &source, on_progress).await
+    }
+
+    /// The timer for a file that the user sends now.
+    pub(super) async fn timer_seconds(&self, user: &[u8]) -> Result<Option<u32>, MessengerError> {
+        Ok(Some(self.conversation_settings(user).await?.timer_seconds))
+    }
+
+    /// Whether a file is a picture or a video whose location cannot be removed. If so, tell the
+    /// user before sending it.
+    pub async fn may_reveal_location(
+        &self,
+        path: impl AsRef<Path>,
+        options: &FileOptions,
+    ) -> Result<bool, ConversationError> {
+        let path = path.as_ref().to_owned();
+        let file = describe_file(&path, options);
+        let checked = spawn_blocking(move || FileSource::check_cleaning(&path, &file));
+        match checked.await.map_err(io::Error::from)? {
+            Err(ConversationError::Content(
+                ContentError::UncleanablePicture | ContentError::UncleanableVideo,
+            )) => Ok(true),
+            kind => Ok(kind? == MediaKind::Unsupported),
+        }
     }
 
     /// Returns the id of the message: `new_id`, unless an unfinished upload is resumed.
@@ -105,7 +136,7 @@ impl Messenger {
         source: &FileSource,
         on_progress: OnProgress<'_>,
     ) -> Result<[u8; 16], ConversationError> {
-        (new.file.bytes, new.file.digest) = (source.bytes, source.digest.into());
+        (new.file.bytes, new.file.digest) = (source.bytes, source.digest.clone());
         let begun =
             self.call_checked(Call::Content(new_id, ContentCall::BeginUpload(new.into()))).await?;
         let (id, upload) = (begun.message_id, begun.upload.ok_or(ContentError::Cancelled)?);

@@ -15,8 +15,8 @@ const DATABASE_HELP: &str = "\
 /react EMOJI  reacts to it
 /edit TEXT    replaces your last message
 /delete       deletes it for everyone
-/file PATH    sends a file; a picture loses its location
-/asfile PATH  sends a picture unchanged
+/file PATH    sends a file; a picture or video loses its location
+/asfile PATH  sends a picture or video unchanged
 /save DIR     saves the last file of this chat
 /safety       the safety number: compare it with the other user's
 /confirm      accepts the other user's new key

@@ -40,6 +40,14 @@ impl Console {
         matches!(self.mode, ConsoleMode::Terminal(_))
     }
 
+    /// Whether the user can see what is printed now.
+    pub(crate) fn is_in_use(&self) -> bool {
+        match &self.mode {
+            ConsoleMode::Terminal(terminal) => terminal.has_focus,
+            ConsoleMode::Lines(_) => true,
+        }
+    }
+
     pub(crate) fn shown(&self) -> &ShownMessages {
         &self.shown
     }

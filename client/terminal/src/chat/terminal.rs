@@ -4,7 +4,8 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 use ratatui::crossterm::event::{
-    self, DisableBracketedPaste, EnableBracketedPaste, Event, KeyCode, KeyEvent, KeyModifiers,
+    self, DisableBracketedPaste, DisableFocusChange, EnableBracketedPaste, EnableFocusChange,
+    Event, KeyCode, KeyEvent, KeyModifiers,
 };
 use ratatui::crossterm::{execute, terminal};
 use rustix::process::{Signal, kill_current_process_group};
@@ -28,6 +29,8 @@ pub(super) enum UserInput {
     Line(String),
     /// A line of standard input that is not UTF-8.
     InvalidLine,
+    /// The user is back at the terminal.
+    Return,
     /// No more lines follow.
     End,
     /// The chat should end at once.
@@ -42,6 +45,8 @@ pub(super) struct Terminal {
     screen: Screen,
     /// When the cursor last went up to change a line.
     replaced_at: Option<Instant>,
+    /// Stays true in a terminal that does not report its focus.
+    pub(super) has_focus: bool,
 }
 
 impl Terminal {
@@ -57,6 +62,7 @@ impl Terminal {
             draft: Some(Draft::default()),
             screen: Screen::default(),
             replaced_at: None,
+            has_focus: true,
         };
         enter_raw_mode()?;
         // A blocked read cannot be cancelled, and must not keep the command from ending.
@@ -71,7 +77,12 @@ impl Terminal {
                 wake_reader();
             }
             let Some(event) = self.events.recv().await else { return Ok(UserInput::Interrupt) };
-            let input = match event.context("cannot read from the terminal")? {
+            let event = event.context("cannot read from the terminal")?;
+            let had_focus = self.has_focus;
+            if !event.is_resize() {
+                self.has_focus = event != Event::FocusLost;
+            }
+            let input = match event {
                 Event::Key(key) if !key.is_release() => self.handle_key(key)?,
                 Event::Paste(text) => {
                     self.draft.iter_mut().for_each(|draft| draft.paste(&text));
@@ -84,6 +95,9 @@ impl Terminal {
             }
             if let Some(input) = input {
                 return Ok(input);
+            }
+            if self.has_focus && !had_focus {
+                return Ok(UserInput::Return);
             }
         }
     }
@@ -188,13 +202,13 @@ pub(super) async fn wait_for_termination() {
 
 fn enter_raw_mode() -> Result<(), CommandError> {
     terminal::enable_raw_mode()
-        .and_then(|()| execute!(io::stdout(), EnableBracketedPaste))
+        .and_then(|()| execute!(io::stdout(), EnableBracketedPaste, EnableFocusChange))
         .context("cannot use the terminal")
 }
 
 /// Fails only if the terminal is gone. Then nothing can show the error.
 fn leave_raw_mode() {
-    let _ = execute!(io::stdout(), DisableBracketedPaste);
+    let _ = execute!(io::stdout(), DisableBracketedPaste, DisableFocusChange);
     let _ = terminal::disable_raw_mode();
 }
 

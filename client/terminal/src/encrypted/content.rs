@@ -93,7 +93,7 @@ pub(crate) enum DeviceChangeCommand {
         /// Other user of the conversation
         #[arg(value_name = "USER", value_parser = parse_user)]
         user: Bytes,
-        /// Seconds after a message was written; 0: never
+        /// Seconds after a message was sent or seen; 0: never
         #[arg(value_name = "S")]
         seconds: u32,
     },

@@ -58,6 +58,9 @@ pub(crate) struct EncryptedConversation {
     transfers: JoinSet<String>,
     /// Whether a command has written a message.
     has_changed: bool,
+    /// The messages that are printed, and do not count as read yet.
+    unseen: Vec<MessageKey>,
+    is_online: bool,
 }
 
 impl EncryptedDevice {
@@ -80,6 +83,8 @@ impl EncryptedDevice {
             sent_bytes: 0,
             transfers: JoinSet::new(),
             has_changed: false,
+            unseen: Vec::new(),
+            is_online: false,
             progress_at: Instant::now(),
         })
     }
@@ -108,7 +113,7 @@ impl Conversation for EncryptedConversation {
                 console.notify(format_mark(mark))?;
             }
             if console.show(&self.describe(message, ChatMessage::earlier).await?)? {
-                self.mark_as_read(message).await?;
+                self.note_printed(message);
             }
         }
         marks.try_for_each(|mark| console.notify(format_mark(mark)))?;
@@ -148,6 +153,10 @@ impl Conversation for EncryptedConversation {
                 let unread = self.messenger().unread().await?;
                 self.load_newest_messages(unread, console).await?.messages
             }
+            Update::Online | Update::Offline { .. } => {
+                self.is_online = update == Update::Online;
+                Vec::new()
+            }
             Update::FileFailed(file) => {
                 self.device.notify(describe_unsent(&file));
                 Vec::new()
@@ -158,7 +167,18 @@ impl Conversation for EncryptedConversation {
         for message in &messages {
             let quoting = self.add_quote(ChatMessage::stored(message), message).await?;
             if console.show(&quoting)? {
-                self.mark_as_read(message).await?;
+                self.note_printed(message);
+            }
+        }
+        Ok(())
+    }
+
+    async fn report_seen(&mut self) -> Result<(), CommandError> {
+        for key in std::mem::take(&mut self.unseen) {
+            if self.awaits_connection(&key).await? {
+                self.unseen.push(key);
+            } else {
+                self.messenger().show(key.from_user, vec![key.message_id]).await?;
             }
         }
         Ok(())
@@ -373,12 +393,20 @@ impl EncryptedConversation {
         self.device.notices.drain(..).try_for_each(|notice| console.notify(&notice))
     }
 
-    async fn mark_as_read(&self, message: &LocalMessage) -> Result<(), CommandError> {
+    fn note_printed(&mut self, message: &LocalMessage) {
         if message.state == MessageState::Unread {
-            let MessageKey { from_user, message_id } = message.key.clone();
-            self.messenger().show(from_user, vec![message_id]).await?;
+            self.unseen.push(message.key.clone());
         }
-        Ok(())
+    }
+
+    /// The timer of a file must not run while the user cannot save it.
+    async fn awaits_connection(&self, key: &MessageKey) -> Result<bool, CommandError> {
+        if self.is_online {
+            return Ok(false);
+        }
+        Ok(self.messenger().message(key).await?.is_some_and(|(message, annotations)| {
+            message.body.file().is_some() && annotations.expires_at_ms.is_some()
+        }))
     }
 }
 

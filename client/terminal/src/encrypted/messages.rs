@@ -129,7 +129,7 @@ impl EncryptedDevice {
         };
         if result.is_ok() && !receive.follow {
             result = self.send_queued_files().await;
-            self.update_backup().await;
+            self.share_timers().await;
         }
         self.messenger.shutdown().await;
         result.and_then(|()| self.check_saved_files())
@@ -174,6 +174,14 @@ impl EncryptedDevice {
             }
         }
         self.print_unread(save_to).await
+    }
+
+    /// Waits until the user's other devices and the backup can learn what this command has shown.
+    pub(super) async fn share_timers(&mut self) {
+        if self.turn.is_taken() && self.messenger.connection().number() != 0 {
+            self.wait_until_sent().await;
+        }
+        self.update_backup().await;
     }
 
     async fn print_unread(&mut self, save_to: Option<&Path>) -> Result<(), CommandError> {

@@ -49,6 +49,17 @@ async fn follow_queue(
 }
 
 impl EncryptedDevice {
+    /// `None` also if the file cannot be read: queueing it reports that.
+    pub(super) async fn warn_of_location(
+        &self,
+        path: &Path,
+        options: &FileOptions,
+    ) -> Option<String> {
+        let is_due =
+            !options.as_file && self.messenger.may_reveal_location(path, options).await.ok()?;
+        is_due.then(|| format!("{} may have a location, which cannot be removed", path.display()))
+    }
+
     pub(super) async fn queue_file(
         &self,
         to: Vec<u8>,
@@ -72,6 +83,9 @@ impl EncryptedDevice {
         options: FileOptions,
         stall_max: Duration,
     ) -> Result<[u8; 16], CommandError> {
+        if let Some(warning) = self.warn_of_location(path, &options).await {
+            telemetry::print(&format!("  {warning}"));
+        }
         let id = self.queue_file(to, path, options).await?;
         self.reconnects |= self.messenger.connection().number() != 0;
         self.wait_for_files(Some(id), stall_max).await.map_err(|it| it.with_help(QUEUED_ADVICE))?;

@@ -4,7 +4,7 @@
 import { isolate, summarize, typedText } from "../format.js";
 import { find, onClick, onSubmit, reasonOf, showError, showNotice, touchScreen } from "../page.js";
 import { keyOf } from "../session.js";
-import { listenForFiles, picturesAsFiles, showFiles } from "./attached_files.js";
+import { listenForFiles, showFiles, unchangedFiles } from "./attached_files.js";
 import { VoiceRecorder } from "./voice_recorder.js";
 
 /**
@@ -158,7 +158,7 @@ export class Composer {
         ? `Reply to ${isolate(quoted.from)}`
         : "";
     find("context-text").textContent = subject ? summarize(subject) : "";
-    showFiles(files, (removed) =>
+    showFiles(files, this.#session.messenger, (removed) =>
       this.#change({ files: files.filter((file) => file !== removed) }),
     );
   }
@@ -192,7 +192,7 @@ export class Composer {
     const stored = files.map((file, at) =>
       this.#uploads.send(recipient, file, {
         ...(at === 0 && { caption: text, details }),
-        asFile: picturesAsFiles.has(file),
+        asFile: unchangedFiles.has(file),
       }),
     );
     const results = await Promise.allSettled(

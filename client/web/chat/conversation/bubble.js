@@ -101,6 +101,7 @@ export class Bubble {
     const parts = this.#parts;
     if (!parts) return;
     parts.quote = message.details?.reply && (parts.quote ?? create("blockquote"));
+    this.attachment?.update(message);
     if (message.file)
       this.attachment ??= new AttachmentView(message, message.file, this.#context.files);
     else this.#releaseAttachment();

@@ -92,16 +92,10 @@ export class Forwarding {
    * @param {string} user @param {Message} message @param {NonNullable<Message["file"]>} file
    */
   async #sendFile(user, message, file) {
-    const onProgress = (/** @type {number} */ done, /** @type {number} */ total) =>
-      showNotice(`Loading ${isolate(file.name)}: ${Math.floor((100 * done) / (total || 1))} %`);
-    // Until the file has loaded, the device has stored nothing.
-    const warn = (/** @type {Event} */ event) => event.preventDefault();
-    addEventListener("beforeunload", warn);
-    const blob = await this.#files
-      .load(message, file, { signal: new AbortController().signal, onProgress })
-      .finally(() => removeEventListener("beforeunload", warn));
+    const blob = await this.#files.find(message, file);
+    if (!blob) return this.#session.messenger.forwardFile(user, file);
     const copy = new File([blob], file.name, { type: file.mediaType });
     const options = { caption: file.caption, details: FORWARDED, asFile: true };
-    await this.#uploads.send(user, copy, options);
+    return this.#uploads.send(user, copy, options);
   }
 }

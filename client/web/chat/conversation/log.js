@@ -7,6 +7,7 @@
 /** @import { Message, Messenger, Page } from "../client/index.js" */
 /** @import { Bubble } from "./bubble.js" */
 /** @import { LogEntry } from "./log_page.js" */
+import { hasAttention, onAttention } from "../attention.js";
 import { find, onClick, showingErrors } from "../page.js";
 import { keyOf } from "../session.js";
 import { LogPage } from "./log_page.js";
@@ -61,7 +62,8 @@ export class Log {
     this.#createBubble = createBubble;
     this.#unread = new UnreadMessages(messenger, "");
     scroller.addEventListener("scroll", () => this.#handleScroll());
-    document.addEventListener("visibilitychange", () => this.#reportSoon());
+    scroller.addEventListener("attachmentready", () => this.#reportSoon());
+    onAttention(() => this.#reportSoon());
     onClick("to-end", () => {
       this.#skipToEnd();
       scroller.focus();
@@ -146,7 +148,7 @@ export class Log {
     if (bubble) page.entries.push(bubble);
     this.#fill(this.#pages.length - 1);
     if (this.#isOpening) return;
-    if (bubble && beginsUnread && (document.hidden || !this.#followsEnd)) this.#moveDivider(bubble);
+    if (bubble && beginsUnread && (!hasAttention() || !this.#followsEnd)) this.#moveDivider(bubble);
     if (message.state === "waiting") {
       this.#moveDivider(undefined);
       this.#skipToEnd();
@@ -346,9 +348,12 @@ export class Log {
 
   /** Reports the messages on the screen as shown, and optionally those above it as skipped. */
   #report({ skipsEarlier = false }) {
-    if (document.hidden || this.#isOpening || this.#unread.size === 0) return;
+    if (!hasAttention() || this.#isOpening || this.#unread.size === 0) return;
     const screen = scroller.getBoundingClientRect();
-    this.#unread.markShown(this.#pages.flatMap((page) => page.findOnScreen(screen)));
+    this.#unread.markSeen(
+      this.#pages.flatMap((page) => page.findNear(screen)),
+      screen,
+    );
     if (!skipsEarlier) return;
     const bubbles = this.#pages.flatMap((page) => page.bubbles);
     const isAbove = (/** @type {Bubble} */ bubble) =>

@@ -19,18 +19,11 @@ export class LogPage {
     return this.entries.filter((entry) => entry instanceof Bubble);
   }
 
-  /**
-   * The messages that show half of their height, or fill half of the screen.
-   * @param {DOMRect} screen
-   */
-  findOnScreen(screen) {
-    const visibleHeight = (/** @type {DOMRect} */ { top, bottom }) =>
-      Math.min(bottom, screen.bottom) - Math.max(top, screen.top);
-    if (visibleHeight(this.element.getBoundingClientRect()) <= 0) return [];
-    return this.bubbles.filter((bubble) => {
-      const box = bubble.isRendered && bubble.element.getBoundingClientRect();
-      return box && visibleHeight(box) >= Math.min(box.height, screen.height) / 2;
-    });
+  /** The rendered messages, if any part of this page is on the screen. @param {DOMRect} screen */
+  findNear(screen) {
+    const { top, bottom } = this.element.getBoundingClientRect();
+    const isOnScreen = Math.min(bottom, screen.bottom) > Math.max(top, screen.top);
+    return isOnScreen ? this.bubbles.filter((bubble) => bubble.isRendered) : [];
   }
 
   get lastDay() {

@@ -1,6 +1,8 @@
 /** @import { Messenger } from "../client/index.js" */
 /** @import { Bubble } from "./bubble.js" */
 
+const ROUNDING_PIXELS = 1;
+
 /** The loaded messages of a conversation that the user has not seen. */
 export class UnreadMessages {
   /** @type {Set<Bubble>} */
@@ -11,6 +13,10 @@ export class UnreadMessages {
    * @type {WeakSet<Bubble>}
    */
   #passed = new WeakSet();
+  /** @type {WeakSet<Bubble>} */
+  #seenTops = new WeakSet();
+  /** @type {WeakSet<Bubble>} */
+  #seenBottoms = new WeakSet();
   #messenger;
   #user;
 
@@ -45,9 +51,23 @@ export class UnreadMessages {
     return this.#bubbles.has(bubble) && !this.#passed.has(bubble);
   }
 
-  /** Their sender sees these messages as read. @param {Bubble[]} bubbles */
-  markShown(bubbles) {
-    this.#mark("markShown", bubbles);
+  /**
+   * Marks the messages as read that the user could see whole: both edges have been on the screen,
+   * and the file is ready.
+   * @param {Bubble[]} bubbles @param {DOMRect} screen
+   */
+  markSeen(bubbles, screen) {
+    const isOnScreen = (/** @type {number} */ y) =>
+      y >= screen.top - ROUNDING_PIXELS && y <= screen.bottom + ROUNDING_PIXELS;
+    const seen = [];
+    for (const bubble of bubbles) {
+      if (!this.#bubbles.has(bubble) || bubble.attachment?.isReady === false) continue;
+      const { top, bottom } = bubble.element.getBoundingClientRect();
+      if (isOnScreen(top)) this.#seenTops.add(bubble);
+      if (isOnScreen(bottom)) this.#seenBottoms.add(bubble);
+      if (this.#seenTops.has(bubble) && this.#seenBottoms.has(bubble)) seen.push(bubble);
+    }
+    this.#mark("markShown", seen);
   }
 
   /** Ends the state `unread` without a read receipt. @param {Bubble[]} bubbles */

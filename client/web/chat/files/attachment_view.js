@@ -1,6 +1,7 @@
 /** @import { Attachment, Message } from "../client/index.js" */
 /** @import { FileCache } from "./file_cache.js" */
 
+import { TransferError } from "../client/index.js";
 import { isolate } from "../format.js";
 import {
   create,
@@ -33,6 +34,9 @@ export class AttachmentView {
   #urls = [];
   #savingCount = 0;
   #isReleased = false;
+  /** True when the file has loaded, or never will. */
+  #hasLoaded = false;
+  #isUnplayed = false;
   /** @type {HTMLImageElement | HTMLMediaElement | undefined} */
   #media;
   #visibility = new IntersectionObserver(
@@ -54,7 +58,38 @@ export class AttachmentView {
     if (kind === "image") this.#showPicture();
     else if (isSmall && (kind === "audio" || kind === "video")) this.#showPlayer(kind);
     else this.#showFile();
-    if (this.#media && isSmall) this.#visibility.observe(this.element);
+    this.update(message);
+  }
+
+  /** A new message learns only afterwards that it disappears. @param {Message} message */
+  update(message) {
+    this.#message = message;
+    if (this.#loadsByItself && !this.#loading) this.#visibility.observe(this.element);
+  }
+
+  /**
+   * Whether the file lets its message count as seen. One that disappears must be on this device,
+   * and a recording must have been played: it may be longer than its timer.
+   */
+  get isReady() {
+    if (this.#message.expiresAt) return this.#hasLoaded && !this.#isUnplayed;
+    return this.#hasLoaded || !this.#loadsByItself;
+  }
+
+  get #loadsByItself() {
+    const { expiresAt, state } = this.#message;
+    const isAwaited = this.#media || (expiresAt && state === "unread");
+    return Boolean(isAwaited) && this.#file.bytes <= SMALL_BYTES_MAX;
+  }
+
+  #reportProgress() {
+    this.element.dispatchEvent(new Event("attachmentready", { bubbles: true }));
+  }
+
+  /** The recording was played or saved, or cannot be played. */
+  #endPlaying() {
+    this.#isUnplayed = false;
+    this.#reportProgress();
   }
 
   async save() {
@@ -62,6 +97,7 @@ export class AttachmentView {
     const href = await this.#load();
     if (href) create("a", { href, download: this.#file.name }).click();
     else if (this.#isReleased) showNotice(`${isolate(this.#file.name)} was not saved.`);
+    if (href) this.#endPlaying();
     setTimeout(() => {
       this.#savingCount--;
       if (this.#isReleased) this.release();
@@ -106,11 +142,14 @@ export class AttachmentView {
     player.onplay = () => {
       for (const other of document.querySelectorAll(kind)) if (other !== player) other.pause();
     };
+    player.onended = () => this.#endPlaying();
+    this.#isUnplayed = true;
     this.#media = player;
     this.element.append(player, this.#status);
   }
 
   #showFile() {
+    this.#endPlaying();
     const { name, bytes } = this.#file;
     const label = create(
       "span",
@@ -146,8 +185,14 @@ export class AttachmentView {
       const url = this.#createUrl(blob, this.#file.mediaType);
       if (this.#media) Object.assign(this.#media, { src: url, onerror: () => this.#showFile() });
       this.#status.replaceChildren();
+      this.#hasLoaded = true;
+      this.#reportProgress();
       return url;
     } catch (error) {
+      if (error instanceof TransferError && ["notFound", "damaged"].includes(error.code)) {
+        this.#hasLoaded = true;
+        this.#endPlaying();
+      }
       this.#loading = undefined;
       this.#status.replaceChildren(signal.aborted ? "Stopped" : `Not loaded: ${reasonOf(error)}`);
       if (this.#media) this.#status.append(createButton({}, () => this.#load(), "Try again"));

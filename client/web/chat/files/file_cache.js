@@ -65,11 +65,17 @@ export class FileCache {
    * @param {{signal: AbortSignal, onProgress: (done: number, total: number) => void}} options
    */
   async load(message, file, options) {
-    const kept = await (await this.#cache)?.match(urlOf(message));
-    if (kept) return decrypt(await kept.blob(), file);
+    const kept = await this.find(message, file);
+    if (kept) return kept;
     const blob = await this.#messenger.downloadFile(file, options);
     await this.keep(message, blob);
     return blob;
+  }
+
+  /** Undefined unless the file is on this device. @param {MessageName} message @param {Attachment} file */
+  async find(message, file) {
+    const kept = await (await this.#cache)?.match(urlOf(message));
+    return kept && decrypt(await kept.blob(), file);
   }
 
   /** @param {MessageName} message @param {Blob} blob */

@@ -44,9 +44,10 @@ export class Uploads {
   async send(to, file, options) {
     const call = { to, file };
     this.#preparing.add(call);
-    const prepared = Promise.all([describePicture(file), this.#queued]);
-    const stored = prepared.then(([picture]) =>
-      this.#messenger.queueFile(to, file, { ...options, ...picture }),
+    const settings = this.#messenger.conversationSettings(to);
+    const prepared = Promise.all([describePicture(file), settings, this.#queued]);
+    const stored = prepared.then(([picture, { timerSeconds }]) =>
+      this.#messenger.queueFile(to, file, { ...options, ...picture, timerSeconds }),
     );
     // The next file waits only for this call, not for the copy of the content.
     this.#queued = prepared.catch(() => undefined);

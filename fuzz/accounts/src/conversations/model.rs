@@ -27,10 +27,10 @@ pub(super) struct ModelMessage {
     writer: DeviceIndex,
     /// Later messages have higher numbers.
     number: usize,
-    /// 0: it stays.
+    /// The timer at the moment of sending. 0: it stays.
     pub(super) life_ms: u64,
-    /// The first device that was installed after the message was written.
-    pub(super) first_later_device: DeviceIndex,
+    /// Whether its recipient has had it on a screen.
+    pub(super) is_read: bool,
     /// Whether all devices of its recipient must show it, because the recipient has not read it.
     pub(super) must_be_unread: bool,
 }
@@ -85,21 +85,14 @@ impl ConversationModel {
         sides.flat_map(|(side, devices)| devices.into_iter().map(move |device| (side, device)))
     }
 
-    pub(super) fn add(
-        &mut self,
-        key: MessageKey,
-        text: String,
-        writer: DeviceIndex,
-        life_ms: u64,
-        first_later_device: DeviceIndex,
-    ) {
+    pub(super) fn add(&mut self, key: MessageKey, text: String, writer: DeviceIndex, life_ms: u64) {
         let message = ModelMessage {
             shown: ShownMessage { text: Some(text.clone()), ..<_>::default() },
             name: text.clone(),
             writer,
             number: self.texts.len(),
             life_ms,
-            first_later_device,
+            is_read: false,
             must_be_unread: true,
         };
         self.texts.push((key.clone(), text));
@@ -109,7 +102,10 @@ impl ConversationModel {
     pub(super) fn note_reading(&mut self, side: Side, screen: &Screen) {
         for (message, _) in screen.iter().filter(|it| it.0.key.from_user != USERS[side].as_bytes())
         {
-            self.messages.entry(message.key.clone()).and_modify(|it| it.must_be_unread = false);
+            if let Some(written) = self.messages.get_mut(&message.key) {
+                written.must_be_unread = false;
+                written.is_read = true;
+            }
         }
     }
 

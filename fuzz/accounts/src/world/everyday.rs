@@ -23,6 +23,13 @@ impl World {
         self.wake(index);
     }
 
+    /// The person scrolls past the unread messages of a conversation.
+    pub fn skip(&mut self, index: DeviceIndex, user: &str) {
+        let messages = self.page(index, user).messages;
+        let message_ids = messages.iter().map(|message| message.key.message_id).collect();
+        self.call(index, Call::Skip { from_user: user.into(), message_ids });
+    }
+
     /// Makes a call, and closes the application before anything has left.
     pub fn call_and_close(&mut self, index: DeviceIndex, call: Call) {
         self.devices[index].transact(Some(call), self.server.now_ms);
@@ -39,10 +46,20 @@ impl World {
     }
 
     /// Like [`Self::send_file`], with the calls of a queue whose application closes twice: during
-    /// the upload, and before the message has left.
-    pub fn queue_file(&mut self, from: DeviceIndex, to: &'static str, caption: &str) -> [u8; 16] {
+    /// the upload, and before the message has left. It makes the call `meanwhile` while the file
+    /// waits.
+    pub fn queue_file(
+        &mut self,
+        from: DeviceIndex,
+        to: &'static str,
+        caption: &str,
+        meanwhile: Option<ContentCall>,
+    ) -> [u8; 16] {
         let (id, begin) = self.choose_file(from, to, caption);
         self.call_and_close(from, Call::Content(id, begin.clone()));
+        if let Some(call) = meanwhile {
+            self.change(from, call);
+        }
         self.call(from, Call::Content(id, begin));
         self.call_and_close(from, Call::Content(id, ContentCall::FinishUpload));
         id
@@ -59,8 +76,14 @@ impl World {
         (file.name, file.media_type, file.bytes) = ("a.txt".into(), "text/plain".into(), 1);
         let mut digest = [0; 32];
         digest[..16].copy_from_slice(&id);
-        let upload =
-            NewUpload { to_user: to.into(), file, caption: caption.into(), details: None, digest };
+        let upload = NewUpload {
+            to_user: to.into(),
+            file,
+            caption: caption.into(),
+            details: None,
+            digest,
+            timer_seconds: Some(self.settings(from, to).timer_seconds),
+        };
         self.oracle.add_message(id, from, &self.devices[from], to, caption);
         (id, ContentCall::BeginUpload(upload.into()))
     }

@@ -8,6 +8,7 @@ mod order;
 mod public_reports;
 mod recovery;
 mod same_account;
+mod shared_timers;
 mod strangers;
 mod timers;
 mod unreachable_users;

@@ -8,19 +8,19 @@ use switchboard_core::{
 
 use crate::{DAY_MS, content::amendment, quick_friends};
 
-const MINUTE_MS: u64 = 60_000;
+pub(crate) const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const ONE_HOUR: &str = "(set messages to disappear after 3600 s)";
 
 /// Alice and Bob let their messages disappear after an hour.
-fn friends_with_timer() -> (World, DeviceIndex, DeviceIndex) {
+pub(crate) fn friends_with_timer() -> (World, DeviceIndex, DeviceIndex) {
     let (mut world, alice, bob) = quick_friends(1, 100);
     world.change(bob, ContentCall::SetTimer("alice".into(), 3_600));
     (world, alice, bob)
 }
 
 /// Asserts that the devices keep a text for one more hour, and no longer.
-fn assert_lives_an_hour(world: &mut World, devices: &[DeviceIndex], text: &str) {
+pub(crate) fn assert_lives_an_hour(world: &mut World, devices: &[DeviceIndex], text: &str) {
     for (pause_ms, is_kept) in [(HOUR_MS - MINUTE_MS, true), (2 * MINUTE_MS, false)] {
         world.wait(pause_ms);
         for &device in devices {
@@ -225,17 +225,28 @@ fn a_message_that_crosses_the_end_of_the_timer_still_disappears() {
     assert_lives_an_hour(&mut world, &[alice, bob], "a secret");
 }
 
-/// session-foundation/session-desktop#764
 #[test]
-fn a_device_that_was_away_starts_the_timer_of_what_another_one_has_shown() {
-    let (mut world, alice, phone) = friends_with_timer();
-    let laptop = world.link(phone);
-    world.disconnect(laptop);
+fn a_file_keeps_the_timer_with_which_it_was_sent_and_does_not_bring_it_back() {
+    let (mut world, alice, bob) = friends_with_timer();
+    for (caption, seconds) in [("my passport", 0), ("a recipe", 60)] {
+        world.queue_file(alice, "bob", caption, Some(ContentCall::SetTimer("bob".into(), seconds)));
+        world.connect(alice);
+        assert_eq!(world.settings(bob, "alice").timer_seconds, seconds);
+    }
+    world.read(bob, "alice");
+    assert_lives_an_hour(&mut world, &[alice, bob], "my passport");
+    assert!(world.stores(alice, "a recipe") && world.stores(bob, "a recipe"));
+}
+
+#[test]
+fn neither_scrolling_past_a_message_nor_a_block_starts_its_timer() {
+    let (mut world, alice, bob) = friends_with_timer();
     world.send(alice, "bob", "a secret");
-    world.read(phone, "alice");
+    world.skip(bob, "alice");
+    world.call(bob, Call::ChangeAccess(AccessChange::Block("alice".into())));
     world.wait(DAY_MS);
-    world.connect(laptop);
-    assert_lives_an_hour(&mut world, &[laptop], "a secret");
+    world.read(bob, "alice");
+    assert_lives_an_hour(&mut world, &[bob], "a secret");
 }
 
 #[test]

@@ -11,12 +11,32 @@ use switchboard_messenger::{
     ConversationError, DatabaseKey, DeviceOptions, FileError, FileOptions, Messenger,
 };
 
-use crate::{dev::parse_json, encrypted_devices::LinkedDevices, support::run_successfully};
+use crate::{
+    dev::parse_json,
+    encrypted_devices::LinkedDevices,
+    support::{run, run_successfully, text},
+};
 
 const PHOTO: &[u8] = b"\xff\xd8\xff\xe1\0\x15Exif\0\x0052.52N 13.40E\xff\xda\0\x02pixels\xff\xd9";
 const CLEANED_PHOTO: &[u8] = b"\xff\xd8\xff\xda\0\x02pixels\xff\xd9";
 const CLEANED_PHOTO_SHA256: &str =
     "770e1a41a0ef97ea968bb702e18073282bafc0070ddd9c831b23b04a22f9bef5";
+/// Has a location in its tags and in its subtitles.
+const VIDEO: &[u8] = include_bytes!("../../../../client/core/tests/located.mp4");
+
+fn has_location(video: &[u8]) -> bool {
+    String::from_utf8_lossy(video).contains("12.3456")
+}
+
+async fn start_carol(devices: &LinkedDevices) -> Messenger {
+    let gateways = vec![devices.dev.address("gateway-tcp").parse().unwrap()];
+    let options = DeviceOptions::new("carol", 1, gateways);
+    let key = DatabaseKey::from_bytes([1; 32]);
+    let (carol, mut updates) =
+        Messenger::start(options, devices.path("carol.db"), &key).await.unwrap();
+    tokio::spawn(async move { while updates.recv().await.is_some() {} });
+    carol
+}
 
 #[test]
 fn a_photo_leaves_without_its_location_unless_it_is_sent_as_a_file() {
@@ -26,6 +46,41 @@ fn a_photo_leaves_without_its_location_unless_it_is_sent_as_a_file() {
     let lines = devices.lines("bob", &["recv", "--save-to", &devices.path("saved")]);
     let saved = lines.iter().map(|it| fs::read(it["file"]["path"].as_str().unwrap()).unwrap());
     assert_eq!(saved.collect::<Vec<_>>(), [CLEANED_PHOTO, PHOTO]);
+}
+
+#[test]
+fn a_video_leaves_without_its_location_or_with_a_warning() {
+    let devices = LinkedDevices::with_attachments("reserve_bytes = 0");
+    devices.send_file("cat.MOV", VIDEO);
+    let lines = devices.lines("bob", &["recv", "--save-to", &devices.path("saved")]);
+    let saved = fs::read(lines[0]["file"]["path"].as_str().unwrap()).unwrap();
+    assert!(has_location(VIDEO) && !has_location(&saved));
+    assert_eq!(saved.len(), VIDEO.len());
+
+    for (name, content, is_sent) in [("cut.mp4", &VIDEO[..700], false), ("cat.avi", b"RIFF", true)]
+    {
+        fs::write(devices.path(name), content).unwrap();
+        let ended = run(devices.args("alice", &["send", "bob", "--file", &devices.path(name)]));
+        assert!(text(&ended.stderr).contains("may have a location"), "{ended:?}");
+        assert_eq!(ended.status.success(), is_sent);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_video_is_cleaned_in_every_chunk_and_is_forwarded_without_a_download() {
+    let devices = LinkedDevices::with_attachments("reserve_bytes = 0");
+    let carol = start_carol(&devices).await;
+    let path = devices.path("film.mp4");
+    let trailer = b"12.3456".repeat(CHUNK_BYTES / 4);
+    fs::write(&path, [VIDEO, &trailer].concat()).unwrap();
+    let id = carol.send_file("alice", &path, FileOptions::default(), |_, _| {}).await.unwrap();
+    let original = carol.sent_message(id).await.unwrap().unwrap().body.file().unwrap();
+    carol.forward_file("bob", original, "look").await.unwrap();
+    let save = ["recv", "--save-to", &devices.path("saved")];
+    wait_until("the copy has arrived", || devices.run("bob", &save).contains("look"));
+    let saved = fs::read(devices.path("saved/film.mp4")).unwrap();
+    assert_eq!(saved.len(), VIDEO.len() + trailer.len());
+    assert!(!has_location(&saved));
 }
 
 #[test]
@@ -49,12 +104,7 @@ fn a_report_proves_the_file_of_a_message() {
 #[tokio::test]
 async fn a_large_file_has_few_objects_and_is_saved_only_with_the_digest_of_its_message() {
     let devices = LinkedDevices::with_attachments("reserve_bytes = 0");
-    let gateways = vec![devices.dev.address("gateway-tcp").parse().unwrap()];
-    let (options, key) =
-        (DeviceOptions::new("carol", 1, gateways), DatabaseKey::from_bytes([1; 32]));
-    let (carol, mut updates) =
-        Messenger::start(options, devices.path("carol.db"), &key).await.unwrap();
-    tokio::spawn(async move { while updates.recv().await.is_some() {} });
+    let carol = start_carol(&devices).await;
     let content: Vec<_> = (0..33 * CHUNK_BYTES).map(|at| (at % 251) as u8).collect();
     let (path, saved) = (devices.path("film"), devices.path("saved"));
     fs::write(&path, &content).unwrap();

@@ -28,6 +28,19 @@ impl LinkedDevices {
         self.args(device, args).into_iter().map(replace).collect()
     }
 
+    /// Alice sends a file to Bob.
+    fn queue_file_offline(&self, caption: &str) {
+        let path = self.path("scan.pdf");
+        fs::write(&path, caption).unwrap();
+        run(self.offline_args("alice", &["send", "bob", caption, "--file", &path, "--timeout=0"]));
+    }
+
+    /// When a text of Alice disappears on a device of Bob.
+    fn expiry_ms(&self, device: &str, text: &str) -> Option<u64> {
+        let history = self.lines(device, &["history", "alice"]);
+        history.iter().find(|line| line["text"] == text).unwrap()["expires_at_ms"].as_u64()
+    }
+
     fn texts(&self, device: &str, user: &str) -> Vec<String> {
         let history = self.lines(device, &["history", user]);
         history.iter().map(|it| it["text"].as_str().unwrap().to_owned()).collect()
@@ -69,6 +82,36 @@ fn an_interrupted_chat_names_what_has_not_left_and_the_next_command_sends_it() {
     assert_eq!(fs::read(saved).unwrap(), b"the notes");
     assert_eq!(devices.run("bob", &["search", "regret"]), "");
     wait_until("the deleted file has left the server", || devices.chunks().len() == 1);
+}
+
+#[test]
+fn a_queued_file_keeps_the_timer_with_which_it_was_sent() {
+    let devices = LinkedDevices::introduced();
+    devices.run("alice", &["timer", "bob", "3600"]);
+    devices.queue_file_offline("my passport");
+    run(devices.offline_args("alice", &["timer", "bob", "0"]));
+    devices.queue_file_offline("a recipe");
+    devices.receive("alice");
+    devices.receive("bob");
+    assert!(devices.expiry_ms("bob", "my passport").is_some());
+    assert_eq!(devices.expiry_ms("bob", "a recipe"), None);
+}
+
+#[test]
+fn what_a_command_has_shown_and_removed_does_not_appear_on_another_device() {
+    let devices = LinkedDevices::introduced();
+    let key = devices.field("bob", &["backup"], "recovery_key");
+    devices.run("bob/2", &["restore", "--recovery-key", &key]);
+    devices.run("alice", &["timer", "bob", "1"]);
+    devices.run("alice", &["send", "bob", "her secret"]);
+    assert!(devices.run("bob", &["recv"]).contains("her secret"));
+    // The second of a later message has passed too, so a slow login cannot hide the first.
+    for _ in 0..2 {
+        devices.run("alice", &["send", "bob", "tick"]);
+        wait_until("it has disappeared", || devices.run("alice", &["search", "tick"]).is_empty());
+    }
+    let received = devices.run("bob/2", &["recv"]);
+    assert!(received.contains("tick") && !received.contains("secret"), "{received}");
 }
 
 #[test]
@@ -141,9 +184,26 @@ fn tar(flags: &str, archive: &Path, directory: &Path) {
     assert!(command.arg("-C").arg(directory).arg(".").status().unwrap().success());
 }
 
-/// Writes the archive of the next test, with the binary of a release.
-fn archive_accounts(archive: &Path) {
-    let devices = LinkedDevices::introduced();
+/// Starts the server and the devices of an archive. With `UPDATE_RELEASED` and the binary of a
+/// release, `prepare` makes an archive that is missing.
+fn open_archive(name: &str, prepare: fn(&LinkedDevices)) -> LinkedDevices {
+    let archive =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/switchboard/released").join(name);
+    if std::env::var_os("UPDATE_RELEASED").is_some() && !archive.exists() {
+        let devices = LinkedDevices::introduced();
+        prepare(&devices);
+        let LinkedDevices { dev, server_data, data } = devices;
+        drop(dev);
+        fs::rename(server_data.path(), data.path().join("server")).unwrap();
+        tar("-cSzf", &archive, data.path());
+    }
+    let data = tempfile::tempdir().unwrap();
+    tar("-xzf", &archive, data.path());
+    let dev = DevServer::start(&data.path().join("server"));
+    LinkedDevices { dev, server_data: tempfile::tempdir().unwrap(), data }
+}
+
+fn prepare_accounts(devices: &LinkedDevices) {
     let typo = devices.field("alice", &["send", "bob", "at eight"], "message_id");
     devices.send_file("plan.txt", b"the plan");
     devices.receive("bob");
@@ -154,23 +214,11 @@ fn archive_accounts(archive: &Path) {
     devices.receive("bob");
     run(devices.offline_args("alice", &["edit", "bob", &typo, "at nine"]));
     run(devices.offline_args("alice", &["send", "bob", "it has waited"]));
-    let LinkedDevices { dev, server_data, data } = devices;
-    drop(dev);
-    fs::rename(server_data.path(), data.path().join("server")).unwrap();
-    tar("-cSzf", archive, data.path());
 }
 
 #[test]
 fn the_devices_and_the_backup_of_release_0_3_open_whole() {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/switchboard/released/accounts-0.3.tar.gz");
-    if std::env::var_os("UPDATE_RELEASED").is_some() && !archive.exists() {
-        return archive_accounts(&archive);
-    }
-    let (server_data, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    tar("-xzf", &archive, data.path());
-    let dev = DevServer::start(&data.path().join("server"));
-    let devices = LinkedDevices { dev, server_data, data };
+    let devices = open_archive("accounts-0.3.tar.gz", prepare_accounts);
     let key = fs::read_to_string(devices.path("key")).unwrap();
     let history = devices.lines("bob", &["history", "alice"]);
     assert_eq!(history[1]["reactions"], parse_json(r#"{"bob": "👍"}"#));
@@ -184,4 +232,28 @@ fn the_devices_and_the_backup_of_release_0_3_open_whole() {
         assert_eq!(devices.texts(device, "alice"), expected);
     }
     assert_eq!(devices.field("bob", &["backup"], "recovery_key"), key);
+}
+
+fn prepare_timers(devices: &LinkedDevices) {
+    devices.run("alice", &["timer", "bob", &u32::MAX.to_string()]);
+    devices.run("alice", &["send", "bob", "it runs"]);
+    devices.receive("bob");
+    fs::write(devices.path("key"), devices.field("bob", &["backup"], "recovery_key")).unwrap();
+    devices.receive("alice");
+    devices.receive("bob");
+    devices.queue_file_offline("it has waited");
+}
+
+#[test]
+fn the_timers_the_queued_file_and_the_backup_of_release_0_4_open_whole() {
+    let devices = open_archive("accounts-0.4.tar.gz", prepare_timers);
+    let key = fs::read_to_string(devices.path("key")).unwrap();
+    let expiry_ms = devices.expiry_ms("bob", "it runs").unwrap();
+    devices.run("bob/2", &["restore", "--recovery-key", &key]);
+    devices.receive("alice");
+    for device in ["bob", "bob/2"] {
+        devices.receive(device);
+        assert_eq!(devices.expiry_ms(device, "it runs"), Some(expiry_ms));
+        assert!(devices.expiry_ms(device, "it has waited").is_some());
+    }
 }

@@ -3,37 +3,14 @@
 //!
 //! Each function returns `None` for a damaged picture.
 
-use std::ops::Range;
-
-use super::PictureReader;
+use super::{
+    PictureReader,
+    boxes::{MediaBox, list_boxes},
+};
 use crate::limits::HEIF_DEPTH_MAX;
 
 /// The offset of the TIFF header, the header, and then zeros for an empty directory.
 const EMPTY_EXIF: &[u8] = b"\0\0\0\0MM\0*\0\0\0\x08";
-
-struct HeifBox<'a> {
-    kind: &'a [u8],
-    /// The offset of its header in the file.
-    start: usize,
-    content: Range<usize>,
-}
-
-fn list_boxes(file: &[u8], range: Range<usize>) -> Option<Vec<HeifBox<'_>>> {
-    let (mut reader, mut boxes) = (PictureReader(file.get(range.clone())?), Vec::new());
-    while reader.0.len() >= 8 {
-        let start = range.end - reader.0.len();
-        let (length, kind) = (reader.number(4)?, reader.take(4)?);
-        let end = match length {
-            0 => range.end,
-            1 => start.checked_add(reader.number(8)?)?,
-            _ => start.checked_add(length)?,
-        };
-        let content = range.end - reader.0.len()..end;
-        reader.take(end.checked_sub(content.start)?)?;
-        boxes.push(HeifBox { kind, start, content });
-    }
-    Some(boxes)
-}
 
 pub(super) fn clean(file: &[u8]) -> Option<Vec<u8>> {
     let (boxes, mut cleaned) = (list_boxes(file, 0..file.len())?, file.to_vec());
@@ -43,8 +20,13 @@ pub(super) fn clean(file: &[u8]) -> Option<Vec<u8>> {
     Some(cleaned)
 }
 
-fn clean_boxes(file: &[u8], boxes: &[HeifBox<'_>], depth: usize, cleaned: &mut [u8]) -> Option<()> {
-    for HeifBox { kind, start, content } in boxes {
+fn clean_boxes(
+    file: &[u8],
+    boxes: &[MediaBox<'_>],
+    depth: usize,
+    cleaned: &mut [u8],
+) -> Option<()> {
+    for MediaBox { kind, start, content } in boxes {
         let is_metadata = match *kind {
             b"meta" | b"moov" | b"trak" | b"iprp" | b"ipco" if depth < HEIF_DEPTH_MAX => {
                 let has_items = *kind == b"meta";
@@ -70,7 +52,7 @@ fn clean_boxes(file: &[u8], boxes: &[HeifBox<'_>], depth: usize, cleaned: &mut [
 }
 
 /// Returns the id and the kind of each item that is metadata, sorted by id.
-fn list_metadata_items<'a>(file: &'a [u8], info: &HeifBox<'_>) -> Option<Vec<(usize, &'a [u8])>> {
+fn list_metadata_items<'a>(file: &'a [u8], info: &MediaBox<'_>) -> Option<Vec<(usize, &'a [u8])>> {
     let count_bytes = if *file.get(info.content.start)? == 0 { 2 } else { 4 };
     let mut items = Vec::new();
     for entry in list_boxes(file, info.content.start + 4 + count_bytes..info.content.end)? {
@@ -89,7 +71,7 @@ fn list_metadata_items<'a>(file: &'a [u8], info: &HeifBox<'_>) -> Option<Vec<(us
 }
 
 /// Overwrites the items of one `meta` box that are Exif, XMP or data of a vendor.
-fn clean_items(file: &[u8], boxes: &[HeifBox<'_>], cleaned: &mut [u8]) -> Option<()> {
+fn clean_items(file: &[u8], boxes: &[MediaBox<'_>], cleaned: &mut [u8]) -> Option<()> {
     let find = |kind: &[u8]| boxes.iter().find(|it| it.kind == kind);
     let Some(info) = find(b"iinf") else { return Some(()) };
     let items = list_metadata_items(file, info)?;

@@ -150,18 +150,25 @@ fn no_damage_causes_a_panic_or_a_loop() {
 }
 
 #[test]
-fn the_name_or_the_type_makes_a_picture_and_the_content_gives_its_format() {
+fn the_name_or_the_type_makes_a_picture_or_a_video_and_the_content_gives_its_format() {
+    use MediaKind::{Other, Picture, Unsupported, Video};
     let unknown = "application/octet-stream";
     for (name, media_type, content, expected) in [
-        ("IMG_1.HEIC", unknown, heif(), true),
-        ("wrong.png", "image/png", jpeg(b"", b""), true),
-        ("pasted", "image/gif", gif(b""), true),
-        ("scan.tif", unknown, tiff(), true),
-        ("raw.dng", "image/tiff", tiff(), false),
-        ("film.mjpeg", unknown, jpeg(b"", b""), false),
-        ("text.jpg", "image/jpeg", b"text".to_vec(), false),
+        ("IMG_1.HEIC", unknown, heif(), Picture),
+        ("wrong.png", "image/png", jpeg(b"", b""), Picture),
+        ("pasted", "image/gif", gif(b""), Picture),
+        ("scan.tif", unknown, tiff(), Picture),
+        ("raw.dng", "image/tiff", tiff(), Unsupported),
+        ("raw.CR3", unknown, b"\0\0\0\x18ftypcrx ".to_vec(), Unsupported),
+        ("film.mjpeg", unknown, jpeg(b"", b""), Other),
+        ("text.jpg", "image/jpeg", b"text".to_vec(), Unsupported),
+        ("IMG_2.MOV", unknown, b"\0\0\0\x08wide".to_vec(), Video),
+        ("shared", "video/mp4", b"\0\0\0\x18ftypmp42".to_vec(), Video),
+        ("film.mkv", unknown, b"\x1a\x45\xdf\xa3".to_vec(), Unsupported),
+        ("voice.webm", "audio/webm", b"\x1a\x45\xdf\xa3".to_vec(), Other),
     ] {
-        assert_eq!(is_picture(name, media_type, &content, 1), Ok(expected), "{name}");
-        assert_eq!(is_picture(name, media_type, &content, 1 << 30).is_err(), expected, "{name}");
+        assert_eq!(classify(name, media_type, &content, 1), Ok(expected), "{name}");
+        let is_too_large = classify(name, media_type, &content, 1 << 30).is_err();
+        assert_eq!(is_too_large, expected == Picture, "{name}");
     }
 }

@@ -1,5 +1,7 @@
 //! Remembers when messages disappear. Each has a record, so that no row has to be searched.
 
+use std::ops::Range;
+
 use prost::Message as _;
 
 use crate::{
@@ -17,7 +19,7 @@ const CLOCK_RECORD: &str = "timer-clock";
 #[derive(Debug)]
 struct Expiry {
     at_ms: u64,
-    /// 0 if the timer has started on another device, or in release 0.3.
+    /// When this device has started or adopted the timer; 0 in some records of older releases.
     started_at_ms: u64,
     key: MessageKey,
 }
@@ -109,15 +111,30 @@ impl Expiries {
         }
     }
 
-    pub(crate) fn start(&mut self, key: MessageKey, life_ms: u64, io: &mut MessengerIo) {
+    /// Lets a message disappear after `left_ms`, unless its timer ends earlier.
+    pub(crate) fn start(&mut self, key: MessageKey, left_ms: u64, io: &mut MessengerIo) {
         let started_at_ms = self.clock.now_ms();
-        self.store(Expiry { at_ms: started_at_ms.saturating_add(life_ms), started_at_ms, key }, io);
+        let at_ms = started_at_ms.saturating_add(left_ms);
+        if let Some(position) = self.position(&key) {
+            if self.expiries[position].at_ms <= at_ms {
+                return;
+            }
+            io.delete_record(self.expiries.remove(position).to_record().name);
+        }
+        self.store(Expiry { at_ms, started_at_ms, key }, io);
     }
 
-    /// Continues a timer from the history or a backup. It ends at this time of the servers.
-    pub(crate) fn resume(&mut self, key: MessageKey, server_ms: u64, io: &mut MessengerIo) {
-        let at_ms = self.clock.time_of_server(server_ms);
-        self.store(Expiry { at_ms, started_at_ms: 0, key }, io);
+    fn position(&self, key: &MessageKey) -> Option<usize> {
+        // The ids differ sooner than the users.
+        self.expiries.iter().rposition(|it| it.key.message_id == key.message_id && it.key == *key)
+    }
+
+    /// When the timer of a message has started here and when it ends, by the servers' clock. `None`
+    /// unless it runs. After a login, these times do not depend on the device's clock.
+    pub(crate) fn server_times_ms(&self, key: &MessageKey) -> Option<Range<u64>> {
+        let expiry = &self.expiries[self.position(key)?];
+        let start_ms = self.clock.to_server_time(expiry.started_at_ms);
+        Some(start_ms..self.clock.to_server_time(expiry.at_ms))
     }
 
     /// How long [`Self::take_due`] can wait, if the device's clock shows `now_ms`.

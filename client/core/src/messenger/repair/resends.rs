@@ -7,7 +7,7 @@
 //! person who uses this device has confirmed the change. Otherwise a server could present a false
 //! key, and request the whole conversation.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
 use switchboard_api::silent_message;
@@ -71,8 +71,8 @@ fn has_news(message: &LocalMessage, undelivered: &UndeliveredMessages) -> bool {
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(crate) struct ResendRequests {
-    /// Keyed by the id that the resent message gets.
-    requests: BTreeMap<[u8; 16], ResendRequest>,
+    /// Sorted by the id that the resent message gets. A B-tree would make the web package larger.
+    requests: Vec<([u8; 16], ResendRequest)>,
 }
 
 impl ResendRequests {
@@ -83,14 +83,36 @@ impl ResendRequests {
     /// `None` if the record is damaged.
     pub(crate) fn add_record(&mut self, record: &StoredRecord) -> Option<()> {
         let (id, request) = serde_json::from_slice(&record.value).ok()?;
-        self.requests.insert(id, request);
+        self.insert(id, request);
         Some(())
+    }
+
+    fn search(&self, request_id: &[u8; 16]) -> Result<usize, usize> {
+        self.requests.binary_search_by(|(id, _)| id.cmp(request_id))
+    }
+
+    fn get(&self, request_id: &[u8; 16]) -> Option<&ResendRequest> {
+        Some(&self.requests[self.search(request_id).ok()?].1)
+    }
+
+    fn values(&self) -> impl Iterator<Item = &ResendRequest> {
+        self.requests.iter().map(|(_, request)| request)
+    }
+
+    fn insert(&mut self, request_id: [u8; 16], request: ResendRequest) {
+        if let Err(position) = self.search(&request_id) {
+            self.requests.insert(position, (request_id, request));
+        }
+    }
+
+    fn remove(&mut self, request_id: &[u8; 16]) -> Option<ResendRequest> {
+        Some(self.requests.remove(self.search(request_id).ok()?).1)
     }
 
     /// Adopts the changes of another process, and keeps the progress of this one.
     pub(crate) fn refresh(&mut self, mut loaded: Self) {
         for (id, request) in &mut loaded.requests {
-            request.progress = self.requests.get(id).map(|it| it.progress).unwrap_or_default();
+            request.progress = self.get(id).map(|it| it.progress).unwrap_or_default();
         }
         *self = loaded;
     }
@@ -109,7 +131,7 @@ impl ResendRequests {
                 == (for_user, for_device, ResendProgress::AwaitsConfirmedKey)
         };
         let postponed: HashSet<_> =
-            self.requests.values().filter(is_postponed).map(|it| it.message_id).collect();
+            self.values().filter(is_postponed).map(|it| it.message_id).collect();
         let new = message_ids.iter().filter(|id| !postponed.contains(*id));
         for &message_id in new.take(self.room(for_user)) {
             let for_user = for_user.to_vec();
@@ -122,25 +144,25 @@ impl ResendRequests {
                 request_id = silent_message::mark(request_id);
             }
             io.put_record(request.to_record(request_id));
-            self.requests.insert(request_id, request);
+            self.insert(request_id, request);
         }
         self.load_messages(contacts, io);
     }
 
     pub(crate) fn is_resending(&self, for_user: &[u8], message_id: [u8; 16]) -> bool {
-        self.requests.values().any(|it| it.message_id == message_id && it.for_user == for_user)
+        self.values().any(|it| it.message_id == message_id && it.for_user == for_user)
     }
 
     /// How many more requests of a user this device stores.
     pub(crate) fn room(&self, user: &[u8]) -> usize {
-        let stored = self.requests.values().filter(|it| it.for_user == user).count();
+        let stored = self.values().filter(|it| it.for_user == user).count();
         MISSING_PER_USER_MAX.saturating_sub(stored)
     }
 
     /// Requests are answered in the order of their ids, so an id begins with a counter.
     fn next_request_id(&self) -> [u8; 16] {
         let counter = |id: &[u8; 16]| u32::from_be_bytes([id[0], id[1], id[2], id[3]]);
-        let next = self.requests.keys().next_back().map_or(0, |id| counter(id).saturating_add(1));
+        let next = self.requests.last().map_or(0, |(id, _)| counter(id).saturating_add(1));
         let mut id = uuid::Uuid::new_v4().into_bytes();
         id[..4].copy_from_slice(&next.to_be_bytes());
         id
@@ -171,14 +193,14 @@ impl ResendRequests {
 
     /// Postpones a request until the user's new key is confirmed. The message is then loaded again.
     pub(crate) fn postpone(&mut self, request_id: [u8; 16]) {
-        if let Some(request) = self.requests.get_mut(&request_id) {
-            request.progress = ResendProgress::AwaitsConfirmedKey;
+        if let Ok(position) = self.search(&request_id) {
+            self.requests[position].1.progress = ResendProgress::AwaitsConfirmedKey;
         }
     }
 
     /// The user who has sent a request.
     pub(crate) fn requester(&self, request_id: [u8; 16]) -> Option<Vec<u8>> {
-        Some(self.requests.get(&request_id)?.for_user.clone())
+        Some(self.get(&request_id)?.for_user.clone())
     }
 
     /// Queues the loaded message or its withdrawal. Ends or postpones the request if the device may
@@ -192,7 +214,7 @@ impl ResendRequests {
         contacts: &mut Contacts,
         io: &mut MessengerIo,
     ) {
-        let Some(request) = self.requests.get(&request_id) else { return };
+        let Some(request) = self.get(&request_id) else { return };
         let &ResendRequest { message_id, ref for_user, for_device, .. } = request;
         let (is_own, is_refused) = (for_user == io.user(), message.state == MessageState::Refused);
         // Only the recipient and the user's own devices may have a message.
@@ -238,11 +260,11 @@ impl ResendRequests {
     fn silence(&mut self, request_id: [u8; 16], io: &mut MessengerIo) -> [u8; 16] {
         let silent_id = silent_message::mark(request_id);
         if silent_id != request_id
-            && let Some(request) = self.requests.remove(&request_id)
+            && let Some(request) = self.remove(&request_id)
         {
             io.delete_record(record_name(request_id));
             io.put_record(request.to_record(silent_id));
-            self.requests.insert(silent_id, request);
+            self.insert(silent_id, request);
         }
         silent_id
     }
@@ -267,7 +289,7 @@ impl ResendRequests {
     /// If a message was a resend, deletes the request for it. Called when a gateway has accepted or
     /// permanently refused the message.
     pub(crate) fn end(&mut self, message_id: [u8; 16], io: &mut MessengerIo) {
-        if self.requests.remove(&message_id).is_some() {
+        if self.remove(&message_id).is_some() {
             io.delete_record(record_name(message_id));
         }
     }

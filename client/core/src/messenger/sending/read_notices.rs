@@ -1,4 +1,4 @@
-//! Tells the other devices of this user which messages were read.
+//! Tells the other devices of this user which messages were read, and when their timers started.
 //!
 //! A notice is stored when the messages are shown, and deleted when a gateway has accepted it. So a
 //! device that is killed in between sends the notice after the next start.
@@ -14,12 +14,20 @@ use switchboard_api::silent_message;
 
 use super::outbox::Outbox;
 use crate::{
-    encryption::{Content, ContentKind, Extension, StoredRecord},
+    encryption::{Content, ContentKind, Extension, Notice, StoredRecord, TimerStart, TimerStarts},
     limits::READ_IDS_MAX,
-    messenger::{contacts::DeviceSet, io::MessengerIo},
+    messenger::{contacts::DeviceSet, io::MessengerIo, local_message::MessageKey},
 };
 
 const RECORD_PREFIX: &str = "read-";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadNoticeKind {
+    /// The messages are no longer unread.
+    Read,
+    /// The timers of the messages run. They may stay unread on the other device.
+    TimerStarts,
+}
 
 /// A notice that no gateway has accepted.
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,6 +35,9 @@ struct ReadNotice {
     for_device: u16,
     from_user: Vec<u8>,
     message_ids: Vec<[u8; 16]>,
+    /// True for [`ReadNoticeKind::TimerStarts`].
+    #[serde(default)]
+    starts_timers: bool,
     /// Whether this process is sending the notice.
     #[serde(skip)]
     is_queued: bool,
@@ -74,15 +85,18 @@ impl ReadNotices {
     pub(crate) fn add(
         &mut self,
         for_device: u16,
+        kind: ReadNoticeKind,
         from_user: &[u8],
         message_ids: &[[u8; 16]],
         io: &mut MessengerIo,
     ) {
-        let mut all_ids = self.take_waiting(for_device, from_user, io);
+        let starts_timers = kind == ReadNoticeKind::TimerStarts;
+        let mut all_ids = self.take_waiting(for_device, starts_timers, from_user, io);
         all_ids.extend(message_ids);
         for ids in all_ids.chunks(READ_IDS_MAX) {
             let (from_user, message_ids) = (from_user.to_vec(), ids.to_vec());
-            let notice = ReadNotice { for_device, from_user, message_ids, is_queued: false };
+            let notice =
+                ReadNotice { for_device, from_user, message_ids, starts_timers, is_queued: false };
             let id = silent_message::id(uuid::Uuid::new_v4().into_bytes());
             io.put_record(notice.to_record(id));
             self.notices.insert(id, notice);
@@ -95,12 +109,16 @@ impl ReadNotices {
     fn take_waiting(
         &mut self,
         for_device: u16,
+        starts_timers: bool,
         from_user: &[u8],
         io: &mut MessengerIo,
     ) -> Vec<[u8; 16]> {
         let waiting = self.notices.iter().find(|(_, notice)| {
             let has_room = !notice.is_queued && notice.message_ids.len() < READ_IDS_MAX;
-            has_room && notice.for_device == for_device && notice.from_user == from_user
+            has_room
+                && notice.starts_timers == starts_timers
+                && notice.for_device == for_device
+                && notice.from_user == from_user
         });
         let Some((&id, notice)) = waiting else { return Vec::new() };
         let message_ids = notice.message_ids.clone();
@@ -108,8 +126,14 @@ impl ReadNotices {
         message_ids
     }
 
-    /// Queues the next notice for each device that has none in flight.
-    pub(crate) fn queue_next(&mut self, outbox: &mut Outbox, io: &MessengerIo) {
+    /// Queues the next notice for each device that has none in flight. `find_start_ms` gives the
+    /// start of a timer. That is looked up only now, because a login corrects it.
+    pub(crate) fn queue_next(
+        &mut self,
+        find_start_ms: impl Fn(&MessageKey) -> u64,
+        outbox: &mut Outbox,
+        io: &MessengerIo,
+    ) {
         // While this process is offline, another process with the same database may send the
         // notices.
         if !io.is_online() {
@@ -119,17 +143,22 @@ impl ReadNotices {
         let mut busy: DeviceSet = queued.map(|notice| notice.for_device).collect();
         for (id, notice) in self.notices.iter_mut().filter(|(_, it)| busy.insert(it.for_device)) {
             notice.is_queued = true;
-            let (from_user, message_ids) = (notice.from_user.clone(), notice.message_ids.clone());
-            let kind = ContentKind::ReadNotice { from_user, message_ids };
+            let from_user = notice.from_user.clone();
+            let mut extension = Extension::default();
+            let kind = if notice.starts_timers {
+                let mut starts = Vec::new();
+                for &message_id in &notice.message_ids {
+                    let key = MessageKey { from_user: from_user.clone(), message_id };
+                    let at_ms = find_start_ms(&key);
+                    starts.push(TimerStart::new(key, at_ms));
+                }
+                extension.notice = Some(Notice::TimerStarts(TimerStarts { starts }));
+                ContentKind::Resend { message_ids: Vec::new() }
+            } else {
+                ContentKind::ReadNotice { from_user, message_ids: notice.message_ids.clone() }
+            };
             let content = Content::new(io.user(), io.now_ms(), kind);
-            outbox.queue(
-                io.user(),
-                *id,
-                content,
-                Some(notice.for_device),
-                Extension::default(),
-                io,
-            );
+            outbox.queue(io.user(), *id, content, Some(notice.for_device), extension, io);
         }
     }
 

@@ -1,10 +1,12 @@
 //! Remembers the keys of unfinished uploads, so that they can be resumed. An upload is in no queue
 //! until its chunks are durable, so it delays no message.
 
+use prost::Message as _;
+
 use super::file_deletions::delete_file;
 use crate::{
-    content::{Attachment, ContentError, Extras},
-    encryption::{StoredRecord, hex, random_bytes},
+    content::{Attachment, ContentError, Extras, MessageDetails, NewUpload},
+    encryption::{Extension, Stamp, StoredRecord, TimerSetting, hex, random_bytes},
     limits::{MESSAGE_BYTES_MAX, UPLOADS_MAX},
     messenger::{
         io::MessengerIo,
@@ -25,13 +27,17 @@ pub struct Upload {
     /// A hash of the content. It keeps a resumed upload from encrypting other bytes with the same
     /// key.
     digest: [u8; 32],
+    /// The timer under which the user has sent the file. `None` in a record of release 0.4.
+    pub(crate) timer_seconds: Option<u32>,
 }
 
 impl Upload {
     fn decode(value: &[u8]) -> Option<Self> {
         let (&digest, message) = value.split_first_chunk()?;
+        let stamp = Extension::decode(message).ok()?.stamp;
+        let timer_seconds = stamp.and_then(|stamp| Some(stamp.timer?.seconds));
         let message = LocalMessage::decode(message, MessageState::Waiting)?;
-        Some(Self { file: message.body.file()?, message, digest })
+        Some(Self { file: message.body.file()?, message, digest, timer_seconds })
     }
 }
 
@@ -58,29 +64,37 @@ impl Uploads {
         &self.0
     }
 
-    /// Continues the upload with the same recipient, name and content, if there is one.
+    /// Continues the upload with the same recipient, name and content, if there is one. The shorter
+    /// of the two timers then holds.
     pub(crate) fn begin(
         &mut self,
         mut id: [u8; 16],
-        to_user: Vec<u8>,
-        caption: &str,
-        mut extras: Extras,
-        digest: [u8; 32],
+        new: NewUpload,
         io: &mut MessengerIo,
     ) -> Result<Upload, ContentError> {
-        let mut file = extras.file.take().unwrap_or_default().prepare()?;
+        let NewUpload { to_user, file, caption, details, digest, timer_seconds } = new;
+        let mut seconds = timer_seconds.unwrap_or(0);
+        let mut file = file.prepare()?;
         file.reference = [&random_bytes()[..], &random_bytes()[..16], io.user()].concat();
         let is_same = |it: &&Upload| {
             it.digest == digest && it.message.conversation == to_user && it.file.name == file.name
         };
         if let Some(earlier) = self.0.iter().find(is_same) {
             (id, file.reference) = (earlier.message.key.message_id, earlier.file.reference.clone());
+            if let Some(earlier_seconds @ 1..) = earlier.timer_seconds
+                && (seconds == 0 || earlier_seconds < seconds)
+            {
+                seconds = earlier_seconds;
+            }
         }
-        let text = if caption.is_empty() { file.fallback_text() } else { caption.to_owned() };
-        extras.file = Some(file);
+        let text = if caption.is_empty() { file.fallback_text() } else { caption };
+        let details = details.as_ref().map(MessageDetails::to_json).unwrap_or_default();
+        let extras = Extras { file: Some(file), details, ..<_>::default() };
         let mut message = LocalMessage::missing(io.own_key(id), to_user, io.now_ms());
         message.body = MessageBody::Data(extras.pack(&text));
-        let value = [&digest[..], &message.encode()].concat();
+        let timer = Some(TimerSetting { seconds, ..<_>::default() });
+        let extension = Extension { stamp: Some(Stamp { timer, ..<_>::default() }), notice: None };
+        let value = [&digest[..], &message.encode(), &extension.encode_to_vec()].concat();
         let upload = Upload::decode(&value)
             .filter(|_| message.body.as_bytes().len() <= MESSAGE_BYTES_MAX)
             .ok_or(ContentError::TooLong)?;

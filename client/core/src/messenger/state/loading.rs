@@ -13,7 +13,7 @@ use crate::{
         io::MessengerIo,
         linking::DeviceSetups,
         local_message::{LocalMessage, MessageState},
-        receiving::{Expiries, HeldMessages, ReceivedMessage},
+        receiving::{Expiries, HeldMessages, ReceivedMessage, WithheldMessages},
         repair::{CatchUp, MissingMessages, ResendRequests},
         sending::{
             FileDeletions, ReadNotices, SignalState, UndeliveredMessages, UnsentReports, Uploads,
@@ -49,6 +49,7 @@ const LOADERS: &[(RecordFilter, Loader)] = &[
     (CatchUp::matches_record, |this, it| this.catch_up.add_record(it)),
     (ResendRequests::matches_record, |this, it| this.resends.add_record(it)),
     (Expiries::matches_record, |this, it| this.expiries.add_record(it)),
+    (WithheldMessages::matches_record, |this, it| this.withheld.add_record(it)),
     (DeviceSetups::matches_record, |this, it| this.setups.add_record(it)),
     (Backup::matches_record, |this, it| this.backup.add_record(it)),
 ];
@@ -83,6 +84,7 @@ impl MessengerState {
             resends: <_>::default(),
             held: <_>::default(),
             expiries: <_>::default(),
+            withheld: <_>::default(),
             setups: <_>::default(),
             backup: <_>::default(),
             backup_search: <_>::default(),
@@ -220,6 +222,7 @@ impl MessengerState {
         self.missing.load(unfinished, requests);
         self.resends.refresh(loaded.resends);
         self.expiries.refresh(loaded.expiries);
+        self.withheld = loaded.withheld;
         self.setups.refresh(loaded.setups);
         self.backup.refresh(loaded.backup);
         Ok(())

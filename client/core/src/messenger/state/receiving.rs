@@ -15,6 +15,7 @@ use crate::{
             DecryptedMessage, HeldMessage, HeldMessages, ReceivedMessage, ReceivedReceipt,
             accept_read_notice, accept_stamp, report_read, store_message,
         },
+        sending::ReadNoticeKind,
     },
 };
 
@@ -278,7 +279,7 @@ impl MessengerState {
                 message_ids.dedup();
                 message_ids.truncate(RESEND_IDS_MAX);
                 self.resends.accept(user, device, &message_ids, contacts, io);
-                return self.accept_notice(user, &sender, extension);
+                return self.accept_notice(user, &sender, extension, stored_at_ms);
             }
             // Only devices of the same user may send the other kinds.
             _ if !is_own => return,
@@ -290,7 +291,7 @@ impl MessengerState {
                 return account.learn_list_version(version, contacts, io);
             }
             ContentKind::ReadNotice { from_user, message_ids } => {
-                return accept_read_notice(from_user, message_ids, missing, io);
+                return accept_read_notice(from_user, message_ids, stored_at_ms, missing, io);
             }
         };
         self.signals.end_typing_of(user, device, written_at_ms, io);
@@ -351,16 +352,29 @@ impl MessengerState {
     ) -> MessengerOutput {
         self.call(now_ms, |this| {
             for device in this.other_own_devices() {
-                this.read_notices.add(device, from_user, &message_ids, &mut this.io);
+                this.read_notices.add(
+                    device,
+                    ReadNoticeKind::Read,
+                    from_user,
+                    &message_ids,
+                    &mut this.io,
+                );
             }
-            this.read_notices.queue_next(&mut this.outbox, &this.io);
+            this.queue_read_notices();
             this.send_to_own_devices();
             report_read(from_user, message_ids, is_reported, &mut this.io);
         })
     }
 
+    pub(super) fn queue_read_notices(&mut self) {
+        let find_start_ms =
+            |key: &MessageKey| self.expiries.server_times_ms(key).map_or(0, |times| times.start);
+        self.read_notices.queue_next(find_start_ms, &mut self.outbox, &self.io);
+    }
+
     /// Like [`Self::show`], but the messages stay unread on the other devices of this user. For
-    /// programs that handle every message on every device.
+    /// programs that handle every message on every device. A message that disappears still has one
+    /// timer for all of them.
     pub fn show_on_this_device(
         &mut self,
         from_user: &[u8],

@@ -2,11 +2,15 @@
 
 use super::MessengerState;
 use crate::{
-    encryption::{DeviceIdentity, EarlierMessages, Extension, Notice, Stamp, Withdrawal},
+    encryption::{
+        DeviceIdentity, EarlierMessages, Extension, Notice, Stamp, TimerStart, TimerStarts,
+        Withdrawal,
+    },
     limits::IDS_PER_NOTICE_MAX,
     messenger::{
         local_message::{LocalMessage, MessageKey, SendAttempt, StampedMessage},
         output::{DeviceAddress, MessengerOutput, RowTask},
+        receiving::accept_timer_starts,
         repair::{accept_heads, select_heads},
     },
 };
@@ -17,6 +21,7 @@ impl MessengerState {
         user: &[u8],
         sender: &DeviceIdentity,
         extension: Extension,
+        stored_at_ms: u64,
     ) {
         let Self { io, access, contacts, .. } = self;
         let (asker, is_own) = ((user.to_vec(), sender.device), user == io.user());
@@ -68,8 +73,12 @@ impl MessengerState {
             Some(Notice::Timer(timer)) if !is_own => {
                 io.add_row_task(RowTask::AdoptTimer { user: asker.0, timer });
             }
+            Some(Notice::TimerStarts(starts)) if is_own => {
+                accept_timer_starts(starts, stored_at_ms, io);
+            }
             Some(
                 Notice::AskHeads(_)
+                | Notice::TimerStarts(_)
                 | Notice::SessionLost(_)
                 | Notice::Unblocks(_)
                 | Notice::Timer(_),
@@ -111,9 +120,17 @@ impl MessengerState {
         asker: &DeviceAddress,
         heads: &[StampedMessage],
         failed_or_retried: &[StampedMessage],
+        mut timer_starts: Vec<TimerStart>,
         now_ms: u64,
     ) -> MessengerOutput {
         self.call(now_ms, |this| {
+            // These go first, so that no message that the heads bring appears after its time.
+            while !timer_starts.is_empty() {
+                let rest = timer_starts.len().saturating_sub(IDS_PER_NOTICE_MAX);
+                let notice =
+                    Notice::TimerStarts(TimerStarts { starts: timer_starts.split_off(rest) });
+                this.outbox.queue_notice(&asker.0, asker.1, notice, &this.io);
+            }
             let heads = select_heads(asker, heads, failed_or_retried, &this.contacts, &this.io);
             this.catch_up.answer(asker, &heads, &mut this.outbox, &this.io);
             this.send_waiting(&asker.0);

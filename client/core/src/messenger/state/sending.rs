@@ -4,7 +4,7 @@ use switchboard_api::{device::v1::error::Code, v1, validate::ValidationError};
 
 use super::MessengerState;
 use crate::{
-    content::{Attachment, ContentError, Extras},
+    content::{Attachment, ContentError, NewUpload},
     encryption::{Content, ContentKind, Notice, Stamp, TimerSetting},
     limits::MESSAGE_BYTES_MAX,
     messenger::{
@@ -181,7 +181,7 @@ impl MessengerState {
             }
             this.end_requests(&message, this.outbox.completes_request(&message));
             if this.read_notices.end(message_id, &mut this.io) {
-                this.read_notices.queue_next(&mut this.outbox, &this.io);
+                this.queue_read_notices();
             }
             if let Some(device) = message.to_device.filter(|_| user == this.user())
                 && this.setups.confirm_step(
@@ -366,12 +366,9 @@ impl MessengerState {
     pub(crate) fn begin_upload(
         &mut self,
         id: [u8; 16],
-        to_user: Vec<u8>,
-        caption: &str,
-        extras: Extras,
-        digest: [u8; 32],
+        new: NewUpload,
     ) -> Result<Upload, ContentError> {
-        self.uploads.begin(id, to_user, caption, extras, digest, &mut self.io)
+        self.uploads.begin(id, new, &mut self.io)
     }
 
     pub(crate) fn take_upload(&mut self, id: [u8; 16]) -> Option<Upload> {

@@ -2,8 +2,13 @@
 
 use super::MessengerState;
 use crate::{
-    encryption::{Notice, TimerSetting},
-    messenger::{local_message::MessageKey, output::DeviceAddress},
+    encryption::{Notice, Stamp, TimerSetting},
+    messenger::{
+        local_message::{LocalMessage, MessageKey, MessageState},
+        output::DeviceAddress,
+        receiving::WithheldMessage,
+        sending::ReadNoticeKind,
+    },
 };
 
 impl MessengerState {
@@ -11,8 +16,70 @@ impl MessengerState {
         self.expiries.start(key, life_ms, &mut self.io);
     }
 
-    pub(crate) fn resume_timer(&mut self, key: MessageKey, expires_at_ms: u64) {
-        self.expiries.resume(key, expires_at_ms, &mut self.io);
+    /// Continues a timer of another device, which ends at this time of the servers. It runs for at
+    /// most `life_ms`, because the clock of that device may be wrong.
+    pub(crate) fn resume_timer(&mut self, key: MessageKey, ends_at_ms: u64, life_ms: Option<u64>) {
+        let left_ms = self.io.time_until_ms(ends_at_ms).min(life_ms.unwrap_or(u64::MAX));
+        self.expiries.start(key, left_ms, &mut self.io);
+    }
+
+    /// Stores notices that the timer of a received message runs, for [`Self::send_timer_starts`].
+    pub(crate) fn share_timer(&mut self, key: &MessageKey, arrived_at_ms: u64) {
+        for device in self.other_own_devices() {
+            let kind = ReadNoticeKind::TimerStarts;
+            self.read_notices.add(device, kind, &key.from_user, &[key.message_id], &mut self.io);
+        }
+        self.backup.note_timer_start(arrived_at_ms);
+    }
+
+    pub(crate) fn send_timer_starts(&mut self) {
+        self.queue_read_notices();
+        self.send_to_own_devices();
+    }
+
+    /// Gives a stamp the true end of its running timer, before another device gets it. The stored
+    /// end may come from a wrong clock.
+    pub(crate) fn correct_timer(&self, key: &MessageKey, stamp: &mut Option<Stamp>) {
+        if let Some(stamp) = stamp
+            && matches!(stamp.timer_started_at_ms(), Some(1..))
+            && let Some(times) = self.expiries.server_times_ms(key)
+        {
+            stamp.expires_at_ms = times.end;
+        }
+    }
+
+    /// Whether this device has read all that may tell it of timers on other devices.
+    fn knows_timers(&self) -> bool {
+        self.io.is_mailbox_drained() && !self.is_receiving() && !self.backup.is_restoring()
+    }
+
+    /// Returns true if a new message has to stay hidden until [`Self::release_withheld`] names it.
+    pub(crate) fn withhold(
+        &mut self,
+        message: &LocalMessage,
+        disappears: bool,
+        is_history: bool,
+    ) -> bool {
+        let LocalMessage { key, conversation, state, .. } = message;
+        let may_have_ended = disappears && *state >= MessageState::Unread && !self.knows_timers();
+        let would_overtake = !is_history && self.withheld.has_conversation(conversation);
+        if !may_have_ended && !would_overtake {
+            return false;
+        }
+        let conversation = conversation.clone();
+        self.withheld.add(WithheldMessage { key: key.clone(), conversation, is_history });
+        true
+    }
+
+    pub(crate) fn is_withheld(&self, key: &MessageKey) -> bool {
+        self.withheld.contains(key)
+    }
+
+    /// Returns the messages that may appear now, and stores the list of the others.
+    pub(crate) fn release_withheld(&mut self) -> Vec<WithheldMessage> {
+        let released = if self.knows_timers() { self.withheld.take_all() } else { Vec::new() };
+        self.withheld.store_changes(&mut self.io);
+        released
     }
 
     pub(crate) fn expiry_due_after_ms(&self, now_ms: u64) -> Option<u64> {

@@ -123,9 +123,16 @@ async fn upload(
     let stored = description.clone();
     let source =
         spawn_blocking(move || open_source(&stored, copy)).await.map_err(io::Error::from)??;
-    let FileDescription { to_user, file, caption, details, .. } = description;
+    let FileDescription { to_user, file, caption, details, timer_seconds, .. } = description;
     let details = MessageDetails::from_json(&details).ok();
-    let new = NewUpload { to_user, file, caption, details, digest: source.resume_digest() };
+    let new = NewUpload {
+        to_user,
+        file,
+        caption,
+        details,
+        digest: source.resume_digest(),
+        timer_seconds,
+    };
     let mut on_progress = |done, _| *messenger.file_queue.progress.lock() = (id, done);
     messenger.upload_source(id, new, &source, &mut on_progress).await.map(drop)
 }
@@ -136,6 +143,9 @@ fn open_source(
     copy: Option<Vec<u8>>,
 ) -> Result<FileSource, ConversationError> {
     let FileDescription { file, as_file, path, version, .. } = description;
+    if !file.reference.is_empty() {
+        return Ok(FileSource::from_attachment(file));
+    }
     if path.is_empty() {
         let damaged = io::Error::other("its copy in the database is damaged");
         return FileSource::from_bytes(copy.ok_or(damaged)?, file, *as_file);

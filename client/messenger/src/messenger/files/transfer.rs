@@ -23,7 +23,7 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
 };
 
-use super::{FileSource, Messenger, OnProgress};
+use super::{FileSource, Messenger, OnProgress, source::SourceChunk};
 use crate::error::{ConversationError, MessengerError};
 
 /// Its name depends on the attachment, so that another one never continues it.
@@ -68,7 +68,10 @@ impl Messenger {
         on_progress(done, file.bytes);
         let mut in_flight = FuturesUnordered::new();
         for &index in &missing {
-            let chunk = source.read_chunk(index).await?;
+            let chunk = match source.read_chunk(index).await? {
+                SourceChunk::Bytes(chunk) => chunk,
+                SourceChunk::Of(original) => self.download_chunk(original, index).await?,
+            };
             let request = match may_hold {
                 true => file.holdable_write(index, &chunk),
                 false => file.request(Operation::Write, index, &chunk),
@@ -83,6 +86,14 @@ impl Messenger {
             }
         }
         Ok(())
+    }
+
+    fn download_chunk<'a>(
+        &self,
+        file: &'a Attachment,
+        index: u32,
+    ) -> BoxFuture<'a, Result<Vec<u8>, ConversationError>> {
+        self.transfer(file, Operation::Read, index, file.request(Operation::Read, index, &[]))
     }
 
     /// Starts a request at once.
@@ -151,9 +162,7 @@ impl Messenger {
             digest.update(&earlier);
         }
         on_progress(done, file.bytes);
-        let read = |index| {
-            self.transfer(file, Operation::Read, index, file.request(Operation::Read, index, &[]))
-        };
+        let read = |index| self.download_chunk(file, index);
         let indexes = stream::iter(first as u32..count_chunks(file.bytes) as u32);
         let mut chunks = indexes.map(read).buffered(CHUNKS_IN_FLIGHT_MAX).boxed();
         while let Some(chunk) = chunks.next().await.transpose()? {

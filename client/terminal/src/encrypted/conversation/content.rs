@@ -1,5 +1,7 @@
 //! The commands of a chat that are about its last message, or about a file.
 
+use std::io::{self, IsTerminal as _};
+
 use switchboard_messenger::{FileOptions, LocalMessage, MessageBody, MessageDetails};
 use switchboard_output::CommandError;
 use switchboard_process::telemetry;
@@ -53,7 +55,16 @@ impl EncryptedConversation {
             ContentCommand::File | ContentCommand::AsFile => {
                 let mut options = FileOptions::default();
                 options.as_file = command == ContentCommand::AsFile;
-                let id = self.device.queue_file(with, &parse_path(argument), options).await?;
+                let path = parse_path(argument);
+                if let Some(warning) = self.device.warn_of_location(&path, &options).await {
+                    if io::stdin().is_terminal() {
+                        return Err(CommandError::usage(format!(
+                            "{warning}: /asfile sends it anyway"
+                        )));
+                    }
+                    telemetry::print(&format!("  {warning}"));
+                }
+                let id = self.device.queue_file(with, &path, options).await?;
                 self.own_files.push(id);
             }
             ContentCommand::Save => {
@@ -82,7 +93,7 @@ impl EncryptedConversation {
         }
         match self.has_changed {
             true => self.device.finish().await,
-            false => self.device.update_backup().await,
+            false => self.device.share_timers().await,
         }
         Ok(())
     }

@@ -42,6 +42,7 @@ files! {
         "account/devices.js",
         "account/recovery.js",
         "account/settings.js",
+        "attention.js",
         "chat.js",
         "composer/attached_files.js",
         "composer/composer.js",

@@ -276,7 +276,9 @@ impl SendPass<'_> {
         let has_own_readers = !own.is_empty() || is_to_self;
         let user_key = if has_own_readers { stamp.user_key.clone() } else { Vec::new() };
         *stamp = Stamp { user_key, repeats: 0, ..stamp.clone() };
-        stamp.rewind_timer(server_ms);
+        if !(is_to_self && stamp.has_timer_started) {
+            stamp.rewind_timer(server_ms);
+        }
         extension
     }
 }
