@@ -12,6 +12,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-api", &[]),
     ("switchboard-core", &["api"]),
     ("switchboard-transport", &[]),
+    ("switchboard-wire", &["api", "engine"]),
     ("switchboard-sdk", &["api", "transport"]),
     ("switchboard-device", &["api", "core", "transport"]),
     ("switchboard-messenger", &["api", "core", "device"]),

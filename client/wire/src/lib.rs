@@ -1,0 +1,26 @@
+//! The engine's values as messages of the protocol, and back. The node and the SDK use this at their
+//! borders: each `encode_*` returns a message, and each `decode_*` a type of the engine.
+
+#![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "no stable API, and most names say all")]
+
+mod values;
+mod writes;
+
+use switchboard_api::limits as contract;
+use switchboard_engine::limits as engine_limits;
+
+pub use self::{
+    values::{
+        decode_change, decode_key, decode_kind, decode_value, encode_change, encode_key,
+        encode_kind,
+    },
+    writes::{decode_batch, decode_reply, decode_write, encode_batch, encode_reply, encode_writes},
+};
+
+const _: () = {
+    assert!(contract::VALUE_BYTES_MAX == engine_limits::VALUE_BYTES_MAX);
+    assert!(contract::FIELDS_BYTES_MAX == engine_limits::FIELDS_BYTES_MAX);
+    assert!(contract::VALUE_KEY_BYTES_MAX == engine_limits::VALUE_KEY_BYTES_MAX);
+    assert!(contract::NAMESPACE_BYTES_MAX == engine_limits::NAMESPACE_BYTES_MAX);
+};
