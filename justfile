@@ -58,10 +58,8 @@ compatibility:
 
 # Pack the libraries into target/package, and build each from its archive.
 crates:
-    cargo package -p switchboard-engine -p switchboard-raft -p switchboard-api -p switchboard-transport \
-        -p switchboard-sdk -p switchboard-core -p switchboard-device -p switchboard-messenger \
-        -p switchboard-bindings -p switchboard-process -p switchboard-node -p switchboard-admin \
-        -p switchboard-store -p switchboard-replicated
+    cargo package $(cargo metadata --no-deps --format-version 1 | python3 -c \
+        'import json, sys; print(*("-p" + p["name"] for p in json.load(sys.stdin)["packages"] if p["publish"] != []))')
 
 # Build a .deb, a Python wheel, an npm package and the clients into target/packages.
 packages:

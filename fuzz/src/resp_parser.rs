@@ -1,7 +1,7 @@
 //! Parses arbitrary bytes as the input of a Redis client: at once, byte by byte, and in pieces.
 
-// A dependency on the store would have to be built again, with instrumentation.
-#[path = "../../server/node/src/api/resp/parser.rs"]
+// The parser is compiled again here, with the limits of this crate.
+#[path = "../../server/redis/src/parser.rs"]
 #[allow(unreachable_pub, reason = "the store exports these items")]
 mod parser;
 

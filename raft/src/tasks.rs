@@ -80,6 +80,8 @@ pub(crate) async fn run_or_panic<T: Send + 'static>(
 ) -> T {
     match run_blocking(work).await {
         Ok(result) => result,
+        // The runtime is shutting down, and is about to drop the calling task.
+        Err(error) if error.is_cancelled() => std::future::pending().await,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }
@@ -122,6 +124,15 @@ mod tests {
         });
         assert_eq!(join_all(futures).await, [3, 1, 2]);
         assert_eq!(started.elapsed(), Duration::from_secs(3));
+    }
+
+    #[test]
+    fn blocking_work_that_an_ending_runtime_cancels_is_no_panic() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let handle = runtime.handle().clone();
+        drop(runtime);
+        let _entered = handle.enter();
+        assert_eq!(futures::FutureExt::now_or_never(run_or_panic(|| "done")), None);
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 //! text instead.
 
 mod key_pair;
+mod provider;
 mod tls_files;
 
 use std::{

@@ -126,6 +126,13 @@ impl ValueKey {
         split(&self.0)
     }
 
+    /// The key within its namespace.
+    #[must_use]
+    #[inline]
+    pub fn key(&self) -> &[u8] {
+        split(&self.0).2
+    }
+
     #[inline]
     pub(crate) fn name(&self) -> &[u8] {
         &self.0
@@ -142,6 +149,7 @@ impl ValueKey {
 
     /// What selects the shard: the user, or else the key.
     #[must_use]
+    #[inline]
     pub fn routing_key(&self) -> &[u8] {
         routing_key_of(&self.0)
     }

@@ -4,8 +4,9 @@ use std::{net::SocketAddr, sync::Arc};
 
 use futures::{TryFutureExt as _, future::BoxFuture};
 use switchboard_api::v1;
-use switchboard_node::{Forwarder, Leaders, Leases, Replicas, StoreNode, Watches};
-use switchboard_process::{Readiness, Shutdown};
+use switchboard_messaging::Leases;
+use switchboard_node::{Forwarder, Leaders, Replicas, StoreNode, Watches};
+use switchboard_service::Shutdown;
 use tonic::Status;
 
 use crate::{
@@ -16,8 +17,8 @@ use crate::{
         upgrade::Upgrades,
     },
     inspection::{
-        comparison::ReplicaComparison, mailbox_search::MailboxSearch, metrics::report_metrics,
-        probe::Probes, shard_load::watch_shard_load, status::NodeStatuses,
+        comparison::ReplicaComparison, mailbox_search::MailboxSearch, probe::Probes,
+        shard_load::watch_shard_load, status::NodeStatuses,
     },
     placement::{Placement, PlacementLock, move_steps::MoveSteps, mover::Mover},
 };
@@ -25,45 +26,45 @@ use crate::{
 /// The parts that serve the operators of one node. The API passes each request to one of them; no
 /// part knows this type.
 pub struct Admin {
-    pub(crate) replicas: Arc<Replicas>,
+    pub replicas: Arc<Replicas>,
     pub(crate) leaders: Arc<Leaders>,
-    pub(crate) forwarder: Arc<Forwarder>,
-    pub(crate) leases: Arc<Leases>,
+    pub forwarder: Arc<Forwarder>,
+    pub leases: Arc<Leases>,
     pub(crate) watches: Arc<Watches>,
-    pub(crate) read_points: Arc<ReadPoints>,
+    pub read_points: Arc<ReadPoints>,
     pub(crate) members: Arc<Members>,
     /// The status of this node and of the others.
     pub statuses: Arc<NodeStatuses>,
     pub(crate) probes: Arc<Probes>,
     pub(crate) comparison: Arc<ReplicaComparison>,
-    pub(crate) mailbox_search: Arc<MailboxSearch>,
+    pub mailbox_search: Arc<MailboxSearch>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) cells: Arc<CellCommands>,
     pub(crate) upgrades: Arc<Upgrades>,
     /// The keys of back ends.
     pub api_keys: Arc<ApiKeys>,
-    pub(crate) move_steps: Arc<MoveSteps>,
-    pub(crate) placement: Arc<Placement>,
-    pub(crate) mover: Arc<Mover>,
+    pub move_steps: Arc<MoveSteps>,
+    pub placement: Arc<Placement>,
+    pub mover: Arc<Mover>,
     pub(crate) bootstrap: Arc<Bootstrap>,
-    pub(crate) shutdown: Shutdown,
+    pub shutdown: Shutdown,
 }
 
 impl Admin {
     /// Builds the parts and starts their tasks, which end with the node's shutdown.
     ///
-    /// `http_address` is where the node serves its console and its metrics. Without it, no recorder
-    /// of metrics is installed. A new cluster gets `shards_default` shards unless the operator names
+    /// `http_address` is where the node serves its console and its metrics.
+    /// A new cluster gets `shards_default` shards unless the operator names
     /// a number; 0 stands for a number that suits this machine. `founders` are the nodes with which
     /// this one expects to found a cluster, if any.
-    pub fn start(
+    pub(crate) fn start(
         node: &StoreNode,
-        readiness: &Readiness,
+        leases: &Arc<Leases>,
         http_address: Option<SocketAddr>,
         shards_default: u32,
         founders: Vec<v1::NodeInfo>,
     ) -> Arc<Self> {
-        let StoreNode { peers, replicas, leaders, forwarder, leases, watches, shutdown, .. } = node;
+        let StoreNode { peers, replicas, leaders, forwarder, watches, shutdown, .. } = node;
         let lock = PlacementLock::default();
         let read_points = ReadPoints::new(replicas, leaders, forwarder);
         let members = Members::new(replicas, peers, shutdown, founders, shards_default);
@@ -93,13 +94,10 @@ impl Admin {
         shutdown.spawn_until_triggered(members.clone().refresh_membership());
         shutdown.spawn_until_triggered(members.clone().keep_cells_connected());
         shutdown.spawn_until_triggered(mover.clone().run(shutdown.clone()));
-        if http_address.is_some() {
-            let metrics = report_metrics(replicas.clone(), statuses.clone(), readiness.clone());
-            shutdown.spawn_until_triggered(metrics);
-        }
+
         shutdown.spawn_until_triggered(watch_shard_load(replicas.clone(), statuses.clone()));
 
-        let admin = Arc::new(Self {
+        Arc::new(Self {
             replicas: replicas.clone(),
             leaders: leaders.clone(),
             forwarder: forwarder.clone(),
@@ -120,13 +118,7 @@ impl Admin {
             mover,
             bootstrap,
             shutdown: shutdown.clone(),
-        });
-        let handler = admin.clone();
-        node.set_admin_handler(Box::new(move |call| {
-            let admin = handler.clone();
-            Box::pin(async move { admin.answer_call(call).await })
-        }));
-        admin
+        })
     }
 
     /// What this node tells others about itself and its cluster.

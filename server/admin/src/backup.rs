@@ -21,8 +21,8 @@ use bytes::BytesMut;
 use switchboard_api::v1::{self, backup_response::Content};
 use switchboard_engine::{GroupId, META_GROUP, Shard, ShardRange};
 use switchboard_node::{Replicas, ResponseStream, StreamSender, Values};
-use switchboard_process::Shutdown;
 use switchboard_raft::Group;
+use switchboard_service::Shutdown;
 use tokio::{
     runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use switchboard_api::v1;
 use switchboard_engine::NodeInfo;
 use switchboard_node::{
-    HandshakeError, Membership, PeerNodes, Replicas, convert::hex, reported_formats, set_rules,
+    HandshakeError, Membership, PeerNodes, Replicas, hex, reported_formats, set_rules,
 };
 use switchboard_raft::NodeId;
 use tonic::Status;

@@ -1,6 +1,6 @@
 //! The gRPC statuses of operators' calls.
 
-pub(crate) use switchboard_node::errors::{
+pub use switchboard_node::errors::{
     cell_busy, check_applied, format_too_old, from_barrier_error, from_handshake_error, internal,
     invalid_peer_message, invalid_request, no_leader, not_initialized, not_yet, placement_refused,
     shutting_down, split_under_way, status, unknown_shard,
@@ -130,11 +130,11 @@ pub(crate) fn outdated_plan(planned_for: u64) -> Status {
     status(Code::FailedPrecondition, "PLACEMENT_MOVED_ON", message, None)
 }
 
-pub(crate) fn no_move(shard: u32) -> Status {
+pub fn no_move(shard: u32) -> Status {
     placement_refused("NO_MOVE", format!("shard {shard} is not being moved"))
 }
 
-pub(crate) fn too_late_to_abort(shard: u32) -> Status {
+pub fn too_late_to_abort(shard: u32) -> Status {
     let message = format!(
         "the voters of shard {shard} are already changing, so the move cannot be aborted: move the \
          replica back when the move has ended"
@@ -158,7 +158,7 @@ pub(crate) fn from_transfer_error(error: &TransferError) -> Status {
     }
 }
 
-pub(crate) fn unknown_node(node: u64) -> Status {
+pub fn unknown_node(node: u64) -> Status {
     status(Code::NotFound, "UNKNOWN_NODE", format!("there is no node {node} in this cluster"), None)
 }
 

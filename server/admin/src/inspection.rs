@@ -3,7 +3,7 @@
 mod audit_trail;
 pub(crate) mod comparison;
 pub(crate) mod mailbox_search;
-pub(crate) mod metrics;
+
 pub(crate) mod probe;
 pub(crate) mod shard_load;
 pub(crate) mod status;

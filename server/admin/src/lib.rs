@@ -1,8 +1,10 @@
-//! What operators do with a store, and the tasks that keep its cluster in shape. No value or
+//! Starts and stops a node, serves its operators, and keeps its cluster in shape. No value or
 //! message passes through this crate, so a release build does not optimize it.
 //!
 //! ```text
-//!  api/           the operators' gRPC calls and HTTP routes
+//!  server.rs      opens a data directory, serves gRPC, and shuts down
+//!    ▼
+//!  rpcs.rs        the operators' gRPC calls
 //!  backup_file/   collects a backup from the nodes, for the command line and for programs
 //!    ▼
 //!  admin.rs       holds the parts below, and starts their tasks
@@ -13,30 +15,35 @@
 //!    ▼
 //!  cluster/       members, cells, the storage format, API keys
 //!    ▼
-//!  inspection/    status, metrics, probes and comparisons, which change nothing
+//!  inspection/    status, probes and comparisons, which change nothing
 //! ```
 //! The parts work on those of `switchboard-node`, which does not know this crate.
 
 #![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "no stable API, and many names say all")]
 
 mod admin;
-mod api;
 mod backup;
 pub mod backup_file;
 mod bootstrap;
 mod cluster;
-mod errors;
+pub mod errors;
 mod inspection;
 pub mod limits;
 mod placement;
+mod rpcs;
+mod server;
 
 pub use self::{
     admin::Admin,
-    api::{
-        http::http_routes,
-        rpcs::{PERMISSIONS, admin_rpcs},
-    },
     cluster::api_keys::ApiKeys,
-    inspection::status::NodeStatuses,
-    placement::default_shards::{note_default_shards, shards_for_this_machine},
+    inspection::{
+        mailbox_search::merge_deepest,
+        status::{NodeStatuses, replica_status},
+    },
+    placement::moves::replica_move,
+    rpcs::PERMISSIONS,
+    server::{
+        ApiKeyFileError, ServerOptions, StoreFailure, StoreServer, StoreStartError, start_node,
+    },
 };

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 pub(crate) use switchboard_node::limits::{
-    CELL_LINK_CHECK_INTERVAL, FORWARD_TIMEOUT, PEER_CONNECT_TIMEOUT, PEER_PING_INTERVAL,
-    PEER_PING_TIMEOUT, RETRY_AFTER,
+    CELL_LINK_CHECK_INTERVAL, FORWARD_TIMEOUT, LEADERLESS_MAX, PEER_CONNECT_TIMEOUT,
+    PEER_DIAL_PAUSE, PEER_PING_INTERVAL, PEER_PING_TIMEOUT, RETRY_AFTER,
 };
 
 // Plans
@@ -111,3 +111,24 @@ pub const COMPARE_TRIES_MAX: u32 = 50;
 pub const COMPARE_PAUSE: Duration = Duration::from_millis(50);
 /// A backup fails once this many nodes have failed. A few failures are expected while replicas move.
 pub(crate) const BACKUP_FAILED_NODES_MAX: usize = 8;
+
+// Starting and stopping
+
+/// How often a starting node checks whether every shard has a leader.
+pub const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a node that was ready checks whether every shard still has a leader.
+pub const READINESS_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a starting node that serves half of the shards waits for the others, before it is
+/// ready.
+pub(crate) const ALL_SHARDS_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a new node with `single` listens for a cluster that knows its address.
+pub const FOUNDING_WAIT: Duration = Duration::from_millis(400);
+/// How often a node with `single` checks whether another cluster has called it.
+pub(crate) const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const _: () = assert!(FOUNDING_WAIT.as_millis() > 3 * PEER_DIAL_PAUSE.as_millis());
+/// How often a running node checks whether its log has failed.
+pub const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for calls in flight to complete during a shutdown.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a stopping node checks whether its data directory can be opened again.
+pub const RELEASE_CHECK_INTERVAL: Duration = Duration::from_millis(2);

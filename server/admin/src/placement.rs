@@ -38,7 +38,7 @@ use crate::{
 pub(crate) type PlacementLock = Arc<tokio::sync::Mutex<()>>;
 
 /// Checks and records the changes of placement that operators request.
-pub(crate) struct Placement {
+pub struct Placement {
     replicas: Arc<Replicas>,
     forwarder: Arc<Forwarder>,
     read_points: Arc<ReadPoints>,
@@ -69,7 +69,7 @@ impl Placement {
     }
 
     /// Asks the leader of the meta group to carry out a change. Returns the new placement version.
-    pub(crate) async fn request_change(&self, change: Change) -> Result<u64, Status> {
+    pub async fn request_change(&self, change: Change) -> Result<u64, Status> {
         let request = v1::ChangePlacementRequest { change: Some(change) };
         let changed = self.forwarder.ask_meta_leader(request, |it| self.change_placement(it));
         Ok(changed.await?.placement_version)
@@ -107,7 +107,7 @@ impl Placement {
 
     /// Plans the moves that would add missing replicas, or else balance the cluster. Catches up
     /// with the meta group first: a plan for an older placement would be refused, or lack moves.
-    pub(crate) async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Status> {
+    pub async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Status> {
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
         let without_room = self.statuses.find_nodes_without_room().await;
         Ok(self.replicas.read_meta(|meta| {

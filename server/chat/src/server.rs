@@ -3,13 +3,12 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use switchboard_api::{
-    FILE_DESCRIPTOR_SET,
     limits::REQUEST_BYTES_MAX,
     v1::{methods::ChatService, register_request::Kind},
 };
 use switchboard_process::{
     BindError, Readiness, Shutdown, bind,
-    grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError},
+    grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError, with_reflection},
     http,
     metrics::report_health,
     tasks::{spawn, spawn_until},
@@ -187,13 +186,12 @@ fn grpc_server(
     let mut rpcs = routing::rpcs(api);
     rpcs.iter_mut().for_each(|rpc| rpc.request_bytes_max = REQUEST_BYTES_MAX);
     let options = GrpcOptions {
-        descriptors: FILE_DESCRIPTOR_SET,
         health_names: &[ChatService::NAME],
         ping_interval: HTTP2_PING_INTERVAL,
         window_bytes: None,
         streams_max: None,
     };
-    GrpcServer::new(rpcs, options, readiness, accepted)
+    with_reflection(GrpcServer::new(rpcs, options, readiness, accepted))
 }
 
 /// Raises an alarm while gateways do not reach this process at `advertise`.

@@ -31,6 +31,7 @@ pub struct BuildInfo {
 
 /// Runs the command that the arguments of the process name.
 pub fn run(build: BuildInfo) -> ExitCode {
+    switchboard_process::tls::install_provider();
     let mut command = Cli::command().version(build.version);
     let cli = Cli::from_arg_matches_mut(&mut command.get_matches_mut())
         .unwrap_or_else(|error| error.format(&mut command).exit());

@@ -3,14 +3,13 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use switchboard_api::{
-    FILE_DESCRIPTOR_SET,
     device::v1::redirect::Reason,
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{methods::DeliveryService, register_request::Kind},
 };
 use switchboard_process::{
     Readiness, Shutdown, bind, event_loops,
-    grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError},
+    grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError, with_reflection},
     http,
     metrics::{report_at_scrapes, report_health},
     tasks::{spawn_tracked, spawn_until},
@@ -225,13 +224,12 @@ fn grpc_server(
     rpcs.iter_mut().for_each(|rpc| rpc.request_bytes_max = GRPC_MESSAGE_BYTES_MAX);
     rpcs.extend(drain_service::rpcs(&Arc::new(drain)));
     let options = GrpcOptions {
-        descriptors: FILE_DESCRIPTOR_SET,
         health_names: &[DeliveryService::NAME],
         ping_interval: CALLER_KEEP_ALIVE,
         window_bytes: Some(DELIVER_WINDOW_BYTES),
         streams_max: None,
     };
-    GrpcServer::new(rpcs, options, readiness, accepted)
+    with_reflection(GrpcServer::new(rpcs, options, readiness, accepted))
 }
 
 impl GatewayServer {

@@ -3,18 +3,17 @@
 //! ```text
 //!  forwarding   answers a request here or at another node     watches   streams that follow shards
 //!      ▼                                                      shard_map the leaders, for clients
-//!  leaders      which node leads a shard                      leases    gateway and chat processes
+//!  leaders      which node leads a shard                      rules     the configured limits
 //!      ▼
-//!  replicas     reads and proposals on this node              rules     the configured limits
-//!      ▼                                                      chats     calls to chat processes
+//!  replicas     reads and proposals on this node
+//!      ▼
 //!  peers        the connections to the other nodes
 //! ```
 
-pub(crate) mod chats;
 pub(crate) mod client_news;
 pub(crate) mod forwarding;
 pub(crate) mod leaders;
-pub(crate) mod leases;
+
 pub(crate) mod peers;
 pub(crate) mod replicas;
 pub(crate) mod rules;

@@ -29,6 +29,17 @@ pub fn status(code: Code, reason: &str, message: String, retry_after: Option<Dur
     Status::with_error_details(code, message, details)
 }
 
+/// Why this node or another one does not take a call, for callers that do not speak gRPC.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{}", .0.message())]
+pub struct NodeRefusal(pub(crate) Status);
+
+impl NodeRefusal {
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.0.code() == Code::Unavailable
+    }
+}
+
 // Requests
 
 /// The request as a whole violates an API limit.
@@ -37,7 +48,7 @@ pub fn invalid_request(fault: &ValidationError) -> Status {
 }
 
 /// Replaces tonic's error for a request that is too large by the error that the API promises.
-pub(crate) fn unreadable_request(error: Status) -> Status {
+pub fn unreadable_request(error: Status) -> Status {
     // tonic's decoder refuses messages above its size limit with this code. No handler uses it.
     if error.code() == Code::OutOfRange { request_too_large() } else { error }
 }
@@ -61,12 +72,6 @@ pub(crate) fn too_many_watches(max: usize) -> Status {
     status(Code::ResourceExhausted, "TOO_MANY_WATCHES", message, Some(RETRY_AFTER))
 }
 
-/// `min_position` is higher than any position that the shard has assigned.
-pub(crate) fn unknown_position(position: u64) -> Status {
-    let message = format!("min_position {position} is higher than every position in this shard");
-    status(Code::InvalidArgument, "POSITION_UNKNOWN", message, None)
-}
-
 // The state of this node
 
 /// The node is stopping.
@@ -85,12 +90,6 @@ pub fn not_initialized() -> Status {
 /// A precondition of the request is not met yet, but soon will be.
 pub fn not_yet(condition: &str) -> Status {
     status(Code::Unavailable, "NOT_YET", format!("{condition}: try again"), Some(RETRY_AFTER))
-}
-
-/// A message cannot be read from the disk.
-pub(crate) fn unreadable_message(error: &dyn std::error::Error) -> Status {
-    tracing::error!(%error, "cannot read a message from the disk");
-    status(Code::DataLoss, "UNREADABLE", format!("cannot read a message: {error}"), None)
 }
 
 /// A bug, such as a task that panicked.
@@ -186,21 +185,7 @@ pub fn check_applied(applied: CommandStatus) -> Result<(), Status> {
     Err(status(code, reason, message.to_owned(), None))
 }
 
-// Values and watches
-
-pub(crate) fn value_limit(error: switchboard_engine::ValueLimitError) -> Status {
-    status(Code::InvalidArgument, "TEXT_LENGTH", error.to_string(), None)
-}
-
-pub(crate) fn unreadable_value(error: &dyn std::error::Error) -> Status {
-    tracing::error!(%error, "cannot read a value from the disk");
-    status(Code::DataLoss, "UNREADABLE", format!("cannot read a value: {error}"), None)
-}
-
-pub(crate) fn no_leader_of_value() -> Status {
-    let message = "no leader of the value's shard has answered: see `switchboard cluster status`";
-    status(Code::Unavailable, "UNAVAILABLE", message.to_owned(), Some(RETRY_AFTER))
-}
+// Watches
 
 pub(crate) fn watch_interrupted() -> Status {
     let message = "the watch or a replica has fallen behind, so events are missing: watch again";
@@ -210,7 +195,7 @@ pub(crate) fn watch_interrupted() -> Status {
 // Items of a batch
 
 /// The status of an item whose command was applied.
-pub(crate) fn item_status(applied: CommandStatus) -> ItemStatus {
+pub fn item_status(applied: CommandStatus) -> ItemStatus {
     match applied {
         CommandStatus::Ok => ItemStatus::Ok,
         CommandStatus::Duplicate => ItemStatus::Duplicate,
@@ -221,20 +206,6 @@ pub(crate) fn item_status(applied: CommandStatus) -> ItemStatus {
         CommandStatus::UnknownGateway => ItemStatus::UnknownGateway,
         CommandStatus::Overloaded => ItemStatus::Overloaded,
         CommandStatus::Unavailable => ItemStatus::Unavailable,
-    }
-}
-
-/// Returns the status for item `index` of a failed proposal. If one item caused the failure, that
-/// item gets the status of its error. All other items get `Unavailable`.
-pub(crate) fn failed_item_status(error: &ProposeError, index: usize) -> ItemStatus {
-    match error {
-        ProposeError::Refused { index: refused, status } if *refused == index => {
-            item_status(*status)
-        }
-        ProposeError::Refused { .. }
-        | ProposeError::NotLeader { .. }
-        | ProposeError::OutcomeUnknown
-        | ProposeError::Stopped => ItemStatus::Unavailable,
     }
 }
 
@@ -293,31 +264,6 @@ pub fn split_under_way() -> Status {
 /// The shard was split or moved during the request, which had no effect.
 pub(crate) fn shard_was_split() -> Status {
     not_yet("the shard has just been split or moved")
-}
-
-pub(crate) fn list_refused(error: &switchboard_api::signed_list::ListChangeError) -> Status {
-    status(Code::InvalidArgument, "LIST_REFUSED", error.to_string(), None)
-}
-
-pub(crate) fn no_room_for_revocation() -> Status {
-    let message = "the login of the device was not revoked, because its shard has too many \
-                   revocations: ask the operator to revoke it. It gets no more encrypted messages";
-    status(Code::FailedPrecondition, "TOO_MANY_REVOCATIONS", message.to_owned(), None)
-}
-
-pub(crate) fn forged_report(index: usize) -> Status {
-    let message = format!("wrong proof for `messages[{index}]`: report it exactly as it arrived");
-    status(Code::InvalidArgument, "WRONG_PROOF", message, None)
-}
-
-/// Turns a retryable status of a request with one item into an error for the whole call.
-pub(crate) fn fail_if_retryable(status: ItemStatus) -> Result<ItemStatus, Status> {
-    match status {
-        ItemStatus::Unavailable | ItemStatus::Overloaded => {
-            Err(Status::unavailable("the store cannot answer the request now: repeat it"))
-        }
-        status => Ok(status),
-    }
 }
 
 /// The cluster has no shard with this number.

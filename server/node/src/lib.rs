@@ -1,69 +1,82 @@
-//! One node of the store, as a library: everything that a value or a message passes through.
+//! One node of the store, as a library: everything that a value passes through.
 //!
 //! ```text
-//!  api/            gRPC, HTTP and the Redis protocol: check a request and pass it on
+//!  grpc/           checks a request of a client or of another node, and passes it on
 //!    ▼
 //!  store_node.rs   holds the parts below, and starts their tasks
 //!    ▼
-//!  data/           values, mailboxes, sessions, keys, access lists, reports
+//!  values/         the key-value store, in the types of the engine
 //!    ▼
-//!  cluster/        the replicas here, the other nodes, which of them answers; leases
+//!  cluster/        the replicas here, the other nodes, and which of them answers
 //! ```
 //! Each part owns its fields and holds only the parts that it calls. Only the replicas have durable
-//! state. Leases and session events are in memory, so clients may have to retry after a restart.
+//! state.
 //!
-//! `switchboard-admin` adds what operators do, and `switchboard-store` makes a process of both. A
-//! release build does not optimize those two, so this crate spawns or boxes its own hot futures.
+//! Other crates add the Redis protocol, HTTP, the messenger's services and what operators do. Rust
+//! compiles an `async` function again in each crate that awaits it, so large calls return boxes.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only that port calls it"))]
+#![allow(missing_docs, reason = "no stable API, and many names say all")]
 
-mod api;
+mod api_keys;
 mod cluster;
-pub mod convert;
-mod data;
 pub mod errors;
+mod grpc;
 pub mod limits;
 mod responses;
 mod store_node;
+mod values;
 
-#[cfg(feature = "redis")]
-pub use self::api::resp::{
-    RespListener,
-    parser::{ParsedCommand, RespParser, RespSyntaxError},
-};
 pub use self::{
-    api::{
-        api_keys::{Scope, ValidApiKey, check_api_key, hash_key},
-        grpc::{
-            rpcs::{FORWARDED_COUNT, PERMISSIONS},
-            serve_grpc,
-        },
-        http::{
-            ApiResult, HttpApi, OPENAPI,
-            caller::{ApiCaller, LocalAccess},
-            http_router,
-            problem::ProblemDetails,
-            request::{ApiRequest, insert_user, with_whole_numbers},
-            routes::{BACK_END_ROUTES, BoundRoute, Route},
-        },
-    },
+    api_keys::{Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, hash_key},
     cluster::{
-        forwarding::{Destination, Forwarder, PendingAnswer},
+        client_news::ClientNews,
+        forwarding::{Destination, Forwarder, PendingAnswer, RpcTable},
         leaders::Leaders,
-        leases::{Leases, login_budget::LoginLimit},
         peers::{
             PeerNodes,
             handshake::{HandshakeError, PROTOCOL, reported_formats},
             identity::AddressClaim,
             membership::{Membership, MembershipFileError},
         },
-        replicas::{Replicas, activity::ActivityHistory},
+        replicas::{
+            Replicas,
+            activity::ActivityHistory,
+            check_owner,
+            proposals::{BatchProposal, BatchReplies, ProposalFailure},
+            propose,
+        },
         rules::{SetRulesError, set_rules},
         shard_map::{list_shards_of, node_infos},
-        watches::Watches,
+        watches::{ShardWatch, Watches},
     },
-    data::values::Values,
-    responses::{ResponseStream, StreamSender, end_with_shutdown_error, fit_nodes},
-    store_node::{AdminHandler, StoreNode, StoreNodeOptions},
+    grpc::{
+        build_grpc_server,
+        checks::{check_batch, check_operator_if, valid},
+        measure_call,
+        peer_calls::check_peer,
+        rpcs::{FORWARDED_COUNT, PERMISSIONS},
+        values::serve_writes,
+    },
+    responses::{
+        ResponseStream, StreamSender, end_with_error, end_with_shutdown_error, fit_nodes,
+        fit_processes, spawn_stream,
+    },
+    store_node::StoreNode,
+    values::{
+        Values,
+        error::{ValueCallError, ValueResult},
+        read::LocalReader,
+        view::{
+            ChangedValue, DataSelection, ListedValue, NamespaceTotals, ShardPage, ShardScan,
+            ValueListing, ValueView, WatchFilter, key_in_scope,
+        },
+        watch::ValueChanges,
+        write::data_len,
+    },
 };
+
+/// Bytes as lower-case hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 
 use prost::Message as _;
 use switchboard_api::{limits::RESPONSE_BYTES_MAX, v1};
+use switchboard_service::Shutdown;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -19,8 +20,20 @@ pub type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 /// The sending side of a [`ResponseStream`].
 pub type StreamSender<T> = mpsc::Sender<Result<T, Status>>;
 
+/// Runs `serve` as a task that sends the responses of a call. `buffer` is the number of responses
+/// that may wait for the client.
+pub fn spawn_stream<T, F: Future<Output = ()> + Send + 'static>(
+    shutdown: &Shutdown,
+    buffer: usize,
+    serve: impl FnOnce(StreamSender<T>) -> F,
+) -> ResponseStream<T> {
+    let (responses, receiver) = mpsc::channel(buffer);
+    shutdown.spawn(serve(responses));
+    ResponseStream::new(receiver)
+}
+
 /// Ends a stream with an error. The client may have closed it already.
-pub(crate) async fn end_with_error<T>(responses: &StreamSender<T>, error: Status) {
+pub async fn end_with_error<T>(responses: &StreamSender<T>, error: Status) {
     let _ = responses.send(Err(error)).await;
 }
 
@@ -37,7 +50,7 @@ const ITEM_OVERHEAD_BYTES: usize = 3;
 
 /// Removes processes from the list until it fits into a response, beginning with the process that
 /// ended earliest. Returns the number of removed processes.
-pub(crate) fn fit_processes(processes: &mut Vec<v1::GatewayInfo>) -> u32 {
+pub fn fit_processes(processes: &mut Vec<v1::GatewayInfo>) -> u32 {
     let bytes = |process: &v1::GatewayInfo| process.encoded_len() + ITEM_OVERHEAD_BYTES;
     let mut room = RESPONSE_BYTES_MAX - OTHER_FIELDS_BYTES;
     if processes.iter().map(bytes).sum::<usize>() <= room {

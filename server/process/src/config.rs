@@ -31,9 +31,11 @@ use switchboard_transport::read_text_file;
 
 use crate::url::hide_secrets;
 
+pub use switchboard_service::is_host_port;
+
 pub use declaration::{Field, Flag, SettingType, Settings, ValueKind, string_list, string_or_list};
 pub use environment::variable_name;
-pub use faults::{ConfigFault, Faults, is_host_port};
+pub use faults::{ConfigFault, Faults};
 
 /// The configuration of a process. Its default is valid, except for keys without a useful default.
 pub trait Config: Serialize + DeserializeOwned + Default {

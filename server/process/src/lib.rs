@@ -1,4 +1,4 @@
-//! Building blocks for server processes.
+//! What a server process adds to `switchboard-service`, whose parts it exports too.
 //!
 //! - [`config`] reads the configuration: a TOML file, `SWITCHBOARD_*` variables and flags.
 //!   [`settings!`] declares its keys, and [`shared_settings`] has those of several processes.
@@ -7,7 +7,7 @@
 //! - [`http_client`] sends requests to other servers. [`url`] checks their URLs.
 //! - [`FileChanges`] tells when files have to be read again.
 //! - [`Readiness`] says whether a server can serve, for health checks over HTTP and gRPC.
-//! - [`Shutdown`] handles signals and ends a server gracefully. [`tasks`] starts background tasks.
+//! - [`Shutdown`] ends a server gracefully. [`tasks`] starts background tasks.
 //! - [`open_files`] raises the limit of open files.
 //! - [`telemetry`] writes logs to standard error. [`metrics`] collects metrics for Prometheus.
 //! - [`traces`] follows single messages through all processes.
@@ -21,9 +21,7 @@
 pub mod addresses;
 mod announce;
 mod base64_text;
-mod bind;
 pub mod config;
-pub mod event_loops;
 mod file_changes;
 pub mod grpc;
 pub mod http;
@@ -31,10 +29,8 @@ pub mod http_client;
 pub mod limits;
 pub mod metrics;
 pub mod open_files;
-mod readiness;
 pub mod shared_settings;
-mod shutdown;
-pub mod tasks;
+mod signals;
 pub mod telemetry;
 pub mod tls;
 pub mod traces;
@@ -42,7 +38,6 @@ pub mod url;
 
 pub use announce::{announce, ready};
 pub use base64_text::decode_base64;
-pub use bind::{BindError, bind};
 pub use file_changes::FileChanges;
-pub use readiness::Readiness;
-pub use shutdown::Shutdown;
+pub use signals::shut_down_on_signals;
+pub use switchboard_service::{BindError, Readiness, Shutdown, bind, event_loops, rpcs, tasks};

@@ -2,19 +2,7 @@
 
 use std::time::Duration;
 
-/// How long an event loop runs connections in one turn.
-/// A longer time makes larger log entries, and lets each wait longer.
-pub(crate) const LOOP_CONNECTION_TIME: Duration = Duration::from_millis(4);
-/// Batches of connections in one turn. Tokio ends a batch after 61 connections.
-pub(crate) const LOOP_CONNECTION_BATCHES_MAX: u32 = 8;
-/// After so many turns of calm connections, a busy one has its turn.
-pub(crate) const LOOP_CALM_TURNS_MAX: u32 = 8;
-/// Tasks of streams and Raft groups that run in one turn.
-pub(crate) const LOOP_TASKS_PER_TURN_MAX: u32 = 256;
-/// Of this many such tasks, one is a task that another thread has woken.
-pub(crate) const LOOP_INBOX_INTERVAL: u32 = 2;
-/// The longest sleep of an idle event loop.
-pub(crate) const LOOP_SLEEP_MAX: Duration = Duration::from_secs(1);
+pub use switchboard_service::limits::*;
 
 /// Maximum number of connections per HTTP listener. Further connections wait in the kernel's
 /// backlog.
@@ -29,9 +17,6 @@ pub const IDLE_REQUEST_CONNECTIONS_MAX: usize = 16;
 /// The soft limit of open files that a process asks for if its hard limit is infinite.
 pub(crate) const OPEN_FILES_MAX: u64 = 1 << 20;
 
-/// The backlog passed to `listen`. If `net.core.somaxconn` is lower, the kernel uses that value.
-pub const LISTEN_BACKLOG: u32 = 4096;
-
 /// Maximum number of log lines that wait to be written to standard error. Further lines are dropped
 /// and counted.
 pub const LOG_LINES_MAX: usize = 4096;
@@ -40,39 +25,6 @@ pub(crate) const LOG_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long a process that exits waits until its last log lines are written.
 pub const LOG_FLUSH_MAX: Duration = Duration::from_secs(1);
-
-/// Minimum interval between log lines about refused clients. The metrics still count every refusal.
-pub const LOG_THROTTLE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a TLS handshake between processes may take.
-pub const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-
-/// Maximum number of concurrent TLS handshakes per gRPC listener. Further connections wait.
-pub const HANDSHAKES_MAX: usize = 1024;
-
-/// How often a process checks the expiry date of its certificate. After a renewal, the metric shows
-/// the old date for this time at most.
-pub const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the log warns about a certificate that expires soon.
-pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(60 * 60);
-
-/// Maximum number of concurrent streams on one HTTP/2 connection, unless a server has its own
-/// limit.
-pub const HTTP2_STREAMS_MAX: u32 = 1024;
-
-/// Largest request message of an rpc that has no limit of its own. This is the default of gRPC.
-pub const GRPC_REQUEST_BYTES_DEFAULT: usize = 4 * 1024 * 1024;
-
-/// Maximum total size of the headers of one HTTP/2 request.
-pub const HTTP2_HEADER_BYTES_MAX: u32 = 16 * 1024;
-
-/// How many streams a client may reset before the server has handled them, per HTTP/2 connection.
-/// Beyond this limit, the connection is closed.
-pub const HTTP2_RESET_STREAMS_MAX: usize = 64;
-
-/// How many streams the server may reset because of the client's protocol errors, per HTTP/2
-/// connection. Beyond this limit, the connection is closed.
-pub const HTTP2_INVALID_STREAMS_MAX: usize = 1024;
 
 /// How long a graceful shutdown may take after a signal. This is less than the timeout of 30
 /// seconds that `docs/operations/restart.md` recommends for supervisors.

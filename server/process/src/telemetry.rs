@@ -6,14 +6,12 @@ mod event_writer;
 mod log_writer;
 
 use std::{
-    borrow::Cow,
     io::{self, Write as _},
     sync::OnceLock,
-    time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+pub use switchboard_service::log_lines::{LogThrottle, is_unprintable, printable};
 use tracing::Metadata;
 use tracing_subscriber::{
     EnvFilter, filter::filter_fn, layer::SubscriberExt as _, util::SubscriberInitExt as _,
@@ -111,23 +109,6 @@ fn has_no_secrets(source: &Metadata<'_>) -> bool {
     !source.target().starts_with("tungstenite")
 }
 
-/// Whether a character could control a terminal, or change the order in which it shows text.
-#[must_use]
-pub fn is_unprintable(character: char) -> bool {
-    let is_direction = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    is_direction || character.is_control() && character != '\n' && character != '\t'
-}
-
-/// Replaces all characters that could control a terminal. Use this for text from users and other
-/// processes, such as names and messages.
-#[must_use]
-pub fn printable(text: &str) -> Cow<'_, str> {
-    match text.contains(is_unprintable) {
-        true => Cow::Owned(text.replace(is_unprintable, "\u{fffd}")),
-        false => Cow::Borrowed(text),
-    }
-}
-
 /// Prints a human-readable line to standard error, after all earlier log lines. Control characters
 /// are replaced.
 pub fn print(text: &str) {
@@ -143,42 +124,5 @@ pub fn print(text: &str) {
 pub fn flush() {
     if let Some(writer) = WRITER.get() {
         let _ = writer.flush(LOG_FLUSH_MAX);
-    }
-}
-
-/// Allows one log line in each interval, so that other processes cannot fill the log.
-#[derive(Debug)]
-pub struct LogThrottle {
-    interval: Duration,
-    /// The time at which the last line was allowed. The lock is held for one access.
-    last: Mutex<Option<Instant>>,
-}
-
-impl LogThrottle {
-    /// Creates a throttle that allows the first line immediately, and then one line per `interval`.
-    #[must_use]
-    pub const fn new(interval: Duration) -> Self {
-        Self { interval, last: Mutex::new(None) }
-    }
-
-    /// Whether a line may be written now. If this returns true, the line counts as written.
-    pub fn allows_line(&self) -> bool {
-        let mut last = self.last.lock();
-        let is_allowed = last.is_none_or(|last| last.elapsed() >= self.interval);
-        if is_allowed {
-            *last = Some(Instant::now());
-        }
-        is_allowed
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_of_others_cannot_control_a_terminal() {
-        assert_eq!(printable("a\tb\nc é"), "a\tb\nc é");
-        assert_eq!(printable("\x1b[2J\u{9b}\r\u{202e}x"), "\u{fffd}[2J\u{fffd}\u{fffd}\u{fffd}x");
     }
 }

@@ -10,14 +10,19 @@
 mod authority;
 mod credential_files;
 mod identity;
-mod process_certificate;
-mod role;
 
 pub use authority::{
     CertificateAuthority, CertificateError, CertificateRequest, IssuedCertificate,
 };
-pub use credential_files::{CredentialFiles, CredentialsError, is_wrong_content};
+pub use credential_files::CredentialFiles;
 pub use identity::Identity;
-pub use process_certificate::ProcessCertificate;
-pub use role::{CertificateRole, UnknownRoleError};
+pub use switchboard_service::{
+    CertificateRole, CredentialsError, ProcessCertificate, UnknownRoleError, is_wrong_content,
+};
 pub use switchboard_transport::{CertificateFileError as IdentityError, Credentials};
+
+/// Lets all connections of this process use the cryptography that rustls has built in.
+pub fn install_provider() {
+    // This fails if the process has a provider already.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+}

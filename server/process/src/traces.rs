@@ -1,34 +1,24 @@
-//! Traces that follow a message from its sender to the store, to the recipient, and back as a
-//! receipt.
-//!
-//! No trace context travels between processes. The id of a trace is the id of its message, and this
-//! id alone decides whether the message is traced, so every process decides alike.
-//!
-//! ```text
-//! message id ─▶ TracedItem ─ begin ─▶ TraceSpan ─ end ─▶ rate limit ─┬─▶ log
-//!               (1 in N)                                             └─▶ queue ─▶ OTLP collector
-//! ```
-//! A span has only ids, times and constant strings, so it cannot contain a user id or a body.
+//! Turns on the [traces](switchboard_service::traces) of messages, and exports their spans.
 
 mod exporter;
 mod otlp;
-mod sink;
-mod span;
-mod traced_item;
 
-use std::io;
+use std::{io, sync::OnceLock};
 
 use serde::{Deserialize, Serialize};
 
-use self::{exporter::SpanExporter, sink::SpanSink};
-pub use self::{
-    span::{BatchSpans, TraceSpan, TraceStep},
-    traced_item::{TracedItem, always_traced_id},
+pub use switchboard_service::traces::{
+    BatchSpans, TraceSpan, TraceStep, TracedItem, always_traced_id,
 };
+use switchboard_service::traces::{SpanSink, trace_one_in};
+
+use self::exporter::SpanExporter;
 use crate::{
     config::Faults,
     limits::{SPANS_PER_SECOND_DEFAULT, SPANS_PER_SECOND_MAX, TRACE_ONE_IN_DEFAULT},
 };
+
+static EXPORTER: OnceLock<Option<SpanExporter>> = OnceLock::new();
 
 crate::settings! {
     /// The section `[traces]` of each configuration.
@@ -65,16 +55,22 @@ pub fn init(config: &TracesConfig, instance: String) -> io::Result<()> {
     exporter::register_metrics();
     let start_exporter = |url: &str| SpanExporter::start(url, instance);
     let exporter = config.otlp_url.as_deref().map(start_exporter).transpose()?;
-    if SpanSink::new(config.spans_per_second_max, exporter).install() {
-        traced_item::trace_one_in(config.one_in);
+    let exporter = EXPORTER.get_or_init(|| exporter);
+    let export = move |span| {
+        if let Some(exporter) = exporter {
+            exporter.queue(span);
+        }
+    };
+    if SpanSink::new(config.spans_per_second_max, Box::new(export)).install() {
+        trace_one_in(config.one_in);
     }
     Ok(())
 }
 
 /// Waits a short time until the queued spans are exported. Call it before the process exits.
 pub fn flush() {
-    if let Some(sink) = SpanSink::installed() {
-        sink.flush();
+    if let Some(Some(exporter)) = EXPORTER.get() {
+        exporter.flush();
     }
 }
 

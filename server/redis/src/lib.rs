@@ -1,14 +1,38 @@
-//! What Redis clients expect beside the store: replies, Lua scripts, and dumped values.
+//! The Redis port of a store node, for the commands that session libraries use (`docs/redis.md`).
 //!
-//! Nothing here knows of a store or a socket. The commands are in `switchboard-node`.
+//! ```text
+//!  listener ─▶ connection ─ bytes ─▶ parser ─ words ─▶ commands/   one file for each family
+//!                  ▲                                      │ steps, in a plan
+//!                  ├─────────────── replies ◀──────── execution/ ─▶ lua/
+//!                  │                                      ▼
+//!                  └─ server/channels ◀─ key_events ◀─ the node's values
+//! ```
+//! `session` is the state of one connection, and `server` what all of them share. `dump` has the
+//! payloads of `DUMP` and `RESTORE`.
 
 #![forbid(unsafe_code)]
 
+mod commands;
+mod connection;
 mod dump;
-mod limits;
+mod execution;
+mod glob;
+mod key_events;
+pub mod limits;
+mod listener;
+mod lua;
+mod parser;
+mod replies;
 mod reply;
-mod scripts;
+mod results;
+mod server;
+mod session;
+mod writes;
 
-pub use self::dump::DumpedValue;
-pub use self::reply::{RespError, RespReply};
-pub use self::scripts::{LuaScript, ScriptInput};
+pub use self::{
+    dump::DumpedValue,
+    listener::RespListener,
+    lua::{LuaScript, ScriptInput},
+    parser::{ParsedCommand, RespParser, RespSyntaxError},
+    reply::{RespError, RespReply},
+};

@@ -1,6 +1,70 @@
-//! The bounds of a Lua script.
+//! Bounds and intervals of the Redis port and its scripts.
 
 use std::time::Duration;
+
+use switchboard_api::limits;
+pub(crate) use switchboard_node::limits::{
+    CLIENT_NEWS_TIMEOUT, RETRY_AFTER, VALUE_BATCH_BYTES_MAX, VALUE_CHANGES_MAX, VALUE_HOLD_MAX,
+    VALUE_RESPONSE_BYTES,
+};
+
+// The Redis protocol
+
+/// Further connections are refused. They also get at most half of the process's open files.
+pub(crate) const RESP_CONNECTIONS_MAX: usize = 10_000;
+/// `SELECT` takes numbers below this one, like Redis by default.
+pub(crate) const RESP_DATABASES: i64 = 16;
+/// Maximum number of words in a command.
+pub const RESP_ARGUMENTS_MAX: usize = 4 << 20;
+/// Maximum length of a command, of a transaction and of its replies, and of the reply to `KEYS`.
+pub const RESP_COMMAND_BYTES_MAX: usize = 256 << 20;
+/// Maximum length of a word: a value with what `DUMP` adds to it.
+pub(crate) const RESP_WORD_BYTES_MAX: usize = limits::VALUE_BYTES_MAX + 64;
+/// Maximum length of a command that is a line of words.
+pub(crate) const RESP_LINE_BYTES_MAX: usize = 64 << 10;
+/// A command that is too large is skipped up to this length, so that its client gets to read the
+/// error.
+pub(crate) const RESP_SKIPPED_BYTES_MAX: usize = 1 << 30;
+/// What a client may send before it has logged in.
+pub(crate) const RESP_LOGIN_BYTES_MAX: usize = 16 << 10;
+/// The usual size of a connection's buffers.
+pub(crate) const RESP_BUFFER_BYTES: usize = 16 << 10;
+/// A connection executes what it has read after at most this many bytes.
+pub(crate) const RESP_READ_BYTES_MAX: usize = 64 << 10;
+/// A connection executes nothing while this many bytes of replies wait for its client. As many bytes of
+/// publications may wait behind them; then the subscriber is dropped.
+pub(crate) const RESP_REPLY_BYTES_MAX: usize = 32 << 20;
+/// Meanwhile it keeps this many bytes of further commands.
+pub(crate) const RESP_BACKLOG_BYTES_MAX: usize = 256 << 20;
+/// A client that fills both, and reads nothing for this time, gets an error.
+pub(crate) const RESP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of channels and patterns that a connection subscribes to.
+pub(crate) const RESP_SUBSCRIPTIONS_MAX: usize = 65_536;
+/// Maximum length of a channel or a pattern. The channel of a key's events contains the key.
+pub(crate) const RESP_CHANNEL_BYTES_MAX: usize = limits::VALUE_KEY_BYTES_MAX + 64;
+/// Scripts that run at the same time. Each takes a thread.
+pub(crate) const RESP_RUNNING_SCRIPTS_MAX: usize = 32;
+/// Above this total length, a node forgets the scripts that were not used for longest.
+pub(crate) const RESP_SCRIPT_BYTES_MAX: usize = 64 << 20;
+/// Commands on longer values run on a separate thread.
+pub(crate) const RESP_INLINE_VALUE_BYTES_MAX: usize = 16 << 10;
+/// A transaction lets other tasks run after this time.
+pub(crate) const RESP_TRANSACTION_SLICE: Duration = Duration::from_millis(1);
+/// After this many transactions of a key without a gap, a node pauses, so that those of other nodes succeed too.
+pub(crate) const RESP_TURNS_IN_A_ROW_MAX: u32 = 16;
+/// The longest such pause.
+pub(crate) const RESP_TURN_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The time for a TLS handshake, and then for the login.
+pub(crate) const RESP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// A client that neither finishes its command nor reads a reply is closed after once to twice this
+/// time.
+pub(crate) const RESP_STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// After this idle time, the system asks whether the client's machine is still there.
+pub(crate) const RESP_KEEP_ALIVE: Duration = Duration::from_secs(120);
+/// How often the files of the certificate are checked for changes.
+pub(crate) const RESP_CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+// Lua scripts
 
 /// The size of a script's source. Compiling cannot be interrupted, and its time can grow with the
 /// square of the size.

@@ -61,7 +61,7 @@ impl ValueBackend for NodeBackend {
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {
         Box::pin(async move {
             let (node, _in_flight) = self.enter()?;
-            node.values.watch(&node.watches, &prefix).await
+            node.values.watch(&prefix).await
         })
     }
 

@@ -9,11 +9,10 @@
 use std::{convert::Infallible, sync::Arc};
 
 use futures::{FutureExt as _, future::join_all};
-use switchboard_admin::Admin;
+use switchboard_admin::{Admin, StoreServer};
 use switchboard_api::v1::{IdentifyResponse, Member, NodeInfo};
 use switchboard_engine::{FORMAT_OLDEST, FORMAT_VALUES, META_GROUP};
 use switchboard_node::Replicas;
-use switchboard_store::StoreServer;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{

@@ -19,4 +19,8 @@ pub use switchboard_engine::{
     ValueEvent, WrongDirectory,
 };
 
-pub use self::{error::ClusterError, options::ClusterOptions, store::ReplicatedStore};
+pub use self::{
+    error::ClusterError,
+    options::ClusterOptions,
+    store::{NodeAlarm, ReplicatedStore},
+};

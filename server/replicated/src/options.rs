@@ -3,12 +3,15 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
+sync::Arc,
     time::Duration,
 };
 
+use switchboard_admin::ServerOptions;
 use switchboard_api::{limits::SHARDS_MAX, v1::NodeInfo};
-use switchboard_process::{config::is_host_port, tls::CredentialFiles};
-use switchboard_store::{LimitsConfig, StoreConfig};
+use switchboard_engine::limits::VALUE_MEMORY_BYTES_MAX;
+use switchboard_service::is_host_port;
+use switchboard_transport::Credentials;
 
 use crate::ClusterError;
 
@@ -28,7 +31,8 @@ pub struct ClusterOptions {
     pub(crate) start_timeout: Option<Duration>,
     store_dir: Option<PathBuf>,
     listen: Option<SocketAddr>,
-    credentials: CredentialFiles,
+    /// The files of the CA, the certificate and its key.
+    credentials: Option<[PathBuf; 3]>,
     shards: u32,
     memory_bytes_max: u64,
 }
@@ -54,9 +58,9 @@ impl ClusterOptions {
             start_timeout: None,
             store_dir: None,
             listen: None,
-            credentials: CredentialFiles::default(),
+            credentials: None,
             shards: 0,
-            memory_bytes_max: LimitsConfig::default().value_memory_bytes_max,
+            memory_bytes_max: VALUE_MEMORY_BYTES_MAX,
         }
     }
 
@@ -68,12 +72,7 @@ impl ClusterOptions {
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Self {
-        let credentials = CredentialFiles {
-            cluster_ca: Some(ca.into()),
-            cluster_cert: Some(certificate.into()),
-            cluster_key: Some(key.into()),
-        };
-        Self { credentials, ..self }
+        Self { credentials: Some([ca.into(), certificate.into(), key.into()]), ..self }
     }
 
     /// Where the node listens. Default: at its address in `peers`; if that has a host name other than
@@ -126,27 +125,29 @@ impl ClusterOptions {
         own.map(|peer| peer.address.clone()).unwrap_or_default()
     }
 
-    pub(crate) fn build_config(&self) -> Result<StoreConfig, ClusterError> {
+    pub(crate) fn build_config(&self) -> Result<ServerOptions, ClusterError> {
         let own = self.check()?;
         let listen = self.listen.unwrap_or(own);
-        if !listen.ip().is_loopback() && !self.credentials.are_set() {
+        if !listen.ip().is_loopback() && self.credentials.is_none() {
             return Err(ClusterError::NeedsCertificates { address: listen.to_string() });
         }
-        Ok(StoreConfig {
-            data: self.dir.clone(),
-            node_id: self.node_id,
-            single: self.peers.len() == 1 && !self.is_joining,
-            shards: self.shards,
-            listen,
-            advertise: if own.port() == 0 { String::new() } else { self.address() },
-            credentials: self.credentials.clone(),
-            segment_bytes: SEGMENT_BYTES,
-            limits: LimitsConfig {
-                value_memory_bytes_max: self.memory_bytes_max,
-                ..LimitsConfig::default()
-            },
-            ..StoreConfig::default()
-        })
+        let mut config = ServerOptions::new(&self.dir, self.node_id, listen);
+        config.single = self.peers.len() == 1 && !self.is_joining;
+        config.shards = self.shards;
+        config.value_memory_bytes_max = self.memory_bytes_max;
+        config.raft.log.segment_bytes = SEGMENT_BYTES;
+        if own.port() != 0 {
+            config.raft.address = self.address();
+        }
+        if !self.is_joining {
+            config.founders.clone_from(&self.peers);
+        }
+        if let Some([ca, certificate, key]) = &self.credentials {
+            let loaded = Credentials::load(ca, certificate, key);
+            config.accepted.credentials =
+                loaded.map_err(|error| ClusterError::Open(Arc::new(error)))?;
+        }
+        Ok(config)
     }
 
     /// Returns the socket of this node's address.
@@ -181,7 +182,7 @@ impl ClusterOptions {
             _ if alike.count() > 1 => "has the id or the address of another node",
             None => "needs an address of the form host:port",
             Some(socket) if socket.port() == 0 && has_others => "needs a fixed port",
-            Some(socket) if socket.ip().is_loopback() || self.credentials.are_set() => {
+            Some(socket) if socket.ip().is_loopback() || self.credentials.is_some() => {
                 return Ok(());
             }
             Some(_) => return Err(ClusterError::NeedsCertificates { address: address.clone() }),

@@ -59,6 +59,24 @@ impl ReplicatedStore {
         self.running.address
     }
 
+    /// True while this copy serves requests and follows its leaders closely. Report it to your load
+    /// balancer. It stays true through an election, and turns false after some seconds without a majority.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.running.is_ready()
+    }
+
+    /// The problems of this copy that need an operator, as `switchboard cluster status` shows them. A
+    /// copy that has stopped has the alarm `stopped`.
+    #[must_use]
+    pub fn alarms(&self) -> Vec<NodeAlarm> {
+        let alarms = match self.running.admin.upgrade() {
+            Some(admin) => admin.statuses.alarms(),
+            None => vec![("stopped", self.running.explain_stop().to_string())],
+        };
+        alarms.into_iter().map(|(name, text)| NodeAlarm { name, text }).collect()
+    }
+
     /// Waits until the node has stopped. The program should then end, or start the store again.
     ///
     /// # Errors
@@ -75,6 +93,16 @@ impl ReplicatedStore {
     pub async fn close(self) -> Result<(), ClusterError> {
         self.running.close().await
     }
+}
+
+/// A problem that needs an operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeAlarm {
+    /// A fixed word, such as `memory` or `clock`.
+    pub name: &'static str,
+    /// What is wrong, and what to do.
+    pub text: String,
 }
 
 impl Deref for ReplicatedStore {

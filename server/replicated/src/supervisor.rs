@@ -1,25 +1,30 @@
 //! The task that owns a node from its start to its shutdown. So the node always shuts down in order,
 //! also if the future of `start` or `close` is dropped.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Weak},
-};
+use std::{net::SocketAddr, sync::{Arc, Weak}};
 
-use switchboard_admin::Admin;
+use switchboard_admin::{Admin, StoreFailure, StoreServer, StoreStartError, start_node};
 use switchboard_engine::fs::FileLock;
 use switchboard_node::StoreNode;
-use switchboard_store::{StoreFailure, StoreServer, StoreStartError, start_in_program};
+use switchboard_service::{Readiness, bind};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{ClusterError, ClusterOptions, formation::Formation, growth};
 
+/// Weak, so that a handle which outlives `close` does not keep the directory.
+struct NodeParts {
+    node: Weak<StoreNode>,
+    admin: Weak<Admin>,
+    readiness: Readiness,
+    address: SocketAddr,
+}
+
 /// A node that serves. Dropping it begins the shutdown.
 pub(crate) struct RunningNode {
-    /// Weak, so that a handle which outlives `close` does not keep the directory.
     pub(crate) node: Weak<StoreNode>,
     pub(crate) admin: Weak<Admin>,
+    readiness: Readiness,
     pub(crate) address: SocketAddr,
     stop: CancellationToken,
     /// Set when the port and the directory are free.
@@ -38,8 +43,8 @@ impl RunningNode {
             report_end.send_replace(Some(Box::pin(run(&options, &token, report_start)).await));
         });
         match started.await {
-            Ok((node, admin, address)) => {
-                Ok(Self { node, admin, address, stop, end, _stops_on_drop })
+            Ok(NodeParts { node, admin, readiness, address }) => {
+                Ok(Self { node, admin, readiness, address, stop, end, _stops_on_drop })
             }
             Err(_) => Err(wait_for_end(end).await.err().unwrap_or(ClusterError::Closed)),
         }
@@ -52,6 +57,11 @@ impl RunningNode {
 
     pub(crate) async fn stopped(&self) -> Result<(), ClusterError> {
         wait_for_end(self.end.clone()).await
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        let has_task = self.end.has_changed().is_ok();
+        has_task && self.readiness.is_ready()
     }
 
     /// Why the node takes no calls.
@@ -70,15 +80,17 @@ async fn wait_for_end(
 async fn run(
     options: &ClusterOptions,
     stop: &CancellationToken,
-    report_start: oneshot::Sender<(Weak<StoreNode>, Weak<Admin>, SocketAddr)>,
+    report_start: oneshot::Sender<NodeParts>,
 ) -> Result<(), ClusterError> {
-    let founders = if options.is_joining { Vec::new() } else { options.peers.clone() };
     let config = options.build_config()?;
     let source_lock = growth::import_store(options).await?;
-    let started = start_in_program(config, founders).await;
+let listener =
+        bind("listen", config.listen).map_err(|error| ClusterError::Open(Arc::new(error)))?;
+    let started = start_node(config, listener).await;
     let mut server = started.map_err(|error| explain_start_error(error, options))?;
-    let served =
-        stop.run_until_cancelled(serve(&mut server, options, source_lock, report_start)).await;
+    // If the runtime ends, this task is dropped, and later calls must be refused.
+    let _refuses_calls_on_drop = server.node().shutdown.token().drop_guard();
+    let served = stop.run_until_cancelled(serve(&mut server, options, source_lock, report_start)).await;
     let closed = server.close().await;
     served.map_or(closed.map_err(|it| ClusterError::Failed { reason: it.reason }), Err)
 }
@@ -86,9 +98,7 @@ async fn run(
 /// Returns when the node cannot start or continue.
 async fn serve(
     server: &mut StoreServer,
-    options: &ClusterOptions,
-    source_lock: Option<FileLock>,
-    report_start: oneshot::Sender<(Weak<StoreNode>, Weak<Admin>, SocketAddr)>,
+    options: &ClusterOptions, source_lock: Option<FileLock>, report_start: oneshot::Sender<NodeParts>,
 ) -> ClusterError {
     let formation = Formation::new(server, options);
     tokio::select! {
@@ -97,13 +107,16 @@ async fn serve(
         formed = formation.run() => if let Err(error) = formed { return error },
     }
     drop(formation);
-    drop(source_lock);
+drop(source_lock);
+    server.readiness().set(true);
+    let parts = NodeParts {
+        node: Arc::downgrade(server.node()),
+        admin: Arc::downgrade(server.admin()),
+        readiness: server.readiness().clone(),
+        address: server.addresses()[0].1,
+    };
     // Sending fails if the caller has left, which also stops the node.
-    let _ = report_start.send((
-        Arc::downgrade(server.node()),
-        Arc::downgrade(server.admin()),
-        server.addresses()[0].1,
-    ));
+    let _ = report_start.send(parts);
     let failure = server.wait().await;
     let error = explain_failure(failure, server, options);
     tracing::error!(%error, "the replicated store stops");

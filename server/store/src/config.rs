@@ -14,8 +14,6 @@ use switchboard_process::{
     traces::TracesConfig,
 };
 
-use crate::limits::LOGINS_PER_CORE_PER_S;
-
 /// openraft logs every election of every group at INFO, so only its errors are logged.
 const LOG_FILTER: &str = "info,openraft=error";
 
@@ -154,17 +152,6 @@ settings! {
         /// Maximum total size of the queued commands per shard. Further commands are refused
         /// (OVERLOADED).
         pub waiting_bytes_max: usize = switchboard_raft::limits::WAITING_BYTES_MAX,
-    }
-}
-
-impl StoreConfig {
-    /// `logins_per_second`, or its default for this machine.
-    pub(crate) fn logins_per_s(&self) -> u32 {
-        if self.logins_per_second > 0 {
-            return self.logins_per_second;
-        }
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        LOGINS_PER_CORE_PER_S.saturating_mul(u32::try_from(cores).unwrap_or(1))
     }
 }
 

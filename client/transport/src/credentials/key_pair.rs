@@ -8,11 +8,14 @@ use std::{
 
 use rustls::{
     RootCertStore,
-    crypto::{CryptoProvider, aws_lc_rs},
-    pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject as _},
+    pki_types::{
+        CertificateDer, PrivateKeyDer,
+        pem::{self, PemObject as _},
+    },
     sign::CertifiedKey,
 };
 
+use super::provider::crypto_provider;
 use crate::read_pem_file;
 
 /// Why certificates or a key cannot be used.
@@ -64,10 +67,6 @@ pub enum CertificateFileError {
         /// What is wrong with the certificate.
         source: rustls::Error,
     },
-}
-
-pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
 }
 
 /// Reads the certificate of a process, followed by intermediate certificates, and its private key.

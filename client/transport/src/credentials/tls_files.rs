@@ -16,7 +16,10 @@ use rustls::{
 };
 use tracing::{info, warn};
 
-use super::key_pair::{CertificateFileError, crypto_provider, read_authorities, read_key_pair};
+use super::{
+    key_pair::{CertificateFileError, read_authorities, read_key_pair},
+    provider::crypto_provider,
+};
 use crate::text_file::hash_file_content;
 
 /// The application protocol (ALPN) of gRPC.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use switchboard_api::{file_storage::note_backup, v1::WriteOutcome};
-use switchboard_engine::{FORMAT_VALUES, planted};
+use switchboard_api::file_storage::note_backup;
+use switchboard_engine::{Command, FORMAT_VALUES, planted};
 use switchboard_node::{Replicas, Values};
+use switchboard_wire as wire;
 use tokio::time::Instant;
 
 use crate::limits::BACKUP_NOTE_INTERVAL;
@@ -29,10 +30,10 @@ impl BackupNote {
             return None;
         }
         self.attempted_at = Some(Instant::now());
-        let reason = match self.values.write_value(note_backup()).await {
-            Ok(result) if result.outcome() == WriteOutcome::Applied => return None,
-            Ok(result) => result.refusal().unwrap_or(result.status().as_str_name()).to_owned(),
-            Err(status) => status.message().to_owned(),
+        let note = wire::decode_write(note_backup())?;
+        let reason = match self.values.commit(Command::WriteValue(note)).await {
+            Ok(_) => return None,
+            Err(error) => error.to_string(),
         };
         tracing::warn!(reason, "backup not noted for the gateways");
         Some(format!(

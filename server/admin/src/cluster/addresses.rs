@@ -9,7 +9,7 @@
 
 use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_engine::{NodeInfo, planted::PlantedBug};
-use switchboard_node::{Membership, convert::hex};
+use switchboard_node::{Membership, hex};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 

@@ -7,7 +7,7 @@ use switchboard_api::{v1, validate};
 use switchboard_engine::{
     AddApiKey, ApiKeyInfo, Command, FORMAT_API_KEYS, RemoveApiKey, limits::API_KEYS_MAX,
 };
-use switchboard_node::{Forwarder, Replicas, Scope, convert::hex, hash_key};
+use switchboard_node::{Forwarder, Replicas, Scope, hash_key, hex};
 use tonic::Status;
 
 use crate::errors;

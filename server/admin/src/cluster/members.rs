@@ -7,8 +7,8 @@ use futures::future::join_all;
 use switchboard_api::v1::{self, peer_service_client::PeerServiceClient};
 use switchboard_engine::{FORMAT_DISK_HISTORY, META_GROUP, NodeInfo, NodeState};
 use switchboard_node::{HandshakeError, Membership, PROTOCOL, PeerNodes, Replicas};
-use switchboard_process::Shutdown;
 use switchboard_raft::NodeId;
+use switchboard_service::Shutdown;
 use switchboard_transport::{KeepAlive, endpoint};
 use tonic::{Status, transport::Channel};
 

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use crate::{errors, limits};
 
 /// Brings a replica on this node up to date with its leader before an operator reads it.
-pub(crate) struct ReadPoints {
+pub struct ReadPoints {
     replicas: Arc<Replicas>,
     leaders: Arc<Leaders>,
     forwarder: Arc<Forwarder>,
@@ -33,7 +33,7 @@ impl ReadPoints {
 
     /// Waits until this node's replica has applied everything that was acknowledged before this
     /// call.
-    pub(crate) async fn catch_up_with_leader(&self, group: &Group) -> Result<(), Status> {
+    pub async fn catch_up_with_leader(&self, group: &Group) -> Result<(), Status> {
         let deadline = Instant::now() + limits::READ_POINT_TIMEOUT;
         let request = v1::ReadPointRequest { group: group.id() };
         let read_point = loop {

@@ -8,21 +8,21 @@ use crate::limits::AUDIT_RECORDS_MAX;
 
 /// The latest actions that this node has carried out or heard of.
 #[derive(Default)]
-pub(crate) struct AuditTrail {
+pub struct AuditTrail {
     /// The newest first. The lock is held to add or copy records.
     records: Mutex<Vec<AuditRecord>>,
 }
 
 impl AuditTrail {
     /// Logs and remembers an action that this node has received.
-    pub(crate) fn record(&self, record: AuditRecord) {
+    pub fn record(&self, record: AuditRecord) {
         let error = Some(record.error.as_str()).filter(|error| !error.is_empty());
         tracing::warn!(caller = record.caller, action = record.summary, error, "operator action");
         self.merge([record]);
     }
 
     /// Remembers the actions that other nodes report, so that they stay visible when a node dies.
-    pub(crate) fn merge(&self, reported: impl IntoIterator<Item = AuditRecord>) {
+    pub fn merge(&self, reported: impl IntoIterator<Item = AuditRecord>) {
         let mut records = self.records.lock();
         for record in reported {
             if !records.contains(&record) {
@@ -34,7 +34,7 @@ impl AuditTrail {
     }
 
     /// The newest first.
-    pub(crate) fn records(&self) -> Vec<AuditRecord> {
+    pub fn records(&self) -> Vec<AuditRecord> {
         self.records.lock().clone()
     }
 }

@@ -4,7 +4,8 @@ use std::{cmp::Reverse, sync::Arc, time::Instant};
 
 use serde_json::Value;
 use switchboard_api::v1::{self, deepest_mailboxes_response::Mailbox};
-use switchboard_node::{Replicas, convert};
+use switchboard_messaging::device_ref;
+use switchboard_node::Replicas;
 use switchboard_raft::shard_of;
 use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
@@ -15,7 +16,7 @@ use crate::{
 };
 
 /// Searches the replicas on this node for the deepest mailboxes.
-pub(crate) struct MailboxSearch {
+pub struct MailboxSearch {
     replicas: Arc<Replicas>,
     permits: Arc<Semaphore>,
     /// The result of the last search of the whole cluster, and when it ended. The lock is held
@@ -33,7 +34,7 @@ impl MailboxSearch {
     }
 
     /// Returns the last result for the whole cluster if it is recent. Otherwise runs `search`.
-    pub(crate) async fn reuse_or(&self, search: impl Future<Output = Value>) -> Value {
+    pub async fn reuse_or(&self, search: impl Future<Output = Value>) -> Value {
         let mut last = self.last.lock().await;
         if let Some((ended_at, answer)) = &*last
             && ended_at.elapsed() < limits::MAILBOX_SEARCH_REUSE
@@ -46,7 +47,7 @@ impl MailboxSearch {
     }
 
     /// Searches the replicas that this node has of the requested shards.
-    pub(crate) async fn find_deepest_mailboxes(
+    pub async fn find_deepest_mailboxes(
         &self,
         request: v1::DeepestMailboxesRequest,
     ) -> Result<v1::DeepestMailboxesResponse, Status> {
@@ -62,7 +63,7 @@ impl MailboxSearch {
                 let found = replica.deepest_mailboxes(DEEPEST_MAILBOXES_MAX).into_iter();
                 let found = found.filter(|(device, _)| shard_of(&device.user, count) == shard);
                 let found = found.map(|(device, stat)| Mailbox {
-                    device: Some(convert::device_ref(device)),
+                    device: Some(device_ref(device)),
                     shard,
                     messages: stat.messages,
                     bytes: stat.bytes,
@@ -78,7 +79,7 @@ impl MailboxSearch {
 }
 
 /// Adds mailboxes to a list, and keeps the deepest in descending order.
-pub(crate) fn merge_deepest(deepest: &mut Vec<Mailbox>, found: impl IntoIterator<Item = Mailbox>) {
+pub fn merge_deepest(deepest: &mut Vec<Mailbox>, found: impl IntoIterator<Item = Mailbox>) {
     deepest.extend(found);
     deepest.sort_by_key(|mailbox| (Reverse(mailbox.messages), mailbox.oldest_at_ms));
     deepest.truncate(DEEPEST_MAILBOXES_MAX);

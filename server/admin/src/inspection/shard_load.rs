@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use switchboard_node::Replicas;
-use switchboard_process::event_loops;
+use switchboard_service::event_loops;
 use tokio::time::{Instant, sleep};
 
 use super::status::NodeStatuses;

@@ -14,7 +14,7 @@ use std::{
 use futures::future::join_all;
 use switchboard_api::v1::{self, list_nodes_response, list_shards_response as list};
 use switchboard_engine::{NodeInfo, NodeState, ShardRange};
-use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, Values, convert::hex, node_infos};
+use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, Values, hex, node_infos};
 use switchboard_raft::NodeId;
 use tonic::Status;
 
@@ -70,7 +70,7 @@ impl NodeStatuses {
     }
 
     /// The latest actions of operators.
-    pub(crate) fn audit(&self) -> &AuditTrail {
+    pub fn audit(&self) -> &AuditTrail {
         &self.audit
     }
 
@@ -129,7 +129,7 @@ impl NodeStatuses {
 
     /// Returns the problems on this node that need an operator's attention, each with a name and a
     /// text.
-    pub(super) fn alarms(&self) -> Vec<(&'static str, String)> {
+    pub fn alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = self.peers.alarms();
         alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
         alarms.extend(self.values.explain_memory_shortage().map(|text| ("memory", text)));
@@ -179,7 +179,7 @@ impl NodeStatuses {
     }
 
     /// Lists every member, with its status if the member responds.
-    pub(crate) async fn list_nodes(&self) -> v1::ListNodesResponse {
+    pub async fn list_nodes(&self) -> v1::ListNodesResponse {
         let members = self.replicas.raft().known_nodes();
         let nodes = members.into_iter().map(|member| async move {
             let status = self.ask_status(member.node_id).await.ok();
@@ -189,7 +189,7 @@ impl NodeStatuses {
     }
 
     /// Adds what the meta group knows of a member to the status that the member has reported.
-    pub(crate) fn describe_member(
+    pub fn describe_member(
         &self,
         member: NodeInfo,
         status: Option<v1::StatusResponse>,
@@ -214,7 +214,7 @@ impl NodeStatuses {
     }
 
     /// The rates and latencies of this node, and the actions of operators that it knows of.
-    pub(crate) fn recent_activity(&self) -> v1::ActivityResponse {
+    pub fn recent_activity(&self) -> v1::ActivityResponse {
         v1::ActivityResponse {
             audit: self.audit.records(),
             http_address: self.http_address.map(|it| it.to_string()).unwrap_or_default(),
@@ -223,7 +223,7 @@ impl NodeStatuses {
     }
 
     /// Asks `node` for its status. Returns `None` on an error or after [`limits::STATUS_TIMEOUT`].
-    pub(crate) async fn poll_status(&self, node: NodeId) -> Option<v1::StatusResponse> {
+    pub async fn poll_status(&self, node: NodeId) -> Option<v1::StatusResponse> {
         let status = self.ask_status(node);
         tokio::time::timeout(limits::STATUS_TIMEOUT, status).await.ok()?.ok()
     }
@@ -240,12 +240,12 @@ impl NodeStatuses {
     }
 
     /// Lists every shard, with the status reported by each node that hosts one of its replicas.
-    pub(crate) async fn list_shards(&self) -> v1::ListShardsResponse {
+    pub async fn list_shards(&self) -> v1::ListShardsResponse {
         self.describe_shards(&self.list_nodes().await.nodes)
     }
 
     /// Lists every shard, with what `nodes` have reported of their replicas.
-    pub(crate) fn describe_shards(
+    pub fn describe_shards(
         &self,
         nodes: &[v1::list_nodes_response::Node],
     ) -> v1::ListShardsResponse {
@@ -301,7 +301,7 @@ impl NodeStatuses {
 }
 
 /// What a node has reported of its replica of a shard.
-pub(crate) fn replica_status(
+pub fn replica_status(
     node: &v1::list_nodes_response::Node,
     shard: u32,
 ) -> Option<&v1::ShardStatus> {

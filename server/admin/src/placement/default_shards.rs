@@ -20,7 +20,7 @@ use crate::{
 
 /// The number of shards that suits this machine.
 #[must_use]
-pub fn shards_for_this_machine() -> u32 {
+pub(crate) fn shards_for_this_machine() -> u32 {
     shards_for_cores(std::thread::available_parallelism().map_or(1, NonZero::get))
 }
 
@@ -30,7 +30,7 @@ fn shards_for_cores(cores: usize) -> u32 {
 
 /// Records that the new cluster of `node`, which leads its meta group, has the default number of
 /// shards.
-pub async fn note_default_shards(node: &Node) {
+pub(crate) async fn note_default_shards(node: &Node) {
     if node.meta().shard().meta(MetaState::format) < FORMAT_DEFAULT_SHARDS {
         return;
     }

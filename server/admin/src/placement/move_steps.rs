@@ -17,7 +17,7 @@ use crate::{
 type StepResult = Result<v1::AdvanceMoveResponse, String>;
 
 /// Changes the voters and the leader of a shard that this node leads.
-pub(crate) struct MoveSteps {
+pub struct MoveSteps {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
 }
@@ -162,7 +162,7 @@ impl MoveSteps {
     }
 
     /// Transfers the leadership of a shard that this node leads.
-    pub(crate) async fn transfer_leader(
+    pub async fn transfer_leader(
         &self,
         request: v1::TransferLeaderRequest,
     ) -> Result<v1::TransferLeaderResponse, Status> {

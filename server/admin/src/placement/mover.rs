@@ -17,8 +17,8 @@ use switchboard_engine::{
     NoteMove, Reply, SetPlacement,
 };
 use switchboard_node::{Forwarder, Leaders, Replicas, StreamSender, end_with_shutdown_error};
-use switchboard_process::Shutdown;
 use switchboard_raft::{Consistency, NodeId};
+use switchboard_service::Shutdown;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -30,7 +30,7 @@ use super::{
 use crate::{inspection::status::NodeStatuses, limits};
 
 /// Carries out the recorded moves, and reports their progress.
-pub(crate) struct Mover {
+pub struct Mover {
     replicas: Arc<Replicas>,
     leaders: Arc<Leaders>,
     forwarder: Arc<Forwarder>,
@@ -94,12 +94,12 @@ impl Mover {
     }
 
     /// Asks the leader of the meta group for the moves and their progress.
-    pub(crate) async fn ask_for_moves(&self) -> Result<v1::MovesResponse, Status> {
+    pub async fn ask_for_moves(&self) -> Result<v1::MovesResponse, Status> {
         self.forwarder.ask_meta_leader(v1::MovesRequest {}, |_| ready(Ok(self.list_moves()))).await
     }
 
     /// The recorded moves. Their progress is known only on the leader of the meta group.
-    pub(crate) fn list_moves(&self) -> v1::MovesResponse {
+    pub fn list_moves(&self) -> v1::MovesResponse {
         let moves: Vec<ActiveMove> =
             self.replicas.read_meta(|meta| meta.placement().moves().cloned().collect());
         let info = |moving: ActiveMove| {

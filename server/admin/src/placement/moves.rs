@@ -34,7 +34,7 @@ impl Placement {
     }
 
     /// Refuses moves that are impossible, or that would stop a shard.
-    pub(crate) async fn check_moves(&self, moves: &[ReplicaMove]) -> Result<(), Status> {
+    pub async fn check_moves(&self, moves: &[ReplicaMove]) -> Result<(), Status> {
         let is_pinned = |it: &ReplicaMove| self.replicas.read_meta(|meta| meta.is_pinned(it.shard));
         if self.replicas.active_split().is_some() || moves.iter().any(is_pinned) {
             self.replicas.check_no_hand_over()?;
@@ -116,7 +116,7 @@ impl Placement {
     }
 }
 
-pub(crate) fn replica_move(message: v1::ReplicaMove) -> ReplicaMove {
+pub fn replica_move(message: v1::ReplicaMove) -> ReplicaMove {
     let v1::ReplicaMove { shard, from_node_id: from, to_node_id: to } = message;
     ReplicaMove { shard, from, to }
 }

@@ -156,7 +156,7 @@ impl Placement {
     }
 
     /// Refuses a node that does not belong to the cluster.
-    pub(crate) fn check_member(&self, node_id: NodeId) -> Result<(), Status> {
+    pub fn check_member(&self, node_id: NodeId) -> Result<(), Status> {
         let is_member =
             self.replicas.raft().known_nodes().iter().any(|node| node.node_id == node_id);
         if is_member { Ok(()) } else { Err(errors::unknown_node(node_id)) }
@@ -164,7 +164,7 @@ impl Placement {
 
     /// Plans the moves that a drain of a member would begin with. Fails if some of its replicas
     /// have nowhere to go.
-    pub(crate) async fn plan_drain(&self, node_id: NodeId) -> Result<Vec<ReplicaMove>, Status> {
+    pub async fn plan_drain(&self, node_id: NodeId) -> Result<Vec<ReplicaMove>, Status> {
         let without_room = self.statuses.find_nodes_without_room().await;
         let (mut nodes, mut shards) =
             self.replicas.read_meta(|meta| planner::collect_input(meta, &without_room));

@@ -13,7 +13,7 @@ use crate::errors;
 impl Placement {
     /// Begins or aborts a split. This node checks the format, because a leader of an older release
     /// does not know the request.
-    pub(crate) async fn request_split_change(&self, change: Change) -> Result<(), Status> {
+    pub async fn request_split_change(&self, change: Change) -> Result<(), Status> {
         self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
         if self.replicas.active_format() < FORMAT_SPLITS {
@@ -58,7 +58,7 @@ impl Placement {
     }
 
     /// The progress of the split according to this node's replica of the meta group.
-    pub(crate) async fn split_progress(&self) -> v1::SplitProgress {
+    pub async fn split_progress(&self) -> v1::SplitProgress {
         let (shards, split) = self.replicas.read_meta(|meta| (meta.shards(), meta.split()));
         let Some(split) = split else {
             return v1::SplitProgress { shards, to: shards, ..Default::default() };

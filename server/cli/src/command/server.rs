@@ -252,6 +252,6 @@ pub(crate) async fn run_server<S: RunningServer>(
 /// end the process.
 pub(crate) fn shutdown_on_signals() -> Result<Shutdown, CommandError> {
     let shutdown = Shutdown::new();
-    shutdown.trigger_on_signals().context("cannot handle signals")?;
+    switchboard_process::shut_down_on_signals(&shutdown).context("cannot handle signals")?;
     Ok(shutdown)
 }

@@ -13,12 +13,12 @@ use super::{
     peers::{PeerNodes, cells::node_of_cell},
     replicas::Replicas,
 };
-use crate::limits::RESP_OTHER_NODE_TIMEOUT;
+use crate::limits::CLIENT_NEWS_TIMEOUT;
 
 /// Returns the number of subscriptions that have got the news.
 type NewsListener = Box<dyn Fn(&News) -> u64 + Send + Sync>;
 
-pub(crate) struct ClientNews {
+pub struct ClientNews {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     listener: OnceLock<NewsListener>,
@@ -30,12 +30,12 @@ impl ClientNews {
     }
 
     /// Only the first call has an effect.
-    pub(crate) fn set_listener(&self, listener: NewsListener) {
+    pub fn set_listener(&self, listener: NewsListener) {
         self.listener.get_or_init(|| listener);
     }
 
     /// Tells all nodes but this one. Returns the number of receivers.
-    pub(crate) async fn tell_others(&self, news: News) -> u64 {
+    pub async fn tell_others(&self, news: News) -> u64 {
         let request = TellClientsRequest { news: Some(news) };
         let mut nodes = self.list_other_members();
         self.replicas.read_meta(|meta| {
@@ -66,7 +66,7 @@ impl ClientNews {
 
     async fn tell_nodes(&self, nodes: Vec<NodeId>, request: &TellClientsRequest) -> u64 {
         let tell = |node| {
-            tokio::time::timeout(RESP_OTHER_NODE_TIMEOUT, self.peers.forward(node, request.clone()))
+            tokio::time::timeout(CLIENT_NEWS_TIMEOUT, self.peers.forward(node, request.clone()))
         };
         let answers = join_all(nodes.into_iter().map(tell)).await;
         answers.into_iter().flatten().flatten().map(|answer| answer.receivers).sum()

@@ -4,8 +4,6 @@
 //! itself, even if it has lost the leadership meanwhile. The client then gets UNAVAILABLE and tries
 //! again.
 
-pub(crate) mod batches;
-
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -21,6 +19,17 @@ use crate::errors;
 
 /// The answer to a request, which is not computed until this is polled.
 pub type PendingAnswer<'a> = BoxFuture<'a, Result<Answer, Status>>;
+
+/// Answers the requests that other nodes forward. [`rpc_table`](crate::rpc_table) implements it.
+pub trait RpcTable: Send + Sync {
+    fn has_call(&self, call: &Call) -> bool;
+
+    /// Answers from the replicas of this node.
+    fn answer_call(&self, call: Call) -> PendingAnswer<'_>;
+
+    /// Passes a request from another cell to the nodes of this cell that answer it.
+    fn answer_other_cell(&self, call: Call) -> PendingAnswer<'_>;
+}
 
 /// The node that answers a request.
 #[derive(Clone, Copy)]
@@ -86,7 +95,7 @@ impl Forwarder {
     }
 
     /// Has the last known leader of a shard answer a request.
-    pub(crate) async fn ask_shard_leader<R: NodeRequest, F>(
+    pub async fn ask_shard_leader<R: NodeRequest, F>(
         &self,
         shard: u32,
         request: R,

@@ -49,7 +49,7 @@ impl Leaders {
 
     /// The node that answers requests for a user: the leader of the user's shard, or this node if
     /// it has a replica and knows no leader.
-    pub(crate) fn node_for_user(&self, user: &[u8]) -> Result<NodeId, Status> {
+    pub fn node_for_user(&self, user: &[u8]) -> Result<NodeId, Status> {
         let table = self.replicas.shard_table();
         let count = u32::try_from(table.len()).unwrap_or(0);
         if count == 0 {
@@ -72,16 +72,21 @@ impl Leaders {
     }
 
     /// The leader of each shard, `None` where this node leads or no leader is known.
-    pub(crate) fn remote_leaders(&self) -> Vec<Option<NodeId>> {
+    pub fn remote_leaders(&self) -> Vec<Option<NodeId>> {
         let table = self.replicas.shard_table();
         let shards = table.iter().zip(0..);
         shards.map(|(group, shard)| self.remote_shard_leader(shard, group.as_deref())).collect()
     }
 
+    /// Like [`Self::remote_leaders`], for a request that must not leave this cell.
+    pub fn remote_leaders_in_cell(&self) -> Vec<Option<NodeId>> {
+        self.remote_leaders().into_iter().map(|leader| self.within_cell(leader)).collect()
+    }
+
     /// The leader of a shard, if that is another node. `group` is the replica on this node, if
     /// there is one. If this node has no replica and the leader is unknown, returns any node with a
     /// replica.
-    pub(crate) fn remote_shard_leader(&self, shard: u32, group: Option<&Group>) -> Option<NodeId> {
+    pub fn remote_shard_leader(&self, shard: u32, group: Option<&Group>) -> Option<NodeId> {
         match group {
             Some(group) if self.peers.is_alone() || !self.is_in_transition(group) => {
                 self.remote_leader(group)
@@ -243,7 +248,7 @@ impl Leaders {
     }
 
     /// Returns `node`, unless that id stands for another cell.
-    pub(crate) fn within_cell(&self, node: Option<NodeId>) -> Option<NodeId> {
+    pub fn within_cell(&self, node: Option<NodeId>) -> Option<NodeId> {
         node.filter(|node| !self.peers.is_other_cell(*node))
     }
 }

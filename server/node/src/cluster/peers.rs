@@ -163,7 +163,7 @@ impl PeerNodes {
         self.with_request_link(node, |link| link.is_open().then_some(())).is_ok()
     }
 
-    pub(crate) fn is_other_cell(&self, node: NodeId) -> bool {
+    pub fn is_other_cell(&self, node: NodeId) -> bool {
         self.cell_links(node).is_some()
     }
 
@@ -279,7 +279,7 @@ impl PeerNodes {
     }
 
     /// Streams the session events of a shard from another node, over a connection of its own.
-    pub(crate) async fn watch_shard(
+    pub async fn watch_shard(
         &self,
         node: NodeId,
         shard: u32,

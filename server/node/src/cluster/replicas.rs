@@ -73,12 +73,12 @@ impl Replicas {
     }
 
     /// The replica of the user's shard, if this node has one.
-    pub(crate) fn shard_for(&self, user: &[u8]) -> Option<Arc<Group>> {
+    pub fn shard_for(&self, user: &[u8]) -> Option<Arc<Group>> {
         self.raft.shard_for(user)
     }
 
     /// The replica of the user's shard on this node.
-    pub(crate) fn replica_for_user(&self, user: &[u8]) -> Result<Arc<Group>, Status> {
+    pub fn replica_for_user(&self, user: &[u8]) -> Result<Arc<Group>, Status> {
         self.shard_for(user).ok_or_else(|| match self.shard_count() {
             Some(count) => errors::no_leader(shard_of(user, count)),
             None => errors::not_initialized(),
@@ -86,7 +86,7 @@ impl Replicas {
     }
 
     /// Reads the user's shard once this node is sure that it leads it.
-    pub(crate) async fn read_on_leader<T>(
+    pub async fn read_on_leader<T>(
         &self,
         user: &[u8],
         read: impl FnOnce(&Shard) -> T,
@@ -100,7 +100,7 @@ impl Replicas {
     /// Reads a whole shard once this node is sure that it leads the shard. `read` runs on a thread
     /// that may block. It must stay within its range, because a replica has further data during a
     /// split.
-    pub(crate) async fn read_shard_on_leader<T: Send + 'static>(
+    pub async fn read_shard_on_leader<T: Send + 'static>(
         &self,
         shard: u32,
         read: impl FnOnce(&Group, ShardRange) -> T + Send + 'static,
@@ -123,7 +123,7 @@ impl Replicas {
     }
 
     /// Runs a read of several shards, and repeats it if a split has renumbered them meanwhile.
-    pub(crate) async fn read_shards<F: Future>(&self, read: impl Fn() -> F) -> F::Output {
+    pub async fn read_shards<F: Future>(&self, read: impl Fn() -> F) -> F::Output {
         loop {
             let count = self.shard_count();
             let found = read().await;
@@ -195,12 +195,12 @@ impl Replicas {
     }
 
     /// Whether an incarnation has ended, so that its sessions are hidden.
-    pub(crate) fn has_ended(&self, gateway_id: u32, incarnation: u64) -> bool {
+    pub fn has_ended(&self, gateway_id: u32, incarnation: u64) -> bool {
         self.read_meta(|meta| meta.has_ended(gateway_id, incarnation))
     }
 
     /// The address of a gateway; `None` if this node knows no live incarnation with this number.
-    pub(crate) fn gateway_address(&self, gateway_id: u32, incarnation: u64) -> Option<String> {
+    pub fn gateway_address(&self, gateway_id: u32, incarnation: u64) -> Option<String> {
         self.read_meta(|meta| meta.gateway_address(gateway_id, incarnation).map(str::to_owned))
     }
 
@@ -215,7 +215,7 @@ impl Replicas {
     }
 
     /// True if this is the only node of the only cell, so that no request is forwarded.
-    pub(crate) fn is_whole_store(&self) -> bool {
+    pub fn is_whole_store(&self) -> bool {
         self.peers.is_alone() && !self.is_cell()
     }
 
@@ -290,7 +290,7 @@ impl Replicas {
 
     /// True if the replica has heard from its leader recently. A replica that is cut off applies no
     /// entries, so its watchers would miss events.
-    pub(crate) fn is_up_to_date(&self, replica: &Group) -> bool {
+    pub fn is_up_to_date(&self, replica: &Group) -> bool {
         let is_recent = |ms: u64| u128::from(ms) <= limits::LEADERLESS_MAX.as_millis();
         self.peers.is_alone() || replica.staleness().ms.is_some_and(is_recent)
     }
@@ -306,7 +306,7 @@ impl Replicas {
     }
 
     /// Fails if the cluster's format predates access lists, budgets and reports.
-    pub(crate) fn check_format_supports_access(&self) -> Result<(), Status> {
+    pub fn check_format_supports_access(&self) -> Result<(), Status> {
         if self.active_format() >= FORMAT_ACCESS {
             return Ok(());
         }
@@ -315,7 +315,7 @@ impl Replicas {
 
     /// Fails if the cluster's format predates the public-key commands. Older releases may still
     /// read the log then, and would not understand these commands.
-    pub(crate) fn check_format_supports_keys(&self) -> Result<(), Status> {
+    pub fn check_format_supports_keys(&self) -> Result<(), Status> {
         if self.active_format() >= FORMAT_DEVICE_KEYS {
             return Ok(());
         }
@@ -325,12 +325,12 @@ impl Replicas {
 
 /// Fails if the replica does not serve the user. Call it after a read, because a split may hand the
 /// user over at any moment.
-pub(crate) fn check_owner(group: &Group, user: &[u8]) -> Result<(), Status> {
+pub fn check_owner(group: &Group, user: &[u8]) -> Result<(), Status> {
     if group.owns(user) { Ok(()) } else { Err(errors::shard_was_split()) }
 }
 
 /// Proposes a command to a group and returns its reply.
-pub(crate) async fn propose(group: &Group, command: Command) -> Result<Reply, Status> {
+pub async fn propose(group: &Group, command: Command) -> Result<Reply, Status> {
     let proposed = group.propose(vec![command]).map_err(errors::overloaded)?;
     let replies = proposed.await.map_err(|error| errors::from_propose_error(&error))?;
     replies.into_iter().next().ok_or_else(|| errors::internal("no reply".to_owned()))

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use switchboard_api::limits::SHARDS_DEFAULT;
-use switchboard_engine::{AccessPolicy, Command, FORMAT_ACCESS, MetaState, RaiseFormat};
+use switchboard_engine::{Command, MetaState, RaiseFormat};
 use switchboard_raft::{Group, Node, Overloaded, ProposeError};
 
 use super::replicas::Replicas;
@@ -25,16 +25,13 @@ pub enum SetRulesError {
 }
 
 /// Sets the limits of all shards that this node leads.
-pub(crate) async fn keep_up_to_date(replicas: Arc<Replicas>, default_policy: AccessPolicy) {
+pub(crate) async fn keep_up_to_date(replicas: Arc<Replicas>) {
     let mut checks = tokio::time::interval(limits::RULES_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut must_check_policy = default_policy == AccessPolicy::AllowedOnly;
+
     loop {
         checks.tick().await;
         for group in replicas.shard_replicas().iter().filter(|group| group.is_leader()) {
-            if std::mem::take(&mut must_check_policy) && replicas.active_format() < FORMAT_ACCESS {
-                tracing::warn!("`access_policy` has no effect until `switchboard cluster upgrade`");
-            }
             // After an error, the next check tries again.
             if let Err(error) = set_rules(replicas.raft(), group).await {
                 tracing::debug!(group = group.id(), %error, "limits not set");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use switchboard_api::v1;
 use switchboard_engine::{CellId, CellMap, MetaState, NodeInfo};
-use switchboard_process::Shutdown;
+use switchboard_service::Shutdown;
 use tokio::sync::watch;
 
 use super::{leaders::Leaders, replicas::Replicas};

@@ -6,24 +6,28 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use futures::{
-    StreamExt as _,
+    FutureExt as _, StreamExt as _,
     stream::{self, BoxStream, SelectAll},
 };
 use switchboard_engine::ShardRange;
-use switchboard_process::Shutdown;
 use switchboard_raft::{Group, NodeId};
+use switchboard_service::Shutdown;
+use switchboard_transport::IncomingMessages;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     time::sleep,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming, transport::Channel};
+use tonic::{Status, transport::Channel};
 
 use super::{leaders::Leaders, peers::PeerNodes, replicas::Replicas};
-use crate::{errors, limits, responses::ResponseStream};
+use crate::{
+    errors, limits,
+    responses::{ResponseStream, StreamSender, spawn_stream},
+};
 
 /// A request for the events of shards.
-pub(crate) trait ShardWatch: Clone + Send + Sync {
+pub trait ShardWatch: Clone + Send + Sync {
     type Event: Default + Send + 'static;
 
     /// The shards to watch. Only other nodes name any; empty means all.
@@ -35,7 +39,7 @@ pub(crate) trait ShardWatch: Clone + Send + Sync {
     fn follow_node(
         self,
         node: Channel,
-    ) -> impl Future<Output = Result<Streaming<Self::Event>, Status>> + Send;
+    ) -> impl Future<Output = Result<IncomingMessages<Self::Event>, Status>> + Send;
 }
 
 /// `None` marks the end of a source.
@@ -67,7 +71,7 @@ impl Watches {
     }
 
     /// Streams the events of the shards that `list_shards` returns.
-    pub(crate) async fn watch_shards<W: ShardWatch>(
+    pub async fn watch_shards<W: ShardWatch>(
         self: &Arc<Self>,
         mut request: W,
         list_shards: impl FnOnce() -> Result<Range<u32>, Status>,
@@ -157,6 +161,18 @@ impl Watches {
         self.replicas.read_meta(|meta| {
             meta.cells().zip(owner).is_none_or(|(map, id)| map.cell(id).shards == meta.shards())
         })
+    }
+
+    /// Like [`spawn_stream`], for a stream that counts as a watch while it is open.
+    pub fn spawn_watch<T, F: Future<Output = ()> + Send + 'static>(
+        &self,
+        buffer: usize,
+        serve: impl FnOnce(StreamSender<T>) -> F,
+    ) -> Result<ResponseStream<T>, Status> {
+        let permit = self.acquire_watch_permit()?;
+        Ok(spawn_stream(&self.shutdown, buffer, |responses| {
+            serve(responses).map(|()| drop(permit))
+        }))
     }
 
     /// Reserves one of the `WATCHES_MAX` watch slots until the permit is dropped.

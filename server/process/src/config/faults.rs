@@ -3,6 +3,7 @@
 use std::{fmt, net::SocketAddr};
 
 use figment::value::Value;
+use switchboard_service::is_host_port;
 
 use crate::url::{hide_secrets, parse_protected};
 
@@ -126,14 +127,6 @@ impl fmt::Display for Faults {
         }
         Ok(())
     }
-}
-
-/// Whether `address` has the form `host:port`, without other parts of a URL.
-#[must_use]
-pub fn is_host_port(address: &str) -> bool {
-    address.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains(['/', '@', '?', '#']) && port.parse::<u16>().is_ok()
-    })
 }
 
 fn is_security_setting(key: &str) -> bool {

@@ -10,10 +10,11 @@ use std::{
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Uri, header};
+use switchboard_service::traces::{EndedSpan, dropped_spans};
 use switchboard_transport::Backoff;
 use tokio::runtime::Runtime;
 
-use super::otlp::{self, EndedSpan};
+use super::otlp;
 use crate::{
     http_client::{HttpClient, describe_status, tls_config},
     limits::{
@@ -34,11 +35,6 @@ pub(super) fn register_metrics() {
     for reason in ["rate", "queue", "collector"] {
         count_dropped(reason, 0);
     }
-}
-
-/// Counts spans that were lost. `reason` is `rate`, `queue` or `collector`.
-pub(super) fn dropped_spans(reason: &'static str) -> metrics::Counter {
-    metrics::counter!("switchboard_spans_dropped_total", "reason" => reason)
 }
 
 fn count_dropped(reason: &'static str, spans: usize) {

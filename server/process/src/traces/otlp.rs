@@ -1,9 +1,10 @@
 //! The JSON encoding of OTLP/HTTP, version 1 of the OpenTelemetry protocol. Ids are hexadecimal,
 //! enums are numbers, and 64-bit numbers are decimal strings.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use switchboard_service::traces::EndedSpan;
 
 const SPAN_KIND_INTERNAL: u8 = 1;
 const SPAN_KIND_SERVER: u8 = 2;
@@ -56,22 +57,6 @@ pub(super) fn rejected_spans(response: &[u8]) -> usize {
     let rejected = &response["partialSuccess"]["rejectedSpans"];
     let number = rejected.as_u64().or_else(|| rejected.as_str()?.parse().ok());
     number.map_or(0, |number| usize::try_from(number).unwrap_or(usize::MAX))
-}
-
-/// A span as the log and the collector get it.
-#[derive(Clone, Debug)]
-pub(super) struct EndedSpan {
-    pub(super) trace_id: u128,
-    pub(super) span_id: u64,
-    /// `None` for the first span of a trace.
-    pub(super) parent_id: Option<u64>,
-    /// `gateway`, `chat` or `store`.
-    pub(super) server: &'static str,
-    pub(super) name: String,
-    pub(super) outcome: &'static str,
-    pub(super) duration: Duration,
-    /// The time since the Unix epoch.
-    pub(super) ended_at: Duration,
 }
 
 #[cfg(test)]

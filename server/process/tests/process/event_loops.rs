@@ -14,7 +14,6 @@ use tonic::{Status, transport::Channel};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const OPTIONS: GrpcOptions<'_> = GrpcOptions {
-    descriptors: switchboard_api::FILE_DESCRIPTOR_SET,
     health_names: &[],
     ping_interval: TIMEOUT,
     window_bytes: None,
@@ -61,7 +60,7 @@ fn connections_take_turns_on_the_loops_and_their_calls_stay_there() {
         let endpoint =
             Channel::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
         let shutdown = Shutdown::new();
-        let failed = server.unwrap().spawn(listener, &shutdown);
+        let failed = server.spawn(listener, &shutdown);
         for expected in ["loop-0", "loop-1", "loop-0"] {
             let mut client = DrainServiceClient::new(endpoint.connect().await.unwrap());
             for _ in 0..2 {

@@ -22,7 +22,7 @@ use switchboard_api::{
 };
 use switchboard_process::{
     Readiness, Shutdown,
-    grpc::{AcceptedCallers, GrpcOptions, GrpcServer},
+    grpc::{AcceptedCallers, GrpcOptions, GrpcServer, with_reflection},
     http,
     limits::{GRPC_REQUEST_BYTES_DEFAULT, HANDSHAKE_MAX},
     metrics,
@@ -47,7 +47,6 @@ use crate::bad_requests::{header_flood, oversized_handshake, rapid_resets, tls12
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const OPTIONS: GrpcOptions<'_> = GrpcOptions {
-    descriptors: switchboard_api::FILE_DESCRIPTOR_SET,
     health_names: &[],
     ping_interval: TIMEOUT,
     window_bytes: None,
@@ -92,8 +91,13 @@ switchboard_process::rpcs! {
 /// Starts a server that has health checks, reflection and `Drain`. It ends with the test.
 async fn start(credentials: Credentials) -> SocketAddr {
     let accepted = AcceptedCallers { credentials, insecure: false };
-    let server =
-        GrpcServer::new(rpcs(&Arc::default()), OPTIONS, &Readiness::new(), accepted).unwrap();
+    let server = with_reflection(GrpcServer::new(
+        rpcs(&Arc::default()),
+        OPTIONS,
+        &Readiness::new(),
+        accepted,
+    ))
+    .unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     server.spawn(listener, &Shutdown::new());
@@ -306,7 +310,8 @@ async fn others_are_served_while_clients_stall_in_their_handshakes() {
 async fn a_watcher_of_health_gets_each_status_once() {
     let (readiness, shutdown) = (Readiness::new(), Shutdown::new());
     let accepted = AcceptedCallers::default();
-    let server = GrpcServer::new(Vec::new(), OPTIONS, &readiness, accepted).unwrap();
+    let server =
+        with_reflection(GrpcServer::new(Vec::new(), OPTIONS, &readiness, accepted)).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = endpoint_at(listener.local_addr().unwrap(), &Credentials::default());
     let stop = shutdown.token();

@@ -6,12 +6,13 @@ use std::{
     time::Duration,
 };
 
+use switchboard_admin::{ServerOptions, start_node};
 use switchboard_api::v1::NodeInfo;
 use switchboard_harness::free_addresses;
 use switchboard_node::Membership;
 use switchboard_process::tls::{CertificateAuthority, CertificateRequest, CertificateRole};
 use switchboard_replicated::{AsyncValues, ClusterError, ClusterOptions, ReplicatedStore};
-use switchboard_store::{StoreConfig, start_in_program};
+use switchboard_service::bind;
 
 use crate::copies::{Copies, close_all, read, refusal, start_all, wait_until};
 
@@ -54,9 +55,8 @@ async fn a_founder_that_was_interrupted_finishes_its_work() {
     let copies = Copies::new(3);
     let (mut servers, mut members) = (Vec::new(), Vec::new());
     for (node_id, listen) in copies.peers.clone() {
-        let config =
-            StoreConfig { data: copies.dir(node_id), node_id, listen, ..StoreConfig::default() };
-        let server = start_in_program(config, Vec::new()).await.unwrap();
+        let options = ServerOptions::new(&copies.dir(node_id), node_id, listen);
+        let server = start_node(options, bind("listen", listen).unwrap()).await.unwrap();
         members.push(server.node().replicas.raft().node_info());
         servers.push(server);
     }

@@ -5,5 +5,6 @@ mod copies;
 mod failover;
 mod formation;
 mod growth;
+mod guest;
 mod identity;
 mod values;

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use switchboard_admin::{ServerOptions, start_node};
 use switchboard_engine::Formats;
 use switchboard_replicated::{
     AsyncValues, Batch, ClusterOptions, Expiry, ReplicatedStore, ValueChange, ValueError,
 };
-use switchboard_store::StoreConfig;
+use switchboard_service::bind;
 
 use crate::copies::{Copies, HOUR, close_all, read, wait_until};
 
@@ -140,14 +141,11 @@ async fn the_memory_limit_counts_a_value_with_about_80_bytes_beyond_its_own() {
 #[tokio::test]
 async fn a_cluster_in_the_format_of_an_earlier_release_refuses_only_batches() {
     let copies = Copies::new(1);
-    let config = StoreConfig {
-        data: copies.dir(1),
-        single: true,
-        listen: copies.peers[0].1,
-        formats: Formats { oldest: 1, newest: 5 },
-        ..StoreConfig::default()
-    };
-    switchboard_store::start_in_program(config, Vec::new()).await.unwrap().close().await.unwrap();
+    let mut options = ServerOptions::new(&copies.dir(1), 1, copies.peers[0].1);
+    options.single = true;
+    options.raft.formats = Formats { oldest: 1, newest: 5 };
+    let listener = bind("listen", options.listen).unwrap();
+    start_node(options, listener).await.unwrap().close().await.unwrap();
     let [store] = copies.start([1]).await;
     store.put("k", "v", None).await.unwrap();
     let error = store.apply(Batch::new().delete("k")).await.unwrap_err();

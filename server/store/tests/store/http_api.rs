@@ -95,7 +95,7 @@ impl BackEnd {
 /// Checks a response against its schema in `openapi.json`.
 #[track_caller]
 pub(crate) fn assert_valid(schema: &str, json: &Value) {
-    let description = include_str!("../../../node/src/api/http/openapi.json");
+    let description = include_str!("../../../http/src/openapi.json");
     let description: Value = serde_json::from_str(description).unwrap();
     let rules = &description["components"]["schemas"][schema];
     let faults = json_schema::find_faults(&description, rules, json);

@@ -63,7 +63,7 @@ impl MoveProgressTable {
         self.progress.lock().remove(&(moving.replica.shard, moving.id));
     }
 
-    pub(crate) fn clear(&self) {
+    pub(super) fn clear(&self) {
         self.progress.lock().clear();
     }
 }

@@ -11,7 +11,7 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{PeerAnswers, PeerHello, peer_answer, peer_call, peer_service_client::PeerServiceClient},
 };
-use switchboard_process::event_loops;
+use switchboard_service::event_loops;
 use switchboard_transport::{
     Credentials, Endpoint, KeepAlive, RequestSource, endpoint, for_each_response, open_stream,
 };

@@ -22,7 +22,7 @@ use switchboard_engine::{
 };
 use switchboard_raft::NodeId;
 
-use crate::convert::hex;
+use crate::hex;
 
 /// The file's name in the data directory.
 pub(crate) const FILE_NAME: &str = "peers.json";

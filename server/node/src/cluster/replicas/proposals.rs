@@ -12,19 +12,51 @@ use std::{
 };
 
 use switchboard_api::v1::ItemStatus;
-use switchboard_engine::{Command, GroupId, Reply};
+use switchboard_engine::{Command, CommandStatus, GroupId, Reply};
 use switchboard_raft::{Group, Overloaded, PendingReplies, ProposeError, shard_of};
 use tonic::Status;
 
 use super::{Replicas, activity::ActivityHistory};
 use crate::errors;
 
-/// The engine's reply to one item, or the status that says why there is no reply.
-pub(crate) type ItemReply = Result<Reply, ItemStatus>;
+/// Why a command has no reply.
+#[derive(Clone, Copy)]
+pub enum ProposalFailure {
+    /// The command has had no effect.
+    Refused(CommandStatus),
+    OutcomeUnknown,
+}
 
-/// A batch whose commands have been proposed.
-pub(crate) struct BatchProposal {
-    replies: Vec<ItemReply>,
+impl ProposalFailure {
+    const UNAVAILABLE: Self = Self::Refused(CommandStatus::Unavailable);
+    const OVERLOADED: Self = Self::Refused(CommandStatus::Overloaded);
+
+    /// If one command has caused `error`, it gets its own status, and the others can be repeated.
+    fn of_command(error: &ProposeError, index: usize) -> Self {
+        match error {
+            ProposeError::Refused { index: refused, status } if *refused == index => {
+                Self::Refused(*status)
+            }
+            ProposeError::Refused { .. }
+            | ProposeError::NotLeader { .. }
+            | ProposeError::Stopped => Self::UNAVAILABLE,
+            ProposeError::OutcomeUnknown => Self::OutcomeUnknown,
+        }
+    }
+}
+
+impl From<ProposalFailure> for ItemStatus {
+    fn from(failure: ProposalFailure) -> Self {
+        match failure {
+            ProposalFailure::Refused(status) => errors::item_status(status),
+            ProposalFailure::OutcomeUnknown => Self::Unavailable,
+        }
+    }
+}
+
+/// A batch whose commands have been proposed. `E` is the error of one item.
+pub struct BatchProposal<E = ItemStatus> {
+    replies: Vec<Result<Reply, E>>,
     /// One proposal per shard, with the positions of its commands in the batch.
     proposals: Vec<(Vec<usize>, PendingReplies)>,
     refusal: Option<Status>,
@@ -34,25 +66,25 @@ pub(crate) struct BatchProposal {
 }
 
 /// The replies to a batch, in the order of its items.
-pub(crate) struct BatchReplies {
-    replies: Vec<ItemReply>,
+pub struct BatchReplies<E> {
+    replies: Vec<Result<Reply, E>>,
     refusal: Option<Status>,
 }
 
-impl BatchProposal {
+impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
     /// Proposes the command of each item to the shard of the item's user. If an item is an error,
-    /// its status becomes the reply.
-    pub(crate) fn propose<I>(replicas: &Replicas, items: I) -> Self
+    /// that becomes the reply.
+    pub fn propose<I>(replicas: &Replicas, items: I) -> Self
     where
-        I: IntoIterator<Item = Result<Command, ItemStatus>>,
+        I: IntoIterator<Item = Result<Command, E>>,
     {
         Self::propose_within(replicas, items, Duration::ZERO)
     }
 
     /// Like [`Self::propose`], but the commands wait up to `wait_max` for their shard's next entry.
-    pub(crate) fn propose_within<I>(replicas: &Replicas, items: I, wait_max: Duration) -> Self
+    pub fn propose_within<I>(replicas: &Replicas, items: I, wait_max: Duration) -> Self
     where
-        I: IntoIterator<Item = Result<Command, ItemStatus>>,
+        I: IntoIterator<Item = Result<Command, E>>,
     {
         let shards = replicas.shard_table();
         let count = u32::try_from(shards.len()).unwrap_or(0);
@@ -64,8 +96,9 @@ impl BatchProposal {
         let capacity = items.size_hint().0 * 5 / 4 / shards.len().max(1) + 1;
         for item in items {
             let position = replies.len();
-            // `Unavailable` is a placeholder until the command's reply arrives.
-            replies.push(Err(item.as_ref().err().copied().unwrap_or(ItemStatus::Unavailable)));
+            // For a valid item, this is a placeholder until its reply arrives.
+            let error = item.as_ref().err().cloned();
+            replies.push(Err(error.unwrap_or_else(|| ProposalFailure::UNAVAILABLE.into())));
             let Ok(command) = item else { continue };
             let Some(user) = command.routing_key().filter(|_| count > 0) else { continue };
             // During a split, two shards have one group, and their commands keep their order.
@@ -88,7 +121,7 @@ impl BatchProposal {
             match group.propose_within(commands, wait_max) {
                 Ok(proposed) => batch.proposals.push((positions, proposed)),
                 Err(overloaded) => {
-                    fail_items(&mut batch.replies, &positions, |_| ItemStatus::Overloaded);
+                    fail_items(&mut batch.replies, &positions, |_| ProposalFailure::OVERLOADED);
                     let longest = refused.map_or(Duration::ZERO, |other| other.retry_after);
                     refused = Some(overloaded).filter(|o| o.retry_after >= longest).or(refused);
                 }
@@ -101,7 +134,7 @@ impl BatchProposal {
     }
 
     /// Waits for the replies to all items.
-    pub(crate) async fn replies(mut self) -> BatchReplies {
+    pub async fn replies(mut self) -> BatchReplies<E> {
         let proposed_count = self.proposals.len();
         let mut rejected_count = 0;
         for (positions, proposed) in self.proposals {
@@ -114,8 +147,8 @@ impl BatchProposal {
                     }
                 }
                 Err(error) => {
-                    fail_items(&mut self.replies, &positions, |i| {
-                        errors::failed_item_status(&error, i)
+                    fail_items(&mut self.replies, &positions, |index| {
+                        ProposalFailure::of_command(&error, index)
                     });
                     if matches!(error, ProposeError::NotLeader { .. } | ProposeError::Stopped) {
                         rejected_count += 1;
@@ -134,61 +167,29 @@ impl BatchProposal {
     }
 }
 
-impl BatchReplies {
+impl<E> BatchReplies<E> {
     /// Returns the replies for a unary call. If no command was accepted, the whole call fails, so
     /// that the client learns when to retry. A batch with only invalid items does not fail: a retry
     /// would not help.
-    pub(crate) fn into_call_replies(self) -> Result<Vec<ItemReply>, Status> {
+    pub fn into_call_replies(self) -> Result<Vec<Result<Reply, E>>, Status> {
         self.refusal.map_or(Ok(self.replies), Err)
     }
 
     /// Returns the replies for a request on a stream, where items can fail but the request as a
     /// whole cannot.
-    pub(crate) fn into_stream_replies(self) -> Vec<ItemReply> {
+    pub fn into_stream_replies(self) -> Vec<Result<Reply, E>> {
         self.replies
     }
 }
 
-/// Proposes one command for each item and converts the replies to results.
-pub(crate) async fn propose_items<I, R>(
-    replicas: &Replicas,
-    items: Vec<I>,
-    command: impl Fn(I) -> Result<Command, ItemStatus>,
-    result: impl Fn(ItemReply) -> R,
-) -> Result<Vec<R>, Status> {
-    let batch = BatchProposal::propose(replicas, items.into_iter().map(command));
-    Ok(batch.replies().await.into_call_replies()?.into_iter().map(result).collect())
-}
-
-/// Extracts the item's status from an error or from `Reply::Done`. Any other reply is unexpected
-/// and maps to `Unavailable`.
-pub(crate) fn status_of(reply: &ItemReply) -> ItemStatus {
-    match reply {
-        Err(status) => *status,
-        Ok(Reply::Done(status)) => errors::item_status(*status),
-        Ok(_) => ItemStatus::Unavailable,
-    }
-}
-
-fn fail_items(
-    replies: &mut [ItemReply],
+fn fail_items<E: From<ProposalFailure>>(
+    replies: &mut [Result<Reply, E>],
     positions: &[usize],
-    status: impl Fn(usize) -> ItemStatus,
+    failure: impl Fn(usize) -> ProposalFailure,
 ) {
     for (index, position) in positions.iter().enumerate() {
         if let Some(reply) = replies.get_mut(*position) {
-            *reply = Err(status(index));
+            *reply = Err(failure(index).into());
         }
     }
-}
-
-pub(crate) async fn propose_for_status(
-    replicas: &Replicas,
-    command: Command,
-) -> Result<ItemStatus, Status> {
-    let replies = propose_items(replicas, vec![command], Ok, |reply| match reply {
-        Ok(Reply::Unregistered(removed)) => errors::item_status(removed.status),
-        other => status_of(&other),
-    });
-    errors::fail_if_retryable(replies.await?.pop().unwrap_or(ItemStatus::Unavailable))
 }

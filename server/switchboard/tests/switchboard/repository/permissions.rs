@@ -10,6 +10,7 @@ use switchboard_process::grpc::Permission;
 fn list_permissions() -> Vec<Permission> {
     [
         switchboard_store::NODE_PERMISSIONS,
+        switchboard_store::MESSAGING_PERMISSIONS,
         switchboard_store::ADMIN_PERMISSIONS,
         switchboard_chat::PERMISSIONS,
         switchboard_gateway::DELIVERY_PERMISSIONS,

@@ -1,0 +1,197 @@
+//! The rpcs of operators: nodes, placement, cells, backups and API keys. [`rpc_table`] explains the
+//! fields of a row.
+
+use std::sync::Arc;
+
+use switchboard_api::v1::{self, change_placement_request::Change};
+use switchboard_node::{Destination::MetaLeader, ResponseStream, fit_nodes, rpc_table};
+use switchboard_service::grpc::Rpc;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use crate::{admin::Admin, placement::Placement};
+
+rpc_table! {
+    |admin: Admin, caller, request|
+
+    // Nodes and shards.
+    ClusterService::Status for [Operator] {
+        forward: Status,
+        answer: Ok(admin.statuses.status()),
+    }
+    ClusterService::InitCluster for [Operator] {
+        serve: admin.bootstrap.init_cluster(request, &admin.placement).await,
+    }
+    ClusterService::ListNodes for [Operator] {
+        serve: {
+            let mut list = admin.statuses.list_nodes().await;
+            fit_nodes(&mut list);
+            Ok(list)
+        },
+    }
+    ClusterService::ListShards for [Operator] {
+        serve: Ok(admin.statuses.list_shards().await),
+    }
+    ClusterService::TransferLeader for [Operator] {
+        serve: {
+            admin.placement.split_for_shard(Some(request.shard)).await?;
+            admin.replicas.check_own_shard(request.shard)?;
+            let leader = admin.leaders.leader_of(request.shard).unwrap_or(admin.replicas.node_id());
+            admin.forwarder.ask_node(leader, request, |it| admin.answer_here(it)).await
+        },
+        forward: TransferLeader,
+        answer: admin.move_steps.transfer_leader(request).await,
+    }
+    ClusterService::Upgrade for [Operator] {
+        serve: admin.upgrades.upgrade(request).await,
+    }
+    ClusterService::CompareReplicas for [Operator] {
+        serve: {
+            admin.placement.split_for_shard(request.shards.iter().max().copied()).await?;
+            admin.comparison.compare_replicas(request).await
+        },
+    }
+    ClusterService::Backup for [Node, Operator] {
+        serve: admin.backups.backup(request.groups),
+    }
+    ClusterService::Verify for [Operator] {
+        serve: admin.backups.verify(request.groups),
+    }
+    ClusterService::Probe for [Operator] {
+        serve: admin.probes.probe(request).await,
+    }
+    PeerService::Identify for [Node] {
+        serve: admin.members.answer_identify(),
+    }
+    PeerService::Join for [Node] {
+        serve: admin.members.join_cluster(request).await.map(|()| v1::JoinResponse {}),
+    }
+
+    // Placement. The leader of the meta group makes each change.
+    ClusterService::AddNode for [Operator] {
+        serve: admin.placement.request_change(Change::AddNode(request)).await
+            .map(|placement_version| v1::AddNodeResponse { placement_version }),
+    }
+    ClusterService::RemoveNode for [Operator] {
+        serve: admin.placement.request_change(Change::RemoveNode(request)).await
+            .map(|placement_version| v1::RemoveNodeResponse { placement_version }),
+    }
+    ClusterService::DrainNode for [Operator] {
+        serve: admin.placement.request_change(Change::DrainNode(request)).await
+            .map(|placement_version| v1::DrainNodeResponse { placement_version }),
+    }
+    ClusterService::PlanRebalance for [Operator] {
+        serve: admin.placement.plan_rebalance().await,
+    }
+    ClusterService::ApplyPlan for [Operator] {
+        serve: apply_plan(&admin, request).await,
+    }
+    ClusterService::MoveShard for [Operator] {
+        serve: {
+            let moves = request.replica.into_iter().collect();
+            apply_plan(&admin, v1::ApplyPlanRequest { placement_version: 0, moves }).await
+        },
+    }
+    ClusterService::AbortMove for [Operator] {
+        serve: admin.placement.request_change(Change::AbortMove(request)).await
+            .map(|_| v1::AbortMoveResponse {}),
+    }
+    ClusterService::ListMoves for [Operator] {
+        serve: admin.mover.ask_for_moves().await
+            .map(|response| v1::ListMovesResponse { moves: response.moves }),
+    }
+
+    // More shards for a running cluster.
+    SplitService::Begin for [Operator] {
+        serve: change_split(&admin.placement, Change::BeginSplit(request)).await,
+    }
+    SplitService::Abort for [Operator] {
+        serve: change_split(&admin.placement, Change::AbortSplit(request)).await,
+    }
+    SplitService::Progress for [Operator] {
+        serve: admin.placement.read_split_progress().await,
+    }
+
+    // Cells.
+    CellService::Change for [Operator] {
+        serve: {
+            if let Some(v1::change_cells_request::Change::BeginMove(it)) = &request.change {
+                admin.placement.split_for_cell_move(it.shard).await?;
+            }
+            Ok(v1::ChangeCellsResponse { lost_shards: admin.cells.change_cells(request).await? })
+        },
+    }
+    CellService::List for [Operator] {
+        serve: admin.cells.list_cells().await,
+    }
+
+    // The keys of back ends.
+    ApiKeyService::Create for [Operator] {
+        serve: admin.api_keys.create_api_key(request).await,
+        forward: CreateApiKey,
+        answer: admin.api_keys.store_api_key_hash(request).await,
+    }
+    ApiKeyService::List for [Operator] {
+        forward: ListApiKeys,
+        to: MetaLeader,
+        answer: Ok(admin.api_keys.list_api_keys()),
+    }
+    ApiKeyService::Revoke for [Operator] {
+        forward: RevokeApiKey,
+        to: MetaLeader,
+        answer: admin.api_keys.revoke_api_key(request).await,
+    }
+
+    [between nodes] {
+        // The leader of the meta group answers.
+        ChangePlacement => admin.placement.change_placement(request).await,
+        Moves => Ok(admin.mover.list_moves()),
+        RaiseFormat => admin.upgrades.raise_format(request).await,
+        // The leader of a shard answers.
+        AdvanceMove => admin.move_steps.advance_move(request).await,
+        ReadPoint => admin.read_points.query_applied_index(request).await,
+        // Any node answers about itself.
+        Activity => Ok(admin.statuses.recent_activity()),
+        Clock => Ok(v1::ClockResponse { unix_ms: admin.replicas.clock().unix_ms() }),
+        DeepestMailboxes => admin.mailbox_search.find_deepest_mailboxes(request).await,
+        HandOver => Ok(admin.placement.describe_hand_over(request)),
+        StateHash => admin.comparison.compute_state_hash(request).await,
+    }
+}
+
+/// Returns the rpcs, for the gRPC server of the node.
+pub(crate) fn admin_rpcs(admin: &Arc<Admin>) -> Vec<Rpc> {
+    rpcs(admin)
+}
+
+/// Begins moves and reports their progress until all have ended.
+async fn apply_plan(
+    admin: &Admin,
+    mut request: v1::ApplyPlanRequest,
+) -> Result<ResponseStream<v1::MoveProgress>, Status> {
+    let permit = admin.watches.acquire_watch_permit()?;
+    admin.placement.split_for_shard(request.moves.iter().map(|it| it.shard).max()).await?;
+    let is_done = admin.placement.remove_inherited_moves(&mut request.moves);
+    let shards = request.moves.iter().map(|replica_move| replica_move.shard).collect();
+    if !is_done {
+        admin.placement.request_change(Change::BeginMoves(request)).await?;
+    }
+    let (progress, receiver) = mpsc::channel(1);
+    let (mover, token) = (admin.mover.clone(), admin.shutdown.token());
+    admin.shutdown.spawn(async move {
+        mover.serve_move_progress(shards, progress, token).await;
+        drop(permit);
+    });
+    Ok(ResponseStream::new(receiver))
+}
+
+async fn change_split(placement: &Placement, change: Change) -> Result<v1::SplitProgress, Status> {
+    placement.request_split_change(change).await?;
+    placement.read_split_progress().await
+}
+
+const _: () = assert!(
+    switchboard_node::FORWARDED_COUNT + switchboard_messaging::FORWARDED_COUNT + FORWARDED_COUNT
+        == v1::methods::NODE_REQUEST_COUNT,
+    "each field of ForwardedCall needs an answer in one of the tables of rpcs"
+);

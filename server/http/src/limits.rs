@@ -1,0 +1,39 @@
+//! Bounds and intervals of the HTTP API.
+
+use std::time::Duration;
+
+use switchboard_api::limits;
+pub(crate) use switchboard_messaging::limits::{REVOCATION_WAIT_MAX, ROUTE_TIMEOUT};
+pub(crate) use switchboard_node::limits::{RETRY_AFTER, VALUE_PAGE_DEFAULT};
+
+/// Maximum number of HTTP requests in flight. Further requests are refused.
+pub const API_REQUESTS_MAX: usize = 1_024;
+/// Maximum size of a request body. The largest message fits, even if JSON escapes each of its
+/// bytes.
+pub const API_REQUEST_BYTES_MAX: usize = 512 << 10;
+/// The same for the largest value.
+pub(crate) const API_VALUE_REQUEST_BYTES_MAX: usize = 7 * limits::VALUE_BYTES_MAX;
+/// Maximum length of a message id supplied by a back end, in bytes.
+pub const REQUEST_ID_BYTES_MAX: usize = 256;
+/// For how many UUIDs in the `id` of a message a node remembers the recipient. Each takes about 60
+/// bytes.
+pub(crate) const UUID_RECIPIENTS_MAX: usize = 200_000;
+/// Maximum number of pairs in one change of access lists. A pair has up to two items.
+pub(crate) const API_PAIRS_MAX: usize = limits::ITEMS_PER_BATCH_MAX / 2;
+/// How many shards one request asks for their reports at the same time.
+pub(crate) const REPORT_SHARDS_IN_FLIGHT_MAX: usize = 4;
+/// How long a body may take to arrive.
+pub const API_BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the answer to a request may take after the body has arrived.
+pub const API_ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the revocation or erasure of a user is repeated while no leader answers. An election
+/// takes about a second, and a machine that loses its network is noticed after three seconds.
+pub const API_REPEAT_MAX: Duration = Duration::from_secs(9);
+/// Only this many requests with an invalid API key get a detailed error each second. The rest get
+/// an error that says that there were too many wrong keys.
+pub const WRONG_KEYS_PER_S: u32 = 10;
+
+const _: () = assert!(
+    API_REPEAT_MAX.as_millis() + REVOCATION_WAIT_MAX.as_millis() < API_ANSWER_TIMEOUT.as_millis()
+);
+const _: () = assert!(2 * ROUTE_TIMEOUT.as_millis() < API_ANSWER_TIMEOUT.as_millis());

@@ -1,0 +1,182 @@
+//! `POST /v1/messages`: sends a message as the system or for a user.
+
+use std::sync::Arc;
+
+use aws_lc_rs::digest;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::json;
+use switchboard_api::{
+    SYSTEM_USER, back_end_copy, shard_of, silent_message,
+    v1::{self, DeviceRef, ItemStatus, route_request},
+    validate::{self, ValidationError},
+};
+use switchboard_engine::{FORMAT_DEVICE_KEYS, FORMAT_LISTED_DEVICES};
+use uuid::Uuid;
+
+use crate::{
+    ApiResult, HttpApi,
+    chat_processes::{is_waiting, send_through_chat},
+    limits::REQUEST_ID_BYTES_MAX,
+    problem::ProblemDetails,
+    request::{ApiRequest, required_bytes, text_or_base64, with_whole_numbers},
+    users::read_device_list,
+    uuid_recipients::{EarlierRecipient, UuidUse},
+};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SendMessage {
+    to: Option<String>,
+    to_base64: Option<String>,
+    from: Option<String>,
+    from_base64: Option<String>,
+    text: Option<String>,
+    body_base64: Option<String>,
+    id: Option<String>,
+    #[serde(default, deserialize_with = "with_whole_numbers")]
+    ttl_ms: Option<u64>,
+}
+
+pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
+    let SendMessage { to, to_base64, from, from_base64, text, body_base64, id, ttl_ms } =
+        request.json()?;
+    let ttl_ms = ttl_ms.unwrap_or_default();
+    let to = required_bytes("to", to, "to_base64", to_base64)?;
+    let from = text_or_base64("from", from, "from_base64", from_base64)?
+        .unwrap_or(Bytes::from_static(SYSTEM_USER));
+    let body = required_bytes("text", text, "body_base64", body_base64)?;
+    let shard = api.store.replicas.shard_count().map(|count| shard_of(&to, count));
+    let format = api.store.replicas.active_format();
+    let given_uuid = id.as_deref().and_then(|id| Uuid::parse_str(id).ok());
+    // Whether a shard would take the message for a repeat of one to another recipient.
+    let is_shared = (given_uuid.is_some() && format < FORMAT_LISTED_DEVICES)
+        || (id.is_some() && format < FORMAT_DEVICE_KEYS);
+    let mut message_id =
+        given_uuid.map_or_else(|| derive_message_id(id.clone(), &to, format), Ok)?;
+    let uuid = is_shared.then_some(UuidUse { shard, from: &from, id: message_id });
+    let earlier = uuid.map(|uuid| api.uuid_recipients.record(uuid, &to));
+    if earlier == Some(EarlierRecipient::Other) {
+        message_id = derive_message_id(id, &to, FORMAT_DEVICE_KEYS)?;
+    }
+    let message = route_request::Send {
+        id: 1,
+        from: Some(DeviceRef { user: from.clone(), device: 1 }),
+        to: Some(DeviceRef { user: to.clone(), device: 0 }),
+        message_id: Bytes::copy_from_slice(message_id.as_bytes()),
+        ttl_ms,
+        body,
+        to_own_devices: false,
+        device_list_version: None,
+        receipt_to: None,
+    };
+    validate::route_send(&message).map_err(|fault| ProblemDetails::invalid(&fault))?;
+    let locate = v1::LocateRequest { users: vec![to], read: v1::Read::Lease.into() };
+    let (status, located) = tokio::join!(
+        send_through_chat(&api.store, message.clone()),
+        api.store.locator.locate_users(locate)
+    );
+    let is_online = located.into_response().results.iter().any(|user| !user.sessions.is_empty());
+    let is_duplicate = status? == ItemStatus::Duplicate;
+    if let Some(uuid) = uuid.filter(|_| is_duplicate && earlier == Some(EarlierRecipient::Unknown))
+    {
+        // The UUID was used through another node, or before a restart.
+        api.uuid_recipients.forget(uuid);
+        if !is_waiting(&api.store, message.clone()).await? {
+            return Err(ProblemDetails::uuid_in_use());
+        }
+    }
+    let mut answer = json!({
+        "id": message_id.to_string(),
+        "stored": true,
+        "duplicate": is_duplicate,
+        "online": is_online,
+    });
+    if let Some(is_copied) = copy_to_sender(&api, message).await {
+        answer["copied"] = is_copied.into();
+    }
+    Ok(answer)
+}
+
+/// Lets the sender's linked devices show a stored message. Returns whether they have got the copy,
+/// or `None` if there are no such devices. A failure does not fail the request, because the caller
+/// would send the message again.
+async fn copy_to_sender(api: &HttpApi, message: route_request::Send) -> Option<bool> {
+    let (from, to) = (message.from.as_ref()?.user.clone(), &message.to.as_ref()?.user);
+    if from == SYSTEM_USER || from == to {
+        return None;
+    }
+    let Ok(list) = read_device_list(&api.store, &from).await else { return Some(false) };
+    let id = digest::digest(&digest::SHA256, &[&message.message_id[..], to].concat());
+    let copy = route_request::Send {
+        device_list_version: Some(list.device_list?.version),
+        message_id: silent_message::id(*id.as_ref().first_chunk()?).to_vec().into(),
+        body: back_end_copy::encode(&message.message_id, to, &message.body).into(),
+        to: Some(DeviceRef { user: from, device: 0 }),
+        ..message
+    };
+    Some(validate::route_send(&copy).is_ok() && send_through_chat(&api.store, copy).await.is_ok())
+}
+
+/// Derives a message id from the caller's `id`, or generates one if `id` is `None`. The `id` is
+/// hashed together with the recipient. The recipient is included because a shard of
+/// format 3 recognises a repeat by sender and message id alone.
+///
+/// Nodes that cannot read [`FORMAT_DEVICE_KEYS`] hash `id` without the recipient. While the cluster
+/// may have such nodes, all nodes omit the recipient, because a retry may reach any node.
+fn derive_message_id(
+    id: Option<String>,
+    to: &[u8],
+    active_format: u32,
+) -> Result<Uuid, ProblemDetails> {
+    let Some(id) = id else { return Ok(Uuid::now_v7()) };
+    let (field, length, min, max) = ("id", id.len(), 1, REQUEST_ID_BYTES_MAX);
+    if !(min..=max).contains(&length) {
+        let fault = ValidationError::TextLength { field, length, min, max };
+        return Err(ProblemDetails::invalid(&fault));
+    }
+    let mut sha256 = digest::Context::new(&digest::SHA256);
+    if active_format >= FORMAT_DEVICE_KEYS {
+        // The length prefix makes the boundary between `to` and `id` unambiguous.
+        sha256.update(&(to.len() as u64).to_le_bytes());
+        sha256.update(to);
+    }
+    sha256.update(id.as_bytes());
+    let mut bytes = [0; 16];
+    bytes.iter_mut().zip(sha256.finish().as_ref()).for_each(|(to, from)| *to = *from);
+    Ok(uuid::Builder::from_custom_bytes(bytes).into_uuid())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message_id_for_format(active_format: u32, text: &str, to: &str) -> String {
+        derive_message_id(Some(text.to_owned()), to.as_bytes(), active_format).unwrap().to_string()
+    }
+
+    #[test]
+    fn the_same_id_gives_the_same_message_id_for_the_same_recipient() {
+        let id = |text: &str, to: &str| message_id_for_format(FORMAT_DEVICE_KEYS, text, to);
+        assert_eq!(id("order 4711", "bob"), id("order 4711", "bob"));
+        assert_ne!(id("order 4711", "bob"), id("order 4712", "bob"));
+        assert_ne!(id("order 4711", "bob"), id("order 4711", "carol"));
+        assert_ne!(id("1x", "bob"), id("x", "bob1"));
+        let new_id = || derive_message_id(None, b"bob", FORMAT_DEVICE_KEYS).unwrap();
+        assert_ne!(new_id(), new_id());
+        for text in ["", &"x".repeat(REQUEST_ID_BYTES_MAX + 1)] {
+            let invalid = derive_message_id(Some(text.to_owned()), b"bob", FORMAT_DEVICE_KEYS);
+            assert!(invalid.is_err(), "{}", text.len());
+        }
+    }
+
+    #[test]
+    fn during_an_upgrade_all_nodes_give_a_text_the_same_message_id() {
+        // The id derived by a release whose newest format is 2.
+        let released = "326b6f65-e1b3-87b8-9818-d0fa0d99bc90";
+        for format in 1..FORMAT_DEVICE_KEYS {
+            assert_eq!(message_id_for_format(format, "order 4711", "bob"), released);
+        }
+        assert_ne!(message_id_for_format(FORMAT_DEVICE_KEYS, "order 4711", "bob"), released);
+    }
+}

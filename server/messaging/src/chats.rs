@@ -1,0 +1,151 @@
+//! Reaches the chat processes, which push messages to connected devices and wake up the others.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use futures::stream;
+use parking_lot::Mutex;
+use prost::Message as _;
+use switchboard_api::v1::{
+    EnqueueRequest, EnqueueResponse, RouteRequest, StoredMessage,
+    chat_service_client::ChatServiceClient, enqueue_request::Item, route_response,
+};
+use switchboard_engine::GatewayKind;
+use switchboard_node::Replicas;
+use switchboard_service::Shutdown;
+use switchboard_transport::{Credentials, KeepAlive, endpoint};
+use tokio::{sync::mpsc, time::timeout};
+use tonic::{Status, transport::Channel};
+
+use crate::limits;
+
+/// Connections to the chat processes, which are opened when they are needed.
+pub struct ChatProcesses {
+    replicas: Arc<Replicas>,
+    credentials: Credentials,
+    /// gRPC channels by address. The lock is held for one look-up or change.
+    channels: Mutex<HashMap<String, Channel>>,
+    next_process: AtomicUsize,
+    announcements: mpsc::Sender<StoredMessage>,
+}
+
+impl ChatProcesses {
+    pub(crate) fn start(
+        replicas: &Arc<Replicas>,
+        credentials: &Credentials,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        let (announcements, queue) = mpsc::channel(limits::ANNOUNCEMENTS_QUEUED_MAX);
+        let chats = Arc::new(Self {
+            replicas: replicas.clone(),
+            credentials: credentials.clone(),
+            channels: Mutex::default(),
+            next_process: AtomicUsize::new(0),
+            announcements,
+        });
+        shutdown.spawn_until_triggered(chats.clone().send_announcements(queue));
+        chats
+    }
+
+    /// Has `enqueue` store messages, and tells a chat process about them in the background. If that
+    /// fails, connected devices get them when their gateway next checks their mailboxes.
+    pub(crate) async fn announce<F: Future<Output = Result<EnqueueResponse, Status>>>(
+        &self,
+        request: EnqueueRequest,
+        enqueue: impl FnOnce(EnqueueRequest) -> F,
+    ) -> Result<EnqueueResponse, Status> {
+        let without_body = |item: &Item| Item { body: Bytes::new(), ..item.clone() };
+        let items = Vec::from_iter(request.items.iter().map(without_body));
+        let response = enqueue(request).await?;
+        let results = items.into_iter().zip(&response.results);
+        for (item, result) in results.filter(|(_, result)| !result.stored.is_empty()) {
+            let stored = StoredMessage { item: Some(item), result: Some(result.clone()) };
+            // The names are copied, because slices would keep the whole request in memory.
+            let copy = StoredMessage::decode(&stored.encode_to_vec()[..]);
+            if !copy.is_ok_and(|copy| self.announcements.try_send(copy).is_ok()) {
+                count_unannounced(1);
+            }
+        }
+        Ok(response)
+    }
+
+    async fn send_announcements(self: Arc<Self>, mut queue: mpsc::Receiver<StoredMessage>) {
+        let mut stored = Vec::new();
+        while queue.recv_many(&mut stored, limits::ANNOUNCEMENTS_PER_REQUEST_MAX).await > 0 {
+            let request = RouteRequest { stored: std::mem::take(&mut stored), ..<_>::default() };
+            let addresses = self.choose_addresses();
+            // Without a chat process, no device can be told.
+            let mut is_lost = !addresses.is_empty();
+            for address in addresses {
+                let Err(error) = self.route(&address, request.clone()).await else {
+                    is_lost = false;
+                    break;
+                };
+                tracing::debug!(address, %error, "chat process not reached");
+            }
+            if is_lost {
+                count_unannounced(request.stored.len());
+            }
+        }
+    }
+
+    /// Picks the addresses of up to two live chat processes, in round-robin order to spread the
+    /// load.
+    pub fn choose_addresses(&self) -> Vec<String> {
+        let mut addresses: Vec<String> = self.replicas.read_meta(|meta| {
+            let live = meta.gateways().filter(|chat| chat.kind == GatewayKind::Chat && chat.live);
+            live.map(|chat| chat.address.clone()).collect()
+        });
+        self.channels.lock().retain(|address, _| addresses.contains(address));
+        if !addresses.is_empty() {
+            let first = self.next_process.fetch_add(1, Ordering::Relaxed) % addresses.len();
+            addresses.rotate_left(first);
+        }
+        addresses.truncate(2);
+        addresses
+    }
+
+    /// Sends one request over a new `Route` stream. Returns the first result, if it has any.
+    pub async fn route(
+        &self,
+        address: &str,
+        request: RouteRequest,
+    ) -> Result<Option<route_response::Result>, Status> {
+        let mut chat = ChatServiceClient::new(self.get_or_open_channel(address)?);
+        let call = async {
+            let mut responses = chat.route(stream::iter([request])).await?.into_inner();
+            while let Some(response) = responses.message().await? {
+                if let Some(result) = response.results.into_iter().next() {
+                    return Ok(Some(result));
+                }
+            }
+            Ok(None)
+        };
+        let answer = timeout(limits::ROUTE_TIMEOUT, call).await;
+        answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+    }
+
+    fn get_or_open_channel(&self, address: &str) -> Result<Channel, Status> {
+        if let Some(channel) = self.channels.lock().get(address) {
+            return Ok(channel.clone());
+        }
+        let (interval, timeout) = (limits::PEER_PING_INTERVAL, limits::PEER_PING_TIMEOUT);
+        let keep_alive = KeepAlive { interval, timeout };
+        let endpoint =
+            endpoint(address, limits::PEER_CONNECT_TIMEOUT, keep_alive, &self.credentials)
+                .map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel = endpoint.connect_lazy();
+        self.channels.lock().insert(address.to_owned(), channel.clone());
+        Ok(channel)
+    }
+}
+
+fn count_unannounced(messages: usize) {
+    metrics::counter!("switchboard_store_unannounced_total").increment(messages as u64);
+}

@@ -1,0 +1,42 @@
+//! The gRPC statuses of the messenger's calls.
+
+use switchboard_api::v1::ItemStatus;
+pub(crate) use switchboard_node::errors::*;
+use tonic::{Code, Status};
+
+/// `min_position` is higher than any position that the shard has assigned.
+pub(crate) fn unknown_position(position: u64) -> Status {
+    let message = format!("min_position {position} is higher than every position in this shard");
+    status(Code::InvalidArgument, "POSITION_UNKNOWN", message, None)
+}
+
+/// A message cannot be read from the disk.
+pub(crate) fn unreadable_message(error: &dyn std::error::Error) -> Status {
+    tracing::error!(%error, "cannot read a message from the disk");
+    status(Code::DataLoss, "UNREADABLE", format!("cannot read a message: {error}"), None)
+}
+
+pub(crate) fn list_refused(error: &switchboard_api::signed_list::ListChangeError) -> Status {
+    status(Code::InvalidArgument, "LIST_REFUSED", error.to_string(), None)
+}
+
+pub(crate) fn no_room_for_revocation() -> Status {
+    let message = "the login of the device was not revoked, because its shard has too many \
+                   revocations: ask the operator to revoke it. It gets no more encrypted messages";
+    status(Code::FailedPrecondition, "TOO_MANY_REVOCATIONS", message.to_owned(), None)
+}
+
+pub(crate) fn forged_report(index: usize) -> Status {
+    let message = format!("wrong proof for `messages[{index}]`: report it exactly as it arrived");
+    status(Code::InvalidArgument, "WRONG_PROOF", message, None)
+}
+
+/// Turns a retryable status of a request with one item into an error for the whole call.
+pub(crate) fn fail_if_retryable(status: ItemStatus) -> Result<ItemStatus, Status> {
+    match status {
+        ItemStatus::Unavailable | ItemStatus::Overloaded => {
+            Err(Status::unavailable("the store cannot answer the request now: repeat it"))
+        }
+        status => Ok(status),
+    }
+}

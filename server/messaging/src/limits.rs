@@ -1,0 +1,103 @@
+//! Bounds and intervals of the messenger's services on a node.
+
+use std::time::Duration;
+
+use switchboard_api::limits;
+pub(crate) use switchboard_node::limits::{
+    FORWARD_TIMEOUT, PEER_CONNECT_TIMEOUT, PEER_PING_INTERVAL, PEER_PING_TIMEOUT,
+    RULES_CHECK_INTERVAL, STREAM_RESPONSES_MAX,
+};
+
+// Revocations by users
+
+/// A user with this many revocations who removes another device needs new tokens on all devices.
+pub(crate) const REVOCATIONS_PER_USER_MAX: usize = 64;
+/// While a shard has this many revocations, each user can keep only one.
+pub(crate) const REVOCATIONS_SCARCE: usize = switchboard_engine::limits::REVOCATIONS_MAX / 4;
+/// While a shard has this many revocations, only operators can add one.
+pub(crate) const REVOCATIONS_BY_USERS_MAX: usize = 2 * REVOCATIONS_SCARCE;
+
+// Calls
+
+/// Maximum number of requests in flight on one enqueue stream. At the maximum, the stream is not
+/// read.
+pub const STREAM_REQUESTS_MAX: usize = 256;
+/// Maximum number of items in flight on one enqueue stream. At the maximum, the stream is not read,
+/// which slows the client down instead of refusing items.
+pub const STREAM_ITEMS_MAX: usize = 4 * limits::ITEMS_PER_BATCH_MAX;
+
+// Leases and sessions
+
+/// How often leases are checked for expiry.
+pub const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of alarms kept per gateway or chat process.
+pub const ALARMS_MAX: usize = 16;
+/// Maximum length of an alarm's text, in bytes.
+pub const ALARM_BYTES_MAX: usize = 512;
+/// How long a claim waits for its gateway's registration to be replicated to this node.
+pub const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Default cluster-wide login rate limit, per CPU core of the meta group's leader. The full rate
+/// applies while the proposal queues are empty. A login costs the store about 30 us of processor
+/// time, so most of each core remains for other work.
+pub const LOGINS_PER_CORE_PER_S: u32 = 10_000;
+/// The default budget of logins shrinks while the median commit takes this much longer than at
+/// best.
+pub(crate) const LOGIN_QUEUE_DELAY_MAX: Duration = Duration::from_millis(10);
+/// Minimum cluster-wide login rate limit, so that some devices can log in even while the proposal
+/// queues are full.
+pub const LOGINS_MIN_PER_S: u32 = 500;
+/// Maximum number of sessions removed by one sweep command. Other commands are applied between two
+/// sweep commands.
+pub const SWEEP_SESSIONS_MAX: u32 = 128;
+/// Pause between two sweep commands, so that sweeping does not slow down requests.
+pub const SWEEP_PAUSE: Duration = Duration::from_millis(5);
+/// How often a node checks its newly led shards for sessions of ended incarnations.
+pub const SWEEP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How many times a call tries to claim a key. An attempt fails if the device publishes other keys
+/// meanwhile.
+pub const KEY_CLAIM_ATTEMPTS_MAX: usize = 3;
+/// How often a leader looks for sessions whose login was revoked. After a revocation, the leader
+/// looks at once. So the interval matters only when a new leader takes over unfinished revocations.
+pub const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout for a notice to a gateway, for example about connections that it has to close.
+pub const GATEWAY_NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of revoked connections in one notice to a gateway.
+pub const REVOCATION_NOTICES_MAX: usize = 1_024;
+/// How long a gateway has to release a session after closing its revoked connection.
+pub const REVOCATION_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Pause before the store asks a gateway again to close its revoked connections.
+pub const REVOCATION_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a call waits for the end of revoked sessions.
+pub const REVOCATION_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How often a call checks whether the revoked sessions have ended.
+pub const REVOCATION_WAIT_PAUSE: Duration = Duration::from_millis(5);
+/// Maximum number of session events retained for watchers that lag or resume after reconnecting.
+pub const SESSION_EVENTS_MAX: usize = 64 * 1024;
+/// Maximum number of events that a watcher reads from the event log at a time.
+pub const WATCH_BATCH_MAX: usize = 256;
+/// Pause before a node subscribes again to the session events of a shard.
+pub const EVENTS_RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+// Calls to chat processes
+
+/// Messages of `Enqueue` that wait until a chat process is told about them.
+pub(crate) const ANNOUNCEMENTS_QUEUED_MAX: usize = 16_384;
+/// With the most devices and the longest names, this many stay below the size of a request.
+pub(crate) const ANNOUNCEMENTS_PER_REQUEST_MAX: usize = 256;
+/// How long a chat process may take to store a message, before another one is used.
+pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(4);
+
+// Journals of gateways
+
+/// Changed connections that a journal keeps for one gateway, and that one response names.
+pub(crate) const CHANGED_CONNECTIONS_MAX: usize = 128 * 1024;
+/// Gateways in the journal of one shard.
+pub(crate) const JOURNAL_GATEWAYS_MAX: usize = 8_192;
+/// A journal forgets a gateway that has not asked for this time.
+pub(crate) const JOURNAL_IDLE_MAX: Duration = Duration::from_secs(60);
+/// A journal reads applied entries at most this often, so that a write wakes up no further task.
+pub(crate) const JOURNAL_READ_INTERVAL: Duration = Duration::from_millis(10);
+
+const _: () = assert!(REVOCATION_WAIT_MAX.as_millis() < FORWARD_TIMEOUT.as_millis());
+const _: () = assert!(LOGINS_MIN_PER_S <= LOGINS_PER_CORE_PER_S);
+const _: () = assert!(LEASE_CHECK_INTERVAL.as_millis() * 4 <= limits::LEASE_MS_MIN as u128);

@@ -1,0 +1,214 @@
+//! Serves requests to enqueue, fetch and acknowledge messages. The engine stores the messages, in
+//! `engine/src/state/mailboxes`.
+//!
+//! A message gets a franking tag on its way to the recipient, who can then prove the message in a
+//! report. The tag is not stored: a push and a fetch compute the same one.
+
+mod enqueue;
+mod enqueue_stream;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use switchboard_api::{
+    franking::{FrankedDelivery, KEY_BYTES, commitment_of},
+    limits::FETCH_BYTES_MAX,
+    v1::{self, ItemStatus},
+    validate,
+};
+use switchboard_engine::{AccessPolicy, Ack, Command, Position, Purge, Reply, Shard};
+use switchboard_node::{BatchProposal, Leaders, PeerNodes, Replicas, check_owner, propose};
+use switchboard_raft::Consistency;
+use switchboard_service::Shutdown;
+use tonic::Status;
+
+use crate::{batches::BatchRequest as _, convert, errors, proposals::status_of};
+
+/// Enqueues, fetches and removes the messages of devices.
+pub(crate) struct Mailboxes {
+    replicas: Arc<Replicas>,
+    peers: Arc<PeerNodes>,
+    leaders: Arc<Leaders>,
+    shutdown: Shutdown,
+    /// Who may write to users who have no policy of their own.
+    default_policy: AccessPolicy,
+}
+
+impl Mailboxes {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<PeerNodes>,
+        leaders: &Arc<Leaders>,
+        shutdown: &Shutdown,
+        default_policy: AccessPolicy,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            peers: peers.clone(),
+            leaders: leaders.clone(),
+            shutdown: shutdown.clone(),
+            default_policy,
+        })
+    }
+
+    /// Reads a page of a mailbox whose shard this node leads.
+    pub(crate) async fn fetch(
+        &self,
+        request: v1::FetchRequest,
+    ) -> Result<v1::FetchResponse, Status> {
+        let device = convert::device_id(request.device);
+        let group = self.replicas.replica_for_user(&device.user)?;
+        group
+            .barrier(Consistency::Lease)
+            .await
+            .map_err(|error| errors::from_barrier_error(&error))?;
+        // Clients learn a position only after a leader has applied it. After the barrier, this
+        // leader has applied what all earlier leaders had applied. So a position beyond its last
+        // applied entry is invalid.
+        if Position::clamped(request.min_position) > group.shard().last_position() {
+            check_owner(&group, &device.user)?;
+            return Err(errors::unknown_position(request.min_position));
+        }
+        let messages_max = validate::page_messages(request.messages_max) as usize;
+        let bytes_max = validate::page_bytes(request.bytes_max) as usize;
+        let (shard, user) = (group.shard().clone(), device.user.clone());
+        // Old bodies are read from the disk, which blocks.
+        let read = tokio::task::spawn_blocking(move || {
+            shard.fetch(&device, request.after_seq, messages_max, bytes_max)
+        });
+        let page = match read.await {
+            Ok(Ok(page)) => page,
+            Ok(Err(error)) => return Err(errors::unreadable_message(&error)),
+            Err(error) => return Err(errors::internal(format!("the fetch task ended: {error}"))),
+        };
+        check_owner(&group, &user)?;
+        let messages = page.messages.into_iter().map(|stored| {
+            let franked = FrankedMessage::new(&stored.from.user, &user, &stored.body);
+            let tag = franked.map(|it| it.tag(group.shard(), stored.enqueued_at_ms));
+            let is_muted = group.shard().is_muted(&user, &stored.from.user);
+            convert::message(stored, tag.unwrap_or_default(), is_muted)
+        });
+        Ok(v1::FetchResponse { messages: messages.collect(), more: page.more, tail: page.tail })
+    }
+
+    /// Returns mailbox statistics from this node's replicas.
+    pub(crate) fn stat(&self, request: v1::StatRequest) -> v1::StatResponse {
+        // Push tokens may be long. If some do not fit into the response, the client has to ask for
+        // them again.
+        let mut room = FETCH_BYTES_MAX as usize;
+        let stat = |item| {
+            let result = self.stat_mailbox(item);
+            match room.checked_sub(result.push_token.len()) {
+                Some(left) => room = left,
+                None => return v1::StatRequest::status_only_result(ItemStatus::Overloaded),
+            }
+            result
+        };
+        v1::StatResponse { results: request.items.into_iter().map(stat).collect() }
+    }
+
+    fn stat_mailbox(&self, item: v1::stat_request::Item) -> v1::stat_response::Result {
+        if let Err(fault) = validate::device("device", item.device.as_ref()) {
+            return v1::StatRequest::status_only_result(fault.status());
+        }
+        let device = convert::device_id(item.device);
+        // A learner does not have every mailbox yet.
+        let group = self.replicas.shard_for(&device.user).filter(|group| !group.is_learner());
+        let Some(group) = group else {
+            return v1::StatRequest::status_only_result(ItemStatus::Unavailable);
+        };
+        let shard = group.shard();
+        let applied = shard.applied().map_or(0, |log_id| log_id.index);
+        let stat = shard.stat(&device);
+        let (mut epoch, mut log_index) = (0, 0);
+        let (mut connected, mut push_token) = (false, String::new());
+        let (mut expires_at_ms, mut last_seen_ms) = (0, 0);
+        if item.with_push_token {
+            let session = shard.session(&device.user, device.device);
+            (epoch, log_index) = session.as_ref().map_or((0, 0), |it| (it.epoch, applied));
+            connected =
+                session.is_some_and(|s| !self.replicas.has_ended(s.gateway_id, s.incarnation));
+            // The conversion loses nothing, because claims refuse tokens that are not UTF-8.
+            let token = shard.push_token(&device).unwrap_or_default();
+            push_token = String::from_utf8_lossy(&token).into_owned();
+            expires_at_ms = shard.content_expires_at_ms(&device);
+            last_seen_ms = shard.last_seen_ms(&device);
+        }
+        if !group.owns(&device.user) {
+            return v1::StatRequest::status_only_result(ItemStatus::Unavailable);
+        }
+        v1::stat_response::Result {
+            status: ItemStatus::Ok.into(),
+            messages: stat.messages,
+            bytes: stat.bytes,
+            oldest_at_ms: stat.oldest_at_ms,
+            ack_floor: stat.ack_floor,
+            tail: stat.tail,
+            connected,
+            push_token,
+            expires_at_ms,
+            last_seen_ms,
+            epoch,
+            log_index,
+        }
+    }
+
+    pub(crate) async fn ack(&self, request: v1::AckRequest) -> Result<v1::AckResponse, Status> {
+        let command = |item: v1::ack_request::Item| {
+            validate::ack_item(&item).map_err(|fault| fault.status())?;
+            let v1::ack_request::Item { device, epoch, up_to_seq, seqs } = item;
+            Ok(Command::Ack(Ack { device: convert::device_id(device), epoch, up_to_seq, seqs }))
+        };
+        let wait_max = Duration::from_millis(request.wait_ms_max.into());
+        let commands = request.items.into_iter().map(command);
+        let replies =
+            BatchProposal::propose_within(&self.replicas, commands, wait_max).replies().await;
+        let results = replies.into_call_replies()?.into_iter().map(|reply| match reply {
+            Ok(Reply::Acked(acked)) => v1::ack_response::Result {
+                status: errors::item_status(acked.status).into(),
+                ack_floor: acked.ack_floor,
+            },
+            other => v1::AckRequest::status_only_result(status_of(&other)),
+        });
+        Ok(v1::AckResponse { results: results.collect() })
+    }
+
+    /// Empties a mailbox.
+    pub(crate) async fn purge(
+        &self,
+        request: v1::PurgeRequest,
+    ) -> Result<v1::PurgeResponse, Status> {
+        let v1::PurgeRequest { device, reason } = request;
+        let device = convert::device_id(device);
+        let group = self.replicas.replica_for_user(&device.user)?;
+        let command = Command::Purge(Purge { device, reason: reason.clone().into() });
+        let Reply::Purged(purged) = propose(&group, command).await? else {
+            return Err(errors::internal("Purge has no reply".to_owned()));
+        };
+        errors::check_applied(purged.status)?;
+        // Logged for audits, but without the user: user ids are never logged.
+        tracing::warn!(reason, messages = purged.messages, bytes = purged.bytes, "mailbox purged");
+        Ok(v1::PurgeResponse { messages: purged.messages, bytes: purged.bytes })
+    }
+}
+
+/// What a tag needs to know of a message.
+struct FrankedMessage {
+    commitment: [u8; KEY_BYTES],
+    sender: Bytes,
+    recipient: Bytes,
+}
+
+impl FrankedMessage {
+    /// `None` if the body has no commitment.
+    fn new(sender: &Bytes, recipient: &Bytes, body: &[u8]) -> Option<Self> {
+        let commitment = *commitment_of(body)?;
+        Some(Self { commitment, sender: sender.clone(), recipient: recipient.clone() })
+    }
+
+    fn tag(&self, shard: &Shard, enqueued_at_ms: u64) -> Bytes {
+        let Self { commitment, sender, recipient } = self;
+        let delivery = FrankedDelivery { commitment, sender, recipient, enqueued_at_ms };
+        Bytes::copy_from_slice(&delivery.tag(&shard.franking_secret()))
+    }
+}

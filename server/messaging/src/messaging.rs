@@ -1,0 +1,127 @@
+//! Builds the messenger's parts of a node, and starts their tasks.
+
+use std::{sync::Arc, time::Duration};
+
+use switchboard_api::limits::LEASE_MS;
+use switchboard_engine::{AccessPolicy, FORMAT_ACCESS};
+use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, StoreNode, Watches};
+use switchboard_service::Shutdown;
+
+use crate::{
+    access::AccessLists,
+    batches::BatchForwarder,
+    chats::ChatProcesses,
+    keys::KeyDirectory,
+    leases::{Leases, login_budget::LoginLimit},
+    limits::{LOGINS_PER_CORE_PER_S, RULES_CHECK_INTERVAL},
+    mailboxes::Mailboxes,
+    sessions::{
+        claims::Sessions, events::SessionEvents, gateway_events::GatewayEvents, locate::Locator,
+        notices::GatewayNotices, revocations::Revocations,
+    },
+};
+
+#[derive(Clone, Copy, Debug)]
+pub struct MessagingOptions {
+    /// How long a gateway or chat process counts as alive without a renewal.
+    pub lease: Duration,
+    /// For all gateways together. With 0, the limit follows this machine's cores and its load.
+    pub logins_per_second: u32,
+    /// Who may write to users who have no policy of their own.
+    pub default_policy: AccessPolicy,
+}
+
+impl Default for MessagingOptions {
+    fn default() -> Self {
+        Self {
+            lease: Duration::from_millis(LEASE_MS),
+            logins_per_second: 0,
+            default_policy: AccessPolicy::Everybody,
+        }
+    }
+}
+
+impl MessagingOptions {
+    fn login_limit(&self) -> LoginLimit {
+        if self.logins_per_second > 0 {
+            return LoginLimit { per_s: self.logins_per_second, is_adaptive: false };
+        }
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let per_s = LOGINS_PER_CORE_PER_S.saturating_mul(u32::try_from(cores).unwrap_or(1));
+        LoginLimit { per_s, is_adaptive: true }
+    }
+}
+
+/// The messenger's parts of one node. The API passes each request to one of them; no part knows this
+/// type.
+pub struct Messaging {
+    pub(crate) peers: Arc<PeerNodes>,
+    pub replicas: Arc<Replicas>,
+    pub leaders: Arc<Leaders>,
+    pub forwarder: Arc<Forwarder>,
+    pub(crate) watches: Arc<Watches>,
+    pub shutdown: Shutdown,
+    pub batches: BatchForwarder,
+    pub leases: Arc<Leases>,
+    pub chats: Arc<ChatProcesses>,
+    pub mailboxes: Arc<Mailboxes>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub locator: Arc<Locator>,
+    pub revocations: Arc<Revocations>,
+    pub(crate) session_events: Arc<SessionEvents>,
+    pub(crate) gateway_events: Arc<GatewayEvents>,
+    pub(crate) access: Arc<AccessLists>,
+    pub(crate) keys: Arc<KeyDirectory>,
+}
+
+impl Messaging {
+    /// The tasks end with the node's shutdown.
+    pub fn start(node: &StoreNode, options: MessagingOptions) -> Arc<Self> {
+        let StoreNode { peers, replicas, leaders, forwarder, watches, shutdown, .. } = node;
+        let leases = Leases::new(replicas, shutdown, options.lease, options.login_limit());
+        let notices = GatewayNotices::new(replicas, peers.credentials(), shutdown);
+        let locator = Locator::new(replicas, peers, leaders, shutdown);
+        let revocations = Revocations::new(replicas, &notices);
+        let access = AccessLists::new(replicas, &notices, options.default_policy);
+
+        shutdown.spawn_until_triggered(leases.clone().expire_leases());
+        shutdown.spawn_until_triggered(leases.clone().sweep_ended_sessions());
+        shutdown.spawn_until_triggered(revocations.clone().close_revoked_sessions());
+        if options.default_policy == AccessPolicy::AllowedOnly {
+            shutdown.spawn_until_triggered(warn_of_ignored_policy(replicas.clone()));
+        }
+
+        Arc::new(Self {
+            peers: peers.clone(),
+            replicas: replicas.clone(),
+            leaders: leaders.clone(),
+            forwarder: forwarder.clone(),
+            watches: watches.clone(),
+            shutdown: shutdown.clone(),
+            batches: BatchForwarder {
+                replicas: replicas.clone(),
+                leaders: leaders.clone(),
+                forwarder: forwarder.clone(),
+            },
+            chats: ChatProcesses::start(replicas, peers.credentials(), shutdown),
+            mailboxes: Mailboxes::new(replicas, peers, leaders, shutdown, options.default_policy),
+            sessions: Sessions::new(replicas, &notices),
+            session_events: SessionEvents::new(replicas, peers, leaders, &locator, shutdown),
+            gateway_events: GatewayEvents::new(replicas, watches, shutdown),
+            keys: KeyDirectory::new(replicas, &notices, &revocations, &access),
+            leases,
+            locator,
+            revocations,
+            access,
+        })
+    }
+}
+
+async fn warn_of_ignored_policy(replicas: Arc<Replicas>) {
+    while !replicas.shard_replicas().iter().any(|group| group.is_leader()) {
+        tokio::time::sleep(RULES_CHECK_INTERVAL).await;
+    }
+    if replicas.active_format() < FORMAT_ACCESS {
+        tracing::warn!("`access_policy` has no effect until `switchboard cluster upgrade`");
+    }
+}

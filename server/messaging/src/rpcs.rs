@@ -1,0 +1,328 @@
+//! The rpcs of the messenger. [`rpc_table`] explains the fields of a row.
+
+use std::sync::Arc;
+
+use futures::TryStreamExt as _;
+use switchboard_api::{
+    limits::WATCH_USERS_MAX,
+    v1::{self, register_request::Kind},
+    validate::{self, ValidationError},
+};
+use switchboard_node::{
+    Destination::{MetaLeader, ShardLeader, UserLeader},
+    StreamSender, check_batch, check_operator_if, check_peer, rpc_table, spawn_stream, valid,
+};
+use switchboard_service::{
+    CertificateRole,
+    grpc::{Caller, Rpc},
+};
+use switchboard_transport::IncomingMessages;
+use tonic::Status;
+
+use crate::{
+    batches::impl_batch_request, convert::user_of, errors, limits::STREAM_RESPONSES_MAX,
+    messaging::Messaging, reports,
+};
+
+rpc_table! {
+    |store: Messaging, caller, request|
+
+    // Which gateway each device is connected to.
+    SessionService::Claim for [Gateway, Operator] {
+        check: check_batch(&request, request.items.len()),
+        forward: Claim,
+        split: ClaimRequest.items[v1::claim_request::Item] => claim_response,
+        by: |item| user_of(&item.device),
+        answer: store.sessions.claim(request).await,
+    }
+    SessionService::Release for [Gateway, Operator] {
+        check: check_operator_if(
+            request.items.iter().any(|item| item.epoch == 0), &caller, "Release without an epoch",
+        ),
+        check: check_batch(&request, request.items.len()),
+        forward: Release,
+        split: ReleaseRequest.items[v1::release_request::Item] => release_response,
+        by: |item| user_of(&item.device),
+        answer: store.sessions.release(request).await,
+    }
+    SessionService::Unregister for [Operator] {
+        check: check_batch(&request, request.items.len()),
+        forward: Unregister,
+        split: UnregisterRequest.items[v1::unregister_request::Item] => unregister_response,
+        by: |item| user_of(&item.device),
+        answer: store.sessions.unregister(request).await,
+    }
+    SessionService::ForgetPushToken for [Chat, Operator] {
+        check: check_batch(&request, request.items.len()),
+        forward: ForgetPushToken,
+        split: ForgetPushTokenRequest.items[v1::forget_push_token_request::Item]
+            => forget_push_token_response,
+        by: |item| user_of(&item.device),
+        answer: store.sessions.forget_push_token(request).await,
+    }
+    SessionService::Locate for [Gateway, Chat, Operator] {
+        check: check_batch(&request, request.users.len()),
+        serve: Ok(store.locator.locate_users(request).await.into_response()),
+        forward: Locate,
+        from_cell: Ok(store.locator.locate_users_within(request, true).await.into_response()),
+        answer: Ok(store.locator.locate_locally(request).await),
+    }
+    SessionService::LocateStream for [Gateway, Chat, Operator] {
+        serve: Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
+            store.locator.clone().serve_locate_stream(request, responses)
+        })),
+    }
+    SessionService::Watch for [Chat, Operator] {
+        check: check_session_watch(&request),
+        serve: store.watches.clone().spawn_watch(STREAM_RESPONSES_MAX, async move |responses| {
+            store.session_events.clone().serve_session_watch(request, responses).await;
+        }),
+    }
+
+    // Enqueuing, fetching and acknowledging messages.
+    MailboxService::Enqueue for [Chat, Operator] {
+        check: valid(validate::enqueue_request(&request)),
+        serve: store.chats.announce(request, |it| store.mailboxes.clone().enqueue(it, false)).await,
+        forward: Enqueue,
+        split: EnqueueRequest.items[v1::enqueue_request::Item] => enqueue_response,
+        by: |item| user_of(&item.to),
+        answer: store.mailboxes.enqueue_locally(request).await,
+    }
+    MailboxService::EnqueueStream for [Chat, Operator] {
+        serve: Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
+            store.mailboxes.clone().serve_enqueue_stream(request, responses)
+        })),
+    }
+    MailboxService::Fetch for [Gateway, Operator] {
+        check: valid(validate::device("device", request.device.as_ref())),
+        forward: Fetch,
+        to: UserLeader(user_of(&request.device)),
+        answer: store.mailboxes.fetch(request).await,
+    }
+    MailboxService::Ack for [Gateway, Operator] {
+        check: check_operator_if(
+            request.items.iter().any(|item| item.epoch == 0), &caller, "Ack without an epoch",
+        ),
+        check: check_batch(&request, request.items.len()),
+        forward: Ack,
+        split: AckRequest.items[v1::ack_request::Item] => ack_response,
+        by: |item| user_of(&item.device),
+        answer: store.mailboxes.ack(request).await,
+    }
+    MailboxService::Stat for [Gateway, Chat, Operator] {
+        check: check_batch(&request, request.items.len()),
+        serve: store.batches.answer_by_replicas(request, &*store).await,
+        forward: Stat,
+        split: StatRequest.items[v1::stat_request::Item] => stat_response,
+        by: |item| user_of(&item.device),
+        answer: Ok(store.mailboxes.stat(request)),
+    }
+    MailboxService::Purge for [Operator] {
+        check: valid(validate::device("device", request.device.as_ref())),
+        check: valid(validate::purge_reason(&request.reason)),
+        forward: Purge,
+        to: UserLeader(user_of(&request.device)),
+        answer: store.mailboxes.purge(request).await,
+    }
+
+    // Gateway and chat processes. Only the leader of the meta group knows their leases and loads.
+    GatewayService::Register for [Gateway, Chat, Operator] {
+        check: check_registration_role(&caller, request.kind()),
+        check: valid(validate::register(&request)),
+        forward: Register,
+        to: MetaLeader,
+        answer: store.leases.register(request).await,
+    }
+    GatewayService::KeepAlive for [Gateway, Chat, Operator] {
+        serve: Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
+            renew_leases(store.clone(), request, responses)
+        })),
+        forward: KeepAlive,
+        answer: store.leases.renew_lease(request).await,
+    }
+    GatewayService::Deregister for [Gateway, Chat, Operator] {
+        forward: Deregister,
+        to: MetaLeader,
+        answer: store.leases.deregister(request).await,
+    }
+    GatewayService::List for [Gateway, Chat, Operator] {
+        forward: List,
+        to: MetaLeader,
+        answer: Ok(store.leases.list_processes(request)),
+    }
+    GatewayService::Watch for [Gateway, Chat, Operator] {
+        serve: store.watches.clone().spawn_watch(1, async move |lists| {
+            store.leases.serve_process_list(request, lists).await;
+        }),
+    }
+
+    // Revoking the logins of users, and erasing users.
+    UserService::Revoke for [Operator] {
+        check: check_batch(&request, request.devices.len()),
+        check: store.revocations.check_revocations_possible(),
+        forward: Revoke,
+        split: RevokeRequest.devices[v1::DeviceRef] => revoke_response,
+        by: |device| &device.user,
+        answer: store.revocations.revoke(request).await,
+    }
+    UserService::Erase for [Operator] {
+        check: check_batch(&request, request.users.len()),
+        check: store.revocations.check_revocations_possible(),
+        forward: Erase,
+        split: EraseRequest.users[bytes::Bytes] => erase_response,
+        by: |user| user,
+        answer: store.revocations.erase(request).await,
+    }
+
+    // The public keys with which devices encrypt messages for each other.
+    KeyService::Publish for [Gateway, Operator] {
+        check: valid(validate::publish_keys(&request)),
+        check: store.replicas.check_format_supports_keys(),
+        forward: PublishKeys,
+        to: UserLeader(user_of(&request.device)),
+        answer: store.keys.publish_keys(request).await,
+    }
+    KeyService::Claim for [Gateway, Operator] {
+        check: valid(validate::claim_keys(&request)),
+        check: store.replicas.check_format_supports_keys(),
+        forward: ClaimKeys,
+        to: UserLeader(&request.user),
+        answer: store.keys.claim_keys(request).await,
+    }
+    KeyService::Devices for [Gateway, Operator] {
+        check: valid(validate::user(&request.user)),
+        check: store.replicas.check_format_supports_keys(),
+        forward: Devices,
+        to: UserLeader(&request.user),
+        answer: store.keys.read_device_list(request).await,
+    }
+    KeyService::Remove for [Gateway, Operator] {
+        check: valid(validate::remove_device(&request)),
+        check: store.replicas.check_format_supports_keys(),
+        forward: RemoveDevice,
+        to: UserLeader(user_of(&request.device)),
+        answer: store.keys.remove_device(request).await,
+    }
+
+    // Who may write to a user, and how much a user may send.
+    AccessService::Change for [Gateway, Operator] {
+        check: check_operator_if(
+            request.items.iter().any(|item| !item.is_from_device),
+            &caller,
+            "Change without `is_from_device`",
+        ),
+        check: check_batch(&request, request.items.len()),
+        check: store.replicas.check_format_supports_access(),
+        forward: ChangeAccess,
+        split: ChangeAccessRequest.items[v1::change_access_request::Item] => change_access_response,
+        by: |item| &item.user,
+        answer: store.access.change_access(request).await,
+    }
+    AccessService::Get for [Gateway, Operator] {
+        check: valid(validate::user(&request.user)),
+        check: store.replicas.check_format_supports_access(),
+        forward: GetAccess,
+        to: UserLeader(&request.user),
+        answer: store.access.read_access(request).await,
+    }
+    AccessService::Check for [Gateway, Operator] {
+        check: check_batch(&request, request.items.len()),
+        check: store.replicas.check_format_supports_access(),
+        forward: CheckAccess,
+        split: CheckAccessRequest.items[v1::check_access_request::Item] => check_access_response,
+        by: |item| &item.user,
+        answer: Ok(store.access.check_access(request).await),
+    }
+    AccessService::Charge for [Gateway, Operator] {
+        check: check_batch(&request, request.items.len()),
+        check: store.replicas.check_format_supports_access(),
+        forward: Charge,
+        split: ChargeRequest.items[v1::charge_request::Item] => charge_response,
+        by: |item| &item.user,
+        answer: store.access.charge(request).await,
+    }
+
+    // Users report messages, and the back end collects the reports.
+    ReportService::Submit for [Gateway, Operator] {
+        check: store.replicas.check_format_supports_access(),
+        forward: SubmitReport,
+        to: UserLeader(request.report.as_ref().map_or(&[], |report| &report.reporter)),
+        answer: reports::submit_report(&store.replicas, request).await,
+    }
+    ReportService::List for [Operator] {
+        check: store.replicas.check_format_supports_access(),
+        serve: reports::list_reports_of_shard(&store.replicas, &store.forwarder, request).await,
+        forward: ListReports,
+        to: ShardLeader(request.shard),
+        answer: reports::read_reports(&store.replicas, request).await,
+    }
+    ReportService::Remove for [Operator] {
+        check: store.replicas.check_format_supports_access(),
+        forward: RemoveReport,
+        to: UserLeader(&request.reporter),
+        answer: reports::remove_report(&store.replicas, request).await,
+    }
+
+    // New messages and ended sessions.
+    GatewayEventService::Watch for [Node, Gateway, Operator] {
+        serve: store.gateway_events.watch_gateway(request).await,
+    }
+    GatewayEventService::Changes for [Gateway, Operator] {
+        check: check_batch(&request, request.shards.len()),
+        serve: Ok(store.gateway_events.take_session_changes(&request)),
+    }
+    PeerService::WatchShard for [Node] {
+        check: check_peer(&store.replicas, &store.peers, request.hello.as_ref()),
+        serve: store.session_events.stream_shard_events(request.shard),
+    }
+
+    [between nodes] {}
+}
+
+/// A registered process receives messages from other processes, so the caller's certificate must
+/// permit the role that it registers for.
+fn check_registration_role(caller: &Caller, kind: Kind) -> Result<(), Status> {
+    let (role, call) = match kind {
+        Kind::Gateway => (CertificateRole::Gateway, "registering a gateway"),
+        Kind::Chat => (CertificateRole::Chat, "registering a chat process"),
+    };
+    caller.check_roles(&[role, CertificateRole::Operator], call)
+}
+
+fn check_session_watch(request: &v1::WatchRequest) -> Result<(), Status> {
+    valid(validate::at_most("users", request.users.len(), WATCH_USERS_MAX))?;
+    valid(request.users.iter().try_for_each(|user| validate::user(user)))?;
+    if request.users.is_empty() && request.gateway_id == 0 {
+        return Err(errors::invalid_request(&ValidationError::Empty { field: "users" }));
+    }
+    Ok(())
+}
+
+/// Passes each request of a `KeepAlive` stream to the leader of the meta group, until one fails.
+async fn renew_leases(
+    store: Arc<Messaging>,
+    mut requests: IncomingMessages<v1::KeepAliveRequest>,
+    responses: StreamSender<v1::KeepAliveResponse>,
+) {
+    let token = store.shutdown.token();
+    loop {
+        let response = tokio::select! {
+            () = token.cancelled() => Err(errors::shutting_down()),
+            request = requests.try_next() => match request {
+                Ok(Some(request)) => {
+                    store.forwarder.ask_meta_leader(request, |it| store.answer_here(it)).await
+                }
+                Ok(None) => return,
+                Err(error) => Err(errors::unreadable_request(error)),
+            },
+        };
+        let is_last = response.is_err();
+        if responses.send(response).await.is_err() || is_last {
+            return;
+        }
+    }
+}
+
+pub fn messaging_rpcs(messaging: &Arc<Messaging>) -> Vec<Rpc> {
+    rpcs(messaging)
+}

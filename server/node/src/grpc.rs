@@ -1,0 +1,101 @@
+//! The gRPC interface of a node.
+//!
+//! ```text
+//!  rpcs.rs         the rpcs that values pass through, and those between nodes, one row each
+//!  table.rs        what a row says, and what is derived from it
+//!  checks.rs       checks of requests that several rows share
+//!  values.rs       turns requests for values into typed calls, and their results back
+//!  peer_calls.rs   the streams that other nodes open
+//! ```
+//! `switchboard-messaging` and `switchboard-admin` have further tables.
+
+pub(crate) mod checks;
+pub(crate) mod peer_calls;
+pub(crate) mod rpcs;
+mod table;
+pub(crate) mod values;
+
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
+
+use switchboard_api::{
+    limits::GRPC_MESSAGE_BYTES_MAX,
+    rpc::split_path,
+    v1::methods::{CellPeerService, MailboxService, PeerService, SessionService},
+};
+use switchboard_service::{
+    Readiness, Shutdown,
+    grpc::{AcceptedCallers, GrpcOptions, GrpcServer, Interceptor, Rpc},
+};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tonic::{Code, Status};
+
+use crate::{errors, limits, store_node::StoreNode};
+
+/// The services whose requests may have [`GRPC_MESSAGE_BYTES_MAX`] bytes.
+const LARGE_REQUEST_SERVICES: [&str; 3] =
+    [SessionService::NAME, MailboxService::NAME, PeerService::NAME];
+
+/// The services that only nodes call. They have no metrics and no name in health checks, and a
+/// shutdown does not wait for their calls.
+const INTERNAL_SERVICES: [&str; 2] = [PeerService::NAME, CellPeerService::NAME];
+
+/// Builds the server for the rpcs of a node and `further_rpcs`.
+pub fn build_grpc_server(
+    store: &Arc<StoreNode>,
+    further_rpcs: Vec<Rpc>,
+
+    readiness: &Readiness,
+    accepted: AcceptedCallers,
+) -> GrpcServer {
+    let mut rpcs = rpcs::rpcs(store);
+    rpcs.extend(further_rpcs);
+    let (interceptor, mut health_names) = (measure_calls(store.shutdown.clone()), BTreeSet::new());
+    for rpc in &mut rpcs {
+        let (service, _) = split_path(rpc.permission.path);
+        if LARGE_REQUEST_SERVICES.contains(&service) {
+            rpc.request_bytes_max = GRPC_MESSAGE_BYTES_MAX;
+        }
+        if !INTERNAL_SERVICES.contains(&service) {
+            rpc.interceptor = Some(interceptor.clone());
+            health_names.insert(service);
+        }
+    }
+    let options = GrpcOptions {
+        health_names: &Vec::from_iter(health_names),
+        ping_interval: limits::HTTP2_PING_INTERVAL,
+        window_bytes: Some(limits::HTTP2_WINDOW_BYTES),
+        streams_max: Some(limits::HTTP2_STREAMS_MAX),
+    };
+    GrpcServer::new(rpcs, options, readiness, accepted)
+}
+
+/// Counts and times calls, and makes a shutdown wait for them. A call counts until its response
+/// begins. A streaming response runs in a separate task, and the shutdown waits for that task too.
+fn measure_calls(shutdown: Shutdown) -> Interceptor {
+    Arc::new(move |rpc, call| {
+        let call = measure_call(rpc, shutdown.hold(), call);
+        Box::pin(async move { call.await.map_err(errors::unreadable_request) })
+    })
+}
+
+/// Counts and times one call. A shutdown waits until `hold` is dropped.
+pub async fn measure_call<T>(
+    rpc: &'static str,
+    hold: TaskTrackerToken,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let started = Instant::now();
+    let response = call.await;
+    drop(hold);
+    if let Err(status) = &response {
+        count_error(rpc, status.code());
+    }
+    metrics::histogram!("switchboard_store_rpc_seconds", "rpc" => rpc).record(started.elapsed());
+    response
+}
+
+fn count_error(rpc: &'static str, code: Code) {
+    let code = format!("{code:?}");
+    metrics::counter!("switchboard_store_rpc_errors_total", "rpc" => rpc, "code" => code)
+        .increment(1);
+}

@@ -1,0 +1,305 @@
+//! Answers other nodes: Raft messages, forwarded requests, snapshots, and the calls of cells.
+
+use std::sync::Arc;
+
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
+use prost::Message as _;
+use switchboard_api::v1::{
+    self, PeerAnswer, PeerAnswers, PeerCall, PeerCalls, forwarded_answer::Answer, forwarded_call,
+    peer_answer, peer_call::Call,
+};
+use switchboard_engine::NodeState;
+use switchboard_raft::PeerRequest;
+use switchboard_transport::IncomingMessages;
+use tokio::{sync::mpsc, task::coop::unconstrained};
+use tonic::Status;
+
+use crate::{
+    AddressClaim,
+    cluster::{
+        peers::{
+            PeerNodes,
+            handshake::{PROTOCOL, check_hello},
+            snapshot,
+        },
+        replicas::Replicas,
+    },
+    errors, limits,
+    responses::{ResponseStream, StreamSender},
+    store_node::StoreNode,
+};
+
+pub(super) async fn answer_cell(
+    store: Arc<StoreNode>,
+    request: v1::CellPeerMessage,
+) -> Result<v1::CellPeerMessage, Status> {
+    let token = store.shutdown.token();
+    // A task of its own finishes a change or an export even if the caller gives up.
+    let answer = tokio::spawn(async move {
+        token.run_until_cancelled(store.replicas.raft().answer_cell(request.content)).await
+    });
+    let content = answer.await.ok().flatten().ok_or_else(errors::shutting_down)?;
+    Ok(v1::CellPeerMessage { content })
+}
+
+pub(super) async fn install_snapshot(
+    store: &StoreNode,
+    mut messages: IncomingMessages<v1::InstallSnapshotRequest>,
+) -> Result<v1::InstallSnapshotResponse, Status> {
+    let header = messages.try_next().await?.unwrap_or_default();
+    check_peer(&store.replicas, &store.peers, header.hello.as_ref())?;
+    snapshot::receive(store.replicas.raft(), &store.peers.partial_snapshots, header, messages).await
+}
+
+/// Checks the first message of an `Exchange` stream, and serves the stream in a task.
+pub(super) async fn open_exchange(
+    store: Arc<StoreNode>,
+    mut calls: IncomingMessages<PeerCalls>,
+) -> Result<ResponseStream<PeerAnswers>, Status> {
+    let first = calls.try_next().await?.unwrap_or_default();
+    check_caller(&store, first.hello.as_ref())?;
+    let (answers, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
+    // A shutdown does not wait for this task, which must keep running until all client calls are
+    // answered: those calls depend on traffic between nodes.
+    tokio::spawn(serve_exchange(store, first, calls, answers));
+    Ok(ResponseStream::new(receiver))
+}
+
+/// Serves a stream until the other node ends it, this node stops, or the other node is removed from
+/// the cluster.
+async fn serve_exchange(
+    store: Arc<StoreNode>,
+    first: PeerCalls,
+    calls: IncomingMessages<PeerCalls>,
+    answers: StreamSender<PeerAnswers>,
+) {
+    let token = store.peers.disconnect_token();
+    let is_urgent = first.hello.as_ref().is_some_and(|hello| hello.urgent);
+    let is_from_other_cell = first.hello.as_ref().is_some_and(|hello| hello.is_from_other_cell);
+    let _open = (!is_urgent && !is_from_other_cell).then(|| store.peers.inbound.opened());
+    tokio::select! {
+        // Ending the stream tells the other node not to wait for answers.
+        () = token.cancelled() => {}
+        () = wait_for_removal(&store, first.hello) => {}
+        () = answer_calls(&store, first.calls, calls, answers, is_from_other_cell) => {}
+    }
+}
+
+fn check_caller(store: &StoreNode, hello: Option<&v1::PeerHello>) -> Result<(), Status> {
+    match hello {
+        Some(hello) if hello.is_from_other_cell => check_other_cell(store, hello),
+        hello => check_peer(&store.replicas, &store.peers, hello),
+    }
+}
+
+/// Resolves when the node that sent this hello is no longer accepted.
+async fn wait_for_removal(store: &StoreNode, hello: Option<v1::PeerHello>) {
+    let mut changes = store.peers.watch_members();
+    while check_caller(store, hello.as_ref()).is_ok() {
+        if hello.as_ref().is_some_and(|hello| hello.is_from_other_cell) {
+            tokio::time::sleep(limits::CELL_LINK_CHECK_INTERVAL).await;
+        } else if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Starts the calls in the order in which they arrive, because Raft's pipelining and the order of
+/// messages depend on it. Answers each call as soon as it is done.
+async fn answer_calls(
+    store: &StoreNode,
+    first: Vec<PeerCall>,
+    mut messages: IncomingMessages<PeerCalls>,
+    answers: StreamSender<PeerAnswers>,
+    is_from_other_cell: bool,
+) {
+    let mut in_flight = FuturesUnordered::new();
+    let mut next = Some(first);
+    loop {
+        let mut done = Vec::new();
+        for call in next.take().into_iter().flatten() {
+            let mut answer = Box::pin(answer_call(store, call, is_from_other_cell));
+            match start_call(&mut answer) {
+                Some(answer) => done.push(answer),
+                None => in_flight.push(answer),
+            }
+        }
+        while let Some(Some(answer)) = in_flight.next().now_or_never() {
+            done.push(answer);
+        }
+        if !send_answers(&answers, done).await {
+            return;
+        }
+        tokio::select! {
+            biased;
+            Some(answer) = in_flight.next() => {
+                let mut done = vec![answer];
+                while let Some(Some(answer)) = in_flight.next().now_or_never() {
+                    done.push(answer);
+                }
+                if !send_answers(&answers, done).await {
+                    return;
+                }
+            }
+            message = messages.try_next(), if in_flight.len() < limits::LINK_CALLS_MAX => {
+                match message {
+                    Ok(Some(message)) => next = Some(message.calls),
+                    Ok(None) | Err(_) => return,
+                }
+            }
+        }
+    }
+}
+
+/// Returns false if the stream has ended. The answers are spread over several messages, because
+/// one large message would exceed the other node's limit and break the link.
+async fn send_answers(stream: &StreamSender<PeerAnswers>, mut answers: Vec<PeerAnswer>) -> bool {
+    while !answers.is_empty() {
+        let mut bytes = 0;
+        let last = answers.iter().position(|answer| {
+            bytes += answer.encoded_len();
+            bytes >= limits::PEER_MESSAGE_BYTES
+        });
+        let rest = last.map(|last| answers.split_off(last + 1)).unwrap_or_default();
+        if stream.send(Ok(PeerAnswers { answers })).await.is_err() {
+            return false;
+        }
+        answers = rest;
+    }
+    true
+}
+
+/// Polls a call once, so that it takes its place in a queue. Returns its answer if that is ready.
+///
+/// Tokio makes a busy task yield at its next channel operation, and resumes the waiting calls in
+/// reverse order. `unconstrained` prevents this yield.
+fn start_call<F: Future + Unpin>(call: &mut F) -> Option<F::Output> {
+    unconstrained(call).now_or_never()
+}
+
+async fn answer_call(store: &StoreNode, call: PeerCall, is_from_other_cell: bool) -> PeerAnswer {
+    let answer = match call.call {
+        Some(Call::Raft(raft)) if !is_from_other_cell => answer_raft(store, raft).await,
+        Some(Call::DiskReport(report)) if !is_from_other_cell => {
+            store.replicas.raft().answer_disk_report(report).await.map(peer_answer::Answer::Raft)
+        }
+        Some(Call::Forwarded(v1::ForwardedCall { call: Some(call) })) => Some(
+            peer_answer::Answer::Forwarded(answer_forwarded(store, call, is_from_other_cell).await),
+        ),
+        Some(_) | None => None,
+    };
+    PeerAnswer {
+        id: call.id,
+        answer: Some(answer.unwrap_or(peer_answer::Answer::Unanswered(true))),
+    }
+}
+
+async fn answer_raft(store: &StoreNode, call: v1::RaftCall) -> Option<peer_answer::Answer> {
+    let group = store.replicas.raft().group(call.group)?;
+    let request = PeerRequest::decode(call.request)
+        .inspect_err(
+            |error| tracing::error!(%error, "cannot decode a Raft message of another node"),
+        )
+        .ok()?;
+    Some(peer_answer::Answer::Raft(group.receive(request).await.ok()?.encode()))
+}
+
+/// Refuses a node that does not belong to this node's cluster.
+pub fn check_peer(
+    replicas: &Replicas,
+    peers: &PeerNodes,
+    hello: Option<&v1::PeerHello>,
+) -> Result<(), Status> {
+    let hello = hello.cloned().unwrap_or_default();
+    let membership = peers.membership();
+    let (node_id, disk_id) = (replicas.node_id(), replicas.raft().disk_id());
+    let active_format = replicas.active_format();
+    check_hello(&hello, membership.as_deref(), node_id, disk_id, active_format).map_err(|error| {
+        // The membership of one of the two nodes may be outdated.
+        peers.invalidate_membership();
+        if membership.is_none() && hello.to_node_id == node_id {
+            learn_from_refused_member(replicas, peers, &hello);
+        }
+        errors::from_handshake_error(error.reason(), &error)
+    })
+}
+
+/// A cluster calls this node as its member, but this node knows no other nodes.
+fn learn_from_refused_member(replicas: &Replicas, peers: &PeerNodes, hello: &v1::PeerHello) {
+    let (raft, caller) = (replicas.raft(), hello.from_node_id);
+    if hello.to_disk_id != raft.disk_id().as_slice() {
+        return peers.record_claim(AddressClaim::Member);
+    }
+    // A node is recorded before it is invited, so only an older copy of this disk can lack it.
+    let is_forgotten = replicas.read_meta(|meta| {
+        meta.cluster().is_some_and(|it| hello.cluster_id == it.cluster_id.as_slice())
+            && meta.nodes().all(|node| node.node_id != caller)
+            && meta.placement().role(caller).state != NodeState::Removed
+    });
+    if is_forgotten {
+        raft.mark_old_disk(caller);
+    }
+}
+
+/// A node that cannot reach its own leaders refuses, so that the caller uses another one.
+fn check_other_cell(store: &StoreNode, hello: &v1::PeerHello) -> Result<(), Status> {
+    let is_meant = store.replicas.read_meta(|meta| {
+        meta.cells().is_some_and(|map| {
+            map.is_active() && hello.cluster_id == map.cell(map.own).cluster_id[..]
+        })
+    });
+    // A restored cell may take the address of a lost one. A cell that is being added is called by its
+    // own id.
+    let is_stranger = store.replicas.read_meta(|meta| {
+        meta.cells().is_none()
+            && meta.cluster().is_none_or(|it| hello.cluster_id != it.cluster_id.as_slice())
+    });
+    if is_stranger {
+        store.peers.record_claim(AddressClaim::OtherCell);
+    }
+    let can_serve = is_meant
+        && !store.replicas.raft().is_waiting_for_cells()
+        && hello.protocol == PROTOCOL
+        && store.replicas.is_up_to_date(store.replicas.meta());
+    can_serve.then_some(()).ok_or_else(|| errors::not_yet("this node does not serve that cell"))
+}
+
+/// Answers a request that another node forwarded. That node has checked the caller's
+/// permissions.
+async fn answer_forwarded(
+    store: &StoreNode,
+    call: forwarded_call::Call,
+    is_from_other_cell: bool,
+) -> v1::ForwardedAnswer {
+    let table = store.find_table(&call);
+    let answer = if is_from_other_cell {
+        table.answer_other_cell(call).await
+    } else {
+        table.answer_call(call).await
+    };
+    let answer = answer.unwrap_or_else(|status| {
+        Answer::Error(v1::ForwardedError {
+            code: status.code().into(),
+            message: status.message().to_owned(),
+            details: bytes::Bytes::copy_from_slice(status.details()),
+        })
+    });
+    v1::ForwardedAnswer { answer: Some(answer) }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::coop::{consume_budget, has_budget_remaining};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_call_is_queued_at_once_when_the_task_is_busy() {
+        let (queue, mut queued) = tokio::sync::mpsc::channel(1);
+        while has_budget_remaining() {
+            consume_budget().await;
+        }
+        start_call(&mut Box::pin(queue.send("call")));
+        assert_eq!(queued.try_recv(), Ok("call"));
+    }
+}

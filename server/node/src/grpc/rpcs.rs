@@ -1,0 +1,91 @@
+//! The rpcs that values pass through, and those between nodes. [`rpc_table`] explains the fields of a row.
+
+use switchboard_api::{v1, validate};
+
+use super::{
+    checks::{check_batch, check_names, check_namespaces, valid},
+    peer_calls::{self, check_peer},
+    values,
+};
+use crate::{
+    cluster::forwarding::Destination::{ShardLeader, UserLeader},
+    rpc_table,
+    store_node::StoreNode,
+    values::routing::Reach::{AllCells, ThisCell, ThisNode},
+};
+
+rpc_table! {
+    |store: StoreNode, caller, request|
+
+    // Which node leads each shard.
+    ClusterService::ShardMap for [Gateway, Chat, Operator] {
+        serve: Ok(store.shard_map.current_shard_map()),
+    }
+    ClusterService::WatchShardMap for [Gateway, Chat, Operator] {
+        serve: store.watches.clone().spawn_watch(1, async move |maps| {
+            store.shard_map.serve_shard_map(maps).await;
+        }),
+    }
+
+    // The key-value store. One invalid item fails its whole request, before any write.
+    ValueService::Get for [Gateway, Operator] {
+        check: check_namespaces(&caller, request.keys.iter().map(Some)),
+        check: check_batch(&request, request.keys.len()),
+        check: check_names(&request.keys),
+        serve: values::get(&store.values, request, AllCells).await,
+        forward: GetValues,
+        from_cell: values::get(&store.values, request, ThisCell).await,
+        answer: values::get(&store.values, request, ThisNode).await,
+    }
+    ValueService::Write for [Gateway, Operator] {
+        check: check_namespaces(&caller, request.writes.iter().map(|write| write.key.as_ref())),
+        check: check_batch(&request, request.writes.len()),
+        check: valid(request.writes.iter().try_for_each(validate::value_write)),
+        serve: values::serve_writes(&store.values, request.writes).await,
+        forward: WriteValues,
+        from_cell: values::answer_writes(&store.values, request, ThisCell).await,
+        answer: values::answer_writes(&store.values, request, ThisNode).await,
+    }
+    ValueService::Scan for [Gateway, Operator] {
+        check: check_namespaces(&caller, [request.prefix.as_ref()]),
+        check: check_names(request.prefix.as_slice()),
+        serve: values::scan(&store.values, request).await,
+    }
+    ValueService::Watch for [Node, Operator] {
+        check: check_names(request.prefix.as_slice()),
+        serve: values::watch(&store.values, request).await,
+    }
+
+    // The calls of other nodes.
+    CellPeerService::Call for [Node] {
+        serve: peer_calls::answer_cell(store, request).await,
+    }
+    PeerService::Exchange for [Node] {
+        serve: peer_calls::open_exchange(store, request).await,
+    }
+    PeerService::InstallSnapshot for [Node] {
+        serve: peer_calls::install_snapshot(&store, request).await,
+    }
+    PeerService::SnapshotOffset for [Node] {
+        check: check_peer(&store.replicas, &store.peers, request.hello.as_ref()),
+        serve: {
+            let transfer = (request.sender_life, request.number);
+            let offset = store.peers.partial_snapshots.offset(request.group, transfer);
+            Ok(v1::SnapshotOffsetResponse { offset })
+        },
+    }
+
+    [between nodes] {
+        ScanShard to ShardLeader(request.shard)
+            => values::answer_shard_scan(&store.values, request).await,
+        WriteBatches to UserLeader(request.batches.first().map_or(&[], routing_key_of_batch))
+            => values::answer_batches(&store.values, request).await,
+        TellClients => Ok(store.client_news.tell_here(&request));
+            from_cell: Ok(store.client_news.tell_cell(&request).await),
+        Leads => Ok(store.leaders.led_shards()),
+    }
+}
+
+fn routing_key_of_batch(batch: &v1::write_batches_request::Batch) -> &[u8] {
+    batch.writes.first().map_or(&[], v1::ValueWrite::routing_key)
+}

@@ -1,0 +1,148 @@
+//! The form of the tables of rpcs.
+
+/// Declares rpcs of the store. The first line names the arguments of all expressions below it.
+///
+/// A row begins with the rpc and the roles that may call it. Its fields are optional, and stand in
+/// this order:
+///
+/// | field | runs on | says |
+/// |---|---|---|
+/// | `check` | the called node | what must hold. It may repeat, and the first error ends the call |
+/// | `serve` | the called node | how to serve the call, if plain forwarding is not enough |
+/// | `forward` | | the field of `ForwardedCall` that carries the request to another node |
+/// | `to` | the called node | the [`Destination`](crate::Destination) of the request |
+/// | `split` | the called node | the items of a batch, and the module of their results |
+/// | `by` | the called node | the user of an item. Each item goes to the leader of its user's shard |
+/// | `from_cell` | a node that another cell calls | how to serve that cell, if `to` and `split` do not say |
+/// | `answer` | the destination | how to answer from the replicas of that node |
+///
+/// Without `serve`, `to` and `split`, the called node answers. Requests with `split`, or with a
+/// shard as their destination, may also come from another cell.
+///
+/// The section `[between nodes]` has the forwarded requests that are not rpcs.
+///
+/// The macro defines `PERMISSIONS` and `rpcs` like [`switchboard_service::rpcs`], the method
+/// `answer_here`, and [`RpcTable`](crate::RpcTable). The state needs a field `forwarder`. With `split`, it also needs
+/// the field `batches` and the macro `impl_batch_request` of `switchboard-messaging`.
+#[macro_export]
+macro_rules! rpc_table {
+    (
+        |$state:ident: $state_type:ty, $caller:ident, $request:ident|
+        $($service:ident::$method:ident for [$($role:ident),+] {
+            $(check: $check:expr,)*
+            $(serve: $serve:expr,)?
+            $(
+                forward: $kind:ident,
+                $(to: $to:expr,)?
+                $(
+                    split: $batch:ident.$items:ident[$item_type:ty] => $results:ident,
+                    by: |$item:ident| $user:expr,
+                )?
+                $(from_cell: $from_cell:expr,)?
+                answer: $answer:expr,
+            )?
+        })+
+        [between nodes] {
+            $($node_kind:ident $(to $node_to:expr)? => $node_answer:expr
+                $(; from_cell: $node_from_cell:expr)?,)*
+        }
+    ) => {
+        switchboard_service::rpcs! {
+            |$state: $state_type, $caller, $request|
+            $($service::$method for [$($role),+] => {
+                $($check?;)*
+                rpc_table!(@first
+                    $($serve,)?
+                    $(
+                        $({
+                            let node = $state.forwarder.find_node($to)?;
+                            let here = |request| $state.answer_here(request);
+                            $state.forwarder.ask_node(node, $request, here).await
+                        },)?
+                        $(rpc_table!(@with $items {
+                            $state.batches.answer_by_leaders($request, &*$state).await
+                        }),)?
+                        $state.answer_here($request).await,
+                    )?
+                )
+            },)+
+        }
+
+        /// The number of forwarded requests that this table answers.
+        #[allow(unreachable_pub, reason = "not every crate exports it")]
+        pub const FORWARDED_COUNT: usize =
+            [$($(stringify!($kind),)?)+ $(stringify!($node_kind),)*].len();
+
+        #[allow(dead_code, unreachable_pub, reason = "not every table needs it")]
+        impl $state_type {
+            /// Answers a request from the replicas of this node.
+            pub async fn answer_here<R: switchboard_api::rpc::NodeRequest>(
+                &self,
+                request: R,
+            ) -> Result<R::Response, tonic::Status> {
+                let answer = $crate::RpcTable::answer_call(self, request.into_call()).await?;
+                R::unwrap_answer(answer).ok_or_else(|| {
+                    $crate::errors::internal("the answer is for another request".to_owned())
+                })
+            }
+        }
+
+        #[allow(unused, reason = "not every table uses every argument and import")]
+        impl $crate::RpcTable for $state_type {
+            fn has_call(&self, call: &v1::forwarded_call::Call) -> bool {
+                use v1::forwarded_call::Call;
+                matches!(call, $($(| Call::$kind(_))?)+ $(| Call::$node_kind(_))*)
+            }
+
+            fn answer_call(&self, call: v1::forwarded_call::Call) -> $crate::PendingAnswer<'_> {
+                use v1::{forwarded_answer::Answer, forwarded_call::Call};
+                let $state = self;
+                match call {
+                    $($(Call::$kind($request) => {
+                        Box::pin(async move { $answer.map(Answer::$kind) })
+                    })?)+
+                    $(Call::$node_kind($request) => {
+                        Box::pin(async move { $node_answer.map(Answer::$node_kind) })
+                    })*
+                    _ => Box::pin(async { Err($crate::errors::not_yet("this node is starting")) }),
+                }
+            }
+
+            fn answer_other_cell(
+                &self,
+                call: v1::forwarded_call::Call,
+            ) -> $crate::PendingAnswer<'_> {
+                use switchboard_api::rpc::NodeRequest as _;
+                use v1::{forwarded_answer::Answer, forwarded_call::Call};
+                let $state = self;
+                let forwarder = &self.forwarder;
+                Box::pin(async move {
+                    let (node, call) = match call {
+                        $($(Call::$kind($request) => rpc_table!(@first
+                            $(return $from_cell.map(Answer::$kind),)?
+                            $((forwarder.find_node_in_cell($to)?, $request.into_call()),)?
+                            $(rpc_table!(@with $items {
+                                let response = self.batches.answer_in_cell($request, self);
+                                return response.await.map(Answer::$kind);
+                            }),)?
+                            return Err($crate::errors::stays_in_cell()),
+                        ),)?)+
+                        $(Call::$node_kind($request) => rpc_table!(@first
+                            $(return $node_from_cell.map(Answer::$node_kind),)?
+                            $((forwarder.find_node_in_cell($node_to)?, $request.into_call()),)?
+                            return Err($crate::errors::stays_in_cell()),
+                        ),)*
+                        _ => return Err($crate::errors::stays_in_cell()),
+                    };
+                    forwarder.ask_node_any(node, call, |call| self.answer_call(call)).await
+                })
+            }
+        }
+
+        $($($(impl_batch_request!($batch.$items[$item_type] $item ($user) $results);)?)?)+
+    };
+    // Chooses the first of the alternatives that a row has.
+    (@first $first:expr, $($others:expr,)*) => { $first };
+    // Lets an expression depend on the presence of a field that it does not use.
+    (@with $field:ident $value:expr) => { $value };
+}

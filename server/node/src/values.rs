@@ -1,0 +1,97 @@
+//! The key-value store of a cluster, in the types of the engine.
+//!
+//! ```text
+//!  any node        write.rs ─▶ write_batches.rs ─┐
+//!                  read.rs ──────────────────────┴─▶ retry.rs ─▶ routing.rs ─▶ forwarding.rs
+//!                                                                   │              │ protobuf
+//!  shard's leader  write.rs, read.rs ◀──────────────────────────────┴─ grpc/values.rs
+//! ```
+//! A scan asks the leader of each shard, and any replica can serve a watch. A program that contains
+//! the node enters at `in_process.rs`.
+
+pub(crate) mod error;
+mod flush;
+mod formats;
+mod forwarding;
+mod in_process;
+mod memory;
+pub(crate) mod read;
+mod retry;
+pub(crate) mod routing;
+mod scan;
+pub(crate) mod view;
+pub(crate) mod watch;
+pub(crate) mod write;
+mod write_batches;
+
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
+
+use parking_lot::Mutex;
+use switchboard_engine::{CellId, ValueInfo};
+use switchboard_raft::shard_of;
+use switchboard_transport::RequestIdPool;
+
+use crate::cluster::{leaders::Leaders, peers::PeerNodes, replicas::Replicas, watches::Watches};
+
+/// Reads, writes and lists values, on this node or through the leaders of their shards.
+pub struct Values {
+    replicas: Arc<Replicas>,
+    peers: Arc<PeerNodes>,
+    leaders: Arc<Leaders>,
+    watches: Arc<Watches>,
+    /// The limit for all shards together.
+    memory_bytes_max: u64,
+    request_ids: RequestIdPool,
+    open_batches: write_batches::OpenBatches,
+    /// Shards that have long had no leader. Requests for their values fail at once.
+    lost_shards: Mutex<BTreeSet<u32>>,
+    /// Other cells that are known to have hashes, sets and long values.
+    cells_with_fields: Mutex<BTreeSet<CellId>>,
+    last_memory_refusal: Mutex<Option<Instant>>,
+}
+
+impl Values {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<PeerNodes>,
+        leaders: &Arc<Leaders>,
+        watches: &Arc<Watches>,
+        memory_bytes_max: u64,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            peers: peers.clone(),
+            leaders: leaders.clone(),
+            watches: watches.clone(),
+            memory_bytes_max,
+            request_ids: RequestIdPool::default(),
+            open_batches: Mutex::default(),
+            lost_shards: Mutex::default(),
+            cells_with_fields: Mutex::default(),
+            last_memory_refusal: Mutex::default(),
+        })
+    }
+
+    /// The memory that the values of all shards together may take.
+    pub fn memory_bytes_max(&self) -> u64 {
+        self.memory_bytes_max
+    }
+
+    /// How many of the first `routing_keys` have the shard of the first one.
+    pub fn count_in_first_shard<'a>(
+        &self,
+        mut routing_keys: impl Iterator<Item = &'a [u8]>,
+    ) -> usize {
+        let shards = self.replicas.shard_count().unwrap_or(1);
+        let Some(first) = routing_keys.next().map(|key| shard_of(key, shards)) else { return 0 };
+        1 + routing_keys.take_while(|key| shards == 1 || shard_of(key, shards) == first).count()
+    }
+
+    fn shard_of(&self, routing_key: &[u8]) -> u32 {
+        shard_of(routing_key, self.replicas.shard_count().unwrap_or(1))
+    }
+}
+
+fn is_expired(info: &ValueInfo, now_ms: u64) -> bool {
+    info.expires_at_log_time_ms().is_some_and(|at_ms| at_ms <= now_ms)
+}

@@ -1,0 +1,66 @@
+//! Divides the memory limit of the values among the shards, and says when it is reached.
+
+use std::time::Instant;
+
+use switchboard_engine::{Command, FORMAT_COMPACT_VALUES, MetaState, ValueOutcome, ValueReply};
+
+use super::{Values, error::ValueResult};
+use crate::limits::{VALUE_MEMORY_ALARM_PERCENT, VALUE_MEMORY_ALARM_TIME};
+
+/// The memory that the values of one shard may take.
+pub(super) struct ShardMemoryLimit {
+    bytes_max: u64,
+    /// See [`switchboard_engine::WriteValue::counts_compactly`].
+    counts_compactly: bool,
+}
+
+impl ShardMemoryLimit {
+    pub(super) fn set_on(&self, command: &mut Command) {
+        let writes = match command {
+            Command::WriteValue(write) => std::slice::from_mut(write),
+            Command::WriteBatch(batch) => &mut batch.writes,
+            _ => return,
+        };
+        for write in writes {
+            write.memory_bytes_max = self.bytes_max;
+            write.counts_compactly = self.counts_compactly;
+        }
+    }
+}
+
+impl Values {
+    pub(super) fn shard_memory_limit(&self) -> ShardMemoryLimit {
+        self.replicas.read_meta(|meta: &MetaState| {
+            // During a split, a group still has the values of two shards.
+            let groups = meta.split().map_or(meta.shards(), |it| it.range.shards());
+            ShardMemoryLimit {
+                bytes_max: self.memory_bytes_max / u64::from(groups.max(1)),
+                counts_compactly: meta.format() >= FORMAT_COMPACT_VALUES,
+            }
+        })
+    }
+
+    pub(super) fn note_memory_refusals(&self, results: &[ValueResult<ValueReply>]) {
+        let replies = results.iter().flatten();
+        let count = replies.filter(|reply| reply.outcome == ValueOutcome::MemoryFull).count();
+        if count > 0 {
+            metrics::counter!("switchboard_store_value_memory_full_total").increment(count as u64);
+            *self.last_memory_refusal.lock() = Some(Instant::now());
+        }
+    }
+
+    /// The text of an alarm, if a shard on this node is at its memory limit or close to it.
+    pub fn explain_memory_shortage(&self) -> Option<String> {
+        let alarm_bytes = self.shard_memory_limit().bytes_max / 100 * VALUE_MEMORY_ALARM_PERCENT;
+        let replicas = self.replicas.shard_replicas();
+        let refusal = *self.last_memory_refusal.lock();
+        let state = if refusal.is_some_and(|at| at.elapsed() < VALUE_MEMORY_ALARM_TIME) {
+            "have reached their part of `limits.value_memory_bytes_max`, and writes are refused"
+        } else if replicas.iter().any(|it| it.shard().value_stats().memory_bytes > alarm_bytes) {
+            "have almost reached their part of `limits.value_memory_bytes_max`"
+        } else {
+            return None;
+        };
+        Some(format!("the values of a shard {state}: delete some, or raise the limit"))
+    }
+}

@@ -1,0 +1,232 @@
+//! Reads values under the lease of their shard's leader.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use switchboard_engine::{
+    Command, ShardRange, Value, ValueInfo, ValueKey, ValueKind, planted::PlantedBug,
+};
+use switchboard_raft::{Consistency, Group, NodeId, shard_of};
+
+use super::{
+    Values,
+    error::{ValueCallError, ValueResult},
+    forwarding::forward_reads,
+    is_expired,
+    routing::{LeaderCall, PendingResults},
+    view::{DataSelection, ValueView},
+};
+use crate::{
+    cluster::replicas::{check_owner, propose},
+    errors,
+    limits::VALUE_RESPONSE_BYTES,
+};
+
+/// Any replica answers a read of the Redis protocol, also without a lease.
+const STALE_REDIS_READ: PlantedBug = PlantedBug("stale-redis-read");
+
+type ReadResult = ValueResult<Option<ValueView>>;
+/// A live value, with its replica and with that replica's current time.
+type FoundValue = (Arc<Group>, ValueInfo, u64);
+
+impl LeaderCall for DataSelection {
+    type Item = ValueKey;
+    type Reply = Option<ValueView>;
+
+    fn routing_key(key: &ValueKey) -> &[u8] {
+        key.routing_key()
+    }
+
+    fn ask<'a>(
+        &'a self,
+        values: &'a Values,
+        leader: Option<NodeId>,
+        keys: Vec<ValueKey>,
+    ) -> PendingResults<'a, Self::Reply> {
+        match leader {
+            Some(node) => forward_reads(&values.peers, node, &keys, self),
+            None => Box::pin(values.get_values_here(keys, self)),
+        }
+    }
+}
+
+impl Values {
+    /// Returns a result for each key. The first value always fits into the response.
+    pub fn get_values<'a>(
+        &'a self,
+        keys: &'a [ValueKey],
+        selection: &'a DataSelection,
+    ) -> PendingResults<'a, Option<ValueView>> {
+        Box::pin(async move {
+            if let Err(error) = self.check_format_supports_values() {
+                return vec![Err(error); keys.len()];
+            }
+            let mut results =
+                self.ask_with_retries(selection, keys, ValueCallError::is_unavailable).await;
+            // Each leader has filled a response of its own.
+            let mut room = ResponseRoom::default();
+            for result in &mut results {
+                let bytes = if let Ok(Some(view)) = result { view.data.len() } else { 0 };
+                if let Err(full) = room.take(bytes) {
+                    *result = Err(full);
+                }
+            }
+            results
+        })
+    }
+
+    pub async fn get_value(&self, key: &ValueKey) -> ReadResult {
+        self.get_selected(key, &DataSelection::All).await
+    }
+
+    pub async fn get_selected(&self, key: &ValueKey, selection: &DataSelection) -> ReadResult {
+        let mut results = self.get_values(std::slice::from_ref(key), selection).await;
+        results.pop().unwrap_or(Err(ValueCallError::NoLeader))
+    }
+
+    async fn get_values_here(
+        &self,
+        keys: Vec<ValueKey>,
+        selection: &DataSelection,
+    ) -> Vec<ReadResult> {
+        let mut results = Vec::with_capacity(keys.len());
+        let mut room = ResponseRoom::default();
+        for (found, key) in self.find_all_on_leaders(&keys).await.into_iter().zip(&keys) {
+            results.push(match found {
+                Ok(Some(found)) => select_data(found, key, selection, &mut room).await,
+                Ok(None) => Ok(None),
+                Err(_) => Err(ValueCallError::NoLeader),
+            });
+        }
+        results
+    }
+
+    /// Reads keys of one shard in their order, and keys of several shards at the same time.
+    async fn find_all_on_leaders(&self, keys: &[ValueKey]) -> Vec<ValueResult<Option<FoundValue>>> {
+        if self.count_in_first_shard(keys.iter().map(ValueKey::routing_key)) < keys.len() {
+            return join_all(keys.iter().map(|key| self.find_on_leader(key))).await;
+        }
+        let mut found = Vec::with_capacity(keys.len());
+        for key in keys {
+            let Ok(value) = self.find_on_leader(key).await else { break };
+            found.push(Ok(value));
+        }
+        found.resize(keys.len(), Err(ValueCallError::NoLeader));
+        found
+    }
+
+    async fn find_on_leader(&self, key: &ValueKey) -> ValueResult<Option<FoundValue>> {
+        let group = self.replicas.shard_for(key.routing_key()).ok_or(ValueCallError::NoLeader)?;
+        group.barrier(Consistency::Lease).await.map_err(|_| ValueCallError::NoLeader)?;
+        let mut now_ms = group.known_time_ms().ok_or(ValueCallError::NoLeader)?;
+        let log_time_ms = group.shard().log_time_ms();
+        let mut found = group.shard().find_value(key);
+        let has_just_expired = |it| is_expired(it, now_ms) && !is_expired(it, log_time_ms);
+        if found.as_ref().is_some_and(has_just_expired) && !self.replicas.is_disk_almost_full() {
+            // The log must pass the expiry first. Otherwise a touch in flight, or a new leader with
+            // a slower clock, could bring back a value that a client has seen gone.
+            propose(&group, Command::Tick).await?;
+            now_ms = group.shard().log_time_ms();
+            found = group.shard().find_value(key);
+        }
+        check_owner(&group, key.routing_key())?;
+        Ok(found.filter(|it| !is_expired(it, now_ms)).map(|info| (group, info, now_ms)))
+    }
+}
+
+/// Answers reads that need no waiting, on the caller's task. It checks the lease of each shard only
+/// once, so use it only for requests that arrived before it was created.
+pub struct LocalReader {
+    shards: Arc<[Option<Arc<Group>>]>,
+    /// Each shard whose lease was checked, with its current time; 0 until the time is needed.
+    leased: Vec<(u32, u64)>,
+}
+
+impl LocalReader {
+    pub fn new(values: &Values) -> Self {
+        Self { shards: values.replicas.shard_table(), leased: Vec::new() }
+    }
+
+    /// Reads a small value. Returns `None` if the read has to wait; the caller
+    /// then uses [`Values::get_values`].
+    pub fn get(&mut self, key: &ValueKey) -> Option<Option<Value>> {
+        let shard = shard_of(key.routing_key(), self.shards.len().max(1) as u32);
+        let group = self.shards.get(shard as usize)?.as_ref()?;
+        let index = self.leased.iter().take_while(|it| it.0 != shard).count();
+        if index == self.leased.len() {
+            let range = ShardRange::new(shard, self.shards.len() as u32)?;
+            let has_lease = group.has_lease() || STALE_REDIS_READ.is_planted();
+            let can_read = has_lease && group.shard().range().covers(range);
+            self.leased.push(can_read.then_some((shard, 0))?);
+        }
+        let Some(info) = group.shard().find_value(key) else {
+            return group.owns(key.routing_key()).then_some(None);
+        };
+        let now_ms = &mut self.leased[index].1;
+        if *now_ms == 0 && info.expires_at_ms().is_some() {
+            *now_ms = group.known_time_ms()?;
+        }
+        info.into_small_value().ok().filter(|it| !is_expired(it.info(), *now_ms)).map(Some)
+    }
+}
+
+/// Counts the data in a response. Any one value fits into an empty response.
+#[derive(Default)]
+struct ResponseRoom {
+    bytes: usize,
+}
+
+impl ResponseRoom {
+    fn take(&mut self, bytes: usize) -> ValueResult<()> {
+        let was_empty = self.bytes == 0;
+        self.bytes += bytes;
+        if was_empty || self.bytes <= VALUE_RESPONSE_BYTES {
+            Ok(())
+        } else {
+            Err(ValueCallError::ResponseFull)
+        }
+    }
+}
+
+async fn select_data(
+    (group, info, now_ms): FoundValue,
+    key: &ValueKey,
+    selection: &DataSelection,
+    room: &mut ResponseRoom,
+) -> ReadResult {
+    if info.kind() != ValueKind::String {
+        // Encoding a large hash for a full response would be wasted work.
+        room.take(0)?;
+        let view = ValueView::of_fields(&info, now_ms, selection);
+        room.take(view.data.len())?;
+        return Ok(Some(view));
+    }
+    if matches!(selection, DataSelection::Nothing) {
+        return Ok(Some(ValueView::without_data(&info, now_ms)));
+    }
+    room.take(info.size())?;
+    match load(&group, info).await? {
+        Some(value) => {
+            let view = ValueView::without_data(value.info(), now_ms);
+            Ok(Some(ValueView { data: Bytes::from_owner(value), ..view }))
+        }
+        None if group.owns(key.routing_key()) => Ok(None),
+        None => Err(ValueCallError::NoLeader),
+    }
+}
+
+/// Reads a large value from its file, on another thread.
+pub(super) async fn load(group: &Group, info: ValueInfo) -> ValueResult<Option<Value>> {
+    let info = match info.into_small_value() {
+        Ok(value) => return Ok(Some(value)),
+        Err(info) => info,
+    };
+    let shard = group.shard().clone();
+    let read = tokio::task::spawn_blocking(move || shard.load_value(info)).await;
+    let read = read.map_err(|error| errors::internal(error.to_string()))?;
+    read.map_err(|error| {
+        tracing::error!(%error, "cannot read a value from the disk");
+        ValueCallError::Unreadable(Arc::new(error))
+    })
+}

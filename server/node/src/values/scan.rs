@@ -1,0 +1,212 @@
+//! Lists values by prefix. The leaders return keys, which are merged; then the page's data is read.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, future::BoxFuture, stream};
+use switchboard_engine::{
+    Command, Shard, ShardRange, ValueInfo, ValueKey,
+    limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
+};
+use switchboard_raft::{Group, shard_of};
+
+use super::{
+    Values,
+    error::{ValueCallError, ValueResult},
+    forwarding::forward_scan,
+    is_expired,
+    retry::RetrySchedule,
+    view::{
+        DataSelection, ListedValue, NamespaceTotals, ShardPage, ShardScan, ValueListing,
+        key_in_scope,
+    },
+};
+use crate::{errors, limits::SCAN_SHARDS_IN_FLIGHT_MAX};
+
+impl Values {
+    /// The shards that can have values under a prefix.
+    pub fn shards_of_prefix(&self, prefix: &ValueKey) -> ValueResult<Range<u32>> {
+        self.check_format_supports_values()?;
+        let count = self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
+        let (user, ..) = prefix.parts();
+        let of_user = shard_of(user, count);
+        Ok(if user.is_empty() { 0..count } else { of_user..of_user + 1 })
+    }
+
+    /// Returns a page of the values under `prefix`, in byte order.
+    pub fn scan_values<'a>(
+        &'a self,
+        prefix: &'a ValueKey,
+        after: Option<Bytes>,
+        limit: usize,
+        selection: &'a DataSelection,
+    ) -> BoxFuture<'a, ValueResult<ValueListing>> {
+        Box::pin(async move {
+            let limit = limit.min(VALUE_PAGE_MAX) as u32;
+            let scan = ShardScan { after, limit, ..ShardScan::new(0, prefix.clone()) };
+            let listing = self.replicas.read_shards(|| self.merge_shards(&scan)).await?;
+            match selection {
+                DataSelection::Nothing => Ok(listing),
+                _ => self.add_data(prefix, listing, selection).await,
+            }
+        })
+    }
+
+    /// Makes `scan` in each shard of its prefix.
+    async fn merge_shards(&self, scan: &ShardScan) -> ValueResult<ValueListing> {
+        let shards = stream::iter(self.shards_of_prefix(&scan.prefix)?);
+        let parts = shards.map(|shard| self.scan_shard(ShardScan { shard, ..scan.clone() }));
+        let mut parts = parts.buffer_unordered(SCAN_SHARDS_IN_FLIGHT_MAX);
+        let mut page = ValueListing::default();
+        while let Some(part) = parts.next().await {
+            let part = part?.listing;
+            // The page ends where the first shard has stopped.
+            page.next_after = page.next_after.into_iter().chain(part.next_after).min();
+            page.values.extend(part.values);
+            page.values.retain(|value| page.next_after.as_ref().is_none_or(|end| value.key <= end));
+            page.values.sort_by(|one, other| one.key.cmp(&other.key));
+            shorten(&mut page, scan.limit as usize);
+        }
+        Ok(page)
+    }
+
+    async fn add_data(
+        &self,
+        scope: &ValueKey,
+        mut page: ValueListing,
+        selection: &DataSelection,
+    ) -> ValueResult<ValueListing> {
+        let keys = page.values.iter().map(|value| key_in_scope(scope, &value.key));
+        let keys = keys.collect::<Result<Vec<_>, _>>()?;
+        let results = self.get_values(&keys, selection).await;
+        let is_full = |result: &ValueResult<_>| matches!(result, Err(ValueCallError::ResponseFull));
+        shorten(&mut page, results.iter().position(is_full).unwrap_or(results.len()));
+        for (listed, result) in std::mem::take(&mut page.values).into_iter().zip(results) {
+            page.values.extend(result?.map(|view| ListedValue { view, ..listed }));
+        }
+        Ok(page)
+    }
+
+    /// Asks the leader of the shard, and waits through an election.
+    pub fn scan_shard(&self, scan: ShardScan) -> BoxFuture<'_, ValueResult<ShardPage>> {
+        Box::pin(async move {
+            let mut schedule = RetrySchedule::start();
+            loop {
+                let shards = self.replicas.shard_count().unwrap_or(0);
+                let replica = self.replicas.shard_replica(scan.shard);
+                let page = match self.leaders.remote_shard_leader(scan.shard, replica.as_deref()) {
+                    Some(node) => forward_scan(&self.peers, node, scan.clone(), shards).await,
+                    None => self.scan_shard_here(scan.clone(), shards).await,
+                };
+                match page {
+                    Err(error) if error.is_unavailable() && schedule.wait().await => {}
+                    page => return page,
+                }
+            }
+        })
+    }
+
+    /// `shards` is the number of shards that the caller knows.
+    pub(crate) async fn scan_shard_here(
+        &self,
+        scan: ShardScan,
+        shards: u32,
+    ) -> ValueResult<ShardPage> {
+        let is_splitting = self.replicas.active_split().is_some();
+        let can_write = !self.replicas.is_disk_almost_full();
+        let mut page = ShardPage { format: self.replicas.active_format(), ..Default::default() };
+        let shard = scan.shard;
+        let read = move |group: &Group, range: ShardRange| -> ValueResult<_> {
+            if shards != range.shards() {
+                return Err(errors::shard_was_split().into());
+            }
+            let now_ms = group.known_time_ms().ok_or(ValueCallError::NoLeader)?;
+            let replica = ScannedReplica { shard: group.shard(), range, now_ms, is_splitting };
+            replica.count(&scan, &mut page)?;
+            let hides_expired = replica.list(&scan, &mut page)?;
+            let tick = (hides_expired && can_write).then(|| group.propose(vec![Command::Tick]));
+            Ok((page, tick))
+        };
+        let (page, tick) = self.replicas.read_shard_on_leader(shard, read).await??;
+        if let Some(tick) = tick {
+            // The log must pass the expiry first, so that no slower clock brings the value back.
+            let tick = tick.map_err(|_| ValueCallError::NoLeader)?;
+            tick.await.map_err(|_| ValueCallError::NoLeader)?;
+        }
+        Ok(page)
+    }
+}
+
+fn shorten(page: &mut ValueListing, len: usize) {
+    if page.values.len() > len {
+        page.values.truncate(len);
+        page.next_after = page.values.last().map(|value| value.key.clone());
+    }
+}
+
+struct ScannedReplica<'a> {
+    shard: &'a Shard,
+    range: ShardRange,
+    now_ms: u64,
+    /// During a split, the replica has the values of two shards.
+    is_splitting: bool,
+}
+
+impl ScannedReplica<'_> {
+    fn count(&self, scan: &ShardScan, page: &mut ShardPage) -> ValueResult<()> {
+        let Self { shard, range, now_ms, is_splitting } = *self;
+        page.count = if scan.limit == 0 && is_splitting {
+            shard.count_values_in(range, &scan.prefix)
+        } else {
+            shard.count_values(&scan.prefix)
+        };
+        for namespace in &scan.namespaces {
+            let all = ValueKey::new(&[], namespace, &[])?;
+            let stats = shard.namespace_stats(&all);
+            let values =
+                if is_splitting { shard.count_values_in(range, &all) } else { stats.values };
+            let mean_expiry_ms = (stats.expiry_sum_ms / u128::from(stats.expiring.max(1))) as u64;
+            page.namespaces.push(NamespaceTotals {
+                values,
+                expiring: stats.expiring * values / stats.values.max(1),
+                mean_ttl_ms: mean_expiry_ms.saturating_sub(now_ms),
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns true if it has left out a value whose expiry the log has not passed yet.
+    fn list(&self, scan: &ShardScan, page: &mut ShardPage) -> ValueResult<bool> {
+        let Self { shard, range, now_ms, .. } = *self;
+        let prefix = &scan.prefix;
+        let limit = scan.limit as usize;
+        let (user, ..) = prefix.parts();
+        let logged_ms = shard.log_time_ms();
+        let is_in_range = |info: &&ValueInfo| !user.is_empty() || range.contains(info.key());
+        let mut after = scan.after.as_ref().map(|key| key_in_scope(prefix, key)).transpose()?;
+        let mut hides_expired = false;
+        page.next_bucket = scan.bucket.unwrap_or(0);
+        while page.listing.values.len() < limit && (page.next_bucket as usize) < VALUE_BUCKETS {
+            let after = after.take();
+            let bucket = page.next_bucket as usize;
+            let found = match scan.bucket {
+                Some(_) => shard.scan_value_bucket(bucket, prefix, after.as_ref(), VALUE_PAGE_MAX),
+                None => shard.scan_values(prefix, after.as_ref(), limit),
+            };
+            for info in found.values.iter().filter(is_in_range) {
+                if is_expired(info, now_ms) {
+                    hides_expired |= !is_expired(info, logged_ms);
+                } else {
+                    page.listing.values.push(ListedValue::new(info, now_ms));
+                }
+            }
+            let last = found.values.last().filter(|_| found.more);
+            page.listing.next_after = last.map(|info| Bytes::copy_from_slice(info.key()));
+            if found.more || scan.bucket.is_none() {
+                break;
+            }
+            page.next_bucket += 1;
+        }
+        Ok(hides_expired)
+    }
+}

@@ -1,0 +1,86 @@
+//! Follows the changes of values in all shards.
+
+use std::future::ready;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
+use switchboard_engine::{ValueChange, ValueKey};
+use switchboard_raft::Group;
+use switchboard_transport::IncomingMessages;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, transport::Channel};
+
+use super::{
+    Values,
+    error::ValueResult,
+    forwarding::forward_watch,
+    view::{ChangedValue, ListedValue, WatchFilter},
+};
+use crate::{cluster::watches::ShardWatch, limits::VALUE_CHANGES_MAX};
+
+/// It never skips a change: it ends with an error instead.
+pub type ValueChanges = BoxStream<'static, ValueResult<ChangedValue>>;
+
+impl Values {
+    /// Returns when the watch has started. Only other nodes name `shards`; empty means all.
+    pub fn watch_values(
+        &self,
+        filter: WatchFilter,
+        shards: Vec<u32>,
+    ) -> BoxFuture<'_, ValueResult<ValueChanges>> {
+        Box::pin(async move {
+            let request = ValueWatchRequest { filter, shards };
+            let prefix = request.prefix();
+            let list_shards = || Ok(self.shards_of_prefix(&prefix)?);
+            let events = self.watches.watch_shards(request, list_shards).await?;
+            Ok(events.filter_map(|event| ready(event.map_err(Into::into).transpose())).boxed())
+        })
+    }
+}
+
+#[derive(Clone)]
+struct ValueWatchRequest {
+    filter: WatchFilter,
+    shards: Vec<u32>,
+}
+
+impl ValueWatchRequest {
+    fn prefix(&self) -> ValueKey {
+        match &self.filter {
+            WatchFilter::Prefix(prefix) => prefix.clone(),
+            WatchFilter::Removals => ValueKey::without_user(),
+        }
+    }
+}
+
+impl ShardWatch for ValueWatchRequest {
+    type Event = Option<ChangedValue>;
+
+    fn shards_mut(&mut self) -> &mut Vec<u32> {
+        &mut self.shards
+    }
+
+    fn follow_replica(&self, replica: &Group) -> Result<BoxStream<'static, Self::Event>, Status> {
+        let wants_only_removals = matches!(self.filter, WatchFilter::Removals);
+        let (sender, changes) = mpsc::channel(VALUE_CHANGES_MAX);
+        let subscription = replica.shard().watch_values(self.prefix(), move |change, info| {
+            let is_removal = matches!(change, ValueChange::Deleted | ValueChange::Expired);
+            (wants_only_removals && !is_removal) || sender.try_send((change, info)).is_ok()
+        });
+        let events = ReceiverStream::new(changes).map(move |(change, info)| {
+            let _lasts_as_long_as_the_stream = &subscription;
+            let namespace = if wants_only_removals { info.namespace() } else { &[] };
+            Some(ChangedValue {
+                change: if change == ValueChange::Dropped { ValueChange::Deleted } else { change },
+                namespace: Bytes::copy_from_slice(namespace),
+                value: ListedValue::new(&info, u64::MAX),
+            })
+        });
+        Ok(events.boxed())
+    }
+
+    async fn follow_node(self, node: Channel) -> Result<IncomingMessages<Self::Event>, Status> {
+        forward_watch(node, self.filter, self.shards).await
+    }
+}

@@ -1,0 +1,141 @@
+//! Writes values, each at most once.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use switchboard_engine::{Command, Reply, ValueBatch, ValueOperation, ValueReply, WriteValue};
+use switchboard_raft::{NodeId, shard_of};
+
+use super::{
+    Values,
+    error::{ValueCallError, ValueResult},
+    formats::needs_fields_format,
+    forwarding::forward_writes,
+    routing::{LeaderCall, PendingResults},
+};
+use crate::cluster::replicas::proposals::{BatchProposal, ProposalFailure};
+
+/// The items of one call are either all single writes or all batches.
+pub(crate) struct WriteCall;
+
+impl LeaderCall for WriteCall {
+    type Item = Command;
+    type Reply = ValueReply;
+
+    fn routing_key(command: &Command) -> &[u8] {
+        command.routing_key().unwrap_or_default()
+    }
+
+    fn ask<'a>(
+        &'a self,
+        values: &'a Values,
+        leader: Option<NodeId>,
+        commands: Vec<Command>,
+    ) -> PendingResults<'a, ValueReply> {
+        match leader {
+            Some(node) => forward_writes(&values.peers, node, &commands),
+            None => values.propose_writes(commands),
+        }
+    }
+}
+
+impl Values {
+    /// Returns a result for each write. The writes of one shard take effect in their order.
+    pub async fn write_values(
+        self: &Arc<Self>,
+        writes: Vec<WriteValue>,
+    ) -> ValueResult<Vec<ValueResult<ValueReply>>> {
+        self.check_format_supports_values()?;
+        if writes.iter().any(needs_fields_format) {
+            Box::pin(self.check_format_supports_fields(&writes)).await?;
+        }
+        let Some(first) = writes.first() else { return Ok(Vec::new()) };
+        let count = writes.len();
+        if self.count_in_first_shard(writes.iter().map(|write| write.key.routing_key())) < count {
+            let commands = writes.into_iter().map(Command::WriteValue).collect();
+            return Ok(self.write_once(commands).await);
+        }
+        let results = self.join_batch(self.shard_of(first.key.routing_key()), writes).await;
+        Ok(results.unwrap_or_else(|_| vec![Err(ValueCallError::OutcomeUnknown); count]))
+    }
+
+    pub async fn write_value(self: &Arc<Self>, write: WriteValue) -> ValueResult<ValueReply> {
+        let mut results = self.write_values(vec![write]).await?;
+        results.pop().unwrap_or(Err(ValueCallError::OutcomeUnknown))
+    }
+
+    /// Makes all writes of `batch` or none. They must have one routing key.
+    pub async fn write_batch(&self, batch: ValueBatch) -> ValueResult<ValueReply> {
+        self.check_format_supports_batches()?;
+        let mut results = self.write_once(vec![Command::WriteBatch(batch)]).await;
+        results.pop().unwrap_or(Err(ValueCallError::OutcomeUnknown))
+    }
+
+    /// Repeats each command until a leader answers. The box lets other crates share this code.
+    pub(super) fn write_once(&self, mut commands: Vec<Command>) -> PendingResults<'_, ValueReply> {
+        // A single node has no elections, so it remembers replies only during a split.
+        let needs_ids = !self.replicas.is_whole_store() || self.replicas.active_split().is_some();
+        Box::pin(async move {
+            let request = needs_ids.then(|| self.request_ids.take());
+            if let Some(request) = &request {
+                self.assign_ids(&mut commands, request.id, request.sequence);
+            }
+            let is_temporary = |error: &ValueCallError| match error {
+                ValueCallError::Overloaded => !self.replicas.is_disk_almost_full(),
+                error => needs_ids && error.is_unavailable(),
+            };
+            self.ask_with_retries(&WriteCall, &commands, is_temporary).await
+        })
+    }
+
+    /// Gives request ids to the commands that have none. Each shard gets consecutive ones, so that it
+    /// has few to remember.
+    fn assign_ids(&self, commands: &mut [Command], first_id: u128, sequence: u64) {
+        // During a split, two neighbours share their memory of ids.
+        let pairs = self.replicas.shard_count().unwrap_or(1) / 2;
+        let mut next_ids = BTreeMap::new();
+        for command in commands {
+            let pair = if pairs > 1 { shard_of(WriteCall::routing_key(command), pairs) } else { 0 };
+            if let Command::WriteValue(WriteValue { request: request @ None, .. })
+            | Command::WriteBatch(ValueBatch { request: request @ None, .. }) = command
+            {
+                let id = next_ids.entry(pair).or_insert(first_id);
+                *request = Some((id.to_be_bytes(), sequence));
+                *id = id.wrapping_add(1);
+            }
+        }
+    }
+
+    fn propose_writes(&self, commands: Vec<Command>) -> PendingResults<'_, ValueReply> {
+        let limit = self.shard_memory_limit();
+        let prepare = |mut command: Command| {
+            // The caller may be in a cell with a newer format.
+            self.check_format_supports(&command)?;
+            limit.set_on(&mut command);
+            Ok(command)
+        };
+        let proposal = BatchProposal::propose(&self.replicas, commands.into_iter().map(prepare));
+        Box::pin(async move {
+            let replies = proposal.replies().await.into_stream_replies();
+            let results = Vec::from_iter(replies.into_iter().map(expect_value_reply));
+            self.note_memory_refusals(&results);
+            results
+        })
+    }
+}
+
+fn expect_value_reply(reply: ValueResult<Reply>) -> ValueResult<ValueReply> {
+    match reply? {
+        Reply::Value(reply) => Ok(reply),
+        Reply::Done(status) => Err(ProposalFailure::Refused(status).into()),
+        _ => Err(ValueCallError::OutcomeUnknown),
+    }
+}
+
+/// The bytes of the string or of the fields that a write carries.
+pub fn data_len(write: &WriteValue) -> usize {
+    match &write.operation {
+        ValueOperation::Put(data) => data.len(),
+        ValueOperation::Fields(.., fields) => fields.encoded_len(),
+        _ => 0,
+    }
+}

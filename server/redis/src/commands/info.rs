@@ -1,0 +1,121 @@
+//! `INFO` and `TIME`. The keyspace is that of the whole store; all other figures are this node's.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use switchboard_engine::ValueKey;
+use switchboard_node::{ShardScan, StoreNode, ValueResult};
+
+use crate::{
+    RespReply,
+    execution::plan::{CommandPlan, RespStep},
+    limits::{CLIENT_NEWS_TIMEOUT, RESP_DATABASES},
+    results::RespResult,
+    server::{REDIS_VERSION, RespServer, channels::NameKind, namespace_of_database},
+};
+
+pub(super) fn tell_time(plan: &mut CommandPlan) -> RespResult<()> {
+    let now_ms = plan.server.store.replicas.meta().date_now_ms();
+    let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000].map(|it| RespReply::text(it.to_string()));
+    plan.reply(RespReply::Array(parts.into()))
+}
+
+pub(super) fn describe_server(plan: &mut CommandPlan, wanted: &[Bytes]) -> RespResult<()> {
+    let (server, wanted) = (plan.server.clone(), wanted.to_vec());
+    plan.push(RespStep::Run(Box::pin(async move {
+        let is_named =
+            |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        let wants_all =
+            wanted.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
+        let mut sections = describe_node(&server);
+        sections.retain(|(name, _)| wants_all || is_named(name));
+        if wants_all || is_named("Keyspace") {
+            // Clients ask for this when they connect. A shard without a leader must not stop them.
+            let keyspace = server.store.replicas.read_shards(|| describe_keyspace(&server.store));
+            if let Ok(Ok(fields)) = tokio::time::timeout(CLIENT_NEWS_TIMEOUT, keyspace).await {
+                sections.push(("Keyspace", fields));
+            }
+        }
+        let texts = sections.iter().map(|(name, fields)| {
+            fields
+                .split_whitespace()
+                .fold(format!("# {name}\r\n"), |text, field| text + field + "\r\n")
+        });
+        Ok(RespReply::Verbatim(Vec::from_iter(texts).join("\r\n")))
+    })))
+}
+
+/// Each section with its fields, separated by spaces.
+fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
+    let RespServer { store, totals, channels, port, connections_max, run_id, .. } = server;
+    let (version, uptime) = (env!("CARGO_PKG_VERSION"), store.started_at.elapsed().as_secs());
+    let replicas = store.replicas.shard_replicas();
+    let used: u64 = replicas.iter().map(|it| it.shard().value_stats().memory_bytes).sum();
+    let expired: u64 = replicas.iter().map(|it| it.shard().count_expired_values()).sum();
+    let (max, in_mib) =
+        (store.values.memory_bytes_max(), |bytes| bytes as f64 / f64::from(1 << 20));
+    let about = format!(
+        "redis_version:{REDIS_VERSION} switchboard_version:{version} redis_mode:standalone \
+         process_id:{} run_id:{run_id} tcp_port:{port} uptime_in_seconds:{uptime} uptime_in_days:{}",
+        std::process::id(),
+        uptime / 86_400
+    );
+    let clients = server.clients.count();
+    let memory = format!(
+        "used_memory:{used} used_memory_human:{:.2}M maxmemory:{max} maxmemory_human:{:.2}M \
+         maxmemory_policy:noeviction number_of_cached_scripts:{}",
+        in_mib(used),
+        in_mib(max),
+        server.scripts.count()
+    );
+    let stats = [
+        ("total_connections_received", totals.connections.get()),
+        ("total_commands_processed", totals.commands.get()),
+        ("total_net_input_bytes", totals.input_bytes.get()),
+        ("total_net_output_bytes", totals.output_bytes.get()),
+        ("rejected_connections", totals.rejected_connections.get()),
+        ("expired_keys", expired),
+        ("evicted_keys", 0),
+        ("keyspace_hits", totals.hits.get()),
+        ("keyspace_misses", totals.misses.get()),
+        ("pubsub_channels", channels.count(NameKind::Channel) as u64),
+        ("pubsub_patterns", channels.count(NameKind::Pattern) as u64),
+    ];
+    let persistence = "loading:0 rdb_bgsave_in_progress:0 aof_enabled:1 aof_rewrite_in_progress:0";
+    vec![
+        ("Server", about),
+        (
+            "Clients",
+            format!("connected_clients:{clients} maxclients:{connections_max} blocked_clients:0"),
+        ),
+        ("Memory", memory),
+        ("Persistence", persistence.to_owned()),
+        ("Stats", stats.map(|(name, count)| format!("{name}:{count}")).join(" ")),
+        ("Replication", "role:master connected_slaves:0".to_owned()),
+        ("Cluster", "cluster_enabled:0".to_owned()),
+    ]
+}
+
+async fn describe_keyspace(store: &StoreNode) -> ValueResult<String> {
+    let namespaces = Vec::from_iter((0..RESP_DATABASES).map(namespace_of_database));
+    let all = ValueKey::new(&[], &[], &[])?;
+    let shards = try_join_all(store.values.shards_of_prefix(&all)?.map(|shard| {
+        let namespaces = namespaces.clone();
+        store.values.scan_shard(ShardScan { namespaces, ..ShardScan::new(shard, all.clone()) })
+    }));
+    let (shards, mut fields) = (shards.await?, String::new());
+    for database in 0..namespaces.len() {
+        let (mut keys, mut expires, mut ttl_sum_ms) = (0, 0, 0);
+        for totals in shards.iter().filter_map(|shard| shard.namespaces.get(database)) {
+            (keys, expires) = (keys + totals.values, expires + totals.expiring);
+            ttl_sum_ms += u128::from(totals.expiring) * u128::from(totals.mean_ttl_ms);
+        }
+        if keys > 0 {
+            let mean_ms = ttl_sum_ms / u128::from(expires.max(1));
+            // Writing to memory cannot fail.
+            let _ = write!(fields, "db{database}:keys={keys},expires={expires},avg_ttl={mean_ms} ");
+        }
+    }
+    Ok(fields)
+}

@@ -1,0 +1,148 @@
+//! `SCAN`, `KEYS` and `DBSIZE`.
+//!
+//! A cursor counts the buckets of all shards, and a reply has whole buckets. So a cursor is a small
+//! number that every node understands, and a scan returns no key twice. After a split, the same
+//! number stands for an earlier place, so the scan repeats keys and misses none.
+
+use bytes::Bytes;
+use switchboard_engine::{
+    ValueKey,
+    limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
+};
+use switchboard_node::{ListedValue, ShardScan, StoreNode, key_in_scope};
+
+use crate::{
+    RespError, RespReply,
+    execution::plan::{CommandPlan, RespStep},
+    glob,
+    limits::RESP_COMMAND_BYTES_MAX,
+    replies::parse_number,
+    results::{RespResult, name_kind},
+};
+
+const BUCKETS: u64 = VALUE_BUCKETS as u64;
+
+/// The arguments of `SCAN`, `HSCAN` and `SSCAN`.
+#[derive(Clone)]
+pub(super) struct ScanOptions {
+    cursor: u64,
+    count: usize,
+    pub(super) pattern: Bytes,
+    /// As `TYPE` names it.
+    pub(super) kind: Option<Bytes>,
+    pub(super) omits_values: bool,
+}
+
+impl ScanOptions {
+    pub(super) fn parse(cursor: &[u8], words: &[Bytes]) -> RespResult<Self> {
+        let cursor = str::from_utf8(cursor).ok().and_then(|text| text.parse().ok());
+        let cursor = cursor.ok_or(RespError::new("ERR invalid cursor"))?;
+        let (pattern, mut words) = (Bytes::from_static(b"*"), words.iter());
+        let mut options = Self { cursor, count: 10, pattern, kind: None, omits_values: false };
+        while let Some(name) = words.next() {
+            let mut argument = || words.next().cloned().ok_or(RespError::SYNTAX);
+            match &name.to_ascii_lowercase()[..] {
+                b"match" => options.pattern = argument()?,
+                b"count" => match parse_number(&argument()?)? {
+                    count @ 1.. => options.count = VALUE_PAGE_MAX.min(count as usize),
+                    _ => return Err(RespError::SYNTAX),
+                },
+                b"type" => options.kind = Some(argument()?),
+                b"novalues" => options.omits_values = true,
+                _ => return Err(RespError::SYNTAX),
+            }
+        }
+        Ok(options)
+    }
+}
+
+pub(super) fn scan(plan: &mut CommandPlan, cursor: &[u8], options: &[Bytes]) -> RespResult<()> {
+    let options = ScanOptions::parse(cursor, options)?;
+    if options.omits_values {
+        return Err(RespError::SYNTAX);
+    }
+    let (store, pattern) = (plan.server.store.clone(), plan.key(&options.pattern)?);
+    plan.push(RespStep::RunOnKeys(Box::pin(async move {
+        store.replicas.read_shards(|| list_page(&store, &pattern, &options)).await
+    })))
+}
+
+fn find_prefix(pattern: &ValueKey) -> RespResult<ValueKey> {
+    let literal = &pattern.key()[..glob::literal_prefix_len(pattern.key())];
+    Ok(key_in_scope(pattern, literal)?)
+}
+
+async fn keep_matching(pattern: &ValueKey, values: Vec<ListedValue>) -> RespResult<Vec<Bytes>> {
+    let (pattern, keys) = (pattern.clone(), values.into_iter().map(|value| value.key));
+    // A long pattern can take a millisecond for a long key.
+    let matching = move || keys.filter(|key| glob::matches(pattern.key(), key)).collect();
+    tokio::task::spawn_blocking(matching).await.map_err(|it| RespError::new(format!("ERR {it}")))
+}
+
+async fn list_page(store: &StoreNode, pattern: &ValueKey, options: &ScanOptions) -> RespResult {
+    let (prefix, mut cursor) = (find_prefix(pattern)?, options.cursor);
+    let end = u64::from(store.values.shards_of_prefix(&prefix)?.end) * BUCKETS;
+    let (mut values, mut after) = (Vec::new(), None);
+    while cursor < end && (values.len() < options.count || after.is_some()) {
+        let (shard, bucket) = ((cursor / BUCKETS) as u32, Some((cursor % BUCKETS) as u32));
+        let limit = options.count.saturating_sub(values.len()).max(1) as u32;
+        let request = ShardScan { after, limit, bucket, ..ShardScan::new(shard, prefix.clone()) };
+        let part = store.values.scan_shard(request).await?;
+        values.extend(part.listing.values);
+        (cursor, after) =
+            (u64::from(shard) * BUCKETS + u64::from(part.next_bucket), part.listing.next_after);
+    }
+    if let Some(kind) = &options.kind {
+        values.retain(|it| kind.eq_ignore_ascii_case(name_kind(it.view.kind).as_bytes()));
+    }
+    let keys = keep_matching(pattern, values).await?.into_iter().map(RespReply::text).collect();
+    let next = if cursor < end { cursor } else { 0 };
+    Ok(RespReply::Array(vec![RespReply::text(next.to_string()), RespReply::Array(keys)]))
+}
+
+/// `KEYS` reads page after page, so it pauses nobody.
+pub(super) fn list_all(plan: &mut CommandPlan, pattern: &Bytes) -> RespResult<()> {
+    let (store, pattern) = (plan.server.store.clone(), plan.key(pattern)?);
+    plan.push(RespStep::RunOnKeys(Box::pin(async move {
+        store.replicas.read_shards(|| list_shards(&store, &pattern)).await
+    })))
+}
+
+async fn list_shards(store: &StoreNode, pattern: &ValueKey) -> RespResult {
+    let (prefix, mut keys, mut bytes) = (find_prefix(pattern)?, Vec::new(), 0);
+    for shard in store.values.shards_of_prefix(&prefix)? {
+        let limit = VALUE_PAGE_MAX as u32;
+        let mut next = Some(ShardScan { limit, ..ShardScan::new(shard, prefix.clone()) });
+        while let Some(request) = next {
+            let page = store.values.scan_shard(request.clone()).await?.listing;
+            next = page.next_after.map(|after| ShardScan { after: Some(after), ..request });
+            for key in keep_matching(pattern, page.values).await? {
+                bytes += key.len();
+                // A key from another node shares the buffer of its whole page.
+                keys.push(RespReply::text(Bytes::copy_from_slice(&key)));
+            }
+            if bytes > RESP_COMMAND_BYTES_MAX {
+                let limit =
+                    format!("ERR the keys have more than {RESP_COMMAND_BYTES_MAX} bytes: use SCAN");
+                return Err(RespError::new(limit));
+            }
+        }
+    }
+    Ok(RespReply::Array(keys))
+}
+
+pub(super) fn count_keys(plan: &mut CommandPlan) -> RespResult<()> {
+    let (store, all) = (plan.server.store.clone(), plan.key(&Bytes::new())?);
+    plan.push(RespStep::RunOnKeys(Box::pin(async move {
+        store.replicas.read_shards(|| add_counts(&store, &all)).await
+    })))
+}
+
+async fn add_counts(store: &StoreNode, all: &ValueKey) -> RespResult {
+    let mut count = 0;
+    for shard in store.values.shards_of_prefix(all)? {
+        let request = ShardScan::new(shard, all.clone());
+        count += store.values.scan_shard(request).await?.count;
+    }
+    Ok(RespReply::Integer(count.cast_signed()))
+}

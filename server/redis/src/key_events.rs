@@ -1,0 +1,136 @@
+//! Publishes the events of deleted and expired keys, as `notify-keyspace-events` asks.
+//!
+//! While a node has a subscriber for such events, it follows the removals in all shards, and publishes
+//! them to its own subscribers. The setting is a value of the store, so it holds for all nodes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use switchboard_engine::{Expiry, ValueChange, ValueKey, WriteValue};
+use switchboard_node::{ChangedValue, StoreNode, ValueResult, WatchFilter};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    RespError, glob,
+    limits::{RESP_DATABASES, RETRY_AFTER, VALUE_CHANGES_MAX},
+    results::RespResult,
+    server::{
+        RespServer,
+        channels::{Channels, KeyEventTask, NameKind},
+        namespace_of_database,
+    },
+    writes::build_put,
+};
+
+pub(crate) const SETTING: &str = "notify-keyspace-events";
+/// All channels of events begin with this.
+const CHANNEL_START: &[u8] = b"__key";
+/// The letters of the setting, in the order in which Redis shows them. `l`, `z`, `t`, `d` and `e` stand
+/// for types and for evictions, which never occur here.
+const LETTERS: &[u8] = b"AglzxetdKE";
+
+fn name_of_setting() -> ValueResult<ValueKey> {
+    Ok(ValueKey::new(&[], b"redis-settings", SETTING.as_bytes())?)
+}
+
+pub(crate) async fn read_setting(store: &StoreNode) -> ValueResult<Bytes> {
+    Ok(store.values.get_value(&name_of_setting()?).await?.map(|it| it.data).unwrap_or_default())
+}
+
+pub(crate) fn write_setting(letters: &[u8]) -> RespResult<WriteValue> {
+    if !letters.iter().all(|letter| LETTERS.contains(letter)) {
+        return Err(RespError::new(format!(
+            "ERR CONFIG SET failed (possibly related to argument '{SETTING}') - Switchboard has events \
+             only for deleted and expired keys: use 'K', 'E', 'g', 'x' or 'A'"
+        )));
+    }
+    let is_shown = |letter: &&u8| {
+        letters.contains(letter) && (letter.is_ascii_uppercase() || !letters.contains(&b'A'))
+    };
+    let shown = LETTERS.iter().filter(is_shown).copied().collect();
+    Ok(build_put(name_of_setting()?, shown, Expiry::Never))
+}
+
+/// Whether a subscription may get events.
+pub(crate) fn may_match(kind: NameKind, name: &[u8]) -> bool {
+    let literal = &name[..glob::literal_prefix_len(name)];
+    name.starts_with(CHANNEL_START)
+        || (matches!(kind, NameKind::Pattern) && CHANNEL_START.starts_with(literal))
+}
+
+/// Starts the task, unless it runs.
+pub(crate) fn follow(server: &RespServer) -> Arc<KeyEventTask> {
+    let mut running = server.channels.key_events.lock();
+    if let Some(task) = running.upgrade() {
+        return task;
+    }
+    let (store, channels) = (server.store.clone(), server.channels.clone());
+    let (has_started, stop) = (CancellationToken::new(), store.shutdown.token().child_token());
+    let task = Arc::new(KeyEventTask {
+        has_started: has_started.clone(),
+        _stop: stop.clone().drop_guard(),
+    });
+    *running = Arc::downgrade(&task);
+    server.store.shutdown.spawn(stop.run_until_cancelled_owned(async move {
+        loop {
+            let ended = publish_removals(&store, &channels, &has_started).await;
+            tracing::debug!(?ended, "events of keys are interrupted");
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }));
+    task
+}
+
+async fn publish_removals(
+    store: &StoreNode,
+    channels: &Channels,
+    has_started: &CancellationToken,
+) -> ValueResult<()> {
+    let mut letters = read_setting(store).await.unwrap_or_default();
+    let removals = store.values.watch_values(WatchFilter::Removals, Vec::new()).await?;
+    let mut removals = removals.ready_chunks(VALUE_CHANGES_MAX);
+    has_started.cancel();
+    let databases = Vec::from_iter((0..RESP_DATABASES).map(namespace_of_database));
+
+    while let Some(mut chunk) = removals.next().await {
+        // Read after the removals, so a setting holds for each removal that followed it. The watch
+        // would overflow if it were not read meanwhile.
+        let mut read = std::pin::pin!(read_setting(store));
+        let mut later = Vec::new();
+        letters = loop {
+            tokio::select! {
+                biased;
+                read = &mut read => break read.unwrap_or(letters),
+                Some(more) = removals.next() => later.extend(more),
+            }
+        };
+        chunk.append(&mut later);
+        for removal in chunk {
+            let removal = removal?;
+            if let Some(database) = databases.iter().position(|it| *it == removal.namespace) {
+                publish_removal(channels, &letters, database, &removal);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn publish_removal(channels: &Channels, letters: &[u8], database: usize, removal: &ChangedValue) {
+    let key = &removal.value.key;
+    let (event, letter) = match removal.change {
+        ValueChange::Deleted => ("del", b'g'),
+        ValueChange::Expired => ("expired", b'x'),
+        _ => return,
+    };
+    if !letters.contains(&letter) && !letters.contains(&b'A') {
+        return;
+    }
+    if letters.contains(&b'K') {
+        let channel = [format!("__keyspace@{database}__:").as_bytes(), key].concat();
+        channels.deliver(&channel, event.as_bytes());
+    }
+    if letters.contains(&b'E') {
+        channels.deliver(format!("__keyevent@{database}__:{event}").as_bytes(), key);
+    }
+}

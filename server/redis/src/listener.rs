@@ -1,0 +1,101 @@
+//! Accepts the connections of Redis clients.
+
+use std::{io, net::SocketAddr, sync::Arc};
+
+use switchboard_node::StoreNode;
+use switchboard_process::{event_loops, tls::Identity};
+use tokio::{
+    io::AsyncWriteExt as _,
+    net::{TcpListener, TcpStream},
+    time::{sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+
+use crate::{connection, limits, server::RespServer, session::RespSession};
+
+/// Accepts the connections of Redis clients.
+pub struct RespListener {
+    listener: TcpListener,
+    identity: Option<Arc<Identity>>,
+    needs_key: bool,
+}
+
+impl RespListener {
+    /// Serves only TLS if there is an `identity`. Clients must log in with an API key if
+    /// `needs_key`.
+    pub fn new(listener: TcpListener, identity: Option<Arc<Identity>>, needs_key: bool) -> Self {
+        Self { listener, identity, needs_key }
+    }
+
+    /// Serves until the shutdown. Returns the bound address.
+    pub fn start(self, store: &Arc<StoreNode>) -> io::Result<SocketAddr> {
+        let (address, stop) = (self.listener.local_addr()?, store.shutdown.token());
+        let mut tls = None;
+        if let Some(identity) = self.identity.clone() {
+            tls = Some(
+                Arc::new(identity.server_config_with_tls12().map_err(io::Error::other)?).into(),
+            );
+            let reload = identity.reload_on_change(limits::RESP_CERTIFICATE_CHECK_INTERVAL);
+            store.shutdown.spawn(stop.clone().run_until_cancelled_owned(reload));
+        }
+        store.shutdown.spawn(stop.run_until_cancelled_owned(self.accept(
+            store.clone(),
+            address.port(),
+            tls,
+        )));
+        Ok(address)
+    }
+
+    async fn accept(self, store: Arc<StoreNode>, port: u16, tls: Option<TlsAcceptor>) {
+        // The log and the other nodes need files too.
+        let files_max =
+            switchboard_process::open_files::limit().map_or(usize::MAX, |it| it as usize / 2);
+        let connections_max = limits::RESP_CONNECTIONS_MAX.min(files_max);
+        let server = RespServer::new(store, self.needs_key, port, connections_max);
+        for id in 1.. {
+            let event_loop = event_loops::pick();
+            let accepted = event_loops::accept_for(&event_loop, self.listener.accept()).await;
+            let Ok((mut socket, address)) = accepted else {
+                sleep(limits::RETRY_AFTER).await;
+                continue;
+            };
+            if server.clients.count() >= connections_max {
+                server.totals.rejected_connections.add(1);
+                // The buffer of a new socket is empty, so this does not wait for the client.
+                let _ = socket.write_all(b"-ERR max number of clients reached\r\n").await;
+                continue;
+            }
+            server.totals.connections.add(1);
+            let session = RespSession::new(server.clone(), server.clients.add(id, address));
+            let (tls, guard) = (tls.clone(), server.store.shutdown.hold());
+            event_loop.spawn(async move {
+                let connections = metrics::gauge!("switchboard_store_resp_connections");
+                connections.increment(1);
+                if let Err(error) = serve(socket, tls, session).await {
+                    tracing::debug!(id, %error, "connection of a Redis client ended");
+                }
+                connections.decrement(1);
+                drop(guard);
+            });
+        }
+    }
+}
+
+async fn serve(
+    socket: TcpStream,
+    tls: Option<TlsAcceptor>,
+    session: RespSession,
+) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    // Pools keep connections idle for hours, so only the system can tell that a client is gone.
+    let probes = socket2::TcpKeepalive::new().with_time(limits::RESP_KEEP_ALIVE);
+    socket2::SockRef::from(&socket).set_tcp_keepalive(&probes)?;
+    match tls {
+        Some(tls) => {
+            let socket =
+                timeout(limits::RESP_LOGIN_TIMEOUT, Box::pin(tls.accept(socket))).await??;
+            connection::serve(Box::new(socket), session).await
+        }
+        None => connection::serve(Box::new(socket), session).await,
+    }
+}

@@ -1,0 +1,120 @@
+//! Encodes replies in RESP2 or RESP3.
+
+use std::{borrow::Cow, fmt::Write as _};
+
+use bytes::{BufMut as _, BytesMut};
+use switchboard_engine::parse_integer;
+
+use crate::{RespError, RespReply, limits::RESP_COMMAND_BYTES_MAX};
+
+pub(crate) fn parse_number(argument: &[u8]) -> Result<i64, RespError> {
+    parse_integer(argument).ok_or(RespError::NOT_AN_INTEGER)
+}
+
+/// The start of a client's word, for an error.
+pub(crate) fn quote(word: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(word.get(..128).unwrap_or(word))
+}
+
+pub(crate) fn unknown_subcommand(name: &str, known: &str) -> RespError {
+    RespError::new(format!("ERR unknown subcommand '{name}'. Try {known}."))
+}
+
+pub(crate) fn name_fields(
+    fields: impl IntoIterator<Item = (&'static str, RespReply)>,
+) -> RespReply {
+    RespReply::Map(fields.into_iter().map(|(name, value)| (RespReply::text(name), value)).collect())
+}
+
+/// The replies that wait for the socket.
+#[derive(Default)]
+pub(crate) struct ReplyBuffer {
+    pub(crate) bytes: BytesMut,
+    pub(crate) is_resp3: bool,
+}
+
+impl ReplyBuffer {
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn put(&mut self, reply: &RespReply) {
+        match reply {
+            RespReply::Status(text) => self.put_text(b'+', text),
+            RespReply::Error(error) => self.put_text(b'-', error.text()),
+            RespReply::Integer(number) => self.put_number(b':', *number),
+            // A short command can name one long field a million times.
+            RespReply::Bulk(_) if self.len() > 2 * RESP_COMMAND_BYTES_MAX => {
+                self.put_line(b'-', "ERR the reply is too large");
+            }
+            RespReply::Bulk(data) => self.put_bulk(data.as_deref()),
+            RespReply::Verbatim(text) if self.is_resp3 => {
+                self.put_line(b'=', &format!("{}\r\ntxt:{text}", "txt:".len() + text.len()));
+            }
+            RespReply::Verbatim(text) => self.put_bulk(Some(text.as_bytes())),
+            RespReply::Boolean(is) if self.is_resp3 => {
+                self.put_line(b'#', if *is { "t" } else { "f" })
+            }
+            RespReply::Boolean(is) => self.put_number(b':', (*is).into()),
+            RespReply::Double(number) => match number.to_string().to_lowercase() {
+                text if self.is_resp3 => self.put_line(b',', &text),
+                text => self.put_bulk(Some(text.as_bytes())),
+            },
+            RespReply::NullArray if self.is_resp3 => self.put_bulk(None),
+            RespReply::NullArray => self.put_number(b'*', -1),
+            RespReply::Array(items) => self.put_items(b'*', items),
+            RespReply::Set(items) => self.put_items(b'~', items),
+            RespReply::Push(items) => self.put_items(b'>', items),
+            RespReply::Map(pairs) => {
+                let (marker, items_per_pair) = if self.is_resp3 { (b'%', 1) } else { (b'*', 2) };
+                self.put_number(marker, items_per_pair * pairs.len() as i64);
+                for (name, value) in pairs {
+                    self.put(name);
+                    self.put(value);
+                }
+            }
+        }
+    }
+
+    /// The items follow as replies of their own.
+    pub(crate) fn put_array_head(&mut self, len: usize) {
+        self.put_number(b'*', len as i64);
+    }
+
+    pub(crate) fn put_bulk(&mut self, data: Option<&[u8]>) {
+        match data {
+            Some(data) => {
+                self.put_number(b'$', data.len() as i64);
+                self.bytes.extend_from_slice(data);
+                self.bytes.extend_from_slice(b"\r\n");
+            }
+            None if self.is_resp3 => self.put_line(b'_', ""),
+            None => self.put_line(b'$', "-1"),
+        }
+    }
+
+    fn put_items(&mut self, resp3_marker: u8, items: &[RespReply]) {
+        self.put_number(if self.is_resp3 { resp3_marker } else { b'*' }, items.len() as i64);
+        items.iter().for_each(|item| self.put(item));
+    }
+
+    fn put_number(&mut self, marker: u8, number: i64) {
+        self.bytes.put_u8(marker);
+        // Writing to memory cannot fail.
+        let _ = write!(self.bytes, "{number}\r\n");
+    }
+
+    /// A line break from a client's word or from a script would begin another reply.
+    fn put_text(&mut self, marker: u8, text: &str) {
+        match text.contains(char::is_control) {
+            true => self.put_line(marker, &text.replace(char::is_control, " ")),
+            false => self.put_line(marker, text),
+        }
+    }
+
+    fn put_line(&mut self, marker: u8, text: &str) {
+        self.bytes.put_u8(marker);
+        self.bytes.extend_from_slice(text.as_bytes());
+        self.bytes.extend_from_slice(b"\r\n");
+    }
+}

@@ -1,0 +1,94 @@
+//! Turns the results of the store into replies and errors.
+
+use switchboard_api::limits::VALUE_BYTES_MAX;
+use switchboard_engine::{ValueKind, ValueLimitError, ValueOutcome, ValueReply};
+use switchboard_node::{ValueCallError, ValueResult, ValueView};
+
+use crate::{RespError, RespReply};
+
+pub(crate) type RespResult<T = RespReply> = Result<T, RespError>;
+
+pub(crate) fn check_value_len(len: usize) -> RespResult<()> {
+    let limit =
+        || format!("ERR the value is too large: one write has at most {VALUE_BYTES_MAX} bytes");
+    if len <= VALUE_BYTES_MAX { Ok(()) } else { Err(RespError::new(limit())) }
+}
+
+impl From<ValueCallError> for RespError {
+    fn from(error: ValueCallError) -> Self {
+        // Clients repeat a command after TRYAGAIN by themselves.
+        let can_repeat = error.is_unavailable() && !error.may_have_taken_effect();
+        let kind = if can_repeat { "TRYAGAIN" } else { "ERR" };
+        Self::new(format!("{kind} {error}"))
+    }
+}
+
+impl From<ValueLimitError> for RespError {
+    fn from(error: ValueLimitError) -> Self {
+        Self::new(format!("ERR {error}"))
+    }
+}
+
+/// A missing value has any kind.
+pub(crate) fn expect_kind(
+    value: Option<ValueView>,
+    kind: ValueKind,
+) -> RespResult<Option<ValueView>> {
+    match value {
+        Some(value) if value.kind != kind => Err(RespError::WRONG_TYPE),
+        value => Ok(value),
+    }
+}
+
+/// `if_other` replies for another kind of value.
+pub(crate) fn reply_with_string(
+    value: Option<ValueView>,
+    if_other: fn() -> RespResult,
+) -> RespResult {
+    match expect_kind(value, ValueKind::String) {
+        Ok(value) => Ok(RespReply::Bulk(value.map(|it| it.data))),
+        Err(_) => if_other(),
+    }
+}
+
+pub(crate) fn is_applied(result: ValueReply) -> bool {
+    result.outcome == ValueOutcome::Applied
+}
+
+pub(crate) fn count_applied(result: ValueReply) -> RespReply {
+    RespReply::Integer(is_applied(result).into())
+}
+
+/// A missing value or a failed condition is no error. Nor is a failed increment, whose text depends on
+/// the command.
+pub(crate) fn check_write(result: ValueResult<ValueReply>) -> RespResult<ValueReply> {
+    let reply = match result {
+        // A command may make several writes, of which an earlier one has taken effect.
+        Err(ValueCallError::NoLeader) => Err(ValueCallError::OutcomeUnknown),
+        result => result,
+    }?;
+    Err(match reply.outcome {
+        ValueOutcome::Applied
+        | ValueOutcome::NotFound
+        | ValueOutcome::ConditionFailed
+        | ValueOutcome::NotAnInteger => return Ok(reply),
+        ValueOutcome::WrongKind => RespError::WRONG_TYPE,
+        ValueOutcome::Overflow => RespError::new("ERR increment or decrement would overflow"),
+        ValueOutcome::MemoryFull => {
+            RespError::new("OOM command not allowed when used memory > 'maxmemory'.")
+        }
+        ValueOutcome::TooManyFields => {
+            RespError::new("ERR the hash or the set would be larger than 8 MiB")
+        }
+        _ => ValueCallError::OutcomeUnknown.into(),
+    })
+}
+
+/// As `TYPE` names it.
+pub(crate) fn name_kind(kind: ValueKind) -> &'static str {
+    match kind {
+        ValueKind::Hash => "hash",
+        ValueKind::Set => "set",
+        _ => "string",
+    }
+}

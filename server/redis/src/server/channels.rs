@@ -1,0 +1,178 @@
+//! The subscriptions on this node, and the publications that wait for each subscriber.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::mpsc;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::{RespReply, glob, limits::RESP_REPLY_BYTES_MAX};
+
+/// What a subscription names.
+#[derive(Clone, Copy)]
+pub(crate) enum NameKind {
+    Channel,
+    Pattern,
+}
+
+/// For each channel or pattern, its subscribers by id.
+type SubscriberTable = HashMap<Bytes, HashMap<i64, Arc<Inbox>>>;
+
+#[derive(Default)]
+pub(crate) struct Channels {
+    /// By [`NameKind`].
+    tables: RwLock<[SubscriberTable; 2]>,
+    /// It runs for as long as a subscriber holds it.
+    pub(crate) key_events: Mutex<Weak<KeyEventTask>>,
+}
+
+/// The task that turns the removals of values into publications.
+pub(crate) struct KeyEventTask {
+    pub(crate) has_started: CancellationToken,
+    pub(crate) _stop: DropGuard,
+}
+
+struct Inbox {
+    queue: mpsc::UnboundedSender<Delivery>,
+    bytes: AtomicUsize,
+    close_connection: CancellationToken,
+}
+
+struct Delivery {
+    pattern: Option<Bytes>,
+    channel: Bytes,
+    message: Bytes,
+}
+
+impl Delivery {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.channel.len() + self.message.len()
+    }
+}
+
+impl Inbox {
+    fn add(&self, delivery: Delivery) {
+        if self.bytes.fetch_add(delivery.bytes(), Ordering::Relaxed) > RESP_REPLY_BYTES_MAX {
+            self.close_connection.cancel();
+        } else if !self.close_connection.is_cancelled() {
+            // Sending fails if the connection has ended.
+            let _ = self.queue.send(delivery);
+        }
+    }
+}
+
+impl Channels {
+    /// Returns the number of subscriptions that have got the message.
+    pub(crate) fn deliver(&self, channel: &[u8], message: &[u8]) -> u64 {
+        let [channels, patterns] = &*self.tables.read();
+        let by_pattern = patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel));
+        let by_name = channels.get(channel).map(|inboxes| (None, inboxes));
+        let (mut copies, mut count) = (None, 0);
+        for (pattern, inboxes) in by_name.into_iter().chain(by_pattern.map(|it| (Some(it.0), it.1)))
+        {
+            // A copy does not keep the whole buffer of the publisher alive.
+            let copies =
+                copies.get_or_insert_with(|| [channel, message].map(Bytes::copy_from_slice));
+            for inbox in inboxes.values() {
+                let [channel, message] = copies.clone();
+                inbox.add(Delivery { pattern: pattern.cloned(), channel, message });
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// The number of channels, or of patterns, that have a subscriber.
+    pub(crate) fn count(&self, kind: NameKind) -> usize {
+        self.tables.read()[kind as usize].len()
+    }
+}
+
+/// The subscriptions of one connection. They end when it is dropped.
+pub(crate) struct Subscriber {
+    id: i64,
+    channels: Arc<Channels>,
+    /// By [`NameKind`].
+    names: [BTreeSet<Bytes>; 2],
+    inbox: Arc<Inbox>,
+    deliveries: mpsc::UnboundedReceiver<Delivery>,
+    pub(crate) key_events: Option<Arc<KeyEventTask>>,
+}
+
+impl Subscriber {
+    pub(crate) fn new(
+        id: i64,
+        channels: Arc<Channels>,
+        close_connection: CancellationToken,
+    ) -> Self {
+        let (queue, deliveries) = mpsc::unbounded_channel();
+        let inbox = Arc::new(Inbox { queue, bytes: AtomicUsize::new(0), close_connection });
+        Self { id, channels, names: Default::default(), inbox, deliveries, key_events: None }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.names.iter().map(BTreeSet::len).sum()
+    }
+
+    pub(crate) fn has_overflowed(&self) -> bool {
+        self.inbox.bytes.load(Ordering::Relaxed) > RESP_REPLY_BYTES_MAX
+    }
+
+    pub(crate) fn list(&self, kind: NameKind) -> Vec<Bytes> {
+        self.names[kind as usize].iter().cloned().collect()
+    }
+
+    pub(crate) fn add(&mut self, kind: NameKind, name: &[u8]) {
+        let name = Bytes::copy_from_slice(name);
+        self.names[kind as usize].insert(name.clone());
+        let table = &mut self.channels.tables.write()[kind as usize];
+        table.entry(name).or_default().insert(self.id, self.inbox.clone());
+    }
+
+    pub(crate) fn remove(&mut self, kind: NameKind, name: &[u8]) {
+        self.names[kind as usize].remove(name);
+        let table = &mut self.channels.tables.write()[kind as usize];
+        if let Some(inboxes) = table.get_mut(name) {
+            inboxes.remove(&self.id);
+            if inboxes.is_empty() {
+                table.remove(name);
+            }
+        }
+    }
+
+    /// The next publication for a subscription that still exists.
+    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<RespReply> {
+        loop {
+            let Some(delivery) = ready!(self.deliveries.poll_recv(context)) else {
+                return Poll::Pending;
+            };
+            self.inbox.bytes.fetch_sub(delivery.bytes(), Ordering::Relaxed);
+            let (Delivery { pattern, channel, message }, [channels, patterns]) =
+                (delivery, &self.names);
+            let words = match pattern {
+                Some(pattern) if patterns.contains(&pattern) => {
+                    vec!["pmessage".into(), pattern, channel, message]
+                }
+                None if channels.contains(&channel) => vec!["message".into(), channel, message],
+                _ => continue,
+            };
+            return Poll::Ready(RespReply::Push(words.into_iter().map(RespReply::text).collect()));
+        }
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        for kind in [NameKind::Channel, NameKind::Pattern] {
+            self.list(kind).iter().for_each(|name| self.remove(kind, name));
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The open connections, and `CLIENT`.
+
+use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::{
+    RespError, RespReply,
+    limits::RESP_CHANNEL_BYTES_MAX,
+    replies::{quote, unknown_subcommand},
+    results::RespResult,
+};
+
+/// By id.
+#[derive(Clone, Default)]
+pub(crate) struct ClientTable(Arc<Mutex<BTreeMap<i64, ClientDetails>>>);
+
+struct ClientDetails {
+    address: SocketAddr,
+    connected_at: Instant,
+    database: i64,
+    name: String,
+    library: String,
+    library_version: String,
+}
+
+/// Keeps a connection in the table until it is dropped.
+pub(crate) struct ClientEntry {
+    pub(crate) id: i64,
+    table: ClientTable,
+}
+
+impl ClientTable {
+    pub(crate) fn add(&self, id: i64, address: SocketAddr) -> ClientEntry {
+        let (connected_at, [name, library, library_version]) = (Instant::now(), Default::default());
+        let details =
+            ClientDetails { address, connected_at, database: 0, name, library, library_version };
+        self.0.lock().insert(id, details);
+        ClientEntry { id, table: self.clone() }
+    }
+
+    pub(crate) fn describe(&self, ids: RangeInclusive<i64>) -> RespReply {
+        RespReply::Verbatim(self.0.lock().range(ids).map(describe).collect())
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.lock().len()
+    }
+}
+
+impl Drop for ClientEntry {
+    fn drop(&mut self) {
+        self.table.0.lock().remove(&self.id);
+    }
+}
+
+/// A line of `CLIENT LIST` separates its words by spaces.
+fn read_word(word: &[u8], what: &str) -> RespResult<String> {
+    if !word.iter().all(u8::is_ascii_graphic) || word.len() > RESP_CHANNEL_BYTES_MAX {
+        let error = format!("ERR {what} cannot contain spaces, newlines or special characters.");
+        return Err(RespError::new(error));
+    }
+    Ok(String::from_utf8_lossy(word).into_owned())
+}
+
+fn describe((id, client): (&i64, &ClientDetails)) -> String {
+    let ClientDetails { address, connected_at, database, name, library, library_version } = client;
+    format!(
+        "id={id} addr={address} name={name} age={} db={database} lib-name={library} \
+         lib-ver={library_version}\n",
+        connected_at.elapsed().as_secs()
+    )
+}
+
+impl ClientEntry {
+    fn change(&self, change: impl FnOnce(&mut ClientDetails)) {
+        self.table.0.lock().entry(self.id).and_modify(change);
+    }
+
+    pub(crate) fn set_name(&self, name: &[u8]) -> RespResult<()> {
+        read_word(name, "Client names").map(|name| self.change(|it| it.name = name))
+    }
+
+    pub(crate) fn set_database(&self, number: i64) {
+        self.change(|it| it.database = number);
+    }
+
+    /// `CLIENT`, except for `CLIENT LIST`.
+    pub(crate) fn answer(&self, subcommand: &[u8], arguments: &[Bytes]) -> RespResult {
+        let first = arguments.first().map(|it| quote(it).to_ascii_lowercase()).unwrap_or_default();
+        match (&quote(subcommand).to_ascii_lowercase()[..], &first[..], arguments) {
+            ("id", _, []) => return Ok(RespReply::Integer(self.id)),
+            ("getname", _, []) => {
+                let name = self.table.0.lock().get(&self.id).map(|it| it.name.clone());
+                return Ok(RespReply::Bulk(name.filter(|it| !it.is_empty()).map(Bytes::from)));
+            }
+            ("info", _, []) => return Ok(self.table.describe(self.id..=self.id)),
+            ("setname", _, [name]) => self.set_name(name)?,
+            ("setinfo", "lib-name", [_, name]) => {
+                read_word(name, "lib-name").map(|name| self.change(|it| it.library = name))?;
+            }
+            ("setinfo", "lib-ver", [_, text]) => {
+                read_word(text, "lib-ver")
+                    .map(|text| self.change(|it| it.library_version = text))?;
+            }
+            // Nothing is evicted, so nothing has to be spared.
+            ("no-evict" | "no-touch", "on" | "off", [_]) | ("setinfo", _, [_, _]) => {}
+            ("list" | "no-evict" | "no-touch", ..) => return Err(RespError::SYNTAX),
+            (name @ ("id" | "getname" | "info" | "setname" | "setinfo"), ..) => {
+                return Err(RespError::argument_count(&format!("client|{name}")));
+            }
+            (name, ..) => {
+                return Err(unknown_subcommand(
+                    name,
+                    "ID, INFO, LIST, GETNAME, SETNAME or SETINFO",
+                ));
+            }
+        }
+        Ok(RespReply::OK)
+    }
+}

@@ -1,0 +1,187 @@
+//! A gRPC server with certificates, health checks and a graceful shutdown.
+//!
+//! ```text
+//! TcpListener ─▶ incoming (TLS) ── Caller ──▶ dispatch ──▶ the handler of an Rpc
+//!                                             finds the rpc and checks the caller's role
+//! ```
+
+mod caller;
+mod cancellable_streams;
+mod certificate_expiry;
+mod connection;
+mod dispatch;
+mod incoming;
+mod loop_servers;
+mod rpc;
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::{Error, Server};
+use tonic_health::{ServingStatus, server::HealthReporter};
+
+pub use self::{
+    caller::Caller,
+    dispatch::{STANDARD_PERMISSIONS, StandardService},
+    incoming::AcceptedCallers,
+    rpc::{Interceptor, OutgoingResponses, PendingCall, Permission, Rpc},
+};
+use self::{cancellable_streams::CancellableStreams, dispatch::Dispatcher};
+use crate::{
+    Readiness, Shutdown,
+    limits::{
+        HTTP2_HEADER_BYTES_MAX, HTTP2_INVALID_STREAMS_MAX, HTTP2_RESET_STREAMS_MAX,
+        HTTP2_STREAMS_MAX,
+    },
+};
+
+/// The settings of a server.
+#[derive(Clone, Copy, Debug)]
+pub struct GrpcOptions<'a> {
+    /// The names of the services in health checks.
+    pub health_names: &'a [&'static str],
+    /// The interval of pings on an idle connection. The connection is closed if a ping is not
+    /// answered within the same time.
+    pub ping_interval: Duration,
+    /// The flow-control window of a stream and of a connection; `None` for the default of hyper.
+    pub window_bytes: Option<u32>,
+    /// Maximum number of streams on one connection; `None` for [`HTTP2_STREAMS_MAX`].
+    pub streams_max: Option<u32>,
+}
+
+/// A server that is ready to run.
+pub struct GrpcServer {
+    server: Server,
+    accepted: AcceptedCallers,
+    dispatcher: Dispatcher,
+    health: HealthReporter,
+    health_names: Vec<&'static str>,
+    readiness: Readiness,
+    /// Ends the streams of health checks and reflection, which clients may keep open for days.
+    end_streams: CancellationToken,
+}
+
+impl GrpcServer {
+    /// Makes a server with `rpcs` and health checks, which report `readiness`.
+    pub fn new(
+        rpcs: Vec<Rpc>,
+        options: GrpcOptions<'_>,
+        readiness: &Readiness,
+        accepted: AcceptedCallers,
+    ) -> Self {
+        describe_metrics();
+        let (health, health_service) = tonic_health::server::health_reporter();
+        let end_streams = CancellationToken::new();
+        let mut dispatcher = Dispatcher::new(rpcs);
+        dispatcher.add_service(CancellableStreams::new(health_service, &end_streams));
+        let server = Server::builder()
+            .initial_stream_window_size(options.window_bytes)
+            .initial_connection_window_size(options.window_bytes)
+            // Without an explicit value, tonic sets no limit.
+            .max_concurrent_streams(options.streams_max.unwrap_or(HTTP2_STREAMS_MAX))
+            .http2_max_header_list_size(HTTP2_HEADER_BYTES_MAX)
+            .http2_max_pending_accept_reset_streams(Some(HTTP2_RESET_STREAMS_MAX))
+            .http2_max_local_error_reset_streams(Some(HTTP2_INVALID_STREAMS_MAX))
+            .http2_keepalive_interval(Some(options.ping_interval))
+            .http2_keepalive_timeout(Some(options.ping_interval));
+        let (health_names, readiness) = (options.health_names.to_vec(), readiness.clone());
+        Self { server, accepted, dispatcher, health, health_names, readiness, end_streams }
+    }
+
+    /// Adds a service whose rpcs are in [`STANDARD_PERMISSIONS`].
+    pub fn add_standard_service(&mut self, service: impl StandardService) {
+        self.dispatcher.add_service(CancellableStreams::new(service, &self.end_streams));
+    }
+
+    /// Serves until `shutdown` is cancelled and all calls have ended. Dropping the future closes the
+    /// connections that are left.
+    ///
+    /// # Errors
+    /// When connections cannot be accepted.
+    pub fn serve(
+        self,
+        listener: TcpListener,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, Result<(), Error>> {
+        // Without the box, each crate that awaits this would compile the HTTP/2 server again.
+        Box::pin(self.serve_until_shutdown(listener, shutdown))
+    }
+
+    async fn serve_until_shutdown(
+        self,
+        listener: TcpListener,
+        shutdown: CancellationToken,
+    ) -> Result<(), Error> {
+        let watch_certificate = certificate_expiry::watch(self.accepted.credentials.clone());
+        let incoming = incoming::accept_connections(listener, self.accepted);
+        let serving = loop_servers::serve(self.server, self.dispatcher, incoming, shutdown.clone());
+        let report = |is_ready| report_health(&self.health, &self.health_names, is_ready);
+        // Every report is sent to the clients that watch the health status, so report only changes.
+        let report_until_stopped = async {
+            let mut is_ready = self.readiness.is_ready();
+            loop {
+                report(is_ready).await;
+                let change = self.readiness.wait_until(!is_ready);
+                if shutdown.run_until_cancelled(change).await.is_none() {
+                    break;
+                }
+                is_ready = !is_ready;
+            }
+            if is_ready {
+                report(false).await;
+            }
+            self.end_streams.cancel();
+            std::future::pending().await
+        };
+        tokio::select! {
+            // Poll `report_until_stopped` first, so that the health status is set before any client
+            // can read it.
+            biased;
+            () = report_until_stopped => Ok(()),
+            () = watch_certificate => Ok(()),
+            served = serving => served,
+        }
+    }
+
+    /// Serves in the background, in a task that [`Shutdown::drain`] waits for. The returned token
+    /// is cancelled if the server ends before the shutdown begins.
+    pub fn spawn(self, listener: TcpListener, shutdown: &Shutdown) -> CancellationToken {
+        let failed = CancellationToken::new();
+        let (token, ended) = (shutdown.token(), failed.clone());
+        shutdown.spawn(async move {
+            if let Err(error) = self.serve(listener, token.clone()).await {
+                tracing::error!(%error, "gRPC server failed");
+            }
+            if !token.is_cancelled() {
+                ended.cancel();
+            }
+        });
+        failed
+    }
+}
+
+fn describe_metrics() {
+    metrics::describe_counter!(
+        "switchboard_grpc_connections_refused_total",
+        "Connections without a valid TLS handshake, by reason."
+    );
+    metrics::describe_counter!(
+        "switchboard_grpc_calls_refused_total",
+        "Calls that the role of the caller may not make."
+    );
+    metrics::describe_gauge!(
+        "switchboard_certificate_expires_timestamp_seconds",
+        "When the certificate of the process expires, in Unix seconds."
+    );
+}
+
+/// Sets the health status of the services in `names` and of the whole server. The empty service
+/// name stands for the whole server.
+async fn report_health(health: &HealthReporter, names: &[&str], is_ready: bool) {
+    let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+    for name in names.iter().chain([&""]) {
+        health.set_service_status(*name, status).await;
+    }
+}

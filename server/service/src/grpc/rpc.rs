@@ -1,0 +1,214 @@
+//! The rows of a server's table of rpcs.
+//!
+//! Only the code in this file is compiled for each rpc: it decodes the request, runs the handler,
+//! and hides the type of the response.
+
+use std::{fmt, future::ready, sync::Arc};
+
+use bytes::Bytes;
+use futures::{
+    StreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use switchboard_api::rpc::{AnyMessage, Method, Single, Streamed, WireMessage};
+use switchboard_transport::IncomingMessages;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use super::Caller;
+use crate::{CertificateRole, limits::GRPC_REQUEST_BYTES_DEFAULT};
+
+/// Declares the rpcs of a server, each with the roles that may call it and with its handler.
+///
+/// The first line names the arguments of all handlers. A handler may use `.await` and `?`. The macro
+/// defines the constant `PERMISSIONS` and the function `rpcs`, which returns an [`Rpc`] for each
+/// row.
+///
+/// ```
+/// # use switchboard_api::v1::ListResponse;
+/// struct Registry;
+///
+/// switchboard_process_service::rpcs! {
+///     |registry: Registry, caller, request|
+///     GatewayService::List for [Chat, Operator] => Ok(ListResponse::default()),
+/// }
+///
+/// assert_eq!(rpcs(&Registry.into())[0].permission.path, "/switchboard.v1.GatewayService/List");
+/// ```
+#[macro_export]
+macro_rules! rpcs {
+    (
+        |$state:ident: $state_type:ty, $caller:ident, $request:ident|
+        $($service:ident::$method:ident for [$($role:ident),+] => $handler:expr,)+
+    ) => {
+        /// The roles that may call each rpc of this table.
+        #[allow(dead_code, reason = "only tests read it")]
+        pub const PERMISSIONS: &[$crate::grpc::Permission] = &[$(
+            $crate::grpc::Permission::new::<switchboard_api::v1::methods::$service::$method>(
+                &[$($crate::CertificateRole::$role),+],
+            ),
+        )+];
+
+        /// The rpcs of this table.
+        #[allow(unused_variables, reason = "not every handler needs every argument")]
+        pub(crate) fn rpcs(state: &std::sync::Arc<$state_type>) -> Vec<$crate::grpc::Rpc> {
+            vec![$($crate::grpc::Rpc::new::<switchboard_api::v1::methods::$service::$method, _, _>(
+                &[$($crate::CertificateRole::$role),+],
+                state,
+                |$state, $caller, $request| async move { $handler },
+            ),)+]
+        }
+    };
+}
+
+/// The roles that may call an rpc.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Permission {
+    /// The path of the rpc: `/package.Service/Method`.
+    pub path: &'static str,
+    /// A caller needs one of these roles.
+    pub roles: &'static [CertificateRole],
+}
+
+impl Permission {
+    /// Lets `roles` call the rpc `M`.
+    #[must_use]
+    pub const fn new<M: Method>(roles: &'static [CertificateRole]) -> Self {
+        Self { path: M::PATH, roles }
+    }
+}
+
+/// An rpc that a server answers.
+pub struct Rpc {
+    /// The path of the rpc, and who may call it.
+    pub permission: Permission,
+    /// A larger request message is refused with OUT_OF_RANGE.
+    pub request_bytes_max: usize,
+    /// Wraps each permitted call, from before its request is read until its response begins.
+    pub interceptor: Option<Interceptor>,
+    pub(super) handler: Handler,
+}
+
+/// Gets the name of an rpc's method and a call that has not started. Returns the wrapped call.
+pub type Interceptor = Arc<dyn Fn(&'static str, PendingCall) -> PendingCall + Send + Sync>;
+
+/// A call whose response has not begun.
+pub type PendingCall = BoxFuture<'static, Result<OutgoingResponses, Status>>;
+
+/// The responses of a call. An error ends the call.
+pub type OutgoingResponses = BoxStream<'static, Result<AnyMessage, Status>>;
+
+type HandlerFn<Encoded> = Box<dyn Fn(Caller, Encoded) -> PendingCall + Send + Sync>;
+
+/// Answers calls whose requests are still encoded.
+pub enum Handler {
+    Single(HandlerFn<Bytes>),
+    Streamed(HandlerFn<Box<Streaming<Bytes>>>),
+}
+
+/// What the handler of `M` gets: a message, or [`IncomingMessages`].
+type Requests<M> = <<M as Method>::RequestForm as RequestForm<<M as Method>::Request>>::Decoded;
+
+/// What the handler of `M` returns: a message, or a [`ReceiverStream`].
+type Responses<M> = <<M as Method>::ResponseForm as ResponseForm<<M as Method>::Response>>::Typed;
+
+impl Rpc {
+    /// Answers the rpc `M` with `handler`, for callers that have one of `roles`.
+    pub fn new<M, S, F>(
+        roles: &'static [CertificateRole],
+        state: &Arc<S>,
+        handler: impl Fn(Arc<S>, Caller, Requests<M>) -> F + Copy + Send + Sync + 'static,
+    ) -> Self
+    where
+        M: Method<
+                RequestForm: RequestForm<<M as Method>::Request>,
+                ResponseForm: ResponseForm<<M as Method>::Response>,
+            >,
+        S: Send + Sync + 'static,
+        F: Future<Output = Result<Responses<M>, Status>> + Send + 'static,
+    {
+        let state = state.clone();
+        let handler = M::RequestForm::into_handler(Box::new(move |caller, encoded| {
+            let state = state.clone();
+            Box::pin(async move {
+                let responses = handler(state, caller, M::RequestForm::decode(encoded)?);
+                responses.await.map(M::ResponseForm::hide_type)
+            })
+        }));
+        Self::with_defaults(Permission::new::<M>(roles), handler)
+    }
+
+    fn with_defaults(permission: Permission, handler: Handler) -> Self {
+        let request_bytes_max = GRPC_REQUEST_BYTES_DEFAULT;
+        Self { permission, request_bytes_max, interceptor: None, handler }
+    }
+}
+
+impl fmt::Debug for Rpc {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.permission.path)
+    }
+}
+
+/// How requests of the type `M` reach a handler.
+pub trait RequestForm<M> {
+    type Encoded: Send + 'static;
+    type Decoded: Send;
+
+    fn decode(encoded: Self::Encoded) -> Result<Self::Decoded, Status>;
+    fn into_handler(handler: HandlerFn<Self::Encoded>) -> Handler;
+}
+
+impl<M: WireMessage> RequestForm<M> for Single {
+    type Encoded = Bytes;
+    type Decoded = M;
+
+    fn decode(encoded: Bytes) -> Result<M, Status> {
+        M::read_from(encoded)
+    }
+
+    fn into_handler(handler: HandlerFn<Bytes>) -> Handler {
+        Handler::Single(handler)
+    }
+}
+
+impl<M: WireMessage> RequestForm<M> for Streamed {
+    type Encoded = Box<Streaming<Bytes>>;
+    type Decoded = IncomingMessages<M>;
+
+    fn decode(encoded: Self::Encoded) -> Result<Self::Decoded, Status> {
+        Ok((*encoded).map(|message| M::read_from(message?)).boxed())
+    }
+
+    fn into_handler(handler: HandlerFn<Self::Encoded>) -> Handler {
+        Handler::Streamed(handler)
+    }
+}
+
+/// How a handler returns responses of the type `M`.
+pub trait ResponseForm<M> {
+    type Typed;
+
+    fn hide_type(responses: Self::Typed) -> OutgoingResponses;
+}
+
+impl<M: WireMessage> ResponseForm<M> for Single {
+    type Typed = M;
+
+    fn hide_type(response: M) -> OutgoingResponses {
+        respond_once(AnyMessage::new(response))
+    }
+}
+
+impl<M: WireMessage> ResponseForm<M> for Streamed {
+    type Typed = ReceiverStream<Result<M, Status>>;
+
+    fn hide_type(responses: Self::Typed) -> OutgoingResponses {
+        responses.map(|response| response.map(AnyMessage::new)).boxed()
+    }
+}
+
+fn respond_once(response: AnyMessage) -> OutgoingResponses {
+    stream::once(ready(Ok(response))).boxed()
+}

@@ -1,0 +1,32 @@
+//! What a server runs on, in a process of its own or inside another program. Nothing here reads
+//! settings, or installs a logger, a recorder of metrics or a signal handler.
+//!
+//! - [`bind`] and [`grpc`] listen and serve. A [`ProcessCertificate`] gives each caller its roles.
+//! - [`event_loops`] keeps the work of a request on one thread. [`tasks`] starts background tasks.
+//! - [`Readiness`] says whether a server can serve, and [`Shutdown`] ends it gracefully.
+//! - [`traces`] follows single messages through all processes.
+
+#![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "no stable API, and many names say all")]
+
+mod bind;
+mod credentials_error;
+pub mod event_loops;
+pub mod grpc;
+pub mod limits;
+pub mod log_lines;
+mod process_certificate;
+mod readiness;
+mod role;
+mod shutdown;
+pub mod tasks;
+pub mod traces;
+
+pub use self::{
+    bind::{BindError, bind, is_host_port},
+    credentials_error::{CredentialsError, is_wrong_content},
+    process_certificate::ProcessCertificate,
+    readiness::Readiness,
+    role::{CertificateRole, UnknownRoleError},
+    shutdown::Shutdown,
+};

@@ -1,0 +1,181 @@
+//! Describes the store's metrics, and reads those of the node's state at each scrape.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join;
+use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
+use switchboard_admin::NodeStatuses;
+use switchboard_node::Replicas;
+use switchboard_process::{
+    Readiness,
+    metrics::{report_at_scrapes, report_health},
+};
+use switchboard_raft::Group;
+
+const COUNTERS: &[(&str, &str)] = &[
+    ("switchboard_store_swept_sessions_total", "Removed sessions of ended gateways."),
+    ("switchboard_store_lapsed_leases_total", "Gateway and chat processes whose lease expired."),
+    ("switchboard_store_revoked_sessions_closed_total", "Connections closed after a revocation."),
+    ("switchboard_store_dropped_oldest_total", "Messages dropped from full mailboxes."),
+    (
+        "switchboard_store_mailbox_full_total",
+        "Messages and receipts that the full mailbox of a device refused.",
+    ),
+    (
+        "switchboard_store_evicted_devices_total",
+        "Idle devices removed with their mailboxes, because their user registered too many.",
+    ),
+    (
+        "switchboard_store_kept_out_total",
+        "Messages and receipts of senders who are blocked or not allowed, by reason.",
+    ),
+    ("switchboard_store_unannounced_total", "Messages of `Enqueue` about which no chat was told."),
+    ("switchboard_store_value_memory_full_total", "Writes of values refused at the memory limit."),
+    ("switchboard_store_rpc_errors_total", "Calls that failed as a whole."),
+    ("switchboard_store_http_api_errors_total", "Failed requests of back ends, by reason."),
+    (
+        "switchboard_store_http_api_wrong_keys_total",
+        "Requests of back ends with an unknown or revoked API key.",
+    ),
+];
+
+const HISTOGRAMS: &[(&str, &str)] = &[
+    ("switchboard_store_commit_seconds", "Time from a proposal to its reply."),
+    (
+        "switchboard_store_rpc_seconds",
+        "Time from a call to its response, or to the first response of a stream.",
+    ),
+    ("switchboard_store_http_api_seconds", "Time from a request of a back end to its response."),
+];
+
+/// Describes the metrics, and reports the state of the node at each scrape. Does not return.
+pub(crate) async fn report_metrics(
+    replicas: Arc<Replicas>,
+    statuses: Arc<NodeStatuses>,
+    readiness: Readiness,
+) {
+    COUNTERS.iter().for_each(|(name, text)| describe_counter!(*name, *text));
+    describe_gauge!(
+        "switchboard_store_revoked_sessions",
+        "Connections that gateways still have to close, because their login was revoked."
+    );
+    describe_gauge!("switchboard_store_resp_connections", "Connections of Redis clients.");
+    HISTOGRAMS.iter().for_each(|(name, text)| describe_histogram!(*name, *text));
+
+    let alarm_names = move || statuses.alarms().into_iter().map(|(name, _)| name).collect();
+    let state = report_at_scrapes(move || report_state(&replicas));
+    join(state, report_health("store", readiness, alarm_names)).await;
+}
+
+const GAUGES: &[(&str, &str)] = &[
+    ("switchboard_store_sessions", "Sessions in a shard, including those of ended gateways."),
+    ("switchboard_store_mailbox_messages", "Messages in the mailboxes of a shard."),
+    ("switchboard_store_mailbox_bytes", "Bytes of message bodies in the mailboxes of a shard."),
+    ("switchboard_store_dedup_ids", "Message ids kept by a shard to detect duplicates."),
+    (
+        "switchboard_store_dedup_horizon_seconds",
+        "How far back a shard detects duplicate message ids.",
+    ),
+    ("switchboard_store_log_retained_bytes", "Bytes of log that a shard still needs."),
+    (
+        "switchboard_store_clock_alarms",
+        "Jumps of the clock that a shard has kept out of its log time.",
+    ),
+    (
+        "switchboard_store_applied_index",
+        "Log index of the last entry of a shard applied on this node.",
+    ),
+    (
+        "switchboard_store_checkpoint_index",
+        "Log index of the latest checkpoint of a shard on this node.",
+    ),
+    ("switchboard_store_revocations", "Revoked logins that a shard remembers."),
+    ("switchboard_store_reports", "Reports of users that wait in a shard for the back end."),
+    ("switchboard_store_values", "Values in a shard."),
+    (
+        "switchboard_store_value_memory_bytes",
+        "Memory that counts against a shard's limit for values.",
+    ),
+    ("switchboard_store_processes", "Live gateway and chat processes."),
+    (
+        "switchboard_store_leader",
+        "1 if this node leads a shard or the meta group and reaches a majority, otherwise 0.",
+    ),
+    ("switchboard_store_term", "Term of a shard, which rises with each election."),
+    ("switchboard_store_voters", "Replicas of a shard that vote."),
+    ("switchboard_store_disk_almost_full", "1 while the disk has only its reserve left."),
+    (
+        "switchboard_store_moves",
+        "Unfinished moves. Only the leader of the meta group reports them.",
+    ),
+    (
+        "switchboard_store_moves_stalled",
+        "Stalled moves, as the leader of the meta group sees them.",
+    ),
+];
+
+fn report_state(replicas: &Replicas) {
+    GAUGES.iter().for_each(|(name, text)| describe_gauge!(*name, *text));
+    describe_counter!(
+        "switchboard_store_expired_total",
+        "Messages and receipts of a shard that expired before a device acknowledged them."
+    );
+    gauge!("switchboard_store_disk_almost_full").set(u8::from(replicas.is_disk_almost_full()));
+    let set_leader = |shard: String, is_leader: bool| {
+        gauge!("switchboard_store_leader", "shard" => shard).set(u8::from(is_leader));
+    };
+    let leads = |group: &Group| group.is_leader() && !replicas.has_lost_majority(group);
+    let shards = replicas.shard_table();
+    // Shards without a replica here are reported too, because all their replicas may be down.
+    for (shard, replica) in
+        shards.iter().enumerate().filter(|it| replicas.other_cell_of(it.0 as u32).is_none())
+    {
+        set_leader(shard.to_string(), replica.as_deref().is_some_and(leads));
+        if let Some(replica) = replica
+            && !replicas.shares_replica(shard as u32, replica)
+        {
+            report_replica(&shard.to_string(), replica);
+        }
+    }
+    let leads_meta = leads(replicas.meta());
+    if !shards.is_empty() {
+        set_leader("meta".to_owned(), leads_meta);
+        let voters = replicas.meta().status().voters.len();
+        gauge!("switchboard_store_voters", "shard" => "meta").set(voters as f64);
+    }
+    replicas.read_meta(|meta| {
+        let live = meta.gateways().filter(|process| process.live).count();
+        gauge!("switchboard_store_processes").set(live as f64);
+        if leads_meta {
+            let moves = || meta.placement().moves();
+            let stalled = moves().filter(|moving| !moving.stalled.is_empty()).count();
+            gauge!("switchboard_store_moves").set(moves().count() as f64);
+            gauge!("switchboard_store_moves_stalled").set(stalled as f64);
+        }
+    });
+}
+
+fn report_replica(shard: &str, group: &Group) {
+    let (raft, state) = (group.status(), group.shard().stats());
+    let gauge = |name: &'static str| gauge!(name, "shard" => shard.to_owned());
+    let set = |name: &'static str, value: u64| gauge(name).set(value as f64);
+    set("switchboard_store_sessions", state.sessions);
+    set("switchboard_store_mailbox_messages", state.messages);
+    set("switchboard_store_mailbox_bytes", state.message_bytes);
+    counter!("switchboard_store_expired_total", "shard" => shard.to_owned())
+        .absolute(group.shard().expired_messages());
+    set("switchboard_store_dedup_ids", state.dedup_ids);
+    set("switchboard_store_revocations", group.shard().revocation_count() as u64);
+    set("switchboard_store_reports", group.shard().report_count() as u64);
+    let values = group.shard().value_stats();
+    set("switchboard_store_values", values.values);
+    set("switchboard_store_value_memory_bytes", values.memory_bytes);
+    let horizon = Duration::from_millis(state.dedup_horizon_ms);
+    gauge("switchboard_store_dedup_horizon_seconds").set(horizon.as_secs_f64());
+    set("switchboard_store_log_retained_bytes", raft.log_bytes);
+    set("switchboard_store_clock_alarms", raft.clock_alarms);
+    set("switchboard_store_applied_index", raft.applied.map_or(0, |id| id.index));
+    set("switchboard_store_checkpoint_index", raft.checkpoint.map_or(0, |id| id.index));
+    set("switchboard_store_term", raft.term);
+    set("switchboard_store_voters", raft.voters.len() as u64);
+}

@@ -1,0 +1,82 @@
+use super::*;
+use crate::operator_routes::cluster_view::MoveView;
+
+/// Also checks that the manual has the section of each item.
+fn problems(view: &ClusterView) -> Vec<String> {
+    let describe = |item: AttentionItem| {
+        let (page, anchor) = item.manual.split_once('#').unwrap();
+        let page = format!("{}/../../{page}", env!("CARGO_MANIFEST_DIR"));
+        let text = std::fs::read_to_string(page).unwrap().to_lowercase();
+        assert!(text.contains(&format!("# {}\n", anchor.replace('-', " "))), "{}", item.manual);
+        format!("{:?}: {}", item.severity, item.problem)
+    };
+    find_items(view).into_iter().map(describe).collect()
+}
+
+#[test]
+fn a_healthy_cluster_needs_no_attention() {
+    assert_eq!(problems(&ClusterView::for_test(3)), [""; 0]);
+    let unjoined = problems(&ClusterView::default());
+    assert_eq!(unjoined, ["Critical: This node does not belong to a cluster yet"]);
+}
+
+#[test]
+fn an_election_differs_from_a_lost_majority() {
+    let mut view = ClusterView::for_test(3);
+    view.lose_node(1);
+    let electing = [
+        "Critical: No leader for shards 0 and 3",
+        "Warning: The meta group has no leader",
+        "Warning: Node 1 does not answer",
+    ];
+    assert_eq!(problems(&view), electing);
+    view.lose_node(3);
+    let stopped = [
+        "Critical: No majority for shards 0, 1, 2 and 3",
+        "Critical: The meta group has no leader",
+    ];
+    assert_eq!(problems(&view)[..2], stopped);
+    assert!(find_items(&view)[..2].iter().all(|item| item.remedy.contains("Start nodes 1 and 3.")));
+}
+
+#[test]
+fn the_most_urgent_comes_first() {
+    let mut view = ClusterView::for_test(3);
+    view.nodes.iter_mut().for_each(|node| node.reads_newer_format = true);
+    view.nodes[0].returning = true;
+    view.shards[1].replicas[0].lag = Some(LAG_ATTENTION_ENTRIES - 1);
+    view.shards[1].replicas[1].lag = Some(LAG_ATTENTION_ENTRIES);
+    view.nodes[2].disk_almost_full = true;
+    let stalled = |shard| MoveView { shard, stalled: Some("why".to_owned()), ..Default::default() };
+    view.moves = vec![stalled(1), MoveView::default(), stalled(2)];
+    view.gateways[0].name = "edge".to_owned();
+    view.gateways[0].alarms.push("set `advertise`".to_owned());
+    view.chats.clear();
+    let expected = [
+        "Critical: The disk of node 3 is almost full",
+        "Warning: Node 1 has lost its disk and is getting its replicas back",
+        "Warning: Node 2 is up to 1000 entries behind",
+        "Warning: Moving shards 1 and 2 has stalled: why",
+        "Warning: Gateway edge has an alarm",
+        "Warning: No chat process is registered",
+        "Notice: All nodes can read a newer storage format",
+    ];
+    assert_eq!(problems(&view), expected);
+}
+
+#[test]
+fn an_empty_node_is_to_be_filled_or_removed_once_nothing_moves() {
+    let mut view = ClusterView::for_test(5);
+    view.nodes[4].draining = true;
+    assert_eq!(problems(&view), ["Notice: Node 4 has no replicas", "Notice: Node 5 is drained"]);
+    assert_eq!(find_items(&view)[0].action, Some(OperatorAction::Rebalance {}));
+    view.moves.push(MoveView::default());
+    assert_eq!(problems(&view), [""; 0]);
+}
+
+#[test]
+fn a_long_list_is_cut_short() {
+    assert_eq!(list_ids("node", 1..2), "node 1");
+    assert_eq!(list_ids("shard", 0..8), "shards 0, 1, 2, 3, 4, 5, 6 and 7");
+    assert_eq!(list_ids("shard", 0..4096), "shards 0, 1, 2, 3, 4, 5, 6 and 4089 more");
+}

@@ -1,0 +1,172 @@
+//! Starts a node from its configuration, and adds HTTP, metrics and the Redis port.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use axum::Router;
+use futures::future::BoxFuture;
+use switchboard_admin::{ServerOptions, StoreServer, StoreStartError, start_node};
+use switchboard_engine::{
+    Clock, SystemClock,
+    fs::{Files, RealFiles},
+};
+use switchboard_http::{LocalAccess, http_router};
+use switchboard_messaging::MessagingOptions;
+use switchboard_process::{
+    bind,
+    grpc::{AcceptedCallers, with_reflection},
+    http,
+    tls::Identity,
+};
+use switchboard_raft::NodeOptions;
+use switchboard_redis::RespListener;
+use switchboard_transport::InProcessNetwork;
+use tokio::net::TcpListener;
+
+use crate::{config::StoreConfig, console, limits, node_metrics::report_metrics, operator_routes};
+
+/// The clock and the disk that a store uses, and extra HTTP routes to serve. Tests and simulations
+/// replace the clock and the disk.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Environment {
+    /// The clock for log times and leases.
+    pub clock: Arc<dyn Clock>,
+    /// The disk.
+    pub files: Arc<dyn Files>,
+    /// Extra routes to serve on the HTTP address, in addition to the store's own.
+    pub pages: Router,
+    /// Where a chat in the same process finds the store, and passes it messages in memory.
+    pub local: InProcessNetwork,
+    /// How long a new node with `single` listens for a cluster that knows its address. Beyond
+    /// loopback, the timeout of a connection is added. `None`: no cluster can know the address.
+    pub founding_wait: Option<Duration>,
+}
+
+impl Default for Environment {
+    fn default() -> Self {
+        let (clock, files) = (Arc::new(SystemClock::new()), Arc::new(RealFiles));
+        let (pages, local) = (Router::new(), InProcessNetwork::default());
+        Self { clock, files, pages, local, founding_wait: Some(limits::FOUNDING_WAIT) }
+    }
+}
+
+impl std::fmt::Debug for Environment {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Environment").field("clock", &self.clock).finish_non_exhaustive()
+    }
+}
+
+/// Opens the data directory and starts to serve. The configuration must have been validated.
+///
+/// # Errors
+/// See [`StoreStartError`]. No task keeps running after an error.
+pub async fn start(config: StoreConfig) -> Result<StoreServer, StoreStartError> {
+    start_with(config, Environment::default()).await
+}
+
+/// Like [`start`], but with another clock or disk.
+///
+/// # Errors
+/// See [`StoreStartError`]. No task keeps running after an error.
+pub fn start_with(
+    config: StoreConfig,
+    environment: Environment,
+) -> BoxFuture<'static, Result<StoreServer, StoreStartError>> {
+    // Without the box, each crate that awaits this would compile the server's tasks again.
+    Box::pin(launch(config, environment))
+}
+
+async fn launch(
+    config: StoreConfig,
+    environment: Environment,
+) -> Result<StoreServer, StoreStartError> {
+    let grpc_listener = bind("listen", config.listen)?;
+    let http_listener = bind("http", config.http)?;
+    let http_address = http_listener.local_addr().map_err(StoreStartError::cannot_serve)?;
+    let resp = config.listen_resp.map(|address| open_resp(address, &config)).transpose()?;
+    // What is counted before the recorder is installed is lost.
+    switchboard_process::metrics::recorder();
+    let options = build_options(&config, &environment, http_address)?;
+    let mut server = start_node(options, grpc_listener).await?;
+
+    let local_access = LocalAccess::new(http_address, config.credentials.are_set());
+    let served = serve_http(&mut server, http_listener, local_access, environment.pages);
+    if let Err(error) = served.and_then(|()| serve_resp(&mut server, resp)) {
+        server.shutdown().await;
+        return Err(StoreStartError::cannot_serve(error));
+    }
+    Ok(server)
+}
+
+fn build_options(
+    config: &StoreConfig,
+    environment: &Environment,
+    http_address: SocketAddr,
+) -> Result<ServerOptions, StoreStartError> {
+    let mut raft = NodeOptions::new(&config.data, config.node_id, config.advertise.clone());
+    raft.clock = environment.clock.clone();
+    raft.files = environment.files.clone();
+    raft.rules = config.limits.rules();
+    raft.formats = config.formats;
+    raft.waiting_items_max = config.limits.waiting_items_max;
+    raft.waiting_bytes_max = config.limits.waiting_bytes_max;
+    raft.checkpoint_bytes = config.checkpoint_bytes;
+    raft.log_bytes_max = config.log_bytes_max;
+    raft.log.segment_bytes = config.segment_bytes;
+    Ok(ServerOptions {
+        raft,
+        listen: config.listen,
+        accepted: AcceptedCallers {
+            credentials: config.credentials.load()?,
+            insecure: config.insecure,
+        },
+        single: config.single,
+        shards: config.shards,
+        founders: Vec::new(),
+        founding_wait: environment.founding_wait,
+        value_memory_bytes_max: config.limits.value_memory_bytes_max,
+        messaging: MessagingOptions {
+            lease: Duration::from_millis(config.lease_ms),
+            logins_per_second: config.logins_per_second,
+            default_policy: config.access_policy.into(),
+        },
+        local: environment.local.clone(),
+        http_address: Some(http_address),
+        extend_grpc: |server| with_reflection(server).map_err(StoreStartError::cannot_serve),
+    })
+}
+
+fn serve_http(
+    server: &mut StoreServer,
+    listener: TcpListener,
+    local_access: LocalAccess,
+    further_pages: Router,
+) -> io::Result<()> {
+    server.add_address("store-http", listener.local_addr()?);
+    let node = server.node();
+    let statuses = &server.admin().statuses;
+    let metrics =
+        report_metrics(node.replicas.clone(), statuses.clone(), server.readiness().clone());
+    node.shutdown.spawn_until_triggered(metrics);
+    let operator_routes = operator_routes::bind_routes(server.admin());
+    let api = http_router(&node.values, server.messaging(), local_access, operator_routes);
+    let pages = console::router(statuses.clone()).merge(api.merge(further_pages));
+    http::serve(listener, server.readiness(), pages, &node.shutdown)?;
+    Ok(())
+}
+
+fn serve_resp(server: &mut StoreServer, listener: Option<RespListener>) -> io::Result<()> {
+    if let Some(listener) = listener {
+        server.add_address("store-resp", listener.start(server.node())?);
+    }
+    Ok(())
+}
+
+fn open_resp(address: SocketAddr, config: &StoreConfig) -> Result<RespListener, StoreStartError> {
+    let listener = bind("listen_resp", address)?;
+    let files = config.tls_resp_cert.as_ref().zip(config.tls_resp_key.as_ref());
+    let identity = files.map(|(cert, key)| Identity::load(cert, key)).transpose()?;
+    // Without certificates, the gRPC port gives every local process the values anyway.
+    let needs_key = !address.ip().is_loopback() || config.credentials.are_set();
+    Ok(RespListener::new(listener, identity, needs_key))
+}
