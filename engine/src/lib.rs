@@ -61,8 +61,8 @@ pub use store::{
     ValueError, Values,
 };
 #[doc(hidden)]
-pub use store::{BackendFuture, ValueBackend};
-pub use value::{Expiry, Value};
+pub use store::{BackendFuture, UpdateTurn, UpdateTurns, ValueBackend};
+pub use value::{Expiry, UpdateExpiry, Value};
 
 #[doc(no_inline)]
 pub use self::{replication::*, types::*};

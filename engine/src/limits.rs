@@ -171,6 +171,20 @@ pub const VALUE_PAGE_MAX: usize = 1_024;
 /// Clearing a namespace lists and deletes this many values in one step.
 pub(crate) const CLEARED_AT_ONCE: usize = 256;
 const _: () = assert!(CLEARED_AT_ONCE * VALUE_KEY_BYTES_MAX <= BATCH_BYTES_MAX);
+/// An update loses its turn after holding it for one or two of these intervals while others wait.
+pub(crate) const UPDATE_STALL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+/// A sliding read renews at most this often while other writes keep shortening the lifetime.
+pub(crate) const SLIDING_RENEWALS_MAX: usize = 8;
+/// A client of a cluster remembers its abandoned writes for this many keys and users, or up to twice as
+/// many.
+pub(crate) const ABANDONED_KEYS_MAX: usize = 65_536;
+/// One call sends at most this many fences of abandoned writes at a time.
+pub(crate) const FENCES_IN_FLIGHT_MAX: usize = 256;
+/// An async read of a range begins with a page of this many values, because the range may end early.
+pub(crate) const RANGE_FIRST_PAGE: usize = 16;
+/// The deepest nesting of arrays and objects that `serde_json` reads.
+#[cfg(feature = "serde")]
+pub(crate) const JSON_DEPTH_MAX: usize = 127;
 /// An iterator reads at most this many values ahead.
 pub(crate) const ITERATOR_PAGE_MAX: usize = 256;
 /// Maximum number of changes that wait for a watch of the embedded store.

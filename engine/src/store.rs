@@ -16,10 +16,12 @@
 
 mod async_store;
 mod async_values;
+mod backend;
 mod batch;
 mod checkpointer;
 mod committer;
 mod error;
+mod fences;
 #[cfg(feature = "serde")]
 mod json;
 mod maintenance;
@@ -27,6 +29,7 @@ mod open;
 mod scope;
 mod threads;
 mod time;
+mod turns;
 mod upkeep;
 mod values;
 mod watch;
@@ -39,10 +42,12 @@ use std::{
 use bytes::Bytes;
 
 pub use async_store::AsyncStore;
-pub use async_values::{AsyncValues, BackendFuture, ValueBackend};
+pub use async_values::AsyncValues;
+pub use backend::{BackendFuture, ValueBackend};
 pub use batch::Batch;
 pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError};
 pub use maintenance::StoreUsage;
+pub use turns::{UpdateTurn, UpdateTurns};
 pub use values::{ValueIter, Values};
 pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
 
@@ -159,6 +164,7 @@ pub struct Store {
     committer: Arc<Committer>,
     for_watches: WatchedCommitter,
     value_memory_bytes_max: AtomicU64,
+    update_turns: UpdateTurns,
     files: Arc<dyn Files>,
     dir: PathBuf,
 }

@@ -211,6 +211,28 @@ impl From<Option<Duration>> for Expiry {
     }
 }
 
+/// When the result of an update expires. An [`Expiry`], a [`Duration`] and `None` convert to it, and then
+/// apply to a new and to an existing value alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UpdateExpiry {
+    pub(crate) of_new: Expiry,
+    pub(crate) of_existing: Expiry,
+}
+
+impl UpdateExpiry {
+    /// A new value gets `expiry`, and an existing one keeps its own.
+    pub fn if_new(expiry: impl Into<Expiry>) -> Self {
+        Self { of_new: expiry.into(), of_existing: Expiry::Keep }
+    }
+}
+
+impl<E: Into<Expiry>> From<E> for UpdateExpiry {
+    fn from(expiry: E) -> Self {
+        let expiry = expiry.into();
+        Self { of_new: expiry, of_existing: expiry }
+    }
+}
+
 /// What has happened to a watched value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

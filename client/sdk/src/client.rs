@@ -18,6 +18,7 @@ use switchboard_api::{
     },
     validate,
 };
+use switchboard_engine::AsyncValues;
 use switchboard_transport::Credentials;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::DropGuard;
@@ -27,10 +28,12 @@ use crate::{
     Alarms, ClientOptions, Error,
     core::{ClientCore, RetryPolicy},
     error,
+    value_backend::RemoteBackend,
     watch::GatewayWatches,
 };
 
-/// A client of the store. Cheap to clone; its background tasks end with the last clone.
+/// A client of the store. Cheap to clone; its background tasks end with the last clone. They run on the
+/// runtime that has created the client. After the end of that runtime, calls fail.
 ///
 /// Each request goes to the leader of the user's shard. The client watches the shard map to know
 /// the leaders, connects when a connection is needed, and reconnects after a failure.
@@ -70,6 +73,7 @@ use crate::{
 pub struct Client {
     core: Arc<ClientCore>,
     watches: Arc<GatewayWatches>,
+    values: AsyncValues,
     _stop: Arc<DropGuard>,
 }
 
@@ -91,9 +95,10 @@ impl Client {
     pub fn connect(addresses: &[String], options: ClientOptions) -> Result<Self, Error> {
         validate::at_most("addresses", addresses.len(), crate::limits::SEEDS_MAX)?;
         let core = ClientCore::start(addresses, options)?;
-        let stop = core.stop.clone().drop_guard();
+        let stop = Arc::new(core.stop.clone().drop_guard());
         let watches = Arc::new(GatewayWatches::new(core.clone()));
-        Ok(Self { core, watches, _stop: Arc::new(stop) })
+        let backend = RemoteBackend { core: core.clone(), _stop: stop.clone() };
+        Ok(Self { core, watches, values: AsyncValues::new(Arc::new(backend)), _stop: stop })
     }
 
     /// Waits until a node has sent the shard map.

@@ -21,7 +21,7 @@ pub(crate) use self::{
     retries::{RetryBudget, RetryPolicy},
 };
 use crate::{
-    Alarms, ClientOptions, Error, Lane, PerLane,
+    Alarms, ClientOptions, Error, Lane, PerLane, error,
     limits::{ATTEMPT_MIN, ATTEMPTS_PER_DEADLINE},
     nodes::{NodeClient, ShardRoutes},
 };
@@ -29,6 +29,8 @@ use crate::{
 pub(crate) struct ClientCore {
     pub(crate) options: ClientOptions,
     pub(crate) stop: CancellationToken,
+    /// Cancelled when the runtime drops the tasks of the client, and with them its connections.
+    runtime_end: CancellationToken,
     pub(crate) retry_budgets: PerLane<RetryBudget>,
     /// Saves a single cluster the lock of `routes`.
     pub(crate) has_other_cells: AtomicBool,
@@ -70,6 +72,7 @@ impl ClientCore {
         let core = Arc::new(Self {
             options,
             stop: stop.clone(),
+            runtime_end: CancellationToken::new(),
             retry_budgets: PerLane::new(|_| RetryBudget::new()),
             has_other_cells: AtomicBool::new(false),
             alarms: Alarms::default(),
@@ -81,10 +84,16 @@ impl ClientCore {
             shard_map: watch::Sender::new(None),
         });
         let watching = core.clone();
+        let reports_runtime_end = core.runtime_end.clone().drop_guard();
         tokio::spawn(async move {
             let _ = stop.run_until_cancelled(watching.keep_shard_map_current()).await;
+            reports_runtime_end.disarm();
         });
         Ok(core)
+    }
+
+    pub(crate) fn check_runtime(&self) -> Result<(), Error> {
+        if self.runtime_end.is_cancelled() { Err(error::runtime_ended()) } else { Ok(()) }
     }
 
     pub(crate) fn seeds(&self) -> &[Arc<NodeClient>] {

@@ -99,6 +99,16 @@ pub(crate) fn retryable(reason: &str, message: String) -> Error {
     Error::Retryable { reason: reason.to_owned(), retry_after: RETRY_AFTER_DEFAULT, message }
 }
 
+pub(crate) const NO_ANSWER: &str = "no leader of the value's shard has answered";
+
+pub(crate) fn no_leader_of_value() -> Error {
+    retryable("UNAVAILABLE", NO_ANSWER.to_owned())
+}
+
+pub(crate) fn runtime_ended() -> Error {
+    Error::rejected("RUNTIME_ENDED", "the runtime of this client has ended: connect again")
+}
+
 /// An error for a call to a node that accepts no connection.
 pub(crate) fn no_connection(address: &str, status: &Status) -> Error {
     let message = format!("cannot connect to the node at {address}: {}", status.message());

@@ -8,6 +8,8 @@
 //!            └─ Registration: Register, KeepAlive, fencing
 //! ```
 //!
+//! For keys and values, start at [`Client::values`].
+//!
 //! Devices do not use this crate: `switchboard-device` is the client of the gateway. The SDK stores
 //! no messages. The caller sends a message again, with the same message id, until the store has
 //! acknowledged it.
@@ -32,6 +34,7 @@ mod nodes;
 mod options;
 mod pipeline;
 mod registration;
+mod value_backend;
 mod watch;
 
 pub use alarms::Alarms;
@@ -40,6 +43,11 @@ pub use error::Error;
 pub use lane::{Lane, PerLane};
 pub use options::ClientOptions;
 pub use registration::{Lease, LeaseState, Load, Registration};
+#[doc(no_inline)]
+pub use switchboard_engine::{
+    AsyncValueWatch, AsyncValues, Batch, Expiry, UpdateExpiry, Value, ValueChange, ValueError,
+    ValueEvent,
+};
 pub use switchboard_transport::{Backoff, CertificateFileError, Credentials};
 pub use watch::SessionWatch;
 

@@ -88,7 +88,7 @@ impl<C: PipelinedCall> Pipeline<C> {
     /// Starts the driver, which opens a stream on `channel` when there is something to send.
     pub(crate) fn start(channel: Channel, options: DriverOptions) -> Self {
         let source = RequestSource::new(PipelineQueue::new());
-        tokio::spawn(driver::run(source.clone(), channel, options));
+        driver::spawn(source.clone(), channel, options);
         Self { source }
     }
 

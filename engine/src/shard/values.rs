@@ -104,6 +104,47 @@ impl Shard {
         }
     }
 
+    /// The namespaces in which the user of `scope` has a value at `now_ms`, ordered by their length and
+    /// then by their bytes. The list begins after the namespace of `after`.
+    pub fn list_namespaces(
+        &self,
+        scope: &ValueKey,
+        after: Option<&ValueKey>,
+        now_ms: u64,
+    ) -> impl Iterator<Item = Vec<u8>> + use<'_> {
+        let (user, ..) = scope.parts();
+        let mut rest = NameRange::with_prefix(ValueKey::of_user(user).name());
+        if let Some(after) = after {
+            rest.start_after_prefix(after.scope());
+        }
+        std::iter::from_fn(move || {
+            let first = self.find_first_live(rest.clone(), now_ms)?;
+            rest.start_after_prefix(first.0.key().scope());
+            Some(first.namespace().to_vec())
+        })
+    }
+
+    fn find_first_live(&self, mut range: NameRange, now_ms: u64) -> Option<ValueInfo> {
+        let own = self.range();
+        let is_live = |info: &ValueInfo| {
+            info.0.expires_at_ms() > now_ms && own.contains(info.0.key().routing_key())
+        };
+        let mut page_max = 1;
+        loop {
+            let page = self.scan_range(&range, ScanDirection::Forward, page_max).values;
+            range.start_after(page.last()?.0.name());
+            if let Some(live) = page.into_iter().find(is_live) {
+                return Some(live);
+            }
+            page_max = (page_max * 4).min(VALUE_PAGE_MAX);
+        }
+    }
+
+    /// Changes whenever one command begins to change several values.
+    pub(crate) fn value_batch_version(&self) -> u64 {
+        self.state.load().values.index.batch_version()
+    }
+
     /// The totals of the namespace of a key that has no user.
     #[must_use]
     pub fn namespace_stats(&self, key: &ValueKey) -> NamespaceStats {

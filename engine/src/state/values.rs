@@ -5,7 +5,8 @@
 //!   scans ─▶ leaves in the order of names ───────┼─ ids ─▶ cells ─▶ blocks: name, value, expiry
 //!   apply ─▶ tree of the earliest expiries ──────┘
 //! ```
-//! Each name has an id, the number of its cell. Only `apply` writes, and readers take no lock. A put
+//! Each name has an id, the number of its cell. Only `apply` writes, and readers take no lock,
+//! except for a scan that a batch has disturbed. A put
 //! of a known name changes only its cell, and a touch only its block. An expired record is hidden at
 //! once, and each log entry frees a bounded number of them.
 
@@ -123,14 +124,18 @@ impl ValueState {
         self.collect_page(max, |count| self.index.list_bucket(bucket, range, count))
     }
 
-    fn collect_page(&self, max: usize, list: impl FnOnce(usize) -> Vec<ValueRecord>) -> ValuePage {
+    fn collect_page(&self, max: usize, list: impl Fn(usize) -> Vec<ValueRecord>) -> ValuePage {
         let max = max.clamp(1, VALUE_PAGE_MAX);
         let flushes = self.index.flushes.load();
-        let mut records = list(max + 1);
+        let unlocked = self.index.try_read_between_batches(|| list(max + 1));
+        // Further attempts without the lock could fail for as long as batches keep coming.
+        let mut records = unlocked.unwrap_or_else(|| {
+            let _excludes_writes = self.table.lock();
+            list(max + 1)
+        });
         for record in records.iter_mut().filter(|record| flushes.hide(record)) {
             *record = record.with_expiry(0);
         }
-        self.index.wait_for_batch();
         let (more, offset_ms) = (records.len() > max, self.date_offset_ms.load(Ordering::Relaxed));
         let values = records.into_iter().take(max).map(|it| ValueInfo(it, offset_ms)).collect();
         ValuePage { values, more }

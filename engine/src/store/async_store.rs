@@ -1,6 +1,6 @@
 //! The embedded store for async programs.
 
-use std::{ops::Deref, sync::Arc};
+use std::{ops::Deref, sync::Arc, time::Duration};
 
 use super::{
     AsyncValueWatch, AsyncValues, BackendFuture, Store, StoreError, ValueBackend, ValueError,
@@ -28,7 +28,8 @@ pub struct AsyncStore {
 impl From<Store> for AsyncStore {
     fn from(store: Store) -> Self {
         let store = Arc::new(store);
-        Self { values: AsyncValues::new(Arc::new(EmbeddedBackend(store.clone()))), store }
+        let backend = Arc::new(EmbeddedBackend(store.clone()));
+        Self { values: AsyncValues::embedded(backend, store.update_turns.clone()), store }
     }
 }
 
@@ -65,23 +66,24 @@ impl AsyncStore {
         Self { store: self.store.clone(), values: self.values.of_user(user) }
     }
 
-    /// Makes any calls of [`Store`], on a pool of threads.
+    /// Makes any calls of [`Store`], on a pool of threads. Once `call` has begun, it goes on like a
+    /// thread of its own, also if the future is dropped.
     pub async fn run<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> T {
+        self.store.committer.dropped_writes.wait(None).await;
         let store = Arc::clone(&self.store);
         blocking::unblock(move || call(&store)).await
     }
 
-    /// Makes any calls of [`Values`], such as those of its iterators, on a pool of threads.
+    /// Makes any calls of [`Values`], such as those of its iterators. See [`Self::run`].
     pub async fn with_values<T: Send + 'static>(
         &self,
         call: impl FnOnce(Values<'_>) -> T + Send + 'static,
     ) -> T {
-        let this = self.clone();
-        blocking::unblock(move || call(Values { store: &this.store, scope: this.values.scope() }))
-            .await
+        let values = self.values.clone();
+        self.run(move |store| call(Values { store, scope: values.scope() })).await
     }
 
     /// See [`AsyncValues::get`].
@@ -118,6 +120,7 @@ impl AsyncStore {
     pub async fn close(self) -> Result<(), StoreError> {
         let Self { store, values } = self;
         drop(values);
+        store.committer.dropped_writes.wait(None).await;
         blocking::unblock(|| Arc::try_unwrap(store).map_or_else(|it| it.sync(), Store::close)).await
     }
 }
@@ -138,16 +141,49 @@ impl EmbeddedBackend {
             call(Values { store: &store, scope }, key)
         }))
     }
+
+    /// Like [`Self::unblock`], for a call that reads many values.
+    fn read_many<T: Send + 'static>(
+        &self,
+        name: ValueKey,
+        call: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
+    ) -> BackendFuture<'_, T> {
+        Box::pin(async move {
+            self.0.committer.dropped_writes.wait(None).await;
+            self.unblock(name, call).await
+        })
+    }
 }
 
 impl ValueBackend for EmbeddedBackend {
     fn get_now(&self, key: &ValueKey) -> Option<Option<Value>> {
+        if self.0.committer.dropped_writes.may_change(key) {
+            return None;
+        }
         let Some(info) = self.0.shard.find_value(key) else { return Some(None) };
         self.0.is_live(&info).then(|| info.into_small_value().ok()).flatten().map(Some)
     }
 
     fn get(&self, key: ValueKey) -> BackendFuture<'_, Option<Value>> {
-        self.unblock(key, |values, key| values.get(key))
+        Box::pin(async move {
+            self.0.committer.dropped_writes.wait(Some(&key)).await;
+            match self.get_now(&key) {
+                Some(found) => Ok(found),
+                None => self.unblock(key, |values, key| values.get(key)).await,
+            }
+        })
+    }
+
+    fn get_with_ttl(&self, key: ValueKey) -> BackendFuture<'_, Option<(Value, Duration)>> {
+        Box::pin(async move {
+            let Some(value) = self.get(key).await? else { return Ok(None) };
+            let left = self.0.time_left(&value);
+            Ok(Some((value, left)))
+        })
+    }
+
+    fn get_for_update(&self, key: ValueKey, _: u32) -> BackendFuture<'_, Option<Value>> {
+        self.get(key)
     }
 
     fn write(&self, command: Command) -> BackendFuture<'_, ValueReply> {
@@ -163,14 +199,21 @@ impl ValueBackend for EmbeddedBackend {
         after: Option<Vec<u8>>,
         max: usize,
     ) -> BackendFuture<'_, Vec<Value>> {
-        self.unblock(prefix, move |values, prefix| values.scan(prefix, after.as_deref(), max))
+        self.read_many(prefix, move |values, prefix| values.scan(prefix, after.as_deref(), max))
+    }
+
+    fn count(&self, scope: ValueKey) -> BackendFuture<'_, u64> {
+        self.read_many(scope, |values, _| values.count())
+    }
+
+    fn list_namespaces(&self, scope: ValueKey) -> BackendFuture<'_, Vec<Vec<u8>>> {
+        self.read_many(scope, |values, _| values.namespaces())
     }
 
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {
-        Box::pin(std::future::ready(Ok(AsyncValueWatch::of_shard(&self.0.shard, prefix))))
-    }
-
-    fn log_time_ms(&self, _: &ValueKey, _: &Value) -> Option<u64> {
-        Some(self.0.committer.time.read().log_time_ms)
+        Box::pin(async move {
+            self.0.committer.dropped_writes.wait(None).await;
+            Ok(AsyncValueWatch::of_shard(&self.0.shard, prefix))
+        })
     }
 }

@@ -1,52 +1,31 @@
-//! The calls on values as futures, for an embedded and for a replicated store.
+//! The calls on values as futures, for an embedded, a replicated and a remote store.
 
-use std::{fmt, pin::Pin, sync::Arc, time::Duration};
+use std::{fmt, ops::RangeBounds, sync::Arc, time::Duration};
 
 use super::{
-    AsyncValueWatch, Batch, ValueError,
-    scope::{ValueScope, allow_conflict},
+    AsyncValueWatch, BackendFuture, Batch, UpdateTurns, ValueBackend, ValueError,
+    fences::WriteFences,
+    scope::{SlidingRead, ValueScope, allow_conflict},
 };
 use crate::{
-    Command, Expiry, Value, ValueKey, ValueOperation, ValueReply, WriteValue,
-    limits::CLEARED_AT_ONCE,
+    Command, Expiry, UpdateExpiry, Value, ValueKey, ValueOperation, ValueReply, WriteValue,
+    limits::{CLEARED_AT_ONCE, RANGE_FIRST_PAGE, VALUE_PAGE_MAX},
 };
 
-/// What a call of a [`ValueBackend`] returns.
-#[doc(hidden)]
-pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ValueError>> + Send + 'a>>;
-
-/// The store behind [`AsyncValues`]. It is for the crates of this project, and may change.
-#[doc(hidden)]
-pub trait ValueBackend: Send + Sync {
-    /// Reads from memory. `None` if the read has to wait.
-    fn get_now(&self, key: &ValueKey) -> Option<Option<Value>>;
-    /// Called if [`Self::get_now`] has no answer.
-    fn get(&self, key: ValueKey) -> BackendFuture<'_, Option<Value>>;
-    /// Commits a `WriteValue` or a `WriteBatch` under the store's memory limit. A refusal is an error:
-    /// see [`ValueError::check_outcome`].
-    fn write(&self, command: Command) -> BackendFuture<'_, ValueReply>;
-    /// See [`Values::scan`](crate::Values::scan).
-    fn scan(
-        &self,
-        prefix: ValueKey,
-        after: Option<Vec<u8>>,
-        max: usize,
-    ) -> BackendFuture<'_, Vec<Value>>;
-    /// Returns when the watch has started.
-    fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch>;
-    /// The current time for [`ValueInfo::expires_at_log_time_ms`](crate::ValueInfo) of this value, if
-    /// it is known without waiting.
-    fn log_time_ms(&self, key: &ValueKey, value: &Value) -> Option<u64>;
-}
-
-/// The values of one namespace, for async programs on any runtime. [`AsyncStore`](crate::AsyncStore)
-/// and the replicated store dereference and convert to it, so code that takes it works with both.
+/// The values of one namespace, for async programs. [`AsyncStore`](crate::AsyncStore), the replicated
+/// store and a client of the SDK convert to it, so code that takes it works with all three.
 ///
 /// The calls are those of [`Values`](crate::Values). A write waits for its commit and needs no thread.
-/// If its future is dropped, it takes effect completely or not at all.
+/// If its future is dropped, it takes effect completely or not at all, and never after a later call on
+/// the same store or client.
 #[derive(Clone)]
 pub struct AsyncValues {
     backend: Arc<dyn ValueBackend>,
+    turns: UpdateTurns,
+    /// `None` for an embedded store, which keeps dropped writes in order by itself.
+    fences: Option<Arc<WriteFences>>,
+    /// True if `get` may miss the latest writes.
+    allows_stale: bool,
     namespace: Arc<[u8]>,
     user: Option<Arc<[u8]>>,
 }
@@ -58,16 +37,22 @@ impl fmt::Debug for AsyncValues {
 }
 
 impl AsyncValues {
-    #[doc(hidden)]
-    pub fn new(backend: Arc<dyn ValueBackend>) -> Self {
-        Self { backend, namespace: Arc::default(), user: None }
+    pub(super) fn embedded(backend: Arc<dyn ValueBackend>, turns: UpdateTurns) -> Self {
+        let namespace = Arc::default();
+        Self { backend, turns, fences: None, allows_stale: false, namespace, user: None }
     }
 
-    /// The same namespace and user on another backend.
+    /// The values of a cluster. The backend must keep the request id of each write.
+    #[doc(hidden)]
+    pub fn new(backend: Arc<dyn ValueBackend>) -> Self {
+        Self { fences: Some(Arc::default()), ..Self::embedded(backend, UpdateTurns::default()) }
+    }
+
+    /// The same values through a backend whose `get` may be stale.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_backend(&self, backend: Arc<dyn ValueBackend>) -> Self {
-        Self { backend, ..self.clone() }
+    pub fn with_stale_backend(&self, backend: Arc<dyn ValueBackend>) -> Self {
+        Self { backend, allows_stale: true, ..self.clone() }
     }
 
     /// See [`Values::in_namespace`](crate::Values::in_namespace).
@@ -87,12 +72,39 @@ impl AsyncValues {
     }
 
     fn write(&self, write: WriteValue) -> BackendFuture<'_, ValueReply> {
-        self.backend.write(Command::WriteValue(write))
+        self.commit(Command::WriteValue(write))
+    }
+
+    fn commit(&self, command: Command) -> BackendFuture<'_, ValueReply> {
+        match &self.fences {
+            Some(fences) => Box::pin(fences.write(&*self.backend, command)),
+            None => self.backend.write(command),
+        }
+    }
+
+    /// What a read of `key` has to wait for, if a write to it was abandoned.
+    #[inline]
+    fn fence_key(&self, key: &ValueKey) -> Option<BackendFuture<'_, ()>> {
+        let fences = self.fences.as_ref()?;
+        let is_due = !self.allows_stale && fences.is_due(key);
+        is_due.then(|| fences.commit_for_key(&*self.backend, key))
+    }
+
+    /// Returns the name for a read of many values, once no abandoned write can change them.
+    async fn fence_prefix(&self, prefix: &[u8]) -> Result<ValueKey, ValueError> {
+        let prefix = self.scope().key(prefix)?;
+        if let Some(fences) = &self.fences {
+            fences.commit_for_scope(&*self.backend, &prefix).await?;
+        }
+        Ok(prefix)
     }
 
     /// Reads a value that has not expired. A small one in this process is read at once.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, ValueError> {
         let key = self.scope().key(key.as_ref())?;
+        if let Some(fence) = self.fence_key(&key) {
+            fence.await?;
+        }
         match self.backend.get_now(&key) {
             Some(found) => Ok(found),
             None => self.backend.get(key).await,
@@ -105,13 +117,18 @@ impl AsyncValues {
         key: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Option<Value>, ValueError> {
-        let Some(value) = self.get(key.as_ref()).await? else { return Ok(None) };
-        let now_ms = self.backend.log_time_ms(&self.scope().key(key.as_ref())?, &value);
-        let Some(renewal) = self.scope().renew(value.info(), ttl, now_ms)? else {
-            return Ok(Some(value));
-        };
-        allow_conflict(self.write(renewal).await)?;
-        self.get(key).await
+        let key = self.scope().key(key.as_ref())?;
+        if let Some(fence) = self.fence_key(&key) {
+            fence.await?;
+        }
+        let mut sliding = SlidingRead::new(ttl);
+        while let Some((value, left)) = self.backend.get_with_ttl(key.clone()).await? {
+            match sliding.plan_renewal(&value, left) {
+                Some(renewal) => sliding.note_renewal(self.write(renewal).await)?,
+                None => return Ok(Some(value)),
+            }
+        }
+        Ok(None)
     }
 
     /// Creates or replaces a value, and returns its version.
@@ -151,7 +168,7 @@ impl AsyncValues {
     pub async fn update<V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
-        expiry: impl Into<Expiry>,
+        expiry: impl Into<UpdateExpiry>,
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<V>, ValueError> {
         let change = |old: Option<&Value>| Ok(change(old.map(|it| &**it)));
@@ -161,24 +178,33 @@ impl AsyncValues {
     pub(super) async fn try_update<V: AsRef<[u8]>>(
         &self,
         key: &[u8],
-        expiry: Expiry,
+        expiry: UpdateExpiry,
         mut change: impl FnMut(Option<&Value>) -> Result<Option<V>, ValueError>,
     ) -> Result<Option<V>, ValueError> {
+        let name = self.scope().key(key)?;
+        let mut turn = self.turns.take(&name).await;
+        let mut conflicts = 0_u32;
         loop {
-            let old = self.get(key).await?;
-            let (version, new) = (old.as_ref().map_or(0, Value::version), change(old.as_ref())?);
-            let write = self.scope().replace(key, version, new.as_ref().map(V::as_ref), expiry)?;
+            // The write commits the fences, and fails if an abandoned write has come first.
+            let old = self.backend.get_for_update(name.clone(), conflicts).await?;
+            let new = change(old.as_ref())?;
+            let write =
+                self.scope().replace(key, old.as_ref(), new.as_ref().map(V::as_ref), expiry)?;
             if allow_conflict(self.write(write).await)?.is_some() {
                 return Ok(new);
+            }
+            conflicts = conflicts.saturating_add(1);
+            if turn.is_revoked() {
+                turn = self.turns.take(&name).await;
             }
         }
     }
 
-    /// See [`Values::apply`](crate::Values::apply). In a replicated store, all writes must have one key
-    /// or one user.
+    /// See [`Values::apply`](crate::Values::apply). In a cluster, all writes must have one key or
+    /// one user.
     pub async fn apply(&self, batch: &Batch) -> Result<u64, ValueError> {
         let Some(batch) = batch.build(self.scope())? else { return Ok(0) };
-        Ok(self.backend.write(Command::WriteBatch(batch)).await?.version)
+        Ok(self.commit(Command::WriteBatch(batch)).await?.version)
     }
 
     /// Removes a value. Returns whether there was one.
@@ -250,11 +276,52 @@ impl AsyncValues {
         max: usize,
     ) -> Result<Vec<Value>, ValueError> {
         after.map(|key| self.scope().key(key)).transpose()?;
-        self.backend.scan(self.scope().key(prefix.as_ref())?, after.map(<[u8]>::to_vec), max).await
+        let prefix = self.fence_prefix(prefix.as_ref()).await?;
+        self.backend.scan(prefix, after.map(<[u8]>::to_vec), max).await
+    }
+
+    /// Returns the first `max` values whose keys are in a range, such as `"a".."c"` or `"k7"..`, in byte
+    /// order. For the next page, start the range after the last key.
+    pub async fn range<K: AsRef<[u8]>>(
+        &self,
+        keys: impl RangeBounds<K>,
+        max: usize,
+    ) -> Result<Vec<Value>, ValueError> {
+        let start = keys.start_bound().map(K::as_ref);
+        let end = keys.end_bound().map(K::as_ref);
+        let range = self.scope().range(start, end)?;
+        let mut after = range.key_before_start();
+        let mut values = Vec::new();
+        while values.len() < max && !range.is_empty() {
+            let page_max = (values.len() * 4).clamp(RANGE_FIRST_PAGE, VALUE_PAGE_MAX);
+            let wanted = page_max.min(max - values.len());
+            let mut page = self.scan(range.common_key_prefix(), after.as_deref(), wanted).await?;
+            page.retain(|value| range.contains(value.info().0.name()));
+            let is_last = page.len() < wanted;
+            values.append(&mut page);
+            if is_last {
+                break;
+            }
+            after = values.last().map(|last| last.key().to_vec());
+        }
+        Ok(values)
+    }
+
+    /// See [`Values::count`](crate::Values::count).
+    pub async fn count(&self) -> Result<u64, ValueError> {
+        self.backend.count(self.fence_prefix(&[]).await?).await
+    }
+
+    /// See [`Values::namespaces`](crate::Values::namespaces).
+    pub async fn namespaces(&self) -> Result<Vec<Vec<u8>>, ValueError> {
+        let mut namespaces = self.backend.list_namespaces(self.fence_prefix(&[]).await?).await?;
+        namespaces.sort_unstable();
+        Ok(namespaces)
     }
 
     /// Follows all later changes of the values whose keys have `prefix`.
     pub async fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<AsyncValueWatch, ValueError> {
-        self.backend.watch(self.scope().key(prefix.as_ref())?).await
+        let prefix = self.fence_prefix(prefix.as_ref()).await?;
+        self.backend.watch(prefix).await
     }
 }

@@ -7,6 +7,8 @@
 //! ```
 //! A queued call waits for its replies, either on its thread or as a future.
 
+mod dropped_writes;
+
 use std::{
     collections::VecDeque,
     sync::{
@@ -21,14 +23,16 @@ use bytes::Bytes;
 use crossbeam_queue::SegQueue;
 use parking_lot::Mutex;
 
-use super::{CommitMode, GROUP, StoreError, checkpointer::StoreCheckpointer, time::StoreTime};
+use self::dropped_writes::{CallResult, DroppedWrites};
+use super::{
+    CommitMode, GROUP, StoreError, checkpointer::StoreCheckpointer, error::has_left_log_unchanged,
+    time::StoreTime,
+};
 use crate::{
     Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard,
     limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
     log::{AppendError, Log, Record},
 };
-
-type CallResult = Result<Vec<Reply>, StoreError>;
 
 pub(super) struct Committer {
     pub(super) mode: CommitMode,
@@ -39,6 +43,7 @@ pub(super) struct Committer {
     shard: Arc<Shard>,
     pub(super) time: StoreTime,
     queue: SegQueue<QueuedCall>,
+    pub(super) dropped_writes: DroppedWrites,
     /// Held while calls are taken from the queue and committed.
     commit_lock: Mutex<()>,
     /// Wakes the commit thread. Without one, callers commit what they have queued.
@@ -99,6 +104,7 @@ impl Committer {
             time: StoreTime::new(clock, shard.clone()),
             shard,
             queue: SegQueue::new(),
+            dropped_writes: DroppedWrites::default(),
             commit_lock: Mutex::new(()),
             on_queued,
             is_closed: AtomicBool::new(false),
@@ -144,13 +150,14 @@ impl Committer {
             Ok(reply) => return Ok(reply),
             Err(command) => command,
         };
-        let call =
-            QueuedCall { needs_space: command.stores_data(), ..QueuedCall::new(vec![command]) };
-        let result = self.enqueue(call).recv().await;
-        result.unwrap_or(Err(StoreError::Closed))?.pop().ok_or(StoreError::Closed)
+        let needs_space = command.stores_data();
+        let enqueue =
+            |command| self.enqueue(QueuedCall { needs_space, ..QueuedCall::new(vec![command]) });
+        self.dropped_writes.track(command, enqueue).await?.pop().ok_or(StoreError::Closed)
     }
 
-    /// Returns the command if it needs an entry of its own, or if a check is due first.
+    /// Returns the command if it needs an entry of its own, or if a check or a dropped write comes
+    /// first.
     #[expect(clippy::result_large_err, reason = "a box would cost an allocation")]
     fn try_write_mapped(&self, command: Command, may_wait: bool) -> Result<Reply, Command> {
         let is_small = matches!(&command, Command::WriteValue(it) if it.large_value().is_none());
@@ -158,7 +165,7 @@ impl Committer {
             return Err(command);
         }
         let reading = self.time.read();
-        if reading.correction.is_some() {
+        if reading.correction.is_some() || self.dropped_writes.has_unfinished() {
             return Err(command);
         }
         self.unchecked_bytes.fetch_add(command.encoded_len(), Ordering::Relaxed);
@@ -368,17 +375,5 @@ fn share(error: &StoreError) -> StoreError {
     match error {
         StoreError::Append(error) => error.clone().into(),
         _ => StoreError::Closed,
-    }
-}
-
-/// Whether it is certain that a failed append has written nothing.
-fn has_left_log_unchanged(error: &AppendError) -> bool {
-    match error {
-        AppendError::DiskFull { .. }
-        | AppendError::QueueFull { .. }
-        | AppendError::TooLarge { .. }
-        | AppendError::TooManyGroups { .. }
-        | AppendError::OutOfOrder { .. } => true,
-        AppendError::Poisoned(_) | AppendError::Closed | AppendError::Stalled => false,
     }
 }

@@ -83,7 +83,7 @@ pub enum StoreError {
     Closed,
 }
 
-/// Why a call on values has failed. Except with `Store` and `Cluster`, nothing has changed.
+/// Why a call on values has failed. Nothing has changed, unless [`Self::may_have_taken_effect`].
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ValueError {
@@ -127,7 +127,7 @@ pub enum ValueError {
         /// Its writes and conditions.
         count: usize,
     },
-    /// In a replicated store, only the values of one key or of one user are always in one shard.
+    /// In a cluster, only the values of one key or of one user are always in one shard.
     #[error("the batch has several keys without a common user: select one with `of_user`")]
     ScatteredBatch,
     /// The value is not the JSON of the requested type.
@@ -140,7 +140,8 @@ pub enum ValueError {
         /// From 1.
         column: usize,
     },
-    /// The value has no form in JSON, such as a map whose keys are lists.
+    /// The value has no form in JSON that can be read again: a map whose keys are lists, a float that
+    /// is not finite, or more than 127 levels of nesting.
     #[error("the value cannot be encoded as JSON: {reason}")]
     NotEncodable {
         /// The message of the encoder.
@@ -149,13 +150,52 @@ pub enum ValueError {
     /// See [`Store::open_read_only`](crate::Store::open_read_only).
     #[error("the store was opened read-only: open it with `Store::open` to write")]
     ReadOnly,
-    /// A replicated store has given no answer, for example without a majority of its nodes. A write may
-    /// have taken effect.
+    /// A replicated or remote store has refused the call or given no answer, for example without a
+    /// majority of its nodes. [`Self::may_have_taken_effect`] tells which.
     #[error(transparent)]
     Cluster(Box<dyn std::error::Error + Send + Sync>),
     /// The disk is full or has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+}
+
+/// In [`ValueError::Cluster`], marks a write that the cluster may have applied.
+#[derive(Debug, Error)]
+#[error("{0}")]
+struct UnknownOutcomeError(String);
+
+impl ValueError {
+    /// True if the outcome of a write is unknown: read the value before you repeat an increment or an
+    /// update. False if the call was refused and has changed nothing. For `clear`, which takes several
+    /// steps, this describes the step that has failed.
+    #[must_use]
+    pub fn may_have_taken_effect(&self) -> bool {
+        match self {
+            Self::Cluster(cause) => cause.is::<UnknownOutcomeError>(),
+            Self::Store(StoreError::Append(error)) => !has_left_log_unchanged(error),
+            Self::Store(StoreError::Apply(_) | StoreError::Closed) => true,
+            _ => false,
+        }
+    }
+
+    /// A [`Self::Cluster`] for a write that may have taken effect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unknown_outcome(message: String) -> Self {
+        Self::Cluster(Box::new(UnknownOutcomeError(message)))
+    }
+}
+
+/// Whether it is certain that a failed append has written nothing.
+pub(super) fn has_left_log_unchanged(error: &AppendError) -> bool {
+    match error {
+        AppendError::DiskFull { .. }
+        | AppendError::QueueFull { .. }
+        | AppendError::TooLarge { .. }
+        | AppendError::TooManyGroups { .. }
+        | AppendError::OutOfOrder { .. } => true,
+        AppendError::Poisoned(_) | AppendError::Closed | AppendError::Stalled => false,
+    }
 }
 
 /// Why a backup was not restored.

@@ -1,15 +1,13 @@
 //! Typed values, with the feature `serde`. They are stored as JSON: other programs can read that, a
 //! type can gain optional fields, and a value of another type is noticed.
 
+mod encoder;
+
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::encoder::encode;
 use super::{AsyncValues, Batch, ValueError, Values};
-use crate::{Expiry, Value};
-
-fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, ValueError> {
-    serde_json::to_vec(value)
-        .map_err(|error| ValueError::NotEncodable { reason: error.to_string() })
-}
+use crate::{Expiry, UpdateExpiry, Value};
 
 impl Value {
     /// Decodes the value from JSON.
@@ -33,7 +31,13 @@ fn change_json<T: Serialize + DeserializeOwned>(
     result: &mut Option<T>,
 ) -> Result<Option<Vec<u8>>, ValueError> {
     *result = change(old.map(Value::json).transpose()?);
-    result.as_ref().map(encode).transpose()
+    let Some(new) = result else { return Ok(None) };
+    let json = encode(new)?;
+    if serde_json::from_slice::<T>(&json).is_err() {
+        let reason = format!("a `{}` does not read its own JSON", std::any::type_name::<T>());
+        return Err(ValueError::NotEncodable { reason });
+    }
+    Ok(Some(json))
 }
 
 impl Values<'_> {
@@ -57,7 +61,10 @@ impl Values<'_> {
         self.get(key)?.as_ref().map(Value::json).transpose()
     }
 
-    /// Like [`Self::put`], and encodes the value as JSON.
+    /// Like [`Self::put`], and encodes the value as JSON. Floats are read back exactly.
+    ///
+    /// # Errors
+    /// Also [`ValueError::NotEncodable`].
     pub fn put_json<T: Serialize + ?Sized>(
         self,
         key: impl AsRef<[u8]>,
@@ -71,7 +78,7 @@ impl Values<'_> {
     pub fn update_json<T: Serialize + DeserializeOwned>(
         self,
         key: impl AsRef<[u8]>,
-        expiry: impl Into<Expiry>,
+        expiry: impl Into<UpdateExpiry>,
         mut change: impl FnMut(Option<T>) -> Option<T>,
     ) -> Result<Option<T>, ValueError> {
         let mut result = None;
@@ -105,7 +112,7 @@ impl AsyncValues {
     pub async fn update_json<T: Serialize + DeserializeOwned>(
         &self,
         key: impl AsRef<[u8]>,
-        expiry: impl Into<Expiry>,
+        expiry: impl Into<UpdateExpiry>,
         mut change: impl FnMut(Option<T>) -> Option<T>,
     ) -> Result<Option<T>, ValueError> {
         let mut result = None;

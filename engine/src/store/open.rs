@@ -85,6 +85,7 @@ impl Store {
             for_watches: Arc::new(Mutex::new(Some(committer.clone()))),
             committer: committer.clone(),
             value_memory_bytes_max: VALUE_MEMORY_BYTES_MAX.into(),
+            update_turns: Default::default(),
             files: options.files.clone(),
             dir: dir.to_owned(),
         };

@@ -1,13 +1,13 @@
 //! What the calls on values share, whether they block or not: names, commands and results.
 
-use std::time::Duration;
+use std::{ops::Bound, time::Duration};
 
 use bytes::Bytes;
 
 use super::ValueError;
 use crate::{
-    Expiry, ValueCondition, ValueInfo, ValueKey, ValueLimitError, ValueOperation, ValueOutcome,
-    ValueReply, WriteValue,
+    Expiry, UpdateExpiry, Value, ValueCondition, ValueKey, ValueLimitError, ValueOperation,
+    ValueOutcome, ValueReply, WriteValue, limits::SLIDING_RENEWALS_MAX, value::NameRange,
 };
 
 /// A user, if any, and a namespace.
@@ -61,33 +61,79 @@ impl ValueScope<'_> {
         self.write(&[], ValueOperation::DeleteAll, Expiry::Keep, None)
     }
 
-    /// The write that replaces the value of version `old` by the result of an update.
+    /// The write that replaces `old` by the result of an update.
     pub(super) fn replace(
         self,
         key: &[u8],
-        old: u64,
+        old: Option<&Value>,
         new: Option<&[u8]>,
-        expiry: Expiry,
+        expiry: UpdateExpiry,
     ) -> Result<WriteValue, ValueError> {
-        new.map_or_else(|| self.delete(key, Some(old)), |new| self.put(key, new, expiry, Some(old)))
+        let if_version = Some(old.map_or(0, Value::version));
+        let expiry = if old.is_some() { expiry.of_existing } else { expiry.of_new };
+        match new {
+            Some(new) => self.put(key, new, expiry, if_version),
+            None => self.delete(key, if_version),
+        }
     }
 
-    /// The write that gives a value `ttl` to live again. `None` if that would add less than a hundredth
-    /// of `ttl` and less than a second. `now_ms` is the log time, if it is known.
-    pub(super) fn renew(
+    pub(super) fn range(
         self,
-        info: &ValueInfo,
-        ttl: Duration,
-        now_ms: Option<u64>,
-    ) -> Result<Option<WriteValue>, ValueError> {
-        let Some(end_ms) = info.expires_at_log_time_ms() else { return Ok(None) };
-        let left = Duration::from_millis(now_ms.map_or(0, |now_ms| end_ms.saturating_sub(now_ms)));
-        if ttl.saturating_sub(left) <= (ttl / 100).min(Duration::from_secs(1)) {
-            return Ok(None);
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+    ) -> Result<NameRange, ValueError> {
+        let mut range = NameRange::with_prefix(self.key(&[])?.name());
+        match start {
+            Bound::Included(key) => range.start = self.key(key)?,
+            Bound::Excluded(key) => range.start_after(self.key(key)?.name()),
+            Bound::Unbounded => {}
         }
-        let touch =
-            self.write(info.key(), ValueOperation::Touch, ttl.into(), Some(info.version()))?;
-        Ok(Some(WriteValue { condition: ValueCondition::ExpiresEarlier, ..touch }))
+        match end {
+            Bound::Included(key) => range.end_after(self.key(key)?.name()),
+            Bound::Excluded(key) => range.end = Some(self.key(key)?),
+            Bound::Unbounded => {}
+        }
+        Ok(range)
+    }
+}
+
+/// Decides the writes of one sliding read. The caller reads, renews, and reads again.
+pub(super) struct SlidingRead {
+    ttl: Duration,
+    renewals: usize,
+    /// The version that the last renewal has found.
+    renewed_version: Option<u64>,
+}
+
+impl SlidingRead {
+    pub(super) fn new(ttl: Duration) -> Self {
+        Self { ttl, renewals: 0, renewed_version: None }
+    }
+
+    /// The write that renews `value`, which has the time `left`. `None` if the caller can return it.
+    pub(super) fn plan_renewal(&self, value: &Value, left: Duration) -> Option<WriteValue> {
+        let is_due = value.info().expires_at_log_time_ms().is_some()
+            && self.ttl.saturating_sub(left) > self.ttl / 100
+            && self.renewed_version != Some(value.version())
+            && self.renewals < SLIDING_RENEWALS_MAX;
+        // It requires no version, so that it also renews what a concurrent write has left.
+        is_due.then(|| WriteValue {
+            condition: ValueCondition::ExpiresEarlier,
+            counts_compactly: true,
+            ..WriteValue::new(value.info().0.key(), ValueOperation::Touch, self.ttl.into())
+        })
+    }
+
+    pub(super) fn note_renewal(
+        &mut self,
+        result: Result<ValueReply, ValueError>,
+    ) -> Result<(), ValueError> {
+        self.renewals += 1;
+        self.renewed_version = match result {
+            Ok(ValueReply { version, .. }) | Err(ValueError::Conflict { version }) => Some(version),
+            Err(error) => return Err(error),
+        };
+        Ok(())
     }
 }
 

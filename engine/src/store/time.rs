@@ -42,7 +42,7 @@ impl StoreTime {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn read(&self) -> TimeReading {
         if self.clock.unix_ms() != self.checked_unix_ms.load(Ordering::Acquire) {
             return self.advance();

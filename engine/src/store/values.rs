@@ -2,20 +2,16 @@
 
 mod iter;
 
-use std::{
-    ops::{Bound, RangeBounds},
-    sync::atomic::Ordering,
-    time::Duration,
-};
+use std::{ops::RangeBounds, sync::atomic::Ordering, time::Duration};
 
 pub use self::iter::ValueIter;
 use super::{
     Batch, CommitMode, Store, ValueError, ValueWatch, refused_error,
-    scope::{ValueScope, allow_conflict},
+    scope::{SlidingRead, ValueScope, allow_conflict},
 };
 use crate::{
-    Command, Expiry, Reply, StoreError, Value, ValueInfo, ValueOperation, ValueReply, ValueStats,
-    WriteValue, limits::CLEARED_AT_ONCE, state::ScanDirection, value::NameRange,
+    Command, Expiry, Reply, StoreError, UpdateExpiry, Value, ValueInfo, ValueOperation, ValueReply,
+    ValueStats, WriteValue, limits::CLEARED_AT_ONCE, state::ScanDirection, value::NameRange,
 };
 
 impl Store {
@@ -63,6 +59,12 @@ impl Store {
             let reading = self.committer.time.read();
             at_ms > reading.log_time_ms && reading.correction.is_none()
         })
+    }
+
+    /// The time until a value expires. Zero if it has no expiry.
+    pub(super) fn time_left(&self, value: &Value) -> Duration {
+        let end_ms = value.info().expires_at_log_time_ms().unwrap_or(0);
+        Duration::from_millis(end_ms.saturating_sub(self.committer.time.read().log_time_ms))
     }
 
     /// Puts a command under the memory limit, and returns that limit too.
@@ -122,20 +124,21 @@ impl<'a> Values<'a> {
 
     /// Reads a value, and lets it live for `ttl` from now on: a lifetime that slides with each read.
     ///
-    /// It never shortens a lifetime. It writes only if that adds more than a hundredth of `ttl` or more
-    /// than a second, so most reads need no sync.
+    /// It never shortens a lifetime. It writes only if that adds more than a hundredth of `ttl`, so
+    /// most reads need no sync.
     pub fn get_sliding(
         self,
         key: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Option<Value>, ValueError> {
-        let Some(value) = self.read(key.as_ref())? else { return Ok(None) };
-        let now_ms = self.store.committer.time.read().log_time_ms;
-        let Some(renewal) = self.scope.renew(value.info(), ttl, Some(now_ms))? else {
-            return Ok(Some(value));
-        };
-        allow_conflict(self.write(renewal))?;
-        self.read(key.as_ref())
+        let mut sliding = SlidingRead::new(ttl);
+        while let Some(value) = self.read(key.as_ref())? {
+            match sliding.plan_renewal(&value, self.store.time_left(&value)) {
+                Some(renewal) => sliding.note_renewal(self.write(renewal))?,
+                None => return Ok(Some(value)),
+            }
+        }
+        Ok(None)
     }
 
     /// Creates or replaces a value, and returns its version.
@@ -173,12 +176,14 @@ impl<'a> Values<'a> {
 
     /// Replaces a value by what `change` makes of it, and returns that. `None` stands for no value.
     ///
-    /// If another write comes between, `change` is called again with the newer value. No lock is held
-    /// meanwhile. Pass [`Expiry::Keep`] to leave the lifetime as it is.
+    /// The updates of one key take turns. If another write comes between, `change` is called again with
+    /// the newer value. `change` may use the store: a turn that lasts two seconds is given up.
+    ///
+    /// [`UpdateExpiry::if_new`] gives a new value a lifetime, and leaves that of an existing one.
     pub fn update<V: AsRef<[u8]>>(
         self,
         key: impl AsRef<[u8]>,
-        expiry: impl Into<Expiry>,
+        expiry: impl Into<UpdateExpiry>,
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<V>, ValueError> {
         self.try_update(key.as_ref(), expiry.into(), |old| Ok(change(old.map(|it| &**it))))
@@ -187,15 +192,21 @@ impl<'a> Values<'a> {
     pub(super) fn try_update<V: AsRef<[u8]>>(
         self,
         key: &[u8],
-        expiry: Expiry,
+        expiry: UpdateExpiry,
         mut change: impl FnMut(Option<&Value>) -> Result<Option<V>, ValueError>,
     ) -> Result<Option<V>, ValueError> {
+        let name = self.scope.key(key)?;
+        let mut turn = self.store.update_turns.take_blocking(&name);
         loop {
             let old = self.read(key)?;
-            let (version, new) = (old.as_ref().map_or(0, Value::version), change(old.as_ref())?);
-            let write = self.scope.replace(key, version, new.as_ref().map(V::as_ref), expiry)?;
+            let new = change(old.as_ref())?;
+            let write =
+                self.scope.replace(key, old.as_ref(), new.as_ref().map(V::as_ref), expiry)?;
             if allow_conflict(self.write(write))?.is_some() {
                 return Ok(new);
+            }
+            if turn.is_revoked() {
+                turn = self.store.update_turns.take_blocking(&name);
             }
         }
     }
@@ -272,6 +283,17 @@ impl<'a> Values<'a> {
         Ok(self.store.shard.count_values(&self.scope.key(&[])?))
     }
 
+    /// The namespaces in which the selected user has values, in byte order. Without a user, those that
+    /// have values of no user. The selected namespace does not matter.
+    pub fn namespaces(self) -> Result<Vec<Vec<u8>>, ValueError> {
+        let now_ms = self.store.committer.time.read().log_time_ms;
+        let scope = self.scope.key(&[])?;
+        let mut namespaces: Vec<_> =
+            self.store.shard.list_namespaces(&scope, None, now_ms).collect();
+        namespaces.sort_unstable();
+        Ok(namespaces)
+    }
+
     /// Iterates over all values, in the byte order of their keys.
     pub fn iter(self) -> ValueIter<'a> {
         self.prefix([])
@@ -285,23 +307,9 @@ impl<'a> Values<'a> {
 
     /// Iterates over the values whose keys are in a range, such as `"a".."c"` or `"k7"..`.
     pub fn range<K: AsRef<[u8]>>(self, keys: impl RangeBounds<K>) -> ValueIter<'a> {
-        let bounds = [keys.start_bound(), keys.end_bound()].map(|it| it.map(K::as_ref));
-        ValueIter::new(self, self.build_range(bounds))
-    }
-
-    fn build_range(self, [start, end]: [Bound<&[u8]>; 2]) -> Result<NameRange, ValueError> {
-        let mut range = NameRange::with_prefix(self.scope.key(&[])?.name());
-        match start {
-            Bound::Included(key) => range.start = self.scope.key(key)?,
-            Bound::Excluded(key) => range.start_after(self.scope.key(key)?.name()),
-            Bound::Unbounded => {}
-        }
-        match end {
-            Bound::Included(key) => range.end_after(self.scope.key(key)?.name()),
-            Bound::Excluded(key) => range.end = Some(self.scope.key(key)?),
-            Bound::Unbounded => {}
-        }
-        Ok(range)
+        let start = keys.start_bound().map(K::as_ref);
+        let end = keys.end_bound().map(K::as_ref);
+        ValueIter::new(self, self.scope.range(start, end))
     }
 
     /// Returns `max` values whose keys have `prefix`, in byte order, or fewer at the end. For the

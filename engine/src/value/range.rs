@@ -1,6 +1,7 @@
 //! A range of names in byte order.
 
 use super::ValueKey;
+use crate::limits::VALUE_KEY_BYTES_MAX;
 
 /// From `start` up to, but without, `end`.
 #[derive(Clone)]
@@ -33,6 +34,34 @@ impl NameRange {
         if self.start.name() <= name {
             self.start = ValueKey::join(&[name, &[0]]);
         }
+    }
+
+    /// Leaves out the names up to and including all that have `prefix`.
+    pub(crate) fn start_after_prefix(&mut self, prefix: &[u8]) {
+        match Self::with_prefix(prefix).end {
+            Some(end) => self.start = end,
+            None => self.end = Some(self.start.clone()),
+        }
+    }
+
+    /// The longest prefix of keys that is common to a range within one scope.
+    pub(crate) fn common_key_prefix(&self) -> &[u8] {
+        let (_, _, start) = self.start.parts();
+        let end = self.end.as_ref().and_then(|end| end.name().strip_prefix(self.start.scope()));
+        let pairs = start.iter().zip(end.unwrap_or_default()).take(VALUE_KEY_BYTES_MAX);
+        &start[..pairs.take_while(|(one, other)| one == other).count()]
+    }
+
+    /// The highest possible key below a range within one scope. `None` if there is none.
+    pub(crate) fn key_before_start(&self) -> Option<Vec<u8>> {
+        let (_, _, start) = self.start.parts();
+        let (last, head) = start.split_last()?;
+        let mut key = head.to_vec();
+        if let Some(lower) = last.checked_sub(1) {
+            key.push(lower);
+            key.resize(VALUE_KEY_BYTES_MAX, u8::MAX);
+        }
+        Some(key)
     }
 
     /// Makes `name` the last one.

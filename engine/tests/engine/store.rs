@@ -5,6 +5,7 @@ mod calls;
 mod clocks;
 mod disk_use;
 mod mapped;
+mod meeting_calls;
 mod model;
 mod opening;
 mod released;

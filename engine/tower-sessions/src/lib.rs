@@ -1,5 +1,9 @@
-//! Keeps the sessions of `tower-sessions` in an embedded Switchboard store, on one disk or replicated
-//! by `switchboard-replicated`. They survive restarts, and expire without a task that deletes them.
+//! Keeps the sessions of `tower-sessions` in a Switchboard store: embedded, replicated or remote. They
+//! survive restarts, and expire without a task that deletes them.
+//!
+//! Log a user out with `Session::flush` or `Session::delete`. The id of that session is then never
+//! valid again, whatever a slower request saves. `clear` and `remove` only change the data of a session,
+//! and of two requests that change it, the later one wins.
 //!
 //! ```
 //! use switchboard_engine::{Options, Store};
@@ -31,22 +35,24 @@ impl EmbeddedSessions {
         Self::from_values(store.into())
     }
 
-    /// Like [`Self::new`], but also takes a `ReplicatedStore`. With a view that allows stale reads, a
-    /// session would outlive its logout for a moment.
+    /// Like [`Self::new`], but also takes a `ReplicatedStore`, or a `Client` of the SDK. With a view
+    /// that allows stale reads, a session would outlive its logout for a moment.
     pub fn from_values(store: impl Into<AsyncValues>) -> Self {
         Self(store.into().in_namespace("tower-sessions"))
     }
+}
 
-    /// Returns false if the stored session has another version.
-    async fn put(&self, record: &Record, version: u64) -> Result<bool> {
-        let json = serde_json::to_vec(record).map_err(|error| Error::Encode(error.to_string()))?;
-        let at_ms = record.expiry_date.unix_timestamp_nanos() / 1_000_000;
-        let (key, expiry) = (record.id.to_string(), Expiry::AtMs(at_ms.try_into().unwrap_or(0)));
-        match self.0.put_if_version(key, version, json, expiry).await {
-            Err(ValueError::Conflict { .. }) => Ok(false),
-            written => from_store(written).map(|_| true),
-        }
-    }
+/// Refuses a session that `load` could not read, such as one that is nested too deeply.
+fn encode(record: &Record) -> Result<Vec<u8>> {
+    let to_error = |error: serde_json::Error| Error::Encode(error.to_string());
+    let json = serde_json::to_vec(record).map_err(to_error)?;
+    serde_json::from_slice::<Record>(&json).map_err(to_error)?;
+    Ok(json)
+}
+
+fn expiry_of(record: &Record) -> Expiry {
+    let at_ms = record.expiry_date.unix_timestamp_nanos() / 1_000_000;
+    Expiry::AtMs(at_ms.try_into().unwrap_or(0))
 }
 
 fn from_store<T>(result: std::result::Result<T, ValueError>) -> Result<T> {
@@ -55,21 +61,24 @@ fn from_store<T>(result: std::result::Result<T, ValueError>) -> Result<T> {
 
 #[async_trait]
 impl SessionStore for EmbeddedSessions {
+    /// Always draws a new id. After a logout, `record` still has the old one, under which a slow request
+    /// could save the login again.
     async fn create(&self, record: &mut Record) -> Result<()> {
-        while !self.put(record, 0).await? {
+        loop {
             record.id = Id::default();
+            let json = encode(record)?;
+            match self.0.put_if_absent(record.id.to_string(), json, expiry_of(record)).await {
+                Err(ValueError::Conflict { .. }) => {}
+                written => return from_store(written).map(drop),
+            }
         }
-        Ok(())
     }
 
     /// Does nothing if the session has ended, so that a slow request cannot undo a logout.
     async fn save(&self, record: &Record) -> Result<()> {
-        while let Some(stored) = from_store(self.0.get(record.id.to_string()).await)? {
-            if self.put(record, stored.version()).await? {
-                break;
-            }
-        }
-        Ok(())
+        let json = encode(record)?;
+        let replace = |stored: Option<&[u8]>| stored.map(|_| &json);
+        from_store(self.0.update(record.id.to_string(), expiry_of(record), replace).await).map(drop)
     }
 
     async fn load(&self, id: &Id) -> Result<Option<Record>> {
@@ -87,10 +96,69 @@ impl SessionStore for EmbeddedSessions {
 mod tests {
     use std::{sync::Arc, time::Duration};
 
+    use serde_json::json;
     use switchboard_engine::{Clock as _, ManualClock, Options, Store, SystemClock};
+    use tempfile::TempDir;
     use tower_sessions_core::Session;
 
     use super::*;
+
+    /// Returns a store, and the cookie of a user who is logged in.
+    async fn log_in(dir: &TempDir) -> (Arc<EmbeddedSessions>, Option<Id>) {
+        let store = Arc::new(EmbeddedSessions::new(Store::open(dir, Options::default()).unwrap()));
+        let login = Session::new(None, store.clone(), None);
+        login.insert("user", "ann").await.unwrap();
+        login.save().await.unwrap();
+        (store, login.id())
+    }
+
+    #[tokio::test]
+    async fn a_slow_request_does_not_undo_a_logout_with_a_farewell() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, cookie) = log_in(&dir).await;
+        let request = |cookie| Session::new(cookie, store.clone(), None);
+        let slow = request(cookie);
+        slow.insert("last page", "/report").await.unwrap();
+        let logout = request(cookie);
+        logout.flush().await.unwrap();
+        logout.insert("notice", "Goodbye").await.unwrap();
+        logout.save().await.unwrap();
+        slow.save().await.unwrap();
+
+        assert_eq!(store.load(&cookie.unwrap()).await.unwrap(), None);
+        let next = request(logout.id());
+        assert_eq!(next.get_value("user").await.unwrap(), None);
+        assert_eq!(next.get_value("notice").await.unwrap(), Some(json!("Goodbye")));
+    }
+
+    #[tokio::test]
+    async fn a_slow_request_does_not_bring_back_a_cycled_id() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, cookie) = log_in(&dir).await;
+        let slow = Session::new(cookie, store.clone(), None);
+        slow.insert("last page", "/report").await.unwrap();
+        let rotation = Session::new(cookie, store.clone(), None);
+        rotation.cycle_id().await.unwrap();
+        tokio::try_join!(slow.save(), rotation.save()).unwrap();
+
+        assert_eq!(store.load(&cookie.unwrap()).await.unwrap(), None);
+        let record = store.load(&rotation.id().unwrap()).await.unwrap().unwrap();
+        assert_eq!(record.data["user"], "ann");
+    }
+
+    #[tokio::test]
+    async fn a_session_keeps_its_floats_and_refuses_what_it_could_not_load() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, cookie) = log_in(&dir).await;
+        let session = Session::new(cookie, store.clone(), None);
+        let floats: Vec<_> = (1..200).map(|n| f64::from(n).sqrt() / 7.0).collect();
+        session.insert("floats", &floats).await.unwrap();
+        session.save().await.unwrap();
+        session.insert("deep", (0..130).fold(json!(1), |inner, _| json!([inner]))).await.unwrap();
+        session.save().await.unwrap_err();
+
+        assert_eq!(Session::new(cookie, store, None).get("floats").await.unwrap(), Some(floats));
+    }
 
     #[tokio::test]
     async fn a_session_lasts_until_its_logout_or_its_expiry() {

@@ -87,7 +87,15 @@ async fn launch(
     let mut rpcs = messaging_rpcs(&messaging);
     rpcs.extend(admin_rpcs(&admin));
     let grpc = build_grpc_server(&store, rpcs, &readiness, config.accepted.clone());
-    let grpc = match (config.extend_grpc)(grpc) { Ok(grpc) => tokio::spawn(grpc.serve(listener, store.shutdown.token())), Err(error) => { store.shutdown.trigger(); store.peers.disconnect(); store.replicas.raft().shutdown().await; return Err(error); } };
+    let grpc = match (config.extend_grpc)(grpc) {
+        Ok(grpc) => tokio::spawn(grpc.serve(listener, store.shutdown.token())),
+        Err(error) => {
+            store.shutdown.trigger();
+            store.peers.disconnect();
+            store.replicas.raft().shutdown().await;
+            return Err(error);
+        }
+    };
     let addresses = vec![("store-grpc", address)];
     let server = StoreServer {
         addresses,

@@ -144,6 +144,13 @@ pub fn format_too_old(call: &str, needed: u32) -> Status {
     status(Code::FailedPrecondition, "FORMAT_TOO_OLD", message, None)
 }
 
+/// The leader of a shard runs a release that lacks `call`.
+pub(crate) fn leader_too_old(call: &str) -> Status {
+    let message =
+        format!("{call} needs a newer release on the leader of each shard: upgrade all nodes");
+    status(Code::FailedPrecondition, "RELEASE_TOO_OLD", message, None)
+}
+
 /// Converts the engine's status for a single-command call into an error, if the command was
 /// refused.
 pub fn check_applied(applied: CommandStatus) -> Result<(), Status> {

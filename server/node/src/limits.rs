@@ -122,3 +122,8 @@ const _: () = assert!(HTTP2_WINDOW_BYTES as usize >= limits::REQUEST_BYTES_MAX);
 const _: () = assert!(limits::VALUE_BYTES_MAX <= VALUE_RESPONSE_BYTES);
 const _: () =
     assert!(limits::FIELDS_BYTES_MAX + limits::RESPONSE_BYTES_MAX < limits::GRPC_MESSAGE_BYTES_MAX);
+
+/// How long the leader keeps the turn of an update that has had no conflict.
+pub(crate) const UPDATE_TURN_FIRST: Duration = Duration::from_millis(100);
+/// The longest turn of an update, and the longest wait for one.
+pub(crate) const UPDATE_TURN_MAX: Duration = Duration::from_secs(1);

@@ -19,6 +19,7 @@ pub(crate) mod read;
 mod retry;
 pub(crate) mod routing;
 mod scan;
+mod turns;
 pub(crate) mod view;
 pub(crate) mod watch;
 pub(crate) mod write;
@@ -43,6 +44,7 @@ pub struct Values {
     memory_bytes_max: u64,
     request_ids: RequestIdPool,
     open_batches: write_batches::OpenBatches,
+    turns: turns::LeaderTurns,
     /// Shards that have long had no leader. Requests for their values fail at once.
     lost_shards: Mutex<BTreeSet<u32>>,
     /// Other cells that are known to have hashes, sets and long values.
@@ -66,6 +68,7 @@ impl Values {
             memory_bytes_max,
             request_ids: RequestIdPool::default(),
             open_batches: Mutex::default(),
+            turns: turns::LeaderTurns::default(),
             lost_shards: Mutex::default(),
             cells_with_fields: Mutex::default(),
             last_memory_refusal: Mutex::default(),

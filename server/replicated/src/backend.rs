@@ -39,6 +39,26 @@ impl ValueBackend for NodeBackend {
         })
     }
 
+    fn get_with_ttl(&self, key: ValueKey) -> BackendFuture<'_, Option<(Value, Duration)>> {
+        Box::pin(async move {
+            let found = match self.get_now(&key) {
+                Some(found) => found,
+                None => self.get(key.clone()).await?,
+            };
+            let Some(value) = found else { return Ok(None) };
+            let node = self.running.node.upgrade();
+            let left = node.and_then(|node| node.values.time_left(&key, &value));
+            Ok(Some((value, left.unwrap_or_default())))
+        })
+    }
+
+    fn get_for_update(&self, key: ValueKey, conflicts: u32) -> BackendFuture<'_, Option<Value>> {
+        Box::pin(async move {
+            let (node, _in_flight) = self.enter()?;
+            node.values.read_for_update(&key, conflicts).await
+        })
+    }
+
     fn write(&self, command: Command) -> BackendFuture<'_, ValueReply> {
         Box::pin(async move {
             let (node, _in_flight) = self.enter()?;
@@ -58,14 +78,24 @@ impl ValueBackend for NodeBackend {
         })
     }
 
+    fn count(&self, scope: ValueKey) -> BackendFuture<'_, u64> {
+        Box::pin(async move {
+            let (node, _in_flight) = self.enter()?;
+            Ok(node.values.count_values(scope).await?)
+        })
+    }
+
+    fn list_namespaces(&self, scope: ValueKey) -> BackendFuture<'_, Vec<Vec<u8>>> {
+        Box::pin(async move {
+            let (node, _in_flight) = self.enter()?;
+            node.values.list_namespaces(&scope).await
+        })
+    }
+
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {
         Box::pin(async move {
             let (node, _in_flight) = self.enter()?;
             node.values.watch(&prefix).await
         })
-    }
-
-    fn log_time_ms(&self, key: &ValueKey, value: &Value) -> Option<u64> {
-        self.running.node.upgrade()?.values.time_of_expiry_ms(key, value)
     }
 }

@@ -15,8 +15,8 @@ mod supervisor;
 pub use switchboard_admin::backup_file::BackupFileError;
 #[doc(no_inline)]
 pub use switchboard_engine::{
-    AsyncValueWatch, AsyncValues, Batch, DirectoryKind, Expiry, Value, ValueChange, ValueError,
-    ValueEvent, WrongDirectory,
+    AsyncValueWatch, AsyncValues, Batch, DirectoryKind, Expiry, UpdateExpiry, Value, ValueChange,
+    ValueError, ValueEvent, WrongDirectory,
 };
 
 pub use self::{

@@ -3,7 +3,7 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
-sync::Arc,
+    sync::Arc,
     time::Duration,
 };
 

@@ -41,7 +41,7 @@ impl ReplicatedStore {
     #[must_use]
     pub fn allow_stale(&self, age_max: Duration) -> AsyncValues {
         let backend = NodeBackend { running: self.running.clone(), age_max: Some(age_max) };
-        self.values.with_backend(Arc::new(backend))
+        self.values.with_stale_backend(Arc::new(backend))
     }
 
     /// Backs up the whole cluster to a new file, for `switchboard backup restore`. The backup has every

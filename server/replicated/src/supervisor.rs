@@ -1,7 +1,10 @@
 //! The task that owns a node from its start to its shutdown. So the node always shuts down in order,
 //! also if the future of `start` or `close` is dropped.
 
-use std::{net::SocketAddr, sync::{Arc, Weak}};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Weak},
+};
 
 use switchboard_admin::{Admin, StoreFailure, StoreServer, StoreStartError, start_node};
 use switchboard_engine::fs::FileLock;
@@ -84,13 +87,14 @@ async fn run(
 ) -> Result<(), ClusterError> {
     let config = options.build_config()?;
     let source_lock = growth::import_store(options).await?;
-let listener =
+    let listener =
         bind("listen", config.listen).map_err(|error| ClusterError::Open(Arc::new(error)))?;
     let started = start_node(config, listener).await;
     let mut server = started.map_err(|error| explain_start_error(error, options))?;
     // If the runtime ends, this task is dropped, and later calls must be refused.
     let _refuses_calls_on_drop = server.node().shutdown.token().drop_guard();
-    let served = stop.run_until_cancelled(serve(&mut server, options, source_lock, report_start)).await;
+    let served =
+        stop.run_until_cancelled(serve(&mut server, options, source_lock, report_start)).await;
     let closed = server.close().await;
     served.map_or(closed.map_err(|it| ClusterError::Failed { reason: it.reason }), Err)
 }
@@ -98,7 +102,9 @@ let listener =
 /// Returns when the node cannot start or continue.
 async fn serve(
     server: &mut StoreServer,
-    options: &ClusterOptions, source_lock: Option<FileLock>, report_start: oneshot::Sender<NodeParts>,
+    options: &ClusterOptions,
+    source_lock: Option<FileLock>,
+    report_start: oneshot::Sender<NodeParts>,
 ) -> ClusterError {
     let formation = Formation::new(server, options);
     tokio::select! {
@@ -107,7 +113,7 @@ async fn serve(
         formed = formation.run() => if let Err(error) = formed { return error },
     }
     drop(formation);
-drop(source_lock);
+    drop(source_lock);
     server.readiness().set(true);
     let parts = NodeParts {
         node: Arc::downgrade(server.node()),

@@ -35,6 +35,8 @@ impl ProcessCertificate {
         if roles.is_empty() {
             let units = subject.iter_organizational_unit();
             roles = units.filter_map(|unit| unit.as_str().ok()?.parse().ok()).collect();
+            // Those releases had no such role, so a unit of that name grants nothing.
+            roles.retain(|role| *role != CertificateRole::Application);
         }
         let name = subject.iter_common_name().next().and_then(|name| name.as_str().ok());
         Some(Self {
@@ -71,6 +73,7 @@ mod tests {
         assert_eq!(certificate.roles, [CertificateRole::Gateway, CertificateRole::Node]);
         assert_eq!(certificate.name, "gw-1");
         assert_eq!(read("chat", &[other]).roles, [CertificateRole::Chat]);
+        assert_eq!(read("application", &[other]).roles, []);
         assert_eq!(read("Sales", &[other, "switchboard://role/king"]).roles, []);
         assert_eq!(ProcessCertificate::read(b"no certificate"), None);
     }

@@ -23,11 +23,13 @@ pub enum CertificateRole {
     Chat,
     /// A person or a script that runs operator commands.
     Operator,
+    /// A program that uses values, and nothing else.
+    Application,
 }
 
 /// The text is not the name of a role.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown role `{0}`: use node, gateway, chat or operator")]
+#[error("unknown role `{0}`: use node, gateway, chat, application or operator")]
 pub struct UnknownRoleError(String);
 
 impl CertificateRole {
@@ -39,6 +41,7 @@ impl CertificateRole {
             Self::Gateway => "gateway",
             Self::Chat => "chat",
             Self::Operator => "operator",
+            Self::Application => "application",
         }
     }
 
@@ -65,7 +68,7 @@ impl FromStr for CertificateRole {
     type Err = UnknownRoleError;
 
     fn from_str(text: &str) -> Result<Self, UnknownRoleError> {
-        [Self::Node, Self::Gateway, Self::Chat, Self::Operator]
+        [Self::Node, Self::Gateway, Self::Chat, Self::Operator, Self::Application]
             .into_iter()
             .find(|role| role.as_str() == text)
             .ok_or_else(|| UnknownRoleError(text.to_owned()))

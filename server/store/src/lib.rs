@@ -22,7 +22,8 @@ mod start;
 pub use config::{DefaultPolicy, LimitsConfig, StoreConfig};
 pub use start::{Environment, start, start_with};
 pub use switchboard_admin::{
-    ApiKeyFileError, PERMISSIONS as ADMIN_PERMISSIONS, StoreFailure, StoreServer, StoreStartError, backup_file,
+    ApiKeyFileError, PERMISSIONS as ADMIN_PERMISSIONS, StoreFailure, StoreServer, StoreStartError,
+    backup_file,
 };
 pub use switchboard_messaging::PERMISSIONS as MESSAGING_PERMISSIONS;
 pub use switchboard_node::{MembershipFileError, PERMISSIONS as NODE_PERMISSIONS};

@@ -8228,6 +8228,11 @@ pub struct GetValuesRequest {
     /// If there are any, the data of a hash or a set has only the fields with these names.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub field_names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Set, with one key: the caller will write it with `if_version`, and has had this many conflicts in a
+    /// row. While callers compete for a key, the leader answers them one by one, each after the write of the
+    /// one before. A read waits for at most a second.
+    #[prost(uint32, optional, tag = "4")]
+    pub update_conflicts: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetValuesResponse {
@@ -8444,10 +8449,50 @@ pub mod write_values_response {
         #[prost(uint64, tag = "3")]
         pub version: u64,
         /// The sum of an increment, or the number of values or fields that were added or removed. After
-        /// FLUSH_SHARD: the number of shards that the cell of `key` has.
+        /// FLUSH_SHARD: the number of shards that the cell of `key` has. With MEMORY_FULL: the limit
+        /// in bytes, from release 0.5.0 on.
         #[prost(sint64, tag = "4")]
         pub number: i64,
     }
+}
+/// It gets one result, with the version of all written values or with the first refusal.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ApplyValuesRequest {
+    /// 1 to 1,024, with one key or one user, and 1.5 MiB of keys and data. Each sees those before it. Only
+    /// the first may have a request id, which stands for all. DELETE_ALL and FLUSH_SHARD are not allowed.
+    #[prost(message, repeated, tag = "1")]
+    pub writes: ::prost::alloc::vec::Vec<ValueWrite>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountValuesRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub namespace: ::prost::bytes::Bytes,
+    /// Empty: the values that belong to no user.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub user: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountValuesResponse {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNamespacesRequest {
+    /// Empty: the values that belong to no user.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub user: ::prost::bytes::Bytes,
+    /// From the previous page.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub after: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNamespacesResponse {
+    /// At most 1,024.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub namespaces: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Unset: this is the last page.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub next_after: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScanValuesRequest {
@@ -9138,6 +9183,440 @@ pub mod value_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod value_collection_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Calls on several values at once. Nodes have it from release 0.5.0 on.
+    #[derive(Debug, Clone)]
+    pub struct ValueCollectionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ValueCollectionServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ValueCollectionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ValueCollectionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ValueCollectionServiceClient::new(
+                InterceptedService::new(inner, interceptor),
+            )
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Makes all writes or none. Needs format 6.
+        pub async fn apply(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ApplyValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteValuesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueCollectionService/Apply";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Counts the values of a namespace. An expired value counts for a second or two.
+        pub async fn count(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CountValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CountValuesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueCollectionService/Count";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Returns a page of the namespaces that have values, ordered by length and then by bytes.
+        pub async fn list_namespaces(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListNamespacesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNamespacesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueCollectionService/ListNamespaces";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod value_collection_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ValueCollectionServiceServer.
+    #[async_trait]
+    pub trait ValueCollectionService: std::marker::Send + std::marker::Sync + 'static {
+        /// Makes all writes or none. Needs format 6.
+        async fn apply(
+            &self,
+            request: tonic::Request<super::ApplyValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteValuesResponse>,
+            tonic::Status,
+        >;
+        /// Counts the values of a namespace. An expired value counts for a second or two.
+        async fn count(
+            &self,
+            request: tonic::Request<super::CountValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CountValuesResponse>,
+            tonic::Status,
+        >;
+        /// Returns a page of the namespaces that have values, ordered by length and then by bytes.
+        async fn list_namespaces(
+            &self,
+            request: tonic::Request<super::ListNamespacesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNamespacesResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Calls on several values at once. Nodes have it from release 0.5.0 on.
+    #[derive(Debug)]
+    pub struct ValueCollectionServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ValueCollectionServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>>
+    for ValueCollectionServiceServer<T>
+    where
+        T: ValueCollectionService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.ValueCollectionService/Apply" => {
+                    #[allow(non_camel_case_types)]
+                    struct ApplySvc<T: ValueCollectionService>(pub Arc<T>);
+                    impl<
+                        T: ValueCollectionService,
+                    > tonic::server::UnaryService<super::ApplyValuesRequest>
+                    for ApplySvc<T> {
+                        type Response = super::WriteValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ApplyValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueCollectionService>::apply(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ApplySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueCollectionService/Count" => {
+                    #[allow(non_camel_case_types)]
+                    struct CountSvc<T: ValueCollectionService>(pub Arc<T>);
+                    impl<
+                        T: ValueCollectionService,
+                    > tonic::server::UnaryService<super::CountValuesRequest>
+                    for CountSvc<T> {
+                        type Response = super::CountValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CountValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueCollectionService>::count(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CountSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueCollectionService/ListNamespaces" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListNamespacesSvc<T: ValueCollectionService>(pub Arc<T>);
+                    impl<
+                        T: ValueCollectionService,
+                    > tonic::server::UnaryService<super::ListNamespacesRequest>
+                    for ListNamespacesSvc<T> {
+                        type Response = super::ListNamespacesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListNamespacesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueCollectionService>::list_namespaces(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListNamespacesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ValueCollectionServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.ValueCollectionService";
+    impl<T> tonic::server::NamedService for ValueCollectionServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdentifyRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9426,6 +9905,9 @@ pub struct ScanShardRequest {
     /// Each gets its totals in the response.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub namespaces: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Instead of values, list the namespaces of the prefix's user. `after` is then a namespace.
+    #[prost(bool, tag = "8")]
+    pub lists_namespaces: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanShardResponse {
@@ -9443,6 +9925,9 @@ pub struct ScanShardResponse {
     /// The active format of the shard's cell. 0: that cell is older than format 6.
     #[prost(uint32, tag = "6")]
     pub format: u32,
+    /// Without `next_after`. A leader of release 0.4.0 leaves it unset.
+    #[prost(message, optional, tag = "7")]
+    pub listed_namespaces: ::core::option::Option<ListNamespacesResponse>,
 }
 /// Nested message and enum types in `ScanShardResponse`.
 pub mod scan_shard_response {
@@ -13207,6 +13692,11 @@ pub mod methods {
             Scan(Single v1::ScanValuesRequest) -> Single v1::ScanValuesResponse;
             Watch(Single v1::WatchValuesRequest) -> Streamed v1::WatchValuesResponse;
         }
+        ValueCollectionService {
+            Apply(Single v1::ApplyValuesRequest) -> Single v1::WriteValuesResponse;
+            Count(Single v1::CountValuesRequest) -> Single v1::CountValuesResponse;
+            ListNamespaces(Single v1::ListNamespacesRequest) -> Single v1::ListNamespacesResponse;
+        }
         PeerService {
             Identify(Single v1::IdentifyRequest) -> Single v1::IdentifyResponse;
             Join(Single v1::JoinRequest) -> Single v1::JoinResponse;
@@ -13246,6 +13736,7 @@ pub mod methods {
         v1::AddNodeRequest,
         v1::AddNodeResponse,
         v1::ApplyPlanRequest,
+        v1::ApplyValuesRequest,
         v1::BackupRequest,
         v1::BackupResponse,
         v1::BeginSplitRequest,
@@ -13264,6 +13755,8 @@ pub mod methods {
         v1::ClaimResponse,
         v1::CompareReplicasRequest,
         v1::CompareReplicasResponse,
+        v1::CountValuesRequest,
+        v1::CountValuesResponse,
         v1::CreateApiKeyRequest,
         v1::CreateApiKeyResponse,
         v1::DeliverRequest,
@@ -13307,6 +13800,8 @@ pub mod methods {
         v1::ListCellsResponse,
         v1::ListMovesRequest,
         v1::ListMovesResponse,
+        v1::ListNamespacesRequest,
+        v1::ListNamespacesResponse,
         v1::ListNodesRequest,
         v1::ListNodesResponse,
         v1::ListReportsRequest,

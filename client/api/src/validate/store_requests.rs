@@ -241,3 +241,25 @@ pub fn value_write(write: &ValueWrite) -> Result<(), ValidationError> {
     }
     Ok(())
 }
+
+/// Checks the writes of `ValueCollectionService.Apply`.
+pub fn value_batch(writes: &[ValueWrite]) -> Result<(), ValidationError> {
+    let invalid = |problem| Err(ValidationError::ValueWrite { problem });
+    let Some((first, others)) = writes.split_first() else { return invalid("the batch is empty") };
+    items(writes.len())?;
+    let mut bytes = 0;
+    for write in writes {
+        value_write(write)?;
+        if write.routing_key() != first.routing_key() {
+            return invalid("the writes of a batch need one key or one user");
+        }
+        if matches!(write.operation(), Operation::DeleteAll | Operation::FlushShard) {
+            return invalid("each write of a batch changes one value");
+        }
+        bytes += write.data.len() + write.key.as_ref().map_or(0, |name| name.key.len());
+    }
+    if others.iter().any(|write| !write.request_id.is_empty()) {
+        return invalid("only the first write of a batch takes a request id");
+    }
+    at_most("bytes of a batch", bytes, limits::VALUE_BYTES_MAX)
+}

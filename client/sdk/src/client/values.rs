@@ -9,21 +9,44 @@ use switchboard_api::{
     },
     validate,
 };
+use switchboard_engine::AsyncValues;
 use tonic::Streaming;
 
 use super::Client;
 use crate::{
     Error,
     core::{ClientCore, RetryPolicy::WhenSlow},
-    error,
+    error::{self, NO_ANSWER},
 };
 
+impl From<Client> for AsyncValues {
+    fn from(client: Client) -> Self {
+        client.values
+    }
+}
+
 impl Client {
+    /// The values of the default namespace, with the calls of the embedded and the replicated store.
+    /// They must be made on a Tokio runtime.
+    ///
+    /// ```no_run
+    /// # async fn example(client: switchboard_sdk::Client) -> Result<(), switchboard_sdk::ValueError> {
+    /// let logins = client.values().in_namespace("logins").of_user("alice");
+    /// logins.put("phone", "…", std::time::Duration::from_secs(3600)).await?;
+    /// assert_eq!(logins.count().await?, 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn values(&self) -> AsyncValues {
+        self.values.clone()
+    }
+
     /// Reads one value.
     pub async fn get_value(&self, key: ValueRef) -> Result<Option<StoredValue>, Error> {
         let result = self.get_values(vec![key]).await?.pop();
         let value = result.filter(|it| it.status() == ItemStatus::Ok).map(|it| it.value);
-        value.ok_or_else(|| error::retryable("UNAVAILABLE", NO_ANSWER.to_owned()))
+        value.ok_or_else(error::no_leader_of_value)
     }
 
     /// Reads up to 1,024 values. See `ValueService.Get`.
@@ -94,10 +117,7 @@ impl Client {
         &self,
         request: v1::ScanValuesRequest,
     ) -> Result<v1::ScanValuesResponse, Error> {
-        if user_of_scan(&request).is_empty() {
-            return self.core.call_any_node(ValueService::Scan, WhenSlow, request).await;
-        }
-        self.core.call_shard_leader(ValueService::Scan, WhenSlow, request, user_of_scan).await
+        self.core.scan_values(request).await
     }
 
     /// Follows the changes under a prefix. See `ValueService.Watch`.
@@ -107,12 +127,6 @@ impl Client {
         ValueWatch { core: self.core.clone(), request, stream: None }
     }
 }
-
-fn user_of_scan(request: &v1::ScanValuesRequest) -> &[u8] {
-    request.prefix.as_ref().map_or(&[], |prefix| &prefix.user)
-}
-
-const NO_ANSWER: &str = "no leader of the value's shard has answered";
 
 /// A stream of changes. It begins with `STARTED`, and has that again wherever changes are missing.
 pub struct ValueWatch {

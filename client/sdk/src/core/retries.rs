@@ -106,15 +106,18 @@ impl ClientCore {
         target: CallTarget<'a>,
     ) -> BoxFuture<'a, Result<AnyResponse, Error>> {
         // Without the box, each crate that awaits this would compile the retries again.
-        Box::pin(self.repeat_call(policy, call, target))
+        Box::pin(async move { self.repeat_call(policy, call, target, &mut false).await })
     }
 
-    async fn repeat_call(
+    /// Sets `has_unanswered` if an attempt without a response may have been executed.
+    pub(crate) async fn repeat_call(
         &self,
         policy: RetryPolicy,
         call: OutgoingCall,
         target: CallTarget<'_>,
+        has_unanswered: &mut bool,
     ) -> Result<AnyResponse, Error> {
+        self.check_runtime()?;
         let deadline = Instant::now() + self.options.deadline;
         let mut backoff = self.backoff();
         let mut attempt_timeout = self.attempt_timeout();
@@ -134,11 +137,13 @@ impl ClientCore {
                 }
                 if policy == RetryPolicy::WhenSlow && retry_budget.try_spend_token() {
                     debug!(node = node.health.address(), attempt, "node slow to answer");
+                    *has_unanswered = true;
                     attempt_timeout *= 2;
                     continue;
                 }
                 result = timeout_at(deadline, response).await;
             }
+            *has_unanswered |= result.is_err();
             let status = match result {
                 Ok(Ok(response)) => {
                     node.health.mark_reachable();
@@ -160,6 +165,7 @@ impl ClientCore {
                 true => error::from_status(&status),
                 false => error::no_connection(node.health.address(), &status),
             };
+            *has_unanswered |= matches!(error, Error::OutcomeUnknown { .. });
             let wait = match &error {
                 Error::Rejected { .. } => return Err(error),
                 Error::Retryable { retry_after, .. } if is_sent => {

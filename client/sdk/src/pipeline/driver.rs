@@ -34,15 +34,27 @@ pub(crate) struct DriverOptions {
 
 type PipelineSource<C> = Arc<RequestSource<PipelineQueue<C>>>;
 
-pub(super) async fn run<C: PipelinedCall>(
+pub(super) fn spawn<C: PipelinedCall>(
     source: PipelineSource<C>,
     channel: Channel,
     mut options: DriverOptions,
 ) {
+    let pipeline = OpenPipeline(source);
     let stop = options.stop.clone();
-    let _ = stop.run_until_cancelled(keep_stream_open(&source, channel, &mut options)).await;
-    source.with_queue(PipelineQueue::close);
-    fail_all(&source);
+    tokio::spawn(async move {
+        stop.run_until_cancelled(keep_stream_open(&pipeline.0, channel, &mut options)).await;
+        drop(pipeline);
+    });
+}
+
+/// Closes its pipeline when the driver ends, or is dropped with its runtime.
+struct OpenPipeline<C: PipelinedCall>(PipelineSource<C>);
+
+impl<C: PipelinedCall> Drop for OpenPipeline<C> {
+    fn drop(&mut self) {
+        self.0.with_queue(PipelineQueue::close);
+        fail_all(&self.0);
+    }
 }
 
 async fn keep_stream_open<C: PipelinedCall>(

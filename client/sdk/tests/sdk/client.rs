@@ -422,3 +422,23 @@ async fn a_cell_that_hangs_fills_only_its_own_lane() {
     }
     assert!(store.bodies(&far).into_iter().eq((0..sent - 1_024).map(|n| item("alice", n).body)));
 }
+
+#[test]
+fn calls_fail_once_the_runtime_of_their_client_has_ended() {
+    let start_runtime = || tokio::runtime::Runtime::new().unwrap();
+    let lasting = start_runtime();
+    let store = lasting.block_on(FakeStore::start());
+    let client = start_runtime().block_on(async {
+        let client = connect(&store);
+        client.enqueue(vec![item("alice", 1)]).await.unwrap();
+        client
+    });
+    lasting.block_on(async {
+        assert!(client.shard_map().await.unwrap_err().is_rejected());
+        assert!(client.enqueue(vec![item("alice", 2)]).await.unwrap_err().is_rejected());
+        let located = client.locate(vec!["bob".into()], Read::Lease).await.unwrap();
+        assert_eq!(located.results[0].status(), ItemStatus::Unavailable);
+        let error = client.values().put("k", "v", None).await.unwrap_err();
+        assert!(!error.may_have_taken_effect(), "{error}");
+    });
+}

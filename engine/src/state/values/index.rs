@@ -68,6 +68,16 @@ impl ValueIndex {
         seqlock::write(&self.batch_version, change);
     }
 
+    pub(crate) fn batch_version(&self) -> u64 {
+        self.batch_version.load(Ordering::Acquire)
+    }
+
+    /// Returns `None` if a batch was written during `read`.
+    pub(super) fn try_read_between_batches<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        self.wait_for_batch();
+        seqlock::try_read(&self.batch_version, read)
+    }
+
     /// Called after a read. A reader that has seen a part of a batch returns only when its next read
     /// sees the rest.
     #[inline]

@@ -14,7 +14,7 @@ use switchboard_engine::{
 
 use super::values::{SECOND, start};
 
-fn open_mapped() -> (Store, tempfile::TempDir) {
+pub(super) fn open_mapped() -> (Store, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     (Store::open_with(&dir, Options::default(), Durability::Mapped).unwrap(), dir)
 }

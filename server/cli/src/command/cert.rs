@@ -64,7 +64,7 @@ pub(crate) struct CertIssueArgs {
     /// Directory of the CA; the new certificate and its key are written there too
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
-    /// Roles of the holder: node, gateway, chat or operator
+    /// Roles of the holder: node, gateway, chat, application or operator
     #[arg(long, value_name = "R[,R]", value_delimiter = ',', default_value = "gateway")]
     role: Vec<CertificateRole>,
     /// Host names and IP addresses at which others connect to the process

@@ -25,15 +25,45 @@ pub fn check_operator_if(is_restricted: bool, caller: &Caller, call: &str) -> Re
     if is_restricted { caller.check_roles(&[CertificateRole::Operator], call) } else { Ok(()) }
 }
 
-/// A gateway keeps the records of files in the namespaces `switchboard.*`. It must not reach the
-/// values of applications.
+/// Gateways keep the records of files in the namespaces `switchboard.*`, and applications have all
+/// others. Neither may reach the values of the other.
+pub(super) fn may_use_namespace(caller: &Caller, namespace: &[u8]) -> bool {
+    let owner = if is_reserved(namespace) {
+        CertificateRole::Gateway
+    } else {
+        CertificateRole::Application
+    };
+    caller.has_role(owner) || caller.has_role(CertificateRole::Operator)
+}
+
+fn is_reserved(namespace: &[u8]) -> bool {
+    namespace.starts_with(b"switchboard.")
+}
+
+pub(super) fn check_namespace(caller: &Caller, namespace: &[u8]) -> Result<(), Status> {
+    let call = if is_reserved(namespace) {
+        "a value in `switchboard.`"
+    } else {
+        "a value outside `switchboard.`"
+    };
+    check_operator_if(!may_use_namespace(caller, namespace), caller, call)
+}
+
 pub(super) fn check_namespaces<'a>(
     caller: &Caller,
     names: impl IntoIterator<Item = Option<&'a v1::ValueRef>>,
 ) -> Result<(), Status> {
-    let is_reserved = |name: &v1::ValueRef| name.namespace.starts_with(b"switchboard.");
-    let are_reserved = names.into_iter().all(|name| name.is_some_and(is_reserved));
-    check_operator_if(!are_reserved, caller, "a value outside `switchboard.`")
+    let mut namespaces = names.into_iter().map(|name| name.map_or(&[][..], |name| &name.namespace));
+    namespaces.try_for_each(|namespace| check_namespace(caller, namespace))
+}
+
+/// A node watches any values for its own callers.
+pub(super) fn check_watch(caller: &Caller, request: &v1::WatchValuesRequest) -> Result<(), Status> {
+    if caller.has_role(CertificateRole::Node) {
+        return Ok(());
+    }
+    check_operator_if(request.all_removals, caller, "a watch of all namespaces")?;
+    check_namespaces(caller, [request.prefix.as_ref()])
 }
 
 pub(super) fn check_names(names: &[v1::ValueRef]) -> Result<(), Status> {

@@ -3,7 +3,10 @@
 use switchboard_api::{v1, validate};
 
 use super::{
-    checks::{check_batch, check_names, check_namespaces, valid},
+    checks::{
+        check_batch, check_names, check_namespace, check_namespaces, check_watch,
+        may_use_namespace, valid,
+    },
     peer_calls::{self, check_peer},
     values,
 };
@@ -18,17 +21,17 @@ rpc_table! {
     |store: StoreNode, caller, request|
 
     // Which node leads each shard.
-    ClusterService::ShardMap for [Gateway, Chat, Operator] {
+    ClusterService::ShardMap for [Gateway, Chat, Application, Operator] {
         serve: Ok(store.shard_map.current_shard_map()),
     }
-    ClusterService::WatchShardMap for [Gateway, Chat, Operator] {
+    ClusterService::WatchShardMap for [Gateway, Chat, Application, Operator] {
         serve: store.watches.clone().spawn_watch(1, async move |maps| {
             store.shard_map.serve_shard_map(maps).await;
         }),
     }
 
     // The key-value store. One invalid item fails its whole request, before any write.
-    ValueService::Get for [Gateway, Operator] {
+    ValueService::Get for [Gateway, Application, Operator] {
         check: check_namespaces(&caller, request.keys.iter().map(Some)),
         check: check_batch(&request, request.keys.len()),
         check: check_names(&request.keys),
@@ -37,7 +40,7 @@ rpc_table! {
         from_cell: values::get(&store.values, request, ThisCell).await,
         answer: values::get(&store.values, request, ThisNode).await,
     }
-    ValueService::Write for [Gateway, Operator] {
+    ValueService::Write for [Gateway, Application, Operator] {
         check: check_namespaces(&caller, request.writes.iter().map(|write| write.key.as_ref())),
         check: check_batch(&request, request.writes.len()),
         check: valid(request.writes.iter().try_for_each(validate::value_write)),
@@ -46,14 +49,30 @@ rpc_table! {
         from_cell: values::answer_writes(&store.values, request, ThisCell).await,
         answer: values::answer_writes(&store.values, request, ThisNode).await,
     }
-    ValueService::Scan for [Gateway, Operator] {
+    ValueService::Scan for [Gateway, Application, Operator] {
         check: check_namespaces(&caller, [request.prefix.as_ref()]),
         check: check_names(request.prefix.as_slice()),
         serve: values::scan(&store.values, request).await,
     }
-    ValueService::Watch for [Node, Operator] {
+    ValueService::Watch for [Node, Application, Operator] {
+        check: check_watch(&caller, &request),
         check: check_names(request.prefix.as_slice()),
         serve: values::watch(&store.values, request).await,
+    }
+    ValueCollectionService::Apply for [Application, Operator] {
+        check: check_namespaces(&caller, request.writes.iter().map(|write| write.key.as_ref())),
+        check: valid(validate::value_batch(&request.writes)),
+        serve: values::apply(&store.values, request).await,
+    }
+    ValueCollectionService::Count for [Application, Operator] {
+        check: check_namespace(&caller, &request.namespace),
+        serve: values::count(&store.values, request).await,
+    }
+    ValueCollectionService::ListNamespaces for [Application, Operator] {
+        serve: {
+            let is_visible = |namespace: &[u8]| may_use_namespace(&caller, namespace);
+            values::list_namespaces(&store.values, request, is_visible).await
+        },
     }
 
     // The calls of other nodes.

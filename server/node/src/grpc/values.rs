@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, future::BoxFuture};
 use switchboard_api::v1::{self, ItemStatus, get_values_response, write_values_response};
-use switchboard_engine::{Command, ValueKey, ValueReply};
+use switchboard_engine::{Command, ValueKey, ValueOutcome, ValueReply};
 use switchboard_service::tasks;
 use switchboard_wire as wire;
 use tokio::sync::mpsc;
@@ -32,7 +32,10 @@ pub(super) async fn get(
     let keys = request.keys.iter().map(decode_key).collect::<Result<Vec<_>, _>>()?;
     let selection = match request.field_names {
         _ if request.without_data => DataSelection::Nothing,
-        names if names.is_empty() => DataSelection::All,
+        names if names.is_empty() => match request.update_conflicts {
+            Some(conflicts) => DataSelection::ForUpdate { conflicts },
+            None => DataSelection::All,
+        },
         names => DataSelection::Fields(names),
     };
     let found = match reach {
@@ -56,7 +59,15 @@ pub fn serve_writes(
     messages: Vec<v1::ValueWrite>,
 ) -> BoxFuture<'_, Result<v1::WriteValuesResponse, Status>> {
     let (writes, invalid) = separate_invalid(messages.into_iter().map(wire::decode_write));
-    Box::pin(async move { encode_replies(values.write_values(writes).await?, &invalid) })
+    Box::pin(async move { encode_replies(values, values.write_values(writes).await?, &invalid) })
+}
+
+pub(super) async fn apply(
+    values: &Values,
+    request: v1::ApplyValuesRequest,
+) -> Result<v1::WriteValuesResponse, Status> {
+    let batch = wire::decode_batch(request.writes).ok_or(ValueCallError::Invalid)?;
+    encode_replies(values, vec![values.write_batch(batch).await], &[])
 }
 
 pub(super) async fn answer_writes(
@@ -66,7 +77,7 @@ pub(super) async fn answer_writes(
 ) -> Result<v1::WriteValuesResponse, Status> {
     let decode = |message| wire::decode_write(message).map(Command::WriteValue);
     let (commands, invalid) = separate_invalid(request.writes.into_iter().map(decode));
-    encode_replies(values.ask_leaders(&WriteCall, commands, reach).await, &invalid)
+    encode_replies(values, values.ask_leaders(&WriteCall, commands, reach).await, &invalid)
 }
 
 pub(super) async fn answer_batches(
@@ -75,7 +86,11 @@ pub(super) async fn answer_batches(
 ) -> Result<v1::WriteValuesResponse, Status> {
     let batches = request.batches.into_iter().map(|batch| wire::decode_batch(batch.writes));
     let (commands, invalid) = separate_invalid(batches.map(|batch| batch.map(Command::WriteBatch)));
-    encode_replies(values.ask_leaders(&WriteCall, commands, Reach::ThisNode).await, &invalid)
+    encode_replies(
+        values,
+        values.ask_leaders(&WriteCall, commands, Reach::ThisNode).await,
+        &invalid,
+    )
 }
 
 /// Returns the valid items, and the positions of the others.
@@ -92,6 +107,7 @@ fn separate_invalid<T>(items: impl ExactSizeIterator<Item = Option<T>>) -> (Vec<
 }
 
 fn encode_replies(
+    values: &Values,
     mut replies: Vec<ValueResult<ValueReply>>,
     invalid: &[usize],
 ) -> Result<v1::WriteValuesResponse, Status> {
@@ -100,6 +116,10 @@ fn encode_replies(
     }
     check_any_answered(&replies)?;
     let results = replies.into_iter().map(|reply| match reply {
+        Ok(mut reply) if reply.outcome == ValueOutcome::MemoryFull => {
+            reply.number = values.memory_bytes_max().try_into().unwrap_or(i64::MAX);
+            wire::encode_reply(reply)
+        }
         Ok(reply) => wire::encode_reply(reply),
         Err(error) => {
             write_values_response::Result { status: encode_status(&error), ..Default::default() }
@@ -120,13 +140,40 @@ pub(super) async fn scan(
     Ok(v1::ScanValuesResponse { values, next_after: page.next_after })
 }
 
+pub(super) async fn count(
+    values: &Values,
+    request: v1::CountValuesRequest,
+) -> Result<v1::CountValuesResponse, Status> {
+    let scope = decode_scope(&request.user, &request.namespace)?;
+    Ok(v1::CountValuesResponse { count: values.count_values(scope).await? })
+}
+
+pub(super) async fn list_namespaces(
+    values: &Values,
+    request: v1::ListNamespacesRequest,
+    is_visible: impl Fn(&[u8]) -> bool,
+) -> Result<v1::ListNamespacesResponse, Status> {
+    let mut page = values.scan_namespaces(decode_scope(&request.user, &[])?, request.after).await?;
+    page.namespaces.retain(|namespace| is_visible(namespace));
+    Ok(v1::ListNamespacesResponse { namespaces: page.namespaces, next_after: page.next_after })
+}
+
 pub(super) async fn answer_shard_scan(
     values: &Values,
     request: v1::ScanShardRequest,
 ) -> Result<v1::ScanShardResponse, Status> {
-    let v1::ScanShardRequest { shard, prefix, after, limit, bucket, shards, namespaces } = request;
+    let v1::ScanShardRequest {
+        shard,
+        prefix,
+        after,
+        limit,
+        bucket,
+        shards,
+        namespaces,
+        lists_namespaces,
+    } = request;
     let prefix = decode_key(&prefix.unwrap_or_default())?;
-    let scan = ShardScan { shard, prefix, after, limit, bucket, namespaces };
+    let scan = ShardScan { shard, prefix, after, limit, bucket, namespaces, lists_namespaces };
     let page = values.scan_shard_here(scan, shards).await?;
     let namespaces =
         page.namespaces.iter().map(|totals| v1::scan_shard_response::NamespaceTotals {
@@ -140,6 +187,9 @@ pub(super) async fn answer_shard_scan(
         next_bucket: page.next_bucket,
         count: page.count,
         namespaces: namespaces.collect(),
+        listed_namespaces: page
+            .listed_namespaces
+            .map(|namespaces| v1::ListNamespacesResponse { namespaces, next_after: None }),
         format: page.format,
     })
 }
@@ -181,6 +231,10 @@ fn encode_event(event: ChangedValue) -> v1::WatchValuesResponse {
 
 fn decode_key(name: &v1::ValueRef) -> ValueResult<ValueKey> {
     Ok(wire::decode_key(name)?)
+}
+
+fn decode_scope(user: &[u8], namespace: &[u8]) -> ValueResult<ValueKey> {
+    Ok(ValueKey::new(user, namespace, &[])?)
 }
 
 fn encode_view(view: ValueView) -> v1::StoredValue {

@@ -95,6 +95,7 @@ pub(super) fn forward_reads(
     let mut request = v1::GetValuesRequest { keys, ..Default::default() };
     match selection {
         DataSelection::All => {}
+        DataSelection::ForUpdate { conflicts } => request.update_conflicts = Some(*conflicts),
         DataSelection::Nothing => request.without_data = true,
         DataSelection::Fields(names) => request.field_names.clone_from(names),
     }
@@ -141,9 +142,18 @@ pub(super) async fn forward_scan(
     scan: ShardScan,
     shards: u32,
 ) -> ValueResult<ShardPage> {
-    let ShardScan { shard, prefix, after, limit, bucket, namespaces } = scan;
+    let ShardScan { shard, prefix, after, limit, bucket, namespaces, lists_namespaces } = scan;
     let prefix = Some(wire::encode_key(&prefix));
-    let request = v1::ScanShardRequest { shard, prefix, after, limit, bucket, shards, namespaces };
+    let request = v1::ScanShardRequest {
+        shard,
+        prefix,
+        after,
+        limit,
+        bucket,
+        shards,
+        namespaces,
+        lists_namespaces,
+    };
     let response = peers.forward(node, request).await?;
     let values = response.values.into_iter().map(decode_listed).collect();
     let namespaces = response.namespaces.iter().map(|totals| NamespaceTotals {
@@ -156,6 +166,7 @@ pub(super) async fn forward_scan(
         next_bucket: response.next_bucket,
         count: response.count,
         namespaces: namespaces.collect(),
+        listed_namespaces: response.listed_namespaces.map(|listed| listed.namespaces),
         format: response.format,
     })
 }

@@ -5,8 +5,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use switchboard_engine::{
-    AsyncValueWatch, Command, Value, ValueError, ValueEvent, ValueKey, ValueOutcome, ValueReply,
-    WriteValue,
+    AsyncValueWatch, Command, Value, ValueError, ValueEvent, ValueKey, ValueReply, WriteValue,
 };
 use switchboard_raft::Group;
 
@@ -52,6 +51,16 @@ impl Values {
         Ok(view.map(|view| view.into_value(key)).transpose()?)
     }
 
+    /// Reads at the leader, when it is the turn of an update that has had `conflicts`.
+    pub async fn read_for_update(
+        &self,
+        key: &ValueKey,
+        conflicts: u32,
+    ) -> Result<Option<Value>, ValueError> {
+        let view = self.get_selected(key, &DataSelection::ForUpdate { conflicts }).await?;
+        Ok(view.map(|view| view.into_value(key)).transpose()?)
+    }
+
     fn find_readable_replica(
         &self,
         key: &ValueKey,
@@ -65,30 +74,26 @@ impl Values {
         (group.has_lease() || age_max.is_some_and(|it| is_recent(&group, it))).then_some(group)
     }
 
-    /// The current time, in the count of the expiry of a value that this node has returned.
-    pub fn time_of_expiry_ms(&self, key: &ValueKey, value: &Value) -> Option<u64> {
+    /// The time until a value expires that this node has returned. `None` if that is unknown.
+    pub fn time_left(&self, key: &ValueKey, value: &Value) -> Option<Duration> {
+        let end_ms = value.info().expires_at_log_time_ms()?;
         let group = self.replicas.shard_for(key.routing_key());
         // A value from another node has only its date.
-        if value.info().expires_at_log_time_ms() == value.info().expires_at_ms() {
-            return Some(group.as_ref().unwrap_or(self.replicas.meta()).date_now_ms());
-        }
-        group?.known_time_ms()
+        let now_ms = if value.info().expires_at_ms() == Some(end_ms) {
+            group.as_ref().unwrap_or(self.replicas.meta()).date_now_ms()
+        } else {
+            group?.known_time_ms()?
+        };
+        Some(Duration::from_millis(end_ms.saturating_sub(now_ms)))
     }
 
     /// Commits a `WriteValue` or a `WriteBatch` once, through elections and splits.
     pub async fn commit(self: &Arc<Self>, command: Command) -> Result<ValueReply, ValueError> {
-        let writes = command.value_writes();
-        if writes.windows(2).any(|pair| pair[0].key.routing_key() != pair[1].key.routing_key()) {
-            return Err(ValueError::ScatteredBatch);
-        }
         let reply = match command {
             Command::WriteValue(write) => self.write_value(write).await?,
             Command::WriteBatch(batch) => self.write_batch(batch).await?,
             _ => return Err(ValueCallError::Invalid.into()),
         };
-        if reply.outcome == ValueOutcome::Superseded {
-            return Err(ValueCallError::OutcomeUnknown.into());
-        }
         ValueError::check_outcome(reply.outcome, reply.version, self.memory_bytes_max)?;
         Ok(reply)
     }
@@ -116,6 +121,20 @@ impl Values {
         Ok(values)
     }
 
+    /// All namespaces of the user of `scope`.
+    pub async fn list_namespaces(&self, scope: &ValueKey) -> Result<Vec<Vec<u8>>, ValueError> {
+        let mut namespaces = Vec::new();
+        let mut after = None;
+        loop {
+            let page = self.scan_namespaces(scope.clone(), after).await?;
+            namespaces.extend(page.namespaces.into_iter().map(Vec::from));
+            after = page.next_after;
+            if after.is_none() {
+                return Ok(namespaces);
+            }
+        }
+    }
+
     /// Follows the changes under `prefix`. Waits through an election.
     pub async fn watch(&self, prefix: &ValueKey) -> Result<AsyncValueWatch, ValueError> {
         let mut schedule = RetrySchedule::start();
@@ -135,6 +154,10 @@ impl Values {
 
 impl From<ValueCallError> for ValueError {
     fn from(error: ValueCallError) -> Self {
-        Self::Cluster(Box::new(error))
+        if error.may_have_taken_effect() {
+            Self::unknown_outcome(error.to_string())
+        } else {
+            Self::Cluster(Box::new(error))
+        }
     }
 }

@@ -44,9 +44,12 @@ impl LeaderCall for DataSelection {
         leader: Option<NodeId>,
         keys: Vec<ValueKey>,
     ) -> PendingResults<'a, Self::Reply> {
-        match leader {
-            Some(node) => forward_reads(&values.peers, node, &keys, self),
-            None => Box::pin(values.get_values_here(keys, self)),
+        match (leader, self, &keys[..]) {
+            (Some(node), ..) => forward_reads(&values.peers, node, &keys, self),
+            (None, Self::ForUpdate { conflicts }, [key]) => {
+                Box::pin(values.get_in_turn(key.clone(), *conflicts))
+            }
+            (None, ..) => Box::pin(values.get_values_here(keys, self)),
         }
     }
 }
@@ -83,6 +86,17 @@ impl Values {
     pub async fn get_selected(&self, key: &ValueKey, selection: &DataSelection) -> ReadResult {
         let mut results = self.get_values(std::slice::from_ref(key), selection).await;
         results.pop().unwrap_or(Err(ValueCallError::NoLeader))
+    }
+
+    async fn get_in_turn(&self, key: ValueKey, conflicts: u32) -> Vec<ReadResult> {
+        let turn = self.turns.wait(&key, conflicts).await;
+        let results = DataSelection::All.ask(self, None, vec![key.clone()]).await;
+        if let Some(turn) = turn
+            && let [Ok(found)] = &results[..]
+        {
+            self.turns.grant(key, turn, found.as_ref().map_or(0, |view| view.version), conflicts);
+        }
+        results
     }
 
     async fn get_values_here(

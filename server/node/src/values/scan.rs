@@ -3,7 +3,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, future::BoxFuture, stream};
+use futures::{
+    StreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use switchboard_engine::{
     Command, Shard, ShardRange, ValueInfo, ValueKey,
     limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
@@ -17,8 +21,8 @@ use super::{
     is_expired,
     retry::RetrySchedule,
     view::{
-        DataSelection, ListedValue, NamespaceTotals, ShardPage, ShardScan, ValueListing,
-        key_in_scope,
+        DataSelection, ListedValue, NamespaceListing, NamespaceTotals, ShardPage, ShardScan,
+        ValueListing, key_in_scope,
     },
 };
 use crate::{errors, limits::SCAN_SHARDS_IN_FLIGHT_MAX};
@@ -52,11 +56,57 @@ impl Values {
         })
     }
 
+    /// Counts the values with the user and the namespace of `scope`, whose key is empty.
+    pub fn count_values(&self, scope: ValueKey) -> BoxFuture<'_, ValueResult<u64>> {
+        let scan = ShardScan::new(0, scope);
+        Box::pin(async move { self.replicas.read_shards(|| self.add_up_shards(&scan)).await })
+    }
+
+    async fn add_up_shards(&self, scan: &ShardScan) -> ValueResult<u64> {
+        let mut parts = self.scan_each_shard(scan)?;
+        let mut count = 0;
+        while let Some(part) = parts.next().await {
+            count += part?.count;
+        }
+        Ok(count)
+    }
+
+    /// Returns a page of the namespaces of the user of `scope`.
+    pub(crate) fn scan_namespaces(
+        &self,
+        scope: ValueKey,
+        after: Option<Bytes>,
+    ) -> BoxFuture<'_, ValueResult<NamespaceListing>> {
+        let scan = ShardScan { after, lists_namespaces: true, ..ShardScan::new(0, scope) };
+        Box::pin(async move { self.replicas.read_shards(|| self.merge_namespaces(&scan)).await })
+    }
+
+    async fn merge_namespaces(&self, scan: &ShardScan) -> ValueResult<NamespaceListing> {
+        let mut parts = self.scan_each_shard(scan)?;
+        let mut namespaces = Vec::new();
+        while let Some(part) = parts.next().await {
+            let too_old = || errors::leader_too_old("listing namespaces");
+            namespaces.extend(part?.listed_namespaces.ok_or_else(too_old)?);
+            namespaces.sort_by(|one, other| one.len().cmp(&other.len()).then(one.cmp(other)));
+            namespaces.dedup();
+            namespaces.truncate(VALUE_PAGE_MAX);
+        }
+        let next_after = namespaces.get(VALUE_PAGE_MAX - 1).cloned();
+        Ok(NamespaceListing { namespaces, next_after })
+    }
+
     /// Makes `scan` in each shard of its prefix.
-    async fn merge_shards(&self, scan: &ShardScan) -> ValueResult<ValueListing> {
+    fn scan_each_shard<'a>(
+        &'a self,
+        scan: &'a ShardScan,
+    ) -> ValueResult<BoxStream<'a, ValueResult<ShardPage>>> {
         let shards = stream::iter(self.shards_of_prefix(&scan.prefix)?);
         let parts = shards.map(|shard| self.scan_shard(ShardScan { shard, ..scan.clone() }));
-        let mut parts = parts.buffer_unordered(SCAN_SHARDS_IN_FLIGHT_MAX);
+        Ok(parts.buffer_unordered(SCAN_SHARDS_IN_FLIGHT_MAX).boxed())
+    }
+
+    async fn merge_shards(&self, scan: &ShardScan) -> ValueResult<ValueListing> {
+        let mut parts = self.scan_each_shard(scan)?;
         let mut page = ValueListing::default();
         while let Some(part) = parts.next().await {
             let part = part?.listing;
@@ -81,8 +131,17 @@ impl Values {
         let results = self.get_values(&keys, selection).await;
         let is_full = |result: &ValueResult<_>| matches!(result, Err(ValueCallError::ResponseFull));
         shorten(&mut page, results.iter().position(is_full).unwrap_or(results.len()));
+        let (user, ..) = scope.parts();
         for (listed, result) in std::mem::take(&mut page.values).into_iter().zip(results) {
-            page.values.extend(result?.map(|view| ListedValue { view, ..listed }));
+            let current = result?;
+            let has_changed =
+                current.as_ref().is_none_or(|view| view.version != listed.view.version);
+            page.values.extend(current.map(|view| ListedValue { key: listed.key.clone(), view }));
+            // The change may belong to a batch, which may have added keys that the listing lacks.
+            if has_changed && !user.is_empty() {
+                page.next_after = Some(listed.key);
+                break;
+            }
         }
         Ok(page)
     }
@@ -122,6 +181,10 @@ impl Values {
             }
             let now_ms = group.known_time_ms().ok_or(ValueCallError::NoLeader)?;
             let replica = ScannedReplica { shard: group.shard(), range, now_ms, is_splitting };
+            if scan.lists_namespaces {
+                page.listed_namespaces = Some(replica.list_namespaces(&scan)?);
+                return Ok((page, None));
+            }
             replica.count(&scan, &mut page)?;
             let hides_expired = replica.list(&scan, &mut page)?;
             let tick = (hides_expired && can_write).then(|| group.propose(vec![Command::Tick]));
@@ -173,6 +236,13 @@ impl ScannedReplica<'_> {
             });
         }
         Ok(())
+    }
+
+    fn list_namespaces(&self, scan: &ShardScan) -> ValueResult<Vec<Bytes>> {
+        let (user, ..) = scan.prefix.parts();
+        let after = scan.after.as_ref().map(|name| ValueKey::new(user, name, &[])).transpose()?;
+        let namespaces = self.shard.list_namespaces(&scan.prefix, after.as_ref(), self.now_ms);
+        Ok(namespaces.take(VALUE_PAGE_MAX).map(Bytes::from).collect())
     }
 
     /// Returns true if it has left out a value whose expiry the log has not passed yet.

@@ -10,6 +10,10 @@ use switchboard_engine::{
 pub enum DataSelection {
     #[default]
     All,
+    /// All data of one key, when it is the turn of an update that has had this many conflicts.
+    ForUpdate {
+        conflicts: u32,
+    },
     Nothing,
     /// The fields of a hash or a set that have these names, or a whole string.
     Fields(Vec<Bytes>),
@@ -49,7 +53,7 @@ impl ValueView {
     pub fn of_fields(info: &ValueInfo, now_ms: u64, selection: &DataSelection) -> Self {
         let all = info.fields().unwrap_or_default();
         let data = match selection {
-            DataSelection::All => all.encode(),
+            DataSelection::All | DataSelection::ForUpdate { .. } => all.encode(),
             DataSelection::Nothing => Bytes::new(),
             DataSelection::Fields(names) => {
                 let wanted = Fields::from_iter(names.iter().map(|name| (name, b"")));
@@ -101,12 +105,22 @@ pub struct ShardScan {
     pub bucket: Option<u32>,
     /// Each gets its totals in the page.
     pub namespaces: Vec<Bytes>,
+    /// True to list the namespaces of the prefix's user instead of values. `after` is then a namespace.
+    pub lists_namespaces: bool,
 }
 
 impl ShardScan {
     /// A scan that only counts.
     pub fn new(shard: u32, prefix: ValueKey) -> Self {
-        Self { shard, prefix, after: None, limit: 0, bucket: None, namespaces: Vec::new() }
+        Self {
+            shard,
+            prefix,
+            after: None,
+            limit: 0,
+            bucket: None,
+            namespaces: Vec::new(),
+            lists_namespaces: false,
+        }
     }
 }
 
@@ -117,8 +131,17 @@ pub struct ShardPage {
     /// The number of all values with the user and the namespace of the prefix.
     pub count: u64,
     pub namespaces: Vec<NamespaceTotals>,
+    /// The answer to [`ShardScan::lists_namespaces`]. `None` from a leader of release 0.4.0.
+    pub listed_namespaces: Option<Vec<Bytes>>,
     /// The active format of the shard's cell. 0 if that cell is older than format 6.
     pub format: u32,
+}
+
+/// One page of namespaces, ordered by their length and then by their bytes.
+pub(crate) struct NamespaceListing {
+    pub(crate) namespaces: Vec<Bytes>,
+    /// `None` on the last page.
+    pub(crate) next_after: Option<Bytes>,
 }
 
 /// Totals of the values without a user.

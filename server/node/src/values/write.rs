@@ -106,6 +106,8 @@ impl Values {
     }
 
     fn propose_writes(&self, commands: Vec<Command>) -> PendingResults<'_, ValueReply> {
+        let turns = commands.iter().filter_map(|command| self.turns.take_for_write(command));
+        let turns = Vec::from_iter(turns);
         let limit = self.shard_memory_limit();
         let prepare = |mut command: Command| {
             // The caller may be in a cell with a newer format.
@@ -117,6 +119,7 @@ impl Values {
         Box::pin(async move {
             let replies = proposal.replies().await.into_stream_replies();
             let results = Vec::from_iter(replies.into_iter().map(expect_value_reply));
+            drop(turns);
             self.note_memory_refusals(&results);
             results
         })

@@ -17,7 +17,7 @@ use rcgen::{
 use switchboard_transport::read_pem_file;
 use time::{Duration, OffsetDateTime};
 
-use super::role::CertificateRole;
+use super::CertificateRole;
 
 /// A certificate becomes valid this long before it is issued, so that machines with a slow clock
 /// accept it.
@@ -152,7 +152,9 @@ impl CertificateAuthority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // A server is also a client of other servers, and uses the same certificate for both.
         params.extended_key_usages = match request.roles[..] {
-            [CertificateRole::Operator] => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            [CertificateRole::Operator | CertificateRole::Application] => {
+                vec![ExtendedKeyUsagePurpose::ClientAuth]
+            }
             _ => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
         };
         params.use_authority_key_identifier_extension = true;

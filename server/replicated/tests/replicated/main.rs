@@ -7,4 +7,6 @@ mod formation;
 mod growth;
 mod guest;
 mod identity;
+mod remote;
+mod suite;
 mod values;

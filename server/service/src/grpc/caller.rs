@@ -25,6 +25,15 @@ pub enum Caller {
 }
 
 impl Caller {
+    /// A trusted caller has every role.
+    #[must_use]
+    pub fn has_role(&self, role: CertificateRole) -> bool {
+        match self {
+            Self::Trusted => true,
+            Self::Certified(certificate) => certificate.roles.contains(&role),
+        }
+    }
+
     /// Checks that the caller has one of `roles`. The server does this for each call. A handler does
     /// it again if a request needs a stricter check. `call` describes the request in the error.
     ///

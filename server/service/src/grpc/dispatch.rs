@@ -16,7 +16,7 @@ use super::{
     Caller,
     rpc::{Handler, OutgoingResponses, PendingCall, Permission, Rpc},
 };
-use crate::CertificateRole::{Chat, Gateway, Node, Operator};
+use crate::CertificateRole::{Application, Chat, Gateway, Node, Operator};
 
 /// The rpcs that every server has: health checks and reflection.
 pub const STANDARD_PERMISSIONS: &[Permission] = &[
@@ -27,7 +27,7 @@ pub const STANDARD_PERMISSIONS: &[Permission] = &[
 ];
 
 const fn permit_all(path: &'static str) -> Permission {
-    Permission { path, roles: &[Node, Gateway, Chat, Operator] }
+    Permission { path, roles: &[Node, Gateway, Chat, Application, Operator] }
 }
 
 type PendingResponse = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;

@@ -1,11 +1,13 @@
-//! What a process with the certificate of a gateway may do at a store.
+//! What a process with the certificate of a gateway or of an application may do at a store.
 
 use switchboard_api::v1::{
     self, ItemStatus, mailbox_service_client::MailboxServiceClient, register_request::Kind,
+    value_service_client::ValueServiceClient,
 };
 use switchboard_process::tls::{
     CertificateAuthority, CertificateRequest, CertificateRole, CredentialFiles,
 };
+use switchboard_sdk::{Batch, Client, ClientOptions};
 use switchboard_store::StoreConfig;
 use switchboard_transport::{KeepAlive, endpoint};
 use tonic::Code;
@@ -74,4 +76,56 @@ async fn a_gateway_cannot_acknowledge_or_release_without_the_epoch_of_the_sessio
     assert_status(store.ack(device("bob", 1), current, seq).await.status, ItemStatus::Ok);
     assert!(store.fetch(device("bob", 1)).await.messages.is_empty());
     store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_application_reaches_its_values_and_nothing_else() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = CertificateAuthority::create(dir.path(), "CA", 1).unwrap();
+    let credentials = issue(&authority, CertificateRole::Node);
+    let config = StoreConfig { credentials, ..config(&dir.path().join("data")) };
+    let server = switchboard_store::start(config).await.unwrap();
+    let addresses = [address(&server, "store-grpc").to_string()];
+    let connect = |role| {
+        let credentials = issue(&authority, role).load().unwrap();
+        let options = ClientOptions::default().with_deadline(DEADLINE);
+        Client::connect(&addresses, options.with_credentials(credentials)).unwrap()
+    };
+    let gateway = connect(CertificateRole::Gateway).values();
+    gateway.in_namespace("switchboard.upload").put("k", "v", None).await.unwrap();
+    let application = connect(CertificateRole::Application);
+    application.ready(DEADLINE).await.unwrap();
+
+    let own = application.values().in_namespace("web");
+    let mut watch = own.watch("").await.unwrap();
+    own.apply(Batch::new().put("k", "v", None)).await.unwrap();
+    own.update("k", None, |_| Some("w")).await.unwrap();
+    assert_eq!(watch.wait().await.unwrap().key, b"k");
+    assert_eq!(&*own.scan("", None, 9).await.unwrap()[0], b"w");
+    assert_eq!(own.count().await.unwrap(), 1);
+    assert_eq!(own.namespaces().await.unwrap(), [b"web"]);
+
+    let reserved = own.in_namespace("switchboard.upload");
+    let mut mixed = Batch::new();
+    mixed.delete("k").in_namespace("switchboard.upload").delete("k");
+    for error in [
+        reserved.get("k").await.unwrap_err(),
+        reserved.delete("k").await.unwrap_err(),
+        reserved.scan("", None, 9).await.unwrap_err(),
+        reserved.count().await.unwrap_err(),
+        reserved.watch("").await.unwrap_err(),
+        own.apply(&mixed).await.unwrap_err(),
+        gateway.in_namespace("web").get("k").await.unwrap_err(),
+    ] {
+        assert!(error.to_string().contains("needs the role operator"), "{error}");
+        assert!(!error.may_have_taken_effect());
+    }
+    assert!(application.status().await.unwrap_err().is_rejected());
+
+    let keep_alive = KeepAlive { interval: DEADLINE, timeout: DEADLINE };
+    let node = endpoint(&addresses[0], DEADLINE, keep_alive, application.credentials()).unwrap();
+    let request = v1::WatchValuesRequest { all_removals: true, ..Default::default() };
+    let refused = ValueServiceClient::new(node.connect_lazy()).watch(request).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    server.shutdown().await;
 }

@@ -1,0 +1,42 @@
+//! What [`AsyncValues`](crate::AsyncValues) needs of a store: embedded, replicated or remote.
+
+use std::{pin::Pin, time::Duration};
+
+use super::{AsyncValueWatch, ValueError};
+use crate::{Command, Value, ValueKey, ValueReply};
+
+/// What a call of a [`ValueBackend`] returns.
+#[doc(hidden)]
+pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ValueError>> + Send + 'a>>;
+
+/// The store behind [`AsyncValues`](crate::AsyncValues). It is for the crates of this project, and may
+/// change.
+#[doc(hidden)]
+pub trait ValueBackend: Send + Sync {
+    /// Reads from memory. `None` if the read has to wait.
+    fn get_now(&self, key: &ValueKey) -> Option<Option<Value>>;
+    /// Called if [`Self::get_now`] has no answer.
+    fn get(&self, key: ValueKey) -> BackendFuture<'_, Option<Value>>;
+    /// Also returns the time that an expiring value has left by the store's clock, or zero if that is
+    /// unknown.
+    fn get_with_ttl(&self, key: ValueKey) -> BackendFuture<'_, Option<(Value, Duration)>>;
+    /// Reads the current value for an update that has had `conflicts` so far. A cluster answers when
+    /// it is the caller's turn.
+    fn get_for_update(&self, key: ValueKey, conflicts: u32) -> BackendFuture<'_, Option<Value>>;
+    /// Commits a `WriteValue` or a `WriteBatch` under the store's memory limit. A refusal is an error:
+    /// see [`ValueError::check_outcome`].
+    fn write(&self, command: Command) -> BackendFuture<'_, ValueReply>;
+    /// See [`Values::scan`](crate::Values::scan).
+    fn scan(
+        &self,
+        prefix: ValueKey,
+        after: Option<Vec<u8>>,
+        max: usize,
+    ) -> BackendFuture<'_, Vec<Value>>;
+    /// Counts the values with the user and the namespace of `scope`.
+    fn count(&self, scope: ValueKey) -> BackendFuture<'_, u64>;
+    /// Lists the namespaces of the user of `scope`, in any order.
+    fn list_namespaces(&self, scope: ValueKey) -> BackendFuture<'_, Vec<Vec<u8>>>;
+    /// Returns when the watch has started.
+    fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch>;
+}

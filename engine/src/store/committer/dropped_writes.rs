@@ -1,0 +1,106 @@
+//! Queued writes whose futures were dropped. They are still committed, and later calls must not overtake
+//! them.
+
+use std::{
+    collections::VecDeque,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use async_channel::Receiver;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::{Command, Reply, StoreError, ValueKey, ValueOperation};
+
+pub(super) type CallResult = Result<Vec<Reply>, StoreError>;
+
+#[derive(Clone)]
+struct QueuedWrite {
+    /// `None` if the write changes several values.
+    key: Option<ValueKey>,
+    /// Closes when the write is finished.
+    result: Receiver<CallResult>,
+}
+
+#[derive(Default)]
+pub(in crate::store) struct DroppedWrites {
+    /// The lock is held to add a write, or to find one.
+    writes: Mutex<VecDeque<QueuedWrite>>,
+    /// False if `writes` is empty. It saves most calls the lock.
+    has_writes: AtomicBool,
+}
+
+impl DroppedWrites {
+    /// Queues a command with `enqueue`, and waits for its result.
+    pub(super) async fn track(
+        &self,
+        command: Command,
+        enqueue: impl FnOnce(Command) -> Receiver<CallResult>,
+    ) -> CallResult {
+        let key = match command.value_writes() {
+            [write] if write.operation != ValueOperation::DeleteAll => Some(write.key.clone()),
+            _ => None,
+        };
+        let write = QueuedWrite { key, result: enqueue(command) };
+        let mut awaited = AwaitedWrite { dropped: self, write, is_finished: false };
+        let result = awaited.write.result.recv().await;
+        awaited.is_finished = true;
+        result.unwrap_or(Err(StoreError::Closed))
+    }
+
+    #[inline]
+    pub(super) fn has_unfinished(&self) -> bool {
+        self.has_writes.load(Ordering::Acquire) && !self.lock_and_trim().is_empty()
+    }
+
+    /// True if an unfinished write may change `key`.
+    #[inline]
+    pub(in crate::store) fn may_change(&self, key: &ValueKey) -> bool {
+        self.has_unfinished() && !self.list_unfinished(Some(key)).is_empty()
+    }
+
+    /// Waits for the writes that may change `key`, or with `None` for all writes.
+    pub(in crate::store) async fn wait(&self, key: Option<&ValueKey>) {
+        if self.has_unfinished() {
+            for result in self.list_unfinished(key) {
+                let _unused = result.recv().await;
+            }
+        }
+    }
+
+    /// Forgets the finished writes at the front.
+    #[cold]
+    fn lock_and_trim(&self) -> MutexGuard<'_, VecDeque<QueuedWrite>> {
+        let mut writes = self.writes.lock();
+        while writes.pop_front_if(|oldest| oldest.result.is_closed()).is_some() {}
+        self.has_writes.store(!writes.is_empty(), Ordering::Release);
+        writes
+    }
+
+    fn list_unfinished(&self, key: Option<&ValueKey>) -> Vec<Receiver<CallResult>> {
+        let writes = self.lock_and_trim();
+        let overlaps = |write: &&QueuedWrite| {
+            key.is_none() || write.key.is_none() || write.key.as_ref() == key
+        };
+        writes.iter().filter(overlaps).map(|write| write.result.clone()).collect()
+    }
+
+    fn add(&self, write: QueuedWrite) {
+        let mut writes = self.lock_and_trim();
+        writes.push_back(write);
+        self.has_writes.store(true, Ordering::Release);
+    }
+}
+
+struct AwaitedWrite<'a> {
+    dropped: &'a DroppedWrites,
+    write: QueuedWrite,
+    is_finished: bool,
+}
+
+impl Drop for AwaitedWrite<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.dropped.add(self.write.clone());
+        }
+    }
+}

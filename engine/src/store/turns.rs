@@ -1,0 +1,147 @@
+//! Lets the updates of one key take turns, in the order of their arrival.
+//!
+//! A turn only saves work: the condition on the version keeps each update correct. So a turn can be
+//! revoked. That happens if its holder stalls, for example in a future that is no longer polled, or in
+//! a closure that waits for another update.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+    thread,
+};
+
+use async_channel::{Receiver, Sender};
+use parking_lot::Mutex;
+
+use crate::{ValueKey, limits::UPDATE_STALL_INTERVAL};
+
+/// The queues of the keys that are being updated. Clones share them.
+#[doc(hidden)]
+#[derive(Clone, Default)]
+pub struct UpdateTurns(Arc<Mutex<TurnQueues>>);
+
+#[derive(Default)]
+struct TurnQueues {
+    by_key: BTreeMap<ValueKey, TurnQueue>,
+    last_ticket: u64,
+    /// True while a thread looks for stalled holders.
+    has_watchdog: bool,
+}
+
+struct TurnQueue {
+    holder: u64,
+    /// The holder at the last look of the watchdog.
+    watched_holder: Option<u64>,
+    /// By ticket. Dropping a sender wakes its update, and is done without the lock.
+    waiters: BTreeMap<u64, Sender<()>>,
+}
+
+impl UpdateTurns {
+    /// True if an update has the turn of `key`.
+    #[must_use]
+    pub fn is_taken(&self, key: &ValueKey) -> bool {
+        self.0.lock().by_key.contains_key(key)
+    }
+
+    /// Waits for the turn of `key`.
+    pub async fn take(&self, key: &ValueKey) -> UpdateTurn {
+        let (turn, signal) = self.join_queue(key);
+        if let Some(signal) = signal {
+            let _closed = signal.recv().await;
+        }
+        turn
+    }
+
+    pub(super) fn take_blocking(&self, key: &ValueKey) -> UpdateTurn {
+        let (turn, signal) = self.join_queue(key);
+        if let Some(signal) = signal {
+            let _closed = signal.recv_blocking();
+        }
+        turn
+    }
+
+    /// If the caller has to wait, also returns a channel that closes when the turn begins.
+    fn join_queue(&self, key: &ValueKey) -> (UpdateTurn, Option<Receiver<()>>) {
+        let mut queues = self.0.lock();
+        queues.last_ticket += 1;
+        let ticket = queues.last_ticket;
+        let signal = match queues.by_key.entry(key.clone()) {
+            Entry::Vacant(entry) => {
+                let waiters = BTreeMap::new();
+                entry.insert(TurnQueue { holder: ticket, watched_holder: None, waiters });
+                None
+            }
+            Entry::Occupied(entry) => {
+                let (sender, receiver) = async_channel::bounded(1);
+                entry.into_mut().waiters.insert(ticket, sender);
+                queues.has_watchdog = queues.has_watchdog || self.start_watchdog();
+                queues.has_watchdog.then_some(receiver)
+            }
+        };
+        (UpdateTurn { turns: self.clone(), key: key.clone(), ticket }, signal)
+    }
+
+    /// Starts a thread, because the engine has no runtime with timers. Returns false if that fails.
+    fn start_watchdog(&self) -> bool {
+        let turns = self.clone();
+        let watch = move || {
+            loop {
+                thread::park_timeout(UPDATE_STALL_INTERVAL);
+                if !turns.revoke_stalled() {
+                    return;
+                }
+            }
+        };
+        thread::Builder::new().name("store-turns".into()).spawn(watch).is_ok()
+    }
+
+    /// Releases all waiters of the holders that the last call has seen too. Returns false if the
+    /// watchdog is no longer needed.
+    fn revoke_stalled(&self) -> bool {
+        let is_stalled = |_: &ValueKey, queue: &mut TurnQueue| {
+            queue.watched_holder.replace(queue.holder) == Some(queue.holder)
+        };
+        let mut queues = self.0.lock();
+        let stalled: Vec<_> = queues.by_key.extract_if(.., is_stalled).collect();
+        let is_needed = !queues.by_key.is_empty();
+        queues.has_watchdog = is_needed;
+        drop(queues);
+        drop(stalled);
+        is_needed
+    }
+
+    /// Returns the sender of the update whose wait ends.
+    fn leave_queue(&self, key: &ValueKey, ticket: u64) -> Option<Sender<()>> {
+        let mut queues = self.0.lock();
+        let queue = queues.by_key.get_mut(key)?;
+        if queue.holder != ticket {
+            return queue.waiters.remove(&ticket);
+        }
+        let Some((next, sender)) = queue.waiters.pop_first() else {
+            queues.by_key.remove(key);
+            return None;
+        };
+        queue.holder = next;
+        Some(sender)
+    }
+}
+
+/// Dropping it passes the turn on.
+#[doc(hidden)]
+pub struct UpdateTurn {
+    turns: UpdateTurns,
+    key: ValueKey,
+    ticket: u64,
+}
+
+impl UpdateTurn {
+    pub(super) fn is_revoked(&self) -> bool {
+        self.turns.0.lock().by_key.get(&self.key).is_none_or(|queue| queue.holder != self.ticket)
+    }
+}
+
+impl Drop for UpdateTurn {
+    fn drop(&mut self) {
+        drop(self.turns.leave_queue(&self.key, self.ticket));
+    }
+}
