@@ -12,18 +12,10 @@
 //! | module | content |
 //! |---|---|
 //! | `apply` | takes an entry and calls the function of each command |
-//! | `sessions` | claim, release, unregister, revoke and sweep; session look-ups |
-//! | `revocations` | which login tokens are revoked |
-//! | `mailboxes` | enqueue, acknowledge and purge; mailbox reads |
-//! | `access` | who may write to a user; budgets, shares of a mailbox and reports |
-//! | `expiry` | drops expired messages |
-//! | `dedup` | recognises repeated message ids |
-//! | `device_keys` | the public keys of devices |
 //! | `values` | the key-value store |
+//! | `messaging` | the messenger's users: sessions, mailboxes, keys and access lists |
 //! | `hand_over` | gives half of the users to a new group |
 //! | `meta` | nodes, gateways and the placement of replicas |
-//! | `users` | the data of one user: devices, sessions and queued messages |
-//! | `user_map` | all users of a shard; session look-ups without a lock |
 //! | `seqlock` | lets readers without a lock detect a concurrent write |
 //! | `snapshot` | the state as of one entry, for checkpoints and exports |
 //!
@@ -33,52 +25,43 @@
 //!
 //! Message bodies are not part of this state. It stores only their locations on disk.
 
-mod access;
 mod apply;
-mod bare_map;
-mod dedup;
-mod device_keys;
-mod expiry;
 mod hand_over;
 mod header;
-mod mailboxes;
+mod messaging;
 mod meta;
 mod restore;
-mod revocations;
 mod seqlock;
-mod sessions;
 mod snapshot;
-mod user_map;
-mod users;
 mod values;
 
-pub(crate) use access::AccessTable;
-pub use access::{AccessMarks, AccessStatus, SenderAccess, StoredReport};
 pub use apply::ApplyError;
-pub use bare_map::BareUserMap;
-pub(crate) use dedup::{
+pub(crate) use header::GroupHeader;
+pub use header::{HandOver, HandOverPhase};
+pub(crate) use messaging::access::AccessTable;
+pub use messaging::access::{AccessMarks, AccessStatus, SenderAccess, StoredReport};
+pub use messaging::bare_map::BareUserMap;
+pub(crate) use messaging::dedup::{
     Dedup, DedupEntry, DedupIndex, DedupWindow, decode_dedup, decode_dedup_index, decode_ids,
     encode_dedup, encode_dedup_index, encode_ids,
 };
-pub use device_keys::PublishedKeyStatus;
-pub(crate) use header::GroupHeader;
-pub use header::{HandOver, HandOverPhase};
-pub use mailboxes::MailboxStat;
+pub use messaging::device_keys::PublishedKeyStatus;
+pub use messaging::mailboxes::MailboxStat;
+pub(crate) use messaging::revocations::{Revocations, decode_revocations, encode_revocations};
+pub use messaging::sessions::{CompactUserPresence, RevokedSessions, UserPresence};
+pub use messaging::user_map::DeviceSessions;
+pub(crate) use messaging::user_map::{BulkLoader, SessionIndex};
+pub(crate) use messaging::users::{
+    DecodedUser, MessageLocation, QueuedMessage, UserDecodeContext, UserRecord, decode_user_count,
+    decode_users, encode_user, encode_user_count, put_location,
+};
+pub use messaging::users::{MailboxHistory, SessionRecord};
 pub use meta::{
     ActiveMove, ApiKeyInfo, ClusterInfo, GatewayInfo, MetaState, NodeInfo, NodeRole, Placement,
     ShardSplit,
 };
 pub(crate) use meta::{decode_meta, encode_meta};
-pub(crate) use revocations::{Revocations, decode_revocations, encode_revocations};
-pub use sessions::{CompactUserPresence, RevokedSessions, UserPresence};
 pub(crate) use snapshot::StateSnapshot;
-pub use user_map::DeviceSessions;
-pub(crate) use user_map::{BulkLoader, SessionIndex};
-pub(crate) use users::{
-    DecodedUser, MessageLocation, QueuedMessage, UserDecodeContext, UserRecord, decode_user_count,
-    decode_users, encode_user, encode_user_count, put_location,
-};
-pub use users::{MailboxHistory, SessionRecord};
 pub(crate) use values::{ScanDirection, ValueSnapshot};
 pub use values::{ValueDraft, ValuePage, ValueSubscription, parse_integer};
 
@@ -89,7 +72,7 @@ use std::sync::{
 
 use parking_lot::{Mutex, RwLock};
 
-use self::{user_map::UserMap, values::ValueState};
+use self::{messaging::user_map::UserMap, values::ValueState};
 use crate::command::Rules;
 
 /// The replicated state of one group.

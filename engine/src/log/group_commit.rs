@@ -166,8 +166,14 @@ mod tests {
             ..LogOptions::default()
         };
         let files = Arc::new(SimFiles::new(1));
-        let (shared, _writer) =
-            recovery::open(files, Path::new("/log"), options, LogUse::Node).unwrap();
+        let (shared, _writer) = recovery::open::<crate::log::LogOpenError>(
+            files,
+            Path::new("/log"),
+            options,
+            LogUse::Node,
+            &|_| Ok(()),
+        )
+        .unwrap();
         let NextSegment::Ready(next) = shared.segment_pool.take_next() else {
             panic!("opening prepares the next segment")
         };

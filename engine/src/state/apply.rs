@@ -8,7 +8,11 @@ use std::{cell::Cell, sync::atomic::Ordering};
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use super::{ReplicatedState, dedup::MessageIdHash, header::GroupHeader, users::DeviceRecord};
+use super::{
+    ReplicatedState,
+    header::GroupHeader,
+    messaging::{dedup::MessageIdHash, users::DeviceRecord},
+};
 use crate::{
     AccessPolicy, DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
     command::{

@@ -9,7 +9,7 @@ use std::sync::{Arc, atomic::Ordering};
 use super::{
     ReplicatedState,
     header::{HandOver, HandOverPhase},
-    users::UserRecord,
+    messaging::users::UserRecord,
 };
 use crate::{
     CommandStatus, FORMAT_DATES, GroupId, HandOverCommand, ShardRange,

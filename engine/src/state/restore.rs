@@ -6,10 +6,12 @@ use bytes::Bytes;
 
 use super::{
     AccessTable, ReplicatedState, Revocations,
-    dedup::Dedup,
+    messaging::{
+        dedup::Dedup,
+        user_map::BulkLoader,
+        users::{DeviceRecord, MessageLocation, QueuedMessage, UserRecord},
+    },
     meta::MetaState,
-    user_map::BulkLoader,
-    users::{DeviceRecord, MessageLocation, QueuedMessage, UserRecord},
 };
 use crate::{LogId, ValueKey, planted};
 

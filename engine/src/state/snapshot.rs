@@ -17,11 +17,13 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     AccessTable, GroupHeader, MetaState, ReplicatedState, Revocations, ValueSnapshot,
-    dedup::{DedupWindow, encode_dedup},
     encode_revocations,
+    messaging::{
+        dedup::{DedupWindow, encode_dedup},
+        user_map::SnapshotCopies,
+        users::{UserRecord, encode_user},
+    },
     meta::encode_meta,
-    user_map::SnapshotCopies,
-    users::{UserRecord, encode_user},
 };
 use crate::limits::USER_BUCKETS;
 
@@ -136,7 +138,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{limits::USER_BUCKETS, state::users::QueuedMessage};
+    use crate::{limits::USER_BUCKETS, state::messaging::users::QueuedMessage};
 
     fn user_name(number: u8) -> Bytes {
         Bytes::from(vec![b'u', number])

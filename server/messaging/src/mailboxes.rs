@@ -1,5 +1,5 @@
 //! Serves requests to enqueue, fetch and acknowledge messages. The engine stores the messages, in
-//! `engine/src/state/mailboxes`.
+//! `engine/src/state/messaging/mailboxes`.
 //!
 //! A message gets a franking tag on its way to the recipient, who can then prove the message in a
 //! report. The tag is not stored: a push and a fetch compute the same one.
@@ -25,7 +25,7 @@ use tonic::Status;
 use crate::{batches::BatchRequest as _, convert, errors, proposals::status_of};
 
 /// Enqueues, fetches and removes the messages of devices.
-pub(crate) struct Mailboxes {
+pub struct Mailboxes {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,

@@ -1,0 +1,24 @@
+//! The messenger's part of the state.
+//!
+//! | module | content |
+//! |---|---|
+//! | `sessions` | claim, release, unregister, revoke and sweep; session look-ups |
+//! | `revocations` | which login tokens are revoked |
+//! | `mailboxes` | enqueue, acknowledge and purge; mailbox reads |
+//! | `access` | who may write to a user; budgets, shares of a mailbox and reports |
+//! | `expiry` | drops expired messages |
+//! | `dedup` | recognises repeated message ids |
+//! | `device_keys` | the public keys of devices |
+//! | `users` | the data of one user: devices, sessions and queued messages |
+//! | `user_map` | all users of a shard; session look-ups without a lock |
+
+pub(super) mod access;
+pub(super) mod bare_map;
+pub(super) mod dedup;
+pub(super) mod device_keys;
+pub(super) mod expiry;
+pub(super) mod mailboxes;
+pub(super) mod revocations;
+pub(super) mod sessions;
+pub(super) mod user_map;
+pub(super) mod users;

@@ -1,0 +1,157 @@
+//! Divides a mailbox among senders. Content and receipts are divided separately, each by number and
+//! by bytes.
+//!
+//! | sixteenths of the limit | |
+//! |---|---|
+//! | the first | anybody's, and not recorded, so a shallow mailbox needs no memory for senders |
+//! | 7 more | all that strangers get together; one stranger holds no more than stays free of it |
+//! | up to 15 | one sender holds no more than three times what stays free of it |
+//! | the last two | not for strangers |
+//! | the last | only for the user's own devices and the back end |
+//!
+//! A share follows the free room, so a sender who holds nothing is the last to be refused.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::hash_other_user;
+use crate::{
+    Enqueue, MessageKind,
+    state::{
+        ReplicatedState,
+        apply::ApplyContext,
+        messaging::users::{DeviceRecord, Mailbox, MailboxUsage},
+    },
+};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LedgerEntry {
+    pub(super) seq: u64,
+    /// The hash of the sender. The lowest bit is set for a stranger.
+    pub(super) sender: u32,
+    pub(super) body_bytes: u32,
+}
+
+impl LedgerEntry {
+    fn usage(self) -> MailboxUsage {
+        MailboxUsage { messages: 1, bytes: self.body_bytes.into() }
+    }
+
+    fn is_from_stranger(self) -> bool {
+        self.sender & 1 == 1
+    }
+}
+
+/// The senders of a mailbox's messages. Acks and expiry do not update a ledger, so it may count
+/// messages that are gone. It is compared with the mailbox before a sender is refused.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SenderLedger {
+    pub(super) entries: VecDeque<LedgerEntry>,
+    by_sender: BTreeMap<u32, MailboxUsage>,
+    strangers: MailboxUsage,
+    /// The length and the tail of the mailbox at the last comparison. While they stay, another
+    /// comparison would change nothing. So this field need not be equal on all replicas.
+    compared_with: (usize, u64),
+}
+
+impl SenderLedger {
+    pub(super) fn push(&mut self, entry: LedgerEntry) {
+        self.compared_with = (0, u64::MAX);
+        self.entries.push_back(entry);
+        self.update_totals(entry, MailboxUsage::plus);
+    }
+
+    fn update_totals(
+        &mut self,
+        entry: LedgerEntry,
+        change: fn(MailboxUsage, MailboxUsage) -> MailboxUsage,
+    ) {
+        let held = self.by_sender.entry(entry.sender).or_default();
+        *held = change(*held, entry.usage());
+        if held.messages == 0 {
+            self.by_sender.remove(&entry.sender);
+        }
+        if entry.is_from_stranger() {
+            self.strangers = change(self.strangers, entry.usage());
+        }
+    }
+
+    pub(super) fn has_messages_in(&self, mailbox: &Mailbox) -> bool {
+        self.entries.iter().rev().any(|entry| mailbox.get(entry.seq).is_some())
+    }
+
+    fn forget_removed_messages(&mut self, mailbox: &Mailbox) {
+        if self.compared_with == (mailbox.len(), mailbox.tail()) {
+            return;
+        }
+        let mut entries = std::mem::take(&mut self.entries);
+        let mut seqs = mailbox.iter().map(|message| message.seq).peekable();
+        entries.retain(|entry| {
+            while seqs.next_if(|seq| *seq < entry.seq).is_some() {}
+            let is_waiting = seqs.peek() == Some(&entry.seq);
+            if !is_waiting {
+                self.update_totals(*entry, MailboxUsage::minus);
+            }
+            is_waiting
+        });
+        (self.entries, self.compared_with) = (entries, (mailbox.len(), mailbox.tail()));
+    }
+
+    fn has_room(&self, entry: LedgerEntry, used: MailboxUsage, limit: MailboxUsage) -> bool {
+        let held = self.by_sender.get(&entry.sender).copied().unwrap_or_default();
+        let fits = |of: fn(MailboxUsage) -> u64| {
+            let (limit, size) = (of(limit), of(entry.usage()));
+            let reserved = limit.div_ceil(16) * (1 + u64::from(entry.is_from_stranger()));
+            let free = limit.saturating_sub(reserved).saturating_sub(of(used));
+            let free_for_strangers = (limit / 2 - limit / 16).saturating_sub(of(self.strangers));
+            size.max(of(held) / 3) <= free
+                && (!entry.is_from_stranger() || size.max(of(held)) <= free_for_strangers)
+        };
+        // With a very low limit, one large message would fit into no share.
+        used.messages == 0 || (fits(|it| it.messages) && fits(|it| it.bytes))
+    }
+}
+
+impl ReplicatedState {
+    /// Records a message against its sender's share. Returns whether the share has room, and how many
+    /// of the sender's own messages `Rules::drop_oldest` has dropped for it.
+    pub(in crate::state) fn reserve_share(
+        &self,
+        context: &ApplyContext,
+        command: &Enqueue,
+        device: &mut DeviceRecord,
+    ) -> (bool, u32) {
+        let (rules, kind, mailbox) = (&context.rules, command.kind, &mut device.mailbox);
+        let (user, sender) = (&command.to_user[..], &command.from.user[..]);
+        let messages = rules.mailbox_messages_max.into();
+        let limit = MailboxUsage { messages, bytes: rules.mailbox_bytes_max };
+        let body_bytes = u32::try_from(command.body.len()).unwrap_or(u32::MAX);
+        let drops_oldest = rules.drop_oldest && kind == MessageKind::Content;
+        let used = mailbox.usage_of(kind);
+        let is_shallow = used.messages < limit.messages / 16
+            && used.bytes + u64::from(body_bytes) <= limit.bytes / 16;
+        if user == sender || (is_shallow && !drops_oldest) {
+            return (true, 0);
+        }
+        let key = self.header.read().dedup_key;
+        let mut table = self.access.write();
+        let is_stranger = table.is_stranger(&key, user, sender);
+        let sender = hash_other_user(&key, user, sender) | u32::from(is_stranger);
+        let entry = LedgerEntry { seq: context.position.get(), sender, body_bytes };
+        let ledgers = table.bucket_mut(user).ledgers.entry(user.into()).or_default();
+        let ledger = ledgers.entry((device.number, kind.to_u8())).or_default();
+        if !ledger.has_room(entry, used, limit) || ledger.entries.len() > 2 * mailbox.len() {
+            ledger.forget_removed_messages(mailbox);
+        }
+        let mut dropped = 0;
+        while !ledger.has_room(entry, mailbox.usage_of(kind), limit) {
+            let mut own = ledger.entries.iter().filter(|it| it.sender == sender);
+            let Some(oldest) = drops_oldest.then(|| own.next()).flatten() else {
+                return (false, dropped);
+            };
+            dropped += mailbox.ack(0, &[oldest.seq]);
+            ledger.forget_removed_messages(mailbox);
+        }
+        ledger.push(entry);
+        (true, dropped)
+    }
+}

@@ -1,0 +1,170 @@
+//! `PublishKeys`, `ClaimKey` and `SetDeviceList`: the public keys with which devices encrypt
+//! messages for each other.
+
+use bytes::Bytes;
+
+use super::users::{
+    DeviceKeys, KeyClaim, MailboxHistory, QueuedMessage, StoredDeviceList, UserRecord,
+};
+use crate::{
+    DeviceId, FORMAT_ACCESS,
+    command::{ClaimKey, PublishKeys, RecordRef, SetDeviceList, SetListedDevices},
+    reply::{ClaimedKey, CommandStatus, KeyClaimReply},
+    state::{ReplicatedState, apply::ApplyContext},
+};
+
+/// What a device needs to know about the published keys when it connects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PublishedKeyStatus {
+    /// Number of the device's one-time keys that are left.
+    pub one_time_keys: u16,
+    /// Version of the user's signed device list; 0 if there is none.
+    pub device_list_version: u64,
+}
+
+impl ReplicatedState {
+    #[inline(never)]
+    pub(in crate::state) fn publish_keys(
+        &self,
+        context: &ApplyContext,
+        command: &PublishKeys,
+        record: RecordRef,
+    ) -> CommandStatus {
+        let record = DeviceKeys::build_record(context.position, record, command.keys.len());
+        self.users.write(&command.device.user, |user| {
+            if !user.has_device(command.device.device) {
+                return CommandStatus::Invalid;
+            }
+            let device = user.device_or_insert(command.device.device);
+            // A repeated command must not make assigned keys available again.
+            if !device.keys.as_ref().is_some_and(|keys| keys.has_same_crc_and_length(&record)) {
+                let mut keys = DeviceKeys::new(record, command.one_time_keys);
+                keys.history = device.keys.as_ref().map(|old| old.history).unwrap_or_default();
+                device.keys = Some(Box::new(keys));
+            }
+            CommandStatus::Ok
+        })
+    }
+
+    pub(in crate::state) fn claim_key(
+        &self,
+        context: &ApplyContext,
+        command: &ClaimKey,
+    ) -> KeyClaimReply {
+        let secret = self.header.read().dedup_key;
+        let claim = KeyClaim::new(&secret, command);
+        let is_stranger = u32::from(context.format) >= FORMAT_ACCESS
+            && self.access.read().is_stranger(&secret, &command.device.user, &command.claimer.user);
+        let key = self.users.write(&command.device.user, |user| {
+            let keys = user.device_mut(command.device.device)?.keys.as_mut()?;
+            let left_before = keys.one_time_keys_left();
+            let one_time_key = keys.claim(claim, is_stranger);
+            let one_time_keys_left = keys.one_time_keys_left();
+            let (published_at, is_new) = (keys.record.seq, one_time_keys_left < left_before);
+            Some(ClaimedKey { published_at, one_time_key, one_time_keys_left, is_new })
+        });
+        KeyClaimReply { status: CommandStatus::Ok, key }
+    }
+
+    #[inline(never)]
+    pub(in crate::state) fn set_device_list(&self, command: &SetDeviceList) -> CommandStatus {
+        self.users.write(&command.user, |user| {
+            let list = StoredDeviceList {
+                version: command.version,
+                signed: command.list[..].into(),
+                devices: None,
+            };
+            match user.device_list() {
+                // The same list again: the client is retrying after a lost reply.
+                Some(current)
+                    if current.version == list.version && current.signed == list.signed =>
+                {
+                    CommandStatus::Ok
+                }
+                _ if command.previous_version != user.device_list_version() => {
+                    CommandStatus::Fenced
+                }
+                Some(current) if current.version >= list.version => CommandStatus::Fenced,
+                // A user may have a device list only while at least one device has published keys.
+                _ if !user.has_keys() => CommandStatus::Invalid,
+                _ => {
+                    user.set_device_list(list);
+                    CommandStatus::Ok
+                }
+            }
+        })
+    }
+
+    #[inline(never)]
+    pub(in crate::state) fn set_listed_devices(&self, command: &SetListedDevices) -> CommandStatus {
+        self.users.write(&command.user, |user| {
+            let current = user.device_list().filter(|list| list.version == command.version);
+            let Some(mut list) = current.cloned() else { return CommandStatus::Fenced };
+            list.devices = Some(command.devices[..].into());
+            user.set_device_list(list);
+            CommandStatus::Ok
+        })
+    }
+
+    pub(crate) fn listed_devices(&self, user: &[u8]) -> Option<Vec<u16>> {
+        self.users.read(user, |user| Some(user?.device_list()?.devices.as_ref()?.to_vec()))
+    }
+
+    pub(crate) fn removed_devices(&self, user: &[u8]) -> Vec<u16> {
+        let absent = self.users.read(user, |user| {
+            let (user, list) = (user?, user?.device_list()?);
+            let mut numbers = list.devices.as_ref()?.to_vec();
+            numbers.retain(|number| {
+                user.device(*number).is_none_or(|it| it.keys.is_none() && it.session.is_none())
+            });
+            Some((list.version, numbers))
+        });
+        // A restored shard also lacks devices, but has not revoked their tokens.
+        let (signed_at_ms, mut numbers) = absent.unwrap_or_default();
+        let is_revoked = |number| {
+            let device = DeviceId::new(Bytes::copy_from_slice(user), number);
+            self.is_revoked(&device, signed_at_ms)
+        };
+        numbers.retain(|number| is_revoked(*number) && !is_revoked(crate::ALL_DEVICES));
+        numbers
+    }
+
+    pub(crate) fn mailbox_history(&self, device: &DeviceId) -> Option<MailboxHistory> {
+        self.users
+            .read(&device.user, |user| Some(user?.device(device.device)?.keys.as_ref()?.history))
+    }
+
+    /// Finds the record that holds a device's published keys, and calls `pin` on it. Returns the
+    /// record and the result of `pin`.
+    pub(crate) fn published_keys<P, E>(
+        &self,
+        device: &DeviceId,
+        pin: impl FnOnce(&QueuedMessage) -> Result<P, E>,
+    ) -> Result<Option<(QueuedMessage, P)>, E> {
+        self.users.read(&device.user, |user| {
+            let device = user.and_then(|user| user.device(device.device));
+            let Some(keys) = device.and_then(|device| device.keys.as_ref()) else {
+                return Ok(None);
+            };
+            Ok(Some((keys.record, pin(&keys.record)?)))
+        })
+    }
+
+    pub(crate) fn device_list(&self, user: &[u8]) -> Option<(u64, Bytes)> {
+        self.users.read(user, |user| {
+            let list = user.and_then(UserRecord::device_list)?;
+            Some((list.version, Bytes::copy_from_slice(&list.signed)))
+        })
+    }
+
+    pub(crate) fn key_status(&self, device: &DeviceId) -> PublishedKeyStatus {
+        self.users.read(&device.user, |user| {
+            let Some(user) = user else { return PublishedKeyStatus::default() };
+            let keys = user.device(device.device).and_then(|device| device.keys.as_ref());
+            PublishedKeyStatus {
+                one_time_keys: keys.map_or(0, |keys| keys.one_time_keys_left()),
+                device_list_version: user.device_list_version(),
+            }
+        })
+    }
+}

@@ -1,0 +1,200 @@
+//! `Enqueue`: appends a message to the mailbox of one device or of all devices of a user.
+
+use smallvec::SmallVec;
+
+use crate::{
+    ALL_DEVICES, MessageKind, PRIMARY_DEVICE, Reply, SenderAccess,
+    command::{Enqueue, RecordRef},
+    limits::EXPIRY_MS_MAX,
+    reply::{CommandStatus, DeviceEnqueueReply, EnqueueReply},
+    state::{
+        ReplicatedState,
+        apply::{ApplyContext, EnqueueChecks},
+        messaging::{
+            dedup::MessageIdHash,
+            users::{DeviceRecord, QueuedMessage, UserRecord},
+        },
+    },
+};
+
+impl ReplicatedState {
+    pub(in crate::state) fn enqueue(
+        &self,
+        context: &ApplyContext,
+        command: &Enqueue,
+        checks: EnqueueChecks,
+        record: RecordRef,
+    ) -> Reply {
+        // No policy applies to receipts, because a user may write to somebody who cannot answer.
+        let policy = checks.default_policy.filter(|_| command.kind == MessageKind::Content);
+        let access = self.access.read().sender_access(&command.to_user, &command.from.user, policy);
+        let key = || self.header.read().dedup_key;
+        let hash = |format| MessageIdHash::of(&key(), command, format);
+        let id = context.message_id_hash.unwrap_or_else(|| hash(context.format));
+        let (original_seq, has_older_ids) = {
+            let dedup = self.dedup.lock();
+            (dedup.seq_of(&id), dedup.seq_of(&MessageIdHash::FORMAT_CHANGE).is_some())
+        };
+        let original_seq = original_seq.or_else(|| {
+            let older_id = has_older_ids.then(|| hash(1))?;
+            self.dedup.lock().seq_of(&older_id)
+        });
+        if let Some(seq) = original_seq {
+            let mut reply = self.build_duplicate_reply(context, command, seq);
+            if access != SenderAccess::Granted {
+                reply.stored.clear();
+                reply.sessions.clear();
+            }
+            if access == SenderAccess::Blocked && reply.enqueued_at_ms == 0 {
+                reply.enqueued_at_ms = self.access.read().discarded_at_ms(seq);
+            }
+            return Reply::Enqueued(reply);
+        }
+        if access == SenderAccess::NotAllowed {
+            return Reply::NotAllowed;
+        }
+        let reply = self.users.write(&command.to_user, |user| {
+            if checks.device_list_version.is_some_and(|it| it != user.device_list_version()) {
+                return EnqueueReply::refused(CommandStatus::Fenced);
+            }
+            enqueue_to_user(self, user, context, command, checks, access, record)
+        });
+        // If no mailbox accepted the message, its id is not remembered, so that the sender can
+        // retry with the same id.
+        if reply.status == CommandStatus::Ok {
+            let seq = context.position.get();
+            self.dedup.lock().insert(id, seq, context.now_ms, &context.rules);
+        }
+        Reply::Enqueued(reply)
+    }
+
+    /// Builds the reply to a duplicate. The reply lists the mailboxes that still contain the
+    /// original message. It also lists the sessions, so that the retrying caller can still push the
+    /// message.
+    fn build_duplicate_reply(
+        &self,
+        context: &ApplyContext,
+        command: &Enqueue,
+        seq: u64,
+    ) -> EnqueueReply {
+        self.users.read(&command.to_user, |user| {
+            let mut reply = EnqueueReply::refused(CommandStatus::Duplicate);
+            for device in user.into_iter().flat_map(UserRecord::devices) {
+                if command.to_device != ALL_DEVICES && command.to_device != device.number {
+                    continue;
+                }
+                let session = device.session.map(|s| s.to_session(&command.to_user, device.number));
+                reply.sessions.extend(session);
+                let original = device.mailbox.get(seq).filter(|m| !m.is_expired(context.now_ms));
+                if let Some(message) = original {
+                    reply.enqueued_at_ms = message.enqueued_at_ms();
+                    reply.expires_at_ms = message.expires_at_ms();
+                    reply.stored.push(DeviceEnqueueReply {
+                        device: device.number,
+                        seq,
+                        prev_seq: 0,
+                        status: CommandStatus::Duplicate,
+                    });
+                }
+            }
+            reply
+        })
+    }
+}
+
+fn enqueue_to_user(
+    state: &ReplicatedState,
+    user: &mut UserRecord,
+    context: &ApplyContext,
+    command: &Enqueue,
+    checks: EnqueueChecks,
+    access: SenderAccess,
+    record: RecordRef,
+) -> EnqueueReply {
+    let is_for_list = checks.device_list_version.is_some();
+    let numbers: SmallVec<[u16; 16]> = if command.to_device == ALL_DEVICES {
+        // If nothing is stored in a new record, it is removed again after the command.
+        if user.has_device(PRIMARY_DEVICE) {
+            user.device_or_insert(PRIMARY_DEVICE);
+        }
+        let receivers = user.devices().iter().filter(|it| user.is_receiver(it, is_for_list));
+        receivers.map(|device| device.number).collect()
+    } else if user.has_device(command.to_device) {
+        SmallVec::from_slice(&[command.to_device])
+    } else {
+        return EnqueueReply::refused(CommandStatus::Invalid);
+    };
+    let ttl_ms = match command.ttl_ms {
+        0 => context.rules.ttl_ms_max,
+        ttl_ms => ttl_ms.min(context.rules.ttl_ms_max),
+    };
+    let expires_at_ms = context.now_ms.saturating_add(ttl_ms).min(EXPIRY_MS_MAX);
+    let build_message = |prev_seq, shortening_ms: u64| {
+        let ttl_ms = u32::try_from(ttl_ms.saturating_sub(shortening_ms)).unwrap_or(u32::MAX);
+        let expires_at_ms = expires_at_ms.saturating_sub(shortening_ms);
+        let (kind, len) = (command.kind, command.body.len());
+        QueuedMessage::in_log(context.position, prev_seq, expires_at_ms, ttl_ms, kind, record, len)
+    };
+    if numbers.is_empty() {
+        return EnqueueReply::refused(CommandStatus::Invalid);
+    }
+    let mut reply = EnqueueReply::refused(CommandStatus::MailboxFull);
+    if access == SenderAccess::Blocked {
+        state.access.write().record_discard(context);
+        let (status, enqueued_at_ms) = (CommandStatus::Ok, context.now_ms);
+        return EnqueueReply { status, enqueued_at_ms, expires_at_ms, ..reply };
+    }
+    let has_shares = checks.default_policy.is_some();
+    for number in numbers {
+        let device = user.device_or_insert(number);
+        let (device_reply, dropped) =
+            enqueue_to_device(state, device, context, command, has_shares, build_message);
+        reply.dropped = reply.dropped.saturating_add(dropped);
+        if device_reply.status == CommandStatus::Ok {
+            reply.status = CommandStatus::Ok;
+            reply.enqueued_at_ms = context.now_ms;
+            reply.expires_at_ms = expires_at_ms;
+        }
+        reply.sessions.extend(device.session.map(|s| s.to_session(&command.to_user, number)));
+        reply.stored.push(device_reply);
+    }
+    reply
+}
+
+/// Enqueues the message for one device. Returns the device's reply and the number of older messages
+/// dropped to make room.
+fn enqueue_to_device(
+    state: &ReplicatedState,
+    device: &mut DeviceRecord,
+    context: &ApplyContext,
+    command: &Enqueue,
+    has_shares: bool,
+    build_message: impl Fn(u64, u64) -> QueuedMessage,
+) -> (DeviceEnqueueReply, u32) {
+    let (number, body_len) = (device.number, command.body.len());
+    context.drop_expired(device);
+    // Read the tail before dropping messages. Gateways compare `prev_seq` with the seq that they
+    // delivered last, even if that message is dropped now.
+    let prev_seq = device.mailbox.tail();
+    let (has_share, mut dropped) =
+        if has_shares { state.reserve_share(context, command, device) } else { (true, 0) };
+    if has_share && context.rules.drop_oldest && command.kind == MessageKind::Content {
+        dropped += device.mailbox.drop_oldest(body_len, &context.rules);
+    }
+    let has_room = has_share
+        && device.mailbox.has_room(command.kind, body_len, &context.rules, context.format);
+    if dropped > 0 || (!has_room && command.kind == MessageKind::Content) {
+        device.record_loss(context.format);
+    }
+    if !has_room {
+        let status = CommandStatus::MailboxFull;
+        return (DeviceEnqueueReply { device: number, seq: 0, prev_seq: 0, status }, dropped);
+    }
+    // A gateway acknowledges a device's own copy without delivering it. A ttl that is 1 ms shorter
+    // keeps such a message out of the history of the mailbox.
+    let is_own = device.history_mut(context.format).is_some()
+        && (&command.from.user, command.from.device) == (&command.to_user, number);
+    device.mailbox.push(build_message(prev_seq, is_own.into()));
+    let seq = context.position.get();
+    (DeviceEnqueueReply { device: number, seq, prev_seq, status: CommandStatus::Ok }, dropped)
+}

@@ -1,0 +1,150 @@
+//! Mailbox reads: totals, and pages of messages. Any thread may call them while entries are
+//! applied.
+//!
+//! Like commands, reads use log time to decide which messages have expired. So reads and commands
+//! agree on which messages exist.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+
+use crate::{
+    DeviceId, MessageKind,
+    limits::USER_BUCKETS,
+    state::{ReplicatedState, messaging::users::QueuedMessage},
+};
+
+/// Totals of a device's mailbox.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MailboxStat {
+    /// Number of messages.
+    pub messages: u64,
+    /// Total body bytes of the messages.
+    pub bytes: u64,
+    /// Time at which the oldest message was enqueued, Unix milliseconds; 0 if the mailbox is empty.
+    pub oldest_at_ms: u64,
+    /// All messages in the mailbox have a higher seq; 0 if the mailbox is empty.
+    pub ack_floor: u64,
+    /// The highest seq in the mailbox; 0 if it is empty.
+    pub tail: u64,
+}
+
+/// Consecutive messages of a mailbox, each with the value that `pin` returned for it.
+#[derive(Debug)]
+pub(crate) struct MailboxPage<P> {
+    pub(crate) messages: Vec<(QueuedMessage, P)>,
+    /// Whether the mailbox has messages after this page.
+    pub(crate) more: bool,
+    pub(crate) tail: u64,
+}
+
+impl ReplicatedState {
+    pub(crate) fn mailbox_stat(&self, device: &DeviceId) -> MailboxStat {
+        let now_ms = self.log_time_ms();
+        let stat = self.users.read(&device.user, |user| {
+            let mut stat = MailboxStat::default();
+            let Some(device) = user.and_then(|u| u.device(device.device)) else { return stat };
+            let mailbox = &device.mailbox;
+            if mailbox.next_expiry_ms() > now_ms {
+                let usage = mailbox.usage();
+                (stat.messages, stat.bytes) = (usage.messages, usage.bytes);
+                stat.tail = mailbox.tail();
+                stat.ack_floor = mailbox.ack_floor();
+                stat.oldest_at_ms = mailbox.iter().next().map_or(0, QueuedMessage::enqueued_at_ms);
+                return stat;
+            }
+            for message in mailbox.iter().filter(|m| !m.is_expired(now_ms)) {
+                if stat.messages == 0 {
+                    stat.oldest_at_ms = message.enqueued_at_ms();
+                    stat.ack_floor = message.seq.saturating_sub(1);
+                }
+                stat.messages += 1;
+                stat.bytes += message.body_len() as u64;
+                stat.tail = message.seq;
+            }
+            stat
+        });
+        MailboxStat { oldest_at_ms: self.calendar().recorded_unix_ms(stat.oldest_at_ms), ..stat }
+    }
+
+    pub(crate) fn deepest_mailboxes(&self, count: usize) -> Vec<(DeviceId, MailboxStat)> {
+        // Descending by the number of messages.
+        let mut deepest: Vec<(u64, DeviceId)> = Vec::new();
+        // A mailbox needs more messages than this to enter the list.
+        let mut threshold = 0;
+        for index in 0..USER_BUCKETS {
+            self.users.read_bucket(index, |bucket| {
+                let bucket = bucket.filter(|bucket| bucket.totals().mailboxes.messages > threshold);
+                let Some(bucket) = bucket else { return };
+                bucket.for_each(|name, user| {
+                    for device in user.devices() {
+                        let messages = device.mailbox.usage().messages;
+                        if messages <= threshold {
+                            continue;
+                        }
+                        let id = DeviceId::new(Bytes::copy_from_slice(name), device.number);
+                        let at = deepest.partition_point(|(other, _)| *other >= messages);
+                        deepest.insert(at, (messages, id));
+                        if deepest.len() > count {
+                            threshold = deepest.pop().map_or(0, |(messages, _)| messages);
+                        }
+                    }
+                });
+            });
+        }
+        // The search has counted messages that have expired but are not dropped yet.
+        let stats = deepest.into_iter().map(|(_, device)| {
+            let stat = self.mailbox_stat(&device);
+            (device, stat)
+        });
+        let mut stats: Vec<_> = stats.filter(|(_, stat)| stat.messages > 0).collect();
+        stats.sort_by_key(|(_, stat)| Reverse(stat.messages));
+        stats
+    }
+
+    pub(crate) fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {
+        let (now_ms, calendar) = (self.log_time_ms(), self.calendar());
+        self.users.read(&device.user, |user| {
+            let Some(device) = user.and_then(|u| u.device(device.device)) else { return 0 };
+            let content = device.mailbox.iter().filter(|m| m.kind() == MessageKind::Content);
+            let expires_at_ms = content.map(QueuedMessage::expires_at_ms).max().unwrap_or(0);
+            if expires_at_ms > now_ms { calendar.to_unix_ms(expires_at_ms) } else { 0 }
+        })
+    }
+
+    /// Returns the messages after `after_seq`, up to the limits, but at least one message if there
+    /// is any.
+    ///
+    /// Calls `pin` for each message while the mailbox is locked. `pin` returns a guard that keeps
+    /// the body readable after the lock is released.
+    pub(crate) fn read_mailbox_page<P, E>(
+        &self,
+        device: &DeviceId,
+        after_seq: u64,
+        messages_max: usize,
+        bytes_max: usize,
+        mut pin: impl FnMut(&QueuedMessage) -> Result<P, E>,
+    ) -> Result<MailboxPage<P>, E> {
+        let now_ms = self.log_time_ms();
+        self.users.read(&device.user, |user| {
+            let mut page = MailboxPage { messages: Vec::new(), more: false, tail: 0 };
+            let Some(device) = user.and_then(|u| u.device(device.device)) else {
+                return Ok(page);
+            };
+            let mut bytes = 0_usize;
+            for message in
+                device.mailbox.messages_after(after_seq).filter(|m| !m.is_expired(now_ms))
+            {
+                bytes = bytes.saturating_add(message.body_len());
+                let is_full = page.messages.len() >= messages_max.max(1) || bytes > bytes_max;
+                if is_full && !page.messages.is_empty() {
+                    page.more = true;
+                    break;
+                }
+                page.messages.push((*message, pin(message)?));
+            }
+            page.tail = device.mailbox.tail_at(now_ms);
+            Ok(page)
+        })
+    }
+}

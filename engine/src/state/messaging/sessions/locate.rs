@@ -1,0 +1,135 @@
+//! Session look-ups. Any thread may call them while entries are applied.
+//!
+//! They read the [session index] without a lock. They take the lock of a bucket only if the user may be
+//! in its overflow, or if writes keep interrupting them.
+//!
+//! [session index]: crate::state::messaging::user_map::SessionIndex
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use crate::{
+    DeviceId, PRIMARY_DEVICE, Session,
+    command::NO_PUSH_TOKEN,
+    state::{
+        ReplicatedState,
+        messaging::{
+            user_map::DeviceSessions,
+            users::{SessionRecord, UserRecord},
+        },
+    },
+};
+
+/// Where a user is connected, and the devices of the user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserPresence {
+    /// One session for each connected device. Sessions of ended gateway incarnations are included:
+    /// the caller has to remove them.
+    pub sessions: SmallVec<[Session; 1]>,
+    /// All devices that can receive messages, ascending. The primary device is included, unless the
+    /// user has a signed list without it and it has not logged in.
+    pub devices: SmallVec<[u16; 4]>,
+}
+
+impl UserPresence {
+    pub(crate) fn new(name: &[u8], devices: &DeviceSessions) -> Self {
+        let mut user = None;
+        let sessions = devices.iter().filter_map(|(number, session)| {
+            let session = session.as_ref()?;
+            Some(
+                session
+                    .to_session(user.get_or_insert_with(|| Bytes::copy_from_slice(name)), *number),
+            )
+        });
+        Self {
+            sessions: sessions.collect(),
+            devices: devices.iter().map(|(number, _)| *number).collect(),
+        }
+    }
+}
+
+impl UserRecord {
+    pub(in crate::state) fn device_sessions(&self) -> DeviceSessions {
+        let is_implied = self.has_device(PRIMARY_DEVICE) && self.device(PRIMARY_DEVICE).is_none();
+        let recorded = self.devices().iter().map(|device| (device.number, device.session));
+        is_implied.then_some((PRIMARY_DEVICE, None)).into_iter().chain(recorded).collect()
+    }
+}
+
+/// A [`UserPresence`] that needs no allocation for users who have only the primary device.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CompactUserPresence {
+    /// The user has only the primary device. The value is the session of this device, if it is
+    /// connected.
+    Primary(Option<SessionRecord>),
+    /// The user has devices besides the primary one.
+    Several(UserPresence),
+}
+
+impl ReplicatedState {
+    pub(crate) fn locate(&self, name: &[u8]) -> UserPresence {
+        UserPresence::new(name, &self.locate_locked(name))
+    }
+
+    fn locate_locked(&self, name: &[u8]) -> DeviceSessions {
+        self.users.read(name, |user| user.unwrap_or(&UserRecord::default()).device_sessions())
+    }
+
+    pub(crate) fn session_locked(&self, name: &[u8], device: u16) -> Option<SessionRecord> {
+        self.users.read(name, |user| user?.device(device)?.session)
+    }
+
+    /// Calls `on_located` with the name and the devices of each user, in the order of `names`.
+    pub(crate) fn locate_devices(
+        &self,
+        names: &[&[u8]],
+        mut on_located: impl FnMut(&[u8], DeviceSessions),
+    ) {
+        let index = self.users.session_index();
+        index.for_each_key(names, |name, key| {
+            on_located(name, index.devices(key).unwrap_or_else(|_| self.locate_locked(name)));
+        });
+    }
+
+    pub(crate) fn locate_batch(&self, names: &[&[u8]]) -> Vec<UserPresence> {
+        let mut all = Vec::with_capacity(names.len());
+        self.locate_devices(names, |name, devices| all.push(UserPresence::new(name, &devices)));
+        all
+    }
+
+    pub(crate) fn locate_each(
+        &self,
+        names: &[&[u8]],
+        mut on_located: impl FnMut(CompactUserPresence),
+    ) {
+        self.locate_devices(names, |name, devices| {
+            on_located(match *devices {
+                [(PRIMARY_DEVICE, session)] => CompactUserPresence::Primary(session),
+                _ => CompactUserPresence::Several(UserPresence::new(name, &devices)),
+            });
+        });
+    }
+
+    /// Appends the session of each user's primary device.
+    pub(crate) fn sessions_batch(&self, names: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
+        let index = self.users.session_index();
+        index.for_each_key(names, |name, key| {
+            let session = index.session(key, PRIMARY_DEVICE);
+            out.push(session.unwrap_or_else(|_| self.session_locked(name, PRIMARY_DEVICE)));
+        });
+    }
+
+    /// Unix time at which the device was last connected or disconnected; 0 if it is not known.
+    pub(crate) fn last_seen_ms(&self, device: &DeviceId) -> u64 {
+        self.users.read(&device.user, |user| {
+            user.and_then(|user| user.device(device.device)).map_or(0, |found| found.last_seen_ms)
+        })
+    }
+
+    pub(crate) fn push_token(&self, device: &DeviceId) -> Option<Bytes> {
+        self.users.read(&device.user, |user| {
+            let token = user?.device(device.device)?.push_token.as_ref()?;
+            (**token != *NO_PUSH_TOKEN).then(|| Bytes::copy_from_slice(token))
+        })
+    }
+}

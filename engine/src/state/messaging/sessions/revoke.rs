@@ -1,0 +1,134 @@
+//! Applies `Revoke`, which invalidates login tokens, `Erase`, which removes a user, and
+//! `ClaimWithToken`, which is refused if its token was revoked.
+//!
+//! Sessions that were claimed before a revocation stay until they are released. So even a new shard
+//! leader can tell which gateways must close these connections.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use crate::{
+    ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ValueKey,
+    command::{ClaimWithToken, Erase, Revoke},
+    reply::{ClaimReply, CommandStatus, EraseReply, RevokeReply},
+    state::{
+        ReplicatedState,
+        apply::ApplyContext,
+        messaging::{revocations::Revocation, users::DeviceRecord},
+    },
+};
+
+/// The result of [`Shard::revoked_sessions`](crate::Shard::revoked_sessions).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RevokedSessions {
+    /// The revoked sessions, which the caller must close and release.
+    pub sessions: Vec<Session>,
+    /// All sessions revoked up to this position are released. Pass it as `after` in the next call.
+    pub settled: u64,
+}
+
+impl ReplicatedState {
+    pub(in crate::state) fn claim_with_token(
+        &self,
+        context: &ApplyContext,
+        command: &ClaimWithToken,
+    ) -> ClaimReply {
+        let ClaimWithToken { claim, token_issued_at_ms } = command;
+        if self.is_revoked(&claim.device, *token_issued_at_ms) {
+            return ClaimReply::refused(CommandStatus::Fenced);
+        }
+        self.claim(context, claim)
+    }
+
+    #[inline(never)]
+    pub(in crate::state) fn revoke(&self, context: &ApplyContext, command: &Revoke) -> RevokeReply {
+        if !self.add_revocation(context, &command.device) {
+            return RevokeReply::refused(CommandStatus::Overloaded);
+        }
+        let sessions = self.sessions_claimed_before(&command.device, context.position.get());
+        RevokeReply { status: CommandStatus::Ok, revoked_at_ms: context.unix_ms, sessions }
+    }
+
+    #[inline(never)]
+    pub(in crate::state) fn erase(&self, context: &ApplyContext, command: &Erase) -> EraseReply {
+        let user = DeviceId { user: command.user.clone(), device: ALL_DEVICES };
+        if !self.add_revocation(context, &user) {
+            return EraseReply::refused(CommandStatus::Overloaded);
+        }
+        let sessions = self.sessions_claimed_before(&user, context.position.get());
+        self.access.write().erase(&command.user);
+        self.values.table.lock().remove_all(&ValueKey::of_user(&command.user), context.now_ms);
+        self.users.write(&command.user, |user| {
+            let mut reply = EraseReply { sessions, ..EraseReply::refused(CommandStatus::Ok) };
+            for device in user.devices_mut() {
+                context.drop_expired(device);
+                reply.devices += 1;
+                reply.messages += device.mailbox.usage().messages;
+                device.erase();
+            }
+            reply
+        })
+    }
+
+    /// Whether a revocation covers what was issued to a device at the Unix time `issued_at_ms`.
+    pub(in crate::state) fn is_revoked(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
+        self.revocations.read().covers(device, |revoked_at_ms| {
+            let header = self.header.read();
+            header.calendar.may_precede(issued_at_ms, revoked_at_ms, header.log_time_ms)
+        })
+    }
+
+    fn add_revocation(&self, context: &ApplyContext, device: &DeviceId) -> bool {
+        let revocation = Revocation { position: context.position.get(), at_ms: context.now_ms };
+        Arc::make_mut(&mut self.revocations.write()).insert(device, revocation)
+    }
+
+    /// Forgets revocations whose tokens have all expired.
+    pub(in crate::state) fn forget_revocations(&self, now_ms: u64) {
+        if self.revocations.read().has_expired_revocation(now_ms) {
+            Arc::make_mut(&mut self.revocations.write()).forget_expired(now_ms);
+        }
+    }
+
+    /// Returns the sessions claimed before a position, for one device or for all of a user's
+    /// devices.
+    fn sessions_claimed_before(&self, device: &DeviceId, position: u64) -> SmallVec<[Session; 1]> {
+        let mut sessions = self.locate(&device.user).sessions;
+        sessions.retain(|session| {
+            let is_addressed = [ALL_DEVICES, session.device.device].contains(&device.device);
+            is_addressed && session.epoch < position
+        });
+        sessions
+    }
+
+    pub(crate) fn revoked_sessions(&self, after: u64) -> RevokedSessions {
+        // Copy the revocations, because holding their lock during the look-ups would block `Revoke`
+        // and `Erase`.
+        let revocations: Vec<(u64, DeviceId)> = {
+            let revocations = self.revocations.read();
+            revocations
+                .newer_than(after)
+                .map(|(it, device)| (it.position, device.clone()))
+                .collect()
+        };
+        let mut found = RevokedSessions { sessions: Vec::new(), settled: after };
+        for (position, device) in revocations {
+            found.sessions.extend(self.sessions_claimed_before(&device, position));
+            if found.sessions.is_empty() {
+                found.settled = position;
+            }
+        }
+        found
+    }
+}
+
+impl DeviceRecord {
+    /// Removes everything but the session. The device is removed when the session ends.
+    fn erase(&mut self) {
+        self.mailbox.clear();
+        self.push_token = None;
+        self.keys = None;
+        self.is_erased = self.number != PRIMARY_DEVICE;
+    }
+}
