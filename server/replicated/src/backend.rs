@@ -6,9 +6,8 @@ use switchboard_engine::{
     AsyncValueWatch, BackendFuture, Command, Value, ValueBackend, ValueError, ValueKey, ValueReply,
 };
 use switchboard_node::StoreNode;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::supervisor::RunningNode;
+use crate::{ClusterError, supervisor::RunningNode};
 
 pub(crate) struct NodeBackend {
     pub(crate) running: Arc<RunningNode>,
@@ -17,14 +16,44 @@ pub(crate) struct NodeBackend {
 }
 
 impl NodeBackend {
-    /// Begins a call. A shutdown waits until the token is dropped.
-    fn enter(&self) -> Result<(Arc<StoreNode>, TaskTrackerToken), ValueError> {
-        let entered = self.running.node.upgrade().and_then(|node| {
-            let in_flight = node.shutdown.hold();
-            (!node.shutdown.is_triggered()).then_some((node, in_flight))
-        });
-        entered.ok_or_else(|| ValueError::Cluster(Box::new(self.running.explain_stop())))
+    fn read<'a, T, F>(
+        &'a self,
+        read: impl FnOnce(Arc<StoreNode>) -> F + Send + 'a,
+    ) -> BackendFuture<'a, T>
+    where
+        F: Future<Output = Result<T, ValueError>> + Send,
+    {
+        self.call(refuse, read)
     }
+
+    /// A shutdown waits for the call. But the node's runtime may end while another runtime makes the
+    /// call, which then gets the error of `cut_off`.
+    fn call<'a, T, F>(
+        &'a self,
+        cut_off: fn(ClusterError) -> ValueError,
+        call: impl FnOnce(Arc<StoreNode>) -> F + Send + 'a,
+    ) -> BackendFuture<'a, T>
+    where
+        F: Future<Output = Result<T, ValueError>> + Send,
+    {
+        Box::pin(async move {
+            let stopped = || refuse(self.running.explain_stop());
+            let node = self.running.node.upgrade().ok_or_else(stopped)?;
+            let _in_flight = node.shutdown.hold();
+            if node.shutdown.is_triggered() {
+                return Err(stopped());
+            }
+            tokio::select! {
+                biased;
+                result = call(node) => result,
+                _ = self.running.stopped() => Err(cut_off(self.running.explain_stop())),
+            }
+        })
+    }
+}
+
+fn refuse(cause: ClusterError) -> ValueError {
+    ValueError::Cluster(Box::new(cause))
 }
 
 impl ValueBackend for NodeBackend {
@@ -33,10 +62,7 @@ impl ValueBackend for NodeBackend {
     }
 
     fn get(&self, key: ValueKey) -> BackendFuture<'_, Option<Value>> {
-        Box::pin(async move {
-            let (node, _in_flight) = self.enter()?;
-            node.values.read(&key, self.age_max).await
-        })
+        self.read(move |node| async move { node.values.read(&key, self.age_max).await })
     }
 
     fn get_with_ttl(&self, key: ValueKey) -> BackendFuture<'_, Option<(Value, Duration)>> {
@@ -53,17 +79,12 @@ impl ValueBackend for NodeBackend {
     }
 
     fn get_for_update(&self, key: ValueKey, conflicts: u32) -> BackendFuture<'_, Option<Value>> {
-        Box::pin(async move {
-            let (node, _in_flight) = self.enter()?;
-            node.values.read_for_update(&key, conflicts).await
-        })
+        self.read(move |node| async move { node.values.read_for_update(&key, conflicts).await })
     }
 
     fn write(&self, command: Command) -> BackendFuture<'_, ValueReply> {
-        Box::pin(async move {
-            let (node, _in_flight) = self.enter()?;
-            node.values.commit(command).await
-        })
+        let cut_off = |cause: ClusterError| ValueError::unknown_outcome(cause.to_string());
+        self.call(cut_off, move |node| async move { node.values.commit(command).await })
     }
 
     fn scan(
@@ -72,30 +93,18 @@ impl ValueBackend for NodeBackend {
         after: Option<Vec<u8>>,
         max: usize,
     ) -> BackendFuture<'_, Vec<Value>> {
-        Box::pin(async move {
-            let (node, _in_flight) = self.enter()?;
-            node.values.scan(&prefix, after, max).await
-        })
+        self.read(move |node| async move { node.values.scan(&prefix, after, max).await })
     }
 
     fn count(&self, scope: ValueKey) -> BackendFuture<'_, u64> {
-        Box::pin(async move {
-            let (node, _in_flight) = self.enter()?;
-            Ok(node.values.count_values(scope).await?)
-        })
+        self.read(move |node| async move { Ok(node.values.count_values(scope).await?) })
     }
 
     fn list_namespaces(&self, scope: ValueKey) -> BackendFuture<'_, Vec<Vec<u8>>> {
-        Box::pin(async move {
-            let (node, _in_flight) = self.enter()?;
-            node.values.list_namespaces(&scope).await
-        })
+        self.read(move |node| async move { node.values.list_namespaces(&scope).await })
     }
 
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {
-        Box::pin(async move {
-            let (node, _in_flight) = self.enter()?;
-            node.values.watch(&prefix).await
-        })
+        self.read(move |node| async move { node.values.watch(&prefix).await })
     }
 }

@@ -5,7 +5,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use switchboard_engine::{
-    AsyncValueWatch, Command, Value, ValueError, ValueEvent, ValueKey, ValueReply, WriteValue,
+    AsyncValueWatch, Command, Value, ValueError, ValueEvent, ValueKey, ValueReply,
 };
 use switchboard_raft::Group;
 
