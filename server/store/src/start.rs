@@ -1,5 +1,7 @@
 //! Starts a node from its configuration, and adds HTTP, metrics and the Redis port.
 
+#![allow(clippy::result_large_err, reason = "a process starts once")]
+
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::Router;

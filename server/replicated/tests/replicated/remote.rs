@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use switchboard_api::v1::{ItemStatus, WriteOutcome};
+use switchboard_api::v1::WriteOutcome;
 use switchboard_harness::TIMEOUT;
 use switchboard_replicated::{ReplicatedStore, ValueError};
 use switchboard_sdk::{Client, ClientOptions};
@@ -82,8 +82,8 @@ async fn a_dropped_write_that_the_network_delivers_late_does_not_undo_a_logout()
     assert!(values.delete("login").await.unwrap());
 
     held.node.write_all(&held.unsent).await.unwrap();
-    // The value of a result's first field, and the tag and value of its second one.
-    let superseded = [ItemStatus::Ok as u8, 0x10, WriteOutcome::Superseded as u8];
+    // The protobuf of a response with one result, which has only its outcome.
+    let superseded = [0x0a, 2, 0x10, WriteOutcome::Superseded as u8];
     let refusal =
         async { while !contains(&read_chunk(&mut held.node).await.unwrap(), &superseded) {} };
     tokio::time::timeout(TIMEOUT, refusal).await.expect("the node refuses the late write");

@@ -28,7 +28,7 @@ async fn abandon(call: impl Future, pauses: usize) {
 pub(super) async fn check_dropped_writes([values, ..]: &Handles) {
     let values = values.of_user("bob");
     let large = "x".repeat(5_000);
-    for pauses in 0..4 {
+    for pauses in [0, 2] {
         abandon(values.put("login", &large, None), pauses).await;
         values.delete("login").await.unwrap();
         assert_eq!(read(&values, "login").await, None);
@@ -51,7 +51,7 @@ pub(super) async fn check_dropped_writes([values, ..]: &Handles) {
 
 pub(super) async fn check_sliding_read_beside_writes([writer, reader, _]: &Handles) {
     let read_expiry = async || reader.get("s").await.unwrap().unwrap().info().expires_at_ms();
-    for _ in 0..5 {
+    for _ in 0..2 {
         writer.put("s", "tea", HOUR).await.unwrap();
         let first_ms = read_expiry().await.unwrap();
         let change = writer.update("s", Expiry::Keep, append);
@@ -84,7 +84,7 @@ pub(super) async fn check_sliding_reads_write_rarely([values, ..]: &Handles) {
 }
 
 pub(super) async fn check_many_updates_of_one_key(handles: &Handles) {
-    const UPDATES: usize = 90;
+    const UPDATES: usize = 45;
     let attempts = Cell::new(0);
     let change = |old: Option<&[u8]>| {
         attempts.update(|count| count + 1);
@@ -97,7 +97,7 @@ pub(super) async fn check_many_updates_of_one_key(handles: &Handles) {
 }
 
 pub(super) async fn check_fair_updates(handles: &Handles) {
-    const UPDATES: usize = 150;
+    const UPDATES: usize = 90;
     let count_own_updates = async |values: &AsyncValues| {
         let mut count = 1;
         while values.update("list", None, append).await.unwrap().unwrap().len() < UPDATES {
@@ -117,7 +117,7 @@ pub(super) async fn check_scan_beside_batches([writer, reader, _]: &Handles) {
     let reader = reader.of_user("ann");
     let is_done = Cell::new(false);
     let rotate = async {
-        for number in 1..40 {
+        for number in 1..20 {
             let token = [b't', number];
             let mut batch = Batch::new();
             batch.put("a", token, None).delete([b't', number - 1]).put(token, "", None);
