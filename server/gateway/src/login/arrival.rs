@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn a_login_yields_only_to_a_session_that_came_after_it_whatever_the_clocks_say() {
-        let state = LeaseState::Held;
+        let state = LeaseState::Held { fence_at: tokio::time::Instant::now() };
         let lease = Lease { gateway_id: 1, incarnation: 0, state, reconnect_budget_per_s: 0 };
         let arrival = LoginArrival { connection_id: 5, unix_ms: 1_000, known_epoch: Some(7) };
         let yields = |gateway_id, connection_id, epoch, connected_at_ms| {

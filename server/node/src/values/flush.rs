@@ -11,6 +11,7 @@ use super::{
     Values,
     error::{ValueCallError, ValueResult},
 };
+use crate::errors;
 
 impl Values {
     /// Removes all values without a user.
@@ -29,7 +30,8 @@ impl Values {
             }
             for writes in writes.chunks(ITEMS_PER_BATCH_MAX) {
                 for result in self.write_values(writes.to_vec()).await? {
-                    let reply = result?;
+                    // A flush can be repeated, whatever has become of it.
+                    let reply = result.map_err(|error| errors::not_yet(&error.to_string()))?;
                     if !matches!(reply.outcome, ValueOutcome::Applied | ValueOutcome::NotFound) {
                         return Err(ValueCallError::OutcomeUnknown);
                     }

@@ -42,30 +42,40 @@ impl Values {
         is_temporary: impl Fn(&ValueCallError) -> bool,
     ) -> Vec<ValueResult<C::Reply>> {
         let shard_at = |position: &usize| self.shard_of(C::routing_key(&items[*position]));
-        let mut results = vec![Err(ValueCallError::NoLeader); items.len()];
+        let mut results = Vec::new();
         let mut open = Vec::from_iter(0..items.len());
         let lost = self.update_lost_shards();
         if !lost.is_empty() {
             open.retain(|position| !lost.contains(&shard_at(position)));
         }
         let mut schedule = RetrySchedule::start();
-        while !open.is_empty() {
+        loop {
             let attempt = open.iter().map(|position| items[*position].clone()).collect();
             let answers = self.ask_leaders(call, attempt, Reach::AllCells).await;
-            for (position, answer) in open.iter().zip(answers) {
-                let result = &mut results[*position];
+            let needs_retry = |answer: &ValueResult<_>| answer.as_ref().is_err_and(&is_temporary);
+            if results.is_empty()
+                && answers.len() == items.len()
+                && !answers.iter().any(needs_retry)
+            {
+                return answers;
+            }
+            results.resize(items.len(), Err(ValueCallError::NoLeader));
+            for (position, answer) in std::mem::take(&mut open).into_iter().zip(answers) {
+                if needs_retry(&answer) {
+                    open.push(position);
+                }
+                let result = &mut results[position];
                 // A later refusal must not deny that an earlier attempt may have taken effect.
                 if answer.is_ok() || !matches!(result, Err(ValueCallError::OutcomeUnknown)) {
                     *result = answer;
                 }
             }
-            open.retain(|position| results[*position].as_ref().is_err_and(&is_temporary));
-            if !open.is_empty() && !schedule.wait().await {
+
+            if open.is_empty() || !schedule.wait().await {
                 self.lost_shards.lock().extend(open.iter().map(shard_at));
-                break;
+                return results;
             }
         }
-        results
     }
 
     /// Forgets the lost shards that have a leader again, and returns the others.

@@ -47,6 +47,9 @@ impl Values {
         items: Vec<C::Item>,
         reach: Reach,
     ) -> PendingResults<'a, C::Reply> {
+        if items.is_empty() {
+            return Box::pin(std::future::ready(Vec::new()));
+        }
         let leaders = self.list_remote_leaders(reach);
         if leaders.len() <= 1 {
             return call.ask(self, leaders.first().copied().flatten(), items);

@@ -76,10 +76,7 @@ fn assert_loses_only_its_location(file: &[u8]) {
     for kept in [FRAME, b"vide", b"moof"] {
         assert_eq!(find_all(&cleaned, kept), find_all(file, kept));
     }
-    assert_eq!(
-        clean(cleaned.clone()).map(|again| find_all(&again, FRAME)),
-        Ok(find_all(file, FRAME))
-    );
+    assert_eq!(clean(cleaned).map(|again| find_all(&again, FRAME)), Ok(find_all(file, FRAME)));
 }
 
 /// element-hq/element-x-android#6186, superseriousbusiness/gotosocial#2577
