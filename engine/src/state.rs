@@ -65,15 +65,49 @@ pub(crate) use snapshot::StateSnapshot;
 pub(crate) use values::{ScanDirection, ValueSnapshot};
 pub use values::{ValueDraft, ValuePage, ValueSubscription, parse_integer};
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, AtomicU64, Ordering},
+use std::{
+    cell::Cell,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::{Mutex, RwLock};
 
-use self::{messaging::user_map::UserMap, values::ValueState};
-use crate::command::Rules;
+use self::{
+    messaging::{dedup::MessageIdHash, user_map::UserMap, users::DeviceRecord},
+    values::ValueState,
+};
+use crate::{FORMAT_LISTED_DEVICES, Position, command::Rules};
+
+/// The inputs that a command needs in addition to its own fields.
+#[derive(Debug)]
+struct ApplyContext {
+    /// Log time of the entry.
+    now_ms: u64,
+    /// The date of the entry.
+    unix_ms: u64,
+    position: Position,
+    rules: Rules,
+    format: u8,
+    /// Hash of the command's message id, if the prefetch has computed it.
+    message_id_hash: Option<MessageIdHash>,
+    expired_messages: Cell<u64>,
+}
+
+impl ApplyContext {
+    /// Drops and counts the expired messages of a device.
+    fn drop_expired(&self, device: &mut DeviceRecord) {
+        let expired = device.drop_expired(self.now_ms, &self.rules, self.format);
+        self.expired_messages.set(self.expired_messages.get() + expired);
+    }
+
+    /// Whether the shard writes [`FORMAT_LISTED_DEVICES`].
+    fn lists_devices(&self) -> bool {
+        u32::from(self.format) >= FORMAT_LISTED_DEVICES
+    }
+}
 
 /// The replicated state of one group.
 #[derive(Debug)]

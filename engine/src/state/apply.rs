@@ -9,12 +9,12 @@ use smallvec::SmallVec;
 use thiserror::Error;
 
 use super::{
-    ReplicatedState,
+    ApplyContext, ReplicatedState,
     header::GroupHeader,
-    messaging::{dedup::MessageIdHash, users::DeviceRecord},
+    messaging::{dedup::MessageIdHash, mailboxes::EnqueueChecks},
 };
 use crate::{
-    AccessPolicy, DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
+    DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
     command::{
         Command, DecodedCommand, EnqueueForDevices, EnqueueFromUser, EntryReader, Init,
         RaiseFormat, RecordRef, Rules, ValueOperation,
@@ -50,43 +50,6 @@ pub enum ApplyError {
         /// What is wrong with its bytes.
         source: DecodeError,
     },
-}
-
-/// The inputs that a command needs in addition to its own fields.
-#[derive(Debug)]
-pub(super) struct ApplyContext {
-    /// Log time of the entry.
-    pub(super) now_ms: u64,
-    /// The date of the entry.
-    pub(super) unix_ms: u64,
-    pub(super) position: Position,
-    pub(super) rules: Rules,
-    pub(super) format: u8,
-    /// Hash of the command's message id, if the prefetch has computed it.
-    pub(super) message_id_hash: Option<MessageIdHash>,
-    expired_messages: Cell<u64>,
-}
-
-impl ApplyContext {
-    /// Drops and counts the expired messages of a device.
-    pub(super) fn drop_expired(&self, device: &mut DeviceRecord) {
-        let expired = device.drop_expired(self.now_ms, &self.rules, self.format);
-        self.expired_messages.set(self.expired_messages.get() + expired);
-    }
-
-    /// Whether the shard writes [`FORMAT_LISTED_DEVICES`].
-    pub(super) fn lists_devices(&self) -> bool {
-        u32::from(self.format) >= FORMAT_LISTED_DEVICES
-    }
-}
-
-/// The checks that differ between the three commands that store a message.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct EnqueueChecks {
-    /// Set if the message was encrypted for the devices in the user's signed list.
-    pub(super) device_list_version: Option<u64>,
-    /// Set if the recipient's policy and the sender's share apply.
-    pub(super) default_policy: Option<AccessPolicy>,
 }
 
 impl ReplicatedState {

@@ -24,8 +24,8 @@ impl From<ValueCallError> for RespError {
 }
 
 impl From<ValueLimitError> for RespError {
-    fn from(error: ValueLimitError) -> Self {
-        Self::new(format!("ERR {error}"))
+    fn from(ValueLimitError { what, length, max, .. }: ValueLimitError) -> Self {
+        Self::new(format!("ERR `{what}` has {length} bytes: must have 0 to {max}"))
     }
 }
 

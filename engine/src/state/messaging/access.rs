@@ -27,7 +27,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     AccessCommand, CommandStatus, ShardRange,
     limits::{BUDGETS, USER_BUCKETS},
-    state::{ReplicatedState, apply::ApplyContext},
+    state::{ApplyContext, ReplicatedState},
 };
 
 pub use list::{AccessMarks, AccessStatus, SenderAccess};

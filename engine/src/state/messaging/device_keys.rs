@@ -10,7 +10,7 @@ use crate::{
     DeviceId, FORMAT_ACCESS,
     command::{ClaimKey, PublishKeys, RecordRef, SetDeviceList, SetListedDevices},
     reply::{ClaimedKey, CommandStatus, KeyClaimReply},
-    state::{ReplicatedState, apply::ApplyContext},
+    state::{ApplyContext, ReplicatedState},
 };
 
 /// What a device needs to know about the published keys when it connects.

@@ -8,12 +8,22 @@ mod enqueue;
 mod read;
 
 use crate::{
+    AccessPolicy,
     command::{Ack, Purge},
     reply::{AckReply, CommandStatus, PurgeReply},
-    state::{ReplicatedState, apply::ApplyContext},
+    state::{ApplyContext, ReplicatedState},
 };
 
 pub use read::MailboxStat;
+
+/// The checks that differ between the three commands that store a message.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::state) struct EnqueueChecks {
+    /// Set if the message was encrypted for the devices in the user's signed list.
+    pub(in crate::state) device_list_version: Option<u64>,
+    /// Set if the recipient's policy and the sender's share apply.
+    pub(in crate::state) default_policy: Option<AccessPolicy>,
+}
 
 impl ReplicatedState {
     pub(in crate::state) fn ack(&self, context: &ApplyContext, command: &Ack) -> AckReply {

@@ -19,7 +19,7 @@ use crate::{
     command::{Claim, ForgetPushToken, Release, Rules, Sweep, Unregister},
     limits::{SWEEP_SESSIONS_MAX, USER_BUCKETS},
     reply::{ClaimReply, CommandStatus, ReleaseReply, SweepReply, UnregisterReply},
-    state::{ReplicatedState, apply::ApplyContext},
+    state::{ApplyContext, ReplicatedState},
 };
 
 pub use locate::{CompactUserPresence, UserPresence};

@@ -7,7 +7,7 @@ use crate::{
     command::{Command, InitCluster, RaiseFormat},
     limits::{GENERATION_MAX, SHARDS_MAX},
     reply::{CommandStatus, Reply},
-    state::{ReplicatedState, apply::ApplyContext},
+    state::{ApplyContext, ReplicatedState},
 };
 
 impl ReplicatedState {

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     command::{RecordRef, ValueBatch},
     reply::{ValueOutcome, ValueReply},
-    state::apply::ApplyContext,
+    state::ApplyContext,
     value::{ValueKey, ValueRecord},
 };
 

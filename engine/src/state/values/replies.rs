@@ -12,7 +12,7 @@ use crate::{
     format::FORMAT_REPLY_BLOCKS,
     limits::VALUE_REPLY_LIFE_MS,
     reply::{ValueOutcome, ValueReply},
-    state::apply::ApplyContext,
+    state::ApplyContext,
     value::{ValueKey, ValueRecord},
 };
 

@@ -6,7 +6,7 @@ use super::{field_changes::change_fields, numbers::add_to_number, table::ValueTa
 use crate::{
     command::{FieldAction, RecordRef, ValueCondition, ValueOperation, WriteValue},
     reply::{ValueOutcome, ValueReply},
-    state::apply::ApplyContext,
+    state::ApplyContext,
     value::{
         Expiry, FileLocation, NEVER, RecordSize, ValueChange, ValueKey, ValueKind, ValueRecord,
     },

@@ -17,8 +17,7 @@ use super::hash_other_user;
 use crate::{
     Enqueue, MessageKind,
     state::{
-        ReplicatedState,
-        apply::ApplyContext,
+        ApplyContext, ReplicatedState,
         messaging::users::{DeviceRecord, Mailbox, MailboxUsage},
     },
 };

@@ -2,14 +2,14 @@
 
 use smallvec::SmallVec;
 
+use super::EnqueueChecks;
 use crate::{
     ALL_DEVICES, MessageKind, PRIMARY_DEVICE, Reply, SenderAccess,
     command::{Enqueue, RecordRef},
     limits::EXPIRY_MS_MAX,
     reply::{CommandStatus, DeviceEnqueueReply, EnqueueReply},
     state::{
-        ReplicatedState,
-        apply::{ApplyContext, EnqueueChecks},
+        ApplyContext, ReplicatedState,
         messaging::{
             dedup::MessageIdHash,
             users::{DeviceRecord, QueuedMessage, UserRecord},

@@ -13,8 +13,7 @@ use crate::{
     command::{ClaimWithToken, Erase, Revoke},
     reply::{ClaimReply, CommandStatus, EraseReply, RevokeReply},
     state::{
-        ReplicatedState,
-        apply::ApplyContext,
+        ApplyContext, ReplicatedState,
         messaging::{revocations::Revocation, users::DeviceRecord},
     },
 };
