@@ -83,7 +83,16 @@ test("a draft survives the Enter of an input method, a second click and a reload
 });
 
 test("a reply leads to its original, and new messages wait below a reader", async (t) => {
-  const device = await receive(t, "replies", "first", "long\n".repeat(80));
+  const device = await receive(t, "replies", "first");
+  await device.send("me", "long\n".repeat(80));
+  // The message is higher than the screen, and counts as read once both of its ends were seen.
+  let showsTop = false;
+  await eventually(async () => {
+    showsTop = !showsTop;
+    await items.nth(1).evaluate((item, toTop) => item.scrollIntoView(toTop), showsTop);
+    await page.waitForTimeout(500);
+    assert.equal((await device.history("me")).messages[1].state, "read");
+  });
   await chat.choose(0, "Reply");
   await chat.write("answer");
   await items.nth(2).getByText("first").waitFor();
