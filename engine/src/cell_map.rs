@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::{
-    GroupId, Position, ShardRange,
+    GroupId, KeyRouting, Position, ShardRange,
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_count, put_strings},
     limits::{ADDRESS_BYTES_MAX, CELLS_MAX, NAME_BYTES_MAX, SHARDS_MAX},
 };
@@ -13,6 +13,8 @@ pub type CellId = u8;
 
 /// Set in the encoded phase if a list of removed cells follows the map.
 const HAS_REMOVED_CELLS: u8 = 0x80;
+/// In the same byte.
+const HAS_HASH_TAGS: u8 = 0x40;
 
 /// One cell's copy of the map, and its own part in moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub struct CellMap {
     pub departure: Option<CellMove>,
     /// A shard that this cell is taking over.
     pub arrival: Option<CellMove>,
+    /// That of the first cell. A cell that joins takes it over.
+    pub key_routing: KeyRouting,
 }
 
 /// Whether a cell may serve its shards.
@@ -220,6 +224,7 @@ impl CellMap {
         out.put_slice(&self.id);
         let removed = self.removed();
         let flag = if removed.is_empty() { 0 } else { HAS_REMOVED_CELLS };
+        let flag = flag | self.key_routing.to_flag(HAS_HASH_TAGS);
         out.put_slice(&[self.own, self.phase as u8 | flag]);
         put_count(out, self.cells.len());
         self.cells.iter().for_each(|cell| cell.encode(out));
@@ -255,7 +260,10 @@ impl CellMap {
         };
         let phases = [Serving, Joining, Restored, Replaced, Removed];
         let (id, own, phase) = (reader.array()?, reader.u8()?, reader.u8()?);
+        let key_routing = KeyRouting::from_flag(phase & HAS_HASH_TAGS);
+        let phase = phase & !HAS_HASH_TAGS;
         let mut map = Self {
+            key_routing,
             id,
             own,
             phase: *phases.get(usize::from(phase & !HAS_REMOVED_CELLS)).ok_or_else(invalid)?,

@@ -18,6 +18,7 @@ pub mod revocation;
 pub mod session;
 pub mod shard;
 pub mod split;
+pub(crate) mod step_effects;
 mod table;
 pub mod value;
 mod value_batch;
@@ -41,8 +42,10 @@ pub use revocation::{ClaimWithToken, Erase, Revoke};
 pub use session::{Claim, ForgetPushToken, NO_PUSH_TOKEN, Release, Sweep, Unregister};
 pub use shard::{Init, Rules};
 pub use split::{HandOverCommand, SplitCommand};
+pub use step_effects::StepEffects;
 pub use value::{FieldAction, ValueCondition, ValueOperation, WriteValue};
 pub use value_batch::ValueBatch;
+pub(crate) use value_batch::locate_writes;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -158,20 +161,26 @@ commands! {
     60 Split(c: SplitCommand);
     /// Records the owners of the shards, or the gateways of another cell.
     61 Cell(c: CellCommand);
+    /// Commits what the leader has executed.
+    42 StepEffects(c: StepEffects), shard: c.routing_key(),
+        stores: c.writes.iter().any(WriteValue::stores_data);
+    /// Tells a shard before its hand-over that the cluster places values by their hash tags.
+    6 UseHashTags;
 }
 
 impl Command {
-    /// The writes of a `WriteValue` or a `WriteBatch`. Other commands have none.
+    /// The writes of a `WriteValue`, a `WriteBatch` or `StepEffects`. Other commands have none.
     #[must_use]
     pub fn value_writes(&self) -> &[WriteValue] {
         match self {
             Self::WriteValue(write) => std::slice::from_ref(write),
             Self::WriteBatch(batch) => &batch.writes,
+            Self::StepEffects(effects) => &effects.writes,
             _ => &[],
         }
     }
 
-    /// See [`Self::value_writes`].
+    /// Like [`Self::value_writes`], but without the effects of steps, which are final.
     pub fn value_writes_mut(&mut self) -> &mut [WriteValue] {
         match self {
             Self::WriteValue(write) => std::slice::from_mut(write),

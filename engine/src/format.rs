@@ -19,11 +19,12 @@
 //! | 6 | `CorrectDate`, removed cells, the default number of shards, blocks of remembered replies |
 //! | | `WriteBatch`, the compact count of the values' memory |
 //! | | hashes, sets, values above 512 KiB, flushes |
+//! | 7 | `StepEffects`, `UseHashTags` |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
 /// The newest format that this build reads.
-pub const FORMAT_NEWEST: u32 = 6;
+pub const FORMAT_NEWEST: u32 = 7;
 /// The first format with push tokens of more than 512 bytes and with `ForgetPushToken`.
 pub const FORMAT_PUSH_TOKENS: u32 = 2;
 /// The first format in which receipts have the same limits as content. In earlier formats, the
@@ -68,6 +69,10 @@ pub const FORMAT_COMPACT_VALUES: u32 = 6;
 pub const FORMAT_FIELDS: u32 = 6;
 /// The first format with [`AccessMark::Muted`](crate::AccessMark::Muted).
 pub const FORMAT_MUTES: u32 = 6;
+/// The first format with [`StepEffects`](crate::StepEffects).
+pub const FORMAT_STEPS: u32 = 7;
+/// The first format with [`KeyRouting::HashTag`](crate::KeyRouting::HashTag).
+pub const FORMAT_HASH_TAGS: u32 = 7;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

@@ -42,6 +42,9 @@ mod reply;
 mod shard;
 mod shard_range;
 mod state;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "only for the crates of this workspace")]
+pub mod steps;
 mod storage;
 mod store;
 #[doc(hidden)]
@@ -107,16 +110,17 @@ pub mod replication {
             MoveEnd, MoveStep, NO_PUSH_TOKEN, NodeState, NoteMove, PublishKeys, Purge, PushError,
             RaiseFormat, ReadmitNode, RegisterGateway, Release, RemoveApiKey, ReplicaMove, Revoke,
             SetDeviceList, SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand,
-            Sweep, Unregister, ValueBatch, ValueCondition, ValueOperation, WriteValue,
+            StepEffects, Sweep, Unregister, ValueBatch, ValueCondition, ValueOperation, WriteValue,
         },
         compaction::CompactionSchedule,
         dates::{Calendar, CorrectDate},
         format::{
             FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_BATCHES, FORMAT_CELL_REMOVAL, FORMAT_CELLS,
             FORMAT_COMPACT_VALUES, FORMAT_DATES, FORMAT_DEFAULT_SHARDS, FORMAT_DEVICE_KEYS,
-            FORMAT_DISK_HISTORY, FORMAT_FIELDS, FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES,
-            FORMAT_MUTES, FORMAT_NEWEST, FORMAT_NEWEST_MARK, FORMAT_OLDEST, FORMAT_PUSH_TOKENS,
-            FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
+            FORMAT_DISK_HISTORY, FORMAT_FIELDS, FORMAT_FULL_RECEIPT_LIMITS, FORMAT_HASH_TAGS,
+            FORMAT_LISTED_DEVICES, FORMAT_MUTES, FORMAT_NEWEST, FORMAT_NEWEST_MARK, FORMAT_OLDEST,
+            FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_STEPS, FORMAT_VALUES,
+            Formats,
         },
         log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard},
         position::Position,
@@ -140,6 +144,6 @@ pub mod replication {
             backup, body_files::BodyError, checkpoint::CheckpointMeta, hold_data_dir, scrub,
             sections::SectionError,
         },
-        value::{Fields, NamespaceStats, ValueKey},
+        value::{Fields, KeyRouting, NamespaceStats, ValueKey},
     };
 }

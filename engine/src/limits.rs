@@ -149,6 +149,8 @@ pub const SMALL_VALUE_BYTES_MAX: usize = 4 * 1024;
 pub const USER_VALUES_MAX: u64 = 65_536;
 /// How long the reply to a write with a request id is remembered: 5 minutes.
 pub const VALUE_REPLY_LIFE_MS: u64 = 5 * 60 * 1000;
+/// A shard keeps this many bytes of receipts for the steps of one node, and drops the oldest.
+pub const RECEIPT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A shard's values are divided into this many buckets.
 pub const VALUE_BUCKETS: usize = 1_024;
 /// The memory that is counted for a value beyond its encoded length: its places in the indexes, and what
@@ -164,6 +166,8 @@ pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 
 /// The fields of a long hash or set are kept in pages of about this length. A change copies one.
 pub(crate) const FIELD_PAGE_BYTES: usize = 16 * 1024;
+/// A replica notices writes to this many watched keys without a value. Then all these watches end.
+pub(crate) const ABSENCE_MARKS_MAX: usize = 100_000;
 /// Default limit for the memory of all values.
 pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// Maximum number of values that a scan collects at once.

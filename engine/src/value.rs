@@ -14,7 +14,7 @@ use bytes::Bytes;
 pub(crate) use block::{BlockCell, BlockRef, EpochGuard, NAME_BYTES_MAX, RecordBlock};
 pub use fields::Fields;
 pub(crate) use key::bucket_of_name;
-pub use key::{ValueKey, ValueLimitError};
+pub use key::{KeyRouting, ValueKey, ValueLimitError};
 pub(crate) use range::NameRange;
 pub(crate) use record::{FileLocation, NEVER, RecordSize, ValueRecord};
 

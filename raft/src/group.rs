@@ -32,6 +32,7 @@ use self::status::{GroupStatus, ReplicaRole};
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
 use crate::error::{OverloadReason, Overloaded};
+use crate::executor::{ExecutorHandle, StepAnswer, StepRequest};
 use crate::limits::{DEFERRED_WAIT_MAX, OVERLOADED_RETRY_MAX};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
@@ -40,6 +41,7 @@ use crate::openraft::transport::Transport;
 use crate::openraft::types::TypeConfig;
 use crate::propose::admission::DiskAdmission;
 use crate::propose::proposer::Proposer;
+use crate::propose::queue::QueueUsage;
 use crate::propose::replies::PendingReplies;
 use crate::read::barrier::ReadBarrier;
 use crate::read::staleness::FollowerFreshness;
@@ -62,6 +64,7 @@ pub struct Group {
     shard: Arc<Shard>,
     notifier: Arc<ApplyNotifier>,
     proposer: Arc<Proposer>,
+    executor: ExecutorHandle,
     /// The proposer's task. `shutdown` takes the handle and joins the task.
     proposer_task: Mutex<Option<JoinHandle<()>>>,
     /// Counts the parts that keep the log open from openraft's tasks. Each part has a token as its
@@ -124,8 +127,17 @@ impl Group {
             let reason = OverloadReason::DiskReserve;
             return Err(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason });
         }
+        if self.executor.would_disturb(&commands) {
+            return Err(self.proposer.overload_error(QueueUsage::default()));
+        }
         self.log_time().convert_expiries(&mut commands);
         self.proposer.propose_within(commands, wait_max.min(DEFERRED_WAIT_MAX))
+    }
+
+    /// Runs steps after those of all earlier calls, whether or not the future is polled.
+    #[doc(hidden)]
+    pub fn run_steps(&self, request: StepRequest) -> BoxFuture<'static, StepAnswer> {
+        Box::pin(self.executor.submit(request))
     }
 
     pub(crate) fn hand_over_phase(&self) -> Option<HandOverPhase> {

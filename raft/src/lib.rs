@@ -28,6 +28,7 @@
 //! | `disk_history` | finds out that the disk is an older copy |
 //! | `hand_over` | splits shards, or copies them to another cell, while they serve |
 //! | `cells`, `cell_client`, `cell_protocol` | which cluster owns which shard |
+//! | `executor` | runs commands, transactions and scripts in order at the leader |
 //! | `background` | ticks, checkpoints, clock exchange, failures |
 //! | `openraft` | the adapter: log, state machine, network, wire format |
 //! | `restore` | creates a data directory from a backup |
@@ -47,6 +48,9 @@ mod cluster_tests;
 mod deprecated;
 mod disk_history;
 mod error;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "only for the crates of this workspace")]
+pub mod executor;
 mod group;
 mod hand_over;
 pub mod limits;

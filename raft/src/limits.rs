@@ -227,3 +227,48 @@ const _: () = assert!(CLOCK_ANSWER_WAIT_MAX.as_millis() as u64 / 2 < CLOCK_JUMP_
 const _: () = assert!(CLOCK_STEADY_MIN.as_millis() > CLOCK_READING_AGE_MAX.as_millis());
 const _: () = assert!(CLOCK_READING_AGE_MAX.as_millis() > 4 * CLOCK_EXCHANGE_INTERVAL.as_millis());
 const _: () = assert!(SEGMENT_BYTES_MIN as usize >= 4 * ENTRY_BYTES_MAX);
+
+// The executor of steps
+
+/// Maximum length of the reads and writes of one step in the log: the longest value, and some more.
+pub const STEP_BYTES_MAX: usize = 1_600 << 10;
+/// Maximum length of the reply to one step. A message between nodes has to carry it.
+pub const STEP_REPLY_BYTES_MAX: usize = 12 << 20;
+/// The replies to neighbouring steps share a buffer of this size.
+pub(crate) const REPLY_BUFFER_BYTES: usize = 8 << 10;
+/// An answer with this many bytes takes no further reply.
+pub(crate) const STEP_ANSWER_BYTES: usize = 1 << 20;
+/// Nor does one that has taken this long, so that a pipeline of long scripts meets no timeout.
+pub(crate) const STEP_ANSWER_TIME: Duration = Duration::from_secs(1);
+/// Maximum number of requests that wait in an executor. As many may wait before it.
+pub(crate) const STEP_REQUESTS_MAX: usize = 16_384;
+/// A request that has conflicts with other writers runs again for this long.
+pub(crate) const STEP_RETRY_MAX: Duration = Duration::from_secs(5);
+/// With less free memory, each step counts exactly what it needs.
+pub(crate) const STEP_MEMORY_MARGIN: u64 = 16 << 20;
+/// Maximum number of steps of one shard that run on threads of their own.
+pub(crate) const SLOW_STEPS_MAX: usize = 32;
+/// An executor lets other tasks run after this time.
+pub(crate) const EXECUTOR_TURN: Duration = Duration::from_millis(1);
+/// Maximum length of the effects of a round with several steps.
+pub(crate) const ROUND_BYTES_MAX: usize = 512 << 10;
+/// A round with this many bytes of receipts is full. It logs as many for the reads before it.
+pub(crate) const ROUND_RECEIPT_BYTES_MAX: usize = 48 << 10;
+/// A round that holds this many bytes of replies is full.
+pub(crate) const ROUND_REPLY_BYTES_MAX: usize = 32 << 20;
+/// Pending steps keep log time back by at most this time, so that no value expires under them.
+pub(crate) const TIME_HOLD_MS_MAX: u64 = 250;
+/// A longer reply to a write is not kept for a repeat.
+pub(crate) const RECEIPT_REPLY_BYTES_MAX: usize = 64 << 10;
+/// Of a longer reply to a read, a busy shard keeps only the hash.
+pub(crate) const RECEIPT_SHORT_REPLY_BYTES: usize = 96;
+/// A run of receipts ends at this length, and a round with more receipts counts as busy.
+pub(crate) const RECEIPT_RUN_BYTES: usize = 3 << 10;
+/// What a run of receipts counts beyond its bytes, in memory and in the log.
+pub(crate) const RECEIPT_RUN_OVERHEAD_BYTES: usize = 80;
+/// With more origins, an executor loads their receipts again when it needs them.
+pub(crate) const RECEIPT_ORIGINS_MAX: usize = 1_024;
+
+const _: () = assert!(
+    STEP_BYTES_MAX + 2 * ROUND_RECEIPT_BYTES_MAX + RECEIPT_REPLY_BYTES_MAX < LONG_ENTRY_BYTES_MAX
+);

@@ -50,6 +50,12 @@ pub(crate) struct GroupRaft(Arc<dyn AsRef<OpenRaft> + Send + Sync>);
 type OpenRaft = Raft<TypeConfig, StateMachine>;
 
 impl GroupRaft {
+    /// True if this replica leads, and `shard` has all that is committed.
+    pub(crate) fn has_lease(&self, shard: &switchboard_engine::Shard) -> bool {
+        let applied = || shard.applied().map(|at| at.index);
+        self.read_index_by_lease().is_some_and(|index| applied() >= Some(index))
+    }
+
     pub(crate) fn new(raft: OpenRaft) -> Self {
         Self(Arc::new(Box::new(raft)))
     }

@@ -41,3 +41,9 @@ pub const LOST_SHARD_REPEATS: PlantedBug = PlantedBug("lost-shard-repeats");
 pub const RESUME_WITH_OLD_MAP: PlantedBug = PlantedBug("resume-with-old-map");
 /// A cell lets itself be removed while it has shards.
 pub const LEAVE_WITH_SHARDS: PlantedBug = PlantedBug("leave-with-shards");
+/// The executor replies to a step before its commit.
+pub const REPLY_BEFORE_COMMIT: PlantedBug = PlantedBug("reply-before-commit");
+/// The executor keeps its pending effects when their commit has failed.
+pub const EFFECT_OUTLIVES_TERM: PlantedBug = PlantedBug("effect-outlives-term");
+/// The executor runs a repeated step again.
+pub const STEP_RUNS_TWICE: PlantedBug = PlantedBug("step-runs-twice");

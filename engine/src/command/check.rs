@@ -53,6 +53,7 @@ impl Command {
             Self::Access(..) => Err(CommandStatus::Invalid),
             Self::WriteValue(c) => c.check(),
             Self::WriteBatch(c) => c.check(),
+            Self::StepEffects(c) => c.check(),
             Self::Ack(c) => {
                 check_device(&c.device)?;
                 check_at_most(c.seqs.len(), ACK_SEQS_MAX)
@@ -76,6 +77,7 @@ impl Command {
             | Self::SetRules(_)
             | Self::Sweep(_)
             | Self::Tick
+            | Self::UseHashTags
             | Self::CorrectDate(_)
             | Self::InitCluster(_)
             | Self::EndMove(_)
@@ -139,7 +141,8 @@ impl Command {
             Self::Purge(c) => device_len(&c.device) + 2 + c.reason.len(),
             Self::WriteValue(c) => c.encoded_len(),
             Self::WriteBatch(c) => c.encoded_len(),
-            Self::Tick => 0,
+            Self::StepEffects(c) => c.encoded_len(),
+            Self::Tick | Self::UseHashTags => 0,
             Self::CorrectDate(_) => 8,
             Self::InitCluster(_) => 16 + 4 + 1,
             Self::SetNode(c) => 8 + 2 + c.address.len() + 16,

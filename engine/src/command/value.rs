@@ -9,7 +9,7 @@ use crate::{
     codec::{ByteReader, DecodeError, put_count, put_varint, varint_len},
     limits::{SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX, VALUE_MEMORY_BYTES_MAX},
     reply::CommandStatus,
-    value::{Expiry, Fields, ValueKey, ValueKind},
+    value::{Expiry, Fields, ValueChange, ValueKey, ValueKind},
 };
 
 /// The bits of the flags of an encoded write.
@@ -64,6 +64,9 @@ pub enum ValueOperation {
     Flush,
     /// Like `Delete`, for a value that now has another name. It needs the same format.
     DeleteRenamed,
+    /// Like `Delete`, for a value that a step has found expired. It needs
+    /// [`FORMAT_STEPS`](crate::FORMAT_STEPS).
+    DeleteExpired,
 }
 
 /// What a write does with its fields. The number of the reply says how many it has added or removed.
@@ -97,6 +100,7 @@ impl fmt::Debug for ValueOperation {
             Self::Fields(kind, action, fields) => write!(f, "{action:?}({kind:?}, {fields:?})"),
             Self::Flush => f.write_str("Flush"),
             Self::DeleteRenamed => f.write_str("DeleteRenamed"),
+            Self::DeleteExpired => f.write_str("DeleteExpired"),
         }
     }
 }
@@ -160,6 +164,15 @@ impl WriteValue {
         (data.len() > SMALL_VALUE_BYTES_MAX).then_some(data)
     }
 
+    /// What watchers are told if this write removes the value.
+    pub(crate) fn cause_of_removal(&self) -> ValueChange {
+        match self.operation {
+            ValueOperation::DeleteRenamed => ValueChange::Dropped,
+            ValueOperation::DeleteExpired => ValueChange::Expired,
+            _ => ValueChange::Deleted,
+        }
+    }
+
     pub(crate) fn stores_data(&self) -> bool {
         match &self.operation {
             ValueOperation::Put(_) | ValueOperation::Increment(_) => true,
@@ -205,7 +218,7 @@ impl WriteValue {
         }
     }
 
-    pub(super) fn encoded_len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         let numbers = [self.expiry_fields().1, self.if_version, Some(self.memory_bytes_max)];
         let numbers: usize = numbers.into_iter().flatten().map(varint_len).sum();
         let request = self.request.map_or(0, |(id, sequence)| id.len() + varint_len(sequence));
@@ -217,7 +230,8 @@ impl WriteValue {
             | ValueOperation::Touch
             | ValueOperation::DeleteAll
             | ValueOperation::Flush
-            | ValueOperation::DeleteRenamed => 0,
+            | ValueOperation::DeleteRenamed
+            | ValueOperation::DeleteExpired => 0,
         };
         2 + self.key.name().len() + 5 + numbers + request + operand
     }
@@ -257,6 +271,7 @@ impl WriteValue {
             }
             ValueOperation::Flush => out.put_u8(6),
             ValueOperation::DeleteRenamed => out.put_u8(7),
+            ValueOperation::DeleteExpired => out.put_u8(8),
         }
     }
 
@@ -302,6 +317,7 @@ impl WriteValue {
             }
             (_, 6) => ValueOperation::Flush,
             (_, 7) => ValueOperation::DeleteRenamed,
+            (_, 8) => ValueOperation::DeleteExpired,
             (at, tag) => return Err(DecodeError::Tag { what: "operation on a value", tag, at }),
         };
         let write = Self {

@@ -9,7 +9,7 @@ use crate::{
     reply::CommandStatus,
 };
 
-const COUNT_BYTES: usize = 4;
+pub(super) const COUNT_BYTES: usize = 4;
 /// The length of the shortest encoded write.
 const WRITE_BYTES_MIN: usize = 10;
 
@@ -71,30 +71,43 @@ impl ValueBatch {
     pub(super) fn decode(
         reader: &mut ByteReader,
     ) -> Result<(Self, Option<RecordRef>), DecodeError> {
-        let decoded = reader.list(WRITE_BYTES_MIN, WriteValue::decode)?;
-        let first_large = decoded.iter().find_map(|(_, record)| *record);
-        let writes = decoded.into_iter().map(|(write, _)| write).collect();
+        let (writes, first_large) = decode_writes(reader)?;
         let request = reader.optional("request flag", |it| Ok((it.array()?, it.varint()?)))?;
         Ok((Self { writes, request }, first_large))
     }
+}
 
-    /// Yields each write with the place of its large value in the entry. Such a value ends its write, so
-    /// the places follow from the first one.
-    pub(crate) fn locate_writes(
-        &self,
-        first_large: Option<RecordRef>,
-    ) -> impl Iterator<Item = (&WriteValue, Option<RecordRef>)> {
-        let mut end = None;
-        self.writes.iter().map(move |write| {
-            end = match end {
-                Some(end) => Some(end + write.encoded_len() as u32),
-                None => write.large_value().and(first_large).map(|it| it.offset + it.len),
-            };
-            let locate = |(data, end): (&[u8], u32)| {
-                let len = data.len() as u32;
-                RecordRef { offset: end - len, len, crc: crc32fast::hash(data) }
-            };
-            (write, write.large_value().zip(end).map(locate))
-        })
+/// Also returns where the first large value is in the entry.
+pub(super) fn decode_writes(
+    reader: &mut ByteReader,
+) -> Result<(Vec<WriteValue>, Option<RecordRef>), DecodeError> {
+    let count = reader.count(WRITE_BYTES_MIN)?;
+    let mut writes = Vec::with_capacity(count);
+    let mut first_large = None;
+    for _ in 0..count {
+        let (write, large) = WriteValue::decode(reader)?;
+        writes.push(write);
+        first_large = first_large.or(large);
     }
+    Ok((writes, first_large))
+}
+
+/// Yields each write with the place of its large value in the entry. Such a value ends its write, so
+/// the places follow from the first one.
+pub(crate) fn locate_writes(
+    writes: &[WriteValue],
+    first_large: Option<RecordRef>,
+) -> impl Iterator<Item = (&WriteValue, Option<RecordRef>)> {
+    let mut end = None;
+    writes.iter().map(move |write| {
+        end = match end {
+            Some(end) => Some(end + write.encoded_len() as u32),
+            None => write.large_value().and(first_large).map(|it| it.offset + it.len),
+        };
+        let locate = |(data, end): (&[u8], u32)| {
+            let len = data.len() as u32;
+            RecordRef { offset: end - len, len, crc: crc32fast::hash(data) }
+        };
+        (write, write.large_value().zip(end).map(locate))
+    })
 }

@@ -11,6 +11,15 @@ use super::{Log, Record, WriterMode, append, group_commit};
 pub struct DeferredWrite(Log);
 
 impl Log {
+    /// True if a recent write of the log's own thread has taken more than a millisecond.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_slow_disk(&self) -> bool {
+        let shared = self.shared();
+        shared.options.writer == WriterMode::Thread
+            && shared.counters.recent_write_us.load(Ordering::Relaxed) > DEFERRED_WRITE_US_MAX
+    }
+
     /// Like [`Self::append`], but leaves the write to the caller if it is likely to be quick: little
     /// is queued, and recent syncs were fast.
     pub fn append_deferred(

@@ -23,6 +23,12 @@ impl Shard {
         self.state.load().values.get(key)
     }
 
+    /// False once the shard has handed the key over. Ask *after* a read.
+    #[must_use]
+    pub fn owns_value(&self, key: &ValueKey) -> bool {
+        self.state.load().owns_value(key)
+    }
+
     /// Gets the bytes of a value that was just found. A large one is read from a file, which blocks the
     /// calling thread. If a checkpoint has removed that file, the result is the key's current value.
     ///
@@ -125,10 +131,8 @@ impl Shard {
     }
 
     fn find_first_live(&self, mut range: NameRange, now_ms: u64) -> Option<ValueInfo> {
-        let own = self.range();
-        let is_live = |info: &ValueInfo| {
-            info.0.expires_at_ms() > now_ms && own.contains(info.0.key().routing_key())
-        };
+        let is_live =
+            |info: &ValueInfo| info.0.expires_at_ms() > now_ms && self.owns_value(&info.0.key());
         let mut page_max = 1;
         loop {
             let page = self.scan_range(&range, ScanDirection::Forward, page_max).values;
@@ -138,6 +142,10 @@ impl Shard {
             }
             page_max = (page_max * 4).min(VALUE_PAGE_MAX);
         }
+    }
+
+    pub(crate) fn mark_absence(&self, key: &ValueKey) -> u64 {
+        self.state().values.table.lock().absences.mark(key.name())
     }
 
     /// Changes whenever one command begins to change several values.
@@ -160,11 +168,12 @@ impl Shard {
     /// The number of values under `prefix` that belong to `range`. It visits each of them.
     #[must_use]
     pub fn count_values_in(&self, range: ShardRange, prefix: &ValueKey) -> u64 {
+        let routing = self.state().key_routing();
         let (mut rest, mut count) = (NameRange::with_prefix(prefix.name()), 0);
         loop {
             let page = self.scan_range(&rest, ScanDirection::Forward, VALUE_PAGE_MAX).values;
             let kept = page.iter().filter(|it| it.0.expires_at_ms() > 0);
-            count += kept.filter(|it| range.contains(it.0.key().routing_key())).count();
+            count += kept.filter(|it| range.contains(routing.of_value(&it.0.key()))).count();
             let Some(last) = page.last() else { return count as u64 };
             rest.start_after(last.0.name());
         }
@@ -193,8 +202,9 @@ impl Shard {
         on_change: impl Fn(ValueChange, ValueInfo) -> bool + Send + 'static,
     ) -> ValueSubscription {
         let own = self.range();
+        let routing = self.state().key_routing();
         let if_owned = move |change, info: ValueInfo| {
-            !own.contains(info.0.key().routing_key()) || on_change(change, info)
+            !own.contains(routing.of_value(&info.0.key())) || on_change(change, info)
         };
         self.state().values.table.lock().watchers.add(prefix, Box::new(if_owned))
     }

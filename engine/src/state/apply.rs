@@ -14,7 +14,7 @@ use super::{
     messaging::{dedup::MessageIdHash, mailboxes::EnqueueChecks},
 };
 use crate::{
-    DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
+    DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, KeyRouting, LogId, META_GROUP, Position,
     command::{
         Command, DecodedCommand, EnqueueForDevices, EnqueueFromUser, EntryReader, Init,
         RaiseFormat, RecordRef, Rules, ValueOperation,
@@ -242,6 +242,10 @@ impl ReplicatedState {
                 command.build_refusal(CommandStatus::Unavailable)
             }
             Command::HandOver(c) => Reply::Done(self.apply_hand_over(c, position.get())),
+            Command::UseHashTags => {
+                self.header.write().key_routing = KeyRouting::HashTag;
+                Reply::Done(CommandStatus::Ok)
+            }
             Command::SetRules(c) => Reply::Done(self.set_rules(&c)),
             Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(&context, &c)),
             Command::Claim(c) => Reply::Claimed(self.claim(&context, &c)),
@@ -280,6 +284,9 @@ impl ReplicatedState {
             Command::WriteBatch(c) => {
                 Reply::Value(self.values.table.lock().apply_batch(&c, record, &context))
             }
+            Command::StepEffects(c) => {
+                Reply::Value(self.values.table.lock().apply_effects(&c, record, &context))
+            }
             Command::InitCluster(_)
             | Command::SetNode(_)
             | Command::RegisterGateway(_)
@@ -311,9 +318,12 @@ impl ReplicatedState {
     }
 
     fn owns(&self, command: &Command) -> bool {
-        let further_keys = command.value_writes().iter().skip(1).map(|it| it.key.routing_key());
-        command.routing_key().into_iter().chain(further_keys).all(|key| self.range().contains(key))
-            || planted::WRITE_AFTER_SEAL.is_planted()
+        let owns_all = match (command, command.value_writes()) {
+            (Command::StepEffects(effects), _) => effects.keys().all(|key| self.owns_value(key)),
+            (_, []) => command.routing_key().is_none_or(|user| self.range().contains(user)),
+            (_, writes) => writes.iter().all(|write| self.owns_value(&write.key)),
+        };
+        owns_all || planted::WRITE_AFTER_SEAL.is_planted()
     }
 
     fn init(&self, command: &Init) -> CommandStatus {

@@ -12,7 +12,7 @@ use super::{
     messaging::users::UserRecord,
 };
 use crate::{
-    CommandStatus, FORMAT_DATES, GroupId, HandOverCommand, ShardRange,
+    CommandStatus, FORMAT_DATES, GroupId, HandOverCommand, KeyRouting, ShardRange, ValueKey,
     limits::{SHARDS_MAX, TRIM_RECORDS_MAX, USER_BUCKETS, VALUE_BUCKETS},
 };
 
@@ -21,6 +21,16 @@ const _: () = assert!(USER_BUCKETS == VALUE_BUCKETS && USER_BUCKETS <= u16::MAX 
 impl ReplicatedState {
     pub(crate) fn range(&self) -> ShardRange {
         ShardRange(self.range.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn key_routing(&self) -> KeyRouting {
+        self.header.read().key_routing
+    }
+
+    pub(crate) fn owns_value(&self, key: &ValueKey) -> bool {
+        let own = self.range();
+        own == ShardRange::ALL
+            || own.contains(KeyRouting::of_value_lazily(key, || self.key_routing()))
     }
 
     pub(crate) fn has_rules_of_users(&self) -> bool {
@@ -110,6 +120,7 @@ impl ReplicatedState {
 
     /// Removes what lies outside of `own`, from bucket `first` on. Returns the next bucket, if any.
     fn trim(&self, first: u16, own: ShardRange) -> Option<u16> {
+        let routing = self.key_routing();
         let mut visited = 0;
         for bucket in usize::from(first)..USER_BUCKETS {
             if visited >= TRIM_RECORDS_MAX {
@@ -125,7 +136,7 @@ impl ReplicatedState {
                     }
                 },
             );
-            visited += self.values.table.lock().trim_bucket(bucket, own);
+            visited += self.values.table.lock().trim_bucket(bucket, own, routing);
             self.access.write().trim_bucket(bucket, own);
         }
         self.access.write().trim_reports(own);

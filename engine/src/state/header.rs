@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
-    Calendar, FORMAT_NEWEST, GroupId, LogId, Position, ShardRange,
+    Calendar, FORMAT_NEWEST, GroupId, KeyRouting, LogId, Position, ShardRange,
     codec::{ByteReader, DecodeError, put_count},
     command::Rules,
     limits::{GENERATION_MAX, SHARDS_MAX},
@@ -14,6 +14,8 @@ const FORMAT_FIRST: u8 = 1;
 const HAS_RANGE: u8 = 0x80;
 /// Set in the byte of the format if the header ends with a calendar.
 const HAS_CALENDAR: u8 = 0x40;
+/// Set in the byte of the format for [`KeyRouting::HashTag`].
+const HAS_HASH_TAGS: u8 = 0x20;
 
 /// The transfer of users to a new group, the *successor*: the upper half of a shard in a split, or all of
 /// it in a move to another cell. The successor begins as a copy, so both groups have this record.
@@ -82,6 +84,8 @@ pub(crate) struct GroupHeader {
     pub(crate) rules: Rules,
     /// The users whose commands the group accepts. Before its first split, the caller does the routing.
     pub(crate) range: ShardRange,
+    /// How `range` applies to values. A shard learns it from the meta group before its first hand-over.
+    pub(crate) key_routing: KeyRouting,
     pub(crate) hand_over: Option<HandOver>,
 }
 
@@ -100,6 +104,7 @@ impl GroupHeader {
             dedup_key: [0; 16],
             rules: Rules::default(),
             range: ShardRange::ALL,
+            key_routing: KeyRouting::WholeKey,
             hand_over: None,
         }
     }
@@ -119,6 +124,7 @@ impl GroupHeader {
         let format = if self.is_initialized { self.format } else { 0 };
         let has_calendar = self.calendar != Calendar::default();
         let format = format | if has_calendar { HAS_CALENDAR } else { 0 };
+        let format = format | self.key_routing.to_flag(HAS_HASH_TAGS);
         out.put_u8(format | if has_range { HAS_RANGE } else { 0 });
         out.put_u8(self.generation);
         out.put_slice(&self.dedup_key);
@@ -150,6 +156,8 @@ impl GroupHeader {
         header.applied = applied;
         header.log_time_ms = reader.u64()?;
         let format = reader.u8()?;
+        header.key_routing = KeyRouting::from_flag(format & HAS_HASH_TAGS);
+        let format = format & !HAS_HASH_TAGS;
         let (format, has_calendar) = (format & !HAS_CALENDAR, format & HAS_CALENDAR != 0);
         let (format, has_range) = (format & !HAS_RANGE, format & HAS_RANGE != 0);
         header.is_initialized = format != 0;

@@ -13,14 +13,14 @@ mod split;
 
 use std::collections::BTreeMap;
 
+use crate::{CellGateways, CellId, CellMap, KeyRouting, command::ApiKeyId};
+
 pub use api_keys::ApiKeyInfo;
 pub(crate) use encode::{decode_meta, encode_meta};
 pub use gateways::GatewayInfo;
 pub use nodes::NodeInfo;
 pub use placement::{ActiveMove, NodeRole, Placement};
 pub use split::ShardSplit;
-
-use crate::{CellGateways, CellId, CellMap, command::ApiKeyId};
 
 /// The format of a cluster before any command raises it. It is also assumed when an encoded state
 /// has no format field, so the value must never change.
@@ -49,6 +49,7 @@ pub struct MetaState {
     /// How often the number of shards has doubled.
     pub(crate) doublings: u8,
     pub(crate) has_default_shards: bool,
+    pub(crate) key_routing: KeyRouting,
     pub(crate) split: Option<ShardSplit>,
     pub(crate) cells: Option<CellMap>,
     pub(crate) other_gateways: BTreeMap<CellId, CellGateways>,
@@ -67,6 +68,7 @@ impl Default for MetaState {
             api_keys: BTreeMap::new(),
             doublings: 0,
             has_default_shards: false,
+            key_routing: KeyRouting::WholeKey,
             split: None,
             cells: None,
             other_gateways: BTreeMap::new(),

@@ -10,10 +10,12 @@
 //! of a known name changes only its cell, and a touch only its block. An expired record is hidden at
 //! once, and each log entry frees a bounded number of them.
 
+mod absences;
 mod batch;
 mod cells;
 mod counts;
 mod draft;
+mod effects;
 mod expiry_tree;
 mod field_changes;
 mod flush_marks;
@@ -46,10 +48,12 @@ use crate::{
 };
 
 pub use draft::ValueDraft;
+pub use effects::StoredReceipts;
 pub(crate) use name_order::ScanDirection;
 pub use numbers::parse_integer;
 pub(crate) use snapshot::ValueSnapshot;
 pub use watchers::ValueSubscription;
+pub(crate) use write::decide;
 
 pub(crate) struct ValueState {
     pub(crate) index: Arc<ValueIndex>,
@@ -110,8 +114,12 @@ impl ValueState {
         // The time is read first. A later time could hide a record that was just given more time.
         let log_time_ms = self.log_time_ms.load(Ordering::Acquire);
         let flushes = self.index.flushes.load();
-        let record = self.index.get(key);
-        self.index.wait_for_batch();
+        // Within a batch, a key can have a value that no reader may see.
+        let record = loop {
+            if let Some(record) = self.index.try_read_between_batches(|| self.index.get(key)) {
+                break record;
+            }
+        };
         let record = record.filter(|it| it.expires_at_ms() > log_time_ms && !flushes.hide(it))?;
         Some(ValueInfo(record, self.date_offset_ms.load(Ordering::Relaxed)))
     }

@@ -4,7 +4,7 @@
 //! a varint. In memory the encoding is cut into pages, and a change copies only the pages that it
 //! touches.
 
-use std::{cmp::Ordering, fmt, sync::Arc};
+use std::{borrow::Cow, cmp::Ordering, fmt, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 
@@ -54,7 +54,9 @@ impl Fields {
     /// `None` if the encoding is damaged, or if the names are not in rising order.
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
-        let (mut writer, mut previous) = (PageWriter::default(), None);
+        let mut writer = PageWriter::default();
+        writer.reserve(encoded.len());
+        let mut previous = None;
         for field in read_page(encoded) {
             if previous.replace(field.0).is_some_and(|previous| previous >= field.0) {
                 return None;
@@ -75,6 +77,14 @@ impl Fields {
         let mut out = BytesMut::with_capacity(self.bytes);
         self.append_to(&mut out);
         out.freeze()
+    }
+
+    /// Like [`Self::encode`], without a copy if there is one page.
+    pub(crate) fn to_encoded(&self) -> Cow<'_, [u8]> {
+        match &self.pages[..] {
+            [page] => Cow::Borrowed(page),
+            pages => Cow::Owned(pages.concat()),
+        }
     }
 
     pub(crate) fn append_to(&self, out: &mut BytesMut) {
@@ -156,6 +166,7 @@ impl Fields {
     ) -> Self {
         let pages = Vec::with_capacity(self.pages.len() + 1);
         let mut writer = PageWriter { done: Self { pages, ..*self }, open: BytesMut::new() };
+        writer.reserve(self.bytes + changes.bytes);
         let mut changes = changes.iter().peekable();
         for at in 0..self.pages.len().max(1) {
             let end = self.pages.get(at + 1).map(|next| first_name(next));
@@ -189,6 +200,7 @@ impl<N: AsRef<[u8]>, V: AsRef<[u8]>> FromIterator<(N, V)> for Fields {
         fn sort(mut fields: Vec<Field<'_>>) -> Fields {
             fields.sort_by_key(|field| field.0);
             let mut writer = PageWriter::default();
+            writer.reserve(fields.iter().copied().map(encoded_len).sum());
             let runs = fields.chunk_by(|one, other| one.0 == other.0);
             runs.filter_map(<[_]>::last).for_each(|field| writer.add(*field));
             writer.finish()
@@ -221,6 +233,10 @@ struct PageWriter {
 }
 
 impl PageWriter {
+    fn reserve(&mut self, bytes: usize) {
+        self.open.reserve(bytes.min(FIELD_PAGE_BYTES));
+    }
+
     fn add(&mut self, field: Field<'_>) {
         self.done.count += 1;
         self.done.bytes += encoded_len(field);

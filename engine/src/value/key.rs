@@ -49,9 +49,63 @@ impl ValueLimitError {
     }
 }
 
+/// Which part of its key selects the shard of a value without a user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyRouting {
+    /// For clusters that had several shards or cells before [`FORMAT_HASH_TAGS`](crate::FORMAT_HASH_TAGS).
+    #[default]
+    WholeKey,
+    /// The bytes between the first `{` and the next `}`, if there are any, as in Redis Cluster.
+    HashTag,
+}
+
+impl KeyRouting {
+    /// The bytes whose hash selects the shard of a key that has no user.
+    #[must_use]
+    pub fn of_key(self, key: &[u8]) -> &[u8] {
+        if self == Self::HashTag { find_hash_tag(key).unwrap_or(key) } else { key }
+    }
+
+    /// The bytes whose hash selects the shard of a value.
+    #[must_use]
+    pub fn of_value(self, name: &ValueKey) -> &[u8] {
+        let (user, _, key) = name.parts();
+        if user.is_empty() { self.of_key(key) } else { user }
+    }
+
+    /// Like [`Self::of_value`], but looks up the routing only if the key has a tag.
+    pub fn of_value_lazily(name: &ValueKey, routing: impl FnOnce() -> Self) -> &[u8] {
+        let whole = name.routing_key();
+        if whole.contains(&b'{') { routing().of_value(name) } else { whole }
+    }
+
+    /// Returns `bit` for hash tags, and else 0.
+    pub(crate) fn to_flag(self, bit: u8) -> u8 {
+        if self == Self::HashTag { bit } else { 0 }
+    }
+
+    pub(crate) fn from_flag(flag: u8) -> Self {
+        if flag == 0 { Self::WholeKey } else { Self::HashTag }
+    }
+}
+
+fn find_hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
+    let len = rest.iter().position(|byte| *byte == b'}')?;
+    (len > 0).then(|| &rest[..len])
+}
+
 /// Names a value, or all values whose keys have a prefix.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ValueKey(SmallVec<[u8; INLINE_BYTES]>);
+
+/// A derived one would copy byte by byte.
+impl Clone for ValueKey {
+    fn clone(&self) -> Self {
+        Self(SmallVec::from_slice(&self.0))
+    }
+}
 
 /// Does not print the key, which is often a secret.
 impl fmt::Debug for ValueKey {
@@ -93,6 +147,10 @@ impl ValueKey {
 
     pub(crate) fn of_reply_block(first_id: &[u8; 16]) -> Self {
         Self::join(&[&[REPLY_MARK], first_id, &[0]])
+    }
+
+    pub(crate) fn of_receipts(origin: &[u8; 16]) -> Self {
+        Self::join(&[&[REPLY_MARK], origin, &[1]])
     }
 
     pub(crate) fn of_flush(scope: &Self) -> Self {
@@ -147,7 +205,7 @@ impl ValueKey {
         &self.0[..self.0.len() - split(&self.0).2.len()]
     }
 
-    /// What selects the shard: the user, or else the key.
+    /// What selects the shard without hash tags: the user, or else the key. See [`KeyRouting`].
     #[must_use]
     #[inline]
     pub fn routing_key(&self) -> &[u8] {

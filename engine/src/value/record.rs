@@ -170,7 +170,9 @@ fn build_large(version: u64, data_len: usize, name: &[u8], at: FileLocation) -> 
 
 fn build_fields(version: u64, kind: u8, name: &[u8], fields: Fields) -> RecordBlock {
     match fields.encoded_len() {
-        ..=SMALL_VALUE_BYTES_MAX => RecordBlock::new(version, kind, name, &fields.encode(), None),
+        ..=SMALL_VALUE_BYTES_MAX => {
+            RecordBlock::new(version, kind, name, &fields.to_encoded(), None)
+        }
         _ => RecordBlock::new(version, kind | IS_LARGE, name, &[], Some(Box::new(fields))),
     }
 }

@@ -18,5 +18,6 @@ mod restoring;
 mod revocations;
 mod shard_model;
 mod splits;
+mod steps;
 mod support;
 mod values;

@@ -7,7 +7,7 @@ zones: []
 # Pods advertise names in this domain. All other cells must resolve and reach them.
 clusterDomain: cluster.local
 
-# The number of shards of a new cell: a power of two, or 0 for one for every four cores of a store.
+# The number of shards of a new cell: a power of two, or 0 for the default, which is one.
 shards: 0
 
 store:

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use switchboard_engine::codec::ByteReader;
 use switchboard_engine::limits::CELLS_MAX;
 use switchboard_engine::{
-    CellId, CellInfo, CellMap, CellMove, CellPhase, FORMAT_CELLS, MetaState, ShardOwner, ShardRange,
+    CellId, CellInfo, CellMap, CellMove, CellPhase, FORMAT_CELLS, FORMAT_HASH_TAGS, KeyRouting,
+    MetaState, ShardOwner, ShardRange,
 };
 
 use super::map::ReplicatedMap;
@@ -42,6 +43,7 @@ impl<'a> CellEditor<'a> {
                     return Ok(());
                 }
                 map.id = check_can_become_cell(meta)?;
+                map.key_routing = meta.key_routing();
                 map.cells.push(new_cell(name, urls));
                 for (_, group) in meta.shard_groups() {
                     let mut owner = ShardOwner::default();
@@ -145,6 +147,10 @@ impl<'a> CellEditor<'a> {
             .change(|MapDraft { meta, map, .. }| {
                 if meta.cells().is_none() {
                     is_empty?;
+if theirs.key_routing == KeyRouting::HashTag && meta.format() < FORMAT_HASH_TAGS {
+let text = "the cells use hash tags: run `switchboard cluster upgrade` on the new one";
+return Err(Refused(text.to_owned()));
+}
                     map.clone_from(theirs);
                     (map.own, map.phase, map.departure, map.arrival) =
                         (own, CellPhase::Joining, None, None);

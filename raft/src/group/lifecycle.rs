@@ -19,6 +19,7 @@ use super::Group;
 use super::new_replica::NewReplicaMark;
 use crate::disk_history::DiskHistory;
 use crate::error::GroupOpenError;
+use crate::executor::{ExecutorHandle, ShardLeader};
 use crate::limits::{GROUP_STOP_WAIT_MAX, ROLE_CHECK_PAUSE};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
@@ -108,11 +109,22 @@ impl Group {
             .map(GroupRaft::new)
             .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
         tasks::spawn(announce_role_changes(raft.clone(), parts.role_changes));
-        let proposer = Arc::new(Proposer::new(log_time, queue_bounds));
+        let proposer = Arc::new(Proposer::new(log_time.clone(), queue_bounds));
         let applied = notifier.watch_applied();
         let sink = RaftEntrySink { raft: raft.clone(), log: log.clone(), group: id, applied };
         let proposer_task = tasks::spawn(proposer.clone().run(sink));
+        let lease_barrier = ReadBarrier::by_lease(raft.clone());
+        let leader = ShardLeader {
+            log: log.clone(),
+            shard: shard.clone(),
+            raft: raft.clone(),
+            proposer: proposer.clone(),
+            log_time,
+            admission: admission.clone(),
+            lease_barrier: lease_barrier.clone(),
+        };
         Ok(Arc::new(Self {
+            executor: ExecutorHandle::start(leader, log_users.token()),
             id,
             node_id,
             log,
@@ -128,7 +140,7 @@ impl Group {
             transport,
             unsent_snapshots,
             membership_lock: tokio::sync::Mutex::default(),
-            lease_barrier: ReadBarrier::by_lease(raft.clone()),
+            lease_barrier,
             read_index_barrier: ReadBarrier::by_read_index(raft.clone()),
             is_leaving: AtomicBool::new(false),
             raft,
@@ -149,6 +161,7 @@ impl Group {
             {
                 tracing::error!(group = self.id, %error, "proposer did not shut down cleanly");
             }
+            self.executor.stop();
             // openraft does not join the tasks that apply and replicate. Until they end, they keep
             // the data directory locked.
             self.log_users.close();

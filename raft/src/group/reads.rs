@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
-use switchboard_engine::LogId;
+use switchboard_engine::{LogId, ValueKey};
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
@@ -31,14 +31,19 @@ impl Group {
     /// Whether a read with [`Consistency::Lease`] can be answered at this moment, without waiting.
     #[must_use]
     pub fn has_lease(&self) -> bool {
-        let applied = || self.shard.applied().map(|at| at.index);
-        self.raft.read_index_by_lease().is_some_and(|index| applied() >= Some(index))
+        self.raft.has_lease(&self.shard)
     }
 
     /// False once the group has handed this user or key over. Ask *after* a read.
     #[must_use]
     pub fn owns(&self, routing_key: &[u8]) -> bool {
         self.shard.range().contains(routing_key) || planted_bugs::READ_AFTER_SEAL.is_planted()
+    }
+
+    /// Like [`Self::owns`], but knows the hash tags in the keys of values.
+    #[must_use]
+    pub fn owns_value(&self, key: &ValueKey) -> bool {
+        self.shard.owns_value(key) || planted_bugs::READ_AFTER_SEAL.is_planted()
     }
 
     /// How stale a read of this replica may be at this moment.

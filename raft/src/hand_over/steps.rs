@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use switchboard_engine::{
-    Command, HandOver, HandOverCommand, HandOverPhase, META_GROUP, ShardRange, SplitCommand,
+    Command, HandOver, HandOverCommand, HandOverPhase, KeyRouting, META_GROUP, MetaState,
+    ShardRange, SplitCommand,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -59,12 +60,20 @@ impl StepProposer {
                     can_begin.then_some(Command::HandOver(HandOverCommand::Begin(range)))?
                 }
             };
-            group.propose(vec![command.clone()]).ok()?.await.ok()?;
+            group.propose(self.add_key_routing(command.clone())).ok()?.await.ok()?;
             tracing::debug!(group = group.id(), ?command, "step of a hand-over");
             // The next entry tells the followers at once that the step is committed.
             group.propose(vec![Command::Tick]).ok().map(drop)
         });
         join_all(steps).await;
+    }
+
+    /// A shard has to know the routing of keys before it gets a range.
+    fn add_key_routing(&self, command: Command) -> Vec<Command> {
+        use HandOverCommand::{Begin, BeginMove};
+        let is_begin = matches!(command, Command::HandOver(Begin(_) | BeginMove(_)));
+        let has_tags = self.groups.read_meta(MetaState::key_routing) == KeyRouting::HashTag;
+        if is_begin && has_tags { vec![Command::UseHashTags, command] } else { vec![command] }
     }
 
     async fn choose_split_step(&self, range: ShardRange) -> Option<SplitCommand> {

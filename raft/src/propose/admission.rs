@@ -50,9 +50,13 @@ impl DiskAdmission {
 
     /// Whether all of `commands` may be proposed at this moment.
     pub(crate) fn accepts(&self, commands: &[Command]) -> bool {
+        self.accepts_write(|| commands.iter().any(Command::stores_data))
+    }
+
+    pub(crate) fn accepts_write(&self, stores_data: impl FnOnce() -> bool) -> bool {
         match self.level.load(Ordering::Relaxed) {
             0 => true,
-            1 => !commands.iter().any(Command::stores_data),
+            1 => !stores_data(),
             _ => false,
         }
     }

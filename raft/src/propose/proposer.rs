@@ -66,6 +66,8 @@ pub(crate) struct Proposer {
     wake: Notify,
     bounds: QueueBounds,
     log_time: Arc<LogTime>,
+    /// See [`Self::hold_time_before`].
+    stamp_limit_ms: AtomicU64,
     entry_size: EntrySizeLimit,
     counters: Arc<ProposerCounters>,
 }
@@ -96,6 +98,7 @@ impl Proposer {
             wake: Notify::new(),
             bounds,
             log_time,
+            stamp_limit_ms: AtomicU64::new(u64::MAX),
             entry_size: EntrySizeLimit::new(),
             counters: Arc::default(),
         }
@@ -168,7 +171,7 @@ impl Proposer {
             let can_stamp = self.wait_for_clocks(&sink).await;
             let bytes_max = self.entry_size.bytes_max();
             let capacity = ENTRY_HEAD_BYTES + self.queue.lock().usage.bytes;
-            let stamp_ms = if can_stamp { self.log_time.stamp() } else { 0 };
+            let stamp_ms = if can_stamp { self.stamp(&mut taken) } else { 0 };
             let builder = EntryBuilder::with_capacity(stamp_ms, capacity);
             let (entry, removed) = fill_entry(&mut taken, builder, bytes_max);
             self.queue.lock().usage.subtract(removed);
@@ -187,6 +190,23 @@ impl Proposer {
         }
     }
 
+    /// Stamps further entries before `limit_ms`, unless that is long ago. A pending step has found a
+    /// value alive that expires then.
+    pub(crate) fn hold_time_before(&self, limit_ms: Option<u64>) {
+        self.stamp_limit_ms.store(limit_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    fn stamp(&self, proposals: &mut VecDeque<QueuedProposal>) -> u64 {
+        let now_ms = self.log_time.stamp();
+        let latest_ms = self.stamp_limit_ms.load(Ordering::Relaxed).saturating_sub(1);
+        let lag_ms @ 1..=limits::TIME_HOLD_MS_MAX = now_ms.saturating_sub(latest_ms) else {
+            return now_ms;
+        };
+        // A lifetime counts from the stamp, and must not end early.
+        proposals.iter_mut().for_each(|proposal| proposal.extend_lifetimes(lag_ms));
+        latest_ms
+    }
+
     /// Moves all queued proposals to the end of `taken`. If `taken` is empty, first waits until an
     /// entry is due. Returns false once the proposer is closed.
     async fn take_queued(&self, taken: &mut VecDeque<QueuedProposal>) -> bool {
@@ -197,7 +217,10 @@ impl Proposer {
         // filled. With a fast disk, entries become large because of this yield, not because
         // commands queue up during the commit. Measured without a disk, with 4 shards and 1,000
         // callers: 108 commands per entry with the yield, 1.5 without it.
-        tokio::task::yield_now().await;
+        // A round of steps is complete already.
+        if !self.queue.lock().has_round() {
+            tokio::task::yield_now().await;
+        }
         let mut queue = self.queue.lock();
         queue.move_all_to(taken);
         !queue.is_closed
@@ -300,7 +323,7 @@ impl Proposer {
 
     /// Returns the error for a full queue. The retry time is an estimate of the time until all
     /// queued commands are committed. It assumes that each entry takes as long as the last entry.
-    fn overload_error(&self, usage: QueueUsage) -> Overloaded {
+    pub(crate) fn overload_error(&self, usage: QueueUsage) -> Overloaded {
         let commit = Duration::from_micros(self.counters.commit_us.load(Ordering::Relaxed));
         let entries = 1 + usage.bytes / limits::ENTRY_BYTES_MAX;
         let retry_after = commit

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchboard_engine::{Command, EntryBuilder, PushError, Reply};
+use switchboard_engine::{Command, EntryBuilder, Expiry, PushError, Reply};
 use tokio::time::Instant;
 
 use super::EntryOutcome;
@@ -40,6 +40,13 @@ impl ProposalQueue {
         let is_earlier = due < self.due;
         self.due = self.due.min(due);
         is_earlier
+    }
+
+    pub(super) fn has_round(&self) -> bool {
+        let is_round = |proposal: &QueuedProposal| {
+            matches!(proposal.commands.as_slice(), [Command::StepEffects(_)])
+        };
+        self.proposals.iter().any(is_round)
     }
 
     pub(super) fn due(&self) -> EntryDue {
@@ -166,6 +173,15 @@ pub(super) fn fill_entry(
 impl QueuedProposal {
     pub(super) fn new(commands: Vec<Command>, slot: ReplySlot) -> Self {
         Self { commands: commands.into_iter(), next: None, parts_filled: 0, slot }
+    }
+
+    pub(super) fn extend_lifetimes(&mut self, by_ms: u64) {
+        let commands = self.next.iter_mut().chain(self.commands.as_mut_slice());
+        for write in commands.flat_map(Command::value_writes_mut) {
+            if let Expiry::AfterMs(ttl_ms @ 1..) = &mut write.expiry {
+                *ttl_ms = ttl_ms.saturating_add(by_ms);
+            }
+        }
     }
 
     /// Ends a proposal whose remaining commands will not be submitted.

@@ -26,6 +26,7 @@ mod process;
 mod service;
 mod simulation;
 mod slow_link;
+mod step_clients;
 mod trace;
 mod value_clients;
 

@@ -85,8 +85,15 @@ impl Admin {
         let upgrades = Upgrades::new(replicas, forwarder, &read_points, &statuses);
         let api_keys = ApiKeys::new(replicas, forwarder);
         let move_steps = MoveSteps::new(replicas, peers);
-        let placement =
-            Placement::new(replicas, forwarder, &read_points, &members, &statuses, &lock);
+        let placement = Placement::new(
+            replicas,
+            &node.values,
+            forwarder,
+            &read_points,
+            &members,
+            &statuses,
+            &lock,
+        );
         let mover = Mover::new(replicas, leaders, forwarder, &statuses, &move_steps, &lock);
         let bootstrap = Bootstrap::new(replicas, peers, &members, &upgrades, &lock, shards_default);
 

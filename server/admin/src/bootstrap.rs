@@ -24,10 +24,7 @@ use crate::{
         upgrade::Upgrades,
     },
     errors,
-    placement::{
-        Placement, PlacementLock,
-        default_shards::{note_default_shards, shards_for_this_machine},
-    },
+    placement::{Placement, PlacementLock, default_shards::note_default_shards},
 };
 
 /// Creates a cluster.
@@ -83,8 +80,8 @@ impl Bootstrap {
         let _placement = self.lock.lock().await;
         let named = [request.shards, self.shards_default].into_iter().find(|it| *it != 0);
         let has_import = self.replicas.raft().import_id().is_some();
-        let default = if has_import { 1 } else { shards_for_this_machine() };
-        let shards = named.or(self.replicas.shard_count()).unwrap_or(default);
+
+        let shards = named.or(self.replicas.shard_count()).unwrap_or(1);
         if has_import && shards != 1 {
             return Err(errors::import_has_one_shard(shards));
         }
@@ -130,7 +127,7 @@ impl Bootstrap {
         if let Err(status) = self.upgrades.upgrade(v1::UpgradeRequest::default()).await {
             tracing::info!(reason = status.message(), "the cluster begins in an older format");
         }
-        if named.is_none() && shards == default && self.replicas.meta().is_leader() {
+        if named.is_none() && shards == 1 && self.replicas.meta().is_leader() {
             note_default_shards(self.replicas.raft()).await;
         }
         // The first message must already meet the rules of this format. This node still leads the

@@ -14,9 +14,6 @@ pub const REPLICAS_PER_SHARD: usize = 3;
 
 // The number of shards
 
-/// Cores for each shard of a new cluster. One runs the shard; the others serve its connections, and
-/// write its log and its checkpoints.
-pub const CORES_PER_SHARD: usize = 4;
 /// How long one call waits for the split that creates the shard which it names. Callers repeat it.
 pub const FIRST_SPLIT_WAIT_MAX: Duration = Duration::from_millis(1_500);
 /// An event loop that takes this share of a core is busy.

@@ -23,7 +23,7 @@ mod splits;
 use std::sync::Arc;
 
 use switchboard_api::v1::{self, change_placement_request::Change};
-use switchboard_node::{Forwarder, Replicas};
+use switchboard_node::{Forwarder, Replicas, Values};
 use switchboard_raft::Consistency;
 use tonic::Status;
 
@@ -39,6 +39,7 @@ pub(crate) type PlacementLock = Arc<tokio::sync::Mutex<()>>;
 
 /// Checks and records the changes of placement that operators request.
 pub struct Placement {
+    values: Arc<Values>,
     replicas: Arc<Replicas>,
     forwarder: Arc<Forwarder>,
     read_points: Arc<ReadPoints>,
@@ -51,6 +52,7 @@ pub struct Placement {
 impl Placement {
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
+        values: &Arc<Values>,
         forwarder: &Arc<Forwarder>,
         read_points: &Arc<ReadPoints>,
         members: &Arc<Members>,
@@ -59,6 +61,7 @@ impl Placement {
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
+            values: values.clone(),
             forwarder: forwarder.clone(),
             read_points: read_points.clone(),
             members: members.clone(),

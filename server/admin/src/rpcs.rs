@@ -186,8 +186,9 @@ async fn apply_plan(
 }
 
 async fn change_split(placement: &Placement, change: Change) -> Result<v1::SplitProgress, Status> {
+    let loss = placement.find_split_loss().await;
     placement.request_split_change(change).await?;
-    placement.read_split_progress().await
+    Ok(v1::SplitProgress { loss, ..placement.read_split_progress().await? })
 }
 
 const _: () = assert!(

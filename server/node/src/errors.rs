@@ -233,6 +233,16 @@ pub(crate) fn peer_unreachable(node: u64) -> Status {
     status(Code::Unavailable, "NODE_UNREACHABLE", message, Some(RETRY_AFTER))
 }
 
+const UNKNOWN_PEER_CALL: &str = "the node that must answer does not know this request: upgrade it";
+
+pub(crate) fn unknown_peer_call() -> Status {
+    status(Code::Unavailable, "NODE_UNREACHABLE", UNKNOWN_PEER_CALL.to_owned(), Some(RETRY_AFTER))
+}
+
+pub(crate) fn is_unknown_peer_call(status: &Status) -> bool {
+    status.message() == UNKNOWN_PEER_CALL
+}
+
 /// A request was forwarded, but no answer arrived. There is no retry info, because the request may
 /// have been carried out.
 pub(crate) fn peer_lost(node: u64) -> Status {

@@ -67,6 +67,8 @@ pub use self::{
         Values,
         error::{ValueCallError, ValueResult},
         read::LocalReader,
+        steps::{ClientSteps, KeyPlacement, PendingSteps, StepCounts, StepDecoder},
+        tickets::{TicketBook, TicketRange},
         view::{
             ChangedValue, DataSelection, ListedValue, NamespaceTotals, ShardPage, ShardScan,
             ValueListing, ValueView, WatchFilter, key_in_scope,

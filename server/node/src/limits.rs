@@ -52,7 +52,7 @@ pub(crate) const SHARD_MAP_DELAY: Duration = Duration::from_millis(5);
 /// How long a request is repeated while its shard has no leader, or is overloaded.
 pub const VALUE_HOLD_MAX: Duration = Duration::from_secs(10);
 /// The pause between two attempts doubles up to this time.
-pub(crate) const VALUE_RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
+pub const VALUE_RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Bytes of keys and values up to which the writes of several clients share a batch.
 pub const VALUE_BATCH_BYTES_MAX: usize = 512 << 10;
 /// The values of a shard raise an alarm from this part of their memory limit on.
@@ -61,6 +61,8 @@ pub(crate) const VALUE_MEMORY_ALARM_PERCENT: u64 = 90;
 pub(crate) const VALUE_MEMORY_ALARM_TIME: Duration = Duration::from_secs(60);
 /// Maximum total length of the values in one response. The rest of its limit is for keys.
 pub const VALUE_RESPONSE_BYTES: usize = limits::RESPONSE_BYTES_MAX / 2;
+/// The steps that a split would harm are remembered for once to twice this time.
+pub(crate) const SPLIT_LOSS_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 /// The size of a page unless the request names one.
 pub const VALUE_PAGE_DEFAULT: u32 = 100;
 /// How many shards one scan asks at the same time.

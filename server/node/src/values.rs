@@ -7,7 +7,7 @@
 //!  shard's leader  write.rs, read.rs ◀──────────────────────────────┴─ grpc/values.rs
 //! ```
 //! A scan asks the leader of each shard, and any replica can serve a watch. A program that contains
-//! the node enters at `in_process.rs`.
+//! the node enters at `in_process.rs`, and the Redis port at `steps.rs`.
 
 pub(crate) mod error;
 mod flush;
@@ -19,16 +19,22 @@ pub(crate) mod read;
 mod retry;
 pub(crate) mod routing;
 mod scan;
+pub(crate) mod steps;
+pub(crate) mod tickets;
 mod turns;
 pub(crate) mod view;
 pub(crate) mod watch;
 pub(crate) mod write;
 mod write_batches;
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
 
 use parking_lot::Mutex;
-use switchboard_engine::{CellId, ValueInfo};
+use switchboard_engine::{CellId, ValueInfo, ValueKey};
 use switchboard_raft::shard_of;
 use switchboard_transport::RequestIdPool;
 
@@ -45,6 +51,9 @@ pub struct Values {
     request_ids: RequestIdPool,
     open_batches: write_batches::OpenBatches,
     turns: turns::LeaderTurns,
+    tickets: tickets::TicketBook,
+    step_decoder: OnceLock<steps::StepDecoder>,
+    split_loss: Mutex<steps::SplitLossHistory>,
     /// Shards that have long had no leader. Requests for their values fail at once.
     lost_shards: Mutex<BTreeSet<u32>>,
     /// Other cells that are known to have hashes, sets and long values.
@@ -69,6 +78,9 @@ impl Values {
             request_ids: RequestIdPool::default(),
             open_batches: Mutex::default(),
             turns: turns::LeaderTurns::default(),
+            tickets: tickets::TicketBook::new(RequestIdPool::default().take().id.to_le_bytes()),
+            step_decoder: OnceLock::new(),
+            split_loss: Mutex::new(steps::SplitLossHistory::new()),
             lost_shards: Mutex::default(),
             cells_with_fields: Mutex::default(),
             last_memory_refusal: Mutex::default(),
@@ -80,14 +92,10 @@ impl Values {
         self.memory_bytes_max
     }
 
-    /// How many of the first `routing_keys` have the shard of the first one.
-    pub fn count_in_first_shard<'a>(
-        &self,
-        mut routing_keys: impl Iterator<Item = &'a [u8]>,
-    ) -> usize {
-        let shards = self.replicas.shard_count().unwrap_or(1);
-        let Some(first) = routing_keys.next().map(|key| shard_of(key, shards)) else { return 0 };
-        1 + routing_keys.take_while(|key| shards == 1 || shard_of(key, shards) == first).count()
+    fn are_in_one_shard<'a>(&self, keys: impl Iterator<Item = &'a ValueKey>) -> bool {
+        let count = self.replicas.shard_count().unwrap_or(1);
+        let mut shards = keys.map(|key| shard_of(self.replicas.route_value(key), count));
+        count == 1 || shards.next().is_none_or(|first| shards.all(|shard| shard == first))
     }
 
     fn shard_of(&self, routing_key: &[u8]) -> u32 {

@@ -13,49 +13,50 @@ mod strings;
 mod subscriptions;
 mod transactions;
 
-use CommandHandler::{Connection, Data, Listening, Queued, Transaction};
-use KeyArguments::{All, First, NoKey, Pairs, Two};
+use std::sync::{Arc, LazyLock};
+
+use CommandHandler::{Connection, Database, Keyless, Listening, Queued, Read, Transaction, Write};
+use KeyArguments::{All, First, JointPairs, Listed, NoKey, Pairs, Two};
 use bytes::Bytes;
 use switchboard_api::limits::{ITEMS_PER_BATCH_MAX, VALUE_BYTES_MAX};
 use switchboard_engine::{
     FieldAction,
     ValueKind::{Hash, Set},
 };
+use switchboard_node::StoreNode;
 
 use self::{
     expiries::TimeUnit,
     fields::count_changed,
-    subscriptions::{subscribe, unsubscribe},
+    subscriptions::{publish, publish_from_script, subscribe, unsubscribe},
 };
 use crate::{
     RespError, RespReply,
-    execution::plan::{CommandPlan, NOT_IN_SCRIPT, PlanCommand},
     limits::{RESP_ARGUMENTS_MAX, RESP_COMMAND_BYTES_MAX},
     parser::ParsedCommand,
+    plan::{CommandPlan, PlannedWork},
     replies::{parse_number, quote, unknown_subcommand},
-    results::RespResult,
+    results::{RespResult, WHOLE_DATABASE},
     server::channels::NameKind::{Channel, Pattern},
-    session::RespSession,
+    session::{CommandAction, RespSession, SessionHandler},
+    step::{
+        batch::RespBatch,
+        call::{DataCommand, DataHandler, KeyArguments},
+        encoding::decode_steps,
+    },
 };
 
-/// Which arguments are keys.
-#[derive(Clone, Copy)]
-enum KeyArguments {
-    NoKey,
-    First,
-    Two,
-    All,
-    /// Each is followed by its value.
-    Pairs,
-}
-
-type SessionHandler = fn(&mut RespSession, &[Bytes]) -> RespResult<()>;
-
-/// Adds the steps of a command. It gets the arguments, whose number has been checked.
+/// Gets the arguments of a command, whose number has been checked.
 #[derive(Clone, Copy)]
 enum CommandHandler {
-    /// A script may call it.
-    Data(PlanCommand),
+    /// It runs at the leader: alone, in a transaction or in a script.
+    Read(DataHandler),
+    /// The same, but it may change values.
+    Write(DataHandler),
+    /// It uses no key, and has a second form for scripts.
+    Keyless(SessionHandler, DataHandler),
+    /// It uses a whole database, so it divides a transaction.
+    Database(SessionHandler),
     /// A transaction may contain it.
     Queued(SessionHandler),
     /// It changes the connection at once, so a watched transaction could not leave it out.
@@ -69,119 +70,166 @@ enum CommandHandler {
 /// The name; the number of words with the name, or its negative for "at least"; the keys; the handler.
 type RespCommand = (&'static str, i64, KeyArguments, CommandHandler);
 
-/// The most frequent commands come first.
 #[rustfmt::skip]
 const COMMANDS: &[RespCommand] = &[
-    ("get", 2, First, Data(|p, a| strings::get(p, &a[0]))),
-    ("set", -3, First, Data(|p, a| strings::set(p, &a[0], &a[1], &a[2..]))),
-    ("expire", -3, First, Data(|p, a| expiries::expire(p, a, TimeUnit::Seconds, "expire"))),
-    ("setex", 4, First, Data(|p, a| strings::set_with_ttl(p, a, TimeUnit::Seconds, "setex"))),
-    ("psetex", 4, First, Data(|p, a| strings::set_with_ttl(p, a, TimeUnit::Millis, "psetex"))),
-    ("setnx", 3, First, Data(|p, a| strings::set_if_absent(p, &a[0], &a[1]))),
-    ("getex", -2, First, Data(|p, a| strings::get_and_touch(p, &a[0], &a[1..]))),
-    ("getdel", 2, First, Data(|p, a| strings::get_and_delete(p, &a[0]))),
-    ("getset", 3, First, Data(|p, a| strings::set(p, &a[0], &a[1], &[Bytes::from_static(b"get")]))),
-    ("mget", -2, All, Data(strings::get_many)),
-    ("mset", -3, Pairs, Data(strings::set_many)),
-    ("msetnx", -3, Pairs, Data(strings::set_many_if_absent)),
-    ("delex", -2, First, Data(|p, a| strings::delete_with_option(p, &a[0], &a[1..]))),
-    ("delifeq", 3, First, Data(|p, a| strings::delete_if(p, &a[0], &a[1], true))),
-    ("incr", 2, First, Data(|p, a| strings::add(p, &a[0], 1))),
-    ("decr", 2, First, Data(|p, a| strings::add(p, &a[0], -1))),
-    ("incrby", 3, First, Data(|p, a| strings::add(p, &a[0], parse_number(&a[1])?))),
-    ("decrby", 3, First, Data(|p, a| strings::subtract(p, &a[0], parse_number(&a[1])?))),
-    ("incrbyfloat", 3, First, Data(|p, a| strings::add_float(p, &a[0], &a[1]))),
-    ("strlen", 2, First, Data(|p, a| string_parts::length(p, &a[0]))),
-    ("append", 3, First, Data(|p, a| string_parts::append(p, &a[0], &a[1]))),
-    ("getrange", 4, First, Data(string_parts::get_range)),
-    ("substr", 4, First, Data(string_parts::get_range)),
-    ("setrange", 4, First, Data(string_parts::set_range)),
+    ("get", 2, First, Read(|k, a| strings::get(k, &a[0]))),
+    ("set", -3, First, Write(|k, a| strings::set(k, &a[0], &a[1], &a[2..]))),
+    ("expire", -3, First, Write(|k, a| expiries::expire(k, a, TimeUnit::Seconds, "expire"))),
+    ("setex", 4, First, Write(|k, a| strings::set_with_ttl(k, a, TimeUnit::Seconds, "setex"))),
+    ("psetex", 4, First, Write(|k, a| strings::set_with_ttl(k, a, TimeUnit::Millis, "psetex"))),
+    ("setnx", 3, First, Write(|k, a| strings::set_if_absent(k, &a[0], &a[1]))),
+    ("getex", -2, First, Write(|k, a| strings::get_and_touch(k, &a[0], &a[1..]))),
+    ("getdel", 2, First, Write(|k, a| strings::get_and_delete(k, &a[0]))),
+    ("getset", 3, First, Write(|k, a| strings::set(k, &a[0], &a[1], &[Bytes::from_static(b"get")]))),
+    ("mget", -2, Listed, Read(strings::get_many)),
+    ("mset", -3, Pairs, Write(strings::set_many)),
+    ("msetnx", -3, JointPairs, Write(strings::set_many_if_absent)),
+    ("delex", -2, First, Write(|k, a| strings::delete_with_option(k, &a[0], &a[1..]))),
+    ("delifeq", 3, First, Write(|k, a| strings::delete_if(k, &a[0], &a[1], true))),
+    ("incr", 2, First, Write(|k, a| strings::add(k, &a[0], 1))),
+    ("decr", 2, First, Write(|k, a| strings::add(k, &a[0], -1))),
+    ("incrby", 3, First, Write(|k, a| strings::add(k, &a[0], parse_number(&a[1])?))),
+    ("decrby", 3, First, Write(|k, a| strings::subtract(k, &a[0], parse_number(&a[1])?))),
+    ("incrbyfloat", 3, First, Write(|k, a| strings::add_float(k, &a[0], &a[1]))),
+    ("strlen", 2, First, Read(|k, a| string_parts::length(k, &a[0]))),
+    ("append", 3, First, Write(|k, a| string_parts::append(k, &a[0], &a[1]))),
+    ("getrange", 4, First, Read(string_parts::get_range)),
+    ("substr", 4, First, Read(string_parts::get_range)),
+    ("setrange", 4, First, Write(string_parts::set_range)),
 
-    ("del", -2, All, Data(keys::delete)),
-    ("unlink", -2, All, Data(keys::delete)),
-    ("exists", -2, All, Data(keys::count_existing)),
-    ("touch", -2, All, Data(keys::count_existing)),
-    ("type", 2, First, Data(|p, a| keys::type_of(p, &a[0]))),
-    ("rename", 3, Two, Data(|p, a| keys::rename(p, a, true))),
-    ("renamenx", 3, Two, Data(|p, a| keys::rename(p, a, false))),
-    ("dump", 2, First, Data(|p, a| keys::dump(p, &a[0]))),
-    ("restore", -4, First, Data(keys::restore)),
-    ("pexpire", -3, First, Data(|p, a| expiries::expire(p, a, TimeUnit::Millis, "pexpire"))),
-    ("expireat", -3, First, Data(|p, a| expiries::expire(p, a, TimeUnit::UnixSeconds, "expireat"))),
-    ("pexpireat", -3, First, Data(|p, a| expiries::expire(p, a, TimeUnit::UnixMillis, "pexpireat"))),
-    ("ttl", 2, First, Data(|p, a| expiries::tell::<1_000, false>(p, &a[0]))),
-    ("pttl", 2, First, Data(|p, a| expiries::tell::<1, false>(p, &a[0]))),
-    ("expiretime", 2, First, Data(|p, a| expiries::tell::<1_000, true>(p, &a[0]))),
-    ("pexpiretime", 2, First, Data(|p, a| expiries::tell::<1, true>(p, &a[0]))),
-    ("persist", 2, First, Data(|p, a| expiries::persist(p, &a[0]))),
+    ("del", -2, All, Write(keys::delete)),
+    ("unlink", -2, All, Write(keys::delete)),
+    ("exists", -2, All, Read(keys::count_existing)),
+    ("touch", -2, All, Read(keys::count_existing)),
+    ("type", 2, First, Read(|k, a| keys::type_of(k, &a[0]))),
+    ("rename", 3, Two, Write(|k, a| keys::rename(k, a, true))),
+    ("renamenx", 3, Two, Write(|k, a| keys::rename(k, a, false))),
+    ("dump", 2, First, Read(|k, a| keys::dump(k, &a[0]))),
+    ("restore", -4, First, Write(keys::restore)),
+    ("pexpire", -3, First, Write(|k, a| expiries::expire(k, a, TimeUnit::Millis, "pexpire"))),
+    ("expireat", -3, First, Write(|k, a| expiries::expire(k, a, TimeUnit::UnixSeconds, "expireat"))),
+    ("pexpireat", -3, First, Write(|k, a| expiries::expire(k, a, TimeUnit::UnixMillis, "pexpireat"))),
+    ("ttl", 2, First, Read(|k, a| expiries::tell::<1_000, false>(k, &a[0]))),
+    ("pttl", 2, First, Read(|k, a| expiries::tell::<1, false>(k, &a[0]))),
+    ("expiretime", 2, First, Read(|k, a| expiries::tell::<1_000, true>(k, &a[0]))),
+    ("pexpiretime", 2, First, Read(|k, a| expiries::tell::<1, true>(k, &a[0]))),
+    ("persist", 2, First, Write(|k, a| expiries::persist(k, &a[0]))),
 
-    ("hset", -4, First, Data(|p, a| fields::set(p, "hset", FieldAction::Set, a, count_changed))),
-    ("hmset", -4, First, Data(|p, a| fields::set(p, "hmset", FieldAction::Set, a, |_| RespReply::OK))),
-    ("hsetnx", 4, First, Data(|p, a| fields::set(p, "hsetnx", FieldAction::Add, a, count_changed))),
-    ("hdel", -3, First, Data(|p, a| fields::change_names(p, Hash, FieldAction::Remove, a))),
-    ("hincrby", 4, First, Data(fields::add)),
-    ("hincrbyfloat", 4, First, Data(fields::add_float)),
-    ("hget", 3, First, Data(|p, a| fields::get_one(p, Hash, a, fields::VALUE))),
-    ("hmget", -3, First, Data(|p, a| fields::get_many(p, Hash, a, fields::VALUE))),
-    ("hexists", 3, First, Data(|p, a| fields::get_one(p, Hash, a, fields::EXISTS))),
-    ("hstrlen", 3, First, Data(|p, a| fields::get_one(p, Hash, a, fields::LENGTH))),
-    ("hgetall", 2, First, Data(|p, a| fields::get_all(p, &a[0]))),
-    ("hkeys", 2, First, Data(|p, a| fields::list_names(p, Hash, &a[0]))),
-    ("hvals", 2, First, Data(|p, a| fields::list_values(p, &a[0]))),
-    ("hlen", 2, First, Data(|p, a| p.inspect(&a[0], |value| fields::count(value, Hash)))),
-    ("hscan", -3, First, Data(|p, a| fields::scan(p, Hash, a))),
-    ("sadd", -3, First, Data(|p, a| fields::change_names(p, Set, FieldAction::Add, a))),
-    ("srem", -3, First, Data(|p, a| fields::change_names(p, Set, FieldAction::Remove, a))),
-    ("sismember", 3, First, Data(|p, a| fields::get_one(p, Set, a, fields::EXISTS))),
-    ("smismember", -3, First, Data(|p, a| fields::get_many(p, Set, a, fields::EXISTS))),
-    ("smembers", 2, First, Data(|p, a| fields::list_names(p, Set, &a[0]))),
-    ("scard", 2, First, Data(|p, a| p.inspect(&a[0], |value| fields::count(value, Set)))),
-    ("sscan", -3, First, Data(|p, a| fields::scan(p, Set, a))),
+    ("hset", -4, First, Write(|k, a| fields::set(k, "hset", FieldAction::Set, a).map(count_changed))),
+    ("hmset", -4, First, Write(|k, a| fields::set(k, "hmset", FieldAction::Set, a).map(|_| RespReply::OK))),
+    ("hsetnx", 4, First, Write(|k, a| fields::set(k, "hsetnx", FieldAction::Add, a).map(count_changed))),
+    ("hdel", -3, First, Write(|k, a| fields::change_names(k, Hash, FieldAction::Remove, a))),
+    ("hincrby", 4, First, Write(fields::add)),
+    ("hincrbyfloat", 4, First, Write(fields::add_float)),
+    ("hget", 3, First, Read(|k, a| fields::get_one(k, Hash, a, fields::VALUE))),
+    ("hmget", -3, First, Read(|k, a| fields::get_many(k, Hash, a, fields::VALUE))),
+    ("hexists", 3, First, Read(|k, a| fields::get_one(k, Hash, a, fields::EXISTS))),
+    ("hstrlen", 3, First, Read(|k, a| fields::get_one(k, Hash, a, fields::LENGTH))),
+    ("hgetall", 2, First, Read(|k, a| fields::get_all(k, &a[0]))),
+    ("hkeys", 2, First, Read(|k, a| fields::list_names(k, Hash, &a[0]))),
+    ("hvals", 2, First, Read(|k, a| fields::list_values(k, &a[0]))),
+    ("hlen", 2, First, Read(|k, a| fields::count(k.inspect(&a[0])?, Hash))),
+    ("hscan", -3, First, Read(|k, a| fields::scan(k, Hash, a))),
+    ("sadd", -3, First, Write(|k, a| fields::change_names(k, Set, FieldAction::Add, a))),
+    ("srem", -3, First, Write(|k, a| fields::change_names(k, Set, FieldAction::Remove, a))),
+    ("sismember", 3, First, Read(|k, a| fields::get_one(k, Set, a, fields::EXISTS))),
+    ("smismember", -3, First, Read(|k, a| fields::get_many(k, Set, a, fields::EXISTS))),
+    ("smembers", 2, First, Read(|k, a| fields::list_names(k, Set, &a[0]))),
+    ("scard", 2, First, Read(|k, a| fields::count(k.inspect(&a[0])?, Set))),
+    ("sscan", -3, First, Read(|k, a| fields::scan(k, Set, a))),
 
-    ("evalsha", -3, NoKey, Queued(|s, a| scripts::evaluate_known(s, a, plan_for_script))),
-    ("eval", -3, NoKey, Queued(|s, a| scripts::evaluate(s, a, plan_for_script))),
+    ("evalsha", -3, NoKey, Queued(|s, a| scripts::evaluate_known(s, a, find_data_command))),
+    ("eval", -3, NoKey, Queued(|s, a| scripts::evaluate(s, a, find_data_command))),
     ("script", -2, NoKey, Connection(scripts::manage)),
     ("multi", 1, NoKey, Transaction(|s, _| transactions::begin(s))),
-    ("exec", 1, NoKey, Transaction(|s, _| execute_transaction(s))),
+    ("exec", 1, NoKey, Transaction(|s, _| transactions::execute(s))),
     ("discard", 1, NoKey, Transaction(|s, _| transactions::discard(s))),
     ("watch", -2, All, Transaction(transactions::watch)),
     ("unwatch", 1, NoKey, Queued(|s, _| transactions::unwatch(s))),
 
-    ("publish", 3, NoKey, Data(|p, a| subscriptions::publish(p, &a[0], &a[1]))),
+    ("publish", 3, NoKey, Keyless(|s, a| publish(&mut s.plan, &a[0], &a[1]), publish_from_script)),
     ("subscribe", -2, NoKey, Listening(|s, a| subscribe(s, "subscribe", Channel, a))),
     ("psubscribe", -2, NoKey, Listening(|s, a| subscribe(s, "psubscribe", Pattern, a))),
     ("unsubscribe", -1, NoKey, Listening(|s, a| unsubscribe(s, "unsubscribe", Channel, a))),
     ("punsubscribe", -1, NoKey, Listening(|s, a| unsubscribe(s, "punsubscribe", Pattern, a))),
 
-    ("scan", -2, NoKey, Data(|p, a| scan::scan(p, &a[0], &a[1..]))),
-    ("keys", 2, NoKey, Data(|p, a| scan::list_all(p, &a[0]))),
-    ("dbsize", 1, NoKey, Data(|p, _| scan::count_keys(p))),
-    ("flushdb", -1, NoKey, Data(|p, a| keys::flush(p, false, a))),
-    ("flushall", -1, NoKey, Data(|p, a| keys::flush(p, true, a))),
+    ("scan", -2, NoKey, Database(|s, a| scan::scan(&mut s.plan, &a[0], &a[1..]))),
+    ("keys", 2, NoKey, Database(|s, a| scan::list_all(&mut s.plan, &a[0]))),
+    ("dbsize", 1, NoKey, Database(|s, _| scan::count_keys(&mut s.plan))),
+    ("flushdb", -1, NoKey, Database(|s, a| scan::flush(&mut s.plan, false, a))),
+    ("flushall", -1, NoKey, Database(|s, a| scan::flush(&mut s.plan, true, a))),
 
-    ("ping", -1, NoKey, Queued(RespSession::ping)),
-    ("echo", 2, NoKey, Data(|p, a| p.reply(RespReply::text(a[0].clone())))),
+    ("ping", -1, NoKey, Keyless(RespSession::ping, |_, _| Ok(RespReply::status("PONG")))),
+    ("echo", 2, NoKey, Keyless(|s, a| s.plan.reply(&echo(a)), |_, a| Ok(echo(a)))),
     ("hello", -1, NoKey, Connection(RespSession::hello)),
     ("auth", -2, NoKey, Connection(RespSession::auth)),
     ("select", 2, NoKey, Connection(|s, a| s.select(&a[0]))),
     ("client", -2, NoKey, Connection(RespSession::client)),
-    ("info", -1, NoKey, Data(info::describe_server)),
-    ("time", 1, NoKey, Data(|p, _| info::tell_time(p))),
-    ("config", -2, NoKey, Data(config::configure)),
-    ("command", -1, NoKey, Data(describe_commands)),
+    ("info", -1, NoKey, Queued(|s, a| info::describe_server(&mut s.plan, a))),
+    ("time", 1, NoKey, Keyless(|s, _| info::tell_time(&mut s.plan), |k, _| Ok(info::format_time(k.source.date_ms())))),
+    ("config", -2, NoKey, Queued(|s, a| config::configure(&mut s.plan, a))),
+    ("command", -1, NoKey, Queued(|s, a| describe_commands(&mut s.plan, a))),
     ("reset", 1, NoKey, Transaction(|s, _| s.reset())),
     ("quit", -1, NoKey, Transaction(|s, _| s.quit())),
 ];
 
 fn find(name: &[u8]) -> Option<&'static RespCommand> {
-    COMMANDS.iter().find(|command| name.eq_ignore_ascii_case(command.0.as_bytes()))
+    static BY_INITIAL: LazyLock<[Vec<&RespCommand>; 128]> = LazyLock::new(|| {
+        let mut lists = [const { Vec::new() }; 128];
+        for command @ (name, ..) in COMMANDS {
+            lists[usize::from(name.as_bytes()[0])].push(command);
+        }
+        lists
+    });
+    let candidates = BY_INITIAL.get(usize::from(name.first()?.to_ascii_lowercase()))?;
+    candidates.iter().copied().find(|command| name.eq_ignore_ascii_case(command.0.as_bytes()))
 }
 
 fn has_right_count((_, arity, ..): &RespCommand, words: &[Bytes]) -> bool {
     if *arity > 0 { words.len() as i64 == *arity } else { words.len() as i64 >= -arity }
 }
 
-/// Adds the steps of a command to the session's pipeline: all of them, or only an error.
+fn echo(arguments: &[Bytes]) -> RespReply {
+    RespReply::text(arguments[0].clone())
+}
+
+fn to_action(&(name, _, keys, handler): &RespCommand) -> CommandAction {
+    match handler {
+        Read(handler) => CommandAction::Data(DataCommand { name, keys, may_write: false, handler }),
+        Write(handler) => CommandAction::Data(DataCommand { name, keys, may_write: true, handler }),
+        Keyless(handler, _)
+        | Database(handler)
+        | Queued(handler)
+        | Connection(handler)
+        | Listening(handler)
+        | Transaction(handler) => CommandAction::Session(handler),
+    }
+}
+
+/// For `redis.call`, and for the steps of other nodes.
+fn find_data_command(words: &[Bytes]) -> RespResult<DataCommand> {
+    let command = words.first().and_then(|name| find(name));
+    let command = command.ok_or(RespError::new("ERR Unknown Redis command called from script"))?;
+    if !has_right_count(command, words) {
+        return Err(RespError::new("ERR Wrong number of args calling Redis command from script"));
+    }
+    let &(name, _, keys, kind) = command;
+    let handler: DataHandler = match kind {
+        Read(handler) | Write(handler) | Keyless(_, handler) => handler,
+        Database(_) => |keyspace, _| Err(keyspace.refuse_step(WHOLE_DATABASE)),
+        _ => return Err(RespError::new("ERR This Redis command is not allowed from script")),
+    };
+    Ok(DataCommand { name, keys, may_write: matches!(kind, Write(_)), handler })
+}
+
+/// Lets the node run the steps of other nodes' Redis clients, whether or not it has a Redis port.
+pub fn enable_executors(store: &StoreNode) {
+    store.values.set_step_decoder(|bytes, placement| {
+        Some(Arc::new(RespBatch::new(decode_steps(bytes, find_data_command)?, placement)))
+    });
+}
+
+/// Adds the work for a command to the session's plan.
 pub(crate) fn plan(session: &mut RespSession, command: &ParsedCommand<'_>) {
     let checked = match command {
         ParsedCommand::Words(words @ [_, ..]) => check(session, words).map(|it| (it, *words)),
@@ -191,19 +239,20 @@ pub(crate) fn plan(session: &mut RespSession, command: &ParsedCommand<'_>) {
         ))),
     };
     let planned = match (checked, &mut session.transaction) {
-        (Ok((handler @ Transaction(_), words)), _) | (Ok((handler, words)), None) => {
-            return plan_checked(session, handler, words);
+        (Ok((command @ (.., Transaction(_)), words)), _) | (Ok((command, words)), None) => {
+            return to_action(command).plan(session, words[1..].to_vec());
         }
-        (Ok((_, words)), Some(queued)) => queued.push(words),
+        (Ok((command, words)), Some(queued)) => queued.push(to_action(command), &words[1..]),
         (Err(error), _) => Err(error),
     };
-    if let Err(error) = planned.and_then(|()| session.plan().reply(RespReply::status("QUEUED"))) {
+    let confirmation = PlannedWork::Reply(Bytes::from_static(b"+QUEUED\r\n"));
+    if let Err(error) = planned.and_then(|()| session.plan.push(confirmation)) {
         session.transaction.iter_mut().for_each(|queued| queued.has_error = true);
         session.refuse(error);
     }
 }
 
-fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<CommandHandler> {
+fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<&'static RespCommand> {
     let Some(command @ &(name, _, _, handler)) = find(&words[0]) else {
         return Err(refuse_unknown(session, &words[0]));
     };
@@ -215,7 +264,7 @@ fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<CommandHandle
     }
     let is_refused = match handler {
         Listening(_) => session.transaction.is_some(),
-        Connection(_) => session.transaction.is_some() && session.is_watching(),
+        Connection(_) => session.transaction.is_some() && session.watched.is_some(),
         _ => false,
     };
     if is_refused {
@@ -229,40 +278,7 @@ fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<CommandHandle
              RESET are allowed in this context"
         )));
     }
-    Ok(handler)
-}
-
-fn plan_checked(session: &mut RespSession, handler: CommandHandler, words: &[Bytes]) {
-    let earlier_steps = session.plan().steps.len();
-    let planned = match handler {
-        Data(plan) => plan(session.plan(), &words[1..]),
-        Queued(plan) | Connection(plan) | Listening(plan) | Transaction(plan) => {
-            plan(session, &words[1..])
-        }
-    };
-    if let Err(error) = planned {
-        session.plan().steps.truncate(earlier_steps);
-        session.refuse(error);
-    }
-}
-
-fn execute_transaction(session: &mut RespSession) -> RespResult<()> {
-    transactions::execute(session, |session, words| {
-        find(&words[0]).into_iter().for_each(|command| plan_checked(session, command.3, words));
-    })
-}
-
-/// Adds the steps of a command of `redis.call`.
-fn plan_for_script(plan: &mut CommandPlan, words: &[Bytes]) -> RespResult<()> {
-    match words.first().and_then(|name| find(name)) {
-        None => Err(RespError::new("ERR Unknown Redis command called from script")),
-        Some(command) if !has_right_count(command, words) => {
-            Err(RespError::new("ERR Wrong number of args calling Redis command from script"))
-        }
-        Some((.., Data(handler))) => handler(plan, &words[1..]),
-        Some(("ping", ..)) => plan.reply(RespReply::status("PONG")),
-        Some(_) => Err(NOT_IN_SCRIPT),
-    }
+    Ok(command)
 }
 
 fn refuse_unknown(session: &mut RespSession, name: &[u8]) -> RespError {
@@ -289,7 +305,7 @@ fn describe_commands(plan: &mut CommandPlan, mut arguments: &[Bytes]) -> RespRes
             plan.reply_later(move || RespReply::Array(names.iter().map(find).collect()))
         }
         ("info", _) => Err(RespError::argument_count("command|info")),
-        ("count", []) => plan.reply(RespReply::Integer(COMMANDS.len() as i64)),
+        ("count", []) => plan.reply(&RespReply::Integer(COMMANDS.len() as i64)),
         ("list", []) => plan.reply_later(|| {
             RespReply::Array(COMMANDS.iter().map(|it| RespReply::text(it.0)).collect())
         }),
@@ -304,8 +320,8 @@ fn describe((name, arity, keys, _): &RespCommand) -> RespReply {
         NoKey => [0, 0, 0],
         First => [1, 1, 1],
         Two => [1, 2, 1],
-        All => [1, -1, 1],
-        Pairs => [1, -1, 2],
+        All | Listed => [1, -1, 1],
+        Pairs | JointPairs => [1, -1, 2],
     };
     let empty = || RespReply::Array(Vec::new());
     let mut fields = vec![RespReply::text(*name), RespReply::Integer(*arity), empty()];

@@ -13,6 +13,8 @@ use std::{
 };
 
 use bytes::{BufMut as _, BytesMut};
+use switchboard_engine::{ValueKey, ValueKind};
+use switchboard_node::LocalReader;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     time::{Instant, Sleep, sleep, sleep_until, timeout},
@@ -21,11 +23,16 @@ use tokio_util::io::{poll_read_buf, poll_write_buf};
 
 use crate::{
     RespError, commands,
+    fallback::open_pipeline,
     limits::{
         RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_LOGIN_BYTES_MAX,
-        RESP_LOGIN_TIMEOUT, RESP_READ_BYTES_MAX, RESP_REPLY_BYTES_MAX, RESP_STALL_TIMEOUT,
+        RESP_LOGIN_TIMEOUT, RESP_QUEUE_ENTRIES_KEPT, RESP_READ_BYTES_MAX, RESP_REPLY_BYTES_MAX,
+        RESP_STALL_TIMEOUT, VALUE_RESPONSE_BYTES,
     },
-    parser::RespParser,
+    parser::{ParsedCommand, RespParser},
+    pipeline::Pipeline,
+    plan::PlannedWork,
+    replies::ReplyWriter,
     session::RespSession,
 };
 
@@ -36,6 +43,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ClientSocket for T {}
 struct RespConnection {
     socket: Box<dyn ClientSocket>,
     session: RespSession,
+    pipeline: Pipeline,
+    /// The replies that wait for the socket.
+    output: BytesMut,
     parser: RespParser,
     input: BytesMut,
     /// Input that is not parsed yet. An empty piece stands for the end of the input.
@@ -48,12 +58,14 @@ struct RespConnection {
 }
 
 pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -> io::Result<()> {
-    let (server, mut stopped) =
-        (session.server().clone(), pin!(session.stop.clone().cancelled_owned()));
+    let mut stopped = pin!(session.stop.clone().cancelled_owned());
+    let pipeline = open_pipeline(session.server().clone(), session.server().order);
     let (parser, input, backlog) = Default::default();
     let mut connection = RespConnection {
         socket,
         session,
+        pipeline,
+        output: BytesMut::new(),
         parser,
         input,
         backlog,
@@ -62,7 +74,7 @@ pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -
         has_progressed: true,
     };
     let mut check = pin!(sleep(RESP_LOGIN_TIMEOUT));
-    while !connection.session.is_closing || !connection.session.pipeline.plan.steps.is_empty() {
+    while !connection.is_finished() {
         tokio::select! {
             biased;
             () = &mut stopped, if !connection.session.is_closing => connection.session.is_closing = true,
@@ -70,12 +82,9 @@ pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -
                 connection.check_stall()?;
                 check.set(sleep_until(Instant::now() + RESP_STALL_TIMEOUT));
             }
-            ready = poll_fn(|context| connection.poll_steps(context)) => {
+            ready = poll_fn(|context| connection.poll_work(context)) => {
                 ready?;
-                connection.session.pipeline.run(&server).await;
-                if connection.session.pipeline.replies.len() > RESP_BUFFER_BYTES || !connection.backlog.is_empty() {
-                    tokio::task::yield_now().await;
-                }
+                tokio::task::yield_now().await;
             }
         }
     }
@@ -90,17 +99,68 @@ pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -
 }
 
 impl RespConnection {
-    /// Writes replies, and reads until there may be steps to run.
-    fn poll_steps(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let is_blocked = self.poll_write(context)?.is_pending();
-        if is_blocked && self.session.pipeline.replies.len() >= RESP_REPLY_BYTES_MAX {
-            return self.poll_backlog(context).map(Err);
+    fn is_finished(&self) -> bool {
+        self.session.is_closing && self.pipeline.is_empty() && self.session.plan.work.is_empty()
+    }
+
+    /// Reads commands and writes replies. Returns `Ready` at the end, and to let other connections run.
+    fn poll_work(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut bytes_read = 0;
+        loop {
+            let has_more_replies = self.take_replies(context);
+            let is_blocked = self.poll_write(context)?.is_pending();
+            if is_blocked && self.output.len() >= RESP_REPLY_BYTES_MAX {
+                return self.poll_backlog(context).map(Err);
+            }
+            if has_more_replies || self.is_finished() || bytes_read >= RESP_BUFFER_BYTES / 2 {
+                return Poll::Ready(Ok(()));
+            }
+            // A subscriber gets its publications only while no reply is due.
+            let has_room = if self.session.subscriber.is_some() {
+                self.pipeline.is_empty()
+            } else {
+                self.pipeline.has_room()
+            };
+            if self.session.is_closing || !has_room {
+                return Poll::Pending;
+            }
+            let has_publications = self.take_publications(context);
+            match self.poll_read(context)? {
+                Poll::Ready(read) => {
+                    bytes_read += read;
+                    self.parse_input(read);
+                }
+                Poll::Pending if has_publications => {}
+                Poll::Pending => return Poll::Pending,
+            }
         }
-        if !self.session.pipeline.plan.steps.is_empty() {
-            return Poll::Ready(Ok(()));
+    }
+
+    /// Returns true if it has stopped only for lack of room.
+    fn take_replies(&mut self, context: &mut Context<'_>) -> bool {
+        self.queue_planned_work();
+        let bytes_max = RESP_REPLY_BYTES_MAX.min(self.output.len() + VALUE_RESPONSE_BYTES);
+        while self.output.len() < bytes_max {
+            let Poll::Ready(Some(reply)) = self.pipeline.poll_reply(context) else { return false };
+            self.output.extend_from_slice(&reply);
         }
-        let has_publications = self.take_publications(context);
-        self.session.pipeline.plan.steps.shrink_to(64);
+        true
+    }
+
+    fn queue_planned_work(&mut self) {
+        for work in self.session.plan.work.drain(..) {
+            match work {
+                PlannedWork::Reply(reply) => self.pipeline.push_reply(reply),
+                PlannedWork::Step(step) => self.pipeline.push_step(step),
+                PlannedWork::Task(task) | PlannedWork::DatabaseTask(task) => {
+                    self.pipeline.push_task(task)
+                }
+            }
+        }
+        self.session.plan.work.shrink_to(RESP_QUEUE_ENTRIES_KEPT);
+    }
+
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         // Words that wait keep their buffer alive, so a new one is only for when that is nearly full.
         if !self.input.try_reclaim(RESP_BUFFER_BYTES)
             && self.input.capacity() - self.input.len() < RESP_BUFFER_BYTES / 4
@@ -108,22 +168,12 @@ impl RespConnection {
             self.input.reserve(RESP_BUFFER_BYTES);
         }
         free_if_large(&mut self.input);
-        let read = match self.backlog.pop_front() {
-            Some(piece) => {
-                self.input.extend_from_slice(&piece);
-                Poll::Ready(piece.len())
-            }
-            None => {
-                let mut room = (&mut self.input).limit(RESP_READ_BYTES_MAX);
-                poll_read_buf(Pin::new(&mut self.socket), context, &mut room)?
-            }
-        };
-        match read {
-            Poll::Ready(read) => self.parse_input(read),
-            Poll::Pending if has_publications => {}
-            Poll::Pending => return Poll::Pending,
+        if let Some(piece) = self.backlog.pop_front() {
+            self.input.extend_from_slice(&piece);
+            return Poll::Ready(Ok(piece.len()));
         }
-        Poll::Ready(Ok(()))
+        let mut room = (&mut self.input).limit(RESP_READ_BYTES_MAX);
+        poll_read_buf(Pin::new(&mut self.socket), context, &mut room)
     }
 
     /// Called between commands, so that no publication gets into the middle of a reply. Returns whether
@@ -134,12 +184,12 @@ impl RespConnection {
         }
         self.session.forget_revoked_key();
         let Some(subscriber) = &mut self.session.subscriber else { return true };
-        let replies = &mut self.session.pipeline.replies;
+        let replies = &mut self.output;
         let before = replies.len();
         while replies.len() < before + RESP_READ_BYTES_MAX
             && let Poll::Ready(publication) = subscriber.poll_next(context)
         {
-            replies.put(&publication);
+            ReplyWriter::new(replies, self.session.plan.is_resp3).put(&publication);
         }
         replies.len() > before
     }
@@ -185,12 +235,11 @@ impl RespConnection {
     }
 
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let pipeline = &mut self.session.pipeline;
-        let replies = &mut pipeline.replies.bytes;
+        let replies = &mut self.output;
         while !replies.is_empty() {
             match ready!(poll_write_buf(Pin::new(&mut self.socket), context, replies))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => pipeline.plan.server.totals.output_bytes.add(written),
+                written => self.session.server().totals.output_bytes.add(written),
             }
             (self.has_progressed, self.backlog_timeout) = (true, None);
         }
@@ -199,17 +248,10 @@ impl RespConnection {
     }
 
     fn parse_input(&mut self, read: usize) {
-        let (session, mut commands) = (&mut self.session, 0);
-        session.is_closing |= read == 0;
-        session.forget_revoked_key();
-        while !session.is_closing {
-            match self.parser.parse(&mut self.input) {
-                Ok(Some(command)) => commands::plan(session, &command),
-                Ok(None) => break,
-                Err(error) => session.close_with(RespError::new(error.to_string())),
-            }
-            commands += 1;
-        }
+        self.session.is_closing |= read == 0;
+        self.session.forget_revoked_key();
+        let commands = self.parse_commands();
+        let session = &mut self.session;
         // A command with a million keys may take long to arrive.
         self.has_progressed |= commands > 0 || read >= RESP_BUFFER_BYTES / 2;
         session.server().totals.commands.add(commands);
@@ -224,14 +266,72 @@ impl RespConnection {
         }
     }
 
+    /// Returns their number.
+    fn parse_commands(&mut self) -> usize {
+        let server = self.session.server().clone();
+        let mut reader = None;
+        let mut count = 0;
+        while !self.session.is_closing {
+            let session = &mut self.session;
+            let is_next = self.pipeline.is_empty() && self.output.len() < VALUE_RESPONSE_BYTES;
+            match self.parser.parse(&mut self.input) {
+                Ok(Some(command)) => {
+                    let key = if is_next { find_plain_get(session, &command) } else { None };
+                    let is_answered = key.is_some_and(|key| {
+                        let reader =
+                            reader.get_or_insert_with(|| LocalReader::new(&server.store.values));
+                        answer_get(session, reader, &key, &mut self.output)
+                    });
+                    if !is_answered {
+                        commands::plan(session, &command);
+                    }
+                }
+                Ok(None) => break,
+                Err(error) => session.close_with(RespError::new(error.to_string())),
+            }
+            self.queue_planned_work();
+            count += 1;
+        }
+        count
+    }
+
     /// An idle connection stays, if it has logged in.
     fn check_stall(&mut self) -> io::Result<()> {
-        let has_replies = self.session.pipeline.replies.len() > 0;
-        let is_idle = self.input.is_empty() && !self.parser.is_in_command() && !has_replies;
+        let is_in_command = !self.input.is_empty() || self.parser.is_in_command();
+        let waits_for_client =
+            !self.output.is_empty() || (is_in_command && self.pipeline.is_empty());
+        let is_idle = !waits_for_client;
         let has_progressed = std::mem::replace(&mut self.has_progressed, is_idle);
         let is_alive = self.session.is_logged_in() && (is_idle || has_progressed);
         if is_alive { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) }
     }
+}
+
+/// The key of a `GET` that the client may run now.
+fn find_plain_get(session: &RespSession, command: &ParsedCommand<'_>) -> Option<ValueKey> {
+    let ParsedCommand::Words([name, key]) = command else { return None };
+    let may_run =
+        session.is_logged_in() && session.transaction.is_none() && session.subscriber.is_none();
+    if may_run && name.eq_ignore_ascii_case(b"get") { session.plan.key(key).ok() } else { None }
+}
+
+/// The most frequent command needs no executor, if this node leads and no command waits before it.
+/// Returns false if it has to take the usual way.
+fn answer_get(
+    session: &RespSession,
+    reader: &mut LocalReader<'_>,
+    key: &ValueKey,
+    output: &mut BytesMut,
+) -> bool {
+    let totals = &session.server().totals;
+    let Some(value) = reader.get(key) else { return false };
+    match &value {
+        Some(value) if value.info().kind() != ValueKind::String => return false,
+        Some(_) => totals.hits.add(1),
+        None => totals.misses.add(1),
+    }
+    ReplyWriter::new(output, session.plan.is_resp3).put_bulk(value.as_deref());
+    true
 }
 
 /// One large value must not make a pooled connection large for hours.

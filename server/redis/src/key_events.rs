@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use switchboard_engine::{Expiry, ValueChange, ValueKey, WriteValue};
+use switchboard_engine::{Expiry, ValueChange, ValueKey, ValueOperation, WriteValue};
 use switchboard_node::{ChangedValue, StoreNode, ValueResult, WatchFilter};
 use tokio_util::sync::CancellationToken;
 
@@ -20,7 +20,6 @@ use crate::{
         channels::{Channels, KeyEventTask, NameKind},
         namespace_of_database,
     },
-    writes::build_put,
 };
 
 pub(crate) const SETTING: &str = "notify-keyspace-events";
@@ -49,7 +48,7 @@ pub(crate) fn write_setting(letters: &[u8]) -> RespResult<WriteValue> {
         letters.contains(letter) && (letter.is_ascii_uppercase() || !letters.contains(&b'A'))
     };
     let shown = LETTERS.iter().filter(is_shown).copied().collect();
-    Ok(build_put(name_of_setting()?, shown, Expiry::Never))
+    Ok(WriteValue::new(name_of_setting()?, ValueOperation::Put(shown), Expiry::Never))
 }
 
 /// Whether a subscription may get events.

@@ -1,12 +1,11 @@
 //! The Redis port of a store node, for the commands that session libraries use (`docs/redis.md`).
 //!
 //! ```text
-//!  listener ─▶ connection ─ bytes ─▶ parser ─ words ─▶ commands/   one file for each family
-//!                  ▲                                      │ steps, in a plan
-//!                  ├─────────────── replies ◀──────── execution/ ─▶ lua/
-//!                  │                                      ▼
-//!                  └─ server/channels ◀─ key_events ◀─ the node's values
+//!  any node         listener ─▶ connection ─▶ parser ─▶ commands.rs ─ steps ─▶ pipeline ─▶ fallback
+//!                                                                                │
+//!  shard's leader   keyspace ◀─ commands/, lua/ ◀─ step ◀─ the executor ◀────────┘
 //! ```
+//! A command is a function in `commands/`, and a row in the table of `commands.rs`.
 //! `session` is the state of one connection, and `server` what all of them share. `dump` has the
 //! payloads of `DUMP` and `RESTORE`.
 
@@ -15,24 +14,29 @@
 mod commands;
 mod connection;
 mod dump;
-mod execution;
+mod fallback;
 mod glob;
 mod key_events;
+mod keyspace;
 pub mod limits;
 mod listener;
 mod lua;
 mod parser;
+mod pipeline;
+mod plan;
 mod replies;
 mod reply;
 mod results;
 mod server;
 mod session;
-mod writes;
+mod step;
 
 pub use self::{
+    commands::enable_executors,
     dump::DumpedValue,
     listener::RespListener,
     lua::{LuaScript, ScriptInput},
     parser::{ParsedCommand, RespParser, RespSyntaxError},
     reply::{RespError, RespReply},
+    server::StepOrder,
 };

@@ -42,18 +42,31 @@ pub(crate) const RESP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const RESP_SUBSCRIPTIONS_MAX: usize = 65_536;
 /// Maximum length of a channel or a pattern. The channel of a key's events contains the key.
 pub(crate) const RESP_CHANNEL_BYTES_MAX: usize = limits::VALUE_KEY_BYTES_MAX + 64;
-/// Scripts that run at the same time. Each takes a thread.
+/// Scripts that a node compiles or runs on drafts at the same time. Each takes a thread.
 pub(crate) const RESP_RUNNING_SCRIPTS_MAX: usize = 32;
 /// Above this total length, a node forgets the scripts that were not used for longest.
 pub(crate) const RESP_SCRIPT_BYTES_MAX: usize = 64 << 20;
-/// Commands on longer values run on a separate thread.
-pub(crate) const RESP_INLINE_VALUE_BYTES_MAX: usize = 16 << 10;
-/// A transaction lets other tasks run after this time.
-pub(crate) const RESP_TRANSACTION_SLICE: Duration = Duration::from_millis(1);
-/// After this many transactions of a key without a gap, a node pauses, so that those of other nodes succeed too.
-pub(crate) const RESP_TURNS_IN_A_ROW_MAX: u32 = 16;
-/// The longest such pause.
-pub(crate) const RESP_TURN_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// A step that reads more runs on a thread of its own.
+pub(crate) const RESP_INLINE_BYTES_MAX: usize = 256 << 10;
+/// No executor takes a step that reads more. All that it has read stays in memory until its end.
+pub(crate) const RESP_STEP_READ_BYTES_MAX: usize = 64 << 20;
+/// Each use of a key counts as this many of those bytes.
+pub(crate) const RESP_INLINE_USE_BYTES: usize = 256;
+/// A connection is not read while this many of its commands wait for their replies.
+pub(crate) const RESP_QUEUE_ENTRIES_MAX: usize = 4_096;
+/// Nor while they have this many bytes.
+pub(crate) const RESP_QUEUE_BYTES_MAX: usize = 4 << 20;
+/// An idle connection keeps room for this many commands.
+pub(crate) const RESP_QUEUE_ENTRIES_KEPT: usize = 64;
+/// Maximum size of a request with several steps.
+pub(crate) const RESP_REQUEST_BYTES_MAX: usize = 256 << 10;
+/// A connection sends nothing while this many of its requests wait for their answers.
+pub(crate) const RESP_REQUESTS_IN_FLIGHT_MAX: usize = 32;
+/// An older step is not repeated, because its receipt may have expired.
+pub(crate) const RESP_REPEAT_AGE_MAX: Duration =
+    Duration::from_millis(switchboard_engine::limits::VALUE_REPLY_LIFE_MS / 2);
+/// Maximum number of keys that a connection watches.
+pub(crate) const RESP_WATCHED_KEYS_MAX: usize = 16_384;
 /// The time for a TLS handshake, and then for the login.
 pub(crate) const RESP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that neither finishes its command nor reads a reply is closed after once to twice this
@@ -79,6 +92,13 @@ pub(crate) const MAX_SCRIPT_TIME: Duration = Duration::from_secs(5);
 /// The memory of an interpreter, with garbage that is not yet collected. It also bounds each thing
 /// that is built outside the interpreter: a reply, a command, or an encoded value.
 pub(crate) const MAX_SCRIPT_MEMORY_BYTES: usize = 32 << 20;
+
+/// A script first runs on the event loop, within these four limits. Beyond them, it starts again on a
+/// thread of its own.
+pub(crate) const BRIEF_SCRIPT_BYTES: usize = 32 << 10;
+pub(crate) const BRIEF_SCRIPT_STEPS: usize = 100_000;
+pub(crate) const BRIEF_SCRIPT_TIME: Duration = Duration::from_millis(20);
+pub(crate) const BRIEF_SCRIPT_MEMORY_BYTES: usize = 4 << 20;
 
 /// The steps between two checks of the limits. It is small because one instruction can copy or
 /// compare megabytes.

@@ -11,20 +11,30 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use crate::{connection, limits, server::RespServer, session::RespSession};
+use crate::{
+    connection, limits,
+    server::{RespServer, StepOrder},
+    session::RespSession,
+};
 
 /// Accepts the connections of Redis clients.
 pub struct RespListener {
     listener: TcpListener,
     identity: Option<Arc<Identity>>,
     needs_key: bool,
+    order: StepOrder,
 }
 
 impl RespListener {
     /// Serves only TLS if there is an `identity`. Clients must log in with an API key if
     /// `needs_key`.
-    pub fn new(listener: TcpListener, identity: Option<Arc<Identity>>, needs_key: bool) -> Self {
-        Self { listener, identity, needs_key }
+    pub fn new(
+        listener: TcpListener,
+        identity: Option<Arc<Identity>>,
+        needs_key: bool,
+        order: StepOrder,
+    ) -> Self {
+        Self { listener, identity, needs_key, order }
     }
 
     /// Serves until the shutdown. Returns the bound address.
@@ -51,7 +61,7 @@ impl RespListener {
         let files_max =
             switchboard_process::open_files::limit().map_or(usize::MAX, |it| it as usize / 2);
         let connections_max = limits::RESP_CONNECTIONS_MAX.min(files_max);
-        let server = RespServer::new(store, self.needs_key, port, connections_max);
+        let server = RespServer::new(store, self.needs_key, port, connections_max, self.order);
         for id in 1.. {
             let event_loop = event_loops::pick();
             let accepted = event_loops::accept_for(&event_loop, self.listener.accept()).await;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use self::budget::RunLimits;
 use self::interpreter::with_interpreter;
-use crate::{RespError, RespReply};
+use crate::{RespError, RespReply, limits::BRIEF_SCRIPT_BYTES};
 
 /// The source of a script, and its SHA-1.
 #[derive(Debug)]
@@ -83,5 +83,22 @@ impl LuaScript {
         call: &mut dyn FnMut(Vec<Bytes>) -> RespReply,
     ) -> Result<RespReply, RespError> {
         with_interpreter(RunLimits::DEFAULT, |interpreter| interpreter.run(self, input, call))
+    }
+
+    /// True if compiling takes too little time to disturb an event loop.
+    pub(crate) fn is_short(&self) -> bool {
+        self.source.len() <= BRIEF_SCRIPT_BYTES
+    }
+
+    /// Like [`Self::run`], within limits that suit an event loop. `None` stands for any error.
+    pub(crate) fn run_briefly(
+        &self,
+        input: &ScriptInput,
+        call: &mut dyn FnMut(Vec<Bytes>) -> RespReply,
+    ) -> Option<RespReply> {
+        if !self.is_short() {
+            return None;
+        }
+        with_interpreter(RunLimits::BRIEF, |interpreter| interpreter.run(self, input, call)).ok()
     }
 }

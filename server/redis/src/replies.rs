@@ -1,8 +1,8 @@
-//! Encodes replies in RESP2 or RESP3.
+//! Encodes replies in RESP2 or RESP3, and takes encoded ones apart.
 
 use std::{borrow::Cow, fmt::Write as _};
 
-use bytes::{BufMut as _, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use switchboard_engine::parse_integer;
 
 use crate::{RespError, RespReply, limits::RESP_COMMAND_BYTES_MAX};
@@ -26,16 +26,76 @@ pub(crate) fn name_fields(
     RespReply::Map(fields.into_iter().map(|(name, value)| (RespReply::text(name), value)).collect())
 }
 
-/// The replies that wait for the socket.
-#[derive(Default)]
-pub(crate) struct ReplyBuffer {
-    pub(crate) bytes: BytesMut,
-    pub(crate) is_resp3: bool,
+pub(crate) fn encode_reply(reply: &RespReply, is_resp3: bool) -> Bytes {
+    if *reply == RespReply::OK {
+        return Bytes::from_static(b"+OK\r\n");
+    }
+    let mut bytes = BytesMut::new();
+    ReplyWriter::new(&mut bytes, is_resp3).put(reply);
+    bytes.freeze()
 }
 
-impl ReplyBuffer {
-    pub(crate) fn len(&self) -> usize {
-        self.bytes.len()
+pub(crate) fn encode_error(error: RespError) -> Bytes {
+    encode_reply(&RespReply::Error(error), false)
+}
+
+/// Removes the first line of an encoded reply. Returns its marker, and its number or 0.
+pub(crate) fn take_line(rest: &mut Bytes) -> (u8, i64) {
+    let line = rest.split_to(memchr::memchr(b'\n', rest).map_or(rest.len(), |end| end + 1));
+    let Some((marker, text)) = line.split_first() else { return (0, 0) };
+    (*marker, parse_integer(text.trim_ascii_end()).unwrap_or(0))
+}
+
+/// Removes an encoded bulk string, and returns its bytes.
+pub(crate) fn take_bulk(rest: &mut Bytes) -> Bytes {
+    let (_, len) = take_line(rest);
+    let Ok(len) = usize::try_from(len) else { return Bytes::new() };
+    let data = rest.split_to(len.min(rest.len()));
+    take_line(rest);
+    data
+}
+
+fn take_reply(rest: &mut Bytes) -> Bytes {
+    let whole = rest.clone();
+    let mut missing: i64 = 1;
+    while missing > 0 && !rest.is_empty() {
+        missing -= 1;
+        if matches!(rest.first(), Some(b'$' | b'=')) {
+            take_bulk(rest);
+            continue;
+        }
+        let items = match take_line(rest) {
+            (b'*' | b'~' | b'>', len) => len.max(0),
+            (b'%', pairs) => pairs.saturating_mul(2),
+            _ => 0,
+        };
+        missing = missing.saturating_add(items);
+    }
+    whole.slice(..whole.len() - rest.len())
+}
+
+/// The `count` items of an encoded array. An error in place of the array stands for each of them.
+pub(crate) fn split_array(mut rest: Bytes, count: usize) -> impl Iterator<Item = Bytes> {
+    let is_array = rest.starts_with(b"*");
+    if is_array {
+        take_line(&mut rest);
+    }
+    (0..count).map(move |_| if is_array { take_reply(&mut rest) } else { rest.clone() })
+}
+
+pub(crate) struct ReplyWriter<'a> {
+    bytes: &'a mut BytesMut,
+    is_resp3: bool,
+}
+
+impl<'a> ReplyWriter<'a> {
+    pub(crate) fn new(bytes: &'a mut BytesMut, is_resp3: bool) -> Self {
+        Self { bytes, is_resp3 }
+    }
+
+    /// For replies that are the same in both protocols.
+    pub(crate) fn resp2(bytes: &'a mut BytesMut) -> Self {
+        Self::new(bytes, false)
     }
 
     pub(crate) fn put(&mut self, reply: &RespReply) {
@@ -44,8 +104,8 @@ impl ReplyBuffer {
             RespReply::Error(error) => self.put_text(b'-', error.text()),
             RespReply::Integer(number) => self.put_number(b':', *number),
             // A short command can name one long field a million times.
-            RespReply::Bulk(_) if self.len() > 2 * RESP_COMMAND_BYTES_MAX => {
-                self.put_line(b'-', "ERR the reply is too large");
+            RespReply::Bulk(_) if self.bytes.len() > 2 * RESP_COMMAND_BYTES_MAX => {
+                self.put_line(b'-', RespError::REPLY_TOO_LARGE.text());
             }
             RespReply::Bulk(data) => self.put_bulk(data.as_deref()),
             RespReply::Verbatim(text) if self.is_resp3 => {

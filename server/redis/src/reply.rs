@@ -13,6 +13,7 @@ impl RespError {
     pub const SYNTAX: Self = Self::fixed("ERR syntax error");
     /// For an argument or a value.
     pub const NOT_AN_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
+    pub(crate) const REPLY_TOO_LARGE: Self = Self::fixed("ERR the reply is too large");
     /// For a command of one type at a key of another.
     pub const WRONG_TYPE: Self =
         Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");

@@ -1,12 +1,36 @@
 //! Turns the results of the store into replies and errors.
 
 use switchboard_api::limits::VALUE_BYTES_MAX;
-use switchboard_engine::{ValueKind, ValueLimitError, ValueOutcome, ValueReply};
-use switchboard_node::{ValueCallError, ValueResult, ValueView};
+use switchboard_engine::{
+    FieldAction, Fields, KeyRouting, ValueKind, ValueLimitError, ValueOperation, ValueOutcome,
+    ValueReply,
+};
+use switchboard_node::{KeyPlacement, ValueCallError, ValueResult, ValueView};
 
 use crate::{RespError, RespReply};
 
 pub(crate) type RespResult<T = RespReply> = Result<T, RespError>;
+
+pub(crate) const MEMORY_FULL: RespError =
+    RespError::fixed("OOM command not allowed when used memory > 'maxmemory'.");
+pub(crate) const CONTENDED: RespError =
+    RespError::fixed("TRYAGAIN other clients keep changing this value");
+pub(crate) const WHOLE_DATABASE: RespError = RespError::fixed(
+    "CROSSSLOT a script or a watched transaction cannot list, count or flush a database: nothing \
+     was written",
+);
+
+/// For a step whose keys cannot be atomic together.
+pub(crate) fn refuse_several_keys(placement: KeyPlacement) -> RespError {
+    let reason = if !placement.has_executors {
+        "CROSSSLOT a step on several keys needs `switchboard cluster upgrade`"
+    } else if placement.routing == KeyRouting::HashTag {
+        "CROSSSLOT with several shards, the keys of a step must be declared and have one {tag}"
+    } else {
+        "CROSSSLOT this cluster has several shards and no hash tags, so a step can use only one key"
+    };
+    RespError::new(format!("{reason}: nothing was written"))
+}
 
 pub(crate) fn check_value_len(len: usize) -> RespResult<()> {
     let limit =
@@ -40,17 +64,6 @@ pub(crate) fn expect_kind(
     }
 }
 
-/// `if_other` replies for another kind of value.
-pub(crate) fn reply_with_string(
-    value: Option<ValueView>,
-    if_other: fn() -> RespResult,
-) -> RespResult {
-    match expect_kind(value, ValueKind::String) {
-        Ok(value) => Ok(RespReply::Bulk(value.map(|it| it.data))),
-        Err(_) => if_other(),
-    }
-}
-
 pub(crate) fn is_applied(result: ValueReply) -> bool {
     result.outcome == ValueOutcome::Applied
 }
@@ -74,9 +87,7 @@ pub(crate) fn check_write(result: ValueResult<ValueReply>) -> RespResult<ValueRe
         | ValueOutcome::NotAnInteger => return Ok(reply),
         ValueOutcome::WrongKind => RespError::WRONG_TYPE,
         ValueOutcome::Overflow => RespError::new("ERR increment or decrement would overflow"),
-        ValueOutcome::MemoryFull => {
-            RespError::new("OOM command not allowed when used memory > 'maxmemory'.")
-        }
+        ValueOutcome::MemoryFull => MEMORY_FULL,
         ValueOutcome::TooManyFields => {
             RespError::new("ERR the hash or the set would be larger than 8 MiB")
         }
@@ -91,4 +102,18 @@ pub(crate) fn name_kind(kind: ValueKind) -> &'static str {
         ValueKind::Set => "set",
         _ => "string",
     }
+}
+
+/// A missing value has no fields.
+pub(crate) fn decode_fields(value: Option<ValueView>, kind: ValueKind) -> RespResult<Fields> {
+    let data = expect_kind(value, kind)?.map(|it| it.data).unwrap_or_default();
+    Fields::decode(&data).ok_or(RespError::new("ERR the fields of the value are damaged"))
+}
+
+/// The operation that writes a copy of `value`, which has all its data.
+pub(crate) fn build_copy(value: ValueView) -> RespResult<ValueOperation> {
+    Ok(match value.kind {
+        ValueKind::String => ValueOperation::Put(value.data),
+        kind => ValueOperation::Fields(kind, FieldAction::Put, decode_fields(Some(value), kind)?),
+    })
 }

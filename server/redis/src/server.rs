@@ -2,7 +2,7 @@
 
 pub(crate) mod channels;
 pub(crate) mod clients;
-mod key_queues;
+
 mod script_cache;
 
 use std::sync::{
@@ -15,13 +15,20 @@ use switchboard_api::v1::tell_clients_request::{News, Publication};
 use switchboard_node::{StoreNode, hex};
 use tokio::sync::Semaphore;
 
-use self::{
-    channels::Channels, clients::ClientTable, key_queues::KeyQueues, script_cache::ScriptCache,
-};
-use crate::limits::RESP_RUNNING_SCRIPTS_MAX;
+use self::{channels::Channels, clients::ClientTable, script_cache::ScriptCache};
+use crate::{keyspace::NAMESPACES, limits::RESP_RUNNING_SCRIPTS_MAX};
 
 /// Clients choose their commands by this version. It is the first with `CLIENT SETINFO`.
 pub(crate) const REDIS_VERSION: &str = "7.2.0";
+
+/// Which commands of a connection take effect in their order. With one shard, all do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepOrder {
+    /// All. A command waits for those before it that go to other shards.
+    Connection,
+    /// Those with the same key or hash tag.
+    Key,
+}
 
 pub(crate) struct RespServer {
     pub(crate) store: Arc<StoreNode>,
@@ -32,7 +39,7 @@ pub(crate) struct RespServer {
     pub(crate) connections_max: usize,
     pub(crate) clients: ClientTable,
     pub(crate) channels: Arc<Channels>,
-    pub(crate) key_queues: KeyQueues,
+    pub(crate) order: StepOrder,
     pub(crate) scripts: Arc<ScriptCache>,
     pub(crate) script_threads: Arc<Semaphore>,
     pub(crate) totals: RespTotals,
@@ -48,6 +55,20 @@ pub(crate) struct RespTotals {
     pub(crate) output_bytes: Total,
     pub(crate) hits: Total,
     pub(crate) misses: Total,
+    pub(crate) divided_steps: Total,
+}
+
+impl RespTotals {
+    pub(crate) fn count_reads(&self, hits: u32, misses: u32) {
+        self.hits.add(hits as usize);
+        self.misses.add(misses as usize);
+    }
+
+    /// Counts a command or a transaction that is not atomic as a whole.
+    pub(crate) fn count_divided_step(&self) {
+        self.divided_steps.add(1);
+        metrics::counter!("switchboard_store_resp_divided_steps_total").increment(1);
+    }
 }
 
 #[derive(Default)]
@@ -65,9 +86,8 @@ impl Total {
     }
 }
 
-/// Database 0 is the default namespace. Each other is the namespace with its number as the name.
 pub(crate) fn namespace_of_database(number: i64) -> Bytes {
-    if number == 0 { Bytes::new() } else { number.to_string().into() }
+    NAMESPACES[number as usize].into()
 }
 
 impl RespServer {
@@ -76,6 +96,7 @@ impl RespServer {
         needs_key: bool,
         port: u16,
         connections_max: usize,
+        order: StepOrder,
     ) -> Arc<Self> {
         let (channels, scripts) = (Arc::new(Channels::default()), Arc::new(ScriptCache::new()));
         let listeners = (channels.clone(), scripts.clone());
@@ -95,7 +116,7 @@ impl RespServer {
             connections_max,
             clients: ClientTable::default(),
             channels,
-            key_queues: KeyQueues::default(),
+            order,
             scripts,
             script_threads: Arc::new(Semaphore::new(RESP_RUNNING_SCRIPTS_MAX)),
             totals: RespTotals::default(),

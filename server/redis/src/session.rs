@@ -1,53 +1,74 @@
 //! The state of one client, and the commands that change it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use switchboard_engine::ValueKey;
 use switchboard_node::{Scope, ValidApiKey, check_api_key, has_api_key};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     RespError, RespReply,
-    execution::{
-        pipeline::RespPipeline,
-        plan::{CommandPlan, RespStep, WatchedState},
-    },
     limits::{RESP_COMMAND_BYTES_MAX, RESP_DATABASES},
-    replies::{name_fields, parse_number, quote},
+    plan::{CommandPlan, PlannedWork},
+    replies::{encode_error, name_fields, parse_number, quote},
     results::RespResult,
-    server::{
-        REDIS_VERSION, RespServer, channels::Subscriber, clients::ClientEntry,
-        namespace_of_database,
+    server::{REDIS_VERSION, RespServer, channels::Subscriber, clients::ClientEntry},
+    step::{
+        RespStep, ValueStamp,
+        call::{CallTarget, DataCommand},
     },
 };
 
 pub(crate) struct RespSession {
-    pub(crate) pipeline: RespPipeline,
+    pub(crate) plan: CommandPlan,
     pub(crate) client: ClientEntry,
     /// No further command is read.
     pub(crate) is_closing: bool,
     /// Closes the connection: at a shutdown, or when too many publications wait for it.
     pub(crate) stop: CancellationToken,
     pub(crate) transaction: Option<QueuedCommands>,
-    pub(crate) watched: WatchedKeys,
+    pub(crate) watched: Option<WatchedKeys>,
     /// Set while the client has subscriptions.
     pub(crate) subscriber: Option<Box<Subscriber>>,
     api_key: Option<ValidApiKey>,
-    protocol: i64,
+}
+
+pub(crate) type SessionHandler = fn(&mut RespSession, &[Bytes]) -> RespResult<()>;
+
+/// What a command does that has passed its checks.
+#[derive(Clone, Copy)]
+pub(crate) enum CommandAction {
+    /// It runs at the leader.
+    Data(DataCommand),
+    /// It runs on this node.
+    Session(SessionHandler),
+}
+
+impl CommandAction {
+    pub(crate) fn plan(self, session: &mut RespSession, arguments: Vec<Bytes>) {
+        let planned = match self {
+            Self::Data(command) => session.plan.call(CallTarget::Command(command, arguments)),
+            Self::Session(handler) => handler(session, &arguments),
+        };
+        if let Err(error) = planned {
+            session.refuse(error);
+        }
+    }
 }
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Default)]
 pub(crate) struct QueuedCommands {
-    pub(crate) commands: Vec<Vec<Bytes>>,
+    pub(crate) commands: Vec<(CommandAction, Vec<Bytes>)>,
     /// One was refused, so `EXEC` runs none.
     pub(crate) has_error: bool,
     bytes: usize,
 }
 
 impl QueuedCommands {
-    pub(crate) fn push(&mut self, words: &[Bytes]) -> RespResult<()> {
+    pub(crate) fn push(&mut self, action: CommandAction, words: &[Bytes]) -> RespResult<()> {
         // A short command takes more memory as a step than as words.
         self.bytes += size_of::<RespStep>() + size_of_val(words);
         self.bytes += words.iter().map(Bytes::len).sum::<usize>();
@@ -57,58 +78,40 @@ impl QueuedCommands {
                 format!("ERR a transaction can take at most {RESP_COMMAND_BYTES_MAX} bytes");
             return Err(RespError::new(limit));
         }
-        self.commands.push(words.to_vec());
+        self.commands.push((action, words.to_vec()));
         Ok(())
     }
 }
 
-#[derive(Default)]
-pub(crate) enum WatchedKeys {
-    #[default]
-    None,
-    One(ValueKey, WatchedState),
-    Refused,
-}
+/// What `WATCH` has seen, or why it has failed. The commands of one connection take the lock in turn.
+pub(crate) type WatchedKeys = Arc<Mutex<RespResult<BTreeMap<ValueKey, ValueStamp>>>>;
 
 impl RespSession {
     pub(crate) fn new(server: Arc<RespServer>, client: ClientEntry) -> Self {
         Self {
             // A child token has a lock of its own, which the connections of other loops do not share.
             stop: server.store.shutdown.token().child_token(),
-            pipeline: RespPipeline::new(CommandPlan::new(server, Bytes::new())),
+            plan: CommandPlan::new(server),
             client,
             is_closing: false,
             transaction: None,
-            watched: WatchedKeys::None,
+            watched: None,
             subscriber: None,
             api_key: None,
-            protocol: 2,
         }
     }
 
-    pub(crate) fn plan(&mut self) -> &mut CommandPlan {
-        &mut self.pipeline.plan
-    }
-
     pub(crate) fn server(&self) -> &Arc<RespServer> {
-        &self.pipeline.plan.server
-    }
-
-    pub(crate) fn is_resp3(&self) -> bool {
-        self.protocol == 3
+        &self.plan.server
     }
 
     /// In RESP2, a publication looks like a reply. So a subscriber can send only a few commands.
     pub(crate) fn is_only_listening(&self) -> bool {
-        self.subscriber.is_some() && !self.is_resp3()
-    }
-
-    pub(crate) fn is_watching(&self) -> bool {
-        !matches!(self.watched, WatchedKeys::None)
+        self.subscriber.is_some() && !self.plan.is_resp3
     }
 
     pub(crate) fn refuse(&mut self, error: RespError) {
-        self.plan().steps.push_back(RespStep::Reply(RespReply::Error(error)));
+        self.plan.work.push(PlannedWork::Reply(encode_error(error)));
     }
 
     pub(crate) fn close_with(&mut self, error: RespError) {
@@ -126,7 +129,7 @@ impl RespSession {
 
     /// A subscriber with a revoked key is closed, because it would go on receiving.
     pub(crate) fn forget_revoked_key(&mut self) {
-        let replicas = &self.pipeline.plan.server.store.replicas;
+        let replicas = &self.plan.server.store.replicas;
         let is_revoked = self.api_key.take_if(|key| !has_api_key(replicas, key)).is_some();
         if is_revoked && !self.is_logged_in() && self.subscriber.take().is_some() {
             self.close_with(Self::no_login());
@@ -137,7 +140,7 @@ impl RespSession {
     pub(crate) fn auth(&mut self, arguments: &[Bytes]) -> RespResult<()> {
         let ([key] | [_, key]) = arguments else { return Err(RespError::SYNTAX) };
         self.log_in(key)?;
-        self.plan().reply(RespReply::OK)
+        self.plan.reply(&RespReply::OK)
     }
 
     fn log_in(&mut self, key: &[u8]) -> RespResult<()> {
@@ -154,7 +157,8 @@ impl RespSession {
 
     pub(crate) fn hello(&mut self, mut arguments: &[Bytes]) -> RespResult<()> {
         let protocol = match arguments.split_off_first().map(|it| parse_number(it)) {
-            None => self.protocol,
+            None if self.plan.is_resp3 => 3,
+            None => 2,
             Some(Ok(protocol @ (2 | 3))) => protocol,
             Some(Ok(_)) => return Err(RespError::new("NOPROTO unsupported protocol version")),
             Some(Err(_)) => {
@@ -178,7 +182,7 @@ impl RespSession {
         if !self.is_logged_in() {
             return Err(Self::no_login());
         }
-        self.set_protocol(protocol)?;
+        self.plan.is_resp3 = protocol == 3;
         let fields = name_fields([
             ("server", RespReply::text("redis")),
             ("version", RespReply::text(REDIS_VERSION)),
@@ -188,12 +192,7 @@ impl RespSession {
             ("role", RespReply::text("master")),
             ("modules", RespReply::Array(Vec::new())),
         ]);
-        self.plan().reply(fields)
-    }
-
-    fn set_protocol(&mut self, protocol: i64) -> RespResult<()> {
-        self.protocol = protocol;
-        self.plan().push(RespStep::Protocol(protocol == 3))
+        self.plan.reply(&fields)
     }
 
     pub(crate) fn select(&mut self, number: &[u8]) -> RespResult<()> {
@@ -201,30 +200,30 @@ impl RespSession {
             return Err(RespError::new("ERR DB index is out of range"));
         };
         self.set_database(number);
-        self.plan().reply(RespReply::OK)
+        self.plan.reply(&RespReply::OK)
     }
 
     fn set_database(&mut self, number: i64) {
-        self.plan().namespace = namespace_of_database(number);
+        self.plan.database = number as u8;
         self.client.set_database(number);
     }
 
     /// Makes the connection like a new one.
     pub(crate) fn reset(&mut self) -> RespResult<()> {
         (self.transaction, self.subscriber, self.api_key) = (None, None, None);
-        self.watched = WatchedKeys::None;
+        self.watched = None;
         self.set_database(0);
         self.client.set_name(b"")?;
-        self.set_protocol(2)?;
-        self.plan().reply(RespReply::status("RESET"))
+        self.plan.is_resp3 = false;
+        self.plan.reply(&RespReply::status("RESET"))
     }
 
     pub(crate) fn client(&mut self, arguments: &[Bytes]) -> RespResult<()> {
         if matches!(arguments, [list] if list.eq_ignore_ascii_case(b"list")) {
             let clients = self.server().clients.clone();
-            return self.plan().reply_later(move || clients.describe(0..=i64::MAX));
+            return self.plan.reply_later(move || clients.describe(0..=i64::MAX));
         }
-        self.pipeline.plan.reply(self.client.answer(&arguments[0], &arguments[1..])?)
+        self.plan.reply(&self.client.answer(&arguments[0], &arguments[1..])?)
     }
 
     pub(crate) fn ping(&mut self, arguments: &[Bytes]) -> RespResult<()> {
@@ -237,11 +236,11 @@ impl RespSession {
             [] => RespReply::status("PONG"),
             [text] => RespReply::text(text.clone()),
         };
-        self.plan().reply(reply)
+        self.plan.reply(&reply)
     }
 
     pub(crate) fn quit(&mut self) -> RespResult<()> {
         self.is_closing = true;
-        self.plan().reply(RespReply::OK)
+        self.plan.reply(&RespReply::OK)
     }
 }

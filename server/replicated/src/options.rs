@@ -101,8 +101,7 @@ impl ClusterOptions {
         self.store_dir.as_deref().filter(|_| !self.is_joining)
     }
 
-    /// The number of shards of a new cluster, a power of two. Default: one for every four cores, from
-    /// 1 to 16.
+    /// The number of shards of a new cluster, a power of two. Default: 1.
     pub fn shards(self, shards: u32) -> Self {
         Self { shards, ..self }
     }

@@ -86,7 +86,9 @@ fn start_loop(number: usize) -> io::Result<LoopThread> {
         }
     });
     let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
-    let thread = thread::Builder::new().name(format!("loop-{number}")).spawn(move || {
+    // A short Lua script runs on the loop, and may need 2 MiB of stack by itself.
+    let builder = thread::Builder::new().name(format!("loop-{number}")).stack_size(4 << 20);
+    let thread = builder.spawn(move || {
         let timeout = runtime.block_on(connection_queue::run_until(stopped));
         runtime.shutdown_timeout(timeout.unwrap_or_default());
     })?;

@@ -34,7 +34,7 @@ settings! {
         #[flag]
         pub single: bool,
         /// Number of shards of a new cluster: a power of two from 1 to 4,096, which `shard split`
-        /// can raise later. 0 means one for every four cores, from 1 to 16.
+        /// can raise later. 0 means the default, which is one.
         #[flag]
         pub shards: u32,
         #[shared(SharedSettings)]
@@ -51,6 +51,12 @@ settings! {
         /// the cluster has certificates.
         #[flag]
         pub listen_resp: Option<SocketAddr>,
+        /// Which commands of a Redis client take effect in their order if there are several shards:
+        /// all of a `connection`, or those of each `key` or hash tag.
+        ///
+        /// With `key`, the shards work on a pipeline side by side.
+        #[flag]
+        pub resp_order: RespOrder = RespOrder::Connection,
         /// PEM file with the certificate chain for `listen_resp`, which then accepts only TLS.
         #[flag]
         pub tls_resp_cert: Option<PathBuf>,
@@ -92,6 +98,21 @@ settings! {
         #[serde(skip)]
         pub formats: Formats = Formats::OF_THIS_BUILD,
     }
+}
+
+/// Which commands of a Redis client take effect in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RespOrder {
+    /// All commands of a connection.
+    Connection,
+    /// The commands with the same key or hash tag.
+    Key,
+}
+
+impl SettingType for RespOrder {
+    const KIND: ValueKind = ValueKind::Text;
 }
 
 /// Who may write to users who have no policy of their own.

@@ -19,7 +19,7 @@ mod node_metrics;
 mod operator_routes;
 mod start;
 
-pub use config::{DefaultPolicy, LimitsConfig, StoreConfig};
+pub use config::{DefaultPolicy, LimitsConfig, RespOrder, StoreConfig};
 pub use start::{Environment, start, start_with};
 pub use switchboard_admin::{
     ApiKeyFileError, PERMISSIONS as ADMIN_PERMISSIONS, StoreFailure, StoreServer, StoreStartError,

@@ -60,6 +60,10 @@ pub(crate) async fn report_metrics(
         "Connections that gateways still have to close, because their login was revoked."
     );
     describe_gauge!("switchboard_store_resp_connections", "Connections of Redis clients.");
+    metrics::describe_counter!(
+        "switchboard_store_resp_divided_steps_total",
+        "Commands and transactions of Redis clients that ran in parts."
+    );
     HISTOGRAMS.iter().for_each(|(name, text)| describe_histogram!(*name, *text));
 
     let alarm_names = move || statuses.alarms().into_iter().map(|(name, _)| name).collect();

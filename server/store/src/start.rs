@@ -20,11 +20,16 @@ use switchboard_process::{
     tls::Identity,
 };
 use switchboard_raft::NodeOptions;
-use switchboard_redis::RespListener;
+use switchboard_redis::{RespListener, StepOrder};
 use switchboard_transport::InProcessNetwork;
 use tokio::net::TcpListener;
 
-use crate::{config::StoreConfig, console, limits, node_metrics::report_metrics, operator_routes};
+use crate::{
+    config::{RespOrder, StoreConfig},
+    console, limits,
+    node_metrics::report_metrics,
+    operator_routes,
+};
 
 /// The clock and the disk that a store uses, and extra HTTP routes to serve. Tests and simulations
 /// replace the clock and the disk.
@@ -90,6 +95,7 @@ async fn launch(
     switchboard_process::metrics::recorder();
     let options = build_options(&config, &environment, http_address)?;
     let mut server = start_node(options, grpc_listener).await?;
+    switchboard_redis::enable_executors(server.node());
 
     let local_access = LocalAccess::new(http_address, config.credentials.are_set());
     let served = serve_http(&mut server, http_listener, local_access, environment.pages);
@@ -170,5 +176,9 @@ fn open_resp(address: SocketAddr, config: &StoreConfig) -> Result<RespListener, 
     let identity = files.map(|(cert, key)| Identity::load(cert, key)).transpose()?;
     // Without certificates, the gRPC port gives every local process the values anyway.
     let needs_key = !address.ip().is_loopback() || config.credentials.are_set();
-    Ok(RespListener::new(listener, identity, needs_key))
+    let order = match config.resp_order {
+        RespOrder::Connection => StepOrder::Connection,
+        RespOrder::Key => StepOrder::Key,
+    };
+    Ok(RespListener::new(listener, identity, needs_key, order))
 }

@@ -7349,6 +7349,9 @@ pub struct BeginSplitRequest {
     /// Only check that the split is possible.
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
+    /// Split although some recent steps of Redis clients would then be refused.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortSplitRequest {}
@@ -7367,6 +7370,20 @@ pub struct SplitProgress {
     /// Why nodes take no part in the current hand-over, which needs a majority.
     #[prost(string, repeated, tag = "4")]
     pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set in the response to `Begin`, if the cluster had one shard.
+    #[prost(message, optional, tag = "5")]
+    pub loss: ::core::option::Option<SplitLoss>,
+}
+/// The steps of Redis clients in the last one or two days whose keys had no common hash tag. A node
+/// counts them from its start.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitLoss {
+    /// With several shards, these would run key by key.
+    #[prost(uint64, tag = "1")]
+    pub divided_count: u64,
+    /// These would get `CROSSSLOT`.
+    #[prost(uint64, tag = "2")]
+    pub refused_count: u64,
 }
 /// Generated client implementations.
 #[cfg(feature = "grpc")]
@@ -9762,7 +9779,7 @@ pub struct WatchShardRequest {
 pub struct ForwardedCall {
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -9869,6 +9886,10 @@ pub mod forwarded_call {
         WriteBatches(super::WriteBatchesRequest),
         #[prost(message, tag = "95")]
         TellClients(super::TellClientsRequest),
+        #[prost(message, tag = "96")]
+        RunSteps(super::RunStepsRequest),
+        #[prost(message, tag = "97")]
+        SplitLoss(super::SplitLossRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -9976,6 +9997,97 @@ pub struct TellClientsResponse {
     #[prost(uint64, tag = "1")]
     pub receivers: u64,
 }
+/// Steps of one Redis client, for the executor of a shard (`docs/design/steps.md`).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunStepsRequest {
+    /// Selects the shard.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub routing_key: ::prost::bytes::Bytes,
+    /// The 16 bytes that name the calling process.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub origin: ::prost::bytes::Bytes,
+    /// The steps have consecutive tickets.
+    #[prost(uint64, tag = "3")]
+    pub first_ticket: u64,
+    /// The ticket of a step that must have run before, or 0.
+    #[prost(uint64, tag = "4")]
+    pub after_ticket: u64,
+    /// The origin waits for no step with a lower ticket.
+    #[prost(uint64, tag = "5")]
+    pub answered_below: u64,
+    /// An earlier attempt may have taken effect.
+    #[prost(bool, tag = "6")]
+    pub is_repeat: bool,
+    /// Encoded as `docs/file-format.md` says.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub steps: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunStepsResponse {
+    /// The replies to the first steps, in the Redis protocol.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub replies: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(enumeration = "run_steps_response::Stop", tag = "2")]
+    pub stop: i32,
+    /// The reads that have found a value, and those that have not.
+    #[prost(uint32, tag = "3")]
+    pub hits: u32,
+    #[prost(uint32, tag = "4")]
+    pub misses: u32,
+}
+/// Nested message and enum types in `RunStepsResponse`.
+pub mod run_steps_response {
+    /// Why the other steps have no reply.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Stop {
+        NoStop = 0,
+        SendAgain = 1,
+        /// The next step is too large, or needs another shard too.
+        Unfit = 2,
+        Unavailable = 3,
+        /// Only after this one may they have taken effect.
+        OutcomeUnknown = 4,
+    }
+    impl Stop {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::NoStop => "NO_STOP",
+                Self::SendAgain => "SEND_AGAIN",
+                Self::Unfit => "UNFIT",
+                Self::Unavailable => "UNAVAILABLE",
+                Self::OutcomeUnknown => "OUTCOME_UNKNOWN",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NO_STOP" => Some(Self::NoStop),
+                "SEND_AGAIN" => Some(Self::SendAgain),
+                "UNFIT" => Some(Self::Unfit),
+                "UNAVAILABLE" => Some(Self::Unavailable),
+                "OUTCOME_UNKNOWN" => Some(Self::OutcomeUnknown),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitLossRequest {}
 /// Each batch gets one result.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteBatchesRequest {
@@ -10236,7 +10348,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -10343,6 +10455,10 @@ pub mod forwarded_answer {
         WriteBatches(super::WriteValuesResponse),
         #[prost(message, tag = "95")]
         TellClients(super::TellClientsResponse),
+        #[prost(message, tag = "96")]
+        RunSteps(super::RunStepsResponse),
+        #[prost(message, tag = "97")]
+        SplitLoss(super::SplitLoss),
     }
 }
 /// A gRPC status.
@@ -13927,5 +14043,7 @@ pub mod methods {
         HandOver(v1::HandOverRequest) -> v1::HandOverResponse;
         WriteBatches(v1::WriteBatchesRequest) -> v1::WriteValuesResponse;
         TellClients(v1::TellClientsRequest) -> v1::TellClientsResponse;
+        RunSteps(v1::RunStepsRequest) -> v1::RunStepsResponse;
+        SplitLoss(v1::SplitLossRequest) -> v1::SplitLoss;
     }
 }

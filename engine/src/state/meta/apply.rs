@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{ClusterInfo, MetaState};
 use crate::{
+    FORMAT_HASH_TAGS,
     command::{Command, InitCluster, RaiseFormat},
     limits::{GENERATION_MAX, SHARDS_MAX},
     reply::{CommandStatus, Reply},
@@ -75,6 +76,8 @@ impl ReplicatedState {
             | Command::Access(..)
             | Command::Ack(_)
             | Command::Purge(_)
+            | Command::UseHashTags
+            | Command::StepEffects(_)
             | Command::WriteValue(_)
             | Command::WriteBatch(_) => command.build_refusal(CommandStatus::Invalid),
         }
@@ -102,6 +105,9 @@ impl MetaState {
     fn raise_format(&mut self, command: &RaiseFormat) -> CommandStatus {
         if command.to < self.format {
             return CommandStatus::Invalid;
+        }
+        if command.to >= FORMAT_HASH_TAGS {
+            self.use_hash_tags();
         }
         self.format = command.to;
         CommandStatus::Ok

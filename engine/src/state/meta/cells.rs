@@ -114,6 +114,7 @@ impl MetaState {
         if self.cells.is_none() && map.phase == CellPhase::Joining {
             self.cluster.iter_mut().for_each(|cluster| cluster.shards = shards);
             (self.doublings, self.split) = (shards.ilog2() as u8, None);
+            self.key_routing = map.key_routing;
             self.placement.replicas.clear();
             self.placement.moves.clear();
             // The processes register again, and get ids of this cell.

@@ -7,6 +7,7 @@ use super::{
     Placement,
 };
 use crate::{
+    KeyRouting,
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_count},
     command::{
         GatewayKind, MoveStep, NodeState, ReplicaMove,
@@ -58,6 +59,7 @@ pub(crate) fn encode_meta(out: &mut BytesMut, meta: &MetaState) {
     }
     let has_splits = meta.doublings > 0
         || meta.has_default_shards
+        || meta.key_routing == KeyRouting::HashTag
         || meta.split.is_some()
         || meta.cells.is_some();
     if meta.api_keys.is_empty() && !has_splits {

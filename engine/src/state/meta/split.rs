@@ -12,7 +12,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::MetaState;
 use crate::{
-    CommandStatus, GroupId, ShardRange, SplitCommand,
+    CommandStatus, FORMAT_VALUES, GroupId, KeyRouting, ShardRange, SplitCommand,
     codec::{ByteReader, DecodeError},
     group_of_shard,
     limits::SHARDS_MAX,
@@ -20,6 +20,8 @@ use crate::{
 
 /// Shares a byte with the number of doublings.
 const DEFAULT_SHARDS_BIT: u8 = 0x80;
+/// In the same byte.
+const HASH_TAGS_BIT: u8 = 0x40;
 
 /// A split that has begun and not ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +58,20 @@ impl MetaState {
     #[must_use]
     pub fn has_default_shards(&self) -> bool {
         self.has_default_shards
+    }
+
+    /// How the values of the cluster find their shards.
+    #[must_use]
+    pub fn key_routing(&self) -> KeyRouting {
+        self.key_routing
+    }
+
+    /// Turns hash tags on, unless that could move a value to another shard.
+    pub(super) fn use_hash_tags(&mut self) {
+        let has_one_shard = self.shards() == 1 && self.split.is_none() && self.cells.is_none();
+        if has_one_shard || self.format < FORMAT_VALUES {
+            self.key_routing = KeyRouting::HashTag;
+        }
     }
 
     /// The group that has this range, that had it before a split, or that will have it after one.
@@ -147,7 +163,8 @@ impl MetaState {
     }
 
     pub(super) fn encode_splits(&self, out: &mut BytesMut) {
-        out.put_u8(self.doublings | if self.has_default_shards { DEFAULT_SHARDS_BIT } else { 0 });
+        let byte = self.doublings | self.key_routing.to_flag(HASH_TAGS_BIT);
+        out.put_u8(byte | if self.has_default_shards { DEFAULT_SHARDS_BIT } else { 0 });
         out.put_u8(self.split.is_some().into());
         if let Some(ShardSplit { to, range }) = self.split {
             out.put_u32_le(to);
@@ -158,7 +175,8 @@ impl MetaState {
     pub(super) fn decode_splits(&mut self, reader: &mut ByteReader) -> Result<(), DecodeError> {
         let (at, shards) = (reader.offset(), self.shards());
         let byte = reader.u8()?;
-        self.doublings = byte & !DEFAULT_SHARDS_BIT;
+        self.doublings = byte & !(DEFAULT_SHARDS_BIT | HASH_TAGS_BIT);
+        self.key_routing = KeyRouting::from_flag(byte & HASH_TAGS_BIT);
         self.has_default_shards = byte & DEFAULT_SHARDS_BIT != 0;
         if reader.bool("split flag")? {
             self.split = Some(ShardSplit { to: reader.u32()?, range: ShardRange::decode(reader)? });

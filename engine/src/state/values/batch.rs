@@ -7,7 +7,7 @@ use super::{
     write::{decide, is_within_limit},
 };
 use crate::{
-    command::{RecordRef, ValueBatch},
+    command::{RecordRef, ValueBatch, locate_writes},
     reply::{ValueOutcome, ValueReply},
     state::ApplyContext,
     value::{ValueKey, ValueRecord},
@@ -53,7 +53,7 @@ impl ValueTable {
         context: &ApplyContext,
     ) -> Result<StagedValues<'a>, ValueReply> {
         let mut staged = StagedValues::new();
-        for (number, (write, in_entry)) in (0..).zip(batch.locate_writes(in_entry)) {
+        for (number, (write, in_entry)) in (0..).zip(locate_writes(&batch.writes, in_entry)) {
             let value = staged.entry(&write.key).or_insert_with(|| {
                 let old = self.get_live(&write.key, context.now_ms);
                 StagedValue { new: old.clone(), old }

@@ -73,15 +73,14 @@ impl ValueIndex {
     }
 
     /// Returns `None` if a batch was written during `read`.
+    #[inline]
     pub(super) fn try_read_between_batches<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
         self.wait_for_batch();
         seqlock::try_read(&self.batch_version, read)
     }
 
-    /// Called after a read. A reader that has seen a part of a batch returns only when its next read
-    /// sees the rest.
     #[inline]
-    pub(super) fn wait_for_batch(&self) {
+    fn wait_for_batch(&self) {
         let (version, backoff) = (self.batch_version.load(Ordering::Acquire), Backoff::new());
         while version % 2 == 1 && self.batch_version.load(Ordering::Acquire) == version {
             backoff.snooze();

@@ -6,6 +6,7 @@ use slab::Slab;
 
 use super::{
     ScanDirection,
+    absences::AbsenceMarks,
     cells::RecordId,
     counts::ValueCounts,
     expiry_tree::{ExpiryRank, ExpiryTree},
@@ -19,8 +20,8 @@ use crate::{
     ShardRange,
     limits::USER_VALUES_MAX,
     value::{
-        EpochGuard, NameRange, NamespaceStats, RecordBlock, RecordSize, ValueChange, ValueKey,
-        ValueRecord, ValueStats,
+        EpochGuard, KeyRouting, NameRange, NamespaceStats, RecordBlock, RecordSize, ValueChange,
+        ValueKey, ValueRecord, ValueStats,
     },
 };
 
@@ -39,6 +40,7 @@ pub(crate) struct ValueTable {
     pub(super) snapshots: Slab<SnapshotProgress>,
     pub(super) replies: ReplyBlock,
     pub(crate) watchers: ValueWatchers,
+    pub(crate) absences: AbsenceMarks,
     pub(super) date_offset_ms: i64,
 }
 
@@ -63,6 +65,7 @@ impl ValueTable {
             snapshots: Slab::new(),
             replies: ReplyBlock::default(),
             watchers: ValueWatchers::default(),
+            absences: AbsenceMarks::default(),
             date_offset_ms: 0,
         }
     }
@@ -73,6 +76,7 @@ impl ValueTable {
 
     /// Adds or replaces a record.
     pub(super) fn insert(&mut self, record: ValueRecord) {
+        self.absences.note_write(record.name());
         let guard = &EpochGuard::pin();
         if let Some((id, _)) = self.index.find(record.name(), guard) {
             return self.set_cell(id, Some(record), guard);
@@ -159,10 +163,17 @@ impl ValueTable {
     }
 
     /// Removes the values outside of `own` from a bucket. Returns how many records it had.
-    pub(crate) fn trim_bucket(&mut self, bucket: usize, own: ShardRange) -> usize {
+    pub(crate) fn trim_bucket(
+        &mut self,
+        bucket: usize,
+        own: ShardRange,
+        routing: KeyRouting,
+    ) -> usize {
         let records = self.index.list_bucket(bucket, &NameRange::all(), usize::MAX);
         for record in &records {
-            if !ValueKey::is_reserved(record.name()) && !own.contains(record.key().routing_key()) {
+            if !ValueKey::is_reserved(record.name())
+                && !own.contains(routing.of_value(&record.key()))
+            {
                 self.remove(record.name(), ValueChange::Deleted);
             }
         }

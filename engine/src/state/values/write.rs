@@ -77,9 +77,9 @@ impl ValueTable {
                 Ok((new, number))
             });
         match decided {
-            Ok(_) if matches!(write.operation, ValueOperation::DeleteRenamed) => {
-                self.remove(key.name(), ValueChange::Dropped);
-                applied
+            Ok((None, number)) => {
+                self.remove(key.name(), write.cause_of_removal());
+                ValueReply { number, ..applied }
             }
             Ok((new, number)) => {
                 let version = new.as_ref().map_or(0, |it| it.version());
@@ -131,7 +131,7 @@ pub(super) fn is_within_limit(write: &WriteValue, before: RecordSize, after: Rec
 }
 
 /// Returns what a write makes of `old`, and the number for the reply.
-pub(super) fn decide(
+pub(crate) fn decide(
     write: &WriteValue,
     old: Option<&ValueRecord>,
     in_entry: Option<RecordRef>,
@@ -150,7 +150,8 @@ pub(super) fn decide(
         ValueOperation::Delete
         | ValueOperation::DeleteAll
         | ValueOperation::Flush
-        | ValueOperation::DeleteRenamed => {
+        | ValueOperation::DeleteRenamed
+        | ValueOperation::DeleteExpired => {
             return existing.map(|_| (None, 0));
         }
         ValueOperation::Touch => existing?.with_expiry(expiry_ms),

@@ -22,6 +22,8 @@ const EXPORT_ACCESS: &str = include_str!("golden/export-access-v5.hex");
 const ENTRY_FIELDS: &str = include_str!("golden/entry-fields-v6.hex");
 const EXPORT_FIELDS: &str = include_str!("golden/export-fields-v6.hex");
 const ENTRY_BATCH: &str = include_str!("golden/entry-batch-v6.hex");
+const ENTRY_STEPS: &str = include_str!("golden/entry-steps-v7.hex");
+const EXPORT_STEPS: &str = include_str!("golden/export-steps-v7.hex");
 const EXPORT_VALUES_IN_ORDER: &str = include_str!("golden/export-values-in-order.hex");
 const EXPORT_VALUES: &str = include_str!("golden/export-values-v5.hex");
 const ENTRY_VALUES: &str = include_str!("golden/entry-values-v5.hex");
@@ -320,4 +322,24 @@ fn the_bytes_of_cells_in_an_entry_and_in_exports_are_stable() {
         assert_ne!(has_gateway, copy.shard.range() == ShardRange::NONE);
     }
     assert_golden("cells-v5.hex", &bytes, include_str!("golden/cells-v5.hex"));
+}
+
+#[test]
+fn the_bytes_of_steps_and_hash_tags_are_stable() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let mut entry = EntryBuilder::new(START_MS);
+    for command in [Command::UseHashTags, super::steps::sample_round(&replica.shard)] {
+        let before = entry.bytes();
+        entry.push(&command).expect("room");
+        assert_eq!(entry.bytes() - before, command.encoded_len());
+        driver.propose_one(&[&replica], command);
+    }
+    assert_golden("entry-steps-v7.hex", &entry.finish(), ENTRY_STEPS);
+    let mut export = Vec::new();
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-steps-v7.hex", &export, EXPORT_STEPS);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &export[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
 }

@@ -50,7 +50,7 @@ impl ServerFaultInjector<'_> {
     /// Kills a store at a random moment, lets the split advance, and repeats that until its end.
     pub(super) fn split_shards(&mut self) -> Result<String> {
         let to = (2 * self.operator.shards()).min(*SHARDS.end());
-        let request = BeginSplitRequest { to, dry_run: false };
+        let request = BeginSplitRequest { to, ..Default::default() };
         let begun = self
             .operator
             .repeat("begin a split", async |it| Ok(it.begin_split(request).await?))?;

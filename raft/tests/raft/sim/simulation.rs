@@ -26,6 +26,7 @@ use crate::sim::invariants::{CheckResult, Violation, check_history};
 use crate::sim::network::SimNetwork;
 use crate::sim::observer::ReplicaObserver;
 use crate::sim::process::{NodeCrash, NodeProcess, STEP_MS};
+use crate::sim::step_clients::StepClients;
 use crate::sim::trace::EventTrace;
 use crate::sim::value_clients::ValueClients;
 
@@ -40,6 +41,7 @@ mod phases;
 mod restores;
 mod slow_links;
 mod splits;
+mod steps;
 mod values;
 
 /// The meta group and two shards.
@@ -116,6 +118,7 @@ struct Simulation {
     history: History,
     /// Has clients only in the runs that test values.
     value_clients: ValueClients,
+    step_clients: StepClients,
     observer: ReplicaObserver,
     trace: EventTrace,
     counters: RunCounters,
@@ -158,6 +161,7 @@ impl Simulation {
             clients,
             history: History::default(),
             value_clients: ValueClients::default(),
+            step_clients: StepClients::default(),
             observer: ReplicaObserver::default(),
             trace: EventTrace::default(),
             counters: RunCounters::default(),
@@ -229,6 +233,7 @@ impl Simulation {
             client.step(now_ms, &mut self.history, &self.network, nodes, may_start);
         }
         self.value_clients.step(self.time.true_unix_ms(), &self.processes, may_start);
+        self.step_clients.step(now_ms, &self.processes, may_start)?;
         self.finish_membership_change();
         self.check_vote_events()?;
         self.continue_disk_replacement();

@@ -1,8 +1,6 @@
 //! The shards of a cluster whose operator has named no number.
 //!
-//! Such a cluster starts with few. Releases up to 0.3.0 gave it 16, so scripts may name any of those.
-
-use std::num::NonZero;
+//! Such a cluster starts with one. Releases up to 0.3.0 gave it 16, so scripts may name any of those.
 
 use switchboard_api::{
     limits::SHARDS_DEFAULT,
@@ -13,20 +11,7 @@ use switchboard_raft::Node;
 use tonic::Status;
 
 use super::Placement;
-use crate::{
-    errors,
-    limits::{CORES_PER_SHARD, FIRST_SPLIT_WAIT_MAX},
-};
-
-/// The number of shards that suits this machine.
-#[must_use]
-pub(crate) fn shards_for_this_machine() -> u32 {
-    shards_for_cores(std::thread::available_parallelism().map_or(1, NonZero::get))
-}
-
-fn shards_for_cores(cores: usize) -> u32 {
-    1 << (cores / CORES_PER_SHARD).clamp(1, SHARDS_DEFAULT as usize).ilog2()
-}
+use crate::{errors, limits::FIRST_SPLIT_WAIT_MAX};
 
 /// Records that the new cluster of `node`, which leads its meta group, has the default number of
 /// shards.
@@ -58,7 +43,7 @@ impl Placement {
         };
         if self.replicas.read_meta(is_missing) {
             tracing::info!("splitting into {SHARDS_DEFAULT} shards for a command that needs them");
-            let request = v1::BeginSplitRequest { to: SHARDS_DEFAULT, dry_run: false };
+            let request = v1::BeginSplitRequest { to: SHARDS_DEFAULT, ..Default::default() };
             self.request_split_change(Change::BeginSplit(request)).await?;
             self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
         }
@@ -89,15 +74,5 @@ impl Placement {
             }
         });
         count > 0 && moves.is_empty()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_small_machine_gets_one_shard_and_none_gets_more_than_16() {
-        assert_eq!([1, 2, 7, 8, 12, 16, 64, 192].map(shards_for_cores), [1, 1, 1, 2, 2, 4, 16, 16]);
     }
 }

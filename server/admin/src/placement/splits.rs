@@ -43,7 +43,27 @@ impl Placement {
         if request.dry_run {
             return Ok(());
         }
+        if let Some(v1::SplitLoss { divided_count, refused_count: refused_count @ 1.. }) =
+            self.find_split_loss().await
+            && to > 1
+            && !request.force
+        {
+            let message = format!(
+                "{refused_count} recent steps of Redis clients would be refused after a split, and \
+                 {divided_count} would no longer be atomic: give their keys a common {{tag}}, or use \
+                 `switchboard shard split --force`"
+            );
+            return Err(errors::placement_refused("STEPS_NEED_ONE_SHARD", message));
+        }
         self.replicas.change_meta(Command::Split(SplitCommand::Begin(to))).await
+    }
+
+    /// What the first split would change for Redis clients. `None` once that split has begun.
+    pub async fn find_split_loss(&self) -> Option<v1::SplitLoss> {
+        if self.replicas.shard_count() != Some(1) || self.replicas.active_split().is_some() {
+            return None;
+        }
+        Some(self.values.collect_split_loss().await)
     }
 
     /// Aborts the split. Succeeds also if no split is running.
@@ -73,6 +93,7 @@ impl Placement {
             to: split.to,
             hand_overs_left: split.hand_overs_left(),
             failures,
+            loss: None,
         }
     }
 

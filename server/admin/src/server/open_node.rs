@@ -9,7 +9,7 @@ use switchboard_raft::{BootstrapError, Node};
 use switchboard_service::event_loops;
 
 use super::{ServerOptions, StoreStartError, identity};
-use crate::placement::default_shards::{note_default_shards, shards_for_this_machine};
+use crate::placement::default_shards::note_default_shards;
 
 /// Opens the data directory. `address` is where the gRPC server listens. With `defers_founding`,
 /// a new node creates no cluster yet.
@@ -64,7 +64,7 @@ pub(super) async fn open_single_node_cluster(
     // applied. If the configured count differs, the first bootstrap fails with an error that
     // contains the right count. A running split can change it again.
     let has_default_shards = config.shards == 0 && is_new(node);
-    let configured = if config.shards == 0 { shards_for_this_machine() } else { config.shards };
+    let configured = config.shards.max(1);
     let mut shards = node.shard_count().unwrap_or(configured);
     loop {
         match node.bootstrap_single_node(shards).await {

@@ -57,7 +57,7 @@ pub(crate) struct ClusterInitArgs {
     )]
     peers: Vec<(u64, String)>,
     /// Number of shards: a power of two that can only be raised later [default: the setting of the
-    /// node given by --store, or else one for every four cores]
+    /// node given by --store, or else 1]
     #[arg(long, value_name = "N")]
     shards: Option<u32>,
     #[command(flatten)]

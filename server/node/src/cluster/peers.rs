@@ -336,7 +336,7 @@ impl PeerNodes {
                     }
                     answer => Ok(answer),
                 },
-                Ok(Some(_)) => Err(errors::peer_unreachable(to)),
+                Ok(Some(_)) => Err(errors::unknown_peer_call()),
                 // The request was sent and may have been carried out.
                 Ok(None) | Err(_) if is_to_cell => Err(errors::cell_lost()),
                 Ok(None) | Err(_) => Err(errors::peer_lost(to)),

@@ -3,11 +3,14 @@
 pub(crate) mod activity;
 pub(crate) mod proposals;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use switchboard_engine::{
-    CellId, CellPhase, Clock, Command, FORMAT_ACCESS, FORMAT_DEVICE_KEYS, GroupId, MetaState,
-    Reply, Shard, ShardRange, ShardSplit, log::SpaceLevel,
+    CellId, CellPhase, Clock, Command, CommandStatus, FORMAT_ACCESS, FORMAT_DEVICE_KEYS, GroupId,
+    KeyRouting, MetaState, Reply, Shard, ShardRange, ShardSplit, ValueKey, log::SpaceLevel,
 };
 use switchboard_raft::{Consistency, Group, Node, NodeId, shard_of};
 use tonic::Status;
@@ -70,6 +73,26 @@ impl Replicas {
     /// For each shard, its replica on this node.
     pub fn shard_table(&self) -> Arc<[Option<Arc<Group>>]> {
         self.raft.shard_table()
+    }
+
+    /// The bytes whose hash selects the shard of a value.
+    pub fn route_value<'a>(&self, key: &'a ValueKey) -> &'a [u8] {
+        KeyRouting::of_value_lazily(key, || self.read_meta(MetaState::key_routing))
+    }
+
+    /// Like [`Command::routing_key`], but knows hash tags.
+    pub(crate) fn route_command<'a>(&self, command: &'a Command) -> Option<&'a [u8]> {
+        match command.value_writes() {
+            [] => command.routing_key(),
+            [first, ..] => Some(self.route_value(&first.key)),
+        }
+    }
+
+    /// Counts a commit that a [`BatchProposal`](proposals::BatchProposal) has not made.
+    pub(crate) fn record_commit(&self, time: Duration) {
+        metrics::histogram!("switchboard_store_commit_seconds").record(time);
+        let now = Instant::now();
+        self.activity.record([Reply::Done(CommandStatus::Ok)].iter(), now.checked_sub(time), now);
     }
 
     /// The replica of the user's shard, if this node has one.
@@ -334,4 +357,12 @@ pub async fn propose(group: &Group, command: Command) -> Result<Reply, Status> {
     let proposed = group.propose(vec![command]).map_err(errors::overloaded)?;
     let replies = proposed.await.map_err(|error| errors::from_propose_error(&error))?;
     replies.into_iter().next().ok_or_else(|| errors::internal("no reply".to_owned()))
+}
+
+/// Proposes ticks until the log has reached `time_ms`. Pending steps can hold it back for a moment.
+pub(crate) async fn pass_time(group: &Group, time_ms: u64) -> Result<(), Status> {
+    while group.shard().log_time_ms() < time_ms && time_ms <= group.log_time_now_ms() {
+        propose(group, Command::Tick).await?;
+    }
+    Ok(())
 }

@@ -97,14 +97,23 @@ rpc_table! {
     [between nodes] {
         ScanShard to ShardLeader(request.shard)
             => values::answer_shard_scan(&store.values, request).await,
-        WriteBatches to UserLeader(request.batches.first().map_or(&[], routing_key_of_batch))
+        WriteBatches to UserLeader(route_batches(store, &request))
             => values::answer_batches(&store.values, request).await,
         TellClients => Ok(store.client_news.tell_here(&request));
             from_cell: Ok(store.client_news.tell_cell(&request).await),
+        RunSteps to UserLeader(&request.routing_key) => store.values.answer_steps(request).await,
+        SplitLoss => Ok(store.values.recent_split_loss()),
         Leads => Ok(store.leaders.led_shards()),
     }
 }
 
-fn routing_key_of_batch(batch: &v1::write_batches_request::Batch) -> &[u8] {
-    batch.writes.first().map_or(&[], v1::ValueWrite::routing_key)
+fn route_batches<'a>(store: &StoreNode, request: &'a v1::WriteBatchesRequest) -> &'a [u8] {
+    let first_write = request.batches.first().and_then(|batch| batch.writes.first());
+    match first_write.and_then(|write| write.key.as_ref()) {
+        Some(name) if name.user.is_empty() => {
+            store.values.key_placement().routing.of_key(&name.key)
+        }
+        Some(name) => &name.user,
+        None => &[],
+    }
 }

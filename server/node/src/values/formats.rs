@@ -60,7 +60,7 @@ impl Values {
             return Ok(());
         }
         for write in writes {
-            let shard = self.shard_of(write.key.routing_key());
+            let shard = self.shard_of(self.replicas.route_value(&write.key));
             let Some(cell) = self.replicas.other_cell_of(shard) else { continue };
             if self.cells_with_fields.lock().contains(&cell) {
                 continue;

@@ -24,7 +24,7 @@ impl Values {
     pub fn read_now(&self, key: &ValueKey, age_max: Option<Duration>) -> Option<Option<Value>> {
         let group = self.find_readable_replica(key, age_max)?;
         let found = group.shard().find_value(key);
-        group.owns(key.routing_key()).then_some(())?;
+        group.owns_value(key).then_some(())?;
         let Some(info) = found else { return Some(None) };
         if info.expires_at_log_time_ms().is_some() && is_expired(&info, group.known_time_ms()?) {
             // A fresh read has to let the log pass the expiry first.
@@ -70,14 +70,14 @@ impl Values {
             let age = group.staleness().ms.map(Duration::from_millis);
             age.is_some_and(|age| age <= age_max) && !group.is_learner()
         };
-        let group = self.replicas.shard_for(key.routing_key())?;
+        let group = self.replicas.shard_for(self.replicas.route_value(key))?;
         (group.has_lease() || age_max.is_some_and(|it| is_recent(&group, it))).then_some(group)
     }
 
     /// The time until a value expires that this node has returned. `None` if that is unknown.
     pub fn time_left(&self, key: &ValueKey, value: &Value) -> Option<Duration> {
         let end_ms = value.info().expires_at_log_time_ms()?;
-        let group = self.replicas.shard_for(key.routing_key());
+        let group = self.replicas.shard_for(self.replicas.route_value(key));
         // A value from another node has only its date.
         let now_ms = if value.info().expires_at_ms() == Some(end_ms) {
             group.as_ref().unwrap_or(self.replicas.meta()).date_now_ms()

@@ -9,7 +9,7 @@ use crate::limits::{VALUE_MEMORY_ALARM_PERCENT, VALUE_MEMORY_ALARM_TIME};
 
 /// The memory that the values of one shard may take.
 pub(super) struct ShardMemoryLimit {
-    bytes_max: u64,
+    pub(super) bytes_max: u64,
     /// See [`switchboard_engine::WriteValue::counts_compactly`].
     counts_compactly: bool,
 }
@@ -43,8 +43,12 @@ impl Values {
     pub(super) fn note_memory_refusals(&self, results: &[ValueResult<ValueReply>]) {
         let replies = results.iter().flatten();
         let count = replies.filter(|reply| reply.outcome == ValueOutcome::MemoryFull).count();
+        self.count_memory_refusals(count as u64);
+    }
+
+    pub(super) fn count_memory_refusals(&self, count: u64) {
         if count > 0 {
-            metrics::counter!("switchboard_store_value_memory_full_total").increment(count as u64);
+            metrics::counter!("switchboard_store_value_memory_full_total").increment(count);
             *self.last_memory_refusal.lock() = Some(Instant::now());
         }
     }

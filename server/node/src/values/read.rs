@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use switchboard_engine::{
-    Command, ShardRange, Value, ValueInfo, ValueKey, ValueKind, planted::PlantedBug,
-};
+use switchboard_engine::{ShardRange, Value, ValueInfo, ValueKey, ValueKind, planted::PlantedBug};
 use switchboard_raft::{Consistency, Group, NodeId, shard_of};
 
 use super::{
@@ -18,7 +16,7 @@ use super::{
     view::{DataSelection, ValueView},
 };
 use crate::{
-    cluster::replicas::{check_owner, propose},
+    cluster::replicas::{Replicas, pass_time},
     errors,
     limits::VALUE_RESPONSE_BYTES,
 };
@@ -34,8 +32,8 @@ impl LeaderCall for DataSelection {
     type Item = ValueKey;
     type Reply = Option<ValueView>;
 
-    fn routing_key(key: &ValueKey) -> &[u8] {
-        key.routing_key()
+    fn routing_key<'a>(values: &Values, key: &'a ValueKey) -> &'a [u8] {
+        values.replicas.route_value(key)
     }
 
     fn ask<'a>(
@@ -118,7 +116,7 @@ impl Values {
 
     /// Reads keys of one shard in their order, and keys of several shards at the same time.
     async fn find_all_on_leaders(&self, keys: &[ValueKey]) -> Vec<ValueResult<Option<FoundValue>>> {
-        if self.count_in_first_shard(keys.iter().map(ValueKey::routing_key)) < keys.len() {
+        if !self.are_in_one_shard(keys.iter()) {
             return join_all(keys.iter().map(|key| self.find_on_leader(key))).await;
         }
         let mut found = Vec::with_capacity(keys.len());
@@ -131,7 +129,10 @@ impl Values {
     }
 
     async fn find_on_leader(&self, key: &ValueKey) -> ValueResult<Option<FoundValue>> {
-        let group = self.replicas.shard_for(key.routing_key()).ok_or(ValueCallError::NoLeader)?;
+        let group = self
+            .replicas
+            .shard_for(self.replicas.route_value(key))
+            .ok_or(ValueCallError::NoLeader)?;
         group.barrier(Consistency::Lease).await.map_err(|_| ValueCallError::NoLeader)?;
         let mut now_ms = group.known_time_ms().ok_or(ValueCallError::NoLeader)?;
         let log_time_ms = group.shard().log_time_ms();
@@ -140,32 +141,39 @@ impl Values {
         if found.as_ref().is_some_and(has_just_expired) && !self.replicas.is_disk_almost_full() {
             // The log must pass the expiry first. Otherwise a touch in flight, or a new leader with
             // a slower clock, could bring back a value that a client has seen gone.
-            propose(&group, Command::Tick).await?;
+            pass_time(&group, now_ms).await?;
             now_ms = group.shard().log_time_ms();
             found = group.shard().find_value(key);
         }
-        check_owner(&group, key.routing_key())?;
+        if !group.owns_value(key) {
+            return Err(errors::shard_was_split().into());
+        }
         Ok(found.filter(|it| !is_expired(it, now_ms)).map(|info| (group, info, now_ms)))
     }
 }
 
 /// Answers reads that need no waiting, on the caller's task. It checks the lease of each shard only
 /// once, so use it only for requests that arrived before it was created.
-pub struct LocalReader {
+pub struct LocalReader<'a> {
+    replicas: &'a Replicas,
     shards: Arc<[Option<Arc<Group>>]>,
     /// Each shard whose lease was checked, with its current time; 0 until the time is needed.
     leased: Vec<(u32, u64)>,
 }
 
-impl LocalReader {
-    pub fn new(values: &Values) -> Self {
-        Self { shards: values.replicas.shard_table(), leased: Vec::new() }
+impl<'a> LocalReader<'a> {
+    pub fn new(values: &'a Values) -> Self {
+        Self {
+            replicas: &values.replicas,
+            shards: values.replicas.shard_table(),
+            leased: Vec::new(),
+        }
     }
 
     /// Reads a small value. Returns `None` if the read has to wait; the caller
     /// then uses [`Values::get_values`].
     pub fn get(&mut self, key: &ValueKey) -> Option<Option<Value>> {
-        let shard = shard_of(key.routing_key(), self.shards.len().max(1) as u32);
+        let shard = shard_of(self.replicas.route_value(key), self.shards.len().max(1) as u32);
         let group = self.shards.get(shard as usize)?.as_ref()?;
         let index = self.leased.iter().take_while(|it| it.0 != shard).count();
         if index == self.leased.len() {
@@ -175,7 +183,7 @@ impl LocalReader {
             self.leased.push(can_read.then_some((shard, 0))?);
         }
         let Some(info) = group.shard().find_value(key) else {
-            return group.owns(key.routing_key()).then_some(None);
+            return group.owns_value(key).then_some(None);
         };
         let now_ms = &mut self.leased[index].1;
         if *now_ms == 0 && info.expires_at_ms().is_some() {
@@ -225,7 +233,7 @@ async fn select_data(
             let view = ValueView::without_data(value.info(), now_ms);
             Ok(Some(ValueView { data: Bytes::from_owner(value), ..view }))
         }
-        None if group.owns(key.routing_key()) => Ok(None),
+        None if group.owns_value(key) => Ok(None),
         None => Err(ValueCallError::NoLeader),
     }
 }

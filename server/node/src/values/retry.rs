@@ -41,7 +41,7 @@ impl Values {
         items: &[C::Item],
         is_temporary: impl Fn(&ValueCallError) -> bool,
     ) -> Vec<ValueResult<C::Reply>> {
-        let shard_at = |position: &usize| self.shard_of(C::routing_key(&items[*position]));
+        let shard_at = |position: &usize| self.shard_of(C::routing_key(self, &items[*position]));
         let mut results = Vec::new();
         let mut open = Vec::from_iter(0..items.len());
         let lost = self.update_lost_shards();
@@ -76,6 +76,10 @@ impl Values {
                 return results;
             }
         }
+    }
+
+    pub fn mark_shard_lost(&self, shard: u32) {
+        self.lost_shards.lock().insert(shard);
     }
 
     /// Forgets the lost shards that have a leader again, and returns the others.

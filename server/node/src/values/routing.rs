@@ -18,7 +18,7 @@ pub(crate) trait LeaderCall: Sync {
     type Item: Clone + Send + Sync;
     type Reply: Clone + Send;
 
-    fn routing_key(item: &Self::Item) -> &[u8];
+    fn routing_key<'a>(values: &Values, item: &'a Self::Item) -> &'a [u8];
 
     /// `leader` is `None` for this node. Writes are queued before this returns.
     fn ask<'a>(
@@ -54,8 +54,9 @@ impl Values {
         if leaders.len() <= 1 {
             return call.ask(self, leaders.first().copied().flatten(), items);
         }
-        let leader_of =
-            |item: &C::Item| leaders[shard_of(C::routing_key(item), leaders.len() as u32) as usize];
+        let leader_of = |item: &C::Item| {
+            leaders[shard_of(C::routing_key(self, item), leaders.len() as u32) as usize]
+        };
         let first_leader = items.first().and_then(leader_of);
         if items.iter().all(|item| leader_of(item) == first_leader) {
             return call.ask(self, first_leader, items);

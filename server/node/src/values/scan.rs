@@ -9,7 +9,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use switchboard_engine::{
-    Command, Shard, ShardRange, ValueInfo, ValueKey,
+    KeyRouting, Shard, ShardRange, ValueInfo, ValueKey,
     limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
 };
 use switchboard_raft::{Group, shard_of};
@@ -25,7 +25,7 @@ use super::{
         ValueListing, key_in_scope,
     },
 };
-use crate::{errors, limits::SCAN_SHARDS_IN_FLIGHT_MAX};
+use crate::{cluster::replicas::pass_time, errors, limits::SCAN_SHARDS_IN_FLIGHT_MAX};
 
 impl Values {
     /// The shards that can have values under a prefix.
@@ -175,26 +175,27 @@ impl Values {
         let can_write = !self.replicas.is_disk_almost_full();
         let mut page = ShardPage { format: self.replicas.active_format(), ..Default::default() };
         let shard = scan.shard;
+        let routing = self.key_placement().routing;
         let read = move |group: &Group, range: ShardRange| -> ValueResult<_> {
             if shards != range.shards() {
                 return Err(errors::shard_was_split().into());
             }
             let now_ms = group.known_time_ms().ok_or(ValueCallError::NoLeader)?;
-            let replica = ScannedReplica { shard: group.shard(), range, now_ms, is_splitting };
+            let replica =
+                ScannedReplica { shard: group.shard(), range, routing, now_ms, is_splitting };
             if scan.lists_namespaces {
                 page.listed_namespaces = Some(replica.list_namespaces(&scan)?);
                 return Ok((page, None));
             }
             replica.count(&scan, &mut page)?;
             let hides_expired = replica.list(&scan, &mut page)?;
-            let tick = (hides_expired && can_write).then(|| group.propose(vec![Command::Tick]));
-            Ok((page, tick))
+            Ok((page, (hides_expired && can_write).then_some((group.id(), now_ms))))
         };
-        let (page, tick) = self.replicas.read_shard_on_leader(shard, read).await??;
-        if let Some(tick) = tick {
+        let (page, time_to_pass) = self.replicas.read_shard_on_leader(shard, read).await??;
+        if let Some((group, now_ms)) = time_to_pass {
             // The log must pass the expiry first, so that no slower clock brings the value back.
-            let tick = tick.map_err(|_| ValueCallError::NoLeader)?;
-            tick.await.map_err(|_| ValueCallError::NoLeader)?;
+            let group = self.replicas.raft().group(group).ok_or(ValueCallError::NoLeader)?;
+            pass_time(&group, now_ms).await.map_err(|_| ValueCallError::NoLeader)?;
         }
         Ok(page)
     }
@@ -210,6 +211,7 @@ fn shorten(page: &mut ValueListing, len: usize) {
 struct ScannedReplica<'a> {
     shard: &'a Shard,
     range: ShardRange,
+    routing: KeyRouting,
     now_ms: u64,
     /// During a split, the replica has the values of two shards.
     is_splitting: bool,
@@ -217,7 +219,7 @@ struct ScannedReplica<'a> {
 
 impl ScannedReplica<'_> {
     fn count(&self, scan: &ShardScan, page: &mut ShardPage) -> ValueResult<()> {
-        let Self { shard, range, now_ms, is_splitting } = *self;
+        let Self { shard, range, now_ms, is_splitting, .. } = *self;
         page.count = if scan.limit == 0 && is_splitting {
             shard.count_values_in(range, &scan.prefix)
         } else {
@@ -252,7 +254,8 @@ impl ScannedReplica<'_> {
         let limit = scan.limit as usize;
         let (user, ..) = prefix.parts();
         let logged_ms = shard.log_time_ms();
-        let is_in_range = |info: &&ValueInfo| !user.is_empty() || range.contains(info.key());
+        let is_in_range =
+            |info: &&ValueInfo| !user.is_empty() || range.contains(self.routing.of_key(info.key()));
         let mut after = scan.after.as_ref().map(|key| key_in_scope(prefix, key)).transpose()?;
         let mut hides_expired = false;
         page.next_bucket = scan.bucket.unwrap_or(0);

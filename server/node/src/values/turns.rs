@@ -54,7 +54,7 @@ impl LeaderTurns {
 
     /// The turn that ends when `command` is applied.
     pub(super) fn take_for_write(&self, command: &Command) -> Option<UpdateTurn> {
-        let Command::WriteValue(write) = command else { return None };
+        let write = command.value_writes().first()?;
         let version = write.if_version?;
         self.grants.lock().get_mut(&write.key).filter(|grant| grant.version == version)?.turn.take()
     }

@@ -6,7 +6,7 @@ use switchboard_engine::{
 };
 
 /// Which data of a value a read returns.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub enum DataSelection {
     #[default]
     All,

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use switchboard_engine::{Command, Reply, ValueBatch, ValueOperation, ValueReply, WriteValue};
+use switchboard_engine::{
+    Command, Reply, ValueBatch, ValueOperation, ValueReply, WriteValue, limits::SHARDS_MAX,
+};
 use switchboard_raft::{NodeId, shard_of};
 
 use super::{
@@ -21,8 +23,8 @@ impl LeaderCall for WriteCall {
     type Item = Command;
     type Reply = ValueReply;
 
-    fn routing_key(command: &Command) -> &[u8] {
-        command.routing_key().unwrap_or_default()
+    fn routing_key<'a>(values: &Values, command: &'a Command) -> &'a [u8] {
+        values.replicas.route_command(command).unwrap_or_default()
     }
 
     fn ask<'a>(
@@ -50,11 +52,12 @@ impl Values {
         }
         let Some(first) = writes.first() else { return Ok(Vec::new()) };
         let count = writes.len();
-        if self.count_in_first_shard(writes.iter().map(|write| write.key.routing_key())) < count {
+        if !self.are_in_one_shard(writes.iter().map(|write| &write.key)) {
             let commands = writes.into_iter().map(Command::WriteValue).collect();
             return Ok(self.write_once(commands).await);
         }
-        let results = self.join_batch(self.shard_of(first.key.routing_key()), writes).await;
+        let results =
+            self.join_batch(self.shard_of(self.replicas.route_value(&first.key)), writes).await;
         Ok(results.unwrap_or_else(|_| vec![Err(ValueCallError::OutcomeUnknown); count]))
     }
 
@@ -74,6 +77,7 @@ impl Values {
     pub(super) fn write_once(&self, mut commands: Vec<Command>) -> PendingResults<'_, ValueReply> {
         // A single node has no elections, so it remembers replies only during a split.
         let needs_ids = !self.replicas.is_whole_store() || self.replicas.active_split().is_some();
+        commands.iter_mut().for_each(|command| self.separate_id(command));
         Box::pin(async move {
             let request = needs_ids.then(|| self.request_ids.take());
             if let Some(request) = &request {
@@ -87,6 +91,21 @@ impl Values {
         })
     }
 
+    /// An SDK gives one id to several writes if their whole keys select different shards. Hash tags can
+    /// bring them into one shard, so the id of such a write gets the shard of its whole key mixed in.
+    fn separate_id(&self, command: &mut Command) {
+        let whole_key = command.routing_key();
+        if whole_key == self.replicas.route_command(command) {
+            return;
+        }
+        let mark = 1 + u128::from(shard_of(whole_key.unwrap_or_default(), SHARDS_MAX));
+        if let Command::WriteValue(WriteValue { request: Some((id, _)), .. })
+        | Command::WriteBatch(ValueBatch { request: Some((id, _)), .. }) = command
+        {
+            *id = (u128::from_be_bytes(*id) ^ mark << 96).to_be_bytes();
+        }
+    }
+
     /// Gives request ids to the commands that have none. Each shard gets consecutive ones, so that it
     /// has few to remember.
     fn assign_ids(&self, commands: &mut [Command], first_id: u128, sequence: u64) {
@@ -94,7 +113,8 @@ impl Values {
         let pairs = self.replicas.shard_count().unwrap_or(1) / 2;
         let mut next_ids = BTreeMap::new();
         for command in commands {
-            let pair = if pairs > 1 { shard_of(WriteCall::routing_key(command), pairs) } else { 0 };
+            let pair =
+                if pairs > 1 { shard_of(WriteCall::routing_key(self, command), pairs) } else { 0 };
             if let Command::WriteValue(WriteValue { request: request @ None, .. })
             | Command::WriteBatch(ValueBatch { request: request @ None, .. }) = command
             {

@@ -4,10 +4,9 @@ use bytes::Bytes;
 use switchboard_api::limits::VALUE_BYTES_MAX;
 
 use crate::{
-    RespError, RespReply,
-    execution::plan::{CommandPlan, RespStep},
-    glob, key_events,
+    RespError, RespReply, glob, key_events,
     limits::{RESP_CHANNEL_BYTES_MAX, RESP_DATABASES},
+    plan::CommandPlan,
     replies::{name_fields, quote, unknown_subcommand},
     results::{RespResult, check_write},
 };
@@ -17,10 +16,10 @@ pub(super) fn configure(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResu
         ("get", patterns @ [_, ..]) => get(plan, patterns),
         ("set", [name, letters]) if name.eq_ignore_ascii_case(key_events::SETTING.as_bytes()) => {
             let (store, write) = (plan.server.store.clone(), key_events::write_setting(letters)?);
-            plan.push(RespStep::Run(Box::pin(async move {
+            plan.run(Box::pin(async move {
                 check_write(store.values.write_value(write).await)?;
                 Ok(RespReply::OK)
-            })))
+            }))
         }
         ("set", [name, _, ..]) => Err(RespError::new(format!(
             "ERR Unknown option or number of arguments for CONFIG SET - '{}'. Only {} can be set",
@@ -53,11 +52,11 @@ fn get(plan: &mut CommandPlan, patterns: &[Bytes]) -> RespResult<()> {
     let wanted = settings.into_iter().filter(|(name, _)| is_wanted(name));
     let mut found = Vec::from_iter(wanted.map(|(name, value)| (name, RespReply::text(value))));
     let wants_events = is_wanted(key_events::SETTING);
-    plan.push(RespStep::Run(Box::pin(async move {
+    plan.run(Box::pin(async move {
         if wants_events {
             let letters = key_events::read_setting(&store).await?;
             found.push((key_events::SETTING, RespReply::text(letters)));
         }
         Ok(name_fields(found))
-    })))
+    }))
 }

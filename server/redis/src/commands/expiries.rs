@@ -1,15 +1,14 @@
 //! The commands that set and read expiries.
 
 use bytes::Bytes;
-use switchboard_engine::{Expiry, ValueCondition};
+use switchboard_engine::{Expiry, ValueCondition, ValueOperation};
 use switchboard_node::ValueView;
 
 use crate::{
     RespError, RespReply,
-    execution::plan::CommandPlan,
+    keyspace::Keyspace,
     replies::{parse_number, quote},
     results::{RespResult, count_applied},
-    writes::build_touch,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,22 +23,22 @@ impl TimeUnit {
     /// Reads the expiry that comes with a value. It must be positive.
     pub(super) fn parse_positive(
         self,
-        plan: &CommandPlan,
+        keyspace: &Keyspace<'_>,
         time: &[u8],
         command: &str,
     ) -> RespResult<Expiry> {
         let time = Some(parse_number(time)?).filter(|time| *time > 0);
-        time.and_then(|time| self.to_expiry(plan, time)).ok_or_else(|| invalid_time(command))
+        time.and_then(|time| self.to_expiry(keyspace, time)).ok_or_else(|| invalid_time(command))
     }
 
     /// `None` if the time does not fit 64 bits as Unix milliseconds.
-    fn to_expiry(self, plan: &CommandPlan, time: i64) -> Option<Expiry> {
+    fn to_expiry(self, keyspace: &Keyspace<'_>, time: i64) -> Option<Expiry> {
         let is_seconds = matches!(self, Self::Seconds | Self::UnixSeconds);
         let ms = time.checked_mul(if is_seconds { 1_000 } else { 1 })?;
         if ms <= 0 || matches!(self, Self::UnixSeconds | Self::UnixMillis) {
             return Some(Expiry::AtMs(ms.max(1).unsigned_abs()));
         }
-        ms.checked_add_unsigned(plan.server.store.replicas.clock().unix_ms())?;
+        ms.checked_add_unsigned(keyspace.source.date_ms())?;
         Some(Expiry::AfterMs(ms.unsigned_abs()))
     }
 }
@@ -49,30 +48,31 @@ fn invalid_time(command: &str) -> RespError {
 }
 
 pub(super) fn expire(
-    plan: &mut CommandPlan,
+    keyspace: &mut Keyspace<'_>,
     arguments: &[Bytes],
     unit: TimeUnit,
     command: &str,
-) -> RespResult<()> {
+) -> RespResult {
     let [key, time, options @ ..] = arguments else { return Err(RespError::SYNTAX) };
     let condition = parse_condition(options)?;
-    let expiry = unit.to_expiry(plan, parse_number(time)?).ok_or_else(|| invalid_time(command))?;
-    touch(plan, key, expiry, condition)
+    let expiry =
+        unit.to_expiry(keyspace, parse_number(time)?).ok_or_else(|| invalid_time(command))?;
+    touch(keyspace, key, expiry, condition)
 }
 
-pub(super) fn persist(plan: &mut CommandPlan, key: &Bytes) -> RespResult<()> {
-    touch(plan, key, Expiry::Never, ValueCondition::Expires)
+pub(super) fn persist(keyspace: &mut Keyspace<'_>, key: &[u8]) -> RespResult {
+    touch(keyspace, key, Expiry::Never, ValueCondition::Expires)
 }
 
 fn touch(
-    plan: &mut CommandPlan,
-    key: &Bytes,
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
     expiry: Expiry,
     condition: ValueCondition,
-) -> RespResult<()> {
-    let mut touch = build_touch(plan.key(key)?, expiry);
+) -> RespResult {
+    let mut touch = keyspace.prepare(key, ValueOperation::Touch, expiry)?;
     touch.condition = condition;
-    plan.write(touch, count_applied)
+    keyspace.write(touch).map(count_applied)
 }
 
 fn parse_condition(options: &[Bytes]) -> RespResult<ValueCondition> {
@@ -98,17 +98,15 @@ fn parse_condition(options: &[Bytes]) -> RespResult<ValueCondition> {
 /// Replies with the time that is left, or with the date, in units of `MS` and rounded; -1 without an
 /// expiry; -2 without a value.
 pub(super) fn tell<const MS: u64, const IS_DATE: bool>(
-    plan: &mut CommandPlan,
-    key: &Bytes,
-) -> RespResult<()> {
-    plan.inspect(key, |value| {
-        Ok(RespReply::Integer(match value {
-            None => -2,
-            Some(ValueView { expires_at_ms: None, .. }) => -1,
-            Some(ValueView { expires_at_ms: Some(at_ms), ttl_ms, .. }) => {
-                let ms = if IS_DATE { at_ms } else { ttl_ms };
-                ((ms + MS / 2) / MS).cast_signed()
-            }
-        }))
-    })
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+) -> RespResult {
+    Ok(RespReply::Integer(match keyspace.inspect(key)? {
+        None => -2,
+        Some(ValueView { expires_at_ms: None, .. }) => -1,
+        Some(ValueView { expires_at_ms: Some(at_ms), ttl_ms, .. }) => {
+            let ms = if IS_DATE { at_ms } else { ttl_ms };
+            ((ms + MS / 2) / MS).cast_signed()
+        }
+    }))
 }

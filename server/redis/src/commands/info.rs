@@ -9,21 +9,24 @@ use switchboard_node::{ShardScan, StoreNode, ValueResult};
 
 use crate::{
     RespReply,
-    execution::plan::{CommandPlan, RespStep},
     limits::{CLIENT_NEWS_TIMEOUT, RESP_DATABASES},
+    plan::CommandPlan,
     results::RespResult,
     server::{REDIS_VERSION, RespServer, channels::NameKind, namespace_of_database},
 };
 
 pub(super) fn tell_time(plan: &mut CommandPlan) -> RespResult<()> {
-    let now_ms = plan.server.store.replicas.meta().date_now_ms();
+    plan.reply(&format_time(plan.server.store.replicas.meta().date_now_ms()))
+}
+
+pub(super) fn format_time(now_ms: u64) -> RespReply {
     let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000].map(|it| RespReply::text(it.to_string()));
-    plan.reply(RespReply::Array(parts.into()))
+    RespReply::Array(parts.into())
 }
 
 pub(super) fn describe_server(plan: &mut CommandPlan, wanted: &[Bytes]) -> RespResult<()> {
     let (server, wanted) = (plan.server.clone(), wanted.to_vec());
-    plan.push(RespStep::Run(Box::pin(async move {
+    plan.run(Box::pin(async move {
         let is_named =
             |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
         let wants_all =
@@ -43,7 +46,7 @@ pub(super) fn describe_server(plan: &mut CommandPlan, wanted: &[Bytes]) -> RespR
                 .fold(format!("# {name}\r\n"), |text, field| text + field + "\r\n")
         });
         Ok(RespReply::Verbatim(Vec::from_iter(texts).join("\r\n")))
-    })))
+    }))
 }
 
 /// Each section with its fields, separated by spaces.
@@ -77,6 +80,7 @@ fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
         ("rejected_connections", totals.rejected_connections.get()),
         ("expired_keys", expired),
         ("evicted_keys", 0),
+        ("divided_steps", totals.divided_steps.get()),
         ("keyspace_hits", totals.hits.get()),
         ("keyspace_misses", totals.misses.get()),
         ("pubsub_channels", channels.count(NameKind::Channel) as u64),

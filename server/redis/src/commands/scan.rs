@@ -1,4 +1,4 @@
-//! `SCAN`, `KEYS` and `DBSIZE`.
+//! The commands for a whole database: `SCAN`, `KEYS`, `DBSIZE` and the flushes.
 //!
 //! A cursor counts the buckets of all shards, and a reply has whole buckets. So a cursor is a small
 //! number that every node understands, and a scan returns no key twice. After a split, the same
@@ -12,12 +12,12 @@ use switchboard_engine::{
 use switchboard_node::{ListedValue, ShardScan, StoreNode, key_in_scope};
 
 use crate::{
-    RespError, RespReply,
-    execution::plan::{CommandPlan, RespStep},
-    glob,
-    limits::RESP_COMMAND_BYTES_MAX,
+    RespError, RespReply, glob,
+    limits::{RESP_COMMAND_BYTES_MAX, RESP_DATABASES},
+    plan::CommandPlan,
     replies::parse_number,
     results::{RespResult, name_kind},
+    server::namespace_of_database,
 };
 
 const BUCKETS: u64 = VALUE_BUCKETS as u64;
@@ -62,9 +62,9 @@ pub(super) fn scan(plan: &mut CommandPlan, cursor: &[u8], options: &[Bytes]) -> 
         return Err(RespError::SYNTAX);
     }
     let (store, pattern) = (plan.server.store.clone(), plan.key(&options.pattern)?);
-    plan.push(RespStep::RunOnKeys(Box::pin(async move {
+    plan.run_on_database(Box::pin(async move {
         store.replicas.read_shards(|| list_page(&store, &pattern, &options)).await
-    })))
+    }))
 }
 
 fn find_prefix(pattern: &ValueKey) -> RespResult<ValueKey> {
@@ -103,9 +103,9 @@ async fn list_page(store: &StoreNode, pattern: &ValueKey, options: &ScanOptions)
 /// `KEYS` reads page after page, so it pauses nobody.
 pub(super) fn list_all(plan: &mut CommandPlan, pattern: &Bytes) -> RespResult<()> {
     let (store, pattern) = (plan.server.store.clone(), plan.key(pattern)?);
-    plan.push(RespStep::RunOnKeys(Box::pin(async move {
+    plan.run_on_database(Box::pin(async move {
         store.replicas.read_shards(|| list_shards(&store, &pattern)).await
-    })))
+    }))
 }
 
 async fn list_shards(store: &StoreNode, pattern: &ValueKey) -> RespResult {
@@ -133,9 +133,9 @@ async fn list_shards(store: &StoreNode, pattern: &ValueKey) -> RespResult {
 
 pub(super) fn count_keys(plan: &mut CommandPlan) -> RespResult<()> {
     let (store, all) = (plan.server.store.clone(), plan.key(&Bytes::new())?);
-    plan.push(RespStep::RunOnKeys(Box::pin(async move {
+    plan.run_on_database(Box::pin(async move {
         store.replicas.read_shards(|| add_counts(&store, &all)).await
-    })))
+    }))
 }
 
 async fn add_counts(store: &StoreNode, all: &ValueKey) -> RespResult {
@@ -145,4 +145,20 @@ async fn add_counts(store: &StoreNode, all: &ValueKey) -> RespResult {
         count += store.values.scan_shard(request).await?.count;
     }
     Ok(RespReply::Integer(count.cast_signed()))
+}
+
+pub(super) fn flush(plan: &mut CommandPlan, is_all: bool, options: &[Bytes]) -> RespResult<()> {
+    let is_mode = |it: &Bytes| matches!(&it.to_ascii_lowercase()[..], b"sync" | b"async");
+    if options.len() > 1 || !options.iter().all(is_mode) {
+        return Err(RespError::SYNTAX);
+    }
+    let namespaces = match is_all {
+        true => (0..RESP_DATABASES).map(namespace_of_database).collect(),
+        false => vec![namespace_of_database(plan.database.into())],
+    };
+    let store = plan.server.store.clone();
+    plan.run_on_database(Box::pin(async move {
+        store.values.flush(&namespaces).await?;
+        Ok(RespReply::OK)
+    }))
 }

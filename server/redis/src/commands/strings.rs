@@ -1,7 +1,7 @@
 //! The commands that read and write whole strings.
 
 use bytes::Bytes;
-use switchboard_engine::{Expiry, ValueCondition, ValueOperation, ValueOutcome, WriteValue};
+use switchboard_engine::{Expiry, ValueCondition, ValueKind, ValueOperation, ValueOutcome};
 
 use super::{
     expiries::TimeUnit,
@@ -9,9 +9,8 @@ use super::{
 };
 use crate::{
     RespError, RespReply,
-    execution::plan::{CommandPlan, RespStep},
+    keyspace::{Keyspace, STRING_DATA},
     results::{RespResult, count_applied, is_applied},
-    writes::{build_delete, build_put, expect_version},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,144 +75,148 @@ fn ok_or_null(is_ok: bool) -> RespReply {
 }
 
 pub(super) fn set(
-    plan: &mut CommandPlan,
-    key: &Bytes,
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
     data: &Bytes,
     options: &[Bytes],
-) -> RespResult<()> {
+) -> RespResult {
     let options = StringOptions::parse(options, true).ok_or(RespError::SYNTAX)?;
     let expiry = match &options.expiry {
-        Some((Some(unit), time)) => unit.parse_positive(plan, time, "set")?,
+        Some((Some(unit), time)) => unit.parse_positive(keyspace, time, "set")?,
         Some((None, _)) => Expiry::Keep,
         None => Expiry::Never,
     };
-    let mut put = build_put(plan.key(key)?, data.clone(), expiry);
+    let mut put = keyspace.prepare(key, ValueOperation::Put(data.clone()), expiry)?;
     match (&options.condition, options.returns_old) {
         (None, false) => {}
         (Some((SetCondition::Absent, _)), false) => put.if_version = Some(0),
         (Some((SetCondition::Present, _)), false) => put.condition = ValueCondition::Exists,
         _ => {
-            return plan.update(key, move |draft, _| {
-                let old = draft.string()?;
-                let is_due = options.allows(old.as_ref());
-                if is_due {
-                    draft.write(&put)?;
-                }
-                Ok(if options.returns_old { RespReply::Bulk(old) } else { ok_or_null(is_due) })
-            });
+            let old = keyspace.string(key)?;
+            let is_due = options.allows(old.as_ref());
+            if is_due {
+                keyspace.write(put)?;
+            }
+            return Ok(if options.returns_old { RespReply::Bulk(old) } else { ok_or_null(is_due) });
         }
     }
-    plan.write(put, |result| ok_or_null(is_applied(result)))
+    Ok(ok_or_null(is_applied(keyspace.write(put)?)))
 }
 
 pub(super) fn set_with_ttl(
-    plan: &mut CommandPlan,
+    keyspace: &mut Keyspace<'_>,
     arguments: &[Bytes],
     unit: TimeUnit,
     command: &str,
-) -> RespResult<()> {
+) -> RespResult {
     let [key, time, data] = arguments else { return Err(RespError::SYNTAX) };
-    let expiry = unit.parse_positive(plan, time, command)?;
-    let put = build_put(plan.key(key)?, data.clone(), expiry);
-    plan.write(put, |_| RespReply::OK)
+    let expiry = unit.parse_positive(keyspace, time, command)?;
+    keyspace.put(key, data.clone(), expiry)?;
+    Ok(RespReply::OK)
 }
 
-pub(super) fn set_if_absent(plan: &mut CommandPlan, key: &Bytes, data: &Bytes) -> RespResult<()> {
-    let put = build_put(plan.key(key)?, data.clone(), Expiry::Never);
-    plan.write(expect_version(put, Some(0)), count_applied)
+pub(super) fn set_if_absent(keyspace: &mut Keyspace<'_>, key: &[u8], data: &Bytes) -> RespResult {
+    let mut put = keyspace.prepare(key, ValueOperation::Put(data.clone()), Expiry::Never)?;
+    put.if_version = Some(0);
+    keyspace.write(put).map(count_applied)
 }
 
-pub(super) fn set_many(plan: &mut CommandPlan, pairs: &[Bytes]) -> RespResult<()> {
-    match pairs.len() {
-        2 => {}
-        len if len % 2 == 0 => plan.push(RespStep::Sum(len / 2, |_| RespReply::OK))?,
-        _ => return Err(RespError::argument_count("mset")),
+pub(super) fn set_many(keyspace: &mut Keyspace<'_>, pairs: &[Bytes]) -> RespResult {
+    for [key, data] in pairs.as_chunks().0 {
+        keyspace.put(key, data.clone(), Expiry::Never)?;
     }
-    plan.for_each_key(pairs, 2, |key, data| {
-        RespStep::Write(build_put(key, data[0].clone(), Expiry::Never), |_| RespReply::OK)
-    })
+    Ok(RespReply::OK)
 }
 
-pub(super) fn set_many_if_absent(plan: &mut CommandPlan, pairs: &[Bytes]) -> RespResult<()> {
-    match pairs {
-        [key, data] => set_if_absent(plan, key, data),
-        _ if pairs.len() % 2 == 1 => Err(RespError::argument_count("msetnx")),
-        _ => Err(RespError::new("CROSSSLOT MSETNX can set only one key in Switchboard")),
+pub(super) fn set_many_if_absent(keyspace: &mut Keyspace<'_>, pairs: &[Bytes]) -> RespResult {
+    let mut has_found = false;
+    // All keys are read, so that a refusal of them does not depend on their values.
+    for [key, _] in pairs.as_chunks().0 {
+        has_found |= keyspace.inspect(key)?.is_some();
     }
+    if !has_found {
+        set_many(keyspace, pairs)?;
+    }
+    Ok(RespReply::Integer((!has_found).into()))
 }
 
-pub(super) fn get(plan: &mut CommandPlan, key: &Bytes) -> RespResult<()> {
-    plan.push(RespStep::Get(plan.key(key)?, || Err(RespError::WRONG_TYPE)))
+pub(super) fn get(keyspace: &mut Keyspace<'_>, key: &[u8]) -> RespResult {
+    keyspace.string(key).map(RespReply::Bulk)
 }
 
-pub(super) fn get_many(plan: &mut CommandPlan, keys: &[Bytes]) -> RespResult<()> {
-    plan.push(RespStep::ArrayHead(keys.len()))?;
-    plan.for_each_key(keys, 1, |key, _| RespStep::Get(key, || Ok(RespReply::NULL)))
+pub(super) fn get_many(keyspace: &mut Keyspace<'_>, keys: &[Bytes]) -> RespResult {
+    let mut items = Vec::with_capacity(keys.len());
+    for key in keys {
+        let string =
+            keyspace.read(key, &STRING_DATA)?.filter(|value| value.kind == ValueKind::String);
+        items.push(RespReply::Bulk(string.map(|value| value.data)));
+    }
+    Ok(RespReply::Array(items))
 }
 
 pub(super) fn get_and_touch(
-    plan: &mut CommandPlan,
-    key: &Bytes,
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
     options: &[Bytes],
-) -> RespResult<()> {
+) -> RespResult {
     let options = StringOptions::parse(options, false).ok_or(RespError::SYNTAX)?;
-    let Some((unit, time)) = options.expiry else { return get(plan, key) };
-    let parsed = unit.map_or(Ok(Expiry::Never), |unit| unit.parse_positive(plan, &time, "getex"));
-    plan.push(RespStep::GetAndTouch(plan.key(key)?, parsed))
+    let old = keyspace.string(key)?;
+    // Redis reports an invalid time only if there is a value.
+    if let Some((unit, time)) = options.expiry.filter(|_| old.is_some()) {
+        let expiry =
+            unit.map_or(Ok(Expiry::Never), |unit| unit.parse_positive(keyspace, &time, "getex"))?;
+        keyspace.change(key, ValueOperation::Touch, expiry)?;
+    }
+    Ok(RespReply::Bulk(old))
 }
 
-pub(super) fn get_and_delete(plan: &mut CommandPlan, key: &Bytes) -> RespResult<()> {
-    plan.update(key, |draft, key| {
-        let old = RespReply::Bulk(draft.string()?);
-        draft.write(&build_delete(key)).map(|_| old)
-    })
+pub(super) fn get_and_delete(keyspace: &mut Keyspace<'_>, key: &[u8]) -> RespResult {
+    let old = keyspace.string(key)?;
+    keyspace.delete(key)?;
+    Ok(RespReply::Bulk(old))
 }
 
 pub(super) fn delete_with_option(
-    plan: &mut CommandPlan,
-    key: &Bytes,
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
     option: &[Bytes],
-) -> RespResult<()> {
+) -> RespResult {
     match option {
-        [] => plan.write(build_delete(plan.key(key)?), count_applied),
-        [name, data] if name.eq_ignore_ascii_case(b"ifeq") => delete_if(plan, key, data, true),
-        [name, data] if name.eq_ignore_ascii_case(b"ifne") => delete_if(plan, key, data, false),
+        [] => Ok(RespReply::Integer(keyspace.delete(key)?.into())),
+        [name, data] if name.eq_ignore_ascii_case(b"ifeq") => delete_if(keyspace, key, data, true),
+        [name, data] if name.eq_ignore_ascii_case(b"ifne") => delete_if(keyspace, key, data, false),
         _ => Err(RespError::new("ERR Invalid condition. Use IFEQ or IFNE")),
     }
 }
 
 pub(super) fn delete_if(
-    plan: &mut CommandPlan,
-    key: &Bytes,
-    data: &Bytes,
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    data: &[u8],
     is_equal: bool,
-) -> RespResult<()> {
-    let data = data.clone();
-    plan.update(key, move |draft, key| match draft.string()? {
-        Some(old) if (old == data) == is_equal => {
-            draft.write(&build_delete(key)).map(count_applied)
-        }
-        _ => Ok(RespReply::Integer(0)),
-    })
+) -> RespResult {
+    let is_due = keyspace.string(key)?.is_some_and(|old| (old == data) == is_equal);
+    if is_due {
+        keyspace.delete(key)?;
+    }
+    Ok(RespReply::Integer(is_due.into()))
 }
 
-pub(super) fn add(plan: &mut CommandPlan, key: &Bytes, by: i64) -> RespResult<()> {
-    let increment = WriteValue::new(plan.key(key)?, ValueOperation::Increment(by), Expiry::Never);
-    plan.write(increment, |result| match result.outcome {
-        ValueOutcome::NotAnInteger => RespReply::Error(RespError::NOT_AN_INTEGER),
-        _ => RespReply::Integer(result.number),
-    })
+pub(super) fn add(keyspace: &mut Keyspace<'_>, key: &[u8], by: i64) -> RespResult {
+    let result = keyspace.change(key, ValueOperation::Increment(by), Expiry::Never)?;
+    match result.outcome {
+        ValueOutcome::NotAnInteger => Err(RespError::NOT_AN_INTEGER),
+        _ => Ok(RespReply::Integer(result.number)),
+    }
 }
 
-pub(super) fn subtract(plan: &mut CommandPlan, key: &Bytes, by: i64) -> RespResult<()> {
-    add(plan, key, by.checked_neg().ok_or(RespError::new("ERR decrement would overflow"))?)
+pub(super) fn subtract(keyspace: &mut Keyspace<'_>, key: &[u8], by: i64) -> RespResult {
+    add(keyspace, key, by.checked_neg().ok_or(RespError::new("ERR decrement would overflow"))?)
 }
 
-pub(super) fn add_float(plan: &mut CommandPlan, key: &Bytes, by: &[u8]) -> RespResult<()> {
-    let by = parse_float(by);
-    plan.update(key, move |draft, key| {
-        let old = draft.string()?.map_or(Ok(0.0), |old| parse_float(&old))?;
-        let sum = Bytes::from(add_floats(old, by.clone()?)?);
-        draft.write(&build_put(key, sum.clone(), Expiry::Keep)).map(|_| RespReply::text(sum))
-    })
+pub(super) fn add_float(keyspace: &mut Keyspace<'_>, key: &[u8], by: &[u8]) -> RespResult {
+    let old = keyspace.string(key)?.map_or(Ok(0.0), |old| parse_float(&old))?;
+    let sum = Bytes::from(add_floats(old, parse_float(by)?)?);
+    keyspace.put(key, sum.clone(), Expiry::Keep)?;
+    Ok(RespReply::text(sum))
 }

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use crate::{
-    RespError, RespReply,
-    execution::plan::{CommandPlan, RespStep},
-    key_events,
+    RespError, RespReply, key_events,
+    keyspace::Keyspace,
     limits::{RESP_CHANNEL_BYTES_MAX, RESP_SUBSCRIPTIONS_MAX, VALUE_HOLD_MAX},
+    plan::CommandPlan,
     results::RespResult,
     server::channels::{NameKind, Subscriber},
     session::RespSession,
@@ -24,7 +24,19 @@ fn confirm(command: &'static str, name: Option<Bytes>, subscriptions: usize) -> 
 
 pub(super) fn publish(plan: &mut CommandPlan, channel: &Bytes, message: &Bytes) -> RespResult<()> {
     check_name(channel)?;
-    plan.push(RespStep::Publish(channel.clone(), message.clone()))
+    let server = plan.server.clone();
+    let channel = channel.clone();
+    let message = message.clone();
+    plan.run(Box::pin(async move {
+        Ok(RespReply::Integer(server.publish(channel, message).await as i64))
+    }))
+}
+
+/// The message leaves after the commit, so its receivers are unknown.
+pub(super) fn publish_from_script(keyspace: &mut Keyspace<'_>, arguments: &[Bytes]) -> RespResult {
+    check_name(&arguments[0])?;
+    keyspace.publish(arguments[0].clone(), arguments[1].clone())?;
+    Ok(RespReply::Integer(0))
 }
 
 pub(super) fn subscribe(
@@ -39,24 +51,25 @@ pub(super) fn subscribe(
         let limit = format!("ERR a connection has at most {RESP_SUBSCRIPTIONS_MAX} subscriptions");
         return Err(RespError::new(limit));
     }
-    let RespSession { subscriber, pipeline, client, stop, .. } = session;
-    let (plan, id) = (&mut pipeline.plan, client.id);
-    let create = || Box::new(Subscriber::new(id, plan.server.channels.clone(), stop.clone()));
+    let RespSession { subscriber, plan, client, stop, .. } = session;
+
+    let create =
+        || Box::new(Subscriber::new(client.id, plan.server.channels.clone(), stop.clone()));
     let subscriber = subscriber.get_or_insert_with(create);
     for name in names {
         subscriber.add(kind, name);
         let reply = confirm(command, Some(name.clone()), subscriber.count());
         if subscriber.key_events.is_some() || !key_events::may_match(kind, name) {
-            plan.reply(reply)?;
+            plan.reply(&reply)?;
             continue;
         }
         // Once the client has its reply, it gets the event of each removal.
         let has_started =
             subscriber.key_events.insert(key_events::follow(&plan.server)).has_started.clone();
-        plan.push(RespStep::Run(Box::pin(async move {
+        plan.run(Box::pin(async move {
             let _ = tokio::time::timeout(VALUE_HOLD_MAX, has_started.cancelled()).await;
             Ok(reply)
-        })))?;
+        }))?;
     }
     Ok(())
 }
@@ -68,7 +81,7 @@ pub(super) fn unsubscribe(
     kind: NameKind,
     names: &[Bytes],
 ) -> RespResult<()> {
-    let RespSession { subscriber, pipeline, .. } = session;
+    let RespSession { subscriber, plan, .. } = session;
     let count =
         |subscriber: &Option<Box<Subscriber>>| subscriber.as_ref().map_or(0, |it| it.count());
     let names = match (names, &*subscriber) {
@@ -76,11 +89,11 @@ pub(super) fn unsubscribe(
         _ => names.to_vec(),
     };
     if names.is_empty() {
-        return pipeline.plan.reply(confirm(command, None, count(subscriber)));
+        return plan.reply(&confirm(command, None, count(subscriber)));
     }
     for name in names {
         subscriber.iter_mut().for_each(|it| it.remove(kind, &name));
-        pipeline.plan.reply(confirm(command, Some(name), count(subscriber)))?;
+        plan.reply(&confirm(command, Some(name), count(subscriber)))?;
     }
     subscriber.take_if(|it| it.count() == 0);
     Ok(())

@@ -1,31 +1,37 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 //!
-//! `EXEC` plans the queued commands. Each run of neighbouring steps on one key becomes atomic, so a
-//! transaction over several keys keeps its order.
+//! The commands of a transaction that use keys become one step. The others, such as `PUBLISH`, run on
+//! this node after it.
 
-use std::collections::VecDeque;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use switchboard_engine::ValueKey;
+use parking_lot::Mutex;
+use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
+use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
 use switchboard_node::DataSelection;
 
 use crate::{
     RespError, RespReply,
-    execution::plan::{AtomicSteps, RespStep, WatchedState},
-    results::RespResult,
+    fallback::{ArrayBuilder, run_steps},
+    limits::RESP_WATCHED_KEYS_MAX,
+    plan::PlannedWork,
+    replies::{encode_error, split_array, take_line},
+    results::{RespResult, WHOLE_DATABASE, refuse_several_keys},
+    server::RespServer,
     session::{QueuedCommands, RespSession, WatchedKeys},
+    step::{
+        RespStep, Transaction, ValueStamp,
+        call::{CallTarget, DataCommand, StepCall},
+    },
 };
-
-const WATCH_OF_SEVERAL_KEYS: RespError = RespError::fixed(
-    "CROSSSLOT WATCH and its transaction can use only one key in Switchboard: nothing was executed",
-);
 
 pub(super) fn begin(session: &mut RespSession) -> RespResult<()> {
     if session.transaction.is_some() {
         return Err(RespError::new("ERR MULTI calls can not be nested"));
     }
     session.transaction = Some(QueuedCommands::default());
-    session.plan().reply(RespReply::OK)
+    session.plan.reply(&RespReply::OK)
 }
 
 pub(super) fn discard(session: &mut RespSession) -> RespResult<()> {
@@ -34,93 +40,165 @@ pub(super) fn discard(session: &mut RespSession) -> RespResult<()> {
 }
 
 pub(super) fn unwatch(session: &mut RespSession) -> RespResult<()> {
-    session.watched = WatchedKeys::None;
-    session.plan().reply(RespReply::OK)
+    session.watched = None;
+    session.plan.reply(&RespReply::OK)
 }
 
 pub(super) fn watch(session: &mut RespSession, keys: &[Bytes]) -> RespResult<()> {
     if session.transaction.is_some() {
         return Err(RespError::new("ERR WATCH inside MULTI is not allowed"));
     }
-    // A client that ignores a refusal must not get a transaction that nothing guards.
-    let before = std::mem::replace(&mut session.watched, WatchedKeys::Refused);
-    let key = session.plan().key(&keys[0])?;
-    match before {
-        _ if keys.iter().any(|other| *other != key.key()) => Err(WATCH_OF_SEVERAL_KEYS),
-        WatchedKeys::None => {
-            let state = WatchedState::default();
-            session.watched = WatchedKeys::One(key.clone(), state.clone());
-            session.plan().push(RespStep::Read(
-                key,
-                DataSelection::Nothing,
-                Box::new(move |value| {
-                    state.get_or_init(|| {
-                        value.map_or((0, None), |it| (it.version, it.expires_at_ms))
-                    });
-                    Ok(RespReply::OK)
-                }),
-            ))
+    let keys: RespResult<Vec<ValueKey>> = keys.iter().map(|key| session.plan.key(key)).collect();
+    let watched =
+        session.watched.get_or_insert_with(|| Arc::new(Mutex::new(Ok(BTreeMap::new())))).clone();
+    let server = session.plan.server.clone();
+    let database = session.plan.database;
+    session.plan.run(Box::pin(async move {
+        let before = take_stamps(&watched);
+        let after = async { add_stamps(&server, database, before?, keys?).await }.await;
+        let reply = after.as_ref().map(|_| RespReply::OK).map_err(Clone::clone);
+        // A client that ignores a refusal must not get a transaction that nothing guards.
+        *watched.lock() = after;
+        reply
+    }))
+}
+
+fn take_stamps(watched: &WatchedKeys) -> RespResult<BTreeMap<ValueKey, ValueStamp>> {
+    std::mem::replace(&mut watched.lock(), Ok(BTreeMap::new()))
+}
+
+async fn add_stamps(
+    server: &Arc<RespServer>,
+    database: u8,
+    mut stamps: BTreeMap<ValueKey, ValueStamp>,
+    keys: Vec<ValueKey>,
+) -> RespResult<BTreeMap<ValueKey, ValueStamp>> {
+    if stamps.len() + keys.len() > RESP_WATCHED_KEYS_MAX {
+        return Err(RespError::new(format!(
+            "ERR a connection can watch at most {RESP_WATCHED_KEYS_MAX} keys"
+        )));
+    }
+    let values = &server.store.values;
+    let placement = values.key_placement();
+    if !placement.can_join(stamps.keys().take(1).chain(&keys).map(ValueKey::key)) {
+        return Err(refuse_several_keys(placement));
+    }
+    for keys in keys.chunks(ITEMS_PER_BATCH_MAX) {
+        for (value, key) in
+            values.get_values(keys, &DataSelection::Nothing).await.into_iter().zip(keys)
+        {
+            let mut stamp = ValueStamp::of(value?.as_ref());
+            if stamp.version == 0 && placement.has_executors {
+                stamp.absence_mark = mark_absence(server, database, key).await;
+            }
+            stamps.entry(key.clone()).or_insert(stamp);
         }
-        WatchedKeys::One(ref watched, _) if *watched == key => {
-            session.watched = before;
-            session.plan().reply(RespReply::OK)
-        }
-        _ => Err(WATCH_OF_SEVERAL_KEYS),
+    }
+    Ok(stamps)
+}
+
+async fn mark_absence(server: &Arc<RespServer>, database: u8, key: &ValueKey) -> u64 {
+    let target =
+        CallTarget::Command(DataCommand::MARK_ABSENCE, vec![Bytes::copy_from_slice(key.key())]);
+    let mut reply =
+        run_step(server, RespStep::Single(StepCall { target, database, is_resp3: false })).await;
+    match take_line(&mut reply) {
+        (b':', mark) => mark.cast_unsigned(),
+        // The transaction will not run.
+        _ => NOT_ABSENT,
     }
 }
 
-/// `plan` adds the steps of one queued command.
-pub(super) fn execute(
-    session: &mut RespSession,
-    plan: fn(&mut RespSession, &[Bytes]),
-) -> RespResult<()> {
+async fn run_step(server: &Arc<RespServer>, step: RespStep) -> Bytes {
+    let mut reply = Bytes::new();
+    run_steps(server, server.order, std::iter::once(step), |only| reply = only).await;
+    reply
+}
+
+pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {
     let queued = session.transaction.take().ok_or(RespError::new("ERR EXEC without MULTI"))?;
-    let watched = std::mem::take(&mut session.watched);
+    let watched = session.watched.take();
     if queued.has_error {
         return Err(RespError::new("EXECABORT Transaction discarded because of previous errors."));
     }
-    let start = session.plan().steps.len();
-    session.plan().push(RespStep::ArrayHead(queued.commands.len()))?;
-    queued.commands.iter().for_each(|words| plan(session, words));
-    let planned = &mut session.plan().steps;
-    let steps = Vec::from(planned.split_off(start));
-    let keys = || steps.iter().filter_map(RespStep::key);
-    let has_only = |key: &ValueKey| {
-        !steps.iter().any(RespStep::has_several_keys) && keys().all(|it| it == key)
-    };
-    let (key, watched) = match (watched, keys().next().cloned()) {
-        (WatchedKeys::One(key, state), _) if has_only(&key) => (key, Some(state)),
-        (WatchedKeys::None, Some(key)) if keys().count() > 1 && has_only(&key) => (key, None),
-        (WatchedKeys::None, _) => {
-            join_neighbours(steps, planned);
-            return Ok(());
-        }
-        _ => return Err(WATCH_OF_SEVERAL_KEYS),
-    };
-    let whole = AtomicSteps { key: Some(key), steps, watched, is_one_reply: true };
-    session.plan().push(RespStep::Atomic(Box::new(whole)))
+    let is_resp3 = session.plan.is_resp3;
+    for (action, arguments) in queued.commands {
+        action.plan(session, arguments);
+    }
+    let plan = &mut session.plan;
+    let is_one_step = plan.work.iter().all(|work| matches!(work, PlannedWork::Step(_)));
+    if is_one_step && watched.is_none() && !plan.work.is_empty() {
+        let calls = plan.work.drain(..).filter_map(|work| match work {
+            PlannedWork::Step(RespStep::Single(call)) => Some(call),
+            _ => None,
+        });
+        let transaction = Transaction { calls: calls.collect(), watched: Vec::new(), is_resp3 };
+        return plan.push(PlannedWork::Step(RespStep::Transaction(transaction)));
+    }
+    let task = run_mixed(plan.server.clone(), std::mem::take(&mut plan.work), watched, is_resp3);
+    plan.push(PlannedWork::Task(Box::pin(async { task.await.unwrap_or_else(encode_error) })))
 }
 
-fn join_neighbours(steps: Vec<RespStep>, planned: &mut VecDeque<RespStep>) {
-    let (mut run, mut key) = (Vec::new(), None);
-    for step in steps {
-        // A script without keys may use any key.
-        let stands_alone = step.has_several_keys()
-            || matches!(&step, RespStep::Script(it) if it.first_key.is_none());
-        if stands_alone || step.key().is_some_and(|next| key.as_ref() != Some(next)) {
-            end_run(std::mem::take(&mut run), key, planned);
-            key = step.key().cloned();
-        }
-        if key.is_some() { run.push(step) } else { planned.push_back(step) }
+/// A command on a whole database, such as `KEYS`, divides the transaction into a step before it and one
+/// after it.
+async fn run_mixed(
+    server: Arc<RespServer>,
+    mut work: Vec<PlannedWork>,
+    watched: Option<WatchedKeys>,
+    is_resp3: bool,
+) -> RespResult<Bytes> {
+    let stamps = watched.as_ref().map(take_stamps).transpose()?;
+    let mut watched = Vec::from_iter(stamps.into_iter().flatten());
+    let is_divided = work.iter().any(uses_database);
+    if is_divided && !watched.is_empty() {
+        return Err(WHOLE_DATABASE);
     }
-    end_run(run, key, planned);
+    if is_divided && work.len() > 1 {
+        server.totals.count_divided_step();
+    }
+    let mut array = ArrayBuilder::new(work.len());
+    let mut rest = &mut work[..];
+    loop {
+        let len = rest.iter().position(uses_database).map_or(rest.len(), |last| last + 1);
+        let part = rest.split_off_mut(..len).unwrap_or_default();
+        let transaction = join_calls(part, std::mem::take(&mut watched), is_resp3);
+        let count = transaction.calls.len();
+        let mut reply = Bytes::new();
+        if count > 0 || !transaction.watched.is_empty() {
+            reply = run_step(&server, RespStep::Transaction(transaction)).await;
+            let has_run = reply.starts_with(b"*") && !reply.starts_with(b"*-1");
+            if !has_run && !is_divided {
+                return Ok(reply);
+            }
+        }
+        let mut items = split_array(reply, count);
+        for work in part {
+            match work {
+                PlannedWork::Step(_) => array.push(&items.next().unwrap_or_default()),
+                PlannedWork::Reply(reply) => array.push(reply),
+                PlannedWork::Task(task) | PlannedWork::DatabaseTask(task) => {
+                    array.push(&task.await)
+                }
+            }
+        }
+        if rest.is_empty() {
+            return Ok(array.finish());
+        }
+    }
 }
 
-fn end_run(steps: Vec<RespStep>, key: Option<ValueKey>, planned: &mut VecDeque<RespStep>) {
-    // A single step is atomic anyway, and can share a batch with others.
-    if steps.iter().filter_map(RespStep::key).count() <= 1 {
-        return planned.extend(steps);
-    }
-    let run = AtomicSteps { key, steps, watched: None, is_one_reply: false };
-    planned.push_back(RespStep::Atomic(Box::new(run)));
+fn uses_database(work: &PlannedWork) -> bool {
+    matches!(work, PlannedWork::DatabaseTask(_))
+}
+
+fn join_calls(
+    work: &[PlannedWork],
+    watched: Vec<(ValueKey, ValueStamp)>,
+    is_resp3: bool,
+) -> Transaction {
+    let calls = work.iter().flat_map(|work| match work {
+        PlannedWork::Step(step) => step.calls(),
+        _ => &[],
+    });
+    Transaction { calls: calls.cloned().collect(), watched, is_resp3 }
 }

@@ -7,7 +7,8 @@ use mlua::{Error, Result};
 
 use crate::RespError;
 use crate::limits::{
-    BYTES_PER_STEP, MAX_SCRIPT_MEMORY_BYTES, MAX_SCRIPT_STEPS, MAX_SCRIPT_TIME, STEPS_PER_CHECK,
+    BRIEF_SCRIPT_MEMORY_BYTES, BRIEF_SCRIPT_STEPS, BRIEF_SCRIPT_TIME, BYTES_PER_STEP,
+    MAX_SCRIPT_MEMORY_BYTES, MAX_SCRIPT_STEPS, MAX_SCRIPT_TIME, STEPS_PER_CHECK,
 };
 
 /// What one run may use.
@@ -19,6 +20,11 @@ pub(super) struct RunLimits {
 }
 
 impl RunLimits {
+    pub(super) const BRIEF: Self = Self {
+        steps: BRIEF_SCRIPT_STEPS,
+        time: BRIEF_SCRIPT_TIME,
+        memory_bytes: BRIEF_SCRIPT_MEMORY_BYTES,
+    };
     pub(super) const DEFAULT: Self = Self {
         steps: MAX_SCRIPT_STEPS,
         time: MAX_SCRIPT_TIME,

@@ -1,12 +1,15 @@
 //! The Lua state that a thread keeps between runs.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
-use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
+use mlua::{
+    Error, Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState,
+};
+use scoped_tls_hkt::scoped_thread_local;
 
 use super::budget::RunLimits;
 use super::conversion::ReplyBuilder;
@@ -23,6 +26,12 @@ use crate::{RespError, RespReply};
 thread_local! {
     /// Empty during a run, so that a panic drops the interpreter.
     static IDLE_INTERPRETER: Cell<Option<Interpreter>> = const { Cell::new(None) };
+}
+
+scoped_thread_local! {
+    /// Executes the commands of the running script. A new Lua function for each run would take longer
+    /// than a short script.
+    static mut EXECUTE: for<'a> &'a mut (dyn FnMut(Vec<Bytes>) -> RespReply + 'a)
 }
 
 /// Gives `work` this thread's interpreter, or a new one. A limit that is reached is the result.
@@ -51,8 +60,8 @@ pub(super) struct Interpreter {
     /// The read-only view of `globals` that scripts have as `_G`.
     environment: Table,
     globals: Table,
-    /// The table behind the read-only view `redis`.
-    redis: Table,
+    /// `KEYS` and `ARGV`.
+    input_names: [LuaString; 2],
     /// Lua's own `xpcall`.
     protected_call: Function,
     error_handler: Function,
@@ -68,6 +77,16 @@ impl Interpreter {
         let sandbox = lua.load(include_str!("sandbox.lua")).set_name(SANDBOX_CHUNK);
         let (environment, globals) = sandbox.call(helpers)?;
 
+        let redis: Table = lua.globals().raw_get("redis")?;
+        for (name, raises_errors) in [("call", true), ("pcall", false)] {
+            let run = Rc::clone(&run);
+            let command = lua.create_function(move |lua, arguments| {
+                let native = NativeCall { lua, run: &run, name, arguments };
+                EXECUTE.with(|execute| libraries::call_command(&native, execute, raises_errors))
+            })?;
+            redis.raw_set(name, command)?;
+        }
+
         let hooked_run = Rc::clone(&run);
         let triggers = HookTriggers::new().every_nth_instruction(STEPS_PER_CHECK as u32);
         lua.set_global_hook(triggers, move |_, _| {
@@ -77,7 +96,7 @@ impl Interpreter {
             compiled: HashMap::new(),
             environment,
             globals,
-            redis: lua.globals().raw_get("redis")?,
+            input_names: [lua.create_string("KEYS")?, lua.create_string("ARGV")?],
             protected_call: lua.globals().raw_get("xpcall")?,
             error_handler: create_function(&lua, &run, "record", failure::record)?,
             run,
@@ -146,23 +165,20 @@ impl Interpreter {
         input: &ScriptInput,
         call: &mut dyn FnMut(Vec<Bytes>) -> RespReply,
     ) -> mlua::Result<(bool, Value)> {
-        for (name, words) in [("KEYS", &input.keys), ("ARGV", &input.arguments)] {
-            let table = self.lua.create_table_with_capacity(words.len(), 0)?;
-            for word in words {
-                table.raw_push(self.lua.create_string(word)?)?;
-            }
+        let words = input.keys.iter().chain(&input.arguments);
+        self.run.budget.check_size(words.map(|word| size_of_val(word) + word.len()).sum())?;
+        // Under a limit, `mlua` makes a protected call for each string and table.
+        let limit = self.lua.set_memory_limit(0)?;
+        self.set_input(input)?;
+        self.lua.set_memory_limit(limit)?;
+        EXECUTE.set(call, || self.protected_call.call((function, &self.error_handler)))
+    }
+
+    fn set_input(&self, input: &ScriptInput) -> mlua::Result<()> {
+        for (name, words) in self.input_names.iter().zip([&input.keys, &input.arguments]) {
+            let table = self.lua.create_sequence_from(words.iter().map(LuaString::wrap))?;
             self.globals.raw_set(name, table)?;
         }
-        let (call, run) = (&RefCell::new(call), &*self.run);
-        self.lua.scope(|scope| {
-            for (name, raises_errors) in [("call", true), ("pcall", false)] {
-                let command = scope.create_function(move |lua, arguments| {
-                    let native = NativeCall { lua, run, name, arguments };
-                    libraries::call_command(&native, *call.borrow_mut(), raises_errors)
-                })?;
-                self.redis.raw_set(name, command)?;
-            }
-            self.protected_call.call((function, &self.error_handler))
-        })
+        Ok(())
     }
 }

@@ -31,6 +31,7 @@ pub(super) fn strip_shebang(source: &[u8]) -> Result<&[u8], RespError> {
 }
 
 pub(super) fn forbids_writes(source: &[u8]) -> bool {
-    let line = source.split(|byte| *byte == b'\n').next().filter(|line| line.starts_with(b"#!"));
-    line.is_some_and(|line| memchr::memmem::find(line, FLAGS[0].as_bytes()).is_some())
+    let mut lines = source.split(|byte| *byte == b'\n');
+    let has_flag = |line| memchr::memmem::find(line, FLAGS[0].as_bytes()).is_some();
+    source.starts_with(b"#!") && lines.next().is_some_and(has_flag)
 }

@@ -84,7 +84,7 @@ async fn a_batch_takes_effect_once_through_a_split_and_a_close() {
     let [one, two, three] = copies.start([1, 2, 3]).await;
     let operator = copies.operator(2);
     check_batches_during(&two, async {
-        operator.begin_split(BeginSplitRequest { to: 4, dry_run: false }).await.unwrap();
+        operator.begin_split(BeginSplitRequest { to: 4, ..Default::default() }).await.unwrap();
         let has_ended =
             async || operator.split_progress().await.is_ok_and(|it| it.hand_overs_left == 0);
         wait_until("the split has ended", has_ended).await;

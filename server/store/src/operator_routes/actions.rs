@@ -88,7 +88,7 @@ async fn carry_out(admin: &Admin, action: OperatorAction, plan: &ActionPlan) -> 
             return transfer_leaders(admin, node, plan.transfers.clone()).await;
         }
         OperatorAction::Split {} => {
-            Change::BeginSplit(v1::BeginSplitRequest { to: plan.shards, dry_run: false })
+            Change::BeginSplit(v1::BeginSplitRequest { to: plan.shards, ..Default::default() })
         }
         OperatorAction::AbortSplit {} => Change::AbortSplit(v1::AbortSplitRequest {}),
         OperatorAction::Drain { node } => drain(node, false),

@@ -195,7 +195,8 @@ fn check_moves(view: &ClusterView, items: &mut Vec<AttentionItem>) {
 }
 
 fn check_split(view: &ClusterView, items: &mut Vec<AttentionItem>) {
-    let SplitProgress { shards, to, hand_overs_left: left @ 1.., failures } = &view.split else {
+    let SplitProgress { shards, to, hand_overs_left: left @ 1.., failures, .. } = &view.split
+    else {
         return;
     };
     let problem = format!("Shards are being split: {} of {to} are ready", to - left);

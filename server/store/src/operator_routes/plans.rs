@@ -172,7 +172,11 @@ async fn plan_split(admin: &Admin, view: &ClusterView) -> Result<ActionPlan, Sta
     let to = 2 * view.split.shards;
     admin
         .placement
-        .request_split_change(Change::BeginSplit(BeginSplitRequest { to, dry_run: true }))
+        .request_split_change(Change::BeginSplit(BeginSplitRequest {
+            to,
+            dry_run: true,
+            force: false,
+        }))
         .await?;
     let notes = [
         "One shard after the other is copied on its nodes, which need memory and disk space for \

@@ -6,7 +6,7 @@ use switchboard_api::v1::{
     cell_status::State,
     change_cells_request::{Change, Remove, Resume},
 };
-use switchboard_engine::{FORMAT_CELLS, Formats, Position};
+use switchboard_engine::{FORMAT_CELLS, FORMAT_HASH_TAGS, Formats, Position};
 use switchboard_store::StoreConfig;
 
 use crate::{
@@ -262,7 +262,8 @@ async fn cells_that_all_have_new_addresses_are_ready_after_one_is_told_where_the
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_in_the_format_of_the_last_release_resumes_after_a_removal() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, c) = (start(dir.path(), "a").await, start(dir.path(), "c").await);
+    let mut a = start_without_hash_tags(dir.path(), "a").await;
+    let c = start(dir.path(), "c").await;
     let formats = Formats { newest: FORMAT_CELLS, ..Formats::OF_THIS_BUILD };
     let old = StoreConfig { formats, ..config(&dir.path().join("b")) };
     let mut b = start_configured(old).await.unwrap();
@@ -334,7 +335,8 @@ async fn a_forced_resume_overrules_no_decision_that_a_silent_cell_knows() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_cell_is_removed_while_another_has_the_format_of_the_last_release() {
     let dir = tempfile::tempdir().unwrap();
-    let (a, b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    let a = start_without_hash_tags(dir.path(), "a").await;
+    let b = start(dir.path(), "b").await;
     let formats = Formats { newest: FORMAT_CELLS, ..Formats::OF_THIS_BUILD };
     let old = StoreConfig { formats, ..config(&dir.path().join("old")) };
     let old = start_configured(old).await.unwrap();
@@ -346,4 +348,10 @@ async fn no_cell_is_removed_while_another_has_the_format_of_the_last_release() {
     }
     assert_eq!(own_state(&b).await, State::Serving);
     stop([a, b, old]).await;
+}
+
+/// Only such a first cell accepts cells of an older format.
+async fn start_without_hash_tags(dir: &std::path::Path, name: &str) -> TestStore {
+    let formats = Formats { newest: FORMAT_HASH_TAGS - 1, ..Formats::OF_THIS_BUILD };
+    start_configured(StoreConfig { formats, ..config(&dir.join(name)) }).await.unwrap()
 }

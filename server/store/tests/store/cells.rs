@@ -194,7 +194,7 @@ async fn a_restored_cell_serves_only_what_it_owns_today() {
     move_shard(&a, 3, "b").await;
     send(&mut a, &leaves, 1).await;
     let client = connect(&a);
-    client.begin_split(v1::BeginSplitRequest { to: 8, dry_run: false }).await.unwrap();
+    client.begin_split(v1::BeginSplitRequest { to: 8, ..Default::default() }).await.unwrap();
     wait_until("the split has spread", async || list(&lost).await.cells[1].shards == [2, 3, 6, 7])
         .await;
 

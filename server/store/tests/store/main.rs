@@ -21,6 +21,7 @@ mod resp;
 mod resp_atomic;
 mod resp_client;
 mod resp_keys;
+mod resp_steps;
 mod resp_subscriptions;
 mod restart;
 mod retries;

@@ -118,7 +118,7 @@ async fn a_watched_key_that_changes_stops_its_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_needs_several_keys_to_be_atomic_is_refused_and_writes_nothing() {
+async fn what_needs_several_shards_to_be_atomic_is_refused_and_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
     let steps = r#"

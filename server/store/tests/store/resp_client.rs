@@ -34,12 +34,31 @@ impl RespClient {
 
     /// Each line of `script` has a command, `=>`, and its reply. An error only has to begin like that.
     pub(crate) async fn expect(&mut self, script: &str) {
-        for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
-            let (command, expected) = line.split_once(" => ").unwrap();
-            let reply = self.call(command).await;
-            let is_error = expected.starts_with('-') && reply.starts_with(expected);
-            assert!(reply == expected || is_error, "{command} got {reply}, not {expected}");
+        for (command, expected) in parse_script(script) {
+            check_reply(command, &self.call(command).await, expected);
         }
+    }
+
+    /// Like [`Self::expect`], but sends all commands at once.
+    pub(crate) async fn expect_pipelined(&mut self, script: &str) {
+        let replies =
+            self.pipeline(parse_script(script).map(|(command, _)| command.to_owned())).await;
+        for ((command, expected), reply) in parse_script(script).zip(replies) {
+            check_reply(command, &reply, expected);
+        }
+    }
+
+    pub(crate) async fn pipeline(
+        &mut self,
+        lines: impl IntoIterator<Item = String>,
+    ) -> Vec<String> {
+        let lines = Vec::from_iter(lines.into_iter().map(|line| line + "\r\n"));
+        self.0.write_all(lines.concat().as_bytes()).await.unwrap();
+        let mut replies = Vec::new();
+        for _ in lines {
+            replies.push(self.read().await);
+        }
+        replies
     }
 
     /// An error keeps its `-`. An array stands in brackets, and bytes that are not ASCII are escaped.
@@ -67,4 +86,14 @@ impl RespClient {
             }
         })
     }
+}
+
+fn parse_script(script: &str) -> impl Iterator<Item = (&str, &str)> {
+    let lines = script.lines().map(str::trim).filter(|line| !line.is_empty());
+    lines.map(|line| line.split_once(" => ").unwrap())
+}
+
+fn check_reply(command: &str, reply: &str, expected: &str) {
+    let is_error = expected.starts_with('-') && reply.starts_with(expected);
+    assert!(reply == expected || is_error, "{command} got {reply}, not {expected}");
 }

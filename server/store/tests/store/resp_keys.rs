@@ -55,7 +55,8 @@ async fn a_flush_and_hashes_hold_while_the_shards_split() {
     let pairs: String = (0..64).map(|n| format!(" {n} v")).collect();
     client.expect("SELECT 1 => OK").await;
     retry_unavailable(async || {
-        let begun = operator.begin_split(v1::BeginSplitRequest { to: 8, dry_run: false }).await;
+        let begun =
+            operator.begin_split(v1::BeginSplitRequest { to: 8, ..Default::default() }).await;
         begun.map_err(|error| tonic::Status::unavailable(error.to_string()))
     })
     .await;

@@ -26,7 +26,7 @@ fn users() -> impl Iterator<Item = String> {
 }
 
 async fn begin_split(client: &Client, to: u32) {
-    client.begin_split(v1::BeginSplitRequest { to, dry_run: false }).await.unwrap();
+    client.begin_split(v1::BeginSplitRequest { to, ..Default::default() }).await.unwrap();
 }
 
 async fn has_ended(client: &Client) -> bool {

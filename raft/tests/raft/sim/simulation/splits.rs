@@ -15,13 +15,13 @@ use crate::sim::{
     DEFAULT_FAULT_MS, fault_mix_from_env, format_repeat_command, number_from_env, seeds_from_env,
 };
 
-const SHARDS: u32 = 8;
+pub(super) const SHARDS: u32 = 8;
 const NODES: usize = 3;
 /// How many seeds are tried for each planted bug.
 const SEEDS_MAX: u64 = 40;
 
 impl Simulation {
-    fn run_split_phases(&mut self) -> CheckResult {
+    pub(super) fn run_split_phases(&mut self) -> CheckResult {
         self.create_cluster()?;
         self.record_cluster()?;
         self.split_under_faults()?;

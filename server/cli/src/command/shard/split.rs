@@ -1,4 +1,4 @@
-//! `shard split [--to N [--dry-run] | --abort]`
+//! `shard split [--to N [--dry-run] [--force] | --abort]`
 
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,9 @@ pub(crate) struct ShardSplitArgs {
     /// Show the plan and change nothing
     #[arg(long, requires = "to")]
     dry_run: bool,
+    /// Split although recent scripts or transactions of Redis clients would then be refused
+    #[arg(long, requires = "to")]
+    force: bool,
     /// End the running split with the number of shards that the cluster has now
     #[arg(long, conflicts_with = "to")]
     abort: bool,
@@ -43,10 +46,21 @@ impl ShardSplitArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let first = match self.to {
-            Some(to) => client.begin_split(BeginSplitRequest { to, dry_run: self.dry_run }).await?,
+            Some(to) => {
+                client
+                    .begin_split(BeginSplitRequest { to, dry_run: self.dry_run, force: self.force })
+                    .await?
+            }
             None if self.abort => client.abort_split().await?,
             None => client.split_progress().await?,
         };
+        if let Some(loss) = first.loss.filter(|loss| loss.divided_count + loss.refused_count > 0) {
+            telemetry::print(&format!(
+                "recent steps of Redis clients on keys without a common {{tag}}: {} would no longer \
+                 be atomic, and {} would be refused",
+                loss.divided_count, loss.refused_count
+            ));
+        }
         if let Some(to) = self.to.filter(|_| self.dry_run) {
             return print_plan(&client, to, output).await;
         }

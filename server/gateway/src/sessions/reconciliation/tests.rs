@@ -115,7 +115,7 @@ async fn no_message_is_missed_after_a_lost_response_an_ended_session_or_a_split(
     assert_eq!(gateway.reconcile().await, (0, 0, vec![]));
 
     gateway.enqueue_without_push(3).await;
-    gateway.client.begin_split(BeginSplitRequest { to: 4, dry_run: false }).await.unwrap();
+    gateway.client.begin_split(BeginSplitRequest { to: 4, ..Default::default() }).await.unwrap();
     let mut shard_map = gateway.client.watch_shard_map();
     shard_map.wait_for(|map| map.as_ref().is_some_and(|it| it.shards == 4)).await.unwrap();
     while gateway.client.split_progress().await.unwrap().hand_overs_left > 0 {

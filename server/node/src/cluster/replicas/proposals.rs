@@ -100,7 +100,9 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
             let error = item.as_ref().err().cloned();
             replies.push(Err(error.unwrap_or_else(|| ProposalFailure::UNAVAILABLE.into())));
             let Ok(command) = item else { continue };
-            let Some(user) = command.routing_key().filter(|_| count > 0) else { continue };
+            let Some(user) = replicas.route_command(&command).filter(|_| count > 0) else {
+                continue;
+            };
             // During a split, two shards have one group, and their commands keep their order.
             let Some(Some(group)) = shards.get(shard_of(user, count) as usize) else { continue };
             let (_, positions, commands) = by_group.entry(group.id()).or_insert_with(|| {

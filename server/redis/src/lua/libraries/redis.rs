@@ -9,7 +9,7 @@ use crate::lua::failure::reply_error;
 use crate::lua::native::{NativeCall, NativeFunctions, single};
 use crate::{RespError, RespReply};
 
-/// `call` and `pcall` are added for each run.
+/// The interpreter adds `call` and `pcall`.
 pub(super) const FUNCTIONS: NativeFunctions = &[
     ("error_reply", error_reply),
     ("log", log),

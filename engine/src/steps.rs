@@ -1,0 +1,26 @@
+//! The values as the leader's executor sees them (`docs/design/steps.md`). This module has no stable API.
+//!
+//! ```text
+//!  a step reads   its own effects ─▶ the open round ─▶ the sealed round ─▶ the applied state
+//! ```
+//! A *step* is a command, a transaction or a script. A *round* has the steps that one command of the log
+//! commits. While the sealed round is being committed, further steps join the open one.
+
+mod effects;
+mod values;
+
+pub use self::{
+    effects::{PendingEffects, PendingRounds},
+    values::{NOT_ABSENT, StepContext, StepHalt, StepValues},
+};
+pub use crate::{
+    command::step_effects::{NewReceipts, OriginId},
+    state::StoredReceipts,
+};
+use crate::{shard::Shard, value::ValueKey};
+
+#[must_use]
+pub fn find_receipts(shard: &Shard, origin: &OriginId) -> StoredReceipts {
+    let info = shard.find_value(&ValueKey::of_receipts(origin));
+    StoredReceipts::read(info.as_ref().map(|info| &info.0))
+}

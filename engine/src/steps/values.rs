@@ -1,0 +1,230 @@
+//! The reads and writes of one step.
+
+use bytes::Bytes;
+
+use super::effects::{OPEN_VERSION, PendingEffects, PendingRounds, SeenValue};
+use crate::{
+    command::{
+        FieldAction, RecordRef, ValueCondition, ValueOperation, WriteValue, step_effects::ReadCheck,
+    },
+    reply::{ValueOutcome, ValueReply},
+    shard::{FetchError, Shard},
+    state::decide,
+    value::{Expiry, NEVER, Value, ValueInfo, ValueKey, ValueRecord},
+};
+
+/// The lowest result of [`StepValues::mark_absence`].
+pub const NOT_ABSENT: u64 = 1;
+
+#[derive(Clone, Copy)]
+pub struct StepContext {
+    /// The log time of the whole step.
+    pub now_ms: u64,
+    /// Log time minus Unix time.
+    pub date_offset_ms: i64,
+    /// True near the memory limit. Otherwise a plain put does not look at the value that it replaces.
+    pub counts_memory: bool,
+    /// True on a thread that may read files and compute for long.
+    pub may_block: bool,
+}
+
+/// Why a run of a step does not count.
+#[derive(Debug)]
+pub enum StepHalt {
+    /// The step needs the bytes of a value that is in a file.
+    NeedsFile(ValueInfo),
+    /// The step needs a thread that may block.
+    NeedsThread,
+    Unreadable(FetchError),
+    /// The step cannot run on this shard as a whole.
+    Unfit,
+}
+
+/// The values of a shard, after all earlier steps.
+pub struct StepValues<'a> {
+    shard: &'a Shard,
+    rounds: &'a PendingRounds,
+    effects: &'a mut PendingEffects,
+    context: StepContext,
+    /// The answer to [`StepHalt::NeedsFile`] in an earlier run.
+    loaded: Option<&'a Value>,
+    halt: Option<StepHalt>,
+}
+
+impl<'a> StepValues<'a> {
+    /// `effects` is cleared, and then gets the reads and writes of the step.
+    pub fn new(
+        shard: &'a Shard,
+        rounds: &'a PendingRounds,
+        effects: &'a mut PendingEffects,
+        context: StepContext,
+        loaded: Option<&'a Value>,
+    ) -> Self {
+        effects.clear();
+        Self { shard, rounds, effects, context, loaded, halt: None }
+    }
+
+    #[must_use]
+    pub fn context(&self) -> StepContext {
+        self.context
+    }
+
+    pub fn effects(&mut self) -> &mut PendingEffects {
+        self.effects
+    }
+
+    /// Only the first reason counts.
+    pub fn halt(&mut self, reason: StepHalt) {
+        self.halt.get_or_insert(reason);
+    }
+
+    #[must_use]
+    pub fn is_halted(&self) -> bool {
+        self.halt.is_some()
+    }
+
+    #[must_use]
+    pub fn into_halt(self) -> Option<StepHalt> {
+        self.halt
+    }
+
+    /// The version of a value that is not committed yet differs from all real ones.
+    pub fn find(&mut self, key: &ValueKey) -> Option<ValueInfo> {
+        self.look_up(key).map(|value| ValueInfo(value.record, self.context.date_offset_ms))
+    }
+
+    /// Returns the same number for as long as the key stays without a value, and else [`NOT_ABSENT`].
+    pub fn mark_absence(&mut self, key: &ValueKey) -> u64 {
+        let mark = self.shard.mark_absence(key).max(NOT_ABSENT + 1);
+        if self.look_up(key).is_some() || self.rounds.has_written(key) { NOT_ABSENT } else { mark }
+    }
+
+    /// The bytes of a string that [`Self::find`] has just returned. `None` if the step is halted.
+    pub fn read_string(&mut self, info: ValueInfo) -> Option<Bytes> {
+        let info = match info.into_small_value() {
+            Ok(value) => return Some(Bytes::from_owner(value)),
+            Err(info) => info,
+        };
+        let key = info.0.key();
+        let mut value = self.look_up(&key)?;
+        if value.large_data.is_none() {
+            value.large_data = self.load(info, value.version).map_err(|halt| self.halt(halt)).ok();
+            self.effects.remember(&key, Some(value.clone()));
+        }
+        value.large_data
+    }
+
+    /// Makes a write as `apply` would, but without a memory limit. It must be for one key, and must pass
+    /// [`Command::check`](crate::Command::check).
+    pub fn write(&mut self, mut write: WriteValue) -> ValueReply {
+        let StepContext { now_ms, date_offset_ms, .. } = self.context;
+        if let Expiry::AtMs(at_ms) = &mut write.expiry {
+            *at_ms = at_ms.saturating_add_signed(date_offset_ms);
+        }
+        let old = if self.needs_old_value(&write) { self.look_up(&write.key) } else { None };
+        let old_record = old.as_ref().map(|old| &old.record);
+        let nowhere = write.large_value().map(|_| RecordRef { offset: 0, len: 0, crc: 0 });
+        let (record, number) = match decide(&write, old_record, nowhere, OPEN_VERSION, now_ms) {
+            Ok(decided) => decided,
+            Err(outcome) => return ValueReply::new(outcome, 0),
+        };
+        self.effects.memory_growth += memory_of(record.as_ref()) - memory_of(old_record);
+        let effect = build_effect(write, old.is_some(), record.as_ref());
+        let new = record.map(|record| match (&effect.operation, old) {
+            (ValueOperation::Touch, Some(old)) => SeenValue { record, ..old },
+            (ValueOperation::Put(data), _) if nowhere.is_some() => {
+                SeenValue { record, version: OPEN_VERSION, large_data: Some(data.clone()) }
+            }
+            _ => SeenValue { record, version: OPEN_VERSION, large_data: None },
+        });
+        self.effects.add_write(effect, new);
+        ValueReply { number, ..ValueReply::new(ValueOutcome::Applied, 0) }
+    }
+
+    fn needs_old_value(&self, write: &WriteValue) -> bool {
+        let is_plain_put = matches!(write.operation, ValueOperation::Put(_))
+            && write.expiry != Expiry::Keep
+            && write.if_version.is_none()
+            && write.condition == ValueCondition::Always;
+        !is_plain_put || self.context.counts_memory
+    }
+
+    fn look_up(&mut self, key: &ValueKey) -> Option<SeenValue> {
+        if let Some(own) = self.effects.get(key) {
+            return own;
+        }
+        let found = match self.rounds.open().get(key) {
+            Some(found) => {
+                self.effects.has_seen_pending = true;
+                found
+            }
+            None => self.read_before_open_round(key),
+        };
+        if found.as_ref().is_some_and(|value| !self.is_alive(value)) {
+            // The removal is logged. Otherwise a leader with a slower clock could bring the value back.
+            let removal =
+                WriteValue::new(key.clone(), ValueOperation::DeleteExpired, Expiry::Never);
+            self.effects.add_write(removal, None);
+            return None;
+        }
+        self.effects.remember(key, found.clone());
+        found
+    }
+
+    /// Other writers may change such a value before the round is applied, so the read gets a check.
+    fn read_before_open_round(&mut self, key: &ValueKey) -> Option<SeenValue> {
+        let sealed = self.rounds.get_sealed(key);
+        self.effects.has_seen_pending |= sealed.is_some();
+        let found = sealed.unwrap_or_else(|| {
+            let ValueInfo(record, _) = self.shard.find_value(key)?;
+            Some(SeenValue { version: record.version(), record, large_data: None })
+        });
+        let alive = found.as_ref().filter(|value| self.is_alive(value));
+        let version = alive.map_or(0, |value| value.version);
+        let time_ms = alive.map_or(self.context.now_ms, |value| value.record.expires_at_ms());
+        self.effects.add_read(ReadCheck { key: key.clone(), version, time_ms });
+        found
+    }
+
+    fn is_alive(&self, value: &SeenValue) -> bool {
+        value.record.expires_at_ms() > self.context.now_ms
+    }
+
+    fn load(&self, info: ValueInfo, version: u64) -> Result<Bytes, StepHalt> {
+        let key = info.0.key();
+        let loaded = match self.loaded {
+            _ if self.context.may_block => {
+                self.shard.load_value(info).map_err(StepHalt::Unreadable)?
+            }
+            Some(loaded) => Some(loaded.clone()),
+            None => return Err(StepHalt::NeedsFile(info)),
+        };
+        let is_same =
+            |value: &Value| value.version() == version && value.info.0.name() == key.name();
+        loaded.filter(is_same).and_then(|value| value.from_file).ok_or(StepHalt::NeedsThread)
+    }
+}
+
+fn memory_of(record: Option<&ValueRecord>) -> i64 {
+    record.map_or(0, |record| record.size().memory.cast_signed())
+}
+
+/// The write that gives the result `new` at any time and without conditions.
+fn build_effect(write: WriteValue, has_old: bool, new: Option<&ValueRecord>) -> WriteValue {
+    let operation = match (write.operation, new) {
+        (ValueOperation::DeleteRenamed, _) => ValueOperation::DeleteRenamed,
+        (_, None) => ValueOperation::Delete,
+        (ValueOperation::Increment(_), Some(sum)) => {
+            ValueOperation::Put(Bytes::copy_from_slice(sum.data().unwrap_or_default()))
+        }
+        (ValueOperation::Fields(kind, _, fields), _) if !has_old => {
+            ValueOperation::Fields(kind, FieldAction::Put, fields)
+        }
+        (operation, _) => operation,
+    };
+    let expiry = match new.map_or(NEVER, ValueRecord::expires_at_ms) {
+        NEVER => Expiry::Never,
+        at_ms => Expiry::AtMs(at_ms),
+    };
+    WriteValue { memory_bytes_max: 0, ..WriteValue::new(write.key, operation, expiry) }
+}

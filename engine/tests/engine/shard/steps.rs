@@ -1,0 +1,99 @@
+//! The effects and receipts of steps, on a replica.
+
+use bytes::Bytes;
+use switchboard_engine::{
+    Command, Expiry, KeyRouting, Reply, Rules, Shard, ShardOptions, ValueKey, ValueOperation,
+    ValueOutcome, WriteValue,
+    limits::RECEIPT_BYTES_MAX,
+    steps::{NewReceipts, PendingEffects, PendingRounds, StepContext, StepValues, find_receipts},
+};
+
+use super::support::{LogDriver, START_MS, TestReplica};
+
+const ORIGIN: [u8; 16] = [9; 16];
+
+fn key(key: &str) -> ValueKey {
+    ValueKey::new(b"", b"", key.as_bytes()).unwrap()
+}
+
+fn increment(name: &str) -> WriteValue {
+    WriteValue::new(key(name), ValueOperation::Increment(1), Expiry::AfterMs(60_000))
+}
+
+/// A round with a step for each write, and with one part of receipts.
+fn build_round(shard: &Shard, writes: &[WriteValue], last_ticket: u64, data: Bytes) -> Command {
+    let context =
+        StepContext { now_ms: START_MS, date_offset_ms: 0, counts_memory: false, may_block: false };
+    let mut rounds = PendingRounds::default();
+    let mut effects = PendingEffects::default();
+    for write in writes {
+        StepValues::new(shard, &rounds, &mut effects, context, None).write(write.clone());
+        rounds.add_step(&mut effects);
+    }
+    rounds.seal();
+    let if_version = find_receipts(shard, &ORIGIN).version;
+    rounds.take_command(vec![NewReceipts {
+        origin: ORIGIN,
+        if_version,
+        answered_below: 1,
+        last_ticket,
+        data,
+    }])
+}
+
+pub(crate) fn sample_round(shard: &Shard) -> Command {
+    build_round(shard, &["a", "b", "a"].map(increment), 3, "receipts".into())
+}
+
+#[test]
+fn a_round_is_applied_once_and_only_if_all_that_it_has_read_is_unchanged() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let mut is_applied = |command| {
+        let Reply::Value(reply) = driver.propose_one(&[&replica], command) else { panic!() };
+        reply.outcome == ValueOutcome::Applied
+    };
+    let outdated = sample_round(&replica.shard);
+    assert!(is_applied(Command::WriteValue(increment("b"))));
+    assert!(!is_applied(outdated));
+    assert!(replica.shard.find_value(&key("a")).is_none());
+    assert!(is_applied(sample_round(&replica.shard)));
+    for name in ["a", "b"] {
+        assert_eq!(
+            *replica.shard.find_value(&key(name)).unwrap().into_small_value().unwrap(),
+            *b"2"
+        );
+    }
+    let put = WriteValue::new(key("c"), ValueOperation::Put("v".into()), Expiry::Never);
+    let without_reads = build_round(&replica.shard, &[put], 4, "more".into());
+    assert!(is_applied(without_reads.clone()));
+    assert!(!is_applied(without_reads));
+    assert_eq!(replica.shard.value_stats().values, 3);
+}
+
+#[test]
+fn receipts_beyond_their_limit_are_dropped_from_the_oldest_on() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let part = Bytes::from(vec![0; RECEIPT_BYTES_MAX / 512]);
+    for ticket in 1..=600 {
+        driver.propose_one(&[&replica], build_round(&replica.shard, &[], ticket, part.clone()));
+    }
+    let receipts = find_receipts(&replica.shard, &ORIGIN);
+    assert_eq!(receipts.parts().count(), 511);
+    assert_eq!(receipts.forgotten_below, 90);
+}
+
+/// The examples are those of the specification of Redis Cluster.
+#[test]
+fn a_hash_tag_is_what_redis_cluster_takes_for_one() {
+    for (key, tag) in [
+        ("{user1000}.following", "user1000"),
+        ("foo{}{bar}", "foo{}{bar}"),
+        ("foo{{bar}}zap", "{bar"),
+        ("foo{bar}{zap}", "bar"),
+    ] {
+        assert_eq!(KeyRouting::HashTag.of_key(key.as_bytes()), tag.as_bytes());
+        assert_eq!(KeyRouting::WholeKey.of_key(key.as_bytes()), key.as_bytes());
+    }
+}

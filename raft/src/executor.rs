@@ -1,0 +1,22 @@
+//! The leader executes steps in order, and commits their effects in rounds (`docs/design/steps.md`).
+//! This module has no stable API.
+//!
+//! ```text
+//!  requests ─▶ task.rs ─▶ active_request.rs ─▶ rounds.rs ─ effects, receipts ─▶ leader.rs
+//!      ▲          │               └─▶ slow.rs: a thread for a long script
+//!      └──────────┘ replies, once all that they have seen is committed
+//! ```
+//! The *origin* of a step is the process that has its client. It gives each step a number, the *ticket*.
+//! The shard keeps a *receipt* with the reply to each ticket, so that a step can be repeated.
+
+mod active_request;
+mod held_keys;
+mod leader;
+mod receipts;
+mod request;
+mod rounds;
+mod slow;
+mod task;
+
+pub use self::request::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets};
+pub(crate) use self::{leader::ShardLeader, task::ExecutorHandle};

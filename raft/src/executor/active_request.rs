@@ -1,0 +1,316 @@
+//! Takes one request through its steps.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
+use switchboard_engine::{
+    Value, ValueKey,
+    steps::{OriginId, StepHalt, StepValues},
+};
+use tokio::{sync::oneshot, time::Instant};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    held_keys::{HeldKeys, KeyHold},
+    receipts::{Receipt, RoundNumber},
+    request::{StepAnswer, StepRefusal, StepRequest, StepStop},
+    rounds::{FinishedStep, Rounds, ShardSample, StepDelay},
+    slow::{SlowLane, SlowStep, StepOutput, run_step},
+};
+use crate::{limits, planted_bugs, tasks};
+
+/// What a request may use while it runs.
+pub(super) struct ExecutorTurn<'a, 'b> {
+    pub(super) rounds: &'a mut Rounds,
+    pub(super) slow_lane: &'a SlowLane,
+    /// Writers outside of the executor wait for these keys.
+    pub(super) contended: &'a HeldKeys,
+    pub(super) sample: ShardSample,
+    /// When the latest run of a step has ended.
+    pub(super) now: Instant,
+    pub(super) task: &'a mut Context<'b>,
+}
+
+/// What the next step waits for.
+enum StepDetour {
+    /// A slow step has reserved this key.
+    Reserved(ValueKey),
+    File(BoxFuture<'static, Option<Value>>),
+    Thread(Box<SlowStep>),
+}
+
+pub(super) struct ActiveRequest {
+    pub(super) request: StepRequest,
+    caller: oneshot::Sender<StepAnswer>,
+    replies: Vec<Bytes>,
+    reply_bytes: usize,
+    /// So many of the replies are sealed or committed.
+    sealed: usize,
+    committed: usize,
+    /// The round of the last step. `None` until the client's previous request has run.
+    pub(super) round: Option<RoundNumber>,
+    stop: Option<StepStop>,
+    detour: Option<StepDetour>,
+    /// After a conflict, other writers wait until this request is sealed.
+    hold: Option<Arc<KeyHold>>,
+    started_at: Option<Instant>,
+    first_conflict_at: Option<Instant>,
+}
+
+impl ActiveRequest {
+    pub(super) fn new(request: StepRequest, caller: oneshot::Sender<StepAnswer>) -> Self {
+        Self {
+            replies: Vec::with_capacity(request.steps.count()),
+            request,
+            caller,
+            reply_bytes: 0,
+            sealed: 0,
+            committed: 0,
+            round: None,
+            stop: None,
+            detour: None,
+            hold: None,
+            started_at: None,
+            first_conflict_at: None,
+        }
+    }
+
+    /// What the client's next request names as its predecessor.
+    pub(super) fn last_ticket(&self) -> (OriginId, u64) {
+        let count = self.request.steps.count();
+        (self.request.tickets.origin, self.ticket_at(count.saturating_sub(1)))
+    }
+
+    fn ticket_at(&self, index: usize) -> u64 {
+        self.request.tickets.first.saturating_add(index as u64)
+    }
+
+    pub(super) fn has_run(&self) -> bool {
+        self.stop.is_some() || self.replies.len() == self.request.steps.count()
+    }
+
+    /// Gets the reply to the next step. `output` is memory to reuse.
+    pub(super) fn advance(
+        &mut self,
+        turn: &mut ExecutorTurn<'_, '_>,
+        output: &mut StepOutput,
+    ) -> Result<(), StepDelay> {
+        let tickets = self.request.tickets;
+        let ticket = self.ticket_at(self.replies.len());
+        let is_full = self.is_answer_full(turn.now);
+        let receipts = turn.rounds.receipts_of(&tickets);
+        if receipts.is_answered(ticket) || is_full {
+            return Err(StepDelay::Stopped(StepStop::SendAgain));
+        }
+        let is_lost = tickets.is_repeat && receipts.may_be_forgotten(ticket);
+        let receipt = receipts.find(ticket).or(is_lost.then_some(Receipt::Lost));
+        let (reply, round) = match receipt {
+            Some(Receipt::Reply(reply)) if !planted_bugs::STEP_RUNS_TWICE.is_planted() => {
+                (reply, turn.rounds.join_open(&tickets))
+            }
+            Some(Receipt::Lost) => {
+                output.refuse(&*self.request.steps, &StepRefusal::ReplyIsLost);
+                (output.reply.split().freeze(), turn.rounds.join_open(&tickets))
+            }
+            Some(Receipt::Digest(digest)) => {
+                self.run(turn, output)?;
+                if output.effects.changes_values() || xxh3_64(&output.reply) != digest {
+                    output.refuse(&*self.request.steps, &StepRefusal::ReadIsOutdated);
+                }
+                (output.reply.split().freeze(), turn.rounds.join_open(&tickets))
+            }
+            Some(Receipt::Reply(_)) | None => {
+                self.run(turn, output)?;
+                let after_round = self.round.unwrap_or(0);
+                let step = FinishedStep { request: &self.request, ticket, after_round, output };
+                turn.rounds.accept(step, turn.sample)?
+            }
+        };
+        self.detour = None;
+        self.round = Some(round);
+        self.reply_bytes += reply.len();
+        self.replies.push(reply);
+        if round == 0 {
+            self.sealed = self.replies.len();
+            self.committed = self.sealed;
+        }
+        Ok(())
+    }
+
+    fn is_answer_full(&mut self, now: Instant) -> bool {
+        let is_late = now > *self.started_at.get_or_insert(now) + limits::STEP_ANSWER_TIME;
+        let is_between_steps = !self.replies.is_empty() && self.detour.is_none();
+        self.reply_bytes > limits::STEP_ANSWER_BYTES || (is_late && is_between_steps)
+    }
+
+    /// Runs the next step, here or on a thread, until `output` has a result that counts.
+    fn run(
+        &mut self,
+        turn: &mut ExecutorTurn<'_, '_>,
+        output: &mut StepOutput,
+    ) -> Result<(), StepDelay> {
+        loop {
+            let halt = match &mut self.detour {
+                Some(StepDetour::Reserved(key))
+                    if turn.slow_lane.reserved.find([&*key]).is_some() =>
+                {
+                    return Err(StepDelay::Waiting);
+                }
+                Some(StepDetour::File(read)) => match read.poll_unpin(turn.task) {
+                    Poll::Ready(Some(value)) => self.run_here(turn, output, Some(&value))?,
+                    Poll::Ready(None) => {
+                        output.effects.clear();
+                        Some(StepHalt::NeedsThread)
+                    }
+                    Poll::Pending => return Err(StepDelay::Waiting),
+                },
+                Some(StepDetour::Thread(slow)) => {
+                    let halt = take_slow_output(slow, &self.request, turn, output)?;
+                    halt.or_else(|| self.check_slow_output(turn, output))
+                }
+                _ => self.run_here(turn, output, None)?,
+            };
+            self.detour = None;
+            match halt {
+                None => return Ok(()),
+                Some(StepHalt::Unfit) => return Err(StepDelay::Stopped(StepStop::Unfit)),
+                Some(StepHalt::Unreadable(error)) => {
+                    tracing::error!(%error, "cannot read a value from the disk");
+                    output.effects.clear();
+                    output.refuse(&*self.request.steps, &StepRefusal::Unreadable(error));
+                    return Ok(());
+                }
+                Some(StepHalt::NeedsFile(info)) => {
+                    let shard = turn.rounds.leader.shard.clone();
+                    let read = tasks::run_or_panic(move || shard.load_value(info).ok().flatten());
+                    self.detour = Some(StepDetour::File(Box::pin(read)));
+                }
+                Some(StepHalt::NeedsThread) => {
+                    let steps = self.request.steps.clone();
+                    let slow = SlowStep::new(steps, self.replies.len(), &output.effects);
+                    self.detour = Some(StepDetour::Thread(Box::new(slow)));
+                }
+            }
+        }
+    }
+
+    fn run_here(
+        &mut self,
+        turn: &mut ExecutorTurn<'_, '_>,
+        output: &mut StepOutput,
+        loaded: Option<&Value>,
+    ) -> Result<Option<StepHalt>, StepDelay> {
+        let Rounds { leader, effects: pending, .. } = &*turn.rounds;
+        let context = turn.rounds.build_context(&self.request, turn.sample);
+        let values = StepValues::new(&leader.shard, pending, &mut output.effects, context, loaded);
+        let halt = run_step(&*self.request.steps, self.replies.len(), values, &mut output.reply);
+        turn.now = Instant::now();
+        if let Some(key) = turn.slow_lane.reserved.find(output.effects.written_keys()) {
+            self.detour = Some(StepDetour::Reserved(key.clone()));
+            return Err(StepDelay::Waiting);
+        }
+        Ok(halt)
+    }
+
+    /// Asks for another run if a value has changed while the thread ran.
+    fn check_slow_output(
+        &mut self,
+        turn: &ExecutorTurn<'_, '_>,
+        output: &mut StepOutput,
+    ) -> Option<StepHalt> {
+        let Rounds { leader, effects: pending, .. } = &*turn.rounds;
+        let effects = &mut output.effects;
+        let is_current = effects.is_current(&leader.shard)
+            && !effects.read_keys().any(|key| pending.has_written(key));
+        let was_split = || effects.keys().any(|key| !leader.shard.owns_value(key));
+        if is_current || was_split() {
+            return None;
+        }
+        if self.note_conflict(Arc::new(turn.contended.hold(effects.keys().cloned().collect()))) {
+            return Some(StepHalt::NeedsThread);
+        }
+        effects.clear();
+        output.refuse(&*self.request.steps, &StepRefusal::Contended);
+        None
+    }
+
+    /// Returns false if the request has had conflicts for too long.
+    fn note_conflict(&mut self, hold: Arc<KeyHold>) -> bool {
+        self.hold = Some(hold);
+        self.first_conflict_at.get_or_insert_with(Instant::now).elapsed() < limits::STEP_RETRY_MAX
+    }
+
+    pub(super) fn stop_with(&mut self, stop: StepStop, rounds: &mut Rounds) {
+        self.stop = Some(stop);
+        self.detour = None;
+        // The origin will run an unfit step in another way, so no earlier attempt may be on its way.
+        if stop == StepStop::Unfit && self.request.tickets.is_repeat {
+            self.round = Some(rounds.join_open(&self.request.tickets));
+        }
+    }
+
+    pub(super) fn note_seal(&mut self, contended: &HeldKeys) {
+        self.sealed = self.replies.len();
+        if self.has_run() {
+            self.hold = None;
+        } else if self.hold.is_some() {
+            // The rest may take long, so it keeps only its own keys.
+            let keys = match &self.detour {
+                Some(StepDetour::Thread(slow)) => slow.keys.clone(),
+                _ => self.request.steps.list_keys(self.sealed),
+            };
+            self.hold = Some(Arc::new(contended.hold(keys)));
+        }
+    }
+
+    pub(super) fn note_commit(&mut self) {
+        self.committed = self.sealed;
+    }
+
+    /// Lets the steps that are not committed run again, while `hold` keeps other writers away.
+    pub(super) fn roll_back(&mut self, hold: &Arc<KeyHold>) {
+        self.round = (self.committed > 0).then_some(0);
+
+        self.replies.truncate(self.committed);
+        self.reply_bytes = self.replies.iter().map(Bytes::len).sum();
+        self.sealed = self.committed;
+        self.detour = None;
+        self.stop = (!self.note_conflict(hold.clone())).then_some(StepStop::Unavailable);
+    }
+
+    /// `stop` is the outcome of the sealed round.
+    pub(super) fn fail(mut self, stop: StepStop) {
+        let was_proposed = self.sealed > self.committed;
+        self.stop = Some(if was_proposed { stop } else { StepStop::Unavailable });
+        self.replies.truncate(self.committed);
+        self.answer(None);
+    }
+
+    pub(super) fn answer(self, commit_time: Option<Duration>) {
+        // Sending fails if the caller has left.
+        let _ =
+            self.caller.send(StepAnswer { replies: self.replies, stop: self.stop, commit_time });
+    }
+}
+
+/// Leaves the result with the step until the open round has room for it.
+fn take_slow_output(
+    slow: &mut SlowStep,
+    request: &StepRequest,
+    turn: &mut ExecutorTurn<'_, '_>,
+    output: &mut StepOutput,
+) -> Result<Option<StepHalt>, StepDelay> {
+    let context = turn.rounds.build_context(request, turn.sample);
+    let polled = slow.poll(turn.slow_lane, &turn.rounds.effects, context, turn.task);
+    let Poll::Ready((result, halt)) = polled else { return Err(StepDelay::Waiting) };
+    if !turn.rounds.has_room_for(&result.effects) {
+        return Err(StepDelay::RoundIsFull);
+    }
+    *output = std::mem::take(result);
+    Ok(halt.take())
+}

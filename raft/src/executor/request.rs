@@ -1,0 +1,88 @@
+//! What the executor is asked, and what it answers.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use switchboard_engine::{
+    FetchError, ValueKey,
+    steps::{OriginId, StepValues},
+};
+
+/// Steps of one client, in their order.
+pub trait StepBatch: Send + Sync {
+    fn count(&self) -> usize;
+
+    /// The keys that a step names. It may use others too.
+    fn list_keys(&self, index: usize) -> Vec<ValueKey>;
+
+    /// A step may run several times, and only its last run counts.
+    fn run(&self, index: usize, values: &mut StepValues<'_>, reply: &mut BytesMut);
+
+    /// Writes the reply to a step that the executor refuses.
+    fn refuse(&self, refusal: &StepRefusal, reply: &mut BytesMut);
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StepTickets {
+    pub origin: OriginId,
+    /// The ticket of the first step, at least 1. The others follow without a gap.
+    pub first: u64,
+    /// The ticket of a step that must have run before, or 0.
+    pub after: u64,
+    /// The origin waits for no step with a lower ticket.
+    pub answered_below: u64,
+    /// True if an earlier attempt may have taken effect.
+    pub is_repeat: bool,
+    /// True if the origin will not repeat a step whose outcome is unknown, so no receipt is logged.
+    pub is_only_attempt: bool,
+}
+
+pub struct StepRequest {
+    pub steps: Arc<dyn StepBatch>,
+    pub tickets: StepTickets,
+    /// The limit for the values of the shard.
+    pub memory_bytes_max: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct StepAnswer {
+    /// The replies to the first steps.
+    pub replies: Vec<Bytes>,
+    /// Why the other steps have none.
+    pub stop: Option<StepStop>,
+    /// One answer of each round says how long its commit has taken.
+    pub commit_time: Option<Duration>,
+}
+
+impl From<StepStop> for StepAnswer {
+    fn from(stop: StepStop) -> Self {
+        Self { stop: Some(stop), ..Self::default() }
+    }
+}
+
+/// Why steps have no reply. Only after `OutcomeUnknown` may they have taken effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepStop {
+    /// The answer is full, or the step before them has not run. They can be sent again at once.
+    SendAgain,
+    /// The first of them is too large for an entry or for an answer, or needs another shard too.
+    Unfit,
+    /// This replica does not lead their shard, or is overloaded.
+    Unavailable,
+    OutcomeUnknown,
+}
+
+/// Why one step fails, while those after it go on.
+#[derive(Debug)]
+pub enum StepRefusal {
+    MemoryFull,
+    DiskFull,
+    Unreadable(FetchError),
+    /// Its values kept changing or expiring while it ran.
+    Contended,
+    Panicked,
+    /// A repeated read would now give another reply than the first time.
+    ReadIsOutdated,
+    /// A repeated step may have taken effect, but its reply was not kept.
+    ReplyIsLost,
+}

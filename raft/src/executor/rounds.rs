@@ -1,0 +1,269 @@
+//! Decides what becomes of a step that has run: a reply at once, a place in the open round, or a refusal.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use switchboard_engine::{
+    ValueKey,
+    steps::{OriginId, PendingEffects, PendingRounds, StepContext},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    leader::{PendingCommit, ShardLeader},
+    receipts::{OriginReceipts, Receipt, RoundNumber},
+    request::{StepRefusal, StepRequest, StepStop, StepTickets},
+    slow::StepOutput,
+};
+use crate::{limits, planted_bugs};
+
+/// What is known of the shard for all steps that run without a pause.
+#[derive(Clone, Copy)]
+pub(super) struct ShardSample {
+    now_ms: u64,
+    date_offset_ms: i64,
+    memory_bytes: u64,
+    has_lease: bool,
+}
+
+/// Why the next step of a request has no reply yet.
+pub(super) enum StepDelay {
+    RoundIsFull,
+    /// It waits for a thread, or for a slow step.
+    Waiting,
+    Stopped(StepStop),
+}
+
+/// A step whose run has ended.
+pub(super) struct FinishedStep<'a> {
+    pub(super) request: &'a StepRequest,
+    pub(super) ticket: u64,
+    /// The round of the client's previous step.
+    pub(super) after_round: RoundNumber,
+    pub(super) output: &'a mut StepOutput,
+}
+
+#[derive(Default)]
+struct OpenRound {
+    /// Empty as long as the round has no step.
+    origins: BTreeSet<OriginId>,
+    has_repeats: bool,
+    needs_receipts: bool,
+    receipt_bytes: usize,
+    reply_bytes: usize,
+}
+
+/// All that the executor knows beyond the applied state.
+pub(super) struct Rounds {
+    pub(super) leader: ShardLeader,
+    pub(super) effects: PendingRounds,
+    receipts: BTreeMap<OriginId, OriginReceipts>,
+    open: OpenRound,
+    sealed_origins: BTreeSet<OriginId>,
+    open_number: RoundNumber,
+    committed_number: RoundNumber,
+}
+
+impl Rounds {
+    pub(super) fn new(leader: ShardLeader) -> Self {
+        Self {
+            leader,
+            effects: PendingRounds::default(),
+            receipts: BTreeMap::new(),
+            open: OpenRound::default(),
+            sealed_origins: BTreeSet::new(),
+            open_number: 1,
+            committed_number: 0,
+        }
+    }
+
+    pub(super) fn is_committed(&self, round: RoundNumber) -> bool {
+        round <= self.committed_number
+    }
+
+    pub(super) fn has_open_steps(&self) -> bool {
+        !self.open.origins.is_empty()
+    }
+
+    /// `None` while the time is unknown.
+    pub(super) fn sample_shard(&self) -> Option<ShardSample> {
+        let ShardLeader { shard, log_time, .. } = &self.leader;
+        log_time.can_stamp().then(|| ShardSample {
+            has_lease: self.leader.has_lease(),
+            now_ms: log_time.now_ms(),
+            date_offset_ms: shard.calendar().offset_ms(),
+            memory_bytes: shard.value_stats().memory_bytes,
+        })
+    }
+
+    pub(super) fn build_context(&self, request: &StepRequest, sample: ShardSample) -> StepContext {
+        let ShardSample { now_ms, date_offset_ms, .. } = sample;
+        let counts_memory = self.count_free_memory(request, sample) < limits::STEP_MEMORY_MARGIN;
+        StepContext { now_ms, date_offset_ms, counts_memory, may_block: false }
+    }
+
+    fn count_free_memory(&self, request: &StepRequest, sample: ShardSample) -> u64 {
+        let pending = self.effects.open().memory_growth() + self.effects.sealed().memory_growth();
+        request.memory_bytes_max.saturating_sub(sample.memory_bytes.saturating_add_signed(pending))
+    }
+
+    pub(super) fn receipts_of(&mut self, tickets: &StepTickets) -> &mut OriginReceipts {
+        let load = || OriginReceipts::load(&self.leader.shard, &tickets.origin);
+        self.receipts.entry(tickets.origin).or_insert_with(load)
+    }
+
+    pub(super) fn trim_receipts(&mut self, tickets: &StepTickets) {
+        let committed = self.committed_number;
+        self.receipts_of(tickets).trim(tickets.answered_below, committed);
+    }
+
+    /// Returns the number of the open round.
+    pub(super) fn join_open(&mut self, tickets: &StepTickets) -> RoundNumber {
+        self.open.origins.insert(tickets.origin);
+        self.open.has_repeats |= tickets.is_repeat;
+        self.open.needs_receipts |= !tickets.is_only_attempt;
+        self.open_number
+    }
+
+    /// Returns the reply, and the round after whose commit it may leave.
+    pub(super) fn accept(
+        &mut self,
+        step: FinishedStep<'_>,
+        sample: ShardSample,
+    ) -> Result<(Bytes, RoundNumber), StepDelay> {
+        let FinishedStep { request, ticket, after_round, output } = step;
+        self.check_limits(request, output, sample)?;
+        let StepOutput { effects, reply } = output;
+        let can_reply_now = sample.has_lease
+            && self.is_committed(after_round)
+            && !request.tickets.is_repeat
+            && self.is_read_of_applied_state(effects);
+        if !can_reply_now && !self.has_room_for(effects) {
+            return Err(StepDelay::RoundIsFull);
+        }
+        let round = if can_reply_now { 0 } else { self.join_open(&request.tickets) };
+        let receipt = self.choose_receipt(effects, reply, round);
+        let receipt_bytes = self.receipts_of(&request.tickets).add(ticket, round, &receipt);
+        if !can_reply_now {
+            self.open.receipt_bytes += receipt_bytes;
+            self.open.reply_bytes += reply.len();
+            self.effects.add_step(effects);
+        }
+        Ok((reply.split().freeze(), round))
+    }
+
+    /// Stops a step that this shard cannot take, and refuses one for which it has no room.
+    fn check_limits(
+        &self,
+        request: &StepRequest,
+        output: &mut StepOutput,
+        sample: ShardSample,
+    ) -> Result<(), StepDelay> {
+        let effects = &mut output.effects;
+        if !effects.keys().all(|key| self.leader.shard.owns_value(key)) {
+            return Err(StepDelay::Stopped(StepStop::Unavailable));
+        }
+        if effects.encoded_len() > limits::STEP_BYTES_MAX
+            || output.reply.len() > limits::STEP_REPLY_BYTES_MAX
+        {
+            return Err(StepDelay::Stopped(StepStop::Unfit));
+        }
+        let growth = u64::try_from(effects.memory_growth()).unwrap_or(0);
+        if growth > self.count_free_memory(request, sample) {
+            output.refuse(&*request.steps, &StepRefusal::MemoryFull);
+        } else if !self.leader.admission.accepts_write(|| effects.stores_data()) {
+            if effects.changes_values() {
+                output.refuse(&*request.steps, &StepRefusal::DiskFull);
+            }
+            output.effects.discard_writes();
+        }
+        Ok(())
+    }
+
+    fn is_read_of_applied_state(&self, effects: &PendingEffects) -> bool {
+        // Another thread may have applied an entry between two reads.
+        let is_of_one_moment =
+            || effects.read_keys().len() <= 1 || effects.is_current(&self.leader.shard);
+        !effects.has_writes() && !effects.has_seen_pending() && is_of_one_moment()
+    }
+
+    pub(super) fn has_room_for(&self, step: &PendingEffects) -> bool {
+        let effect_bytes = self.effects.open().encoded_len() + step.encoded_len();
+        let has_room = effect_bytes <= limits::ROUND_BYTES_MAX
+            && self.open.receipt_bytes < limits::ROUND_RECEIPT_BYTES_MAX
+            && self.open.reply_bytes < limits::ROUND_REPLY_BYTES_MAX;
+        has_room || !self.has_open_steps()
+    }
+
+    fn choose_receipt<'a>(
+        &self,
+        effects: &PendingEffects,
+        reply: &'a [u8],
+        round: RoundNumber,
+    ) -> Receipt<&'a [u8]> {
+        let is_cheap = reply.len() <= limits::RECEIPT_SHORT_REPLY_BYTES
+            || (round > 0 && self.open.receipt_bytes + reply.len() <= limits::RECEIPT_RUN_BYTES);
+        if !is_cheap && !effects.changes_values() {
+            Receipt::Digest(xxh3_64(reply))
+        } else if reply.len() <= limits::RECEIPT_REPLY_BYTES_MAX {
+            Receipt::Reply(reply)
+        } else {
+            Receipt::Lost
+        }
+    }
+
+    /// Begins the commit of the open round. The previous round must have ended.
+    pub(super) fn seal(&mut self) -> PendingCommit {
+        let OpenRound { mut origins, has_repeats, needs_receipts, .. } =
+            std::mem::take(&mut self.open);
+        let round = self.open_number;
+        self.open_number += 1;
+        self.effects.seal();
+        // The commit of a repeat makes that of an earlier attempt fail, if it is still on its way.
+        if !self.effects.sealed().has_writes() && !has_repeats {
+            return self.leader.confirm();
+        }
+        if !needs_receipts {
+            origins.clear();
+        }
+        let mut room_for_reads = limits::ROUND_RECEIPT_BYTES_MAX;
+        let receipts = origins.iter().filter_map(|origin| {
+            Some(self.receipts.get_mut(origin)?.take_unlogged(*origin, round, &mut room_for_reads))
+        });
+        let command = self.effects.take_command(receipts.collect());
+        self.sealed_origins = origins;
+        self.leader.commit(command)
+    }
+
+    /// `version` is that of the sealed round's writes, if it had any.
+    pub(super) fn finish_sealed(&mut self, version: u64) {
+        self.committed_number = self.open_number - 1;
+        self.effects.finish_sealed(version);
+        for origin in std::mem::take(&mut self.sealed_origins) {
+            self.receipts.entry(origin).and_modify(|receipts| receipts.version = version);
+        }
+        if self.receipts.len() > limits::RECEIPT_ORIGINS_MAX {
+            self.receipts.retain(|origin, _| self.open.origins.contains(origin));
+        }
+    }
+
+    pub(super) fn list_read_keys(&self) -> Vec<ValueKey> {
+        let read = self.effects.sealed().read_keys().chain(self.effects.open().read_keys());
+        read.cloned().collect()
+    }
+
+    /// Forgets all that is not committed.
+    pub(super) fn roll_back(&mut self) {
+        if planted_bugs::EFFECT_OUTLIVES_TERM.is_planted() {
+            self.effects.finish_sealed(0);
+        } else {
+            self.effects = PendingRounds::default();
+        }
+        for (origin, receipts) in &mut self.receipts {
+            receipts.reload(&self.leader.shard, origin, self.committed_number);
+        }
+        self.open = OpenRound::default();
+        self.sealed_origins.clear();
+        self.committed_number = self.open_number - 1;
+    }
+}

@@ -1,0 +1,155 @@
+//! Runs a step on a thread of its own, so that it holds up neither heartbeats nor other keys.
+//!
+//! The step first reserves its keys, and waits until their pending effects are applied. Then the thread
+//! needs only the applied state.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker, ready},
+};
+
+use bytes::BytesMut;
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, MaybeDone, maybe_done},
+};
+use switchboard_engine::{
+    Shard, ValueKey,
+    steps::{PendingEffects, PendingRounds, StepContext, StepHalt, StepValues},
+};
+use tokio::sync::Semaphore;
+
+use super::{
+    held_keys::{HeldKeys, KeyHold},
+    request::{StepBatch, StepRefusal},
+};
+use crate::{
+    limits::{REPLY_BUFFER_BYTES, SLOW_STEPS_MAX},
+    tasks,
+};
+
+/// What one run of a step has made.
+#[derive(Default)]
+pub(super) struct StepOutput {
+    pub(super) effects: PendingEffects,
+    pub(super) reply: BytesMut,
+}
+
+impl StepOutput {
+    pub(super) fn refuse(&mut self, steps: &dyn StepBatch, refusal: &StepRefusal) {
+        self.effects.discard_writes();
+        self.reply.clear();
+        steps.refuse(refusal, &mut self.reply);
+    }
+}
+
+/// Runs a step once. A panic fails only that step.
+pub(super) fn run_step(
+    steps: &dyn StepBatch,
+    index: usize,
+    mut values: StepValues<'_>,
+    reply: &mut BytesMut,
+) -> Option<StepHalt> {
+    reply.clear();
+    if reply.capacity() < REPLY_BUFFER_BYTES / 4 {
+        *reply = BytesMut::with_capacity(REPLY_BUFFER_BYTES);
+    }
+    if catch_unwind(AssertUnwindSafe(|| steps.run(index, &mut values, reply))).is_err() {
+        values.effects().discard_writes();
+        reply.clear();
+        steps.refuse(&StepRefusal::Panicked, reply);
+    }
+    values.into_halt()
+}
+
+type SlowResult = (StepOutput, Option<StepHalt>);
+
+/// What the slow steps of a shard share.
+pub(super) struct SlowLane {
+    shard: Arc<Shard>,
+    /// No other step writes these keys.
+    pub(super) reserved: HeldKeys,
+    threads: Arc<Semaphore>,
+}
+
+impl SlowLane {
+    pub(super) fn new(shard: Arc<Shard>) -> Self {
+        let threads = Arc::new(Semaphore::new(SLOW_STEPS_MAX));
+        Self { shard, reserved: HeldKeys::default(), threads }
+    }
+}
+
+/// Its end wakes the executor, for the steps that wait for its keys or its thread.
+struct Reservation {
+    _hold: KeyHold,
+    executor: Waker,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.executor.wake_by_ref();
+    }
+}
+
+pub(super) struct SlowStep {
+    steps: Arc<dyn StepBatch>,
+    index: usize,
+    pub(super) keys: Vec<ValueKey>,
+    reservation: Option<Reservation>,
+    run: Option<MaybeDone<BoxFuture<'static, SlowResult>>>,
+}
+
+impl SlowStep {
+    /// `attempt` has the keys that the step has used so far.
+    pub(super) fn new(steps: Arc<dyn StepBatch>, index: usize, attempt: &PendingEffects) -> Self {
+        let mut keys = steps.list_keys(index);
+        keys.extend(attempt.keys().cloned());
+        Self { steps, index, keys, reservation: None, run: None }
+    }
+
+    /// The executor has to call this again whenever a round has ended.
+    pub(super) fn poll(
+        &mut self,
+        lane: &SlowLane,
+        rounds: &PendingRounds,
+        context: StepContext,
+        task: &mut Context<'_>,
+    ) -> Poll<&mut SlowResult> {
+        if self.reservation.is_none() && lane.reserved.find(&self.keys).is_none() {
+            let _hold = lane.reserved.hold(self.keys.clone());
+            self.reservation = Some(Reservation { _hold, executor: task.waker().clone() });
+        }
+        if self.run.is_none()
+            && self.reservation.is_some()
+            && !self.keys.iter().any(|key| rounds.has_written(key))
+        {
+            self.run = self.start(lane, context).map(maybe_done);
+        }
+        let Some(run) = &mut self.run else { return Poll::Pending };
+        ready!(run.poll_unpin(task));
+        Pin::new(run).output_mut().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// `None` if all threads are taken.
+    fn start(
+        &self,
+        lane: &SlowLane,
+        context: StepContext,
+    ) -> Option<BoxFuture<'static, SlowResult>> {
+        let permit = lane.threads.clone().try_acquire_owned().ok()?;
+        let shard = lane.shard.clone();
+        let steps = self.steps.clone();
+        let index = self.index;
+        let context = StepContext { may_block: true, ..context };
+        let run = move || {
+            let mut output = StepOutput::default();
+            let no_rounds = PendingRounds::default();
+            let values = StepValues::new(&shard, &no_rounds, &mut output.effects, context, None);
+            let halt = run_step(&*steps, index, values, &mut output.reply);
+            (output, halt)
+        };
+        Some(Box::pin(tasks::run_or_panic(run).inspect(|_| drop(permit))))
+    }
+}

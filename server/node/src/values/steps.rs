@@ -1,0 +1,281 @@
+//! Brings the steps of Redis clients to the executor of their shard, here or on another node.
+//!
+//! This crate knows no command. The Redis port supplies the steps, and the function that decodes them.
+
+use std::{
+    future::ready,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::{Bytes, BytesMut};
+use futures::{FutureExt as _, future::BoxFuture};
+use switchboard_api::v1::{
+    self, forwarded_answer::Answer, forwarded_call::Call, run_steps_response::Stop,
+};
+use switchboard_engine::{FORMAT_STEPS, KeyRouting};
+use switchboard_raft::{
+    Group, NodeId,
+    executor::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets},
+    shard_of,
+};
+use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
+
+use super::{Values, tickets::TicketBook};
+use crate::{errors, limits::SPLIT_LOSS_PERIOD};
+
+/// How the keys without a user are spread over the shards.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct KeyPlacement {
+    pub shards: u32,
+    pub routing: KeyRouting,
+    /// False until `cluster upgrade`.
+    pub has_executors: bool,
+}
+
+impl KeyPlacement {
+    pub fn shard_of(self, key: &[u8]) -> u32 {
+        if self.shards > 1 { shard_of(self.routing.of_key(key), self.shards) } else { 0 }
+    }
+
+    /// True if one step can use all these keys. With several shards, the answer does not depend on
+    /// their number.
+    pub fn can_join<'a>(self, keys: impl IntoIterator<Item = &'a [u8]>) -> bool {
+        if self.has_executors && self.shards == 1 {
+            return true;
+        }
+        let mut tags = keys.into_iter().map(|key| self.routing.of_key(key));
+        let first = tags.next();
+        tags.all(|tag| Some(tag) == first)
+    }
+}
+
+/// What has happened in the runs of some steps.
+#[derive(Clone, Copy, Default)]
+pub struct StepCounts {
+    pub hits: u32,
+    pub misses: u32,
+    pub memory_refusals: u32,
+    /// The steps that several shards would run key by key, and those that they would refuse.
+    pub would_divide: u32,
+    pub would_refuse: u32,
+}
+
+pub trait ClientSteps: StepBatch {
+    /// A key of the first step.
+    fn first_key(&self) -> &[u8];
+    fn encode(&self) -> Bytes;
+    fn counts(&self) -> StepCounts;
+}
+
+/// The inverse of [`ClientSteps::encode`]. `None` if this build cannot run the steps.
+pub type StepDecoder = fn(Bytes, KeyPlacement) -> Option<Arc<dyn ClientSteps>>;
+
+/// Resolves to `None` if the leader has no executor for the steps.
+pub type PendingSteps = BoxFuture<'static, Option<(StepAnswer, StepCounts)>>;
+
+/// Counts for [`v1::SplitLoss`], in the current and in the previous period.
+pub(super) struct SplitLossHistory {
+    current_since: Instant,
+    periods: [v1::SplitLoss; 2],
+}
+
+impl SplitLossHistory {
+    pub(super) fn new() -> Self {
+        Self { current_since: Instant::now(), periods: Default::default() }
+    }
+
+    fn recent_periods(&mut self) -> &mut [v1::SplitLoss; 2] {
+        while self.current_since.elapsed() > SPLIT_LOSS_PERIOD {
+            self.current_since += SPLIT_LOSS_PERIOD;
+            self.periods = [v1::SplitLoss::default(), self.periods[0]];
+        }
+        &mut self.periods
+    }
+}
+
+impl Values {
+    /// Only the first call has an effect.
+    pub fn set_step_decoder(&self, decoder: StepDecoder) {
+        self.step_decoder.get_or_init(|| decoder);
+    }
+
+    pub fn tickets(&self) -> &TicketBook {
+        &self.tickets
+    }
+
+    pub fn key_placement(&self) -> KeyPlacement {
+        self.replicas.read_meta(|meta| KeyPlacement {
+            shards: meta.shards(),
+            routing: meta.key_routing(),
+            has_executors: meta.format() >= FORMAT_STEPS,
+        })
+    }
+
+    /// Makes one attempt. The steps are queued before this returns, so calls keep their order.
+    pub fn send_steps(
+        self: &Arc<Self>,
+        steps: Arc<dyn ClientSteps>,
+        tickets: StepTickets,
+        routing: KeyRouting,
+    ) -> PendingSteps {
+        let routing_key = routing.of_key(steps.first_key());
+        let group = self.replicas.shard_for(routing_key);
+        match (
+            self.leaders.remote_shard_leader(self.shard_of(routing_key), group.as_deref()),
+            group,
+        ) {
+            (Some(node), _) => self.forward_steps(node, routing_key, steps.encode(), tickets),
+            (None, Some(group)) => {
+                // A single node has no elections.
+                let is_only_attempt = self.replicas.is_whole_store() && !tickets.is_repeat;
+                Box::pin(
+                    self.run_steps(&group, steps, StepTickets { is_only_attempt, ..tickets })
+                        .map(Some),
+                )
+            }
+            (None, None) => Box::pin(ready(Some(without_replies(StepStop::Unavailable)))),
+        }
+    }
+
+    fn run_steps(
+        self: &Arc<Self>,
+        group: &Group,
+        steps: Arc<dyn ClientSteps>,
+        tickets: StepTickets,
+    ) -> impl Future<Output = (StepAnswer, StepCounts)> + use<> {
+        let memory_bytes_max = self.shard_memory_limit().bytes_max;
+        let request = StepRequest { steps: steps.clone(), tickets, memory_bytes_max };
+        let values = self.clone();
+        group.run_steps(request).map(move |mut answer| {
+            if tickets.is_only_attempt && answer.stop == Some(StepStop::OutcomeUnknown) {
+                let mut reply = BytesMut::new();
+                steps.refuse(&StepRefusal::ReplyIsLost, &mut reply);
+                answer.replies.resize(steps.count(), reply.freeze());
+            }
+            let counts = steps.counts();
+            values.note_steps(counts, answer.commit_time);
+            (answer, counts)
+        })
+    }
+
+    fn note_steps(&self, counts: StepCounts, commit_time: Option<Duration>) {
+        self.count_memory_refusals(counts.memory_refusals.into());
+        if counts.would_divide + counts.would_refuse > 0 {
+            let mut history = self.split_loss.lock();
+            let [current, _] = history.recent_periods();
+            current.divided_count += u64::from(counts.would_divide);
+            current.refused_count += u64::from(counts.would_refuse);
+        }
+        if let Some(time) = commit_time {
+            self.replicas.record_commit(time);
+        }
+    }
+
+    /// Of the steps that this node has executed.
+    pub(crate) fn recent_split_loss(&self) -> v1::SplitLoss {
+        add_split_losses(*self.split_loss.lock().recent_periods())
+    }
+
+    /// Asks all nodes of this cell. Those that do not answer are left out.
+    pub async fn collect_split_loss(&self) -> v1::SplitLoss {
+        let nodes =
+            self.replicas.read_meta(|meta| Vec::from_iter(meta.nodes().map(|node| node.node_id)));
+        let others = nodes.into_iter().filter(|node| *node != self.replicas.node_id());
+        let calls = others.map(|node| self.peers.forward(node, v1::SplitLossRequest {}));
+        let answers = futures::future::join_all(calls).await;
+        add_split_losses(answers.into_iter().flatten().chain([self.recent_split_loss()]))
+    }
+
+    fn forward_steps(
+        &self,
+        node: NodeId,
+        routing_key: &[u8],
+        steps: Bytes,
+        tickets: StepTickets,
+    ) -> PendingSteps {
+        let request = v1::RunStepsRequest {
+            routing_key: Bytes::copy_from_slice(routing_key),
+            origin: Bytes::copy_from_slice(&tickets.origin),
+            first_ticket: tickets.first,
+            after_ticket: tickets.after,
+            answered_below: tickets.answered_below,
+            is_repeat: tickets.is_repeat,
+            steps,
+        };
+        Box::pin(self.peers.forward_call(node, Call::RunSteps(request)).map(decode_answer))
+    }
+
+    /// The other end of [`Self::forward_steps`].
+    pub(crate) async fn answer_steps(
+        self: &Arc<Self>,
+        request: v1::RunStepsRequest,
+    ) -> Result<v1::RunStepsResponse, Status> {
+        let group = self.replicas.replica_for_user(&request.routing_key)?;
+        if !group.is_leader() {
+            return Err(errors::no_leader(self.shard_of(&request.routing_key)));
+        }
+        let placement = self.key_placement();
+        let decoder = self.step_decoder.get().filter(|_| placement.has_executors);
+        let steps = decoder.and_then(|decode| decode(request.steps, placement));
+        let steps = steps.ok_or_else(errors::unknown_peer_call)?;
+        let tickets = StepTickets {
+            origin: request.origin[..]
+                .try_into()
+                .map_err(|error| errors::invalid_peer_message(&error))?,
+            first: request.first_ticket,
+            after: request.after_ticket,
+            answered_below: request.answered_below,
+            is_repeat: request.is_repeat,
+            is_only_attempt: false,
+        };
+        let (answer, StepCounts { hits, misses, .. }) =
+            self.run_steps(&group, steps, tickets).await;
+        let stop = match answer.stop {
+            None => Stop::NoStop,
+            Some(StepStop::SendAgain) => Stop::SendAgain,
+            Some(StepStop::Unfit) => Stop::Unfit,
+            Some(StepStop::Unavailable) => Stop::Unavailable,
+            Some(StepStop::OutcomeUnknown) => Stop::OutcomeUnknown,
+        };
+        Ok(v1::RunStepsResponse { replies: answer.replies, stop: stop.into(), hits, misses })
+    }
+}
+
+fn add_split_losses(losses: impl IntoIterator<Item = v1::SplitLoss>) -> v1::SplitLoss {
+    let mut sum = v1::SplitLoss::default();
+    for loss in losses {
+        sum.divided_count += loss.divided_count;
+        sum.refused_count += loss.refused_count;
+    }
+    sum
+}
+
+fn without_replies(stop: StepStop) -> (StepAnswer, StepCounts) {
+    (stop.into(), StepCounts::default())
+}
+
+fn decode_answer(answer: Result<Answer, Status>) -> Option<(StepAnswer, StepCounts)> {
+    let response = match answer {
+        Ok(Answer::RunSteps(response)) => response,
+        Err(status) if errors::is_unknown_peer_call(&status) => return None,
+        // A time to retry promises that the request had no effect.
+        Err(status)
+            if status.code() == Code::Unavailable && status.get_details_retry_info().is_some() =>
+        {
+            return Some(without_replies(StepStop::Unavailable));
+        }
+        _ => return Some(without_replies(StepStop::OutcomeUnknown)),
+    };
+    let stop = match response.stop() {
+        Stop::NoStop => None,
+        Stop::SendAgain => Some(StepStop::SendAgain),
+        Stop::Unfit => Some(StepStop::Unfit),
+        Stop::Unavailable => Some(StepStop::Unavailable),
+        Stop::OutcomeUnknown => Some(StepStop::OutcomeUnknown),
+    };
+    let v1::RunStepsResponse { replies, hits, misses, .. } = response;
+    let counts = StepCounts { hits, misses, ..StepCounts::default() };
+    Some((StepAnswer { replies, stop, commit_time: None }, counts))
+}

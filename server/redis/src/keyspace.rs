@@ -1,0 +1,152 @@
+//! What a command can do with the values, wherever it runs.
+
+use bytes::Bytes;
+use switchboard_engine::{Expiry, ValueKey, ValueKind, ValueOperation, ValueReply, WriteValue};
+use switchboard_node::{DataSelection, ValueView, data_len};
+
+use crate::{
+    RespError,
+    limits::{RESP_DATABASES, RESP_REPLY_BYTES_MAX},
+    results::{RespResult, check_value_len, check_write, expect_kind, is_applied},
+};
+
+/// Ends a run whose result is not used.
+pub(crate) const INTERRUPTED: RespError = RespError::fixed("ERR the step was interrupted");
+/// Selects the bytes of a string, and nothing of a hash or a set.
+pub(crate) const STRING_DATA: DataSelection = DataSelection::Fields(Vec::new());
+
+/// Database 0 is the default namespace. Each other is the namespace with its number as the name.
+pub(crate) const NAMESPACES: [&str; RESP_DATABASES as usize] =
+    ["", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"];
+
+pub(crate) fn name_key(database: u8, key: &[u8]) -> RespResult<ValueKey> {
+    Ok(ValueKey::new(&[], NAMESPACES[usize::from(database)].as_bytes(), key)?)
+}
+
+/// The executor's view of a shard, or what stands in for it in `fallback`.
+pub(crate) trait ValueSource {
+    fn read(&mut self, key: &ValueKey, selection: &DataSelection) -> RespResult<Option<ValueView>>;
+
+    fn write(&mut self, write: WriteValue) -> RespResult<ValueReply>;
+
+    /// The Unix time of the whole step, in milliseconds.
+    fn date_ms(&self) -> u64;
+
+    /// Returns the same number for as long as the key stays without a value, or 0 if that is unknown.
+    fn mark_absence(&mut self, _: &ValueKey) -> u64 {
+        0
+    }
+
+    fn may_block(&self) -> bool {
+        true
+    }
+
+    /// Has the step run again where it may block.
+    fn ask_for_thread(&mut self) {}
+}
+
+pub(crate) struct Publication {
+    pub(crate) channel: Bytes,
+    pub(crate) message: Bytes,
+}
+
+/// The values during one step.
+pub(crate) struct Keyspace<'a> {
+    pub(crate) source: &'a mut dyn ValueSource,
+    pub(crate) database: u8,
+    pub(crate) hits: u32,
+    pub(crate) misses: u32,
+    /// They leave after the commit.
+    pub(crate) publications: Vec<Publication>,
+    published_bytes: usize,
+    /// If this is set, the step has no effect, and this is its reply.
+    pub(crate) refusal: Option<RespError>,
+}
+
+impl<'a> Keyspace<'a> {
+    pub(crate) fn new(source: &'a mut dyn ValueSource) -> Self {
+        let publications = Vec::new();
+        Self {
+            source,
+            database: 0,
+            hits: 0,
+            misses: 0,
+            publications,
+            published_bytes: 0,
+            refusal: None,
+        }
+    }
+
+    pub(crate) fn read(
+        &mut self,
+        key: &[u8],
+        selection: &DataSelection,
+    ) -> RespResult<Option<ValueView>> {
+        let value = self.source.read(&name_key(self.database, key)?, selection)?;
+        if value.is_some() {
+            self.hits += 1;
+        } else {
+            self.misses += 1;
+        }
+        Ok(value)
+    }
+
+    /// Reads all but the data.
+    pub(crate) fn inspect(&mut self, key: &[u8]) -> RespResult<Option<ValueView>> {
+        self.read(key, &DataSelection::Nothing)
+    }
+
+    /// Fails for another kind of value.
+    pub(crate) fn string(&mut self, key: &[u8]) -> RespResult<Option<Bytes>> {
+        let value = expect_kind(self.read(key, &STRING_DATA)?, ValueKind::String)?;
+        Ok(value.map(|value| value.data))
+    }
+
+    /// Builds a write, to which the caller can add conditions.
+    pub(crate) fn prepare(
+        &self,
+        key: &[u8],
+        operation: ValueOperation,
+        expiry: Expiry,
+    ) -> RespResult<WriteValue> {
+        Ok(WriteValue::new(name_key(self.database, key)?, operation, expiry))
+    }
+
+    pub(crate) fn write(&mut self, write: WriteValue) -> RespResult<ValueReply> {
+        check_value_len(data_len(&write))?;
+        check_write(Ok(self.source.write(write)?))
+    }
+
+    pub(crate) fn change(
+        &mut self,
+        key: &[u8],
+        operation: ValueOperation,
+        expiry: Expiry,
+    ) -> RespResult<ValueReply> {
+        self.write(self.prepare(key, operation, expiry)?)
+    }
+
+    pub(crate) fn put(&mut self, key: &[u8], data: Bytes, expiry: Expiry) -> RespResult<()> {
+        self.change(key, ValueOperation::Put(data), expiry).map(drop)
+    }
+
+    /// Returns true if there was a value.
+    pub(crate) fn delete(&mut self, key: &[u8]) -> RespResult<bool> {
+        self.change(key, ValueOperation::Delete, Expiry::Never).map(is_applied)
+    }
+
+    pub(crate) fn publish(&mut self, channel: Bytes, message: Bytes) -> RespResult<()> {
+        self.published_bytes += size_of::<Publication>() + channel.len() + message.len();
+        if self.published_bytes > RESP_REPLY_BYTES_MAX {
+            let limit = format!("ERR a script can publish at most {RESP_REPLY_BYTES_MAX} bytes");
+            return Err(self.refuse_step(RespError::new(limit)));
+        }
+        self.publications.push(Publication { channel, message });
+        Ok(())
+    }
+
+    /// Returns the first refusal.
+    pub(crate) fn refuse_step(&mut self, error: RespError) -> RespError {
+        self.refusal.get_or_insert(error).clone()
+    }
+}

@@ -1,0 +1,189 @@
+//! Keeps the commands of one connection in their order, while many of them are on their way.
+//!
+//! Steps go to their leader in requests, and each request names the one before it. If a request is not
+//! answered in full, the leader refuses the later ones too. The pipeline then *rewinds*: it waits for
+//! all answers, and sends the rest again with the same tickets.
+
+mod queue;
+mod requests;
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
+use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
+use switchboard_node::limits::VALUE_RETRY_PAUSE_MAX;
+use switchboard_raft::executor::StepStop;
+use tokio::time::{Sleep, sleep};
+
+use self::{
+    queue::{CommandQueue, QueueEntry},
+    requests::SentRequests,
+};
+use crate::{
+    replies::{take_bulk, take_line},
+    server::{RespServer, StepOrder},
+    step::{PUBLICATION_MARK, RespStep},
+};
+
+/// Runs at least the first of some steps that no executor can take, and returns their replies.
+pub(crate) type RunFallback =
+    fn(Arc<RespServer>, StepOrder, Vec<Arc<RespStep>>) -> BoxFuture<'static, Vec<Bytes>>;
+
+enum PipelinePhase {
+    Sending,
+    /// Waits for the answers to all requests. `is_failure` asks for a pause after that.
+    Rewinding {
+        is_failure: bool,
+    },
+    Pausing(Pin<Box<Sleep>>),
+    Fallback(BoxFuture<'static, Vec<Bytes>>),
+}
+
+pub(crate) struct Pipeline {
+    server: Arc<RespServer>,
+    order: StepOrder,
+    run_fallback: RunFallback,
+    queue: CommandQueue,
+    requests: SentRequests,
+    phase: PipelinePhase,
+    last_pause: Duration,
+}
+
+impl Pipeline {
+    pub(crate) fn new(
+        server: Arc<RespServer>,
+        order: StepOrder,
+        run_fallback: RunFallback,
+    ) -> Self {
+        Self {
+            server,
+            order,
+            run_fallback,
+            queue: CommandQueue::default(),
+            requests: SentRequests::default(),
+            phase: PipelinePhase::Sending,
+            last_pause: Duration::ZERO,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        self.queue.has_room()
+    }
+
+    pub(crate) fn push_reply(&mut self, reply: Bytes) {
+        self.queue.push(reply.len(), QueueEntry::Reply(reply));
+    }
+
+    pub(crate) fn push_step(&mut self, step: RespStep) {
+        self.queue.push_step(step);
+    }
+
+    /// The task runs after all earlier commands, and before all later ones.
+    pub(crate) fn push_task(&mut self, task: BoxFuture<'static, Bytes>) {
+        self.queue.push_task(task);
+    }
+
+    /// Sends what can be sent, and returns the next reply. `None` if the pipeline is empty.
+    pub(crate) fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        loop {
+            let Some(entry) = self.queue.front_mut() else { return Poll::Ready(None) };
+            let reply = match entry {
+                QueueEntry::Step(_) => {
+                    ready!(self.poll_steps(context));
+                    continue;
+                }
+                QueueEntry::StepReply(reply) if reply.starts_with(PUBLICATION_MARK) => {
+                    *entry = QueueEntry::Task(publish(self.server.clone(), reply.clone()).boxed());
+                    continue;
+                }
+                QueueEntry::StepReply(reply) | QueueEntry::Reply(reply) => std::mem::take(reply),
+                QueueEntry::Task(task) => ready!(task.poll_unpin(context)),
+            };
+            self.queue.pop_front();
+            return Poll::Ready(Some(reply));
+        }
+    }
+
+    /// Called while the first entry is a step. Returns `Ready` after any progress.
+    fn poll_steps(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match &mut self.phase {
+            PipelinePhase::Sending => {
+                self.requests.send(&mut self.queue, &self.server.store.values, self.order);
+                if !self.requests.is_empty() {
+                    return self.poll_answer(context);
+                }
+                self.start_fallback();
+            }
+            PipelinePhase::Rewinding { .. } if !self.requests.is_empty() => {
+                return self.poll_answer(context);
+            }
+            PipelinePhase::Rewinding { is_failure: true } => {
+                self.last_pause =
+                    (2 * self.last_pause).clamp(Duration::from_millis(1), VALUE_RETRY_PAUSE_MAX);
+                self.phase = PipelinePhase::Pausing(Box::pin(sleep(self.last_pause)));
+            }
+            PipelinePhase::Rewinding { is_failure: false } => self.rewind(),
+            PipelinePhase::Pausing(pause) => {
+                ready!(pause.poll_unpin(context));
+                self.rewind();
+            }
+            PipelinePhase::Fallback(run) => {
+                self.queue.answer_first_steps(ready!(run.poll_unpin(context)));
+                self.phase = PipelinePhase::Sending;
+            }
+        }
+        Poll::Ready(())
+    }
+
+    fn rewind(&mut self) {
+        self.queue.rewind();
+        self.phase = PipelinePhase::Sending;
+    }
+
+    fn poll_answer(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match ready!(self.requests.poll_answer(&mut self.queue, &self.server, context)) {
+            None => self.last_pause = Duration::ZERO,
+            Some(stop) => {
+                let is_failure = matches!(stop, StepStop::Unavailable | StepStop::OutcomeUnknown)
+                    || matches!(self.phase, PipelinePhase::Rewinding { is_failure: true });
+                self.phase = PipelinePhase::Rewinding { is_failure };
+            }
+        }
+        Poll::Ready(())
+    }
+
+    fn start_fallback(&mut self) {
+        let placement = self.requests.placement();
+        let unfit = self.queue.first_steps().take_while(|queued| queued.needs_fallback(placement));
+        let steps =
+            Vec::from_iter(unfit.take(ITEMS_PER_BATCH_MAX).map(|queued| queued.step.clone()));
+        if !steps.is_empty() {
+            self.phase = PipelinePhase::Fallback((self.run_fallback)(
+                self.server.clone(),
+                self.order,
+                steps,
+            ));
+        }
+    }
+}
+
+/// Sends the publications that stand before the reply to a step, and returns that reply.
+async fn publish(server: Arc<RespServer>, mut rest: Bytes) -> Bytes {
+    while rest.starts_with(PUBLICATION_MARK) {
+        take_line(&mut rest);
+        let channel = take_bulk(&mut rest);
+        let message = take_bulk(&mut rest);
+        server.publish(channel, message).await;
+    }
+    rest
+}

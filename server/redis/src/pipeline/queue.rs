@@ -1,0 +1,175 @@
+//! The commands of a connection whose replies have not left yet. Each has a position that never changes.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use switchboard_node::{KeyPlacement, TicketRange, ValueCallError};
+use switchboard_raft::limits::STEP_BYTES_MAX;
+use tokio::time::Instant;
+
+use crate::{
+    limits::{RESP_QUEUE_BYTES_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_QUEUE_ENTRIES_MAX},
+    replies::encode_error,
+    step::RespStep,
+};
+
+pub(super) enum QueueEntry {
+    Step(QueuedStep),
+    /// It may begin with publications.
+    StepReply(Bytes),
+    Reply(Bytes),
+    Task(BoxFuture<'static, Bytes>),
+}
+
+pub(super) struct QueuedStep {
+    pub(super) step: Arc<RespStep>,
+    pub(super) size: usize,
+    /// With the range that keeps its receipt.
+    pub(super) ticket: Option<(u64, Arc<TicketRange>)>,
+    pub(super) first_sent_at: Option<Instant>,
+    /// True if an attempt may have taken effect.
+    pub(super) is_repeat: bool,
+    /// True if the leader has said that it cannot run the step.
+    pub(super) is_unfit: bool,
+}
+
+impl QueuedStep {
+    pub(super) fn needs_fallback(&self, placement: KeyPlacement) -> bool {
+        let fits = || {
+            placement.has_executors
+                && self.size <= STEP_BYTES_MAX
+                && placement.can_join(self.step.keys())
+        };
+        // Even after a split, only an executor can tell what has become of an earlier attempt.
+        self.is_unfit || !(self.is_repeat || fits())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct CommandQueue {
+    /// Each with the size that it had when it was added.
+    entries: VecDeque<(usize, QueueEntry)>,
+    bytes: usize,
+    first_position: usize,
+    /// The steps before this position are sent.
+    next_position: usize,
+}
+
+impl CommandQueue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.entries.len() < RESP_QUEUE_ENTRIES_MAX && self.bytes < RESP_QUEUE_BYTES_MAX
+    }
+
+    pub(super) fn push(&mut self, size: usize, entry: QueueEntry) {
+        self.bytes += size;
+        self.entries.push_back((size, entry));
+    }
+
+    pub(super) fn push_step(&mut self, step: RespStep) {
+        let size = step.size();
+        let step = Arc::new(step);
+        let queued = QueuedStep {
+            step,
+            size,
+            ticket: None,
+            first_sent_at: None,
+            is_repeat: false,
+            is_unfit: false,
+        };
+        self.push(size, QueueEntry::Step(queued));
+    }
+
+    /// A task may hold a whole transaction, and nothing after it can be sent. So it fills the queue.
+    pub(super) fn push_task(&mut self, task: BoxFuture<'static, Bytes>) {
+        self.push(RESP_QUEUE_BYTES_MAX, QueueEntry::Task(task));
+    }
+
+    pub(super) fn front_mut(&mut self) -> Option<&mut QueueEntry> {
+        self.entry_at(self.first_position)
+    }
+
+    pub(super) fn pop_front(&mut self) {
+        self.bytes -= self.entries.pop_front().map_or(0, |(size, _)| size);
+        self.first_position += 1;
+        self.next_position = self.next_position.max(self.first_position);
+        if self.entries.is_empty() {
+            self.entries.shrink_to(RESP_QUEUE_ENTRIES_KEPT);
+        }
+    }
+
+    fn entry_at(&mut self, position: usize) -> Option<&mut QueueEntry> {
+        let index = position.checked_sub(self.first_position)?;
+        self.entries.get_mut(index).map(|(_, entry)| entry)
+    }
+
+    pub(super) fn step_at(&mut self, position: usize) -> Option<&mut QueuedStep> {
+        let QueueEntry::Step(queued) = self.entry_at(position)? else { return None };
+        Some(queued)
+    }
+
+    /// The first step that is not sent, with its position, unless a task stands before it.
+    pub(super) fn next_step(&mut self) -> Option<(usize, &QueuedStep)> {
+        while let QueueEntry::Reply(_) | QueueEntry::StepReply(_) =
+            self.entry_at(self.next_position)?
+        {
+            self.next_position += 1;
+        }
+        Some((self.next_position, self.step_at(self.next_position)?))
+    }
+
+    pub(super) fn mark_next_sent(&mut self) {
+        self.next_position += 1;
+    }
+
+    /// The steps at the front, up to the first other entry.
+    pub(super) fn first_steps(&self) -> impl Iterator<Item = &QueuedStep> {
+        self.entries.iter().map_while(|(_, entry)| match entry {
+            QueueEntry::Step(queued) => Some(queued),
+            _ => None,
+        })
+    }
+
+    pub(super) fn answer_first_steps(&mut self, replies: Vec<Bytes>) {
+        for (position, reply) in (self.first_position..).zip(replies) {
+            self.answer(position, reply);
+        }
+    }
+
+    pub(super) fn answer(&mut self, position: usize, reply: Bytes) {
+        if let Some(entry) = self.entry_at(position) {
+            *entry = QueueEntry::StepReply(reply);
+        }
+    }
+
+    /// Answers a step for which no leader was found.
+    pub(super) fn give_up(&mut self, position: usize) {
+        let is_unknown = self
+            .step_at(position)
+            .is_some_and(|queued| queued.is_repeat && queued.step.may_write());
+        let error =
+            if is_unknown { ValueCallError::OutcomeUnknown } else { ValueCallError::NoLeader };
+        self.answer(position, encode_error(error.into()));
+    }
+
+    /// Lets all steps without a reply be sent again.
+    pub(super) fn rewind(&mut self) {
+        self.next_position = self.first_position;
+        // A read needs its first reply only if a later step may have run.
+        for (_, entry) in self.entries.iter_mut().rev() {
+            match entry {
+                QueueEntry::StepReply(_) => break,
+                QueueEntry::Step(queued) if queued.is_repeat && queued.step.may_write() => break,
+                QueueEntry::Step(queued) => {
+                    queued.ticket = None;
+                    queued.is_repeat = false;
+                }
+                QueueEntry::Reply(_) | QueueEntry::Task(_) => {}
+            }
+        }
+    }
+}

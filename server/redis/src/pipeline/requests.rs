@@ -1,0 +1,201 @@
+//! Joins queued steps into requests for their leaders, and puts the answers into the queue.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use futures::FutureExt as _;
+use switchboard_node::{KeyPlacement, PendingSteps, Values};
+use switchboard_raft::executor::{StepStop, StepTickets};
+use tokio::time::Instant;
+
+use super::queue::{CommandQueue, QueuedStep};
+use crate::{
+    limits::{
+        RESP_REPEAT_AGE_MAX, RESP_REQUEST_BYTES_MAX, RESP_REQUESTS_IN_FLIGHT_MAX, VALUE_HOLD_MAX,
+    },
+    server::{RespServer, StepOrder},
+    step::batch::RespBatch,
+};
+
+/// Steps of one shard that will have consecutive tickets.
+struct RequestDraft {
+    positions: Vec<usize>,
+    size: usize,
+    /// `None` if the steps have no tickets yet.
+    first_ticket: Option<u64>,
+    is_repeat: bool,
+    /// True for reads that no write precedes. Their replies must not wait for the commit of a later one.
+    takes_only_reads: bool,
+}
+
+impl RequestDraft {
+    fn new(first: &QueuedStep, is_idle: bool) -> Self {
+        Self {
+            positions: Vec::new(),
+            size: 0,
+            first_ticket: first.ticket.as_ref().map(|(ticket, _)| *ticket),
+            is_repeat: first.is_repeat,
+            takes_only_reads: is_idle && !first.step.may_write(),
+        }
+    }
+
+    fn can_take(&self, next: &QueuedStep) -> bool {
+        let next_ticket = self.first_ticket.map(|first| first + self.positions.len() as u64);
+        next_ticket == next.ticket.as_ref().map(|(ticket, _)| *ticket)
+            && self.is_repeat == next.is_repeat
+            && self.size + next.size <= RESP_REQUEST_BYTES_MAX
+            && !(self.takes_only_reads && next.step.may_write())
+    }
+}
+
+struct SentRequest {
+    shard: u32,
+    positions: Vec<usize>,
+    last_ticket: u64,
+    answer: PendingSteps,
+}
+
+#[derive(Default)]
+pub(super) struct SentRequests {
+    in_flight: VecDeque<SentRequest>,
+    /// By which the requests in flight were divided among the shards.
+    placement: KeyPlacement,
+}
+
+impl SentRequests {
+    pub(super) fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    pub(super) fn placement(&self) -> KeyPlacement {
+        self.placement
+    }
+
+    /// Sends steps until one has to wait for those before it.
+    pub(super) fn send(
+        &mut self,
+        queue: &mut CommandQueue,
+        values: &Arc<Values>,
+        order: StepOrder,
+    ) {
+        if queue.next_step().is_none() {
+            return;
+        }
+        let placement = values.key_placement();
+        if placement != self.placement && !self.is_empty() {
+            return;
+        }
+        self.placement = placement;
+        let lost_shards = values.update_lost_shards();
+        let mut drafts = BTreeMap::<u32, RequestDraft>::new();
+        let mut last_shard = self.in_flight.back().map(|request| request.shard);
+        while let Some((position, queued)) = queue.next_step()
+            && self.in_flight.len() < RESP_REQUESTS_IN_FLIGHT_MAX
+            && !queued.needs_fallback(placement)
+        {
+            let shard = placement.shard_of(queued.step.first_key());
+            let is_too_old = queued.is_repeat
+                && queued.first_sent_at.is_some_and(|at| at.elapsed() > RESP_REPEAT_AGE_MAX);
+            if is_too_old || lost_shards.contains(&shard) {
+                queue.give_up(position);
+                continue;
+            }
+            // Only a shard can keep the order of steps that are on their way together.
+            if order == StepOrder::Connection && *last_shard.get_or_insert(shard) != shard {
+                break;
+            }
+            let draft =
+                drafts.entry(shard).or_insert_with(|| RequestDraft::new(queued, self.is_empty()));
+            if draft.positions.is_empty() || draft.can_take(queued) {
+                draft.positions.push(position);
+                draft.size += queued.size;
+                queue.mark_next_sent();
+            } else if let Some(full) = drafts.remove(&shard) {
+                self.send_draft(shard, full, queue, values);
+            }
+        }
+        for (shard, draft) in drafts {
+            self.send_draft(shard, draft, queue, values);
+        }
+    }
+
+    fn send_draft(
+        &mut self,
+        shard: u32,
+        draft: RequestDraft,
+        queue: &mut CommandQueue,
+        values: &Arc<Values>,
+    ) {
+        let RequestDraft { positions, first_ticket, is_repeat, .. } = draft;
+        let mut new_range = None;
+        let first = first_ticket.unwrap_or_else(|| {
+            new_range.insert(Arc::new(values.tickets().take(positions.len()))).first
+        });
+        let now = Instant::now();
+        let mut steps = Vec::with_capacity(positions.len());
+        for (ticket, position) in (first..).zip(&positions) {
+            let Some(queued) = queue.step_at(*position) else { continue };
+            if let Some(range) = &new_range {
+                queued.ticket = Some((ticket, range.clone()));
+            }
+            queued.first_sent_at.get_or_insert(now);
+            steps.push(queued.step.clone());
+        }
+        let previous = self.in_flight.iter().rfind(|request| request.shard == shard);
+        let after = previous.map_or(0, |request| request.last_ticket);
+        let tickets = StepTickets { after, is_repeat, ..values.tickets().describe(first) };
+        let batch = Arc::new(RespBatch::new(steps, self.placement));
+        let answer = values.send_steps(batch, tickets, self.placement.routing);
+        let last_ticket = first + positions.len() as u64 - 1;
+        self.in_flight.push_back(SentRequest { shard, positions, last_ticket, answer });
+    }
+
+    /// Takes the answer to the oldest request. Returns why some of its steps have no reply.
+    pub(super) fn poll_answer(
+        &mut self,
+        queue: &mut CommandQueue,
+        server: &RespServer,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<StepStop>> {
+        let Some(oldest) = self.in_flight.front_mut() else { return Poll::Ready(None) };
+        let answer = ready!(oldest.answer.poll_unpin(context));
+        let shard = oldest.shard;
+        let mut positions = std::mem::take(&mut oldest.positions).into_iter();
+        self.in_flight.pop_front();
+        let Some((answer, counts)) = answer else {
+            positions.for_each(|position| note_missing_executor(queue, position));
+            return Poll::Ready(Some(StepStop::Unfit));
+        };
+        server.totals.count_reads(counts.hits, counts.misses);
+        for (reply, position) in answer.replies.into_iter().zip(&mut positions) {
+            queue.answer(position, reply);
+        }
+        let Some(&next) = positions.as_slice().first() else { return Poll::Ready(None) };
+        let stop = answer.stop.unwrap_or(StepStop::OutcomeUnknown);
+        for position in positions {
+            let Some(queued) = queue.step_at(position) else { continue };
+            queued.is_repeat |= stop == StepStop::OutcomeUnknown;
+            match stop {
+                StepStop::SendAgain if queued.is_repeat => {}
+                StepStop::SendAgain => queued.first_sent_at = None,
+                StepStop::Unfit => queued.is_unfit = position == next,
+                _ if queued.first_sent_at.is_some_and(|at| at.elapsed() < VALUE_HOLD_MAX) => {}
+                StepStop::Unavailable | StepStop::OutcomeUnknown => {
+                    server.store.values.mark_shard_lost(shard);
+                    queue.give_up(position);
+                }
+            }
+        }
+        Poll::Ready(Some(stop))
+    }
+}
+
+fn note_missing_executor(queue: &mut CommandQueue, position: usize) {
+    match queue.step_at(position) {
+        Some(queued) if !queued.is_repeat => queued.is_unfit = true,
+        _ => queue.give_up(position),
+    }
+}

@@ -1,0 +1,194 @@
+//! Runs steps for the executor of a shard.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use switchboard_engine::{
+    KeyRouting, ValueKey, ValueKind, ValueReply, WriteValue,
+    steps::{PendingEffects, StepHalt, StepValues},
+};
+use switchboard_node::{
+    ClientSteps, DataSelection, KeyPlacement, StepCounts, ValueCallError, ValueView,
+};
+use switchboard_raft::{
+    executor::{StepBatch, StepRefusal},
+    limits::STEP_BYTES_MAX,
+};
+
+use super::{RespStep, encoding::encode_steps};
+use crate::{
+    RespError, RespReply,
+    keyspace::{INTERRUPTED, Keyspace, ValueSource},
+    limits::{RESP_INLINE_BYTES_MAX, RESP_INLINE_USE_BYTES, RESP_STEP_READ_BYTES_MAX},
+    replies::ReplyWriter,
+    results::{CONTENDED, MEMORY_FULL, RespResult},
+};
+
+pub(crate) struct RespBatch {
+    steps: Vec<Arc<RespStep>>,
+    placement: KeyPlacement,
+    /// The lock is held to add the counts of one step.
+    counts: Mutex<StepCounts>,
+}
+
+impl RespBatch {
+    pub(crate) fn new(steps: Vec<Arc<RespStep>>, placement: KeyPlacement) -> Self {
+        Self { steps, placement, counts: Mutex::default() }
+    }
+}
+
+impl StepBatch for RespBatch {
+    fn count(&self) -> usize {
+        self.steps.len()
+    }
+
+    fn list_keys(&self, index: usize) -> Vec<ValueKey> {
+        self.steps[index].list_names()
+    }
+
+    fn run(&self, index: usize, values: &mut StepValues<'_>, reply: &mut BytesMut) {
+        let step = &*self.steps[index];
+        let mut source = ShardSource { values, step, placement: self.placement, used_bytes: 0 };
+        let mut keyspace = Keyspace::new(&mut source);
+        let is_accepted = step.run(&mut keyspace, reply);
+        let Keyspace { hits, misses, .. } = keyspace;
+        if values.is_halted() {
+            return;
+        }
+        if !is_accepted {
+            return values.effects().discard_writes();
+        }
+        let mut counts = self.counts.lock();
+        counts.hits += hits;
+        counts.misses += misses;
+        count_split_loss(step, values.effects(), &mut counts);
+    }
+
+    fn refuse(&self, refusal: &StepRefusal, reply: &mut BytesMut) {
+        let error = match refusal {
+            StepRefusal::MemoryFull => {
+                self.counts.lock().memory_refusals += 1;
+                MEMORY_FULL
+            }
+            StepRefusal::DiskFull => ValueCallError::Overloaded.into(),
+            StepRefusal::Unreadable(error) => {
+                RespError::new(format!("ERR cannot read a value: {error}"))
+            }
+            StepRefusal::Contended => CONTENDED,
+            StepRefusal::Panicked => RespError::fixed("ERR internal error: nothing was written"),
+            StepRefusal::ReadIsOutdated => RespError::fixed(
+                "TRYAGAIN the reply was lost in a failover, and the value has changed",
+            ),
+            StepRefusal::ReplyIsLost => ValueCallError::OutcomeUnknown.into(),
+        };
+        ReplyWriter::resp2(reply).put(&RespReply::Error(error));
+    }
+}
+
+impl ClientSteps for RespBatch {
+    fn first_key(&self) -> &[u8] {
+        self.steps.first().map_or(&[], |step| step.first_key())
+    }
+
+    fn encode(&self) -> Bytes {
+        encode_steps(&self.steps)
+    }
+
+    fn counts(&self) -> StepCounts {
+        *self.counts.lock()
+    }
+}
+
+/// Counts a step that is atomic only as long as there is one shard.
+fn count_split_loss(step: &RespStep, effects: &PendingEffects, counts: &mut StepCounts) {
+    let after_split = KeyPlacement { shards: 2, routing: KeyRouting::HashTag, has_executors: true };
+    let mut keys = effects.keys();
+    let first = keys.next();
+    let used = effects.keys().map(ValueKey::key).chain(step.keys()).chain([step.first_key()]);
+    if keys.all(|key| Some(key) == first) || after_split.can_join(used) {
+        return;
+    }
+    let would_run = match step {
+        RespStep::Single(call) => call.is_divisible(),
+        RespStep::Transaction(transaction) => {
+            let mut calls = transaction.calls.iter();
+            transaction.watched.is_empty()
+                && calls.all(|call| call.is_divisible() || after_split.can_join(call.keys()))
+        }
+    };
+    if would_run {
+        counts.would_divide += 1;
+    } else {
+        counts.would_refuse += 1;
+    }
+}
+
+struct ShardSource<'a, 'b> {
+    values: &'a mut StepValues<'b>,
+    step: &'a RespStep,
+    placement: KeyPlacement,
+    /// A measure of the work so far.
+    used_bytes: usize,
+}
+
+impl ShardSource<'_, '_> {
+    /// Halts a step that needs another shard, or has become too large.
+    fn admit(&mut self, key: &ValueKey) -> RespResult<()> {
+        let is_in_shard = self.placement.shards == 1
+            || self.placement.can_join([self.step.first_key(), key.key()]);
+        let is_too_large = self.values.effects().encoded_len() > STEP_BYTES_MAX
+            || self.used_bytes > RESP_STEP_READ_BYTES_MAX;
+        if !is_in_shard || is_too_large {
+            self.values.halt(StepHalt::Unfit);
+        }
+        self.charge(RESP_INLINE_USE_BYTES)
+    }
+
+    fn charge(&mut self, bytes: usize) -> RespResult<()> {
+        self.used_bytes += bytes;
+        if self.used_bytes > RESP_INLINE_BYTES_MAX && !self.may_block() {
+            self.ask_for_thread();
+        }
+        if self.values.is_halted() { Err(INTERRUPTED) } else { Ok(()) }
+    }
+}
+
+impl ValueSource for ShardSource<'_, '_> {
+    fn read(&mut self, key: &ValueKey, selection: &DataSelection) -> RespResult<Option<ValueView>> {
+        self.admit(key)?;
+        let Some(info) = self.values.find(key) else { return Ok(None) };
+        let now_ms = self.values.context().now_ms;
+        let mut view = ValueView::without_data(&info, now_ms);
+        if info.kind() != ValueKind::String {
+            self.charge(if *selection == DataSelection::All { info.size() } else { 0 })?;
+            view = ValueView::of_fields(&info, now_ms, selection);
+        } else if *selection != DataSelection::Nothing {
+            view.data = self.values.read_string(info).ok_or(INTERRUPTED)?;
+        }
+        self.used_bytes += view.data.len();
+        Ok(Some(view))
+    }
+
+    fn write(&mut self, write: WriteValue) -> RespResult<ValueReply> {
+        self.admit(&write.key)?;
+        Ok(self.values.write(write))
+    }
+
+    fn date_ms(&self) -> u64 {
+        let context = self.values.context();
+        context.now_ms.saturating_sub_signed(context.date_offset_ms)
+    }
+
+    fn mark_absence(&mut self, key: &ValueKey) -> u64 {
+        self.values.mark_absence(key)
+    }
+
+    fn may_block(&self) -> bool {
+        self.values.context().may_block
+    }
+
+    fn ask_for_thread(&mut self) {
+        self.values.halt(StepHalt::NeedsThread);
+    }
+}

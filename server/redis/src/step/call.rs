@@ -1,0 +1,180 @@
+//! One command or script, with its arguments.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::{
+    LuaScript, RespError, RespReply, ScriptInput,
+    keyspace::{INTERRUPTED, Keyspace, name_key},
+    replies::ReplyWriter,
+    results::{RespResult, check_value_len},
+};
+
+/// A command gets its arguments, whose number has been checked, and returns its reply.
+pub(crate) type DataHandler = fn(&mut Keyspace<'_>, &[Bytes]) -> RespResult;
+/// Finds the command for a name with its arguments.
+pub(crate) type FindCommand = fn(&[Bytes]) -> RespResult<DataCommand>;
+
+/// Which arguments are keys, and what becomes of the command if they cannot be atomic together.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyArguments {
+    NoKey,
+    First,
+    /// The old and the new name of a value.
+    Two,
+    /// The counts for each key are added up.
+    All,
+    /// The reply has an item for each key.
+    Listed,
+    /// Each key is followed by its value.
+    Pairs,
+    /// Like `Pairs`, but the command cannot run key by key.
+    JointPairs,
+}
+
+impl KeyArguments {
+    pub(crate) fn words_per_key(self) -> usize {
+        if matches!(self, Self::Pairs | Self::JointPairs) { 2 } else { 1 }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct DataCommand {
+    pub(crate) name: &'static str,
+    pub(crate) keys: KeyArguments,
+    pub(crate) may_write: bool,
+    pub(crate) handler: DataHandler,
+}
+
+impl DataCommand {
+    /// What `WATCH` sends for a key without a value. No client can call it.
+    pub(crate) const MARK_ABSENCE: Self = Self {
+        name: "watch",
+        keys: KeyArguments::First,
+        may_write: false,
+        handler: |keyspace, keys| {
+            let mark = keyspace.source.mark_absence(&name_key(keyspace.database, &keys[0])?);
+            Ok(RespReply::Integer(mark.cast_signed()))
+        },
+    };
+
+    /// Finds what would make a command with several keys fail halfway.
+    pub(crate) fn check(&self, arguments: &[Bytes]) -> RespResult<()> {
+        if matches!(self.keys, KeyArguments::NoKey | KeyArguments::First) {
+            return Ok(());
+        }
+        if !arguments.len().is_multiple_of(self.keys.words_per_key()) {
+            return Err(RespError::argument_count(self.name));
+        }
+        for item in arguments.chunks(self.keys.words_per_key()) {
+            name_key(0, &item[0])?;
+            item[1..].iter().try_for_each(|value| check_value_len(value.len()))?;
+        }
+        Ok(())
+    }
+
+    fn run(&self, keyspace: &mut Keyspace<'_>, arguments: &[Bytes]) -> RespResult {
+        self.check(arguments)?;
+        (self.handler)(keyspace, arguments)
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct ScriptCall {
+    pub(crate) script: Arc<LuaScript>,
+    pub(crate) input: ScriptInput,
+    pub(crate) find_command: FindCommand,
+}
+
+impl ScriptCall {
+    fn run(&self, keyspace: &mut Keyspace<'_>) -> RespResult {
+        let may_block = keyspace.source.may_block();
+        let mut has_called = false;
+        let mut call = |words: Vec<Bytes>| {
+            has_called = true;
+            self.run_command(keyspace, &words).unwrap_or_else(RespReply::Error)
+        };
+        if may_block {
+            // A script that reaches a limit must leave no effect.
+            let result = self.script.run(&self.input, &mut call);
+            return result
+                .map_err(|error| if has_called { keyspace.refuse_step(error) } else { error });
+        }
+        self.script.run_briefly(&self.input, &mut call).ok_or_else(|| {
+            keyspace.source.ask_for_thread();
+            keyspace.refuse_step(INTERRUPTED)
+        })
+    }
+
+    fn run_command(&self, keyspace: &mut Keyspace<'_>, words: &[Bytes]) -> RespResult {
+        let command = (self.find_command)(words)?;
+        if command.may_write && self.script.is_read_only() {
+            return Err(RespError::fixed(
+                "ERR Write commands are not allowed from read-only scripts.",
+            ));
+        }
+        command.run(keyspace, &words[1..])
+    }
+}
+
+#[derive(Clone)]
+pub(crate) enum CallTarget {
+    Command(DataCommand, Vec<Bytes>),
+    Script(ScriptCall),
+}
+
+#[derive(Clone)]
+pub(crate) struct StepCall {
+    pub(crate) target: CallTarget,
+    pub(crate) database: u8,
+    pub(crate) is_resp3: bool,
+}
+
+impl StepCall {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let (words, words_per_key) = match &self.target {
+            CallTarget::Script(call) => (&call.input.keys[..], 1),
+            CallTarget::Command(command, arguments) => match command.keys {
+                KeyArguments::NoKey => (&arguments[..0], 1),
+                KeyArguments::First => (&arguments[..1], 1),
+                keys => (&arguments[..], keys.words_per_key()),
+            },
+        };
+        words.iter().step_by(words_per_key).map(|key| &key[..])
+    }
+
+    pub(crate) fn may_write(&self) -> bool {
+        match &self.target {
+            CallTarget::Command(command, _) => command.may_write,
+            CallTarget::Script(_) => true,
+        }
+    }
+
+    /// True if the call can run key by key where its keys cannot be atomic together.
+    pub(crate) fn is_divisible(&self) -> bool {
+        matches!(&self.target, CallTarget::Command(command, _) if command.keys != KeyArguments::JointPairs)
+    }
+
+    pub(super) fn size(&self) -> usize {
+        const HEAD_BYTES: usize = 24;
+        let size_of_words =
+            |words: &[Bytes]| words.iter().map(|word| 3 + word.len()).sum::<usize>();
+        let body_bytes = match &self.target {
+            CallTarget::Command(_, arguments) => size_of_words(arguments),
+            CallTarget::Script(ScriptCall { script, input, .. }) => {
+                script.source().len() + size_of_words(&input.keys) + size_of_words(&input.arguments)
+            }
+        };
+        HEAD_BYTES + body_bytes
+    }
+
+    pub(crate) fn run(&self, keyspace: &mut Keyspace<'_>, out: &mut BytesMut) {
+        keyspace.database = self.database;
+        let result = match &self.target {
+            CallTarget::Command(command, arguments) => command.run(keyspace, arguments),
+            CallTarget::Script(call) => call.run(keyspace),
+        };
+        ReplyWriter::new(out, self.is_resp3).put(&result.unwrap_or_else(RespReply::Error));
+    }
+}
