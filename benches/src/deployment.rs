@@ -107,7 +107,7 @@ impl DevDeployment {
 
 /// Runs `switchboard bench` and returns its report. If the run had faults, the command exits with
 /// an error but still prints the report.
-fn bench(arguments: &[&str], settings: &[(&str, &str)]) -> Result<BenchReport> {
+pub(crate) fn bench(arguments: &[&str], settings: &[(&str, &str)]) -> Result<BenchReport> {
     let binary = TestBinary::new(binary()?).with_variables(settings.iter().copied());
     let arguments = [&["bench"], arguments, &["--output", "json"]].concat();
     let output = binary.command(&arguments).stdin(Stdio::null()).output()?;

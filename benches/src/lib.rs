@@ -24,5 +24,6 @@ pub mod probe;
 pub mod report;
 pub mod rows;
 pub mod run;
+mod slow_disk;
 pub mod soak;
 pub mod workload;

@@ -23,6 +23,7 @@ mod values_libraries;
 mod values_redis;
 mod values_size;
 mod values_three;
+mod web_traffic;
 mod write_amplification;
 
 use anyhow::{Result, anyhow};
@@ -74,6 +75,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C20lib", title: "hashes and scripts", measure: values_libraries::measure },
     ReportRow { id: "C21", title: "values, three nodes", measure: values_three::measure },
     ReportRow { id: "C22", title: "size of an embedded store", measure: values_size::measure },
+    ReportRow { id: "C23", title: "traffic of web servers", measure: web_traffic::measure },
 ];
 
 /// Runs the probe with this name in this process and prints its figures. `arguments` are JSON.

@@ -39,10 +39,20 @@ pub struct RedisServer {
 impl RedisServer {
     /// Starts a server with its files in `dir`, and waits until it answers.
     pub fn start(dir: &Path, options: &[&str]) -> Result<Self> {
+        Self::start_with_variables(dir, options, &[])
+    }
+
+    /// Like [`Self::start`], with environment variables.
+    pub(crate) fn start_with_variables(
+        dir: &Path,
+        options: &[&str],
+        variables: &[(&str, &str)],
+    ) -> Result<Self> {
         let [address] = free_addresses()?;
         let mut command = Command::new("redis-server");
         command.args(["--port", &address.port().to_string(), "--bind", "127.0.0.1", "--save", ""]);
         command.args(["--daemonize", "no", "--dir"]).arg(dir).args(options);
+        command.envs(variables.iter().copied());
         let mut server = PeerProcess::start(&mut command, dir)?;
         let answers = || {
             RedisClient::connect(address).is_ok_and(|mut client| client.call(&[b"PING"]).is_ok())

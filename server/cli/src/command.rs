@@ -17,6 +17,7 @@ pub(crate) mod mailbox;
 mod moves;
 pub(crate) mod node;
 pub(crate) mod push;
+mod redis_client;
 mod server;
 pub(crate) mod session;
 pub(crate) mod settings;

@@ -15,7 +15,9 @@ pub(crate) const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The replicas that a plan gives each shard.
 pub(crate) const REPLICAS_PER_SHARD: usize = 3;
 
-/// How long `value import` waits for a connection or a reply, from Redis and from the store.
+/// How long a command waits for a connection to Redis, or for a reply.
+pub(crate) const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long `value import` waits for a connection to the store, or for a reply.
 pub(crate) const IMPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Keys that an import reads and writes together.
 pub(crate) const IMPORT_BATCH_KEYS_MAX: usize = 512;
@@ -23,8 +25,6 @@ pub(crate) const IMPORT_BATCH_KEYS_MAX: usize = 512;
 pub(crate) const IMPORT_BATCH_BYTES: usize = 8 << 20;
 /// An import skips larger replies of Redis.
 pub(crate) const IMPORT_REPLY_BYTES_MAX: u64 = 2 * FIELDS_BYTES_MAX as u64;
-/// Maximum length of a status, an error or a header in a reply of Redis.
-pub(crate) const IMPORT_LINE_BYTES_MAX: u64 = 8_192;
 /// How often an import plans a key that changes in the store meanwhile.
 pub(crate) const IMPORT_ATTEMPTS_MAX: usize = 4;
 /// Failed keys in the JSON result of an import. Standard error names all.

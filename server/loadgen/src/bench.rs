@@ -1,15 +1,17 @@
-//! Measures the throughput and latency of claims, look-ups and enqueues at the store, and of
-//! messages between devices.
+//! Measures the throughput and latency of claims, look-ups, enqueues and values at the store, and
+//! of messages between devices.
 
 mod claim;
 mod enqueue;
 mod locate;
 mod message;
+mod values;
 
 pub use claim::{bench_claim, register};
 pub use enqueue::bench_enqueue;
 pub use locate::bench_locate;
 pub use message::{MessageOptions, bench_message};
+pub use values::{ValuesLoad, ValuesOptions, ValuesReport, bench_values};
 
 pub(crate) use claim::ClaimConnection;
 pub(crate) use enqueue::EnqueueConnection;

@@ -10,6 +10,14 @@ pub enum LoadError {
     /// A call to the store failed, and the run cannot continue without it.
     #[error("the store failed a request: {0}")]
     Store(#[from] switchboard_sdk::Error),
+    /// A command of the Redis protocol failed before or after the load.
+    #[error("cannot {action}: {reason}")]
+    Redis {
+        /// The purpose of the command.
+        action: &'static str,
+        /// The error of the server or of the connection.
+        reason: String,
+    },
     /// The run could not register as a gateway, which it must do to claim sessions.
     #[error("the store did not register the load generator as a gateway in time")]
     Registration,

@@ -4,7 +4,7 @@
 //! | module | measures |
 //! |---|---|
 //! | [`abuse`] | what users feel of accounts that use the protocol as hard as they can |
-//! | [`mod@bench`] | throughput and latency of claims, look-ups, enqueues, and messages between devices |
+//! | [`mod@bench`] | throughput and latency of claims, look-ups, enqueues, values, and messages between devices |
 //! | [`cluster_check`] | whether a cluster is as fast as expected |
 //! | [`connections`] | the memory of idle connections |
 //! | [`replay`] | whether recorded conversations arrive whole, once and in order |
@@ -31,6 +31,7 @@ mod login_tokens;
 pub mod options;
 pub mod process;
 mod progress;
+pub mod redis_protocol;
 pub mod replay;
 pub mod storm;
 pub mod usage;

@@ -25,6 +25,19 @@ pub const LOAD_DEVICES_MAX: usize = 19_000;
 /// Maximum number of benchmark users: the number in a user name has ten digits.
 pub const LOAD_USERS_MAX: u64 = 1_000_000_000;
 
+/// Maximum length of a status, an error or a header in a reply of the Redis protocol.
+pub(crate) const REDIS_LINE_BYTES_MAX: u64 = 8_192;
+/// `bench values` skips larger replies. Also the size of its buffer for reading.
+pub(crate) const VALUES_REPLY_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of users of `bench values`: their set-up must end within [`VALUES_EXTRA_TTL`].
+pub(crate) const VALUES_USERS_MAX: u64 = 100_000;
+/// Users whose keys `bench values` creates at the same time.
+pub(crate) const VALUES_SETUP_IN_FLIGHT_MAX: usize = 100;
+/// How long `bench values` waits for a reply before and after the load.
+pub(crate) const VALUES_SETUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The lifetime of a key of `bench values` is the length of the run plus this time.
+pub(crate) const VALUES_EXTRA_TTL: Duration = Duration::from_secs(600);
+
 /// Maximum number of idle connections per worker. Stays below 20,000, a common open-file limit.
 pub const IDLE_CONNECTIONS_PER_WORKER_MAX: usize = 18_000;
 /// Maximum number of idle connections being opened concurrently, across all workers.

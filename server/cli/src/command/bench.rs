@@ -8,6 +8,7 @@ mod message;
 mod replay;
 mod store;
 mod storm;
+mod values;
 
 use std::path::Path;
 
@@ -18,6 +19,7 @@ use switchboard_output::{CommandError, OutputFormat, report_table, write_json_fi
 /// Put load on a running system, and measure or check what it does
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
+  switchboard bench values --redis redis://127.0.0.1:6379
   switchboard bench enqueue --seconds 10
   switchboard bench locate --users 1000000 --rate 200000
   switchboard bench claim --output json
@@ -27,6 +29,7 @@ use switchboard_output::{CommandError, OutputFormat, report_table, write_json_fi
   switchboard bench abuse --accounts 10
   switchboard bench replay conversations.jsonl.gz")]
 pub(crate) enum BenchCommand {
+    Values(Box<values::BenchValuesArgs>),
     Locate(Box<store::BenchLocateArgs>),
     Claim(Box<store::BenchClaimArgs>),
     Enqueue(Box<store::BenchEnqueueArgs>),
@@ -53,6 +56,7 @@ impl BenchCommand {
         }
         switchboard_process::open_files::raise_limit();
         match self {
+            BenchCommand::Values(values) => values.run(output).await,
             BenchCommand::Locate(locate) => locate.run(output).await,
             BenchCommand::Claim(claim) => claim.run(output).await,
             BenchCommand::Enqueue(enqueue) => enqueue.run(output).await,

@@ -14,9 +14,9 @@ use crate::{ReportRows, RunReport};
 pub struct LoadSettings {
     /// The subcommand of `switchboard bench`.
     pub command: &'static str,
-    /// What one item is: `message`, `claim` or `user`.
+    /// What one item is: `message`, `claim`, `user` or `request`.
     pub item: &'static str,
-    /// How calls travel: `stream`, `unary` or `device`.
+    /// How calls travel: `stream`, `unary`, `device` or `redis`.
     pub calls: &'static str,
     /// Connections over which calls are made.
     pub connections: usize,

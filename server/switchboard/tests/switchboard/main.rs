@@ -2,6 +2,7 @@
 //! [`repository`] checks the sources instead.
 
 mod abuse;
+mod bench_values;
 mod blocking;
 mod conversations;
 mod dev;

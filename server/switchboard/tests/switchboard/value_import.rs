@@ -12,21 +12,21 @@ use crate::dev::{DevServer, parse_json};
 use crate::support::{command, run_successfully, text};
 
 /// A server, and a connection to its Redis port.
-struct RedisServer {
+pub(crate) struct RedisServer {
     dev: DevServer,
     connection: BufReader<TcpStream>,
     _data: TempDir,
 }
 
 impl RedisServer {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
         let dev = DevServer::start_with(data.path(), &["--listen-resp", "127.0.0.1:0"]);
         let connection = BufReader::new(TcpStream::connect(dev.address("store-resp")).unwrap());
         Self { dev, connection, _data: data }
     }
 
-    fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("redis://{}", self.dev.address("store-resp"))
     }
 
@@ -43,7 +43,13 @@ impl RedisServer {
         if has_second_line { lines.next().unwrap() } else { first[1..].to_owned() }
     }
 
-    fn ttl(&mut self, key: &str) -> i64 {
+    pub(crate) fn keys(&mut self) -> Vec<String> {
+        let count: usize = self.call("KEYS *").parse().unwrap();
+        let mut lines = (&mut self.connection).lines().map(Result::unwrap);
+        (0..count).map(|_| lines.nth(1).unwrap()).collect()
+    }
+
+    pub(crate) fn ttl(&mut self, key: &str) -> i64 {
         self.call(&format!("TTL {key}")).parse().unwrap()
     }
 

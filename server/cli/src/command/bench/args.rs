@@ -20,10 +20,10 @@ use super::write_and_print_report;
 #[derive(Debug, Clone, Args)]
 pub(super) struct LoadArgs {
     #[command(flatten)]
-    plan: LoadPlan,
+    pub(super) plan: LoadPlan,
     /// Also write the report to this file, as JSON
     #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    pub(super) json: Option<PathBuf>,
 }
 
 impl LoadArgs {

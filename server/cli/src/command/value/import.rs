@@ -1,12 +1,10 @@
 //! `value import`: copies a database of Redis into a namespace, as often as the operator runs it.
 //!
 //! ```text
-//! address ─▶ connection ─▶ source ── keys ──▶ target ── writes ──▶ the store
-//!                                               ▲ plan: what to do with one key, by its note
+//! Redis ─▶ source ── keys ──▶ target ── writes ──▶ the store
+//!                               ▲ plan: what to do with one key, by its note
 //! ```
 
-mod address;
-mod connection;
 mod note;
 mod plan;
 mod source;
@@ -23,10 +21,10 @@ use switchboard_output::format::format_user;
 use switchboard_output::{CommandError, OutputFormat, progress_style, row};
 use switchboard_process::telemetry;
 
-use self::address::RedisAddress;
 use self::plan::KeyOutcome;
 use self::source::RedisSource;
 use self::target::{ImportTarget, NOTES_PREFIX};
+use crate::command::redis_client::{PASSWORD_VARIABLE, RedisAddress};
 use crate::command::store_client::StoreArgs;
 use crate::limits::{IMPORT_FAILURES_LISTED_MAX, IMPORT_TIMEOUT};
 
@@ -65,7 +63,8 @@ struct KeyFailure {
 
 impl ValueImportArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let address = RedisAddress::parse(&self.from, std::env::var("REDISCLI_AUTH").ok())?;
+        let password = std::env::var(PASSWORD_VARIABLE).ok();
+        let address = RedisAddress::parse("--from", &self.from, password)?;
         let database = address.database.unwrap_or(0);
         let namespace = choose_namespace(self.namespace, database)?;
         let client = self.store.connect_with_timeout(IMPORT_TIMEOUT).await?;

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use switchboard_api::limits::{FIELDS_BYTES_MAX, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
 use switchboard_api::v1::ValueKind;
 use switchboard_engine::Fields;
+use switchboard_loadgen::redis_protocol::RedisReply;
 use switchboard_output::CommandError;
 
-use super::address::RedisAddress;
-use super::connection::{RedisConnection, RedisReply};
 use super::note::NEVER_EXPIRES;
+use crate::command::redis_client::{RedisAddress, RedisConnection};
 use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_KEYS_MAX};
 
 /// Redis tells only the number of fields, so pipelines are planned with this size for each.
@@ -68,7 +68,6 @@ impl RedisSource {
         address: &RedisAddress,
     ) -> Result<(Self, BTreeMap<u32, u64>), CommandError> {
         let mut connection = Box::pin(RedisConnection::open(address)).await?;
-        log_in(&mut connection, address).await?;
         let key_counts = check_server(&mut connection).await?;
         if let Some(database) = address.database.filter(|database| *database > 0) {
             connection.queue("SELECT", &[database.to_string().as_bytes()]);
@@ -253,24 +252,6 @@ fn cut_into_pieces(kind: ValueKind, strings: &[Vec<u8>]) -> Option<Vec<Bytes>> {
     }
     pieces.push(piece.into_iter().collect::<Fields>().encode());
     pieces.iter().all(|piece| piece.len() <= VALUE_BYTES_MAX).then_some(pieces)
-}
-
-async fn log_in(
-    connection: &mut RedisConnection,
-    address: &RedisAddress,
-) -> Result<(), CommandError> {
-    match (address.user.as_slice(), address.password.as_slice()) {
-        ([], []) => return Ok(()),
-        ([], password) => connection.queue("AUTH", &[password]),
-        (user, password) => connection.queue("AUTH", &[user, password]),
-    }
-    // The text of the error is not shown, because it may repeat the arguments.
-    match connection.receive().await? {
-        RedisReply::Strings(_) => Ok(()),
-        _ => Err(CommandError::new("Redis has refused the user or the password").with_help(
-            "check them in --from and REDISCLI_AUTH, and give none to a server that has none",
-        )),
-    }
 }
 
 /// Refuses a server that has only a part of the keys. Returns the number of keys in each database.

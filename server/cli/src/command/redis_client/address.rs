@@ -5,26 +5,29 @@ use switchboard_output::CommandError;
 
 const DEFAULT_PORT: u16 = 6379;
 
-pub(super) struct RedisAddress {
-    pub(super) has_tls: bool,
+pub(crate) struct RedisAddress {
+    /// The option that has given the URL, for error messages.
+    pub(crate) flag: &'static str,
+    pub(crate) has_tls: bool,
     /// Without the brackets of an IPv6 address.
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) database: Option<u32>,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) database: Option<u32>,
     /// Empty: the default user.
-    pub(super) user: Vec<u8>,
+    pub(crate) user: Vec<u8>,
     /// Empty: none.
-    pub(super) password: Vec<u8>,
+    pub(crate) password: Vec<u8>,
 }
 
 impl RedisAddress {
     /// `fallback_password` is used if the URL has no password.
-    pub(super) fn parse(
+    pub(crate) fn parse(
+        flag: &'static str,
         url: &str,
         fallback_password: Option<String>,
     ) -> Result<Self, CommandError> {
         let invalid = |part: &str| {
-            CommandError::usage(format!("invalid {part} in --from"))
+            CommandError::usage(format!("invalid {part} in {flag}"))
                 .with_help("write redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// for TLS")
         };
         let (has_tls, rest) = match url.split_once("://") {
@@ -54,7 +57,7 @@ impl RedisAddress {
             encoded => percent_decode_str(encoded).collect(),
         };
         let user = percent_decode_str(user).collect();
-        Ok(Self { has_tls, host, port, database, user, password })
+        Ok(Self { flag, has_tls, host, port, database, user, password })
     }
 }
 
@@ -70,8 +73,8 @@ mod tests {
             ("redis://ann:@[::1]/", "false ::1 6379 None ann variable"),
             ("redis://word@[::1]:2/0", "false ::1 2 Some(0)  word"),
         ] {
-            let RedisAddress { has_tls, host, port, database, user, password } =
-                RedisAddress::parse(url, Some("variable".to_owned())).unwrap();
+            let RedisAddress { has_tls, host, port, database, user, password, .. } =
+                RedisAddress::parse("--from", url, Some("variable".to_owned())).unwrap();
             let [user, password] = [user, password].map(|it| String::from_utf8(it).unwrap());
             assert_eq!(format!("{has_tls} {host} {port} {database:?} {user} {password}"), expected);
         }
@@ -86,7 +89,7 @@ mod tests {
             ("redis://cache:0", "port"),
             ("redis://cache/0?password=secret", "database number"),
         ] {
-            let error = RedisAddress::parse(url, None).err().unwrap();
+            let error = RedisAddress::parse("--from", url, None).err().unwrap();
             assert_eq!(error.message(), format!("invalid {part} in --from"));
         }
     }
