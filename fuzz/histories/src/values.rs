@@ -10,6 +10,9 @@ pub mod grpc_client;
 mod model;
 #[cfg(feature = "grpc")]
 pub mod redis_client;
+#[cfg(feature = "grpc")]
+pub mod step_client;
+pub mod steps;
 #[cfg(test)]
 mod tests;
 

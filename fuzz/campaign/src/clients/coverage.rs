@@ -15,7 +15,11 @@ pub(super) const VALUES_UNANSWERED: &str = "histories of values not checked: a c
 pub(super) const VALUE_CALLS: &str = "calls in checked histories of values";
 pub(super) const ATOMIC_APPENDS: &str = "committed scripts and transactions in checked histories";
 pub(super) const REDIS_READS: &str = "values that they have found by the Redis protocol";
+pub(super) const PIPELINED_STEPS: &str = "steps in checked histories of pipelines";
+pub(super) const MULTI_KEY_SCRIPTS: &str = "committed scripts on two keys in checked histories";
 
+/// About one step in seven is a script, so this many steps have one that is committed.
+const STEPS_WITH_SCRIPT: u64 = 500;
 /// About one call in ten finds a value by the Redis protocol, so this many calls have such a one.
 const CALLS_WITH_REDIS_READ: u64 = 500;
 
@@ -39,6 +43,10 @@ pub(crate) fn ensure_histories_were_checked(record: &SeedRecord) -> Result<()> {
     ensure!(
         count(record, VALUE_CALLS) < CALLS_WITH_REDIS_READ || count(record, REDIS_READS) > 0,
         "no read by the Redis protocol has found a value"
+    );
+    ensure!(
+        count(record, PIPELINED_STEPS) < STEPS_WITH_SCRIPT || count(record, MULTI_KEY_SCRIPTS) > 0,
+        "no script on two keys with one hash tag was committed"
     );
     Ok(())
 }
@@ -90,6 +98,14 @@ mod tests {
                 let result = ensure_histories_were_checked(&record(checked, &[(row, unchecked)]));
                 assert_eq!(result.is_ok(), is_enough, "{row}: {unchecked} beside {checked}");
             }
+        }
+    }
+
+    #[test]
+    fn a_seed_fails_if_all_scripts_on_two_keys_are_refused() {
+        for (scripts, is_enough) in [(0, false), (1, true)] {
+            let counts = [(PIPELINED_STEPS, STEPS_WITH_SCRIPT), (MULTI_KEY_SCRIPTS, scripts)];
+            assert_eq!(ensure_histories_were_checked(&record(9, &counts)).is_ok(), is_enough);
         }
     }
 

@@ -7,13 +7,15 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use switchboard_api::v1::CreateApiKeyRequest;
 use switchboard_histories::Linearizability;
+use switchboard_histories::values::step_client::MultiKeyRound;
 use switchboard_histories::values::{KEYS, TimeTolerance, ValueAnswer};
 use switchboard_histories::values::{grpc_client::ValueRound, redis_client::RedisAccess};
 use switchboard_sdk::Client;
 use tokio::time::{sleep, timeout};
 
 use super::coverage::{
-    ATOMIC_APPENDS, REDIS_READS, VALUE_CALLS, VALUES_UNANSWERED, VALUES_UNDECIDED,
+    ATOMIC_APPENDS, MULTI_KEY_SCRIPTS, PIPELINED_STEPS, REDIS_READS, VALUE_CALLS,
+    VALUES_UNANSWERED, VALUES_UNDECIDED,
 };
 use super::list_node_addresses;
 use crate::limits::{
@@ -61,8 +63,9 @@ pub(crate) async fn check_values(
         let clients = (1..=HISTORY_CLIENTS).map(|id| round.run_client(id, began + HISTORY_LENGTH));
         let appenders = (1..=APPENDING_CLIENTS)
             .map(|id| round.run_appending_client(id, began + HISTORY_LENGTH));
+        let steps = Box::pin(check_steps(&round, plan, began + HISTORY_LENGTH, journal));
         let run = async {
-            futures::join!(join_all(clients), join_all(appenders));
+            futures::join!(join_all(clients), join_all(appenders), steps);
             round.read_appends().await
         };
         let Ok(appended) = timeout(HISTORY_LENGTH + RECOVERY_TIMEOUT, run).await else {
@@ -86,6 +89,22 @@ fn find_redis_access(nodes: &[String], password: String) -> Option<RedisAccess> 
     let hosts = TestHost::STORES.into_iter().filter(|host| nodes.contains(&host.address()));
     let addresses: Vec<_> = hosts.map(TestHost::redis_address).collect();
     (!addresses.is_empty()).then_some(RedisAccess { addresses, password })
+}
+
+/// Records and checks pipelines and steps on several keys.
+async fn check_steps(round: &ValueRound, plan: &SeedPlan, end: Instant, journal: &SeedJournal) {
+    // A cluster with several shards from before format 7 ignores hash tags, also after its upgrade.
+    if plan.old_binary.is_some() {
+        return;
+    }
+    let steps = MultiKeyRound::new(round);
+    let checked = steps.run_and_check(end).await;
+    let history = steps.history.lock();
+    journal.count(PIPELINED_STEPS, history.count_steps() as u64);
+    journal.count(MULTI_KEY_SCRIPTS, history.count_committed_scripts() as u64);
+    journal.check(Guarantee::Values, checked.is_ok(), || {
+        format!("steps-{} {}", round.seed, checked.err().unwrap_or_default())
+    });
 }
 
 fn check_appends(round: &ValueRound, appended: &[u8], journal: &SeedJournal) {

@@ -8,6 +8,10 @@ use std::collections::BTreeMap;
 /// The number of decimal digits in an id.
 pub const ID_BYTES: usize = 8;
 
+pub(super) fn format_id(id: u64) -> String {
+    format!("{id:0ID_BYTES$}")
+}
+
 /// What a client has learned from a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {
@@ -15,17 +19,32 @@ pub enum AppendOutcome {
     AppendedAt(usize),
     /// The same, but it has only read.
     Found(usize),
-    /// The watched string had changed, so the transaction did not run.
+    /// The call has not touched the string, for example because the watched string had changed.
     Aborted,
     /// It got an error or no reply.
     Unknown,
 }
 
+/// When a call was in flight, in numbers of events.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CallSpan {
+    /// Also the number of the event with which the call began.
+    pub(super) id: u64,
+    /// The id of the first call of the same pipeline.
+    pipeline: u64,
+    returned: u64,
+}
+
+impl CallSpan {
+    /// True if this call, once acknowledged, must have taken effect before `other`.
+    pub(super) fn precedes(self, other: Self) -> bool {
+        self.returned < other.id || (self.pipeline == other.pipeline && self.id < other.id)
+    }
+}
+
 #[derive(Debug)]
 struct AppendCall {
-    /// Also the number of the event with which it began.
-    id: u64,
-    returned: u64,
+    span: CallSpan,
     outcome: AppendOutcome,
 }
 
@@ -45,8 +64,19 @@ impl AppendHistory {
 
     /// Records its end.
     pub fn finish(&mut self, id: u64, outcome: AppendOutcome) {
+        self.finish_in_pipeline(id, id, outcome);
+    }
+
+    pub(super) fn finish_in_pipeline(
+        &mut self,
+        pipeline: u64,
+        id: u64,
+        outcome: AppendOutcome,
+    ) -> CallSpan {
         self.events += 1;
-        self.calls.push(AppendCall { id, returned: self.events, outcome });
+        let span = CallSpan { id, pipeline, returned: self.events };
+        self.calls.push(AppendCall { span, outcome });
+        span
     }
 
     /// The calls that are known to have taken effect.
@@ -63,7 +93,7 @@ impl AppendHistory {
         let mut places = BTreeMap::new();
         for (number, id) in string.chunks(ID_BYTES).enumerate() {
             let id = u64::try_from(super::decode_number(id)).ok().filter(|_| id.len() == ID_BYTES);
-            let id = id.filter(|id| self.calls.iter().any(|call| call.id == *id));
+            let id = id.filter(|id| self.calls.iter().any(|call| call.span.id == *id));
             let id = id.ok_or(format!("has a part of an id at place {number}"))?;
             if places.insert(id, number * ID_BYTES).is_some() {
                 return Err(format!("has call {id} twice"));
@@ -72,7 +102,7 @@ impl AppendHistory {
         // The length that each call has found, and the one that it has left.
         let mut spans = Vec::new();
         for call in &self.calls {
-            spans.push(match (call.outcome, places.get(&call.id).copied()) {
+            spans.push(match (call.outcome, places.get(&call.span.id).copied()) {
                 (AppendOutcome::AppendedAt(at), Some(place)) if at == place => {
                     (call, at, at + ID_BYTES)
                 }
@@ -86,8 +116,9 @@ impl AppendHistory {
         }
         // A call with an unknown outcome may take effect after it has ended.
         for (earlier, _, left) in spans.iter().filter(|it| it.0.outcome != AppendOutcome::Unknown) {
-            if let Some((later, ..)) =
-                spans.iter().find(|it| it.0.id > earlier.returned && it.1 < *left)
+            if let Some((later, ..)) = spans
+                .iter()
+                .find(|(later, found, _)| earlier.span.precedes(later.span) && found < left)
             {
                 return Err(format!("has {later:?} before {earlier:?}"));
             }

@@ -25,7 +25,7 @@ use crate::grpc_client::{ATTEMPT_TIMEOUT, connect_lazily};
 
 const DROPPED_ANSWER_SHARE: f64 = 0.15;
 
-type ValueNode = ValueServiceClient<Channel>;
+pub(super) type ValueNode = ValueServiceClient<Channel>;
 
 /// What the clients of one history have in common.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl ValueRound {
     pub async fn run_client(&self, id: u64, end: Instant) {
         let mut client = ValueHistoryClient {
             round: self,
-            request_id: [self.seed, id].map(u64::to_be_bytes).concat(),
+            request_id: self.request_id(id),
             random: StdRng::seed_from_u64(self.seed.wrapping_mul(1_000).wrapping_add(id)),
             nodes: self.addresses.iter().map(|it| ValueNode::new(connect_lazily(it))).collect(),
             redis_readers: self.redis.clients().collect(),
@@ -67,6 +67,10 @@ impl ValueRound {
         for key in 0..KEYS {
             client.perform(key, ValueCall::Get).await;
         }
+    }
+
+    pub(super) fn request_id(&self, client: u64) -> Vec<u8> {
+        [self.seed, client].map(u64::to_be_bytes).concat()
     }
 
     fn key_of_appends(&self) -> String {
@@ -94,14 +98,10 @@ impl ValueRound {
     pub async fn read_appends(&self) -> Vec<u8> {
         loop {
             for address in &self.addresses {
-                let keys = vec![ValueRef::new(self.key_of_appends())];
-                let mut node = ValueNode::new(connect_lazily(address));
-                let read = node.get(v1::GetValuesRequest { keys, ..Default::default() });
-                if let Ok(Ok(response)) = timeout(ATTEMPT_TIMEOUT, read).await
-                    && let Some(result) = response.into_inner().results.pop()
-                    && result.status() == ItemStatus::Ok
-                {
-                    return result.value.unwrap_or_default().data.into();
+                let node = ValueNode::new(connect_lazily(address));
+                let read = read_value(node, ValueRef::new(self.key_of_appends()));
+                if let Ok(Some(value)) = timeout(ATTEMPT_TIMEOUT, read).await {
+                    return value.data.into();
                 }
                 sleep(self.pause_max).await;
             }
@@ -167,20 +167,26 @@ impl ValueHistoryClient<'_> {
     }
 }
 
-async fn send_get(mut node: ValueNode, key: ValueRef) -> Option<ValueAnswer> {
+/// Returns `None` without an answer. A missing value is empty, and has version 0.
+pub(super) async fn read_value(mut node: ValueNode, key: ValueRef) -> Option<v1::StoredValue> {
     let request = v1::GetValuesRequest { keys: vec![key], ..Default::default() };
-    let result = node.get(request).await.ok()?.into_inner().results.pop();
-    let value = result.filter(|it| it.status() == ItemStatus::Ok)?.value;
-    Some(value.map_or(ValueAnswer::NotFound, |value| {
-        ValueAnswer::Found(StoredNumber {
-            number: decode_number(&value.data),
-            version: value.version,
-            expires_at_ms: (value.expires_at_ms > 0).then_some(value.expires_at_ms),
-        })
+    let result = node.get(request).await.ok()?.into_inner().results.pop()?;
+    (result.status() == ItemStatus::Ok).then(|| result.value.unwrap_or_default())
+}
+
+async fn send_get(node: ValueNode, key: ValueRef) -> Option<ValueAnswer> {
+    let value = read_value(node, key).await?;
+    if value == v1::StoredValue::default() {
+        return Some(ValueAnswer::NotFound);
+    }
+    Some(ValueAnswer::Found(StoredNumber {
+        number: decode_number(&value.data),
+        version: value.version,
+        expires_at_ms: (value.expires_at_ms > 0).then_some(value.expires_at_ms),
     }))
 }
 
-async fn send_write(mut node: ValueNode, write: ValueWrite) -> Option<ValueAnswer> {
+pub(super) async fn send_write(mut node: ValueNode, write: ValueWrite) -> Option<ValueAnswer> {
     let request = v1::WriteValuesRequest { writes: vec![write] };
     let result = node.write(request).await.ok()?.into_inner().results.pop()?;
     Some(match result.outcome() {

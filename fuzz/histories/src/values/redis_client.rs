@@ -1,17 +1,21 @@
 //! Calls by the Redis protocol, which has its own path through a node.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use super::appends::{AppendOutcome, ID_BYTES};
+use super::appends::{AppendOutcome, ID_BYTES, format_id};
 
 /// No value of a history is longer.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Appends by a read and a write, and returns the length before.
 const APPEND_SCRIPT: &str = "local old = redis.call('GET', KEYS[1]) or '' \
                              redis.call('SET', KEYS[1], old .. ARGV[1]) return #old";
+
+/// The strings and numbers in a reply. A null is empty, and an error begins with `-`.
+type ReplyElements = Vec<String>;
 
 /// Where and how clients reach nodes by the Redis protocol.
 #[derive(Clone, Debug)]
@@ -22,7 +26,7 @@ pub struct RedisAccess {
     pub password: String,
 }
 
-/// One client's connection to one node. Each call fails also if the node replies with an error.
+/// One client's connection to one node. A single call fails also if the node replies with an error.
 pub(super) struct RedisClient<'a> {
     address: &'a str,
     password: &'a str,
@@ -61,7 +65,8 @@ impl RedisClient<'_> {
         key: &str,
         id: u64,
     ) -> io::Result<AppendOutcome> {
-        let (mut stream, id) = (self.take_stream().await?, format!("{id:0ID_BYTES$}"));
+        let mut stream = self.take_stream().await?;
+        let id = format_id(id);
         let outcome = match method {
             AppendMethod::OnlyRead => {
                 AppendOutcome::Found(parse_number(&stream.call(&["STRLEN", key]).await?)?)
@@ -94,6 +99,31 @@ impl RedisClient<'_> {
         Ok(outcome)
     }
 
+    /// Sends the encoded commands of all steps at once, and returns the last reply of each step.
+    /// After a timeout or a broken connection, the replies of the remaining steps are missing.
+    pub(super) async fn run_pipeline(
+        &mut self,
+        steps: &[Vec<String>],
+        timeout: Duration,
+    ) -> Vec<ReplyElements> {
+        let mut replies = Vec::new();
+        let exchange = async {
+            let mut stream = self.take_stream().await?;
+            let request: String = steps.concat().concat();
+            stream.0.write_all(request.as_bytes()).await?;
+            for commands in steps {
+                for _ in 1..commands.len() {
+                    stream.read_elements().await?;
+                }
+                replies.push(stream.read_elements().await?);
+            }
+            io::Result::Ok(stream)
+        };
+        let finished = tokio::time::timeout(timeout, exchange).await;
+        self.idle = finished.ok().and_then(Result::ok);
+        replies
+    }
+
     async fn take_stream(&mut self) -> io::Result<RedisStream> {
         if let Some(stream) = self.idle.take() {
             return Ok(stream);
@@ -104,6 +134,11 @@ impl RedisClient<'_> {
         stream.call(&["AUTH", self.password]).await?;
         Ok(stream)
     }
+}
+
+pub(super) fn encode_command(words: &[&str]) -> String {
+    let add = |request: String, word: &&str| request + &format!("${}\r\n{word}\r\n", word.len());
+    words.iter().fold(format!("*{}\r\n", words.len()), add)
 }
 
 /// The number after the marker of a line.
@@ -117,29 +152,51 @@ struct RedisStream(BufReader<TcpStream>);
 impl RedisStream {
     /// Returns the first line of the reply.
     async fn call(&mut self, words: &[&str]) -> io::Result<String> {
-        let add =
-            |request: String, word: &&str| request + &format!("${}\r\n{word}\r\n", word.len());
-        self.0
-            .write_all(words.iter().fold(format!("*{}\r\n", words.len()), add).as_bytes())
-            .await?;
+        self.0.write_all(encode_command(words).as_bytes()).await?;
         self.read_line().await
     }
 
     async fn read_line(&mut self) -> io::Result<String> {
+        let line = self.read_line_or_error().await?;
+        if line.starts_with('-') { Err(io::Error::other(line)) } else { Ok(line) }
+    }
+
+    async fn read_line_or_error(&mut self) -> io::Result<String> {
         let mut line = String::new();
         self.0.read_line(&mut line).await?;
-        let whole = line.strip_suffix("\r\n").filter(|it| !it.starts_with('-'));
-        whole.map(str::to_owned).ok_or_else(|| io::Error::other(format!("the reply is `{line}`")))
+        let whole = line.strip_suffix("\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok(whole.to_owned())
+    }
+
+    /// Reads the bulk string that `header` announces.
+    async fn read_string(&mut self, header: &str) -> io::Result<Option<String>> {
+        if header == "$-1" {
+            return Ok(None);
+        }
+        let mut data = vec![0; parse_number(header)? + 2];
+        self.0.read_exact(&mut data).await?;
+        Ok(Some(String::from_utf8_lossy(&data[..data.len() - 2]).into_owned()))
+    }
+
+    async fn read_elements(&mut self) -> io::Result<ReplyElements> {
+        let mut elements = Vec::new();
+        let mut unread = 1_usize;
+        while unread > 0 {
+            unread -= 1;
+            let line = self.read_line_or_error().await?;
+            match line.split_at_checked(1) {
+                Some(("*", length)) if length != "-1" => unread += parse_number(&line)?,
+                Some(("$", _)) => elements.push(self.read_string(&line).await?.unwrap_or_default()),
+                Some(("+" | ":", text)) => elements.push(text.to_owned()),
+                _ => elements.push(line),
+            }
+        }
+        Ok(elements)
     }
 
     async fn get(&mut self, key: &str) -> io::Result<Option<String>> {
-        let line = self.call(&["GET", key]).await?;
-        if line == "$-1" {
-            return Ok(None);
-        }
-        let mut data = vec![0; parse_number(&line)? + 2];
-        self.0.read_exact(&mut data).await?;
-        Ok(Some(String::from_utf8_lossy(&data[..data.len() - 2]).into_owned()))
+        let header = self.call(&["GET", key]).await?;
+        self.read_string(&header).await
     }
 
     /// Returns the first line of the reply to `EXEC`.
