@@ -92,6 +92,14 @@ stop() {
   unset "pid_of[$1]"
 }
 
+# Kills all processes and removes the data of the stores, so that a new cluster can start.
+discard_cluster() {
+  kill -9 "${pid_of[@]}"
+  wait "${pid_of[@]}" || true
+  pid_of=()
+  rm -rf "$work"/data-*
+} 2>/dev/null
+
 # listening NAME LISTENER: prints the address of a listener.
 listening() { sed -n "s/^listening $2 //p" "$work/$1.out"; }
 address() { listening "store-$1" store-grpc; }
@@ -109,10 +117,11 @@ find_address() {
 }
 
 # start_store NODE: starts a store, which then waits for its cluster. `segment_bytes`, if set, is the
-# size of its log segments.
+# size of its log segments, and `preload` a library for LD_PRELOAD.
 start_store() {
   find_address "store-$1"
-  start "store-$1" env ${segment_bytes:+SWITCHBOARD_SEGMENT_BYTES="$segment_bytes"} "$binary" store \
+  start "store-$1" env ${segment_bytes:+SWITCHBOARD_SEGMENT_BYTES="$segment_bytes"} \
+    ${preload:+LD_PRELOAD="$preload"} "$binary" store \
     --node-id "$1" --data "$work/data-$1" --listen "${own_address[store-$1]}" --http 127.0.0.1:0
   wait_for "store-$1" "listening store-http"
 }
@@ -120,6 +129,11 @@ start_store() {
 # start_stores SHARDS: starts a cluster of nodes 1, 2 and 3. Sets `stores`, the value of --store.
 start_stores() {
   for node in 1 2 3; do start_store "$node"; done
+  init_cluster "$1"
+}
+
+# init_cluster SHARDS: like `start_stores`, for nodes that are running.
+init_cluster() {
   stores=$(address 1),$(address 2),$(address 3)
   "$binary" cluster init --store "$(address 1)" --shards "$1" \
     --peers "1=$(address 1),2=$(address 2),3=$(address 3)"
@@ -139,6 +153,15 @@ start_chat_and_gateway() {
     --listen-tcp 127.0.0.1:0 --listen-ws 127.0.0.1:0 --http 127.0.0.1:0
   wait_for chat '^ready'
   wait_for gateway '^ready'
+}
+
+# install_from_npm DIRECTORY PACKAGE…: does nothing if these packages were the last to be installed.
+install_from_npm() {
+  local directory=$1
+  shift
+  ! grep -sqxF "$*" "$directory/from-npm" || return 0
+  npm install --loglevel=error --no-audit --no-fund --prefer-offline --prefix "$directory" "$@"
+  echo "$*" >"$directory/from-npm"
 }
 
 began=$SECONDS

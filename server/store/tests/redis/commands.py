@@ -5,11 +5,12 @@ import random
 import time
 from collections.abc import Sequence
 
-from lua import SCRIPTS
+from lua import RUN_COMMANDS, SCRIPTS
 from resp import Command, Word, command
 
+KEY_BYTES_MAX = 1024
 KEYS = [b"", b"a", b"b", b"ab", b"A", b"sess:a", b"sess:b", b"a*", b"[a]", b"a\\", b"a b", b"-"]
-KEYS += [b"\0", b"\xff\r\n\x80", "é".encode(), b"k" * 1024]
+KEYS += [b"\0", b"\xff\r\n\x80", "é".encode(), b"k" * KEY_BYTES_MAX]
 NUMBERS = [0, 1, -1, 7, 2**31, 2**53 + 1, 2**63 - 1, 2**63 - 2, -(2**63), 1 - 2**63]
 NOT_NUMBERS = ["", "x", "1.5", "+1", "01", "-0", " 1", "1 ", "1e3", 2**63, -(2**63) - 1]
 PATTERN_PARTS = ["*", "*", "?", "a", "b", "sess:", "[ab]", "[^a]", "[b-A]", "[a-]", "[]", "[a", "]"]
@@ -93,6 +94,7 @@ ALWAYS_WELL_FORMED = ["INFO", "CONFIG", "HSCAN", "SSCAN", "RESTORE"]
 # Redis words the error of this one differently.
 ALWAYS_WELL_FORMED += ["EXEC"]
 FREQUENT = [*["SET"] * 10, *["HSET", "SADD", "DEL", "PTTL"] * 4, "GET", "GETEX", "HGETALL"]
+FREQUENT += ["RENAME", "RENAMENX", "MSET", "MSETNX", "MGET"]
 CHANNELS = ["news", "new", "", "n*", b"\xff\r\n"]
 CHANNEL_PATTERNS = ["n*", "new?", "[a-n]ews", "n\\*"]
 REMOVALS = ["DEL a", "UNLINK a a", "GETDEL a", "EXPIRE a -1", "PEXPIREAT a 1", "GETEX a PXAT 1"]
@@ -103,11 +105,25 @@ DAY_S = 86_400
 
 
 class CommandSource(random.Random):
-    def begin(self, password: str, payloads: list[bytes]) -> None:
+    def begin(self, password: str, payloads: list[bytes], shards: int) -> None:
         self.password, self.payloads, self.now_s = password, payloads, int(time.time())
         self.keys = self.sample(KEYS, self.choice([2, 5, len(KEYS)]))
+        has_tag = shards > 1 and self.random() < 0.5
+        if has_tag:
+            tag = b"{%d}" % self.randrange(100)
+            self.keys = [self.with_tag(key, tag) for key in self.keys]
+        self.can_combine_keys = shards == 1 or has_tag
         # No duration is used twice, because GT and LT would then compare two clock readings.
         self.days = self.sample(range(1, 50_000), 5_000)
+
+    def with_tag(self, key: bytes, tag: bytes) -> bytes:
+        key = key[: KEY_BYTES_MAX - len(tag)]
+        position = self.randint(0, len(key))
+        return key[:position] + tag + key[position:]
+
+    def atomic_keys(self, keys: list[bytes]) -> list[bytes]:
+        """Chooses keys that one atomic step may use. A key may be chosen twice."""
+        return self.choices(keys, k=self.randint(1, 4) if self.can_combine_keys else 1)
 
     def one_of(self, *words: Word) -> Word:
         return self.choice(words)
@@ -167,6 +183,8 @@ class CommandSource(random.Random):
                 return [key, *self.some_of(self.expiry_option(), self.expiry_option(), ["PERSIST"])]
             case "SETEX" | "PSETEX":
                 return [key, self.expiry("EX" if name == "SETEX" else "PX"), self.value()]
+            case "MSETNX" if self.can_combine_keys:
+                return self.with_values(keys)
             case "SETNX" | "MSETNX" | "GETSET":
                 return [key, self.value()]
             case "INCRBY" | "DECRBY":
@@ -258,28 +276,47 @@ class CommandSource(random.Random):
             arguments = self.choice([arguments[:-1], [*arguments, "extra"]])
         return command(self.any_case(name), *arguments)
 
-    def command_on(self, key: bytes) -> Command:
-        name = self.choice([it for it in (*ON_KEYS, *FREQUENT) if not it.startswith("RENAME")])
-        return command(name, *self.key_arguments(name, [key]))
+    def command_on(self, keys: list[bytes]) -> Command:
+        name = self.choice([*ON_KEYS, *FREQUENT])
+        return command(name, *self.key_arguments(name, keys))
+
+    def step_on(self, keys: list[bytes]) -> Command:
+        makers = [self.command_on, self.call_in_script, self.calls_in_script]
+        return self.choices(makers, [6, 1, 1])[0](keys)
 
     def transaction(self) -> list[Command]:
         names = [*ON_KEYS, "PING", "SELECT", "MULTI", "PUBLISH", "UNWATCH", "NOTHING"]
         queued = [self.next_command(names) for _ in range(self.randrange(6))]
-        queued += [self.call_in_script(self.choice(self.keys))] * self.randrange(2)
+        queued += [self.call_in_script(self.atomic_keys(self.keys))] * self.randrange(2)
         return [command("MULTI"), *queued, command(self.one_of(*["EXEC"] * 5, "DISCARD"))]
 
-    def watched_transaction(self) -> list[Command]:
-        key = self.choice(self.keys)
-        between = self.choice([[], [self.command_on(key)], [self.command_on(key)]])
+    def watch_phases(self) -> tuple[Command, list[Command], list[Command]]:
+        """Returns a WATCH, commands that may change its keys, and the transaction."""
+        keys = self.atomic_keys(self.keys)
+        watch = command("WATCH", *self.atomic_keys(keys))
+        between = [self.step_on(keys) for _ in range(self.randrange(3))]
+        # Redis 7.0 writes a value whose date has passed, and so aborts although no key has changed.
+        between = [step for step in between if not {b"EXAT", b"PXAT"} & {*map(bytes.upper, step)}]
         between += [command("UNWATCH")] * (self.random() < 0.1)
-        queued = [self.command_on(key) for _ in range(self.randrange(4))]
-        queued += [command("WATCH", key)] * (self.random() < 0.1)
-        return [command("WATCH", key), *between, command("MULTI"), *queued, command("EXEC")]
+        queued = [self.step_on(keys) for _ in range(self.randrange(4))]
+        queued += [watch] * (self.random() < 0.1)
+        return watch, between, [command("MULTI"), *queued, command("EXEC")]
 
-    def call_in_script(self, key: bytes) -> Command:
+    def watched_transaction(self) -> list[Command]:
+        watch, between, transaction = self.watch_phases()
+        return [watch, *between, *transaction]
+
+    def calls_in_script(self, keys: list[bytes]) -> Command:
+        arguments: list[Word] = []
+        for _ in range(self.randint(2, 6)):
+            words = self.command_on(keys)
+            arguments += [len(words), *words]
+        return command("EVAL", RUN_COMMANDS, len(keys), *keys, *arguments)
+
+    def call_in_script(self, keys: list[bytes]) -> Command:
         version, call = self.one_of(2, 3), self.one_of("call", "pcall")
         script = f"redis.setresp({version}) return redis.{call}(unpack(ARGV))"
-        return command("EVAL", script, 1, key, *self.command_on(key))
+        return command("EVAL", script, len(keys), *keys, *self.command_on(keys))
 
     def script(self) -> list[Command]:
         text = self.choice(SCRIPTS)
@@ -312,7 +349,8 @@ class CommandSource(random.Random):
         """One command, or some that belong together."""
         blocks = [
             (60, lambda: [self.next_command()]),
-            (6, lambda: [self.call_in_script(self.choice(self.keys))]),
+            (6, lambda: [self.call_in_script(self.atomic_keys(self.keys))]),
+            (4, lambda: [self.calls_in_script(self.atomic_keys(self.keys))]),
             (5, self.transaction),
             (5, self.watched_transaction),
             (5, self.script),

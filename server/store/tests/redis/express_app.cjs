@@ -20,6 +20,23 @@ const redlock = new Redlock([new IoRedis(process.env.REDIS_URL)], {
 });
 const app = express();
 
+async function checkSeveralResources() {
+  const seats = [1, 2, 3].map((number) => `${process.env.HASH_TAG}seat:${number}`);
+  const pairs = [seats.slice(0, 2), seats.slice(1)];
+  const attempts = await Promise.allSettled(
+    pairs.map((pair) => redlock.acquire(pair, LOCK_MS, { retryCount: 0 })),
+  );
+  const winners = attempts.filter(({ status }) => status === "fulfilled");
+  assert.equal(winners.length, 1, "exactly one of two overlapping locks must be granted");
+  assert.equal(await client.exists(seats), 2);
+  const lock = await winners[0].value.extend(10 * LOCK_MS);
+  for (const seat of lock.resources) {
+    assert.ok((await client.pTTL(seat)) > LOCK_MS);
+  }
+  await lock.release();
+  assert.equal(await client.exists(seats), 0);
+}
+
 app.get("/check", async (_, response) => {
   const staff = new RedisStore({ client, prefix: "staff:" });
   const ids = ["a", "b", "c", "d", "e"];
@@ -33,6 +50,7 @@ app.get("/check", async (_, response) => {
   const extended = await lock.extend(10 * LOCK_MS);
   assert.ok((await client.pTTL("report")) > LOCK_MS);
   await extended.release();
+  await checkSeveralResources();
   response.send("ok");
 });
 

@@ -1,5 +1,5 @@
 <?php
-// The application of visitors.py, with Laravel's sessions, cache, locks and throttles.
+// The application of visitors.py, with Laravel's sessions, cache, locks, throttles and funnel.
 declare(strict_types=1);
 ini_set('display_errors', '1');
 error_reporting(E_ALL & ~E_DEPRECATED);
@@ -18,16 +18,28 @@ use Illuminate\Session\SessionServiceProvider;
 use Illuminate\Support\Facades\Cache;
 use Illuminate\Support\Facades\Facade;
 use Illuminate\Support\Facades\RateLimiter;
+use Illuminate\Support\Facades\Redis;
 use Illuminate\Support\Facades\Route;
 
 // Longer than a visitor waits, so that a lock that is not freed fails the run.
 const LOCK_S = 120;
+const FUNNEL_SLOTS = 3;
 
 function expect(mixed $got, mixed $expected, string $what): void
 {
     if ($got !== $expected) {
         throw new RuntimeException("$what: got " . json_encode($got));
     }
+}
+
+// Enters the funnel again and again until it is full, and then frees all slots.
+function countFreeSlots(): int
+{
+    return Redis::funnel(getenv('HASH_TAG') . 'exports')
+        ->limit(FUNNEL_SLOTS)
+        ->releaseAfter(LOCK_S)
+        ->block(0)
+        ->then(fn () => 1 + countFreeSlots(), fn () => 0);
 }
 
 function check(): string
@@ -45,6 +57,7 @@ function check(): string
     [$owner, $other] = [Cache::lock('report', LOCK_S), Cache::lock('report', LOCK_S)];
     expect([$owner->get(), $other->get()], [true, false], 'taking a lock');
     expect([$other->release(), $owner->release()], [false, true], 'freeing a lock');
+    expect(countFreeSlots(), FUNNEL_SLOTS, 'free slots of the funnel');
 
     expect(Cache::flush(), true, 'flush');
     expect(array_filter(Cache::many([...array_keys($pages), 'visits'])), [], 'after the flush');

@@ -61,6 +61,20 @@ struct.size('!4bi')
 {table.concat({unpack(ARGV)}, ','), select('#', unpack(KEYS)), table.getn(ARGV)}
 """
 
+# Its arguments are commands, each after the number of its words. Returns their replies.
+RUN_COMMANDS = b"""
+local replies = {}
+local index = 1
+while index <= #ARGV do
+  local last = index + ARGV[index]
+  local reply = redis.pcall(unpack(ARGV, index + 1, last))
+  -- What Redis makes of a number beyond 64 bits depends on the processor.
+  replies[#replies + 1] = reply == 2 ^ 63 and "2^63" or reply
+  index = last + 1
+end
+return replies
+"""
+
 SCRIPTS = [f"return {result}" for result in RESULTS.strip().splitlines()]
 SCRIPTS += [
     "",

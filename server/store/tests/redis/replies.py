@@ -4,11 +4,11 @@ import re
 import sys
 import time
 
-from commands import CHANNELS, DATABASES, KEYS, CommandSource
+from commands import CHANNELS, DATABASES, CommandSource
+from lua import RUN_COMMANDS
 from resp import Command, Connection, Reply, Word, command, pairs
 
-SEQUENCES, SEED, PASSWORD, REDIS, *NODES = sys.argv[1:]
-ALL_KEYS = [*KEYS, b"extra"]
+SEQUENCES, SEED, SHARDS, PASSWORD, REDIS, *NODES = sys.argv[1:]
 TICKS_PER_S = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
 
 
@@ -21,10 +21,20 @@ def scan(connection: Connection, options: list[Word]) -> list[Reply]:
             return sorted(keys)
 
 
+def script_arguments(words: Command) -> list[bytes]:
+    return words[3 + int(words[2]) :]
+
+
+def commands_in_script(words: Command) -> list[Command]:
+    """Splits the arguments of `RUN_COMMANDS`."""
+    arguments = iter(script_arguments(words))
+    return [[next(arguments) for _ in range(int(count))] for count in arguments]
+
+
 def name_of(words: Command) -> bytes:
     """A script that only calls its arguments counts as that command."""
     is_call = words[0] == b"EVAL" and words[1].endswith(b"call(unpack(ARGV))")
-    return words[4 if is_call else 0].upper()
+    return (script_arguments(words) if is_call else words)[0].upper()
 
 
 def in_order(name: bytes, reply: Reply) -> Reply:
@@ -86,7 +96,7 @@ class Sequence:
 
     def __init__(self, seed: int) -> None:
         self.seed, self.source = seed, CommandSource(seed)
-        self.source.begin(PASSWORD, sample_payloads())
+        self.source.begin(PASSWORD, sample_payloads(), int(SHARDS))
         self.node = self.source.choice(NODES)
         self.ours, self.redis = Connection(self.node), Connection(REDIS)
         self.hello = command("HELLO", 2 + seed % 2, "AUTH", "default", PASSWORD)
@@ -100,7 +110,8 @@ class Sequence:
             for earlier in self.history[-20:]:
                 print(*(repr(word[:40])[1:] for word in earlier))
             print(f"Switchboard: {ours!r:.600}\nRedis:       {expected!r:.600}", flush=True)
-            sys.exit(f"the replies differ: repeat with `scripts/redis-replies 1 {self.seed}`")
+            repeat = f"SHARDS={SHARDS} scripts/redis-replies 1 {self.seed}"
+            sys.exit(f"the replies differ: repeat with `{repeat}` and the same flags")
 
     def is_same_time(self, name: bytes, ours: Reply, expected: Reply) -> bool:
         """The servers have read their clocks at most the length of this sequence apart."""
@@ -111,9 +122,11 @@ class Sequence:
 
     def compare_reply(self, words: Command, ours: Reply, expected: Reply) -> None:
         name = name_of(words)
-        if name == b"EXEC" and isinstance(ours[1], list) and isinstance(expected[1], list):
+        has_commands = name == b"EXEC" or words[1:2] == [RUN_COMMANDS]
+        if has_commands and isinstance(ours[1], list) and isinstance(expected[1], list):
+            commands = self.queued if name == b"EXEC" else commands_in_script(words)
             self.check(words, (ours[0], len(ours[1])), (expected[0], len(expected[1])))
-            for replies in zip(self.queued, ours[1], expected[1], strict=True):
+            for replies in zip(commands, ours[1], expected[1], strict=True):
                 self.compare_reply(*replies)
         elif expected == (b"+", b"QUEUED"):
             self.queued.append(words)
@@ -135,7 +148,7 @@ class Sequence:
         expected = sorted(set(scan(self.redis, options)))
         self.check(command("SCAN", *options), scan(self.ours, options), expected)
         # Both servers count an expired key until they notice it.
-        self.compare(command("EXISTS", *ALL_KEYS), command("DBSIZE"))
+        self.compare(command("EXISTS", *self.source.keys, "extra"), command("DBSIZE"))
 
     def compare_values(self, *keys: Word) -> None:
         reads = "GET", "HGETALL", "SMEMBERS", "PTTL"
@@ -151,11 +164,22 @@ class Sequence:
             self.compare_values("dumped")
         self.compare(command("DEL", "dumped"))
 
-    def subscribers(self) -> list[Connection]:
-        subscribers = [Connection(self.node), Connection(REDIS)]
-        for subscriber in subscribers:
-            subscriber.call(self.hello)
-        return subscribers
+    def connect(self, node: str) -> list[Connection]:
+        connections = [Connection(node), Connection(REDIS)]
+        for connection in connections:
+            connection.call(self.hello)
+        return connections
+
+    def compare_watches(self) -> None:
+        """A second client, at any of the nodes, acts between WATCH and MULTI."""
+        ours, redis = self.connect(self.source.choice(NODES))
+        self.compare(command("SELECT", 0))
+        for _ in range(5):
+            watch, between, transaction = self.source.watch_phases()
+            self.compare(watch)
+            for words in between:
+                self.compare_reply(words, *ours.call(words), *redis.call(words))
+            self.compare(*transaction)
 
     def compare_messages(self, ours: Connection, redis: Connection) -> None:
         """Switchboard may deliver a message after the reply to the command that caused it."""
@@ -163,7 +187,7 @@ class Sequence:
         self.check(command("messages"), sorted(ours.read() for _ in expected), sorted(expected))
 
     def compare_subscriptions(self) -> None:
-        ours, redis = self.subscribers()
+        ours, redis = self.connect(self.node)
         for _ in range(8):
             words = self.source.subscriber_command()
             self.check(words, replies_to(ours, words), replies_to(redis, words))
@@ -174,7 +198,7 @@ class Sequence:
 
     def compare_events(self) -> None:
         """Of the events of Redis, Switchboard has `del` and `expired`."""
-        ours, redis = self.subscribers()
+        ours, redis = self.connect(self.node)
         words = command("PSUBSCRIBE", "__keyevent@*__:del")
         self.check(words, replies_to(ours, words), replies_to(redis, words))
         self.compare(command("FLUSHALL"), command("CONFIG", "SET", "notify-keyspace-events", "Egx"))
@@ -201,10 +225,11 @@ class Sequence:
                 time.sleep(0.02)
             else:
                 self.compare_keys()
+        self.compare_watches()
         self.compare_dumps()
         self.compare_subscriptions()
         for database in DATABASES:
-            self.compare(command("SELECT", database), command("MGET", *ALL_KEYS))
+            self.compare(command("SELECT", database), command("MGET", *self.source.keys, "extra"))
             self.compare_values(*source.keys)
         self.compare_events()
         self.compare(command("MULTI"), command("RESET"), command("GET", "a"), command("QUIT"))

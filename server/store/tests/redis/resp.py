@@ -56,13 +56,20 @@ class Connection:
 
     def read(self) -> Reply:
         line = self.input.readline()
-        assert line.endswith(b"\r\n"), f"incomplete reply {line!r}"
+        if not line.endswith(b"\r\n"):
+            raise ConnectionError(f"incomplete reply {line!r}")
         marker, text = line[:1], line[1:-2]
         if marker in b"*~%>" and text != b"-1":
             return marker, [self.read() for _ in range(int(text) * (2 if marker == b"%" else 1))]
         if marker in b"$=":
-            return (b"$-1", b"") if text == b"-1" else (marker, self.input.read(int(text) + 2)[:-2])
+            return (b"$-1", b"") if text == b"-1" else (marker, self.read_bulk(int(text)))
         return marker, text
+
+    def read_bulk(self, size: int) -> bytes:
+        content = self.input.read(size + 2)
+        if len(content) < size + 2:
+            raise ConnectionError(f"incomplete reply {content!r:.100}")
+        return content[:size]
 
     def call(self, *commands: Command) -> list[Reply]:
         self.send(*commands)

@@ -60,7 +60,6 @@ proc reason_of_error {words error} {
                 }
             }
         }
-        {CROSSSLOT} {return "several keys in one atomic step"}
         {Only notify-keyspace-events can be set} {return "CONFIG SET"}
         {events only for deleted and expired keys} {return "other events"}
     }

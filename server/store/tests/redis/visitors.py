@@ -100,6 +100,15 @@ def check_laravel(site: Site) -> None:
         assert is_right, f"Laravel's {throttle} with a limit of 5 answered {statuses}"
 
 
+def check_nest(site: Site) -> None:
+    responses = [response for response, _ in site.get_at_once(12, f"/{uuid.uuid4().hex}")]
+    statuses = Counter(response.status for response in responses)
+    expect(statuses, {200: 5, 429: 7}, "statuses of NestJS's throttler")
+    passed = [response for response in responses if response.status == 200]
+    remaining = sorted(int(response.headers["X-RateLimit-Remaining"]) for response in passed)
+    expect(remaining, [0, 1, 2, 3, 4], "remaining requests of NestJS's throttler")
+
+
 def main(redis_address: str, servers: list[str]) -> None:
     stop = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
@@ -111,10 +120,12 @@ def main(redis_address: str, servers: list[str]) -> None:
     proxy = ProxyVisitor(sites["oauth2-proxy"]) if "oauth2-proxy" in sites else None
     visits: list[Callable[[], None]] = [monitors.visit, *([proxy.visit] if proxy else [])]
     for name, site in sites.items():
-        if name not in ("exporter", "oauth2-proxy"):
+        if name not in ("exporter", "oauth2-proxy", "nest"):
             visits += [Visitor(site, number).visit for number in range(USERS_PER_APP)]
         if name == "laravel":
             visits.append(partial(check_laravel, site))
+        elif name == "nest":
+            visits.append(partial(check_nest, site))
         elif name in HAVE_A_CHECK:
             visits.append(partial(expect_pages, site, "/check", "", "ok"))
     with ThreadPoolExecutor(len(visits)) as threads:
