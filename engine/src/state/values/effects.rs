@@ -98,6 +98,8 @@ impl ValueTable {
                 self.add_receipts(new, context);
             }
         });
+        // A short lifetime may have ended before the commit. No read would notice that value.
+        self.remove_expired(context.now_ms, effects.writes.len());
         ValueReply::new(ValueOutcome::Applied, context.position.get())
     }
 

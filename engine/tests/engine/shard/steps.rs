@@ -72,6 +72,17 @@ fn a_round_is_applied_once_and_only_if_all_that_it_has_read_is_unchanged() {
 }
 
 #[test]
+fn a_value_whose_lifetime_ends_before_its_commit_is_not_counted() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let round = sample_round(&replica.shard);
+    driver.now_ms += 60_000;
+    driver.propose_one(&[&replica], round);
+    assert_eq!(find_receipts(&replica.shard, &ORIGIN).parts().count(), 1);
+    assert_eq!(replica.shard.value_stats().values, 0);
+}
+
+#[test]
 fn receipts_beyond_their_limit_are_dropped_from_the_oldest_on() {
     let replica = TestReplica::new(1, ShardOptions::default());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());

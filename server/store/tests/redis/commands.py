@@ -315,7 +315,8 @@ class CommandSource(random.Random):
 
     def call_in_script(self, keys: list[bytes]) -> Command:
         version, call = self.one_of(2, 3), self.one_of("call", "pcall")
-        script = f"redis.setresp({version}) return redis.{call}(unpack(ARGV))"
+        script = f"redis.setresp({version}) local reply = redis.{call}(unpack(ARGV))"
+        script += " return reply == 2 ^ 63 and '2^63' or reply"
         return command("EVAL", script, len(keys), *keys, *self.command_on(keys))
 
     def script(self) -> list[Command]:

@@ -33,7 +33,7 @@ def commands_in_script(words: Command) -> list[Command]:
 
 def name_of(words: Command) -> bytes:
     """A script that only calls its arguments counts as that command."""
-    is_call = words[0] == b"EVAL" and words[1].endswith(b"call(unpack(ARGV))")
+    is_call = words[0] == b"EVAL" and b"call(unpack(ARGV))" in words[1]
     return (script_arguments(words) if is_call else words)[0].upper()
 
 
