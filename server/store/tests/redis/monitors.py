@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import time
 
 from browser import Site
 from resp import Connection, expect
@@ -51,7 +52,11 @@ class Monitors:
 
     def visit(self) -> None:
         self.add_keys()
+        # The memory is that of one node. A follower applies the first writes after their replies.
+        deadline = time.monotonic() + 60
         stat = self.read_stat()
+        while stat["memory"] == 0 and time.monotonic() < deadline:
+            stat = self.read_stat()
         assert stat["keys"] >= 3 * self.count and stat["memory"] > 0, f"redis-cli --stat: {stat}"
         if self.exporter:
             self.scrape(self.exporter)
