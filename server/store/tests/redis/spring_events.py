@@ -32,7 +32,10 @@ def main(writer_address: str, listener_address: str) -> None:
     writer.enable_events()
     listener.redis.call(command("SUBSCRIBE", "__keyevent@0__:del"))
     listener.redis.call(command("SUBSCRIBE", "__keyevent@0__:expired"))
-    listener.redis.call(command("PSUBSCRIBE", f"{listener.CREATED}*"))
+    reply = listener.redis.ask("PSUBSCRIBE", f"{listener.CREATED}*")
+    # The events of other programs can come before a confirmation.
+    while reply[0] != "psubscribe":
+        reply = decode(listener.redis.read())
     expected: list[tuple[str, str]] = []
     while not stop.is_set():
         first, second, brief = (PREFIX + new_id() for _ in range(3))
