@@ -68,7 +68,7 @@ impl StepProposer {
         join_all(steps).await;
     }
 
-    /// A shard has to know the routing of keys before it gets a range.
+    /// Tells the shard of hash tags before a hand-over, because they decide which values it keeps.
     fn add_key_routing(&self, command: Command) -> Vec<Command> {
         use HandOverCommand::{Begin, BeginMove};
         let is_begin = matches!(command, Command::HandOver(Begin(_) | BeginMove(_)));

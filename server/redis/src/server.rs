@@ -98,7 +98,8 @@ impl RespServer {
         connections_max: usize,
         order: StepOrder,
     ) -> Arc<Self> {
-        let (channels, scripts) = (Arc::new(Channels::default()), Arc::new(ScriptCache::new()));
+        let channels = Arc::new(Channels::default());
+        let scripts = Arc::new(ScriptCache::new());
         let listeners = (channels.clone(), scripts.clone());
         store.client_news.set_listener(Box::new(move |news| {
             match news {

@@ -86,7 +86,8 @@ impl GrpcServer {
             .http2_max_local_error_reset_streams(Some(HTTP2_INVALID_STREAMS_MAX))
             .http2_keepalive_interval(Some(options.ping_interval))
             .http2_keepalive_timeout(Some(options.ping_interval));
-        let (health_names, readiness) = (options.health_names.to_vec(), readiness.clone());
+        let health_names = options.health_names.to_vec();
+        let readiness = readiness.clone();
         Self { server, accepted, dispatcher, health, health_names, readiness, end_streams }
     }
 

@@ -51,7 +51,8 @@ pub struct Environment {
 
 impl Default for Environment {
     fn default() -> Self {
-        let (clock, files) = (Arc::new(SystemClock::new()), Arc::new(RealFiles));
+        let clock = Arc::new(SystemClock::new());
+        let files = Arc::new(RealFiles);
         let (pages, local) = (Router::new(), InProcessNetwork::default());
         Self { clock, files, pages, local, founding_wait: Some(limits::FOUNDING_WAIT) }
     }

@@ -212,7 +212,8 @@ pub fn check_peer(
 ) -> Result<(), Status> {
     let hello = hello.cloned().unwrap_or_default();
     let membership = peers.membership();
-    let (node_id, disk_id) = (replicas.node_id(), replicas.raft().disk_id());
+    let node_id = replicas.node_id();
+    let disk_id = replicas.raft().disk_id();
     let active_format = replicas.active_format();
     check_hello(&hello, membership.as_deref(), node_id, disk_id, active_format).map_err(|error| {
         // The membership of one of the two nodes may be outdated.

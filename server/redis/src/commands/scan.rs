@@ -152,9 +152,10 @@ pub(super) fn flush(plan: &mut CommandPlan, is_all: bool, options: &[Bytes]) -> 
     if options.len() > 1 || !options.iter().all(is_mode) {
         return Err(RespError::SYNTAX);
     }
-    let namespaces = match is_all {
-        true => (0..RESP_DATABASES).map(namespace_of_database).collect(),
-        false => vec![namespace_of_database(plan.database.into())],
+    let namespaces = if is_all {
+        (0..RESP_DATABASES).map(namespace_of_database).collect()
+    } else {
+        vec![namespace_of_database(plan.database.into())]
     };
     let store = plan.server.store.clone();
     plan.run_on_database(Box::pin(async move {

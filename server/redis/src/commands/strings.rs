@@ -40,7 +40,8 @@ impl StringOptions {
         ) -> Option<()> {
             slot.replace((option, argument.clone())).is_none_or(|old| old.0 == option).then_some(())
         }
-        let (mut options, mut words) = (Self::default(), words.iter());
+        let mut options = Self::default();
+        let mut words = words.iter();
         let Self { condition, expiry, returns_old } = &mut options;
         while let Some(word) = words.next() {
             match (&word.to_ascii_lowercase()[..], is_set) {

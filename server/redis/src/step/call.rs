@@ -59,7 +59,7 @@ impl DataCommand {
         },
     };
 
-    /// Finds what would make a command with several keys fail halfway.
+    /// Checks all keys and values first, so that a command with several keys does not fail halfway.
     pub(crate) fn check(&self, arguments: &[Bytes]) -> RespResult<()> {
         if matches!(self.keys, KeyArguments::NoKey | KeyArguments::First) {
             return Ok(());

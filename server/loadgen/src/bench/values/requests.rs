@@ -73,7 +73,7 @@ impl VisitorGroup {
         match self.traffic.load {
             ValuesLoad::Visit | ValuesLoad::Read => self.save_session(user).await,
             ValuesLoad::Login => {
-                // A login gives the set no lifetime, so the set gets one here.
+                // The load never sets an expiry on a user's set. Without this one, the set would stay.
                 let set = self.key("logins", user);
                 let add = ["SADD", &set, "none"];
                 let expire = ["EXPIRE", &set, &self.traffic.ttl_seconds];
