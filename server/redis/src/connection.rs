@@ -25,9 +25,9 @@ use crate::{
     RespError, commands,
     fallback::open_pipeline,
     limits::{
-        RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_LOGIN_BYTES_MAX,
-        RESP_LOGIN_TIMEOUT, RESP_QUEUE_ENTRIES_KEPT, RESP_READ_BYTES_MAX, RESP_REPLY_BYTES_MAX,
-        RESP_STALL_TIMEOUT, VALUE_RESPONSE_BYTES,
+        RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_GATHER_BYTES,
+        RESP_GATHER_TIME, RESP_LOGIN_BYTES_MAX, RESP_LOGIN_TIMEOUT, RESP_QUEUE_ENTRIES_KEPT,
+        RESP_READ_BYTES_MAX, RESP_REPLY_BYTES_MAX, RESP_STALL_TIMEOUT, VALUE_RESPONSE_BYTES,
     },
     parser::{ParsedCommand, RespParser},
     pipeline::Pipeline,
@@ -46,6 +46,8 @@ struct RespConnection {
     pipeline: Pipeline,
     /// The replies that wait for the socket.
     output: BytesMut,
+    /// Runs while those replies wait for further ones.
+    gather_timeout: Option<Pin<Box<Sleep>>>,
     parser: RespParser,
     input: BytesMut,
     /// Input that is not parsed yet. An empty piece stands for the end of the input.
@@ -60,15 +62,16 @@ struct RespConnection {
 pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -> io::Result<()> {
     let mut stopped = pin!(session.stop.clone().cancelled_owned());
     let pipeline = open_pipeline(session.server().clone(), session.server().order);
-    let (parser, input, backlog) = Default::default();
+
     let mut connection = RespConnection {
         socket,
         session,
         pipeline,
         output: BytesMut::new(),
-        parser,
-        input,
-        backlog,
+        gather_timeout: None,
+        parser: RespParser::default(),
+        input: BytesMut::new(),
+        backlog: VecDeque::new(),
         backlog_timeout: None,
         bytes_without_login: 0,
         has_progressed: true,
@@ -108,7 +111,8 @@ impl RespConnection {
         let mut bytes_read = 0;
         loop {
             let has_more_replies = self.take_replies(context);
-            let is_blocked = self.poll_write(context)?.is_pending();
+            let is_blocked =
+                !self.gathers_replies(context) && self.poll_write(context)?.is_pending();
             if is_blocked && self.output.len() >= RESP_REPLY_BYTES_MAX {
                 return self.poll_backlog(context).map(Err);
             }
@@ -145,6 +149,21 @@ impl RespConnection {
             self.output.extend_from_slice(&reply);
         }
         true
+    }
+
+    /// While shards take turns, each commit brings one reply. A write to the socket for each would cost
+    /// a third of the rate.
+    fn gathers_replies(&mut self, context: &mut Context<'_>) -> bool {
+        let is_short = (1..RESP_GATHER_BYTES).contains(&self.output.len());
+        if is_short && self.pipeline.is_taking_turns() {
+            let timer =
+                self.gather_timeout.get_or_insert_with(|| Box::pin(sleep(RESP_GATHER_TIME)));
+            if timer.as_mut().poll(context).is_pending() {
+                return true;
+            }
+        }
+        self.gather_timeout = None;
+        false
     }
 
     fn queue_planned_work(&mut self) {

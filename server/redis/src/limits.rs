@@ -62,6 +62,10 @@ pub(crate) const RESP_QUEUE_ENTRIES_KEPT: usize = 64;
 pub(crate) const RESP_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// A connection sends nothing while this many of its requests wait for their answers.
 pub(crate) const RESP_REQUESTS_IN_FLIGHT_MAX: usize = 32;
+/// While a pipeline goes from shard to shard, its replies leave once they have this many bytes.
+pub(crate) const RESP_GATHER_BYTES: usize = 4 << 10;
+/// Or once the first has waited for this time.
+pub(crate) const RESP_GATHER_TIME: Duration = Duration::from_millis(20);
 /// An older step is not repeated, because its receipt may have expired.
 pub(crate) const RESP_REPEAT_AGE_MAX: Duration =
     Duration::from_millis(switchboard_engine::limits::VALUE_REPLY_LIFE_MS / 2);

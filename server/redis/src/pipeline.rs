@@ -80,6 +80,11 @@ impl Pipeline {
         self.queue.has_room()
     }
 
+    /// True while the steps go to their shards one after the other.
+    pub(crate) fn is_taking_turns(&self) -> bool {
+        self.requests.waits_for_other_shard()
+    }
+
     pub(crate) fn push_reply(&mut self, reply: Bytes) {
         self.queue.push(reply.len(), QueueEntry::Reply(reply));
     }

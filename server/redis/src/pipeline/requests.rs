@@ -63,9 +63,15 @@ pub(super) struct SentRequests {
     in_flight: VecDeque<SentRequest>,
     /// By which the requests in flight were divided among the shards.
     placement: KeyPlacement,
+    /// True if the next step waits only because the requests in flight are for another shard.
+    waits_for_other_shard: bool,
 }
 
 impl SentRequests {
+    pub(super) fn waits_for_other_shard(&self) -> bool {
+        self.waits_for_other_shard && !self.is_empty()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
     }
@@ -81,6 +87,7 @@ impl SentRequests {
         values: &Arc<Values>,
         order: StepOrder,
     ) {
+        self.waits_for_other_shard = false;
         if queue.next_step().is_none() {
             return;
         }
@@ -105,6 +112,7 @@ impl SentRequests {
             }
             // Only a shard can keep the order of steps that are on their way together.
             if order == StepOrder::Connection && *last_shard.get_or_insert(shard) != shard {
+                self.waits_for_other_shard = true;
                 break;
             }
             let draft =
