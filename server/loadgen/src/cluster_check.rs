@@ -153,9 +153,9 @@ fn measure<'a>(
         let lookups = run_load(vec![Arc::new(lookups)], batch, &plan).await;
         let messages = run_load(vec![Arc::new(messages)], batch, &plan).await;
         vec![
-            CheckedLoad::new("claims", WRITE_P99_MS, speed, measured, claims),
-            CheckedLoad::new("look-ups", READ_P99_MS, speed, measured, lookups),
-            CheckedLoad::new("messages of 256 B", WRITE_P99_MS, speed, measured, messages),
+            CheckedLoad::new("claims", WRITE_P99_MS, speed, claims),
+            CheckedLoad::new("look-ups", READ_P99_MS, speed, lookups),
+            CheckedLoad::new("messages of 256 B", WRITE_P99_MS, speed, messages),
         ]
     })
 }
@@ -181,10 +181,9 @@ impl CheckedLoad {
         what: &'static str,
         p99_ms_expected: f64,
         speed: CheckSpeed,
-        measured: Duration,
         result: LoadResult,
     ) -> CheckedLoad {
-        let LoadResult { totals, calls_missed, calls_unanswered, .. } = result;
+        let LoadResult { totals, measured, calls_missed, calls_unanswered, .. } = result;
         let at = |quantile: f64| totals.latency_us.value_at_quantile(quantile) as f64 / 1e3;
         let rate = match speed {
             CheckSpeed::Rate { items_per_second } => Some(f64::from(items_per_second)),

@@ -41,7 +41,7 @@ pub struct LoadReport {
     pub r#loop: &'static str,
     /// Length of the warm-up, which is not measured.
     pub warmup_seconds: f64,
-    /// Length of the measured window.
+    /// Length of the measured window. If no item succeeded in time, it includes the late answers.
     pub seconds: f64,
     /// Items that succeeded within the measured window.
     pub items: u64,
@@ -128,9 +128,15 @@ impl std::fmt::Display for LatencySummary {
 
 impl LoadReport {
     pub(crate) fn new(settings: LoadSettings, plan: &LoadPlan, result: LoadResult) -> LoadReport {
-        let LoadResult { totals, calls_missed, calls_unanswered, servers, own_cpu_seconds } =
-            result;
-        let seconds = plan.measured.as_secs_f64();
+        let LoadResult {
+            totals,
+            measured,
+            calls_missed,
+            calls_unanswered,
+            servers,
+            own_cpu_seconds,
+        } = result;
+        let seconds = measured.as_secs_f64();
         let per_item =
             |cpu_seconds: f64| (totals.items > 0).then(|| cpu_seconds * 1e6 / totals.items as f64);
         let server_cpu_us_per_item = if servers.is_empty() {
@@ -261,6 +267,7 @@ mod tests {
         };
         LoadResult {
             totals,
+            measured: Duration::from_secs(2),
             calls_missed: 3,
             calls_unanswered: 0,
             servers: vec![server],

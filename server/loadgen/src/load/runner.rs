@@ -71,6 +71,8 @@ fn parse_measured_time(text: &str) -> Result<Duration, String> {
 #[derive(Debug)]
 pub(crate) struct LoadResult {
     pub(crate) totals: CallTotals,
+    /// The time in which the items were done.
+    pub(crate) measured: Duration,
     /// Calls that were due and never started.
     pub(crate) calls_missed: u64,
     /// Calls that were not answered within [`DRAIN_TIMEOUT`] after the end.
@@ -95,7 +97,7 @@ pub(crate) async fn run_load<T: LoadTarget>(
             let interval = Duration::from_secs_f64(batch as f64 / rate);
             CallSchedule::open_loop(start, window.end, interval)
         }
-        None => CallSchedule::closed_loop(window.end),
+        None => CallSchedule::closed_loop(start, window.end),
     };
     // Several connections share totals, because each histogram needs much memory.
     let totals: Vec<Arc<SharedCallTotals>> = (0..connections.len().clamp(1, TOTALS_MAX))
@@ -115,7 +117,7 @@ pub(crate) async fn run_load<T: LoadTarget>(
     let close_schedule = async {
         tokio::time::sleep_until(window.end.into()).await;
         let deadline = Instant::now() + DRAIN_TIMEOUT;
-        while schedule.count_overdue() > 0 && Instant::now() < deadline {
+        while schedule.has_calls_left() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let missed = schedule.count_overdue();
@@ -126,13 +128,14 @@ pub(crate) async fn run_load<T: LoadTarget>(
     let calls_unanswered = workers.len();
     workers.abort_all();
     let (servers, own_cpu_seconds) = observer.await.unwrap_or_default();
-    LoadResult {
-        totals: sum_totals(&totals),
-        calls_missed,
-        calls_unanswered,
-        servers,
-        own_cpu_seconds,
+    let mut totals = sum_totals(&totals);
+    let mut measured = plan.measured;
+    // A server that answers only after the window is slow, but it has a rate.
+    if totals.items == 0 && totals.late_items > 0 {
+        totals.items = totals.late_items;
+        measured = window.start.elapsed();
     }
+    LoadResult { totals, measured, calls_missed, calls_unanswered, servers, own_cpu_seconds }
 }
 
 async fn make_calls<T: LoadTarget>(
@@ -189,13 +192,15 @@ fn sum_totals(totals: &[Arc<SharedCallTotals>]) -> CallTotals {
 mod tests {
     use super::*;
 
-    /// Answers at once, except for the fifth call.
+    const MEASURED: Duration = Duration::from_millis(100);
+
+    /// Answers at once, except for the first call, which outlasts the run.
     struct OneSlowCall;
 
     impl LoadTarget for OneSlowCall {
         async fn call(&self, number: u64) -> LoadCallResult {
-            if number == 4 {
-                tokio::time::sleep(Duration::from_millis(150)).await;
+            if number == 0 {
+                tokio::time::sleep(2 * MEASURED).await;
             }
             LoadCallResult { items_done: 1, ..LoadCallResult::default() }
         }
@@ -204,7 +209,7 @@ mod tests {
     fn test_plan(items_per_second: Option<f64>) -> LoadPlan {
         LoadPlan {
             warmup: Duration::ZERO,
-            measured: Duration::from_millis(300),
+            measured: MEASURED,
             in_flight: 1,
             items_per_second,
             server_pids: vec![std::process::id()],
@@ -216,8 +221,8 @@ mod tests {
     async fn in_an_open_loop_a_slow_answer_delays_all_calls_due_meanwhile() {
         let result = run_load(vec![Arc::new(OneSlowCall)], 1, &test_plan(Some(1000.0))).await;
         assert_eq!((result.calls_missed, result.calls_unanswered), (0, 0));
-        let late = result.totals.latency_us.count_between(50_000, 10_000_000);
-        assert!(late >= 90, "only {late} of about 100 calls were late");
+        assert_eq!(result.totals.latency_us.len(), 100);
+        assert!(result.totals.latency_us.min() >= 100_000);
         assert_eq!(result.servers.len(), 1);
     }
 
@@ -225,6 +230,14 @@ mod tests {
     async fn in_a_closed_loop_a_slow_answer_delays_one_call() {
         let result = run_load(vec![Arc::new(OneSlowCall)], 1, &test_plan(None)).await;
         assert_eq!(result.calls_unanswered, 0);
-        assert_eq!(result.totals.latency_us.count_between(100_000, 10_000_000), 1);
+        assert_eq!(result.totals.latency_us.len(), 1);
+        assert!(result.totals.latency_us.max() >= 200_000);
+    }
+
+    #[tokio::test]
+    async fn a_run_without_an_answer_in_its_window_lasts_until_the_late_answers() {
+        let result = run_load(vec![Arc::new(OneSlowCall)], 1, &test_plan(None)).await;
+        assert_eq!(result.totals.items, 1);
+        assert!(result.measured >= 2 * MEASURED);
     }
 }

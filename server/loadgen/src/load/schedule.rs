@@ -22,6 +22,7 @@ pub(crate) struct ScheduledCall {
 #[derive(Debug, Clone)]
 pub(crate) struct CallSchedule {
     next_number: Arc<AtomicU64>,
+    start: Instant,
     end: Instant,
     /// `None` in a closed loop.
     pacer: Option<Pacer>,
@@ -38,9 +39,10 @@ struct Pacer {
 }
 
 impl CallSchedule {
-    /// Creates a closed-loop schedule: a call is due whenever a worker asks for one.
-    pub(crate) fn closed_loop(end: Instant) -> CallSchedule {
-        CallSchedule { next_number: Arc::default(), end, pacer: None }
+    /// Creates a closed-loop schedule: the first call is due at `start`, and a later one whenever
+    /// a worker asks for it.
+    pub(crate) fn closed_loop(start: Instant, end: Instant) -> CallSchedule {
+        CallSchedule { next_number: Arc::default(), start, end, pacer: None }
     }
 
     /// Creates an open-loop schedule: one call is due every `interval` from `start` to `end`.
@@ -50,15 +52,15 @@ impl CallSchedule {
         let pacer = Pacer { start, interval, overdue };
         let thread = pacer.clone();
         std::thread::spawn(move || thread.run(end));
-        CallSchedule { next_number: Arc::default(), end, pacer: Some(pacer) }
+        CallSchedule { next_number: Arc::default(), start, end, pacer: Some(pacer) }
     }
 
     /// Waits until a call is due; `None` after the end of the run. If no worker takes a call,
     /// [`Self::count_overdue`] counts it.
     pub(crate) async fn next(&self) -> Option<ScheduledCall> {
         let Some(pacer) = &self.pacer else {
-            let due = Instant::now();
             let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+            let due = if number == 0 { self.start } else { Instant::now() };
             return (due < self.end).then_some(ScheduledCall { number, due });
         };
         pacer.overdue.acquire().await.ok()?.forget();
@@ -69,6 +71,12 @@ impl CallSchedule {
     /// The number of calls that are due and have not started.
     pub(crate) fn count_overdue(&self) -> u64 {
         self.pacer.as_ref().map_or(0, |pacer| pacer.overdue.available_permits() as u64)
+    }
+
+    /// True until an open loop has started all its calls, even if the pacing thread is late.
+    pub(crate) fn has_calls_left(&self) -> bool {
+        let next_number = self.next_number.load(Ordering::Relaxed);
+        self.pacer.as_ref().is_some_and(|pacer| pacer.due_at(next_number) <= self.end)
     }
 
     /// Stops an open loop. Calls that are due but have not started are never started.
@@ -125,10 +133,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_loop_ends_with_the_run() {
-        let schedule = CallSchedule::closed_loop(Instant::now() + Duration::from_secs(60));
+        let now = Instant::now();
+        let schedule = CallSchedule::closed_loop(now, now + Duration::from_secs(600));
         assert_eq!(schedule.next().await.map(|call| call.number), Some(0));
         assert_eq!(schedule.next().await.map(|call| call.number), Some(1));
-        let ended = CallSchedule::closed_loop(Instant::now());
+        let ended = CallSchedule::closed_loop(now - Duration::from_secs(1), now);
+        assert!(ended.next().await.is_some(), "every run makes one call");
         assert!(ended.next().await.is_none());
     }
 }

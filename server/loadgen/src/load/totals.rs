@@ -56,6 +56,8 @@ pub(crate) struct CallTotals {
     pub(crate) items_since_start: u64,
     /// Items whose answers came within the window.
     pub(crate) items: u64,
+    /// Items whose answers came after the window.
+    pub(crate) late_items: u64,
     /// Calls that were due within the window and were answered.
     pub(crate) calls: u64,
     /// Failed items in the whole run, by status.
@@ -70,6 +72,7 @@ impl CallTotals {
         CallTotals {
             items_since_start: 0,
             items: 0,
+            late_items: 0,
             calls: 0,
             refused: BTreeMap::new(),
             latency_us: new_latency_histogram(),
@@ -79,6 +82,7 @@ impl CallTotals {
     pub(crate) fn add(&mut self, other: &CallTotals) {
         self.items_since_start += other.items_since_start;
         self.items += other.items;
+        self.late_items += other.late_items;
         self.calls += other.calls;
         for (status, items) in &other.refused {
             *self.refused.entry(status).or_default() += items;
@@ -114,6 +118,8 @@ impl SharedCallTotals {
         totals.items_since_start += result.items_done;
         if self.window.contains(now) {
             totals.items += result.items_done;
+        } else if now >= self.window.end {
+            totals.late_items += result.items_done;
         }
         for (status, items) in result.refused {
             *totals.refused.entry(status).or_default() += items;

@@ -15,13 +15,12 @@ fn each_load_runs_without_errors_and_leaves_only_its_own_keys_with_lifetimes() {
         );
         let output = command(line.split(' ')).env_remove("REDISCLI_AUTH").output().unwrap();
         let stderr = text(&output.stderr);
-        assert!(!output.stdout.is_empty(), "{stderr}");
+        assert!(output.status.success(), "{stderr}");
         let report = parse_json(&text(&output.stdout));
         assert_eq!(report["load"], load);
         assert_eq!(report["errors"], 0, "{report}");
         assert_eq!(report["miscounted"], 0, "{report}");
-        // On a busy machine, all replies may come after the measured time.
-        assert_eq!(output.status.success(), report["items"] != 0, "{stderr}");
+        assert!(report["items"].as_u64() > Some(0), "{report}");
     }
     let keys = server.keys();
     for kind in [":rate:", ":session:", ":logins:"] {
