@@ -54,7 +54,8 @@ pub struct CampaignArgs {
     #[arg(default_value_if("short", "true", "5"))]
     #[arg(value_parser = value_parser!(u64).range(1..=RATE_MAX))]
     pub(super) rate: u64,
-    /// Number of shards [default: 4, and 16 for a scenario without --short, except move-cells]
+    /// Number of shards [default: 4, and 16 for a scenario without --short, except move-cells. With
+    /// random faults and without --only, odd seeds begin with 1 and split it after half their time]
     #[arg(long, value_name = "N", value_parser = parse_shards)]
     pub(super) shards: Option<u32>,
     /// Inject only these kinds of faults [default: all but damaged-segment, grow-shrink, move-shard,

@@ -136,6 +136,11 @@ impl FaultKind {
         )
     }
 
+    /// True if the fault expects that each further node or cell gets a shard.
+    pub(super) fn spreads_shards(self) -> bool {
+        matches!(self, Self::GrowShrink | Self::MoveShard | Self::MoveCells)
+    }
+
     /// True if the fault starts its own processes, and leaves the main cluster alone.
     pub(super) fn is_beside(self) -> bool {
         use FaultKind::*;

@@ -17,9 +17,11 @@ pub(super) const RATE_MAX: u64 = 500;
 pub(super) const ROUNDS_MAX: u64 = 100;
 /// Rounds that a scenario of kills adds while none of its kills has hit a message in flight.
 pub(super) const EXTRA_ROUNDS_MAX: usize = 3;
-/// The numbers of shards. With fewer, a balanced cluster of five nodes may leave a node empty.
-pub(super) const SHARDS: RangeInclusive<u32> = 4..=64;
-/// The number of shards of a scenario without `--short`. Other seeds have the fewest.
+/// The numbers of shards that a seed can have.
+pub(super) const SHARDS: RangeInclusive<u32> = 1..=64;
+/// With fewer shards, a balanced cluster of five nodes may leave a node empty.
+pub(super) const SPREAD_SHARDS_MIN: u32 = 4;
+/// The number of shards of a scenario without `--short`.
 pub(super) const SCENARIO_SHARDS: u32 = 16;
 /// How long a seed may run beyond its length before the campaign ends it.
 pub(super) const SEED_OVERTIME_MAX: Duration = Duration::from_secs(900);

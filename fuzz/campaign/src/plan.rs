@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::args::CampaignArgs;
 use super::fault_kind::FaultKind;
 use super::limits::{
-    RECOVERY_TIMEOUT, SCENARIO_SHARDS, SEED_LENGTH_MAX, SEED_OVERTIME_MAX, SHARDS,
+    RECOVERY_TIMEOUT, SCENARIO_SHARDS, SEED_LENGTH_MAX, SEED_OVERTIME_MAX, SPREAD_SHARDS_MIN,
 };
 use super::scenario::Scenario;
 
@@ -22,6 +22,8 @@ pub(super) struct SeedPlan {
     pub(super) episodes: EpisodeSource,
     pub(super) messages_per_second: u64,
     pub(super) shards: u32,
+    /// True if the shards are doubled after half of the time for random episodes.
+    pub(super) splits_halfway: bool,
     pub(super) is_short: bool,
     pub(super) binary: PathBuf,
     /// The binary that all servers begin with, if the seed upgrades.
@@ -66,6 +68,7 @@ impl SeedPlan {
 }
 
 pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedPlan>> {
+    check_shard_count(args)?;
     let (seeds, sources) = match args.short || !args.scenario.is_empty() {
         true => (args.seeds.unwrap_or(1), plan_scenarios(args)),
         false => plan_random_episodes(args).map(|(seeds, source)| (seeds, vec![source]))?,
@@ -81,19 +84,26 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
             }
             _ => format!("seed-{seed}"),
         };
+        // Even seeds are left for upgrades, which run without the clients of steps.
+        let splits_halfway = matches!(episodes, EpisodeSource::Random { .. })
+            && args.shards.is_none()
+            && args.only.is_empty()
+            && !seed.is_multiple_of(2);
         let shards = match *episodes {
+            EpisodeSource::Random { .. } if splits_halfway => 1,
             EpisodeSource::Scenario { scenario, .. }
                 if !args.short && scenario != Scenario::MoveCells =>
             {
                 SCENARIO_SHARDS
             }
-            _ => *SHARDS.start(),
+            _ => SPREAD_SHARDS_MIN,
         };
         SeedPlan {
             seed,
             episodes: episodes.clone(),
             messages_per_second: args.rate,
             shards: args.shards.unwrap_or(shards),
+            splits_halfway,
             is_short: args.short,
             binary: binary.clone(),
             old_binary: old_binary.clone().filter(|_| has_upgrades && seed.is_multiple_of(2)),
@@ -103,6 +113,22 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
     };
     let seeds = (0..seeds).map(|index| args.seed.wrapping_add(index));
     Ok(seeds.flat_map(|seed| sources.iter().map(move |source| plan(source, seed))).collect())
+}
+
+fn check_shard_count(args: &CampaignArgs) -> Result<()> {
+    let Some(shards) = args.shards else { return Ok(()) };
+    let mut kinds = args.only.clone();
+    for episode in args.scenario.iter().flat_map(|scenario| scenario.round(args.short)) {
+        kinds.extend(episode.iter().map(|(kind, _)| *kind));
+    }
+    for kind in kinds {
+        ensure!(
+            shards >= SPREAD_SHARDS_MIN || !kind.spreads_shards(),
+            "invalid shard count {shards}: {} needs {SPREAD_SHARDS_MIN} or more",
+            kind.name_and_help().0
+        );
+    }
+    Ok(())
 }
 
 fn plan_scenarios(args: &CampaignArgs) -> Vec<EpisodeSource> {
@@ -158,6 +184,22 @@ mod tests {
     }
 
     #[test]
+    fn odd_seeds_begin_with_one_shard_and_split_it_unless_shards_or_faults_are_chosen() {
+        for (arguments, shards, splits_halfway) in [
+            (&["--seed=1"][..], 1, true),
+            (&["--seed=2"], 4, false),
+            (&["--shards=1"], 1, false),
+            (&["--only=kill"], 4, false),
+            (&["--short"], 4, false),
+            (&["--short", "--shards=1"], 1, false),
+        ] {
+            let plans = plan(arguments).unwrap();
+            assert_eq!(plans[0].shards, shards, "{arguments:?}");
+            assert_eq!(plans[0].splits_halfway, splits_halfway, "{arguments:?}");
+        }
+    }
+
+    #[test]
     fn each_scenario_runs_once_with_each_seed_and_has_logs_of_its_own() {
         let names = "backup,lost-disk,backup";
         let plans = plan(&["--scenario", names, "--seeds", "2", "--logs", "/logs"]).unwrap();
@@ -191,6 +233,8 @@ mod tests {
             (&["--scenario", "backup", "--hours", "1"], "cannot be used with"),
             (&["--rounds", "2"], "--scenario"),
             (&["--shards", "12"], "power of two"),
+            (&["--shards=1", "--only=kill,move-cells"], "move-cells needs 4 or more"),
+            (&["--shards=2", "--scenario=grow-shrink"], "grow-shrink needs 4 or more"),
             (&["--old-binary", "/"], "not a file"),
         ] {
             let refusal = plan(arguments).unwrap_err().to_string();

@@ -96,6 +96,12 @@ impl FaultSchedule {
         }
     }
 
+    /// An episode outside the sequence. The later episodes do not depend on its time.
+    pub(super) fn split_episode(seed: u64) -> FaultEpisode {
+        let split = ScheduledFault { kind: FaultKind::SplitShards, target: FaultTarget::Any, seed };
+        FaultEpisode { servers: Some(split), ..FaultEpisode::default() }
+    }
+
     /// While `is_upgrading`, every second episode takes a step of the upgrade.
     pub(super) fn next_episode(&mut self, is_upgrading: bool) -> FaultEpisode {
         let random = &mut self.random;

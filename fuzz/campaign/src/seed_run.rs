@@ -115,10 +115,17 @@ impl SeedRun {
         let schedule_seed = self.random.random();
         match plan.episodes {
             EpisodeSource::Random { length, ref kinds } => {
-                let (started, mut schedule) =
-                    (Instant::now(), FaultSchedule::new(schedule_seed, kinds));
-                while is_intact() && started.elapsed() < length {
-                    self.run_episode(schedule.next_episode(self.servers.has_old_format))?;
+                let started = Instant::now();
+                let mut schedule = FaultSchedule::new(schedule_seed, kinds);
+                let mut is_split_pending = plan.splits_halfway;
+                while is_intact() && (is_split_pending || started.elapsed() < length) {
+                    let episode = if is_split_pending && started.elapsed() >= length / 2 {
+                        is_split_pending = false;
+                        FaultSchedule::split_episode(schedule_seed)
+                    } else {
+                        schedule.next_episode(self.servers.has_old_format)
+                    };
+                    self.run_episode(episode)?;
                 }
             }
             EpisodeSource::Scenario { scenario, rounds } => {
