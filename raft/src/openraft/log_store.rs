@@ -15,13 +15,13 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::stream::{self, Stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
-use switchboard_engine::log::{Log, PinnedEntry, Record};
+use switchboard_engine::log::{AppendError, Log, PinnedEntry, Record};
 use switchboard_engine::{GroupId, LogId};
 use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -266,14 +266,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.io_completed(Ok(()));
             return Ok(());
         }
-        let on_flushed = Box::new(move |result: Result<(), _>| {
+        let failure = Arc::new(OnceLock::<AppendError>::new());
+        let reported_failure = failure.clone();
+        let on_flushed = Box::new(move |result: Result<(), AppendError>| {
+            if let Err(error) = &result {
+                reported_failure.get_or_init(|| error.clone());
+            }
             callback.io_completed(result.map_err(io::Error::other));
         });
         match &self.loop_writer {
             Some(writer) => writer.append(&self.log, records, on_flushed),
             None => self.log.append(records, on_flushed),
         }
-        Ok(())
+        // The log reports a refusal before it returns. After `Ok`, openraft relies on reading the
+        // entries, and may apply them before it looks at the result of the callback.
+        match failure.get() {
+            Some(error) => Err(io::Error::other(error.clone())),
+            None => Ok(()),
+        }
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<RaftLogId>) -> io::Result<()> {

@@ -3,13 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use openraft::storage::{IOFlushed, RaftLogStorage as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{ErrorSubject, ErrorVerb, StorageError, ToStorageResult};
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_engine::log::{Log, LogOptions};
-use switchboard_engine::{ManualClock, Shard, ShardOptions};
+use switchboard_engine::{EntryPayload, LogId, ManualClock, Shard, ShardOptions};
 
 use super::apply_notifier::ApplyNotifier;
+use super::convert::entry_to_raft;
 use super::log_store::LogStore;
 use super::snapshot::SnapshotDir;
 use super::state_machine::StateMachine;
@@ -46,4 +48,12 @@ fn build_stores() -> Result<(LogStore, StateMachine), Box<dyn std::error::Error 
 #[tokio::test]
 async fn the_storage_passes_openrafts_suite() {
     Suite::test_all(SimStoreBuilder).await.expect("the suite passes");
+}
+
+#[tokio::test]
+async fn an_append_that_the_log_refuses_fails_at_once() {
+    let (mut store, _machine) = build_stores().expect("opens");
+    let blank = |index| entry_to_raft(LogId::new(1, index), EntryPayload::Blank).expect("valid");
+    store.append([blank(1)], IOFlushed::noop()).await.expect("accepted");
+    store.append([blank(3)], IOFlushed::noop()).await.expect_err("entry 2 is missing");
 }
