@@ -20,6 +20,7 @@ mod lease;
 mod membership;
 mod network;
 mod replication;
+mod steps;
 
 /// Nodes 1, 2, … in one process.
 struct LocalCluster {

@@ -5,12 +5,17 @@ use switchboard_engine::{
     Command, Expiry, KeyRouting, Reply, Rules, Shard, ShardOptions, ValueKey, ValueOperation,
     ValueOutcome, WriteValue,
     limits::RECEIPT_BYTES_MAX,
-    steps::{NewReceipts, PendingEffects, PendingRounds, StepContext, StepValues, find_receipts},
+    steps::{
+        NOT_ABSENT, NewReceipts, PendingEffects, PendingRounds, StepContext, StepValues,
+        find_receipts,
+    },
 };
 
 use super::support::{LogDriver, START_MS, TestReplica};
 
 const ORIGIN: [u8; 16] = [9; 16];
+const CONTEXT: StepContext =
+    StepContext { now_ms: START_MS, date_offset_ms: 0, counts_memory: false, may_block: false };
 
 fn key(key: &str) -> ValueKey {
     ValueKey::new(b"", b"", key.as_bytes()).unwrap()
@@ -22,12 +27,10 @@ fn increment(name: &str) -> WriteValue {
 
 /// A round with a step for each write, and with one part of receipts.
 fn build_round(shard: &Shard, writes: &[WriteValue], last_ticket: u64, data: Bytes) -> Command {
-    let context =
-        StepContext { now_ms: START_MS, date_offset_ms: 0, counts_memory: false, may_block: false };
     let mut rounds = PendingRounds::default();
     let mut effects = PendingEffects::default();
     for write in writes {
-        StepValues::new(shard, &rounds, &mut effects, context, None).write(write.clone());
+        StepValues::new(shard, &rounds, &mut effects, CONTEXT, None).write(write.clone());
         rounds.add_step(&mut effects);
     }
     rounds.seal();
@@ -80,6 +83,34 @@ fn a_value_whose_lifetime_ends_before_its_commit_is_not_counted() {
     driver.propose_one(&[&replica], round);
     assert_eq!(find_receipts(&replica.shard, &ORIGIN).parts().count(), 1);
     assert_eq!(replica.shard.value_stats().values, 0);
+}
+
+/// `EXEC` aborts if the mark of a missing key differs from the mark that `WATCH` has got.
+#[test]
+fn a_watched_key_that_pending_effects_create_and_delete_counts_as_changed() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let mark = |rounds: &PendingRounds| {
+        let mut effects = PendingEffects::default();
+        StepValues::new(&replica.shard, rounds, &mut effects, CONTEXT, None).mark_absence(&key("a"))
+    };
+    let mut rounds = PendingRounds::default();
+    let watched = mark(&rounds);
+    assert_ne!(watched, NOT_ABSENT);
+    assert_eq!(mark(&rounds), watched);
+
+    let mut effects = PendingEffects::default();
+    let delete = WriteValue::new(key("a"), ValueOperation::Delete, Expiry::Never);
+    for write in [increment("a"), delete] {
+        StepValues::new(&replica.shard, &rounds, &mut effects, CONTEXT, None).write(write);
+        rounds.add_step(&mut effects);
+    }
+    assert_ne!(mark(&rounds), watched, "in the open round");
+    rounds.seal();
+    assert_ne!(mark(&rounds), watched, "in the sealed round");
+    driver.propose_one(&[&replica], rounds.take_command(Vec::new()));
+    assert!(replica.shard.find_value(&key("a")).is_none());
+    assert_ne!(mark(&PendingRounds::default()), watched, "after the commit");
 }
 
 #[test]

@@ -120,6 +120,24 @@ async fn a_command_beyond_one_entry_still_works_key_by_key_and_is_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_step_on_several_keys_that_reads_more_than_64_mib_is_refused_without_effect() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let mut client = RespClient::connect(&store).await;
+    let large = vec![b'x'; 1 << 20];
+    assert_eq!(client.call_with(&[b"SET", b"large", &large]).await, "OK");
+    // `GETRANGE` reads the whole value, but gives Lua only one byte.
+    let read = "EVAL \"redis.call('incr', KEYS[1]) \
+                for i = 1, ARGV[1] do redis.call('getrange', KEYS[2], 0, 0) end\" 2 n large";
+    let steps = format!(
+        "{read} 63 => nil
+         {read} 65 => -ERR a step on several keys can
+         GET n => 1"
+    );
+    client.expect(&steps).await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn steps_on_a_key_that_grpc_keeps_writing_get_their_turn_and_lose_nothing() {
     let (_dir, store) = start_with(|_| {}).await;
     let values = connect(&store).values();

@@ -1,0 +1,208 @@
+//! How the executor shares its time and its keys, and what it remembers of a failed round.
+//!
+//! The steps themselves move the clock and start other writers. That fixes the order of events.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::FutureExt as _;
+use switchboard_engine::steps::{StepHalt, StepValues};
+use switchboard_engine::{Command, Expiry, ValueKey, ValueOperation, WriteValue};
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+
+use super::LocalCluster;
+use crate::NodeId;
+use crate::executor::{StepBatch, StepRefusal, StepRequest, StepStop, StepTickets};
+use crate::group::Group;
+use crate::limits::{EXECUTOR_TURN, STEP_ANSWER_TIME};
+
+const COUNTER: &[u8] = b"counter";
+
+/// Each step calls the function, and replies with its result.
+struct FunctionBatch<F> {
+    count: usize,
+    function: F,
+}
+
+impl<F: Fn(&mut StepValues<'_>) -> i64 + Send + Sync> StepBatch for FunctionBatch<F> {
+    fn count(&self) -> usize {
+        self.count
+    }
+
+    fn list_keys(&self, _: usize) -> Vec<ValueKey> {
+        Vec::new()
+    }
+
+    fn run(&self, _: usize, values: &mut StepValues<'_>, reply: &mut BytesMut) {
+        let number = (self.function)(values);
+        reply.extend_from_slice(number.to_string().as_bytes());
+    }
+
+    fn refuse(&self, refusal: &StepRefusal, reply: &mut BytesMut) {
+        reply.extend_from_slice(format!("{refusal:?}").as_bytes());
+    }
+}
+
+/// A request with one step for each ticket.
+fn build_request(
+    tickets: &[u64],
+    function: impl Fn(&mut StepValues<'_>) -> i64 + Send + Sync + 'static,
+) -> StepRequest {
+    StepRequest {
+        steps: Arc::new(FunctionBatch { count: tickets.len(), function }),
+        tickets: StepTickets { first: tickets[0], answered_below: 1, ..StepTickets::default() },
+        memory_bytes_max: u64::MAX,
+    }
+}
+
+fn build_increment(key: &[u8]) -> WriteValue {
+    let key = ValueKey::new(b"", b"", key).expect("a short key");
+    WriteValue::new(key, ValueOperation::Increment(1), Expiry::Never)
+}
+
+fn increment(values: &mut StepValues<'_>) -> i64 {
+    values.write(build_increment(COUNTER)).number
+}
+
+fn increment_on_thread(values: &mut StepValues<'_>) -> i64 {
+    let sum = increment(values);
+    if !values.context().may_block {
+        values.halt(StepHalt::NeedsThread);
+    }
+    sum
+}
+
+/// Moves the runtime's clock. No other task runs meanwhile.
+fn spend_time(time: Duration) {
+    tokio::time::pause();
+    // The first poll moves the clock. The rest of the future only yields.
+    let _ = tokio::time::advance(time).now_or_never();
+    tokio::time::resume();
+}
+
+async fn start_one_shard() -> (LocalCluster, Arc<Group>) {
+    let cluster = LocalCluster::start_nodes(1).await;
+    cluster.node(1).bootstrap_single_node(1).await.expect("created");
+    let group = cluster.node(1).shard_for(COUNTER).expect("a replica on this node");
+    (cluster, group)
+}
+
+/// Makes `node` the leader, and repeats an increment there until it gets a reply.
+async fn increment_at(cluster: &LocalCluster, node: NodeId, ticket: u64) -> Bytes {
+    let group = cluster.node(1).shard_for(COUNTER).expect("a replica on this node").id();
+    let attempts = async {
+        loop {
+            let leader = cluster.wait_for_leader(group).await;
+            if leader.node_id() == node {
+                let mut request = build_request(&[ticket], increment);
+                request.tickets.is_repeat = true;
+                if let Some(reply) = leader.run_steps(request).await.replies.pop() {
+                    return reply;
+                }
+            } else {
+                // This fails if the leader has changed, or while another transfer is in progress.
+                let _ = leader.transfer_leader(node).await;
+            }
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), attempts).await.expect("a reply")
+}
+
+#[tokio::test]
+async fn a_long_request_is_answered_in_part_and_its_rest_can_be_sent_again() {
+    let (cluster, group) = start_one_shard().await;
+    let long = build_request(&[1, 2, 3], |values| {
+        spend_time(2 * STEP_ANSWER_TIME);
+        increment(values)
+    });
+    let answer = group.run_steps(long).await;
+    assert_eq!(answer.replies, ["1"]);
+    assert_eq!(answer.stop, Some(StepStop::SendAgain));
+    assert_eq!(group.run_steps(build_request(&[2], increment)).await.replies, ["2"]);
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn other_tasks_run_before_the_next_step_once_a_turn_is_over() {
+    let (cluster, group) = start_one_shard().await;
+    let has_task_run = Arc::new(AtomicBool::new(false));
+    let flag = has_task_run.clone();
+    let long = group.run_steps(build_request(&[1], move |values| {
+        let flag = flag.clone();
+        tokio::spawn(async move { flag.store(true, Ordering::Relaxed) });
+        spend_time(EXECUTOR_TURN);
+        increment(values)
+    }));
+    let next = build_request(&[2], move |_| i64::from(has_task_run.load(Ordering::Relaxed)));
+    assert_eq!(group.run_steps(next).await.replies, ["1"], "the task has not run");
+    assert_eq!(long.await.replies, ["1"]);
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_later_step_waits_for_the_keys_of_a_slow_step() {
+    let (cluster, group) = start_one_shard().await;
+    let slow = group.run_steps(build_request(&[1], increment_on_thread));
+    let later = group.run_steps(build_request(&[2], increment));
+    assert_eq!(slow.await.replies, ["1"]);
+    assert_eq!(later.await.replies, ["2"]);
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn another_writer_disturbs_a_slow_step_only_once_although_rounds_pass_meanwhile() {
+    let (cluster, group) = start_one_shard().await;
+    let writer = group.clone();
+    let next_ticket = AtomicU64::new(2);
+    let slow = build_request(&[1], move |values| {
+        let sum = increment_on_thread(values);
+        if values.is_halted() {
+            return sum;
+        }
+        let runtime = Handle::current();
+        let ticket = next_ticket.fetch_add(1, Ordering::Relaxed);
+        let unrelated =
+            build_request(&[ticket], |values| values.write(build_increment(b"other")).number);
+        assert_eq!(runtime.block_on(writer.run_steps(unrelated)).stop, None);
+        if let Ok(replies) = writer.propose(vec![Command::WriteValue(build_increment(COUNTER))]) {
+            runtime.block_on(replies).expect("applied");
+        }
+        sum
+    });
+    assert_eq!(group.run_steps(slow).await.replies, ["2"]);
+    let write = Command::WriteValue(build_increment(COUNTER));
+    group.propose(vec![write]).expect("the key is released").await.expect("applied");
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_receipt_of_a_failed_round_is_forgotten() {
+    let (cluster, group) = start_one_shard().await;
+    let writer = group.clone();
+    let disturbed = build_request(&[1], move |values| {
+        let sum = increment(values);
+        if sum == 1 {
+            // This write is applied before the round, which then fails.
+            let write = Command::WriteValue(build_increment(COUNTER));
+            drop(writer.propose(vec![write]).expect("room"));
+        }
+        sum
+    });
+    assert_eq!(group.run_steps(disturbed).await.replies, ["2"]);
+    assert_eq!(increment_at(&cluster, 1, 1).await, "2");
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_returning_leader_finds_the_receipts_that_another_leader_has_logged() {
+    let cluster = LocalCluster::with_two_shards().await;
+    assert_eq!(increment_at(&cluster, 1, 1).await, "1");
+    assert_eq!(increment_at(&cluster, 2, 2).await, "2");
+    assert_eq!(increment_at(&cluster, 1, 2).await, "2");
+    assert_eq!(increment_at(&cluster, 1, 3).await, "3");
+    cluster.shutdown().await;
+}
