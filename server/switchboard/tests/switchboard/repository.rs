@@ -6,3 +6,38 @@ mod metrics;
 mod modules;
 mod permissions;
 mod web_client;
+
+use std::path::{Path, PathBuf};
+
+fn repository_root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
+}
+
+/// True for the folders of Git, of builds, and of the caches of tools.
+fn is_generated_folder(name: &str) -> bool {
+    let is_hidden = name.starts_with('.') && ![".cargo", ".ci", ".github"].contains(&name);
+    is_hidden || name.starts_with("target") || ["node_modules", "__pycache__"].contains(&name)
+}
+
+/// Lists the repository's files whose paths end in one of `endings`. Does not ask Git, because the
+/// sources may come from an archive.
+fn list_files(endings: &[&str]) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let mut folders = vec![repository_root()];
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(folder).unwrap() {
+            let entry = entry.unwrap();
+            let path = entry.path();
+            if entry.file_type().unwrap().is_dir() {
+                if !is_generated_folder(&entry.file_name().to_string_lossy()) {
+                    folders.push(path);
+                }
+            } else if endings.iter().any(|ending| path.to_string_lossy().ends_with(ending)) {
+                files.push(path);
+            }
+        }
+    }
+    assert!(!files.is_empty(), "no file ends in one of {endings:?}");
+    files.sort();
+    files
+}

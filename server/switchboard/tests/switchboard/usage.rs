@@ -191,12 +191,23 @@ fn the_packaged_configurations_are_valid() {
     }
 }
 
+/// The commit of an archive or a checkout. A plain copy of the sources has none.
+fn find_commit_of_sources() -> Option<String> {
+    let build_script = include_str!("../../build.rs");
+    let (_, archived) = build_script.split_once("ARCHIVED_COMMIT: &str = \"").unwrap();
+    if !archived.starts_with('$') {
+        return Some(archived[..12].to_owned());
+    }
+    let mut git = std::process::Command::new("git");
+    git.args(["rev-parse", "--show-prefix", "HEAD"]).current_dir(env!("CARGO_MANIFEST_DIR"));
+    let printed = text(&git.output().ok()?.stdout);
+    printed.strip_prefix("server/switchboard/\n")?.get(..12).map(str::to_owned)
+}
+
 #[test]
 fn the_version_names_the_commit() {
     let version = text(&run(["--version"]).stdout);
-    let mut git = std::process::Command::new("git");
-    let head = git.args(["rev-parse", "HEAD"]).current_dir(env!("CARGO_MANIFEST_DIR")).output();
-    let commit = text(&head.unwrap().stdout[..12]);
+    let commit = find_commit_of_sources().unwrap_or_else(|| "unknown".to_owned());
     let expected = format!("switchboard {} (commit {commit}", env!("CARGO_PKG_VERSION"));
     assert!(version.starts_with(&expected), "{version}");
 }

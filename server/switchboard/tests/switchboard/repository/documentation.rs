@@ -1,8 +1,9 @@
 //! Checks that the files, tests, settings and headings named in the documentation exist.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
+
+use super::{list_files, repository_root};
 
 /// Folders of the repository that a path in the documentation may begin with.
 const FOLDERS: &[&str] = &[
@@ -16,28 +17,6 @@ const FOLDERS: &[&str] = &[
     "scripts/",
     "server/",
 ];
-
-fn repository_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
-}
-
-/// Lists the repository's files whose names end in one of `endings`.
-fn list_files(endings: &[&str]) -> Vec<PathBuf> {
-    let root = repository_root();
-    let listed = Command::new("git")
-        .args(["ls-files", "--cached", "--others", "--exclude-standard"])
-        .current_dir(&root)
-        .output()
-        .unwrap();
-    assert!(listed.status.success(), "git lists the files of a checkout");
-    String::from_utf8(listed.stdout)
-        .unwrap()
-        .lines()
-        .filter(|file| endings.iter().any(|ending| file.ends_with(ending)))
-        .map(|file| root.join(file))
-        .filter(|file| file.exists())
-        .collect()
-}
 
 fn read(file: &Path) -> String {
     std::fs::read_to_string(file).unwrap()

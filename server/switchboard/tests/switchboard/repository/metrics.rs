@@ -1,19 +1,17 @@
 //! Checks that every metric has a description. `/metrics` shows it to operators.
 
-use std::{collections::BTreeSet, path::Path, process::Command};
+use std::collections::BTreeSet;
+
+use super::{list_files, repository_root};
 
 /// The code of all servers, without their unit tests.
 fn read_server_code() -> Vec<String> {
-    let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let listed = Command::new("git")
-        .args(["ls-files", "--cached", "--others", "--exclude-standard", "*/src/*.rs"])
-        .current_dir(&servers)
-        .output()
-        .unwrap();
-    assert!(listed.status.success(), "git lists the files of a checkout");
-    let listed = String::from_utf8(listed.stdout).unwrap();
-    let files = listed.lines().map(|file| servers.join(file)).filter(|file| file.exists());
-    files
+    let servers = repository_root().join("server");
+    list_files(&[".rs"])
+        .into_iter()
+        .filter(|file| {
+            file.strip_prefix(&servers).is_ok_and(|path| path.iter().any(|part| part == "src"))
+        })
         .map(|file| std::fs::read_to_string(file).unwrap())
         .map(|text| text.split("\nmod tests {").next().unwrap().to_owned())
         .collect()
