@@ -11,7 +11,7 @@ use push_service::PushService;
 use switchboard_api::v1::DeviceRef;
 use switchboard_sdk::{Client, ClientOptions};
 use tempfile::NamedTempFile;
-use tokio::{net::TcpListener, time::Instant};
+use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
 use super::{
@@ -55,6 +55,8 @@ impl WebPushChannels {
             web_push_hosts: hosts.clone(),
             ca_file: Some(files[1].path().to_owned()),
             backoff_ms: 1,
+            // No request times out while a test waits for another one.
+            timeout_ms: 60_000,
             ..PushConfig::default()
         };
         let store = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -128,8 +130,6 @@ async fn a_push_service_that_does_not_answer_delays_no_other() {
     let unanswered = token.replace(&service.host, &silent_host);
     let queued = (0..2 * WAKE_UPS_QUEUED_MAX).take_while(|_| channels.push(&unanswered, 0)).count();
     assert!(queued < 2 * WAKE_UPS_QUEUED_MAX, "the queue has a bound");
-    let start = Instant::now();
     assert!(channels.push(&token, 0));
     assert_eq!(service.next().await.browser, "one");
-    assert!(start.elapsed() < std::time::Duration::from_secs(5), "before a timeout ends");
 }

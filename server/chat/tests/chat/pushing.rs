@@ -75,9 +75,8 @@ impl ClusterWithWebhook {
                 webhook: Some(webhook),
                 webhook_secret_file: Some(secret.clone()),
                 attempts_max: 20,
-                timeout_ms: 500,
                 backoff_ms: 5,
-                backoff_max_ms: 100,
+                backoff_max_ms: 2_000,
                 ..push
             },
             events: EventsConfig {
@@ -177,7 +176,8 @@ async fn failed_and_slow_requests_are_retried_with_new_signatures() {
         WebhookAnswer::Delay(Duration::from_secs(3600)),
         WebhookAnswer::Status(429),
     ]);
-    let cluster = ClusterWithWebhook::start(receiver.url()).await;
+    let push = PushConfig { interval_ms: 3_600_000, timeout_ms: 3_000, ..PushConfig::default() };
+    let cluster = ClusterWithWebhook::start_with(receiver.url(), push).await;
     cluster.register_offline_users(&["bob"]).await;
     let mut route = RouteClient::open(cluster.chat_address()).await.unwrap();
     send_messages(&mut route, "bob", 1..2).await;

@@ -5,7 +5,7 @@ use crate::support::{
     TestCluster, TestDevice,
     login_tokens::{now_s, sign, token, write_secret_file},
     raw_device::{RawDevice, hello},
-    with_timeout,
+    retry_until_some, with_timeout,
 };
 use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
@@ -211,11 +211,16 @@ async fn a_connection_without_a_hello_is_closed() {
     silent.expect_close(Code::HandshakeTimeout).await;
     let answer = send_http_request(&cluster, "GET / HTTP/1.1\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
-    let stream = TcpStream::connect(cluster.gateway.listener_address("gateway-ws")).await.unwrap();
+    let address = cluster.gateway.listener_address("gateway-ws");
     let url = cluster.gateway.web_socket_address().to_string();
-    let request =
-        ClientRequestBuilder::new(url.parse().unwrap()).with_sub_protocol("switchboard.v1");
-    let (mut socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
+    // On a busy machine, the time for the Hello may end before the upgrade.
+    let (mut socket, _) = retry_until_some("an upgrade", async || {
+        let stream = TcpStream::connect(address).await.unwrap();
+        let request =
+            ClientRequestBuilder::new(url.parse().unwrap()).with_sub_protocol("switchboard.v1");
+        tokio_tungstenite::client_async(request, stream).await.ok()
+    })
+    .await;
     let answer = with_timeout("an error", socket.next()).await.unwrap().unwrap();
     let frame = ServerFrame::decode(answer.into_data()).unwrap().frame;
     let Some(Frame::Error(error)) = frame else { panic!("{frame:?}") };

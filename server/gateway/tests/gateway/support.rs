@@ -25,6 +25,18 @@ pub(crate) async fn with_timeout<T>(step: &str, future: impl Future<Output = T>)
     }
 }
 
+pub(crate) async fn retry_until_some<T>(step: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
+    let retrying = async {
+        loop {
+            match attempt().await {
+                Some(value) => return value,
+                None => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    with_timeout(step, Box::pin(retrying)).await
+}
+
 pub(crate) fn free_loopback_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }

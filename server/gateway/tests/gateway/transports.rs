@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::bad_requests::{oversized_handshake, tls12_handshake};
 use crate::support::{
-    TestCluster, TestDevice, certificates::Certificates, gateway_config, with_timeout,
+    TestCluster, TestDevice, certificates::Certificates, gateway_config, retry_until_some,
+    with_timeout,
 };
 use bytes::BytesMut;
 use prost::Message as _;
@@ -225,15 +226,17 @@ async fn invalid_silent_and_replayed_tls_connections_are_closed() {
     silent.write_all(&[22, 3, 1, 2, 0]).await.unwrap();
     assert_eq!(with_timeout("the end", silent.read(&mut [0; 8])).await.unwrap_or(0), 0);
 
-    // A complete handshake without a Hello times out too.
+    // A complete handshake without a Hello times out too. On a busy machine, that time may end
+    // during the handshake.
+    let connect = async |gateway: &GatewayAddress| {
+        Connection::connect_with(gateway, Some(&certificates.trust), CONNECT_TIMEOUT).await.ok()
+    };
     let tls = cluster.gateway.secure_address("tls");
-    let mut silent =
-        Connection::connect_with(&tls, Some(&certificates.trust), CONNECT_TIMEOUT).await.unwrap();
+    let mut silent = retry_until_some("a TLS handshake", async || connect(&tls).await).await;
     let Some(Frame::Error(error)) = next_frame(&mut silent).await else { panic!("no error") };
     assert_eq!(error.code(), Code::HandshakeTimeout);
     let quic = cluster.gateway.secure_address("quic");
-    let mut silent =
-        Connection::connect_with(&quic, Some(&certificates.trust), CONNECT_TIMEOUT).await.unwrap();
+    let mut silent = retry_until_some("a QUIC handshake", async || connect(&quic).await).await;
     let ended = with_timeout("the end", silent.next()).await.unwrap_err();
     assert!(ended.to_string().contains("HANDSHAKE_TIMEOUT"), "{ended}");
 

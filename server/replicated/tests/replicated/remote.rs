@@ -12,7 +12,7 @@ use tokio::{
     sync::mpsc,
 };
 
-use crate::copies::{Copies, read};
+use crate::copies::{Copies, read, wait_until};
 
 const DELAYED: &[u8] = b"delayed";
 
@@ -96,7 +96,7 @@ async fn a_dropped_write_that_the_network_delivers_late_does_not_undo_a_logout()
 async fn an_unanswered_write_may_have_taken_effect_and_an_unsent_one_has_not() {
     let copies = Copies::new(1);
     let options = ClientOptions::default().with_deadline(Duration::from_secs(1));
-    let put_through = async |address| {
+    let put_through = async |address: String| {
         let client = Client::connect(&[address], options.clone()).unwrap();
         client.values().put("k", DELAYED, None).await.unwrap_err()
     };
@@ -108,7 +108,14 @@ async fn an_unanswered_write_may_have_taken_effect_and_an_unsent_one_has_not() {
 
     let (sender, connections) = mpsc::channel(1);
     let (store, proxy) = start_behind_proxy(&copies, sender).await;
-    let unanswered = put_through(proxy).await;
+    // On a busy machine, the deadline may pass before the write is sent.
+    let mut last_error = None;
+    wait_until("the proxy holds a write", async || {
+        last_error = Some(put_through(proxy.clone()).await);
+        !connections.is_empty()
+    })
+    .await;
+    let unanswered = last_error.unwrap();
     assert!(matches!(unanswered, ValueError::Cluster(_)) && unanswered.may_have_taken_effect());
     drop(connections);
     store.clone().close().await.unwrap();

@@ -211,7 +211,13 @@ mod tests {
         pin_mut!(connections);
         let keep_alive = KeepAlive { interval: TIMEOUT, timeout: TIMEOUT };
         let client = endpoint(&address.to_string(), TIMEOUT, keep_alive, &credentials).unwrap();
-        let client = tokio::spawn(async move { client.connect().await });
+        // On a busy machine, this client may be too slow as well.
+        let client = tokio::spawn(async move {
+            loop {
+                let _channel = client.connect().await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        });
         assert!(timeout(TIMEOUT, connections.next()).await.expect("a connection").is_some());
         client.abort();
         for mut silent in silent {

@@ -9,6 +9,7 @@ from lua import RUN_COMMANDS
 from resp import Command, Connection, Reply, Word, command, pairs
 
 SEQUENCES, SEED, SHARDS, PASSWORD, REDIS, *NODES = sys.argv[1:]
+REMOVAL_TIMEOUT_S = 30
 TICKS_PER_S = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
 
 
@@ -147,8 +148,12 @@ class Sequence:
         # Only Redis may return a key twice.
         expected = sorted(set(scan(self.redis, options)))
         self.check(command("SCAN", *options), scan(self.ours, options), expected)
-        # Both servers count an expired key until they notice it.
-        self.compare(command("EXISTS", *self.source.keys, "extra"), command("DBSIZE"))
+        # Redis counts an expired key until it is read, and Switchboard until it is removed.
+        self.compare(command("EXISTS", *self.source.keys, "extra"))
+        deadline = time.monotonic() + REMOVAL_TIMEOUT_S
+        while self.ours.ask("DBSIZE") > self.redis.ask("DBSIZE") and time.monotonic() < deadline:
+            time.sleep(0.02)
+        self.compare(command("DBSIZE"))
 
     def compare_values(self, *keys: Word) -> None:
         reads = "GET", "HGETALL", "SMEMBERS", "PTTL"

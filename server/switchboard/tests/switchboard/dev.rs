@@ -8,7 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use switchboard_harness::{TestProcess, dev_args, wait_until};
+use switchboard_harness::{TestProcess, dev_args, http_get, wait_until};
 
 use crate::support::{
     binary, command, run, run_successfully, spawn, start_process, text, write_conversations,
@@ -258,10 +258,8 @@ fn a_small_replay_loses_nothing() {
 
 #[test]
 fn a_user_is_deleted_only_if_the_question_is_answered_with_yes() {
-    if Command::new("script").arg("--version").output().is_err() {
-        eprintln!("not tested: `script`, which gives the command a terminal, is not installed");
-        return;
-    }
+    let version = Command::new("script").arg("--version").output();
+    version.expect("`script` gives the command a terminal: install util-linux");
     let data = tempfile::tempdir().unwrap();
     let dev = DevServer::start(data.path());
     run_successfully(dev.device_args("bob", &["recv"]));
@@ -332,10 +330,13 @@ fn a_back_end_reaches_a_connected_device_at_once() {
     let message = r#"{"to": "bob", "text": "your order has shipped"}"#;
     let sent = call_api(&dev, data.path(), "POST /v1/messages", message);
     assert_eq!(sent["online"], true, "{sent}");
-    // Without a push, the gateway would find the message only after up to 20 s.
-    let stored = std::time::Instant::now();
     let received = parse_json(&bob.wait_for_line("your order"));
-    assert!(stored.elapsed().as_secs() < 10, "the message was not pushed");
+    // Without a push, reconciliation would have found the message. It may also run beside a push.
+    wait_until("the message did not need reconciliation", || {
+        let (_, metrics) = http_get(dev.address("store-http"), "/metrics");
+        metrics.contains("switchboard_gateway_reconciled_total 0")
+            || metrics.contains(r#"switchboard_gateway_pushes_total{outcome="taken"} 1"#)
+    });
     assert_eq!(received["from"], "switchboard:system");
     assert_eq!(received["message_id"], sent["id"]);
     wait_until("the message is acknowledged", || {
