@@ -88,6 +88,7 @@ impl<'a> Formation<'a> {
                     return discarded.map_err(|error| ClusterError::Open(Arc::new(error)));
                 }
                 Ok(FoundingStep::Found) => {
+                    self.waiting_for.send_replace("the cluster is being founded".to_owned());
                     match self.init_cluster(self.options.peers.clone()).await {
                         Some(failure) => failure,
                         None => return Ok(()),
