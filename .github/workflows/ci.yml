@@ -20,7 +20,7 @@ jobs:
       matrix:
         script: [run, full]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 180
     # Both scripts install packages of Debian 12, as root.
     container:
       image: rust:1.95-bookworm
@@ -42,4 +42,6 @@ jobs:
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
+      - if: matrix.script == 'full'
+        run: rustup toolchain install nightly --profile minimal --component miri,rust-src
       - run: .ci/${{ matrix.script }}
