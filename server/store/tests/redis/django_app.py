@@ -20,10 +20,12 @@ BACKEND, DATABASE = {
     "django-redis": ("django_redis.cache.RedisCache", 3),
 }[sys.argv[1]]
 URL = os.environ["REDIS_URL"]
+# As docs/redis.md asks: a node may hold a command for 10 s.
+OPTIONS = "socket_timeout=15"
 settings.configure(
     CACHES={
-        "default": {"BACKEND": BACKEND, "LOCATION": URL},
-        "pages": {"BACKEND": BACKEND, "LOCATION": f"{URL}/{DATABASE}"},
+        "default": {"BACKEND": BACKEND, "LOCATION": f"{URL}?{OPTIONS}"},
+        "pages": {"BACKEND": BACKEND, "LOCATION": f"{URL}/{DATABASE}?{OPTIONS}"},
     },
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
     MIDDLEWARE=[f"{__name__}.lock_session", "django.contrib.sessions.middleware.SessionMiddleware"],

@@ -11,7 +11,8 @@ const { default: Redlock } = require("redlock");
 // Longer than a visitor waits, so that a lock that is not freed fails the run.
 const LOCK_MS = 120_000;
 
-const client = createClient({ url: process.env.REDIS_URL });
+// As docs/redis.md asks: a node may hold a command for 10 s.
+const client = createClient({ url: process.env.REDIS_URL, commandOptions: { timeout: 15_000 } });
 const store = new RedisStore({ client });
 const redlock = new Redlock([new IoRedis(process.env.REDIS_URL)], {
   retryCount: -1,
