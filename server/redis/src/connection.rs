@@ -46,7 +46,7 @@ struct RespConnection {
     pipeline: Pipeline,
     /// The replies that wait for the socket.
     output: BytesMut,
-    /// Runs while those replies wait for further ones.
+    /// Limits how long `output` waits for more replies before it is written.
     gather_timeout: Option<Pin<Box<Sleep>>>,
     parser: RespParser,
     input: BytesMut,
@@ -151,8 +151,8 @@ impl RespConnection {
         true
     }
 
-    /// While shards take turns, each commit brings one reply. A write to the socket for each would cost
-    /// a third of the rate.
+    /// True if `output` should wait for more replies. A pipeline that goes from shard to shard gets one
+    /// reply for each commit, and waiting lets several replies share a write to the socket.
     fn gathers_replies(&mut self, context: &mut Context<'_>) -> bool {
         let is_short = (1..RESP_GATHER_BYTES).contains(&self.output.len());
         if is_short && self.pipeline.is_taking_turns() {

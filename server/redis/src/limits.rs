@@ -64,7 +64,7 @@ pub(crate) const RESP_REQUEST_BYTES_MAX: usize = 256 << 10;
 pub(crate) const RESP_REQUESTS_IN_FLIGHT_MAX: usize = 32;
 /// While a pipeline goes from shard to shard, its replies leave once they have this many bytes.
 pub(crate) const RESP_GATHER_BYTES: usize = 4 << 10;
-/// Or once the first has waited for this time.
+/// Maximum time that a reply waits for more replies of its pipeline.
 pub(crate) const RESP_GATHER_TIME: Duration = Duration::from_millis(20);
 /// An older step is not repeated, because its receipt may have expired.
 pub(crate) const RESP_REPEAT_AGE_MAX: Duration =

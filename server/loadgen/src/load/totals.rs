@@ -56,7 +56,7 @@ pub(crate) struct CallTotals {
     pub(crate) items_since_start: u64,
     /// Items whose answers came within the window.
     pub(crate) items: u64,
-    /// Items whose answers came after the window.
+    /// Items whose answers came after the end of the measured window.
     pub(crate) late_items: u64,
     /// Calls that were due within the window and were answered.
     pub(crate) calls: u64,
