@@ -19,7 +19,7 @@
 //! | 6 | `CorrectDate`, removed cells, the default number of shards, blocks of remembered replies |
 //! | | `WriteBatch`, the compact count of the values' memory |
 //! | | hashes, sets, values above 512 KiB, flushes |
-//! | 7 | `StepEffects`, `UseHashTags` |
+//! | 7 | `StepEffects`, `UseHashTags`, sorted sets, keys above 1 KiB |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -73,6 +73,10 @@ pub const FORMAT_MUTES: u32 = 6;
 pub const FORMAT_STEPS: u32 = 7;
 /// The first format with [`KeyRouting::HashTag`](crate::KeyRouting::HashTag).
 pub const FORMAT_HASH_TAGS: u32 = 7;
+/// The first format with [`SortedSet`](crate::SortedSet).
+pub const FORMAT_SORTED_SETS: u32 = 7;
+/// The first format with keys above [`SHORT_KEY_BYTES_MAX`](crate::limits::SHORT_KEY_BYTES_MAX).
+pub const FORMAT_LONG_KEYS: u32 = 7;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

@@ -118,9 +118,9 @@ pub mod replication {
             FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_BATCHES, FORMAT_CELL_REMOVAL, FORMAT_CELLS,
             FORMAT_COMPACT_VALUES, FORMAT_DATES, FORMAT_DEFAULT_SHARDS, FORMAT_DEVICE_KEYS,
             FORMAT_DISK_HISTORY, FORMAT_FIELDS, FORMAT_FULL_RECEIPT_LIMITS, FORMAT_HASH_TAGS,
-            FORMAT_LISTED_DEVICES, FORMAT_MUTES, FORMAT_NEWEST, FORMAT_NEWEST_MARK, FORMAT_OLDEST,
-            FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_STEPS, FORMAT_VALUES,
-            Formats,
+            FORMAT_LISTED_DEVICES, FORMAT_LONG_KEYS, FORMAT_MUTES, FORMAT_NEWEST,
+            FORMAT_NEWEST_MARK, FORMAT_OLDEST, FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS,
+            FORMAT_SORTED_SETS, FORMAT_SPLITS, FORMAT_STEPS, FORMAT_VALUES, Formats,
         },
         log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard},
         position::Position,
@@ -144,6 +144,6 @@ pub mod replication {
             backup, body_files::BodyError, checkpoint::CheckpointMeta, hold_data_dir, scrub,
             sections::SectionError,
         },
-        value::{Fields, KeyRouting, NamespaceStats, ValueKey},
+        value::{Fields, KeyRouting, NamespaceStats, SortedSet, ValueKey},
     };
 }

@@ -137,10 +137,12 @@ pub const USER_REPORT_BYTES_MAX: usize = 1024 * 1024;
 pub const VALUE_BYTES_MAX: usize = 1_536 * 1024;
 /// Maximum length of a value before [`FORMAT_FIELDS`](crate::FORMAT_FIELDS).
 pub const SHORT_VALUE_BYTES_MAX: usize = 512 * 1024;
-/// Maximum length of the encoded fields of a hash or a set. One write has at most [`VALUE_BYTES_MAX`].
+/// Maximum length of the encoded fields of one value. One write has at most [`VALUE_BYTES_MAX`].
 pub const FIELDS_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum length of a value's key.
-pub const VALUE_KEY_BYTES_MAX: usize = 1_024;
+pub const VALUE_KEY_BYTES_MAX: usize = 8 * 1024;
+/// Maximum length of a key before [`FORMAT_LONG_KEYS`](crate::FORMAT_LONG_KEYS).
+pub const SHORT_KEY_BYTES_MAX: usize = 1_024;
 /// Maximum length of a namespace.
 pub const NAMESPACE_BYTES_MAX: usize = 64;
 /// Values up to this length are in memory. Larger ones are read from the log or from body files.
@@ -157,6 +159,8 @@ pub const VALUE_BUCKETS: usize = 1_024;
 /// the allocator adds.
 pub(crate) const VALUE_OVERHEAD_BYTES: usize = 56;
 pub(crate) const FORMAT_5_VALUE_OVERHEAD_BYTES: usize = 256;
+/// A sorted set counts this much more for the roots of its two trees, and its members twice.
+pub(crate) const SORTED_SET_OVERHEAD_BYTES: usize = 128;
 /// Maximum number of writes in a batch.
 pub const BATCH_WRITES_MAX: usize = 1_024;
 /// Maximum length of the keys and values of a [`Batch`](crate::Batch) together.
@@ -166,6 +170,10 @@ pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 
 /// The fields of a long hash or set are kept in pages of about this length. A change copies one.
 pub(crate) const FIELD_PAGE_BYTES: usize = 16 * 1024;
+/// Maximum length of a leaf in the trees of a sorted set, unless it has only one member.
+pub(crate) const TREE_LEAF_BYTES: usize = 1_024;
+/// Maximum number of children of a branch in those trees.
+pub(crate) const TREE_CHILDREN_MAX: usize = 16;
 /// A replica notices writes to this many watched keys without a value. Then all these watches end.
 pub(crate) const ABSENCE_MARKS_MAX: usize = 100_000;
 /// Default limit for the memory of all values.
@@ -173,7 +181,7 @@ pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// Maximum number of values that a scan collects at once.
 pub const VALUE_PAGE_MAX: usize = 1_024;
 /// Clearing a namespace lists and deletes this many values in one step.
-pub(crate) const CLEARED_AT_ONCE: usize = 256;
+pub(crate) const CLEARED_AT_ONCE: usize = 192;
 const _: () = assert!(CLEARED_AT_ONCE * VALUE_KEY_BYTES_MAX <= BATCH_BYTES_MAX);
 /// An update loses its turn after holding it for one or two of these intervals while others wait.
 pub(crate) const UPDATE_STALL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);

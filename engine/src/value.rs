@@ -1,11 +1,14 @@
 //! What a program gives to and gets from the key-value store.
 
 mod block;
+mod collection;
+mod field_tree;
 mod fields;
 mod key;
 pub(crate) mod parallel;
 mod range;
 mod record;
+mod sorted_set;
 
 use std::{borrow::Cow, fmt, ops::Deref, time::Duration};
 
@@ -17,6 +20,7 @@ pub(crate) use key::bucket_of_name;
 pub use key::{KeyRouting, ValueKey, ValueLimitError};
 pub(crate) use range::NameRange;
 pub(crate) use record::{FileLocation, NEVER, RecordSize, ValueRecord};
+pub use sorted_set::SortedSet;
 
 /// A stored value. It dereferences to its bytes, and a clone shares them. `Debug` prints neither
 /// them nor the key.
@@ -57,6 +61,10 @@ impl Value {
                     &data,
                     FileLocation::nowhere_if_large(&data),
                 )
+            }
+            ValueKind::SortedSet => {
+                let members = Fields::decode(&data).and_then(|it| SortedSet::from_fields(&it));
+                ValueRecord::with_sorted_set(key, version, expiry_ms, members.unwrap_or_default())
             }
             _ => ValueRecord::with_fields(
                 key,
@@ -125,17 +133,23 @@ impl ValueInfo {
         key::split(self.0.name()).1
     }
 
-    /// Only clients of the Redis protocol and of gRPC write hashes and sets.
+    /// Only clients of the Redis protocol and of gRPC write other kinds than strings.
     #[must_use]
     #[inline]
     pub fn kind(&self) -> ValueKind {
         self.0.kind()
     }
 
-    /// `None` for a string.
+    /// `None` for a string. For a sorted set, this copies all members.
     #[must_use]
     pub fn fields(&self) -> Option<Cow<'_, Fields>> {
         self.0.fields()
+    }
+
+    /// `None` for another kind of value.
+    #[must_use]
+    pub fn sorted_set(&self) -> Option<&SortedSet> {
+        self.0.sorted_set()
     }
 
     /// Rises whenever the bytes are written, also after a deletion. A new expiry keeps it.
@@ -182,6 +196,8 @@ pub enum ValueKind {
     Hash,
     /// Encoded [`Fields`] whose values are empty.
     Set,
+    /// Encoded [`Fields`] whose values are [scores](SortedSet::encode_score).
+    SortedSet,
 }
 
 /// When a value expires. A [`Duration`] and `None` convert to it.

@@ -19,6 +19,7 @@ pub fn run(data: &[u8]) {
         DumpedValue::String(data) => data.len(),
         DumpedValue::Hash(fields) => fields.iter().map(|it| it.0.len() + it.1.len() + 16).sum(),
         DumpedValue::Set(members) => members.iter().map(|member| member.len() + 8).sum(),
+        DumpedValue::SortedSet(members) => members.iter().map(|(name, _)| name.len() + 24).sum(),
     };
     assert!(bytes <= BYTES_MAX, "a value of {bytes} bytes was accepted");
     assert_eq!(DumpedValue::decode(&value.encode(), BYTES_MAX), Ok(value));

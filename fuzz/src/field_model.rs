@@ -1,11 +1,11 @@
-//! The part of [`crate::value_model`] for hashes and sets.
+//! The part of [`crate::value_model`] for hashes, sets and sorted sets.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use switchboard_engine::{
     FieldAction::{self, Add, Increment, Put, Remove, Set},
-    Fields, ValueKind, ValueOperation, ValueOutcome,
+    Fields, SortedSet, ValueKind, ValueOperation, ValueOutcome,
     limits::SMALL_VALUE_BYTES_MAX,
 };
 
@@ -24,6 +24,48 @@ pub(crate) fn choose_operation(choice: u8) -> ValueOperation {
         number => (ValueKind::Hash, [Put, Set, Set, Add, Remove][number - 3], with_value(&value)),
     };
     ValueOperation::Fields(kind, action, fields)
+}
+
+pub(crate) fn choose_sorted_set_operation(choice: u8) -> ValueOperation {
+    const SCORES: [f64; 5] = [f64::NEG_INFINITY, -1.5, 0.0, 1.0, f64::INFINITY];
+    let choice = usize::from(choice);
+    // With the last name, a tree has several leaves.
+    let long = "n".repeat(SMALL_VALUE_BYTES_MAX);
+    let with_long = ["e", &long];
+    let names = [&["a"][..], &["b", ""], &["a", "c", "d"], &with_long][choice % 4];
+    let Some(action) = [Put, Set, Set, Add, Remove].get(choice / 4 % 6) else {
+        let start = (choice % 4) as u32;
+        return ValueOperation::RemoveRanks(start..start + (choice / 24 % 4) as u32);
+    };
+    let scores = SCORES.into_iter().cycle().skip(choice / 24).map(SortedSet::encode_score);
+    ValueOperation::Fields(ValueKind::SortedSet, *action, names.iter().zip(scores).collect())
+}
+
+/// The members of a sorted set, by their ranks.
+pub(crate) fn sort_members(data: &[u8]) -> Vec<(Vec<u8>, f64)> {
+    let fields = Fields::decode(data).expect("the model has encoded them");
+    let decode = |score| SortedSet::decode_score(score).expect("a score");
+    let mut members = Vec::from_iter(fields.iter().map(|(name, it)| (name.to_vec(), decode(it))));
+    members.sort_by(|one, other| one.1.total_cmp(&other.1));
+    members
+}
+
+/// The operation that removes the same members by their names.
+pub(crate) fn name_ranks(data: &[u8], ranks: &Range<u32>) -> ValueOperation {
+    let members = sort_members(data).into_iter().skip(ranks.start as usize).take(ranks.len());
+    let names = members.map(|(name, _)| (name, ""));
+    ValueOperation::Fields(ValueKind::SortedSet, Remove, names.collect())
+}
+
+/// Compares the order by scores, which the encoded value does not show.
+pub(crate) fn check_order(members: &SortedSet, data: &[u8]) {
+    let expected = sort_members(data);
+    let found = members.range(0..usize::MAX).map(|(name, score)| (name.to_vec(), score));
+    assert_eq!(Vec::from_iter(found), expected);
+    for (rank, (name, score)) in expected.iter().enumerate() {
+        assert_eq!(members.count_below(*score, name), rank);
+        assert_eq!(members.count_up_to(*score), expected.partition_point(|it| it.1 <= *score));
+    }
 }
 
 /// Returns the new data, and the number of the reply.

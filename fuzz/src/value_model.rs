@@ -132,9 +132,10 @@ impl ValueModel {
     }
 
     fn choose_write(&self, name: ModelName, now_ms: u64, input: &mut FuzzInput<'_>) -> WriteValue {
-        let operation = match (input.below(13), input.u8()) {
+        let operation = match (input.below(17), input.u8()) {
             (8..=11, n) => field_model::choose_operation(n),
             (12, _) => ValueOperation::Flush,
+            (13.., n) => field_model::choose_sorted_set_operation(n),
             (0 | 1, n) => ValueOperation::Put(TEXTS[usize::from(n) % TEXTS.len()].into()),
             (2, n) => {
                 ValueOperation::Put(vec![n; SMALL_VALUE_BYTES_MAX + usize::from(n % 3)].into())
@@ -203,7 +204,14 @@ impl ValueModel {
         }
         let (existing, mut sum) = (old.ok_or(ValueOutcome::NotFound), 0);
         let kind = ValueKind::String;
-        let new = match &write.operation {
+        let operation = match &write.operation {
+            ValueOperation::RemoveRanks(ranks) => {
+                let old = existing.as_ref().ok().filter(|old| old.kind == ValueKind::SortedSet);
+                field_model::name_ranks(old.map_or(&[], |old| &old.data), ranks)
+            }
+            operation => operation.clone(),
+        };
+        let new = match &operation {
             ValueOperation::Put(data) => {
                 ModelValue { kind, data: data.clone(), version, expires_at_ms }
             }
@@ -267,6 +275,11 @@ impl ValueModel {
                     data: Bytes::copy_from_slice(&value),
                 });
             assert_eq!(found.as_ref(), self.get(name, now_ms), "{name:?}");
+            if let Some((info, found)) = shard.find_value(&engine_key(name)).zip(found)
+                && let Some(members) = info.sorted_set()
+            {
+                field_model::check_order(members, &found.data);
+            }
         }
     }
 

@@ -71,10 +71,10 @@ pub const REPORT_BYTES_MAX: usize = 64 * 1024;
 pub const REPORT_REASON_BYTES_MAX: usize = 2_048;
 /// Maximum length of a value, and of the fields in one write. Before format 6, it is 512 KiB.
 pub const VALUE_BYTES_MAX: usize = 1_536 * 1024;
-/// Maximum length of the fields of a hash or a set.
+/// Maximum length of the fields of a hash, a set or a sorted set.
 pub const FIELDS_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Maximum length of a value's key.
-pub const VALUE_KEY_BYTES_MAX: usize = 1_024;
+/// Maximum length of a value's key. Before format 7, it is 1 KiB.
+pub const VALUE_KEY_BYTES_MAX: usize = 8 * 1024;
 /// Maximum length of the name of a namespace.
 pub const NAMESPACE_BYTES_MAX: usize = 64;
 /// Messages in one report.

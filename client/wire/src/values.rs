@@ -21,6 +21,7 @@ pub fn encode_kind(kind: ValueKind) -> v1::ValueKind {
     match kind {
         ValueKind::Hash => v1::ValueKind::Hash,
         ValueKind::Set => v1::ValueKind::Set,
+        ValueKind::SortedSet => v1::ValueKind::SortedSet,
         _ => v1::ValueKind::String,
     }
 }
@@ -30,6 +31,7 @@ pub fn decode_kind(kind: v1::ValueKind) -> ValueKind {
         v1::ValueKind::String => ValueKind::String,
         v1::ValueKind::Hash => ValueKind::Hash,
         v1::ValueKind::Set => ValueKind::Set,
+        v1::ValueKind::SortedSet => ValueKind::SortedSet,
     }
 }
 

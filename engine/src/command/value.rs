@@ -1,6 +1,6 @@
 //! The command that changes values. It needs [`FORMAT_VALUES`](crate::FORMAT_VALUES).
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,7 +9,7 @@ use crate::{
     codec::{ByteReader, DecodeError, put_count, put_varint, varint_len},
     limits::{SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX, VALUE_MEMORY_BYTES_MAX},
     reply::CommandStatus,
-    value::{Expiry, Fields, ValueChange, ValueKey, ValueKind},
+    value::{Expiry, Fields, SortedSet, ValueChange, ValueKey, ValueKind},
 };
 
 /// The bits of the flags of an encoded write.
@@ -56,8 +56,9 @@ pub enum ValueOperation {
     Increment(i64),
     /// Removes a user's values whose keys have the prefix. It takes no condition.
     DeleteAll,
-    /// Changes a hash or a set by at least one field. It needs
-    /// [`FORMAT_FIELDS`](crate::FORMAT_FIELDS).
+    /// Changes a hash, a set or a sorted set by at least one field. It needs
+    /// [`FORMAT_FIELDS`](crate::FORMAT_FIELDS), and for a sorted set
+    /// [`FORMAT_SORTED_SETS`](crate::FORMAT_SORTED_SETS).
     Fields(ValueKind, FieldAction, Fields),
     /// Removes all values without a user from the key's namespace, in one step. It takes no condition,
     /// and needs the same format. The number of the reply says how many shards there are.
@@ -67,6 +68,9 @@ pub enum ValueOperation {
     /// Like `Delete`, for a value that a step has found expired. It needs
     /// [`FORMAT_STEPS`](crate::FORMAT_STEPS).
     DeleteExpired,
+    /// Removes the members with these ranks from a sorted set. It needs
+    /// [`FORMAT_SORTED_SETS`](crate::FORMAT_SORTED_SETS).
+    RemoveRanks(Range<u32>),
 }
 
 /// What a write does with its fields. The number of the reply says how many it has added or removed.
@@ -86,7 +90,7 @@ pub enum FieldAction {
 }
 
 byte_tag!(FieldAction, "action on fields", Put = 0, Set = 1, Add = 2, Remove = 3, Increment = 4);
-byte_tag!(ValueKind, "kind of value", String = 0, Hash = 1, Set = 2);
+byte_tag!(ValueKind, "kind of value", String = 0, Hash = 1, Set = 2, SortedSet = 3);
 
 /// Prints no value.
 impl fmt::Debug for ValueOperation {
@@ -101,6 +105,7 @@ impl fmt::Debug for ValueOperation {
             Self::Flush => f.write_str("Flush"),
             Self::DeleteRenamed => f.write_str("DeleteRenamed"),
             Self::DeleteExpired => f.write_str("DeleteExpired"),
+            Self::RemoveRanks(ranks) => write!(f, "RemoveRanks({ranks:?})"),
         }
     }
 }
@@ -201,7 +206,8 @@ impl WriteValue {
                     (ValueKind::Hash, FieldAction::Increment) => fields.len() == 1,
                     (ValueKind::String, _) | (_, FieldAction::Increment) => false,
                     (ValueKind::Set, _) => fields.iter().all(|(_, value)| value.is_empty()),
-                    (ValueKind::Hash, _) => true,
+                    (ValueKind::Hash, _) | (ValueKind::SortedSet, FieldAction::Remove) => true,
+                    (ValueKind::SortedSet, _) => SortedSet::has_only_scores(fields),
                 };
                 (is_valid && !fields.is_empty()).then_some(()).ok_or(CommandStatus::Invalid)
             }
@@ -224,7 +230,7 @@ impl WriteValue {
         let request = self.request.map_or(0, |(id, sequence)| id.len() + varint_len(sequence));
         let operand = match &self.operation {
             ValueOperation::Put(data) => 4 + data.len(),
-            ValueOperation::Increment(_) => 8,
+            ValueOperation::Increment(_) | ValueOperation::RemoveRanks(_) => 8,
             ValueOperation::Fields(.., fields) => 6 + fields.encoded_len(),
             ValueOperation::Delete
             | ValueOperation::Touch
@@ -272,6 +278,11 @@ impl WriteValue {
             ValueOperation::Flush => out.put_u8(6),
             ValueOperation::DeleteRenamed => out.put_u8(7),
             ValueOperation::DeleteExpired => out.put_u8(8),
+            ValueOperation::RemoveRanks(ranks) => {
+                out.put_u8(9);
+                out.put_u32_le(ranks.start);
+                out.put_u32_le(ranks.end);
+            }
         }
     }
 
@@ -318,6 +329,7 @@ impl WriteValue {
             (_, 6) => ValueOperation::Flush,
             (_, 7) => ValueOperation::DeleteRenamed,
             (_, 8) => ValueOperation::DeleteExpired,
+            (_, 9) => ValueOperation::RemoveRanks(reader.u32()?..reader.u32()?),
             (at, tag) => return Err(DecodeError::Tag { what: "operation on a value", tag, at }),
         };
         let write = Self {

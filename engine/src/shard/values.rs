@@ -54,12 +54,7 @@ impl Shard {
         record: &ValueRecord,
     ) -> Result<Option<Bytes>, FetchError> {
         let Some(FileLocation { crc, file, offset }) = record.location() else {
-            return Ok(record
-                .data()
-                .is_none()
-                .then(|| record.fields())
-                .flatten()
-                .map(|it| it.encode()));
+            return Ok(record.encode_collection());
         };
         let len = record.data_len();
         Ok(Some(if file == 0 {

@@ -296,13 +296,14 @@ impl AsyncValues {
             let page_max = (values.len() * 4).clamp(RANGE_FIRST_PAGE, VALUE_PAGE_MAX);
             let wanted = page_max.min(max - values.len());
             let mut page = self.scan(range.common_key_prefix(), after.as_deref(), wanted).await?;
+            let last = page.get(wanted - 1);
+            let is_last = last.is_none_or(|last| range.ends_before(last.info().0.name()));
+            after = last.map(|last| last.key().to_vec());
             page.retain(|value| range.contains(value.info().0.name()));
-            let is_last = page.len() < wanted;
             values.append(&mut page);
             if is_last {
                 break;
             }
-            after = values.last().map(|last| last.key().to_vec());
         }
         Ok(values)
     }

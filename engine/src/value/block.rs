@@ -1,7 +1,7 @@
 //! The one allocation of a value, and a cell from which readers take it without a lock.
 //!
 //! ```text
-//! references u32 │ shape u32 │ version u64 │ expiry u64 │ name │ tail │ pointer to fields, if any
+//! references u32 │ shape u32 │ version u64 │ expiry u64 │ name │ tail │ pointer to a collection, if any
 //! ```
 //! A block is shared like an `Arc`, but its pointer is one word and its head has 24 bytes. Only the
 //! expiry ever changes. `just miri` checks this file.
@@ -17,12 +17,12 @@ use std::{
     sync::atomic::{self, AtomicPtr, AtomicU32, AtomicU64, Ordering},
 };
 
-use super::Fields;
+use super::collection::Collection;
 
 /// From its lowest bits on, a shape has the length of the name, that of the tail, a flag, and a tag.
-const NAME_LEN_BITS: u32 = 11;
+const NAME_LEN_BITS: u32 = 14;
 const TAIL_LEN_BITS: u32 = 13;
-const HAS_FIELDS: u32 = 1 << (NAME_LEN_BITS + TAIL_LEN_BITS);
+const HAS_COLLECTION: u32 = 1 << (NAME_LEN_BITS + TAIL_LEN_BITS);
 const TAG_SHIFT: u32 = NAME_LEN_BITS + TAIL_LEN_BITS + 1;
 pub(crate) const NAME_BYTES_MAX: usize = (1 << NAME_LEN_BITS) - 1;
 const TAIL_BYTES_MAX: usize = (1 << TAIL_LEN_BITS) - 1;
@@ -35,8 +35,8 @@ struct BlockHead {
     expires_at_ms: AtomicU64,
 }
 
-fn layout_of(bytes_len: usize, has_fields: bool) -> Layout {
-    let pointer_len = if has_fields { size_of::<*mut Fields>() } else { 0 };
+fn layout_of(bytes_len: usize, has_collection: bool) -> Layout {
+    let pointer_len = if has_collection { size_of::<*mut Collection>() } else { 0 };
     let size = size_of::<BlockHead>() + bytes_len + pointer_len;
     Layout::from_size_align(size, align_of::<BlockHead>())
         .expect("a name and a tail have a few KiB")
@@ -45,25 +45,26 @@ fn layout_of(bytes_len: usize, has_fields: bool) -> Layout {
 /// Owns one reference to an allocation of [`layout_of`] its name and tail.
 pub(crate) struct RecordBlock(NonNull<BlockHead>);
 
-// SAFETY: after `new`, only the atomic fields of the allocation change. `Fields` is `Send` and `Sync`.
+// SAFETY: after `new`, only the atomic fields of the allocation change. `Collection` is `Send` and `Sync`.
 unsafe impl Send for RecordBlock {}
 // SAFETY: as for `Send`.
 unsafe impl Sync for RecordBlock {}
 
 impl RecordBlock {
-    /// The caller has checked the lengths. `tag` has seven bits, whose meaning is the caller's.
+    /// The caller has checked the lengths. `tag` has four bits, whose meaning is the caller's.
     pub(super) fn new(
         version: u64,
         tag: u8,
         name: &[u8],
         tail: &[u8],
-        fields: Option<Box<Fields>>,
+        collection: Option<Box<Collection>>,
     ) -> Self {
         assert!(name.len() <= NAME_BYTES_MAX && tail.len() <= TAIL_BYTES_MAX);
-        let flags = u32::from(tag) << TAG_SHIFT | if fields.is_some() { HAS_FIELDS } else { 0 };
+        let flags =
+            u32::from(tag) << TAG_SHIFT | if collection.is_some() { HAS_COLLECTION } else { 0 };
         let shape = flags | (tail.len() as u32) << NAME_LEN_BITS | name.len() as u32;
         let head = BlockHead { references: 1.into(), shape, version, expires_at_ms: 0.into() };
-        let layout = layout_of(name.len() + tail.len(), fields.is_some());
+        let layout = layout_of(name.len() + tail.len(), collection.is_some());
         // SAFETY: the layout is not empty. The writes fill the new allocation exactly.
         unsafe {
             let start = NonNull::new(alloc::alloc(layout).cast::<BlockHead>());
@@ -72,9 +73,9 @@ impl RecordBlock {
             let bytes = start.add(1).cast::<u8>().as_ptr();
             bytes.copy_from_nonoverlapping(name.as_ptr(), name.len());
             bytes.add(name.len()).copy_from_nonoverlapping(tail.as_ptr(), tail.len());
-            if let Some(fields) = fields {
+            if let Some(collection) = collection {
                 let end = bytes.add(name.len() + tail.len());
-                end.cast::<*mut Fields>().write_unaligned(Box::into_raw(fields));
+                end.cast::<*mut Collection>().write_unaligned(Box::into_raw(collection));
             }
             Self(start)
         }
@@ -115,17 +116,17 @@ impl RecordBlock {
     }
 
     #[inline]
-    fn fields_pointer(&self) -> Option<*mut Fields> {
+    fn collection_pointer(&self) -> Option<*mut Collection> {
         // SAFETY: with this flag, `new` has written a pointer behind the bytes.
-        (self.head().shape & HAS_FIELDS != 0).then(|| unsafe {
-            self.0.add(1).byte_add(self.bytes().len()).cast::<*mut Fields>().read_unaligned()
+        (self.head().shape & HAS_COLLECTION != 0).then(|| unsafe {
+            self.0.add(1).byte_add(self.bytes().len()).cast::<*mut Collection>().read_unaligned()
         })
     }
 
     #[inline]
-    pub(super) fn owned_fields(&self) -> Option<&Fields> {
-        // SAFETY: the fields never change, and are freed with the block.
-        self.fields_pointer().map(|fields| unsafe { &*fields })
+    pub(super) fn collection(&self) -> Option<&Collection> {
+        // SAFETY: the collection never changes, and is freed with the block.
+        self.collection_pointer().map(|collection| unsafe { &*collection })
     }
 
     #[inline]
@@ -149,11 +150,11 @@ impl RecordBlock {
 
     /// Only for the last reference, when it is dropped.
     fn free(&mut self) {
-        let fields = self.fields_pointer();
-        let layout = layout_of(self.bytes().len(), fields.is_some());
+        let collection = self.collection_pointer();
+        let layout = layout_of(self.bytes().len(), collection.is_some());
         // SAFETY: nothing else uses the block. `new` has made the box, and used the same layout.
         unsafe {
-            drop(fields.map(|fields| Box::from_raw(fields)));
+            drop(collection.map(|collection| Box::from_raw(collection)));
             alloc::dealloc(self.0.as_ptr().cast(), layout);
         }
     }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A name and its value.
-type Field<'a> = (&'a [u8], &'a [u8]);
+pub(super) type Field<'a> = (&'a [u8], &'a [u8]);
 
 /// The fields of a hash. A set is a hash whose values are empty. A clone shares the bytes.
 #[derive(Clone, Default)]
@@ -38,16 +38,23 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     None
 }
 
-fn read_page(mut page: &[u8]) -> impl Iterator<Item = Field<'_>> {
+pub(super) fn read_page(mut page: &[u8]) -> impl Iterator<Item = Field<'_>> {
     std::iter::from_fn(move || Some((take_part(&mut page)?, take_part(&mut page)?)))
 }
 
-fn first_name(page: &[u8]) -> &[u8] {
+pub(super) fn first_name(page: &[u8]) -> &[u8] {
     read_page(page).next().unwrap_or_default().0
 }
 
-fn encoded_len((name, value): Field<'_>) -> usize {
+pub(super) fn encoded_len((name, value): Field<'_>) -> usize {
     [name, value].map(|it| varint_len(it.len() as u64) + it.len()).iter().sum()
+}
+
+pub(super) fn put_field(out: &mut BytesMut, (name, value): Field<'_>) {
+    for part in [name, value] {
+        put_varint(out, part.len() as u64);
+        out.extend_from_slice(part);
+    }
 }
 
 impl Fields {
@@ -253,10 +260,7 @@ impl PageWriter {
         if self.open.len() + encoded_len(field) > FIELD_PAGE_BYTES {
             self.close_page();
         }
-        for part in [field.0, field.1] {
-            put_varint(&mut self.open, part.len() as u64);
-            self.open.extend_from_slice(part);
-        }
+        put_field(&mut self.open, field);
     }
 
     /// Keeps an unchanged page, unless it fits behind a short one.

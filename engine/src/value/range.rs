@@ -1,7 +1,7 @@
 //! A range of names in byte order.
 
 use super::ValueKey;
-use crate::limits::VALUE_KEY_BYTES_MAX;
+use crate::limits::{SHORT_KEY_BYTES_MAX, VALUE_KEY_BYTES_MAX};
 
 /// From `start` up to, but without, `end`.
 #[derive(Clone)]
@@ -52,14 +52,15 @@ impl NameRange {
         &start[..pairs.take_while(|(one, other)| one == other).count()]
     }
 
-    /// The highest possible key below a range within one scope. `None` if there is none.
+    /// A key just below a range within one scope. `None` if there is none. Only a long key can lie
+    /// between it and the range. A short start gives a short key, which older nodes take too.
     pub(crate) fn key_before_start(&self) -> Option<Vec<u8>> {
         let (_, _, start) = self.start.parts();
         let (last, head) = start.split_last()?;
         let mut key = head.to_vec();
         if let Some(lower) = last.checked_sub(1) {
             key.push(lower);
-            key.resize(VALUE_KEY_BYTES_MAX, u8::MAX);
+            key.resize(key.len().clamp(SHORT_KEY_BYTES_MAX, VALUE_KEY_BYTES_MAX), u8::MAX);
         }
         Some(key)
     }
@@ -74,7 +75,11 @@ impl NameRange {
     }
 
     pub(crate) fn contains(&self, name: &[u8]) -> bool {
-        self.start.name() <= name && self.end.as_ref().is_none_or(|end| name < end.name())
+        self.start.name() <= name && !self.ends_before(name)
+    }
+
+    pub(crate) fn ends_before(&self, name: &[u8]) -> bool {
+        self.end.as_ref().is_some_and(|end| end.name() <= name)
     }
 
     /// Whether the range ends at `bound` or before it. `None` is above all names.

@@ -4,7 +4,7 @@
 //! bytes 0-7    version
 //! bytes 8-15   expiry, in log time; all ones: never
 //! bytes 16-18  length of the value
-//! byte  19     kind: 0 a string, 1 a hash, 2 a set
+//! byte  19     kind: 0 a string, 1 a hash, 2 a set, 3 a sorted set
 //! bytes 20-21  length of the name
 //! then         the name
 //! then         the value; or for a large string: CRC-32 u32, body file u32 (0: the log), offset u32
@@ -12,18 +12,20 @@
 
 use std::{borrow::Cow, fmt, ops::Deref};
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    Fields, ValueKind,
+    Fields, SortedSet, ValueKind,
     block::{NAME_BYTES_MAX, RecordBlock},
+    collection::Collection,
     key::ValueKey,
 };
 use crate::{
     codec::{ByteReader, DecodeError},
     limits::{
-        FIELDS_BYTES_MAX, FORMAT_5_VALUE_OVERHEAD_BYTES, SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX,
-        VALUE_OVERHEAD_BYTES,
+        FIELDS_BYTES_MAX, FORMAT_5_VALUE_OVERHEAD_BYTES, NAMESPACE_BYTES_MAX,
+        SMALL_VALUE_BYTES_MAX, SORTED_SET_OVERHEAD_BYTES, USER_BYTES_MAX, VALUE_BYTES_MAX,
+        VALUE_KEY_BYTES_MAX, VALUE_OVERHEAD_BYTES,
     },
 };
 
@@ -34,10 +36,14 @@ const PLACE_BYTES: usize = 8;
 /// These and the checksum.
 const LOCATION_BYTES: usize = 12;
 /// The tag of a block is an index into this, plus [`IS_LARGE`].
-const KINDS: [ValueKind; 3] = [ValueKind::String, ValueKind::Hash, ValueKind::Set];
-/// The tail is not the value. That of a string has its location and its length. A hash or a set is in
-/// the block's fields.
+const KINDS: [ValueKind; 4] =
+    [ValueKind::String, ValueKind::Hash, ValueKind::Set, ValueKind::SortedSet];
+/// The tail is not the value. That of a string has its location and its length. Any other value is
+/// the block's collection.
 const IS_LARGE: u8 = 4;
+
+const _: () =
+    assert!(2 + USER_BYTES_MAX + NAMESPACE_BYTES_MAX + VALUE_KEY_BYTES_MAX <= NAME_BYTES_MAX);
 
 /// Where the bytes of a large value are. `file` is 0 while they are in the log entry of its version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +92,7 @@ impl ValueRecord {
         Self { block, expires_at_ms }
     }
 
+    /// For a hash or a set.
     pub(crate) fn with_fields(
         key: &ValueKey,
         version: u64,
@@ -94,6 +101,15 @@ impl ValueRecord {
         fields: Fields,
     ) -> Self {
         Self { block: build_fields(version, kind as u8, key.name(), fields), expires_at_ms }
+    }
+
+    pub(crate) fn with_sorted_set(
+        key: &ValueKey,
+        version: u64,
+        expires_at_ms: u64,
+        members: SortedSet,
+    ) -> Self {
+        Self { block: build_sorted_set(version, key.name(), members), expires_at_ms }
     }
 
     /// The present state of a block in the table.
@@ -116,7 +132,12 @@ impl ValueRecord {
         if len > len_max || name_len > NAME_BYTES_MAX || usize::from(kind) >= KINDS.len() {
             return Err(DecodeError::Range { what: "length of a value", at: reader.offset() });
         }
-        let block = if !is_string {
+        let block = if kind == ValueKind::SortedSet as u8 {
+            let name = reader.bytes(name_len)?;
+            let damaged = DecodeError::Range { what: "score", at: reader.offset() };
+            let members = SortedSet::from_fields(&Fields::read(reader, len)?).ok_or(damaged)?;
+            build_sorted_set(version, &name, members)
+        } else if !is_string {
             let name = reader.bytes(name_len)?;
             build_fields(version, kind, &name, Fields::read(reader, len)?)
         } else if len > SMALL_VALUE_BYTES_MAX {
@@ -136,8 +157,8 @@ impl ValueRecord {
         out.put_u32_le((self.kind() as u32) << 24 | self.data_len() as u32);
         out.put_u16_le(self.name().len() as u16);
         out.extend_from_slice(self.name());
-        match self.owned_fields() {
-            Some(fields) => fields.append_to(out),
+        match self.collection() {
+            Some(collection) => collection.append_to(out),
             None => out.extend_from_slice(&self.tail()[..self.encoded_data_len()]),
         }
     }
@@ -173,8 +194,17 @@ fn build_fields(version: u64, kind: u8, name: &[u8], fields: Fields) -> RecordBl
         ..=SMALL_VALUE_BYTES_MAX => {
             RecordBlock::new(version, kind, name, &fields.to_encoded(), None)
         }
-        _ => RecordBlock::new(version, kind | IS_LARGE, name, &[], Some(Box::new(fields))),
+        _ => build_collection(version, kind, name, Collection::Fields(fields)),
     }
+}
+
+/// Even a short one keeps its trees, or each command would have to sort it.
+fn build_sorted_set(version: u64, name: &[u8], members: SortedSet) -> RecordBlock {
+    build_collection(version, ValueKind::SortedSet as u8, name, Collection::SortedSet(members))
+}
+
+fn build_collection(version: u64, kind: u8, name: &[u8], collection: Collection) -> RecordBlock {
+    RecordBlock::new(version, kind | IS_LARGE, name, &[], Some(Box::new(collection)))
 }
 
 impl RecordBlock {
@@ -198,7 +228,19 @@ impl RecordBlock {
         match (self.kind(), self.data()) {
             (ValueKind::String, _) => None,
             (_, Some(encoded)) => Fields::decode(encoded).map(Cow::Owned),
-            (_, None) => self.owned_fields().map(Cow::Borrowed),
+            (_, None) => self.collection().map(Collection::to_fields),
+        }
+    }
+
+    /// The encoded fields, if the block does not have them in one piece.
+    pub(crate) fn encode_collection(&self) -> Option<Bytes> {
+        self.collection().map(Collection::encode)
+    }
+
+    pub(crate) fn sorted_set(&self) -> Option<&SortedSet> {
+        match self.collection()? {
+            Collection::SortedSet(members) => Some(members),
+            Collection::Fields(_) => None,
         }
     }
 
@@ -215,9 +257,9 @@ impl RecordBlock {
     }
 
     pub(crate) fn data_len(&self) -> usize {
-        match (self.large_string(), self.owned_fields()) {
+        match (self.large_string(), self.collection()) {
             (Some((_, len)), _) => len,
-            (_, Some(fields)) => fields.encoded_len(),
+            (_, Some(collection)) => collection.encoded_len(),
             _ => self.tail().len(),
         }
     }
@@ -230,8 +272,10 @@ impl RecordBlock {
     pub(crate) fn size(&self) -> RecordSize {
         let encoded_len = HEAD_BYTES + self.name().len() + self.encoded_data_len();
         let format_5_overhead = 2 * self.name().len() + FORMAT_5_VALUE_OVERHEAD_BYTES;
+        let second_tree =
+            self.sorted_set().map_or(0, |it| it.encoded_len() + SORTED_SET_OVERHEAD_BYTES);
         RecordSize {
-            memory: (encoded_len + VALUE_OVERHEAD_BYTES) as u64,
+            memory: (encoded_len + second_tree + VALUE_OVERHEAD_BYTES) as u64,
             format_5_memory: (encoded_len + format_5_overhead) as u64,
             stored: (encoded_len + self.large_string().map_or(0, |(_, len)| len)) as u64,
         }
@@ -242,7 +286,7 @@ impl PartialEq for ValueRecord {
     fn eq(&self, other: &Self) -> bool {
         (self.version(), self.expires_at_ms, self.tag(), self.name(), self.tail())
             == (other.version(), other.expires_at_ms, other.tag(), other.name(), other.tail())
-            && (self.is_same_allocation(other) || self.owned_fields() == other.owned_fields())
+            && (self.is_same_allocation(other) || self.collection() == other.collection())
     }
 }
 

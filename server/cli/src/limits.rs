@@ -21,6 +21,8 @@ pub(crate) const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const IMPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Keys that an import reads and writes together.
 pub(crate) const IMPORT_BATCH_KEYS_MAX: usize = 512;
+/// A batch of an import ends with the key that brings its keys to this length.
+pub(crate) const IMPORT_BATCH_KEY_BYTES: usize = 512 << 10;
 /// A batch of an import ends with the value that reaches this total size.
 pub(crate) const IMPORT_BATCH_BYTES: usize = 8 << 20;
 /// An import skips larger replies of Redis.

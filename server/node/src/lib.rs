@@ -30,7 +30,7 @@ mod values;
 pub use self::{
     api_keys::{Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, hash_key},
     cluster::{
-        client_news::ClientNews,
+        client_news::{ClientNews, RedisPort, SubscriptionCounts},
         forwarding::{Destination, Forwarder, PendingAnswer, RpcTable},
         leaders::Leaders,
         peers::{

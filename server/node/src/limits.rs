@@ -30,8 +30,10 @@ pub const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 // Forwarding
 
-/// How long `PUBLISH`, `SCRIPT LOAD` and `INFO` wait for another node.
+/// How long `PUBLISH`, `PUBSUB`, `SCRIPT LOAD` and `INFO` wait for another node.
 pub const CLIENT_NEWS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum size of the channels that `PUBSUB` names or lists.
+pub const CHANNEL_LIST_BYTES_MAX: usize = limits::RESPONSE_BYTES_MAX;
 /// Timeout of a forwarded request.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often other nodes are polled for the shards that they lead.
@@ -61,6 +63,8 @@ pub(crate) const VALUE_MEMORY_ALARM_PERCENT: u64 = 90;
 pub(crate) const VALUE_MEMORY_ALARM_TIME: Duration = Duration::from_secs(60);
 /// Maximum total length of the values in one response. The rest of its limit is for keys.
 pub const VALUE_RESPONSE_BYTES: usize = limits::RESPONSE_BYTES_MAX / 2;
+/// A page of a scan ends with the key that brings its keys above this length.
+pub(crate) const VALUE_PAGE_KEY_BYTES: usize = limits::RESPONSE_BYTES_MAX / 4;
 /// The steps that a split would harm are remembered for once to twice this time.
 pub(crate) const SPLIT_LOSS_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 /// The size of a page unless the request names one.

@@ -28,7 +28,7 @@ pub(crate) mod write;
 mod write_batches;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
     time::Instant,
 };
@@ -56,8 +56,8 @@ pub struct Values {
     split_loss: Mutex<steps::SplitLossHistory>,
     /// Shards that have long had no leader. Requests for their values fail at once.
     lost_shards: Mutex<BTreeSet<u32>>,
-    /// Other cells that are known to have hashes, sets and long values.
-    cells_with_fields: Mutex<BTreeSet<CellId>>,
+    /// The formats that other cells are known to have reached.
+    cell_formats: Mutex<BTreeMap<CellId, u32>>,
     last_memory_refusal: Mutex<Option<Instant>>,
 }
 
@@ -82,7 +82,7 @@ impl Values {
             step_decoder: OnceLock::new(),
             split_loss: Mutex::new(steps::SplitLossHistory::new()),
             lost_shards: Mutex::default(),
-            cells_with_fields: Mutex::default(),
+            cell_formats: Mutex::default(),
             last_memory_refusal: Mutex::default(),
         })
     }

@@ -10,7 +10,10 @@ use std::sync::OnceLock;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-pub use self::source::{report_at_scrapes, report_health};
+pub use self::{
+    process_metrics::read_resident_bytes,
+    source::{report_at_scrapes, report_health},
+};
 
 /// Buckets of histograms whose name ends in `_seconds`: 50 µs to 10 s.
 const SECONDS_BUCKETS: &[f64] = &[

@@ -8,6 +8,8 @@ mod keys;
 mod numbers;
 mod scan;
 mod scripts;
+mod sorted_ranges;
+mod sorted_sets;
 mod string_parts;
 mod strings;
 mod subscriptions;
@@ -16,28 +18,33 @@ mod transactions;
 use std::sync::{Arc, LazyLock};
 
 use CommandHandler::{Connection, Database, Keyless, Listening, Queued, Read, Transaction, Write};
-use KeyArguments::{All, First, JointPairs, Listed, NoKey, Pairs, Two};
+use KeyArguments::{All, First, Joint, JointPairs, Listed, NoKey, Pairs, Two};
 use bytes::Bytes;
 use switchboard_api::limits::{ITEMS_PER_BATCH_MAX, VALUE_BYTES_MAX};
 use switchboard_engine::{
     FieldAction,
-    ValueKind::{Hash, Set},
+    ValueKind::{Hash, Set, SortedSet},
 };
 use switchboard_node::StoreNode;
 
 use self::{
     expiries::TimeUnit,
     fields::count_changed,
+    sorted_ranges::RangeUnit::{Rank, Score},
     subscriptions::{publish, publish_from_script, subscribe, unsubscribe},
 };
 use crate::{
     RespError, RespReply,
     limits::{RESP_ARGUMENTS_MAX, RESP_COMMAND_BYTES_MAX},
+    notices::NoticeKind::{Publication, ShardPublication},
     parser::ParsedCommand,
     plan::{CommandPlan, PlannedWork},
     replies::{parse_number, quote, unknown_subcommand},
     results::{RespResult, WHOLE_DATABASE},
-    server::channels::NameKind::{Channel, Pattern},
+    server::{
+        channels::NameKind::{Channel, Pattern, ShardChannel},
+        stats::CommandId,
+    },
     session::{CommandAction, RespSession, SessionHandler},
     step::{
         batch::RespBatch,
@@ -69,6 +76,9 @@ enum CommandHandler {
 
 /// The name; the number of words with the name, or its negative for "at least"; the keys; the handler.
 type RespCommand = (&'static str, i64, KeyArguments, CommandHandler);
+
+/// The first row of the table.
+pub(crate) const GET: CommandId = 0;
 
 #[rustfmt::skip]
 const COMMANDS: &[RespCommand] = &[
@@ -137,6 +147,26 @@ const COMMANDS: &[RespCommand] = &[
     ("smembers", 2, First, Read(|k, a| fields::list_names(k, Set, &a[0]))),
     ("scard", 2, First, Read(|k, a| fields::count(k.inspect(&a[0])?, Set))),
     ("sscan", -3, First, Read(|k, a| fields::scan(k, Set, a))),
+    ("sunionstore", -3, Joint, Write(fields::store_union)),
+
+    ("zadd", -4, First, Write(|k, a| sorted_sets::add(k, a, false))),
+    ("zincrby", 4, First, Write(|k, a| sorted_sets::add(k, a, true))),
+    ("zrem", -3, First, Write(|k, a| fields::change_names(k, SortedSet, FieldAction::Remove, a))),
+    ("zremrangebyscore", 4, First, Write(|k, a| sorted_sets::remove_range(k, a, Score))),
+    ("zremrangebyrank", 4, First, Write(|k, a| sorted_sets::remove_range(k, a, Rank))),
+    ("zpopmin", -2, First, Write(|k, a| sorted_sets::pop(k, a, false))),
+    ("zpopmax", -2, First, Write(|k, a| sorted_sets::pop(k, a, true))),
+    ("zcard", 2, First, Read(|k, a| sorted_sets::count(k, &a[0]))),
+    ("zscore", 3, First, Read(|k, a| sorted_sets::get_score(k, &a[0], &a[1]))),
+    ("zmscore", -3, First, Read(|k, a| sorted_sets::get_scores(k, &a[0], &a[1..]))),
+    ("zrank", -3, First, Read(|k, a| sorted_sets::get_rank(k, a, false))),
+    ("zrevrank", -3, First, Read(|k, a| sorted_sets::get_rank(k, a, true))),
+    ("zcount", 4, First, Read(sorted_ranges::count)),
+    ("zrange", -4, First, Read(|k, a| sorted_ranges::list(k, a, None))),
+    ("zrevrange", -4, First, Read(|k, a| sorted_ranges::list(k, a, Some((Rank, true))))),
+    ("zrangebyscore", -4, First, Read(|k, a| sorted_ranges::list(k, a, Some((Score, false))))),
+    ("zrevrangebyscore", -4, First, Read(|k, a| sorted_ranges::list(k, a, Some((Score, true))))),
+    ("zscan", -3, First, Read(sorted_ranges::scan)),
 
     ("evalsha", -3, NoKey, Queued(|s, a| scripts::evaluate_known(s, a, find_data_command))),
     ("eval", -3, NoKey, Queued(|s, a| scripts::evaluate(s, a, find_data_command))),
@@ -147,11 +177,15 @@ const COMMANDS: &[RespCommand] = &[
     ("watch", -2, All, Transaction(transactions::watch)),
     ("unwatch", 1, NoKey, Queued(|s, _| transactions::unwatch(s))),
 
-    ("publish", 3, NoKey, Keyless(|s, a| publish(&mut s.plan, &a[0], &a[1]), publish_from_script)),
+    ("publish", 3, NoKey, Keyless(|s, a| publish(&mut s.plan, Publication, a), |k, a| publish_from_script(k, Publication, a))),
+    ("spublish", 3, NoKey, Keyless(|s, a| publish(&mut s.plan, ShardPublication, a), |k, a| publish_from_script(k, ShardPublication, a))),
     ("subscribe", -2, NoKey, Listening(|s, a| subscribe(s, "subscribe", Channel, a))),
     ("psubscribe", -2, NoKey, Listening(|s, a| subscribe(s, "psubscribe", Pattern, a))),
     ("unsubscribe", -1, NoKey, Listening(|s, a| unsubscribe(s, "unsubscribe", Channel, a))),
     ("punsubscribe", -1, NoKey, Listening(|s, a| unsubscribe(s, "punsubscribe", Pattern, a))),
+    ("ssubscribe", -2, NoKey, Listening(|s, a| subscribe(s, "ssubscribe", ShardChannel, a))),
+    ("sunsubscribe", -1, NoKey, Listening(|s, a| unsubscribe(s, "sunsubscribe", ShardChannel, a))),
+    ("pubsub", -2, NoKey, Queued(|s, a| subscriptions::inspect(&mut s.plan, a))),
 
     ("scan", -2, NoKey, Database(|s, a| scan::scan(&mut s.plan, &a[0], &a[1..]))),
     ("keys", 2, NoKey, Database(|s, a| scan::list_all(&mut s.plan, &a[0]))),
@@ -167,22 +201,50 @@ const COMMANDS: &[RespCommand] = &[
     ("client", -2, NoKey, Connection(RespSession::client)),
     ("info", -1, NoKey, Queued(|s, a| info::describe_server(&mut s.plan, a))),
     ("time", 1, NoKey, Keyless(|s, _| info::tell_time(&mut s.plan), |k, _| Ok(info::format_time(k.source.date_ms())))),
+    ("role", 1, NoKey, Queued(|s, _| info::tell_role(&mut s.plan))),
+    ("wait", 3, NoKey, Queued(|s, a| info::count_copies(&mut s.plan, a))),
     ("config", -2, NoKey, Queued(|s, a| config::configure(&mut s.plan, a))),
     ("command", -1, NoKey, Queued(|s, a| describe_commands(&mut s.plan, a))),
     ("reset", 1, NoKey, Transaction(|s, _| s.reset())),
     ("quit", -1, NoKey, Transaction(|s, _| s.quit())),
 ];
 
-fn find(name: &[u8]) -> Option<&'static RespCommand> {
-    static BY_INITIAL: LazyLock<[Vec<&RespCommand>; 128]> = LazyLock::new(|| {
+/// Each command that has subcommands, with those that are offered.
+const SUBCOMMANDS: [(&str, &[&str]); 5] = [
+    ("client", &["id", "info", "list", "getname", "setname", "setinfo", "no-evict", "no-touch"]),
+    ("command", &["count", "info", "list"]),
+    ("config", &["get", "set"]),
+    ("pubsub", &["channels", "numpat", "numsub", "shardchannels", "shardnumsub"]),
+    ("script", &["exists", "flush", "load"]),
+];
+
+/// True if the Redis port has a command. `name` is as in `INFO commandstats`, such as `config|get`.
+#[must_use]
+pub fn offers_command(name: &str) -> bool {
+    let Some((command, subcommand)) = name.split_once('|') else {
+        return find(name.as_bytes()).is_some();
+    };
+    SUBCOMMANDS.iter().any(|(name, offered)| *name == command && offered.contains(&subcommand))
+}
+
+pub(crate) fn list_names() -> impl Iterator<Item = &'static str> {
+    COMMANDS.iter().map(|(name, ..)| *name)
+}
+
+fn find_id(name: &[u8]) -> Option<CommandId> {
+    static BY_INITIAL: LazyLock<[Vec<CommandId>; 128]> = LazyLock::new(|| {
         let mut lists = [const { Vec::new() }; 128];
-        for command @ (name, ..) in COMMANDS {
-            lists[usize::from(name.as_bytes()[0])].push(command);
+        for (id, name) in list_names().enumerate() {
+            lists[usize::from(name.as_bytes()[0])].push(id);
         }
         lists
     });
     let candidates = BY_INITIAL.get(usize::from(name.first()?.to_ascii_lowercase()))?;
-    candidates.iter().copied().find(|command| name.eq_ignore_ascii_case(command.0.as_bytes()))
+    candidates.iter().copied().find(|id| name.eq_ignore_ascii_case(COMMANDS[*id].0.as_bytes()))
+}
+
+fn find(name: &[u8]) -> Option<&'static RespCommand> {
+    find_id(name).map(|id| &COMMANDS[id])
 }
 
 fn has_right_count((_, arity, ..): &RespCommand, words: &[Bytes]) -> bool {
@@ -208,8 +270,10 @@ fn to_action(&(name, _, keys, handler): &RespCommand) -> CommandAction {
 
 /// For `redis.call`, and for the steps of other nodes.
 fn find_data_command(words: &[Bytes]) -> RespResult<DataCommand> {
-    let command = words.first().and_then(|name| find(name));
-    let command = command.ok_or(RespError::new("ERR Unknown Redis command called from script"))?;
+    let name = words.first().map_or(&[][..], |name| name);
+    let command = find(name).ok_or_else(|| {
+        RespError::new(format!("ERR Unknown Redis command called from script: '{}'", quote(name)))
+    })?;
     if !has_right_count(command, words) {
         return Err(RespError::new("ERR Wrong number of args calling Redis command from script"));
     }
@@ -239,23 +303,25 @@ pub(crate) fn plan(session: &mut RespSession, command: &ParsedCommand<'_>) {
         ))),
     };
     let planned = match (checked, &mut session.transaction) {
-        (Ok((command @ (.., Transaction(_)), words)), _) | (Ok((command, words)), None) => {
-            return to_action(command).plan(session, words[1..].to_vec());
+        (Ok((id, words)), Some(queued)) if !matches!(COMMANDS[id], (.., Transaction(_))) => {
+            queued.push(id, to_action(&COMMANDS[id]), &words[1..])
         }
-        (Ok((command, words)), Some(queued)) => queued.push(to_action(command), &words[1..]),
+        (Ok((id, words)), _) => return to_action(&COMMANDS[id]).plan(session, words[1..].to_vec()),
         (Err(error), _) => Err(error),
     };
     let confirmation = PlannedWork::Reply(Bytes::from_static(b"+QUEUED\r\n"));
     if let Err(error) = planned.and_then(|()| session.plan.push(confirmation)) {
         session.transaction.iter_mut().for_each(|queued| queued.has_error = true);
+        session.plan.origin.is_rejected = true;
         session.refuse(error);
     }
 }
 
-fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<&'static RespCommand> {
-    let Some(command @ &(name, _, _, handler)) = find(&words[0]) else {
-        return Err(refuse_unknown(session, &words[0]));
-    };
+/// Also counts the call.
+fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<CommandId> {
+    let Some(id) = find_id(&words[0]) else { return Err(refuse_unknown(session, &words[0])) };
+    session.plan.origin.command = Some(id);
+    let command @ &(name, _, _, handler) = &COMMANDS[id];
     if !has_right_count(command, words) {
         return Err(RespError::argument_count(name));
     }
@@ -278,7 +344,8 @@ fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<&'static Resp
              RESET are allowed in this context"
         )));
     }
-    Ok(command)
+    session.server().stats.count_call(id);
+    Ok(id)
 }
 
 fn refuse_unknown(session: &mut RespSession, name: &[u8]) -> RespError {
@@ -320,7 +387,7 @@ fn describe((name, arity, keys, _): &RespCommand) -> RespReply {
         NoKey => [0, 0, 0],
         First => [1, 1, 1],
         Two => [1, 2, 1],
-        All | Listed => [1, -1, 1],
+        All | Listed | Joint => [1, -1, 1],
         Pairs | JointPairs => [1, -1, 2],
     };
     let empty = || RespReply::Array(Vec::new());

@@ -33,6 +33,7 @@ use crate::{
     pipeline::Pipeline,
     plan::PlannedWork,
     replies::ReplyWriter,
+    server::stats::ReplyOrigin,
     session::RespSession,
 };
 
@@ -44,6 +45,8 @@ struct RespConnection {
     socket: Box<dyn ClientSocket>,
     session: RespSession,
     pipeline: Pipeline,
+    /// One for each reply that the pipeline owes.
+    origins: VecDeque<ReplyOrigin>,
     /// The replies that wait for the socket.
     output: BytesMut,
     /// Limits how long `output` waits for more replies before it is written.
@@ -67,6 +70,7 @@ pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -
         socket,
         session,
         pipeline,
+        origins: VecDeque::new(),
         output: BytesMut::new(),
         gather_timeout: None,
         parser: RespParser::default(),
@@ -146,6 +150,8 @@ impl RespConnection {
         let bytes_max = RESP_REPLY_BYTES_MAX.min(self.output.len() + VALUE_RESPONSE_BYTES);
         while self.output.len() < bytes_max {
             let Poll::Ready(Some(reply)) = self.pipeline.poll_reply(context) else { return false };
+            let origin = self.origins.pop_front().unwrap_or_default();
+            self.session.server().stats.count_reply(&origin, &reply);
             self.output.extend_from_slice(&reply);
         }
         true
@@ -167,6 +173,12 @@ impl RespConnection {
     }
 
     fn queue_planned_work(&mut self) {
+        if self.origins.is_empty() {
+            self.origins.shrink_to(RESP_QUEUE_ENTRIES_KEPT);
+        }
+        let mut origin = std::mem::take(&mut self.session.plan.origin);
+        origin.is_logged_in = self.session.is_logged_in();
+        self.origins.extend(std::iter::repeat_n(origin, self.session.plan.work.len()));
         for work in self.session.plan.work.drain(..) {
             match work {
                 PlannedWork::Reply(reply) => self.pipeline.push_reply(reply),
@@ -349,6 +361,7 @@ fn answer_get(
         Some(_) => totals.hits.add(1),
         None => totals.misses.add(1),
     }
+    session.server().stats.count_call(commands::GET);
     ReplyWriter::new(output, session.plan.is_resp3).put_bulk(value.as_deref());
     true
 }

@@ -14,8 +14,12 @@ mod reader;
 mod tests;
 
 use bytes::{BufMut as _, Bytes};
+use switchboard_engine::SortedSet;
 
-use self::{elements::DumpElements, reader::DumpReader};
+use self::{
+    elements::DumpElements,
+    reader::{DumpReader, parse_score},
+};
 use crate::RespError;
 
 /// The version of Redis 5. A server refuses versions above its own.
@@ -23,10 +27,14 @@ const RDB_VERSION: u16 = 9;
 
 const STRING: u8 = 0;
 const SET: u8 = 2;
+const SORTED_SET_TEXT: u8 = 3;
 const HASH: u8 = 4;
+const SORTED_SET: u8 = 5;
 const SET_INTSET: u8 = 11;
+const SORTED_SET_ZIPLIST: u8 = 12;
 const HASH_ZIPLIST: u8 = 13;
 const HASH_LISTPACK: u8 = 16;
+const SORTED_SET_LISTPACK: u8 = 17;
 const SET_LISTPACK: u8 = 20;
 
 const WRONG_CHECKSUM: RespError =
@@ -35,7 +43,7 @@ const BAD_FORMAT: RespError = RespError::fixed("ERR Bad data format");
 const TOO_LARGE: RespError = RespError::fixed("ERR the value in the DUMP payload is too large");
 
 /// A value of one of the types that the store offers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum DumpedValue {
     /// Any bytes.
     String(Bytes),
@@ -43,6 +51,8 @@ pub enum DumpedValue {
     Hash(Vec<(Bytes, Bytes)>),
     /// At least one member. The members differ.
     Set(Vec<Bytes>),
+    /// At least one member, each with its score. The members differ, and no score is NaN.
+    SortedSet(Vec<(Bytes, f64)>),
 }
 
 impl DumpedValue {
@@ -70,6 +80,14 @@ impl DumpedValue {
                     put_string(&mut payload, member);
                 }
             }
+            Self::SortedSet(members) => {
+                payload.push(SORTED_SET);
+                put_length(&mut payload, members.len());
+                for (member, score) in members {
+                    put_string(&mut payload, member);
+                    payload.put_f64_le(*score);
+                }
+            }
         }
         Self::add_trailer(payload)
     }
@@ -85,8 +103,8 @@ impl DumpedValue {
     /// Reads a payload of Redis or Valkey. Every RDB version is accepted, because both give a new
     /// encoding a new type number.
     ///
-    /// `bytes_max` limits the size of the value. Each name, value and member of a hash or a set
-    /// counts 8 bytes more than its length.
+    /// `bytes_max` limits the size of the value. Each name, value, member and score counts 8 bytes
+    /// more than its length. A score has 8 bytes.
     ///
     /// # Errors
     /// If the payload is damaged, has another type, or has a larger value.
@@ -105,6 +123,10 @@ impl DumpedValue {
             encoding @ (SET | SET_INTSET | SET_LISTPACK) => {
                 Self::Set(read_elements(&mut reader, encoding, bytes_max)?.into_members()?)
             }
+            encoding
+            @ (SORTED_SET | SORTED_SET_TEXT | SORTED_SET_ZIPLIST | SORTED_SET_LISTPACK) => {
+                Self::SortedSet(read_sorted_set(&mut reader, encoding, bytes_max)?)
+            }
             other => return Err(refuse_type(other)),
         };
         reader.finish()?;
@@ -122,8 +144,10 @@ fn read_elements(
     let packed_bytes_max = bytes_max.saturating_mul(2).saturating_add(packed::FRAME_BYTES_MAX);
     match encoding {
         SET_INTSET => packed::read_intset(&reader.string(packed_bytes_max)?, &mut elements)?,
-        HASH_ZIPLIST => packed::read_ziplist(&reader.string(packed_bytes_max)?, &mut elements)?,
-        HASH_LISTPACK | SET_LISTPACK => {
+        HASH_ZIPLIST | SORTED_SET_ZIPLIST => {
+            packed::read_ziplist(&reader.string(packed_bytes_max)?, &mut elements)?
+        }
+        HASH_LISTPACK | SET_LISTPACK | SORTED_SET_LISTPACK => {
             packed::read_listpack(&reader.string(packed_bytes_max)?, &mut elements)?;
         }
         _ => {
@@ -136,10 +160,35 @@ fn read_elements(
     Ok(elements)
 }
 
+fn read_sorted_set(
+    reader: &mut DumpReader<'_>,
+    encoding: u8,
+    bytes_max: usize,
+) -> Result<Vec<(Bytes, f64)>, RespError> {
+    let mut elements = DumpElements::new(bytes_max);
+    if matches!(encoding, SORTED_SET | SORTED_SET_TEXT) {
+        for _ in 0..reader.length()? {
+            elements.push(&reader.string(bytes_max)?)?;
+            match encoding {
+                SORTED_SET => elements.push(reader.take(size_of::<f64>())?)?,
+                _ => elements.push(&reader.text_score()?.to_le_bytes())?,
+            }
+        }
+    } else {
+        for (member, score) in read_elements(reader, encoding, bytes_max)?.into_fields()? {
+            elements.push(&member)?;
+            elements.push(&parse_score(&score)?.to_le_bytes())?;
+        }
+    }
+    let decode = |(member, score): (Bytes, Bytes)| {
+        Ok((member, SortedSet::decode_score(&score).ok_or(BAD_FORMAT)?))
+    };
+    elements.into_fields()?.into_iter().map(decode).collect()
+}
+
 fn refuse_type(encoding: u8) -> RespError {
     let name = match encoding {
         1 | 10 | 14 | 18 => "a list",
-        3 | 5 | 12 | 17 => "a sorted set",
         6 | 7 => "the type of a module",
         15 | 19 | 21 | 26 | 27 => "a stream",
         22..=25 => "a hash whose fields have lifetimes",

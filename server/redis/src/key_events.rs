@@ -26,7 +26,7 @@ pub(crate) const SETTING: &str = "notify-keyspace-events";
 /// All channels of events begin with this.
 const CHANNEL_START: &[u8] = b"__key";
 /// The letters of the setting, in the order in which Redis shows them. `l`, `z`, `t`, `d` and `e` stand
-/// for types and for evictions, which never occur here.
+/// for the events of types and of evictions, which never occur here.
 const LETTERS: &[u8] = b"AglzxetdKE";
 
 fn name_of_setting() -> ValueResult<ValueKey> {
@@ -54,8 +54,11 @@ pub(crate) fn write_setting(letters: &[u8]) -> RespResult<WriteValue> {
 /// Whether a subscription may get events.
 pub(crate) fn may_match(kind: NameKind, name: &[u8]) -> bool {
     let literal = &name[..glob::literal_prefix_len(name)];
-    name.starts_with(CHANNEL_START)
-        || (matches!(kind, NameKind::Pattern) && CHANNEL_START.starts_with(literal))
+    match kind {
+        NameKind::Channel => name.starts_with(CHANNEL_START),
+        NameKind::Pattern => name.starts_with(CHANNEL_START) || CHANNEL_START.starts_with(literal),
+        NameKind::ShardChannel => false,
+    }
 }
 
 /// Starts the task, unless it runs.
@@ -127,9 +130,10 @@ fn publish_removal(channels: &Channels, letters: &[u8], database: usize, removal
     }
     if letters.contains(&b'K') {
         let channel = [format!("__keyspace@{database}__:").as_bytes(), key].concat();
-        channels.deliver(&channel, event.as_bytes());
+        channels.deliver(NameKind::Channel, &channel, event.as_bytes());
     }
     if letters.contains(&b'E') {
-        channels.deliver(format!("__keyevent@{database}__:{event}").as_bytes(), key);
+        let channel = format!("__keyevent@{database}__:{event}");
+        channels.deliver(NameKind::Channel, channel.as_bytes(), key);
     }
 }

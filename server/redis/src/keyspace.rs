@@ -1,18 +1,22 @@
 //! What a command can do with the values, wherever it runs.
 
 use bytes::Bytes;
-use switchboard_engine::{Expiry, ValueKey, ValueKind, ValueOperation, ValueReply, WriteValue};
+use switchboard_engine::{
+    Expiry, SortedSet, ValueKey, ValueKind, ValueOperation, ValueReply, WriteValue,
+};
 use switchboard_node::{DataSelection, ValueView, data_len};
 
 use crate::{
     RespError,
-    limits::{RESP_DATABASES, RESP_REPLY_BYTES_MAX},
-    results::{RespResult, check_value_len, check_write, expect_kind, is_applied},
+    limits::{RESP_DATABASES, RESP_REPLY_BYTES_MAX, SCRIPT_REFUSALS_MAX},
+    notices::{Notice, NoticeKind},
+    replies::quote,
+    results::{RespResult, check_value_len, check_write, decode_fields, expect_kind, is_applied},
 };
 
 /// Ends a run whose result is not used.
 pub(crate) const INTERRUPTED: RespError = RespError::fixed("ERR the step was interrupted");
-/// Selects the bytes of a string, and nothing of a hash or a set.
+/// Selects the bytes of a string, and nothing of another value.
 pub(crate) const STRING_DATA: DataSelection = DataSelection::Fields(Vec::new());
 
 /// Database 0 is the default namespace. Each other is the namespace with its number as the name.
@@ -26,6 +30,17 @@ pub(crate) fn name_key(database: u8, key: &[u8]) -> RespResult<ValueKey> {
 /// The executor's view of a shard, or what stands in for it in `fallback`.
 pub(crate) trait ValueSource {
     fn read(&mut self, key: &ValueKey, selection: &DataSelection) -> RespResult<Option<ValueView>>;
+
+    /// Fails for another kind of value. A source that has the value in memory does not copy it.
+    fn read_sorted_set(&mut self, key: &ValueKey) -> RespResult<Option<SortedSet>> {
+        let Some(value) = self.read(key, &DataSelection::All)? else { return Ok(None) };
+        Ok(SortedSet::from_fields(&decode_fields(Some(value), ValueKind::SortedSet)?))
+    }
+
+    /// Announces work on this many bytes. Fails if the step has to run elsewhere for that.
+    fn charge(&mut self, _bytes: usize) -> RespResult<()> {
+        Ok(())
+    }
 
     fn write(&mut self, write: WriteValue) -> RespResult<ValueReply>;
 
@@ -45,34 +60,29 @@ pub(crate) trait ValueSource {
     fn ask_for_thread(&mut self) {}
 }
 
-pub(crate) struct Publication {
-    pub(crate) channel: Bytes,
-    pub(crate) message: Bytes,
-}
-
 /// The values during one step.
 pub(crate) struct Keyspace<'a> {
     pub(crate) source: &'a mut dyn ValueSource,
     pub(crate) database: u8,
     pub(crate) hits: u32,
     pub(crate) misses: u32,
-    /// They leave after the commit.
-    pub(crate) publications: Vec<Publication>,
+    pub(crate) notices: Vec<Notice>,
     published_bytes: usize,
+    noted_refusals: usize,
     /// If this is set, the step has no effect, and this is its reply.
     pub(crate) refusal: Option<RespError>,
 }
 
 impl<'a> Keyspace<'a> {
     pub(crate) fn new(source: &'a mut dyn ValueSource) -> Self {
-        let publications = Vec::new();
         Self {
             source,
             database: 0,
             hits: 0,
             misses: 0,
-            publications,
+            notices: Vec::new(),
             published_bytes: 0,
+            noted_refusals: 0,
             refusal: None,
         }
     }
@@ -83,12 +93,28 @@ impl<'a> Keyspace<'a> {
         selection: &DataSelection,
     ) -> RespResult<Option<ValueView>> {
         let value = self.source.read(&name_key(self.database, key)?, selection)?;
-        if value.is_some() {
+        self.count_read(value.is_some());
+        Ok(value)
+    }
+
+    fn count_read(&mut self, is_hit: bool) {
+        if is_hit {
             self.hits += 1;
         } else {
             self.misses += 1;
         }
-        Ok(value)
+    }
+
+    /// A missing value has no members. Fails for another kind of value.
+    pub(crate) fn sorted_set(&mut self, key: &[u8]) -> RespResult<SortedSet> {
+        let members = self.source.read_sorted_set(&name_key(self.database, key)?)?;
+        self.count_read(members.is_some());
+        Ok(members.unwrap_or_default())
+    }
+
+    /// Announces work on `count` of the members.
+    pub(crate) fn charge_members(&mut self, members: &SortedSet, count: usize) -> RespResult<()> {
+        self.source.charge(count * (members.encoded_len() / members.len().max(1)))
     }
 
     /// Reads all but the data.
@@ -135,14 +161,24 @@ impl<'a> Keyspace<'a> {
         self.change(key, ValueOperation::Delete, Expiry::Never).map(is_applied)
     }
 
-    pub(crate) fn publish(&mut self, channel: Bytes, message: Bytes) -> RespResult<()> {
-        self.published_bytes += size_of::<Publication>() + channel.len() + message.len();
+    pub(crate) fn publish(&mut self, notice: Notice) -> RespResult<()> {
+        self.published_bytes += size_of::<Notice>() + notice.subject.len() + notice.text.len();
         if self.published_bytes > RESP_REPLY_BYTES_MAX {
             let limit = format!("ERR a script can publish at most {RESP_REPLY_BYTES_MAX} bytes");
             return Err(self.refuse_step(RespError::new(limit)));
         }
-        self.publications.push(Publication { channel, message });
+        self.notices.push(notice);
         Ok(())
+    }
+
+    /// Has the error of a script's call counted, because the script may hide it from its client.
+    pub(crate) fn note_refusal(&mut self, command: &[u8], error: &RespError) {
+        if self.noted_refusals < SCRIPT_REFUSALS_MAX {
+            self.noted_refusals += 1;
+            let [subject, text] =
+                [command, error.text().as_bytes()].map(|it| quote(it).into_owned().into());
+            self.notices.push(Notice { kind: NoticeKind::Refusal, subject, text });
+        }
     }
 
     /// Returns the first refusal.

@@ -21,6 +21,7 @@ mod keyspace;
 pub mod limits;
 mod listener;
 mod lua;
+mod notices;
 mod parser;
 mod pipeline;
 mod plan;
@@ -32,11 +33,14 @@ mod session;
 mod step;
 
 pub use self::{
-    commands::enable_executors,
+    commands::{enable_executors, offers_command},
     dump::DumpedValue,
     listener::RespListener,
     lua::{LuaScript, ScriptInput},
     parser::{ParsedCommand, RespParser, RespSyntaxError},
     reply::{RespError, RespReply},
-    server::StepOrder,
+    server::{
+        StepOrder,
+        passwords::{RespPasswordError, RespPasswords},
+    },
 };

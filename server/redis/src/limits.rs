@@ -40,8 +40,13 @@ pub(crate) const RESP_BACKLOG_BYTES_MAX: usize = 256 << 20;
 pub(crate) const RESP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of channels and patterns that a connection subscribes to.
 pub(crate) const RESP_SUBSCRIPTIONS_MAX: usize = 65_536;
-/// Maximum length of a channel or a pattern. The channel of a key's events contains the key.
+/// Maximum length of a channel. The channel of a key's events contains the key.
 pub(crate) const RESP_CHANNEL_BYTES_MAX: usize = limits::VALUE_KEY_BYTES_MAX + 64;
+/// Maximum length of a client's name, and of a pattern that is matched on the event loop.
+pub(crate) const RESP_NAME_BYTES_MAX: usize = 1_088;
+/// So many keys of any length fit into one request to their leader.
+pub(crate) const RESP_KEYS_PER_READ_MAX: usize =
+    limits::REQUEST_BYTES_MAX / limits::VALUE_KEY_BYTES_MAX;
 /// Scripts that a node compiles or runs on drafts at the same time. Each takes a thread.
 pub(crate) const RESP_RUNNING_SCRIPTS_MAX: usize = 32;
 /// Above this total length, a node forgets the scripts that were not used for longest.
@@ -80,6 +85,36 @@ pub(crate) const RESP_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const RESP_KEEP_ALIVE: Duration = Duration::from_secs(120);
 /// How often the files of the certificate are checked for changes.
 pub(crate) const RESP_CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+// Refusals
+
+/// The counts keep this many names of unknown commands, and as many first words of errors.
+pub(crate) const MADE_UP_NAMES_MAX: usize = 128;
+/// A longer name is not kept.
+pub(crate) const MADE_UP_NAME_BYTES_MAX: usize = 32;
+/// The log names each command and cause at most once in this time.
+pub(crate) const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(600);
+/// The refused calls that are counted for the scripts of one step.
+pub(crate) const SCRIPT_REFUSALS_MAX: usize = 16;
+
+// Passwords
+
+/// The old and the new one.
+pub(crate) const RESP_PASSWORDS_MAX: usize = 2;
+/// How often the file of the passwords is checked for changes.
+pub(crate) const RESP_PASSWORD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An address can try this many wrong passwords at once.
+pub(crate) const GUESSES_WITHOUT_WAIT: u32 = 10;
+/// After these, it can try one in this time.
+pub(crate) const GUESS_INTERVAL: Duration = Duration::from_millis(200);
+/// A login that would have to wait longer is refused.
+pub(crate) const GUESS_WAIT_MAX: Duration = Duration::from_secs(4);
+/// The last wrong passwords of an address, which it can repeat without a wait.
+pub(crate) const REMEMBERED_GUESSES: usize = 4;
+/// The addresses whose guesses are counted apart.
+pub(crate) const GUESSING_ADDRESSES_MAX: usize = 1_024;
+
+const _: () = assert!(GUESS_WAIT_MAX.as_millis() < RESP_LOGIN_TIMEOUT.as_millis());
 
 // Lua scripts
 

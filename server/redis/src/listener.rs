@@ -12,8 +12,8 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    connection, limits,
-    server::{RespServer, StepOrder},
+    commands, connection, limits,
+    server::{RespServer, StepOrder, passwords::RespPasswords, stats::CommandStats},
     session::RespSession,
 };
 
@@ -22,19 +22,21 @@ pub struct RespListener {
     listener: TcpListener,
     identity: Option<Arc<Identity>>,
     needs_key: bool,
+    passwords: Option<Arc<RespPasswords>>,
     order: StepOrder,
 }
 
 impl RespListener {
-    /// Serves only TLS if there is an `identity`. Clients must log in with an API key if
-    /// `needs_key`.
+    /// Serves only TLS if there is an `identity`. Clients must log in if `needs_key`, or if there are
+    /// `passwords`.
     pub fn new(
         listener: TcpListener,
         identity: Option<Arc<Identity>>,
         needs_key: bool,
+        passwords: Option<RespPasswords>,
         order: StepOrder,
     ) -> Self {
-        Self { listener, identity, needs_key, order }
+        Self { listener, identity, needs_key, passwords: passwords.map(Arc::new), order }
     }
 
     /// Serves until the shutdown. Returns the bound address.
@@ -47,6 +49,9 @@ impl RespListener {
             );
             let reload = identity.reload_on_change(limits::RESP_CERTIFICATE_CHECK_INTERVAL);
             store.shutdown.spawn(stop.clone().run_until_cancelled_owned(reload));
+        }
+        if let Some(passwords) = self.passwords.clone() {
+            store.shutdown.spawn_until_triggered(passwords.reload_on_change());
         }
         store.shutdown.spawn(stop.run_until_cancelled_owned(self.accept(
             store.clone(),
@@ -61,7 +66,16 @@ impl RespListener {
         let files_max =
             switchboard_process::open_files::limit().map_or(usize::MAX, |it| it as usize / 2);
         let connections_max = limits::RESP_CONNECTIONS_MAX.min(files_max);
-        let server = RespServer::new(store, self.needs_key, port, connections_max, self.order);
+        let stats = CommandStats::new(commands::list_names());
+        let server = RespServer::new(
+            store,
+            self.needs_key,
+            self.passwords,
+            port,
+            connections_max,
+            self.order,
+            stats,
+        );
         for id in 1.. {
             let event_loop = event_loops::pick();
             let accepted = event_loops::accept_for(&event_loop, self.listener.accept()).await;

@@ -26,9 +26,9 @@ use self::{
     requests::SentRequests,
 };
 use crate::{
-    replies::{take_bulk, take_line},
+    notices::{Notice, NoticeKind},
     server::{RespServer, StepOrder},
-    step::{PUBLICATION_MARK, RespStep},
+    step::RespStep,
 };
 
 /// Runs at least the first of some steps that no executor can take, and returns their replies.
@@ -107,8 +107,10 @@ impl Pipeline {
                     ready!(self.poll_steps(context));
                     continue;
                 }
-                QueueEntry::StepReply(reply) if reply.starts_with(PUBLICATION_MARK) => {
-                    *entry = QueueEntry::Task(publish(self.server.clone(), reply.clone()).boxed());
+                QueueEntry::StepReply(reply) if Notice::is_next(reply) => {
+                    *entry = QueueEntry::Task(
+                        follow_notices(self.server.clone(), reply.clone()).boxed(),
+                    );
                     continue;
                 }
                 QueueEntry::StepReply(reply) | QueueEntry::Reply(reply) => std::mem::take(reply),
@@ -182,13 +184,16 @@ impl Pipeline {
     }
 }
 
-/// Sends the publications that stand before the reply to a step, and returns that reply.
-async fn publish(server: Arc<RespServer>, mut rest: Bytes) -> Bytes {
-    while rest.starts_with(PUBLICATION_MARK) {
-        take_line(&mut rest);
-        let channel = take_bulk(&mut rest);
-        let message = take_bulk(&mut rest);
-        server.publish(channel, message).await;
+/// Acts on the notices that stand before the reply to a step, and returns that reply.
+async fn follow_notices(server: Arc<RespServer>, mut rest: Bytes) -> Bytes {
+    while Notice::is_next(&rest) {
+        match Notice::take(&mut rest) {
+            Some(Notice { kind: NoticeKind::Refusal, subject, text }) => {
+                server.stats.count_in_script(&subject, &text);
+            }
+            Some(publication) => _ = server.publish(publication).await,
+            None => {}
+        }
     }
     rest
 }

@@ -1,6 +1,6 @@
 //! What the handler of a command leaves for the pipeline, or for the transaction that contains it.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -11,7 +11,7 @@ use crate::{
     keyspace::name_key,
     replies::encode_reply,
     results::RespResult,
-    server::RespServer,
+    server::{RespServer, stats::ReplyOrigin},
     step::{
         RespStep,
         call::{CallTarget, StepCall},
@@ -32,11 +32,22 @@ pub(crate) struct CommandPlan {
     pub(crate) database: u8,
     pub(crate) is_resp3: bool,
     pub(crate) work: Vec<PlannedWork>,
+    /// The command that has left `work`.
+    pub(crate) origin: ReplyOrigin,
+    /// How long the next reply has to wait. The commands after it wait too.
+    pub(crate) delay: Duration,
 }
 
 impl CommandPlan {
     pub(crate) fn new(server: Arc<RespServer>) -> Self {
-        Self { server, database: 0, is_resp3: false, work: Vec::new() }
+        Self {
+            server,
+            database: 0,
+            is_resp3: false,
+            work: Vec::new(),
+            origin: ReplyOrigin::default(),
+            delay: Duration::ZERO,
+        }
     }
 
     /// Names a key in the selected database.
@@ -49,13 +60,22 @@ impl CommandPlan {
         Ok(())
     }
 
+    pub(crate) fn push_reply(&mut self, reply: Bytes) {
+        let work = match std::mem::take(&mut self.delay) {
+            Duration::ZERO => PlannedWork::Reply(reply),
+            delay => PlannedWork::Task(Box::pin(tokio::time::sleep(delay).map(|()| reply))),
+        };
+        self.work.push(work);
+    }
+
     pub(crate) fn call(&mut self, target: CallTarget) -> RespResult<()> {
         let call = StepCall { target, database: self.database, is_resp3: self.is_resp3 };
         self.push(PlannedWork::Step(RespStep::Single(call)))
     }
 
     pub(crate) fn reply(&mut self, reply: &RespReply) -> RespResult<()> {
-        self.push(PlannedWork::Reply(encode_reply(reply, self.is_resp3)))
+        self.push_reply(encode_reply(reply, self.is_resp3));
+        Ok(())
     }
 
     /// Builds a long reply only when it is due, so that a pipeline does not hold thousands of them.

@@ -11,6 +11,27 @@ pub(crate) fn parse_number(argument: &[u8]) -> Result<i64, RespError> {
     parse_integer(argument).ok_or(RespError::NOT_AN_INTEGER)
 }
 
+/// Writes the fewest digits that keep the value, and an exponent where Redis 7.2 has one.
+pub(crate) fn format_double(number: f64) -> String {
+    const WHOLE_NUMBER_MAX: f64 = (1_u64 << 62) as f64;
+    if number.fract() == 0.0 && number.abs() <= WHOLE_NUMBER_MAX {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:e}");
+    let Some((digits, Ok(exponent))) =
+        scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>()))
+    else {
+        // Infinity and NaN have no exponent.
+        return scientific.to_lowercase();
+    };
+    let decimals = digits.split_once('.').map_or(0, |(_, decimals)| decimals.len() as i32);
+    let is_plain = match exponent - decimals {
+        zeros @ 0.. => zeros < 8,
+        last_place => last_place > -7 || exponent.abs() < 4,
+    };
+    if is_plain { number.to_string() } else { format!("{digits}e{exponent:+}") }
+}
+
 /// The start of a client's word, for an error.
 pub(crate) fn quote(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(word.get(..128).unwrap_or(word))
@@ -116,7 +137,7 @@ impl<'a> ReplyWriter<'a> {
                 self.put_line(b'#', if *is { "t" } else { "f" })
             }
             RespReply::Boolean(is) => self.put_number(b':', (*is).into()),
-            RespReply::Double(number) => match number.to_string().to_lowercase() {
+            RespReply::Double(number) => match format_double(*number) {
                 text if self.is_resp3 => self.put_line(b',', &text),
                 text => self.put_bulk(Some(text.as_bytes())),
             },
@@ -125,7 +146,15 @@ impl<'a> ReplyWriter<'a> {
             RespReply::Array(items) => self.put_items(b'*', items),
             RespReply::Set(items) => self.put_items(b'~', items),
             RespReply::Push(items) => self.put_items(b'>', items),
-            RespReply::Map(pairs) => {
+            RespReply::Pairs(pairs) if self.is_resp3 => {
+                self.put_array_head(pairs.len());
+                for (name, score) in pairs {
+                    self.put_array_head(2);
+                    self.put(name);
+                    self.put(score);
+                }
+            }
+            RespReply::Map(pairs) | RespReply::Pairs(pairs) => {
                 let (marker, items_per_pair) = if self.is_resp3 { (b'%', 1) } else { (b'*', 2) };
                 self.put_number(marker, items_per_pair * pairs.len() as i64);
                 for (name, value) in pairs {

@@ -68,6 +68,8 @@ pub enum RespReply {
     Set(Vec<Self>),
     /// In RESP2, an array of names and values.
     Map(Vec<(Self, Self)>),
+    /// Members with their scores: an array of pairs. In RESP2, an array of both in turns.
+    Pairs(Vec<(Self, Self)>),
     /// Sent to a subscriber. In RESP2, an array.
     Push(Vec<Self>),
 }
@@ -88,5 +90,11 @@ impl RespReply {
     #[must_use]
     pub fn text(text: impl Into<Bytes>) -> Self {
         Self::Bulk(Some(text.into()))
+    }
+
+    /// A bulk string with a copy of these bytes.
+    #[must_use]
+    pub fn copy(bytes: &[u8]) -> Self {
+        Self::text(Bytes::copy_from_slice(bytes))
     }
 }

@@ -2,8 +2,8 @@
 
 use switchboard_api::limits::VALUE_BYTES_MAX;
 use switchboard_engine::{
-    FieldAction, Fields, KeyRouting, ValueKind, ValueLimitError, ValueOperation, ValueOutcome,
-    ValueReply,
+    FieldAction, Fields, KeyRouting, SortedSet, ValueInfo, ValueKind, ValueLimitError,
+    ValueOperation, ValueOutcome, ValueReply,
 };
 use switchboard_node::{KeyPlacement, ValueCallError, ValueResult, ValueView};
 
@@ -64,6 +64,10 @@ pub(crate) fn expect_kind(
     }
 }
 
+pub(crate) fn expect_sorted_set(info: &ValueInfo) -> RespResult<SortedSet> {
+    info.sorted_set().cloned().ok_or(RespError::WRONG_TYPE)
+}
+
 pub(crate) fn is_applied(result: ValueReply) -> bool {
     result.outcome == ValueOutcome::Applied
 }
@@ -100,6 +104,7 @@ pub(crate) fn name_kind(kind: ValueKind) -> &'static str {
     match kind {
         ValueKind::Hash => "hash",
         ValueKind::Set => "set",
+        ValueKind::SortedSet => "zset",
         _ => "string",
     }
 }

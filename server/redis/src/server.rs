@@ -2,7 +2,11 @@
 
 pub(crate) mod channels;
 pub(crate) mod clients;
+pub(crate) mod passwords;
+pub(crate) mod stats;
 
+mod guesses;
+mod refusals;
 mod script_cache;
 
 use std::sync::{
@@ -11,12 +15,25 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use switchboard_api::v1::tell_clients_request::{News, Publication};
-use switchboard_node::{StoreNode, hex};
+use switchboard_api::v1::{
+    CountSubscriptionsRequest,
+    tell_clients_request::{News, Publication},
+};
+use switchboard_node::{RedisPort, StoreNode, SubscriptionCounts, hex};
 use tokio::sync::Semaphore;
 
-use self::{channels::Channels, clients::ClientTable, script_cache::ScriptCache};
-use crate::{keyspace::NAMESPACES, limits::RESP_RUNNING_SCRIPTS_MAX};
+use self::{
+    channels::{Channels, NameKind},
+    clients::ClientTable,
+    passwords::RespPasswords,
+    script_cache::ScriptCache,
+    stats::CommandStats,
+};
+use crate::{
+    keyspace::NAMESPACES,
+    limits::RESP_RUNNING_SCRIPTS_MAX,
+    notices::{Notice, NoticeKind},
+};
 
 /// Clients choose their commands by this version. It is the first with `CLIENT SETINFO`.
 pub(crate) const REDIS_VERSION: &str = "7.2.0";
@@ -33,6 +50,8 @@ pub enum StepOrder {
 pub(crate) struct RespServer {
     pub(crate) store: Arc<StoreNode>,
     pub(crate) needs_key: bool,
+    /// They count like API keys with the scope `values`.
+    pub(crate) passwords: Option<Arc<RespPasswords>>,
     pub(crate) port: u16,
     /// Changes at each start. Clients then load their scripts again.
     pub(crate) run_id: String,
@@ -43,6 +62,7 @@ pub(crate) struct RespServer {
     pub(crate) scripts: Arc<ScriptCache>,
     pub(crate) script_threads: Arc<Semaphore>,
     pub(crate) totals: RespTotals,
+    pub(crate) stats: CommandStats,
 }
 
 /// Since the start of the node, for `INFO`.
@@ -94,24 +114,20 @@ impl RespServer {
     pub(crate) fn new(
         store: Arc<StoreNode>,
         needs_key: bool,
+        passwords: Option<Arc<RespPasswords>>,
         port: u16,
         connections_max: usize,
         order: StepOrder,
+        stats: CommandStats,
     ) -> Arc<Self> {
         let channels = Arc::new(Channels::default());
         let scripts = Arc::new(ScriptCache::new());
-        let listeners = (channels.clone(), scripts.clone());
-        store.client_news.set_listener(Box::new(move |news| {
-            match news {
-                News::Publication(it) => return listeners.0.deliver(&it.channel, &it.message),
-                News::Script(source) => drop(listeners.1.keep(source)),
-                News::ForgetScripts(_) => listeners.1.forget_all(),
-            }
-            0
-        }));
+        let listener = NewsListener { channels: channels.clone(), scripts: scripts.clone() };
+        store.client_news.set_port(Box::new(listener));
         Arc::new(Self {
             store,
-            needs_key,
+            needs_key: needs_key || passwords.is_some(),
+            passwords,
             port,
             run_id: hex(&rand::random::<[u8; 20]>()),
             connections_max,
@@ -121,16 +137,45 @@ impl RespServer {
             scripts,
             script_threads: Arc::new(Semaphore::new(RESP_RUNNING_SCRIPTS_MAX)),
             totals: RespTotals::default(),
+            stats,
         })
     }
 
     /// Returns the number of receivers on all nodes.
-    pub(crate) async fn publish(&self, channel: Bytes, message: Bytes) -> u64 {
-        let here = self.channels.deliver(&channel, &message);
-        here + self
-            .store
-            .client_news
-            .tell_others(News::Publication(Publication { channel, message }))
-            .await
+    pub(crate) async fn publish(&self, notice: Notice) -> u64 {
+        let publication = Publication { channel: notice.subject, message: notice.text };
+        let news = match notice.kind {
+            NoticeKind::ShardPublication => News::ShardPublication(publication),
+            _ => News::Publication(publication),
+        };
+        self.store.client_news.tell_all(news).await
+    }
+}
+
+/// The parts of the server that other nodes reach. It must not hold the node, which holds it.
+struct NewsListener {
+    channels: Arc<Channels>,
+    scripts: Arc<ScriptCache>,
+}
+
+impl RedisPort for NewsListener {
+    fn tell(&self, news: &News) -> u64 {
+        let deliver =
+            |kind, it: &Publication| self.channels.deliver(kind, &it.channel, &it.message);
+        match news {
+            News::Publication(it) => return deliver(NameKind::Channel, it),
+            News::ShardPublication(it) => return deliver(NameKind::ShardChannel, it),
+            News::Script(source) => drop(self.scripts.keep(source)),
+            News::ForgetScripts(_) => self.scripts.forget_all(),
+        }
+        0
+    }
+
+    fn count_subscriptions(
+        &self,
+        request: &CountSubscriptionsRequest,
+        counts: &mut SubscriptionCounts,
+    ) {
+        self.channels.count_subscribers(request, counts);
     }
 }

@@ -11,10 +11,12 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     RespError, RespReply,
     limits::{RESP_COMMAND_BYTES_MAX, RESP_DATABASES},
-    plan::{CommandPlan, PlannedWork},
+    plan::CommandPlan,
     replies::{encode_error, name_fields, parse_number, quote},
     results::RespResult,
-    server::{REDIS_VERSION, RespServer, channels::Subscriber, clients::ClientEntry},
+    server::{
+        REDIS_VERSION, RespServer, channels::Subscriber, clients::ClientEntry, stats::CommandId,
+    },
     step::{
         RespStep, ValueStamp,
         call::{CallTarget, DataCommand},
@@ -33,6 +35,8 @@ pub(crate) struct RespSession {
     /// Set while the client has subscriptions.
     pub(crate) subscriber: Option<Box<Subscriber>>,
     api_key: Option<ValidApiKey>,
+    /// As in Redis, the client stays logged in if its password is removed.
+    has_password: bool,
 }
 
 pub(crate) type SessionHandler = fn(&mut RespSession, &[Bytes]) -> RespResult<()>;
@@ -62,13 +66,20 @@ impl CommandAction {
 #[derive(Default)]
 pub(crate) struct QueuedCommands {
     pub(crate) commands: Vec<(CommandAction, Vec<Bytes>)>,
+    /// The id of each of them.
+    pub(crate) ids: Vec<CommandId>,
     /// One was refused, so `EXEC` runs none.
     pub(crate) has_error: bool,
     bytes: usize,
 }
 
 impl QueuedCommands {
-    pub(crate) fn push(&mut self, action: CommandAction, words: &[Bytes]) -> RespResult<()> {
+    pub(crate) fn push(
+        &mut self,
+        id: CommandId,
+        action: CommandAction,
+        words: &[Bytes],
+    ) -> RespResult<()> {
         // A short command takes more memory as a step than as words.
         self.bytes += size_of::<RespStep>() + size_of_val(words);
         self.bytes += words.iter().map(Bytes::len).sum::<usize>();
@@ -79,6 +90,7 @@ impl QueuedCommands {
             return Err(RespError::new(limit));
         }
         self.commands.push((action, words.to_vec()));
+        self.ids.push(id);
         Ok(())
     }
 }
@@ -98,6 +110,7 @@ impl RespSession {
             watched: None,
             subscriber: None,
             api_key: None,
+            has_password: false,
         }
     }
 
@@ -111,7 +124,7 @@ impl RespSession {
     }
 
     pub(crate) fn refuse(&mut self, error: RespError) {
-        self.plan.work.push(PlannedWork::Reply(encode_error(error)));
+        self.plan.push_reply(encode_error(error));
     }
 
     pub(crate) fn close_with(&mut self, error: RespError) {
@@ -120,7 +133,7 @@ impl RespSession {
     }
 
     pub(crate) fn is_logged_in(&self) -> bool {
-        !self.server().needs_key || self.api_key.is_some()
+        !self.server().needs_key || self.api_key.is_some() || self.has_password
     }
 
     pub(crate) fn no_login() -> RespError {
@@ -143,15 +156,30 @@ impl RespSession {
         self.plan.reply(&RespReply::OK)
     }
 
-    fn log_in(&mut self, key: &[u8]) -> RespResult<()> {
+    /// Returns false unless `word` is one of the passwords.
+    fn log_in_with_password(&mut self, word: &[u8]) -> RespResult<bool> {
+        let Some(passwords) = &self.plan.server.passwords else { return Ok(false) };
+        let too_many =
+            RespError::fixed("TRYAGAIN too many wrong passwords have come from this address");
+        let (is_right, wait) = passwords.check(self.client.address.ip(), word).ok_or(too_many)?;
+        self.plan.delay += wait;
+        self.has_password |= is_right;
+        Ok(is_right)
+    }
+
+    fn log_in(&mut self, word: &[u8]) -> RespResult<()> {
         let replicas = &self.server().store.replicas;
-        let key = check_api_key(replicas, &String::from_utf8_lossy(key.trim_ascii()));
+        let key = check_api_key(replicas, &String::from_utf8_lossy(word.trim_ascii()));
+        if key.is_none() && self.log_in_with_password(word)? {
+            return Ok(());
+        }
         let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
         let key = key.ok_or(RespError::new(wrong))?;
         if !key.allows(Scope::Values) {
             return Err(RespError::new("NOPERM the API key lacks the scope `values`"));
         }
         self.api_key = Some(key);
+        self.has_password = false;
         Ok(())
     }
 
@@ -212,6 +240,7 @@ impl RespSession {
     pub(crate) fn reset(&mut self) -> RespResult<()> {
         (self.transaction, self.subscriber, self.api_key) = (None, None, None);
         self.watched = None;
+        self.has_password = false;
         self.set_database(0);
         self.client.set_name(b"")?;
         self.plan.is_resp3 = false;

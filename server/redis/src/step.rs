@@ -17,9 +17,6 @@ use crate::{
     results::RespResult,
 };
 
-/// Begins each publication that stands before the reply to a step. Its channel and its message follow.
-pub(crate) const PUBLICATION_MARK: &[u8] = b">2\r\n";
-
 pub(crate) enum RespStep {
     Single(StepCall),
     Transaction(Transaction),
@@ -102,7 +99,7 @@ impl RespStep {
         watched.chain(self.calls().iter().map(StepCall::size)).sum()
     }
 
-    /// Writes the publications and the reply to `out`, which is empty. Returns false if the step is
+    /// Writes the notices and the reply to `out`, which is empty. Returns false if the step is
     /// refused, so that its writes have to be dropped.
     pub(crate) fn run(&self, keyspace: &mut Keyspace<'_>, out: &mut BytesMut) -> bool {
         match self {
@@ -118,13 +115,9 @@ impl RespStep {
             ReplyWriter::resp2(out).put(&RespReply::Error(error));
             return false;
         }
-        if !keyspace.publications.is_empty() {
+        if !keyspace.notices.is_empty() {
             let reply = out.split();
-            for publication in &keyspace.publications {
-                out.extend_from_slice(PUBLICATION_MARK);
-                ReplyWriter::resp2(out).put_bulk(Some(&publication.channel));
-                ReplyWriter::resp2(out).put_bulk(Some(&publication.message));
-            }
+            keyspace.notices.iter().for_each(|notice| notice.encode(out));
             out.extend_from_slice(&reply);
         }
         true

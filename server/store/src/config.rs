@@ -48,9 +48,16 @@ settings! {
         /// off.
         ///
         /// Clients need an API key with the scope `values` if the address is not loopback, or if
-        /// the cluster has certificates.
+        /// the cluster has certificates. They can also use a password: see `resp_password_file`.
         #[flag]
         pub listen_resp: Option<SocketAddr>,
+        /// File with a password for Redis clients, or with two on two lines. Clients must then log
+        /// in, also on loopback.
+        ///
+        /// Changes take effect without a restart. The variable `SWITCHBOARD_RESP_PASSWORD` can
+        /// have the same text instead.
+        #[flag]
+        pub resp_password_file: Option<PathBuf>,
         /// Which commands of a Redis client take effect in their order if there are several shards:
         /// all of a `connection`, or those of each `key` or hash tag.
         ///

@@ -32,4 +32,4 @@ pub use switchboard_raft::{
     RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,
     restore, restore_store_dir, restore_with_values, verify, verify_with_values,
 };
-pub use switchboard_redis::{ParsedCommand, RespParser, RespSyntaxError};
+pub use switchboard_redis::{ParsedCommand, RespParser, RespSyntaxError, offers_command};

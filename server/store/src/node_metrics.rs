@@ -31,6 +31,10 @@ const COUNTERS: &[(&str, &str)] = &[
     ),
     ("switchboard_store_unannounced_total", "Messages of `Enqueue` about which no chat was told."),
     ("switchboard_store_value_memory_full_total", "Writes of values refused at the memory limit."),
+    (
+        "switchboard_store_resp_refusals_total",
+        "Refused commands of Redis clients, by name and cause.",
+    ),
     ("switchboard_store_rpc_errors_total", "Calls that failed as a whole."),
     ("switchboard_store_http_api_errors_total", "Failed requests of back ends, by reason."),
     (

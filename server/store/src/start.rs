@@ -20,7 +20,7 @@ use switchboard_process::{
     tls::Identity,
 };
 use switchboard_raft::NodeOptions;
-use switchboard_redis::{RespListener, StepOrder};
+use switchboard_redis::{RespListener, RespPasswords, StepOrder};
 use switchboard_transport::InProcessNetwork;
 use tokio::net::TcpListener;
 
@@ -181,5 +181,7 @@ fn open_resp(address: SocketAddr, config: &StoreConfig) -> Result<RespListener, 
         RespOrder::Connection => StepOrder::Connection,
         RespOrder::Key => StepOrder::Key,
     };
-    Ok(RespListener::new(listener, identity, needs_key, order))
+    let passwords = RespPasswords::load(config.resp_password_file.as_deref())
+        .map_err(StoreStartError::cannot_serve)?;
+    Ok(RespListener::new(listener, identity, needs_key, passwords, order))
 }

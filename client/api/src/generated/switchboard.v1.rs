@@ -8200,7 +8200,7 @@ pub mod user_service_server {
 /// The name of a value. Its shard is that of `user`, or without a user that of `key`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ValueRef {
-    /// 0 to 1,024 bytes.
+    /// 0 to 8,192 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
     /// 0 to 64 bytes.
@@ -8612,6 +8612,9 @@ pub enum ValueKind {
     String = 0,
     Hash = 1,
     Set = 2,
+    /// Like a set, but each value is a score: a little-endian IEEE 754 number of 8 bytes, and not NaN.
+    /// What is said of the fields of a set holds for these too.
+    SortedSet = 3,
 }
 impl ValueKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -8623,6 +8626,7 @@ impl ValueKind {
             Self::String => "STRING",
             Self::Hash => "HASH",
             Self::Set => "SET",
+            Self::SortedSet => "SORTED_SET",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8631,6 +8635,7 @@ impl ValueKind {
             "STRING" => Some(Self::String),
             "HASH" => Some(Self::Hash),
             "SET" => Some(Self::Set),
+            "SORTED_SET" => Some(Self::SortedSet),
             _ => None,
         }
     }
@@ -8712,7 +8717,7 @@ pub mod value_service_client {
     use tonic::codegen::http::Uri;
     /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
     /// holds the request for up to 10 seconds. Needs format 5. Hashes, sets, EXPIRES_THEN and the
-    /// operations after DELETE_ALL need format 6.
+    /// operations after DELETE_ALL need format 6. Sorted sets and keys above 1,024 bytes need format 7.
     #[derive(Debug, Clone)]
     pub struct ValueServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -8902,7 +8907,7 @@ pub mod value_service_server {
     }
     /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
     /// holds the request for up to 10 seconds. Needs format 5. Hashes, sets, EXPIRES_THEN and the
-    /// operations after DELETE_ALL need format 6.
+    /// operations after DELETE_ALL need format 6. Sorted sets and keys above 1,024 bytes need format 7.
     #[derive(Debug)]
     pub struct ValueServiceServer<T> {
         inner: Arc<T>,
@@ -9779,7 +9784,7 @@ pub struct WatchShardRequest {
 pub struct ForwardedCall {
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -9890,6 +9895,8 @@ pub mod forwarded_call {
         RunSteps(super::RunStepsRequest),
         #[prost(message, tag = "97")]
         SplitLoss(super::SplitLossRequest),
+        #[prost(message, tag = "98")]
+        CountSubscriptions(super::CountSubscriptionsRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -9968,7 +9975,7 @@ pub mod scan_shard_response {
 /// News for the Redis port of a node. A node of another cell passes it on within that cell.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellClientsRequest {
-    #[prost(oneof = "tell_clients_request::News", tags = "1, 2, 3")]
+    #[prost(oneof = "tell_clients_request::News", tags = "1, 2, 3, 4")]
     pub news: ::core::option::Option<tell_clients_request::News>,
 }
 /// Nested message and enum types in `TellClientsRequest`.
@@ -9989,6 +9996,9 @@ pub mod tell_clients_request {
         Script(::prost::bytes::Bytes),
         #[prost(bool, tag = "3")]
         ForgetScripts(bool),
+        /// For a sharded channel.
+        #[prost(message, tag = "4")]
+        ShardPublication(Publication),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9996,6 +10006,78 @@ pub struct TellClientsResponse {
     /// The subscriptions that have got a publication.
     #[prost(uint64, tag = "1")]
     pub receivers: u64,
+}
+/// Asks the Redis port of a node. A node of another cell answers for that whole cell.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountSubscriptionsRequest {
+    #[prost(enumeration = "count_subscriptions_request::Kind", tag = "1")]
+    pub kind: i32,
+    /// If there are none, all names that match `pattern` are counted.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub pattern: ::prost::bytes::Bytes,
+}
+/// Nested message and enum types in `CountSubscriptionsRequest`.
+pub mod count_subscriptions_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Channel = 0,
+        Pattern = 1,
+        ShardChannel = 2,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Channel => "CHANNEL",
+                Self::Pattern => "PATTERN",
+                Self::ShardChannel => "SHARD_CHANNEL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CHANNEL" => Some(Self::Channel),
+                "PATTERN" => Some(Self::Pattern),
+                "SHARD_CHANNEL" => Some(Self::ShardChannel),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CountSubscriptionsResponse {
+    /// Names without a subscriber are left out.
+    #[prost(message, repeated, tag = "1")]
+    pub counts: ::prost::alloc::vec::Vec<count_subscriptions_response::Count>,
+    /// True if the names did not fit. There are no counts then.
+    #[prost(bool, tag = "2")]
+    pub is_too_large: bool,
+}
+/// Nested message and enum types in `CountSubscriptionsResponse`.
+pub mod count_subscriptions_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Count {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub name: ::prost::bytes::Bytes,
+        #[prost(uint64, tag = "2")]
+        pub subscribers: u64,
+    }
 }
 /// Steps of one Redis client, for the executor of a shard (`docs/design/steps.md`).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10348,7 +10430,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -10459,6 +10541,8 @@ pub mod forwarded_answer {
         RunSteps(super::RunStepsResponse),
         #[prost(message, tag = "97")]
         SplitLoss(super::SplitLoss),
+        #[prost(message, tag = "98")]
+        CountSubscriptions(super::CountSubscriptionsResponse),
     }
 }
 /// A gRPC status.
@@ -14045,5 +14129,6 @@ pub mod methods {
         TellClients(v1::TellClientsRequest) -> v1::TellClientsResponse;
         RunSteps(v1::RunStepsRequest) -> v1::RunStepsResponse;
         SplitLoss(v1::SplitLossRequest) -> v1::SplitLoss;
+        CountSubscriptions(v1::CountSubscriptionsRequest) -> v1::CountSubscriptionsResponse;
     }
 }

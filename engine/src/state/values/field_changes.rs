@@ -1,11 +1,13 @@
-//! Decides what a write makes of a hash or a set.
+//! Decides what a write makes of a hash, a set or a sorted set.
+
+use std::ops::Range;
 
 use super::numbers::{add_to_number, parse_integer};
 use crate::{
     command::FieldAction,
     limits::FIELDS_BYTES_MAX,
     reply::ValueOutcome,
-    value::{Fields, ValueKind, ValueRecord},
+    value::{Fields, SortedSet, ValueKind, ValueRecord},
 };
 
 /// Returns the new fields, and the number for the reply: a sum, or how many were added or removed.
@@ -32,12 +34,47 @@ pub(super) fn change_fields(
             (old.merge(&change, |_, given| Some(given)), Some(sum))
         }
     };
-    let changed = new.len().abs_diff(old.len()) as i64;
+    let changed = check_change(action, new.len().abs_diff(old.len()), new.encoded_len())?;
+    Ok((new, sum.unwrap_or(changed)))
+}
+
+/// Like [`change_fields`], for a sorted set.
+pub(super) fn change_members(
+    old: Option<&ValueRecord>,
+    action: FieldAction,
+    given: &Fields,
+) -> Result<(SortedSet, i64), ValueOutcome> {
+    if action == FieldAction::Put {
+        return Ok((SortedSet::from_fields(given).unwrap_or_default(), 0));
+    }
+    let empty = SortedSet::default();
+    let old = old.map_or(Some(&empty), |old| old.sorted_set()).ok_or(ValueOutcome::WrongKind)?;
+    let due =
+        given.iter().filter(|(name, _)| action != FieldAction::Add || old.score(name).is_none());
+    let changes = due.map(|(name, score)| (name, (action != FieldAction::Remove).then_some(score)));
+    let new = old.change(&Vec::from_iter(changes));
+    let changed = check_change(action, new.len().abs_diff(old.len()), new.encoded_len())?;
+    Ok((new, changed))
+}
+
+/// Returns the members that stay, and the number of the others.
+pub(super) fn remove_ranks(
+    old: &ValueRecord,
+    ranks: &Range<u32>,
+) -> Result<(SortedSet, i64), ValueOutcome> {
+    let old = old.sorted_set().ok_or(ValueOutcome::WrongKind)?;
+    let new = old.remove_ranks(ranks.start as usize..ranks.end as usize);
+    let removed = check_change(FieldAction::Remove, old.len() - new.len(), new.encoded_len())?;
+    Ok((new, removed))
+}
+
+/// Returns `changed`, the number of fields that were added or removed.
+fn check_change(action: FieldAction, changed: usize, bytes: usize) -> Result<i64, ValueOutcome> {
     if changed == 0 && matches!(action, FieldAction::Add | FieldAction::Remove) {
         return Err(ValueOutcome::NotFound);
     }
-    if new.encoded_len() > FIELDS_BYTES_MAX {
+    if bytes > FIELDS_BYTES_MAX {
         return Err(ValueOutcome::TooManyFields);
     }
-    Ok((new, sum.unwrap_or(changed)))
+    Ok(changed as i64)
 }

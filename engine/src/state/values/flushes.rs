@@ -5,14 +5,32 @@
 //! that was visited.
 
 use super::{ScanDirection, flush_marks::FlushMarks, table::ValueTable};
-use crate::value::{NEVER, NameRange, ValueChange, ValueKey, ValueRecord};
+use crate::{
+    limits::SMALL_VALUE_BYTES_MAX,
+    value::{Fields, NEVER, NameRange, ValueChange, ValueKey, ValueKind, ValueRecord},
+};
+
+/// A name that is too long for a string in memory becomes the only member of a set.
+fn build_mark(mark: &ValueKey, version: u64, last_name: &[u8]) -> ValueRecord {
+    if last_name.len() <= SMALL_VALUE_BYTES_MAX {
+        return ValueRecord::new(mark, version, NEVER, last_name, None);
+    }
+    let members = Fields::from_iter([(last_name, "")]);
+    ValueRecord::with_fields(mark, version, NEVER, ValueKind::Set, members)
+}
+
+fn read_last_name(mark: &ValueRecord) -> Vec<u8> {
+    let members = mark.fields().unwrap_or_default();
+    let member = members.iter().next().map(|(name, _)| name);
+    member.or(mark.data()).unwrap_or_default().to_vec()
+}
 
 impl ValueTable {
     /// Removes all values with the scope of `key`, which has no user.
     pub(super) fn flush(&mut self, key: &ValueKey, version: u64) {
         let scope = ValueKey::join(&[key.scope()]);
         if self.counts.remove_scope(&scope) {
-            self.insert(ValueRecord::new(&ValueKey::of_flush(&scope), version, NEVER, &[], None));
+            self.insert(build_mark(&ValueKey::of_flush(&scope), version, &[]));
             self.set_mark(scope, Some(version));
         }
     }
@@ -26,13 +44,13 @@ impl ValueTable {
     pub(super) fn free_flushed(&mut self, max: usize) {
         let Some((scope, version)) = self.flushes.list().first().cloned() else { return };
         let (mark, mut rest) = (ValueKey::of_flush(&scope), NameRange::with_prefix(scope.name()));
-        rest.start_after(self.index.get(&mark).as_ref().and_then(|it| it.data()).unwrap_or(&[]));
+        rest.start_after(&self.index.get(&mark).as_ref().map(read_last_name).unwrap_or_default());
         let records = self.index.list(&rest, ScanDirection::Forward, max);
         for record in records.iter().filter(|record| record.version() < version) {
             self.remove(record.name(), ValueChange::Dropped);
         }
         match records.last().filter(|_| records.len() == max) {
-            Some(last) => self.insert(ValueRecord::new(&mark, version, NEVER, last.name(), None)),
+            Some(last) => self.insert(build_mark(&mark, version, last.name())),
             None => {
                 self.remove(mark.name(), ValueChange::Deleted);
                 self.set_mark(scope, None);

@@ -2,7 +2,11 @@
 
 use std::cmp::Ordering;
 
-use super::{field_changes::change_fields, numbers::add_to_number, table::ValueTable};
+use super::{
+    field_changes::{change_fields, change_members, remove_ranks},
+    numbers::add_to_number,
+    table::ValueTable,
+};
 use crate::{
     command::{FieldAction, RecordRef, ValueCondition, ValueOperation, WriteValue},
     reply::{ValueOutcome, ValueReply},
@@ -146,6 +150,9 @@ pub(crate) fn decide(
         return Err(ValueOutcome::ConditionFailed);
     }
     let (existing, mut number) = (old.ok_or(ValueOutcome::NotFound), 0);
+    // Only a put gives existing fields a new expiry.
+    let expiry_after =
+        |action| old_expiry_ms.filter(|_| action != FieldAction::Put).unwrap_or(expiry_ms);
     let new = match &write.operation {
         ValueOperation::Delete
         | ValueOperation::DeleteAll
@@ -167,17 +174,24 @@ pub(crate) fn decide(
             let expiry_ms = old_expiry_ms.unwrap_or(expiry_ms);
             ValueRecord::new(key, position, expiry_ms, number.to_string().as_bytes(), None)
         }
+        ValueOperation::Fields(ValueKind::SortedSet, action, given) => {
+            let members;
+            (members, number) = change_members(old, *action, given)?;
+            ValueRecord::with_sorted_set(key, position, expiry_after(*action), members)
+        }
+        ValueOperation::RemoveRanks(ranks) => {
+            let members;
+            (members, number) = remove_ranks(existing?, ranks)?;
+            ValueRecord::with_sorted_set(key, position, expiry_after(FieldAction::Remove), members)
+        }
         ValueOperation::Fields(kind, action, given) => {
             let fields;
             (fields, number) = change_fields(old, *kind, *action, given)?;
-            if fields.is_empty() {
-                return Ok((None, number));
-            }
-            let kept_ms = old_expiry_ms.filter(|_| *action != FieldAction::Put);
-            ValueRecord::with_fields(key, position, kept_ms.unwrap_or(expiry_ms), *kind, fields)
+            ValueRecord::with_fields(key, position, expiry_after(*action), *kind, fields)
         }
     };
-    Ok((Some(new).filter(|it| it.expires_at_ms() > now_ms), number))
+    let has_no_fields = new.kind() != ValueKind::String && new.data_len() == 0;
+    Ok((Some(new).filter(|it| it.expires_at_ms() > now_ms && !has_no_fields), number))
 }
 
 fn resolve_expiry(expiry: Expiry, old_ms: Option<u64>, now_ms: u64) -> u64 {

@@ -1,4 +1,5 @@
 use super::*;
+use crate::value::Fields;
 
 #[test]
 fn a_block_that_a_reader_has_loaded_stays_whole_while_its_cell_is_overwritten() {
@@ -7,7 +8,8 @@ fn a_block_that_a_reader_has_loaded_stays_whole_while_its_cell_is_overwritten() 
         scope.spawn(|| {
             for version in 0..150_u8 {
                 let tail = vec![version; version.into()];
-                let fields = (version % 3 == 0).then(|| Fields::from_iter([("f", &tail)]).into());
+                let fields = Collection::Fields(Fields::from_iter([("f", &tail)]));
+                let fields = (version % 3 == 0).then(|| fields.into());
                 let block = RecordBlock::new(version.into(), 5, b"name", &tail, fields);
                 cell.store((version % 7 > 0).then_some(block), &EpochGuard::pin());
             }
@@ -16,7 +18,8 @@ fn a_block_that_a_reader_has_loaded_stays_whole_while_its_cell_is_overwritten() 
         for block in (0..150).filter_map(load) {
             block.set_expiry(1);
             assert_eq!((block.name(), block.tag()), (&b"name"[..], 5));
-            let field = block.owned_fields().and_then(|fields| fields.get(b"f"));
+            let fields = block.collection().map(Collection::to_fields);
+            let field = fields.as_ref().and_then(|fields| fields.get(b"f"));
             assert_eq!(field, (block.version() % 3 == 0).then(|| block.tail()));
             assert_eq!(block.tail(), vec![block.version() as u8; block.version() as usize]);
         }

@@ -24,6 +24,8 @@ const EXPORT_FIELDS: &str = include_str!("golden/export-fields-v6.hex");
 const ENTRY_BATCH: &str = include_str!("golden/entry-batch-v6.hex");
 const ENTRY_STEPS: &str = include_str!("golden/entry-steps-v7.hex");
 const EXPORT_STEPS: &str = include_str!("golden/export-steps-v7.hex");
+const ENTRY_SORTED_SETS: &str = include_str!("golden/entry-sorted-sets-v7.hex");
+const EXPORT_SORTED_SETS: &str = include_str!("golden/export-sorted-sets-v7.hex");
 const EXPORT_VALUES_IN_ORDER: &str = include_str!("golden/export-values-in-order.hex");
 const EXPORT_VALUES: &str = include_str!("golden/export-values-v5.hex");
 const ENTRY_VALUES: &str = include_str!("golden/entry-values-v5.hex");
@@ -206,6 +208,13 @@ fn the_bytes_of_hashes_sets_and_flushes_in_an_entry_and_in_an_export_are_stable(
     let (entry, _, export) = encode_and_apply(&super::fields::sample_commands());
     assert_golden("entry-fields-v6.hex", &entry, ENTRY_FIELDS);
     assert_golden("export-fields-v6.hex", &export, EXPORT_FIELDS);
+}
+
+#[test]
+fn the_bytes_of_sorted_sets_and_long_keys_in_an_entry_and_in_an_export_are_stable() {
+    let (entry, _, export) = encode_and_apply(&super::fields::sample_sorted_set_commands());
+    assert_golden("entry-sorted-sets-v7.hex", &entry, ENTRY_SORTED_SETS);
+    assert_golden("export-sorted-sets-v7.hex", &export, EXPORT_SORTED_SETS);
 }
 
 #[test]

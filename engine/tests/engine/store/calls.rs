@@ -140,7 +140,7 @@ fn an_iterator_goes_on_while_its_own_thread_writes_and_yields_nothing_expired() 
         assert!(store.delete(value.unwrap().key()).unwrap());
     };
     assert_eq!(store.values().iter().map(delete).count(), 30);
-    let mut too_long = store.values().prefix([0; 1_025]);
+    let mut too_long = store.values().prefix([0; VALUE_KEY_BYTES_MAX + 1]);
     assert!(
         matches!(too_long.next(), Some(Err(ValueError::TooLong(_)))) && too_long.next().is_none()
     );

@@ -48,7 +48,7 @@ fn a_refused_write_changes_nothing_and_evicts_nothing() {
     assert!(matches!(values.increment("n", -1, None), Err(ValueError::Overflow)));
     assert!(matches!(values.delete_all(), Err(ValueError::NoUser)));
     assert!(matches!(values.of_user("").delete("k"), Err(ValueError::NoUser)));
-    assert!(matches!(store.get([0; 1_025]), Err(ValueError::TooLong(_))));
+    assert!(matches!(store.get([0; 8_193]), Err(ValueError::TooLong(_))));
     assert!(matches!(
         store.put("k", vec![0; VALUE_BYTES_MAX + 1], None),
         Err(ValueError::TooLong(_))

@@ -14,7 +14,7 @@ use switchboard_api::v1::{
     ScanValuesRequest, StoredValue, ValueKind, ValueRef, ValueWrite, WriteOutcome,
 };
 use switchboard_api::validate;
-use switchboard_engine::Fields;
+use switchboard_engine::{Fields, SortedSet};
 use switchboard_output::format::{encode_base64, format_time, format_user, parse_user};
 use switchboard_output::{
     CommandError, ErrorContext as _, OutputFormat, print_json_line, print_line, row, table,
@@ -39,7 +39,7 @@ pub(crate) enum ValueCommand {
   switchboard value get greeting
   switchboard value get avatar --user alice > avatar.png")]
     Get {
-        /// Key of up to 1,024 bytes
+        /// Key of up to 8 KiB
         key: String,
         #[command(flatten)]
         scope: ValueScopeArgs,
@@ -50,7 +50,7 @@ pub(crate) enum ValueCommand {
   switchboard value put avatar --user alice < avatar.png
   switchboard value put lock me --ttl 30s --if-version 0")]
     Put {
-        /// Key of up to 1,024 bytes
+        /// Key of up to 8 KiB
         key: String,
         /// Up to 1.5 MiB [default: standard input]
         #[arg(allow_negative_numbers = true)]
@@ -69,7 +69,7 @@ pub(crate) enum ValueCommand {
   switchboard value delete greeting
   switchboard value delete --all --user alice --namespace logins")]
     Delete {
-        /// Key of up to 1,024 bytes
+        /// Key of up to 8 KiB
         #[arg(required_unless_present = "all")]
         key: Option<String>,
         /// Delete all values of --user in the namespace, in one step
@@ -97,8 +97,9 @@ pub(crate) enum ValueCommand {
         #[command(flatten)]
         scope: ValueScopeArgs,
     },
-    /// Copy the strings, hashes and sets of a Redis database; a further run copies what has changed
+    /// Copy the keys of a Redis database; a further run follows its changes and deletions
     #[command(after_help = "Examples:
+  switchboard value import --from redis://127.0.0.1:6379 --dry-run
   switchboard value import --from redis://127.0.0.1:6379
   switchboard value import --from rediss://shop:@cache.example.org:6380/2")]
     Import(ValueImportArgs),
@@ -186,8 +187,11 @@ fn print_fields(
     mut object: Value,
     output: OutputFormat,
 ) -> Result<(), CommandError> {
-    let fields = Fields::decode(&value.data)
-        .ok_or_else(|| CommandError::new("the store has sent an invalid list of fields"))?;
+    let invalid = || CommandError::new("the store has sent an invalid list of fields");
+    let fields = Fields::decode(&value.data).ok_or_else(invalid)?;
+    if value.kind() == ValueKind::SortedSet {
+        return print_scores(&SortedSet::from_fields(&fields).ok_or_else(invalid)?, object, output);
+    }
     let is_set = value.kind() == ValueKind::Set;
     let mut items = Vec::new();
     for (name, data) in fields.iter() {
@@ -207,6 +211,25 @@ fn print_fields(
         }
         let rows = fields.iter().map(|(name, data)| [format_user(name), format_user(data)]);
         table(["field", "value"]).add_rows(rows).to_string()
+    })
+}
+
+/// Prints members in the order of their scores. A score is text, because JSON has no infinity.
+fn print_scores(
+    members: &SortedSet,
+    mut object: Value,
+    output: OutputFormat,
+) -> Result<(), CommandError> {
+    let list = || members.range(0..members.len());
+    let describe = |(name, score): (&[u8], f64)| {
+        let mut item = json!({ "score": score.to_string() });
+        insert_bytes(&mut item, DATA_KEYS, name);
+        item
+    };
+    object["members"] = list().map(describe).collect();
+    output.print(&object, |_| {
+        let rows = list().map(|(name, score)| [format_user(name), score.to_string()]);
+        table(["member", "score"]).add_rows(rows).to_string()
     })
 }
 

@@ -101,6 +101,8 @@ rpc_table! {
             => values::answer_batches(&store.values, request).await,
         TellClients => Ok(store.client_news.tell_here(&request));
             from_cell: Ok(store.client_news.tell_cell(&request).await),
+        CountSubscriptions => Ok(store.client_news.count_here(&request));
+            from_cell: Ok(store.client_news.count_in_cell(&request).await),
         RunSteps to UserLeader(&request.routing_key) => store.values.answer_steps(request).await,
         SplitLoss => Ok(store.values.recent_split_loss()),
         Leads => Ok(store.leaders.led_shards()),

@@ -1,24 +1,33 @@
 //! Refuses what the active format does not have yet.
 
 use switchboard_engine::{
-    Command, FORMAT_BATCHES, FORMAT_FIELDS, FORMAT_VALUES, ValueCondition, ValueOperation,
-    WriteValue, limits::SHORT_VALUE_BYTES_MAX,
+    Command, FORMAT_BATCHES, FORMAT_FIELDS, FORMAT_LONG_KEYS, FORMAT_SORTED_SETS, FORMAT_VALUES,
+    ValueCondition, ValueKind, ValueOperation, WriteValue,
+    limits::{SHORT_KEY_BYTES_MAX, SHORT_VALUE_BYTES_MAX},
 };
 
 use super::{
     Values,
     error::{ValueCallError, ValueResult},
-    view::ShardScan,
+    view::{ShardScan, key_in_scope},
 };
 use crate::errors;
 
-pub(super) fn needs_fields_format(write: &WriteValue) -> bool {
+/// The format that a write needs beyond that of values, and what it is needed for.
+pub(super) fn find_needed_format(write: &WriteValue) -> Option<(u32, &'static str)> {
+    if write.key.key().len() > SHORT_KEY_BYTES_MAX {
+        return Some((FORMAT_LONG_KEYS, "a key above 1 KiB"));
+    }
     let has_new_operation = match &write.operation {
+        ValueOperation::Fields(ValueKind::SortedSet, ..) | ValueOperation::RemoveRanks(_) => {
+            return Some((FORMAT_SORTED_SETS, "a sorted set"));
+        }
         ValueOperation::Put(data) => data.len() > SHORT_VALUE_BYTES_MAX,
         ValueOperation::Fields(..) | ValueOperation::Flush | ValueOperation::DeleteRenamed => true,
         _ => false,
     };
-    has_new_operation || write.condition == ValueCondition::ExpiresThen
+    (has_new_operation || write.condition == ValueCondition::ExpiresThen)
+        .then_some((FORMAT_FIELDS, "a hash, a set, a flush, a new name or a value above 512 KiB"))
 }
 
 impl Values {
@@ -42,35 +51,37 @@ impl Values {
 
     /// The check of the node that proposes `command`.
     pub(super) fn check_format_supports(&self, command: &Command) -> ValueResult<()> {
-        let Command::WriteValue(write) = command else {
-            return self.check_format_supports_batches();
-        };
-        if needs_fields_format(write) && self.replicas.active_format() < FORMAT_FIELDS {
+        if !matches!(command, Command::WriteValue(_)) {
+            self.check_format_supports_batches()?;
+        }
+        let mut needed = command.value_writes().iter().filter_map(find_needed_format);
+        if needed.any(|(format, _)| self.replicas.active_format() < format) {
             return Err(ValueCallError::Invalid);
         }
         Ok(())
     }
 
-    /// Also asks the other cells that `writes` go to, once. A node of release 0.3.0 would take an
-    /// operation that it does not know for a put.
-    pub async fn check_format_supports_fields(&self, writes: &[WriteValue]) -> ValueResult<()> {
-        let call = "a hash, a set, a flush, a new name or a value above 512 KiB";
-        self.check_format(FORMAT_FIELDS, call)?;
-        if !self.replicas.is_cell() {
-            return Ok(());
-        }
+    /// Also asks the other cells that `writes` go to, until they have the format. A node of release
+    /// 0.3.0 would take an operation that it does not know for a put.
+    pub async fn check_format_supports_writes(&self, writes: &[WriteValue]) -> ValueResult<()> {
         for write in writes {
-            let shard = self.shard_of(self.replicas.route_value(&write.key));
-            let Some(cell) = self.replicas.other_cell_of(shard) else { continue };
-            if self.cells_with_fields.lock().contains(&cell) {
+            let Some((needed, call)) = find_needed_format(write) else { continue };
+            self.check_format(needed, call)?;
+            if !self.replicas.is_cell() {
                 continue;
             }
-            let page = self.scan_shard(ShardScan::new(shard, write.key.clone())).await?;
-            if page.format < FORMAT_FIELDS {
-                let call = format!("in another cell, {call}");
-                return Err(errors::format_too_old(&call, FORMAT_FIELDS).into());
+            let shard = self.shard_of(self.replicas.route_value(&write.key));
+            let Some(cell) = self.replicas.other_cell_of(shard) else { continue };
+            if self.cell_formats.lock().get(&cell).is_some_and(|format| *format >= needed) {
+                continue;
             }
-            self.cells_with_fields.lock().insert(cell);
+            let page =
+                self.scan_shard(ShardScan::new(shard, key_in_scope(&write.key, &[])?)).await?;
+            if page.format < needed {
+                let call = format!("in another cell, {call}");
+                return Err(errors::format_too_old(&call, needed).into());
+            }
+            self.cell_formats.lock().insert(cell, page.format);
         }
         Ok(())
     }

@@ -25,7 +25,11 @@ use super::{
         ValueListing, key_in_scope,
     },
 };
-use crate::{cluster::replicas::pass_time, errors, limits::SCAN_SHARDS_IN_FLIGHT_MAX};
+use crate::{
+    cluster::replicas::pass_time,
+    errors,
+    limits::{SCAN_SHARDS_IN_FLIGHT_MAX, VALUE_PAGE_KEY_BYTES},
+};
 
 impl Values {
     /// The shards that can have values under a prefix.
@@ -116,6 +120,7 @@ impl Values {
             page.values.retain(|value| page.next_after.as_ref().is_none_or(|end| value.key <= end));
             page.values.sort_by(|one, other| one.key.cmp(&other.key));
             shorten(&mut page, scan.limit as usize);
+            shorten_long_keys(&mut page);
         }
         Ok(page)
     }
@@ -208,6 +213,18 @@ fn shorten(page: &mut ValueListing, len: usize) {
     }
 }
 
+/// Keeps the keys of a page within the size of a response.
+fn shorten_long_keys(page: &mut ValueListing) {
+    let mut bytes = 0;
+    let last = page.values.iter().position(|value| {
+        bytes += value.key.len();
+        bytes > VALUE_PAGE_KEY_BYTES
+    });
+    if let Some(last) = last {
+        shorten(page, last + 1);
+    }
+}
+
 struct ScannedReplica<'a> {
     shard: &'a Shard,
     range: ShardRange,
@@ -258,6 +275,7 @@ impl ScannedReplica<'_> {
             |info: &&ValueInfo| !user.is_empty() || range.contains(self.routing.of_key(info.key()));
         let mut after = scan.after.as_ref().map(|key| key_in_scope(prefix, key)).transpose()?;
         let mut hides_expired = false;
+        let mut key_bytes = 0;
         page.next_bucket = scan.bucket.unwrap_or(0);
         while page.listing.values.len() < limit && (page.next_bucket as usize) < VALUE_BUCKETS {
             let after = after.take();
@@ -271,6 +289,11 @@ impl ScannedReplica<'_> {
                     hides_expired |= !is_expired(info, logged_ms);
                 } else {
                     page.listing.values.push(ListedValue::new(info, now_ms));
+                    key_bytes += info.key().len();
+                }
+                if key_bytes > VALUE_PAGE_KEY_BYTES {
+                    page.listing.next_after = Some(Bytes::copy_from_slice(info.key()));
+                    return Ok(hides_expired);
                 }
             }
             let last = found.values.last().filter(|_| found.more);

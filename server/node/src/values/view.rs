@@ -15,7 +15,7 @@ pub enum DataSelection {
         conflicts: u32,
     },
     Nothing,
-    /// The fields of a hash or a set that have these names, or a whole string.
+    /// The fields that have these names, or a whole string.
     Fields(Vec<Bytes>),
 }
 
@@ -30,9 +30,9 @@ pub struct ValueView {
     pub ttl_ms: u64,
     /// The length of the whole value.
     pub size: u32,
-    /// The number of all fields of a hash or a set. 0 in a listing and in a watch.
+    /// The number of all fields. 0 in a listing and in a watch.
     pub field_count: u32,
-    /// For a hash or a set, encoded [`Fields`].
+    /// Unless the value is a string, encoded [`Fields`].
     pub data: Bytes,
 }
 
@@ -49,8 +49,19 @@ impl ValueView {
         }
     }
 
-    /// The view of a hash or a set.
+    /// The view of any value but a string.
     pub fn of_fields(info: &ValueInfo, now_ms: u64, selection: &DataSelection) -> Self {
+        let without_data = Self::without_data(info, now_ms);
+        if let Some(members) = info.sorted_set() {
+            let data = match selection {
+                DataSelection::All | DataSelection::ForUpdate { .. } => {
+                    members.to_fields().encode()
+                }
+                DataSelection::Nothing => Bytes::new(),
+                DataSelection::Fields(names) => members.select_fields(names).encode(),
+            };
+            return Self { data, field_count: members.len() as u32, ..without_data };
+        }
         let all = info.fields().unwrap_or_default();
         let data = match selection {
             DataSelection::All | DataSelection::ForUpdate { .. } => all.encode(),
@@ -60,7 +71,7 @@ impl ValueView {
                 all.named_in(&wanted).encode()
             }
         };
-        Self { data, field_count: all.len() as u32, ..Self::without_data(info, now_ms) }
+        Self { data, field_count: all.len() as u32, ..without_data }
     }
 
     /// The view must have all data.

@@ -10,7 +10,7 @@ use switchboard_raft::{NodeId, shard_of};
 use super::{
     Values,
     error::{ValueCallError, ValueResult},
-    formats::needs_fields_format,
+    formats::find_needed_format,
     forwarding::forward_writes,
     routing::{LeaderCall, PendingResults},
 };
@@ -47,8 +47,8 @@ impl Values {
         writes: Vec<WriteValue>,
     ) -> ValueResult<Vec<ValueResult<ValueReply>>> {
         self.check_format_supports_values()?;
-        if writes.iter().any(needs_fields_format) {
-            Box::pin(self.check_format_supports_fields(&writes)).await?;
+        if writes.iter().any(|write| find_needed_format(write).is_some()) {
+            Box::pin(self.check_format_supports_writes(&writes)).await?;
         }
         let Some(first) = writes.first() else { return Ok(Vec::new()) };
         let count = writes.len();
@@ -69,6 +69,7 @@ impl Values {
     /// Makes all writes of `batch` or none. They must have one routing key.
     pub async fn write_batch(&self, batch: ValueBatch) -> ValueResult<ValueReply> {
         self.check_format_supports_batches()?;
+        Box::pin(self.check_format_supports_writes(&batch.writes)).await?;
         let mut results = self.write_once(vec![Command::WriteBatch(batch)]).await;
         results.pop().unwrap_or(Err(ValueCallError::OutcomeUnknown))
     }

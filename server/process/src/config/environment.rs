@@ -11,7 +11,7 @@ const PREFIX: &str = "SWITCHBOARD_";
 /// Separates a section from its key. A single underscore is part of a name.
 const SECTION_SEPARATOR: &str = "__";
 
-/// Variables that the engine or other commands of the binary read. If a server has no setting with
+/// Variables that the engine, the Redis port or other commands of the binary read. If a server has no setting with
 /// such a name, it ignores the variable without a warning. So an operator can set these variables
 /// for a whole shell.
 const COMMAND_VARIABLES: &[&str] = &[
@@ -28,6 +28,7 @@ const COMMAND_VARIABLES: &[&str] = &[
     "CLUSTER_CERT",
     "CLUSTER_KEY",
     "PORTABLE",
+    "RESP_PASSWORD",
 ];
 
 /// Kubernetes and Docker set variables for a service, such as `SWITCHBOARD_SERVICE_HOST` and

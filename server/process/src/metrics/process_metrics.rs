@@ -34,14 +34,20 @@ pub(super) fn render_cpu_seconds() -> Option<String> {
 
 /// Updates the gauges.
 pub(super) fn update() {
-    let status = fs::read_to_string("/proc/self/status").ok();
-    if let Some(kb) = status.as_deref().and_then(parse_resident_memory_kb) {
-        metrics::gauge!("process_resident_memory_bytes").set(kb * BYTES_PER_KB);
+    if let Some(bytes) = read_resident_bytes() {
+        metrics::gauge!("process_resident_memory_bytes").set(bytes as f64);
     }
     if let Ok(entries) = fs::read_dir(OPEN_FILES_DIR) {
         metrics::gauge!("process_open_fds").set(entries.count() as f64);
     }
     metrics::gauge!("process_max_fds").set(open_files::limit().map_or(f64::INFINITY, |n| n as f64));
+}
+
+/// The resident memory of this process. `None` on other systems than Linux.
+#[must_use]
+pub fn read_resident_bytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    parse_resident_memory_kb(&status).map(|kb| (kb * BYTES_PER_KB) as u64)
 }
 
 fn parse_resident_memory_kb(status: &str) -> Option<f64> {

@@ -5,7 +5,7 @@ use switchboard_api::limits::VALUE_BYTES_MAX;
 
 use crate::{
     RespError, RespReply, glob, key_events,
-    limits::{RESP_CHANNEL_BYTES_MAX, RESP_DATABASES},
+    limits::{RESP_DATABASES, RESP_NAME_BYTES_MAX},
     plan::CommandPlan,
     replies::{name_fields, quote, unknown_subcommand},
     results::{RespResult, check_write},
@@ -32,7 +32,7 @@ pub(super) fn configure(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResu
 }
 
 fn get(plan: &mut CommandPlan, patterns: &[Bytes]) -> RespResult<()> {
-    let patterns = patterns.iter().filter(|it| it.len() <= RESP_CHANNEL_BYTES_MAX);
+    let patterns = patterns.iter().filter(|it| it.len() <= RESP_NAME_BYTES_MAX);
     let patterns = Vec::from_iter(patterns.map(|it| it.to_ascii_lowercase()));
     let is_wanted = |name: &str| patterns.iter().any(|it| glob::matches(it, name.as_bytes()));
     let store = plan.server.store.clone();

@@ -17,12 +17,8 @@ use crate::{
     results::{RespResult, check_value_len, decode_fields, expect_kind},
 };
 
-fn copy(bytes: &[u8]) -> RespReply {
-    RespReply::text(Bytes::copy_from_slice(bytes))
-}
-
 /// Refuses a long command before its words are sorted.
-fn check_len(words: &[Bytes]) -> RespResult<()> {
+pub(super) fn check_len(words: &[Bytes]) -> RespResult<()> {
     check_value_len(words.iter().map(|word| 1 + word.len()).sum())
 }
 
@@ -109,7 +105,7 @@ fn read(
 /// What a command says about a field, which may be missing.
 type FieldReply = fn(Option<&[u8]>) -> RespReply;
 
-pub(super) const VALUE: FieldReply = |value| value.map_or(RespReply::NULL, copy);
+pub(super) const VALUE: FieldReply = |value| value.map_or(RespReply::NULL, RespReply::copy);
 pub(super) const EXISTS: FieldReply = |value| RespReply::Integer(value.is_some().into());
 pub(super) const LENGTH: FieldReply =
     |value| RespReply::Integer(value.map_or(0, <[u8]>::len) as i64);
@@ -141,22 +137,44 @@ pub(super) fn get_many(
 
 pub(super) fn get_all(keyspace: &mut Keyspace<'_>, key: &[u8]) -> RespResult {
     let fields = read(keyspace, ValueKind::Hash, key, &[])?;
-    Ok(RespReply::Map(fields.iter().map(|(name, value)| (copy(name), copy(value))).collect()))
+    Ok(RespReply::Map(
+        fields
+            .iter()
+            .map(|(name, value)| (RespReply::copy(name), RespReply::copy(value)))
+            .collect(),
+    ))
 }
 
 pub(super) fn list_names(keyspace: &mut Keyspace<'_>, kind: ValueKind, key: &[u8]) -> RespResult {
     let fields = read(keyspace, kind, key, &[])?;
-    let names = fields.iter().map(|(name, _)| copy(name)).collect();
+    let names = fields.iter().map(|(name, _)| RespReply::copy(name)).collect();
     Ok(if kind == ValueKind::Set { RespReply::Set(names) } else { RespReply::Array(names) })
 }
 
 pub(super) fn list_values(keyspace: &mut Keyspace<'_>, key: &[u8]) -> RespResult {
     let fields = read(keyspace, ValueKind::Hash, key, &[])?;
-    Ok(RespReply::Array(fields.iter().map(|(_, value)| copy(value)).collect()))
+    Ok(RespReply::Array(fields.iter().map(|(_, value)| RespReply::copy(value)).collect()))
 }
 
 pub(super) fn count(value: Option<ValueView>, kind: ValueKind) -> RespResult {
     Ok(RespReply::Integer(expect_kind(value, kind)?.map_or(0, |it| it.field_count.into())))
+}
+
+/// `SUNIONSTORE`: the first key gets the members of all others.
+pub(super) fn store_union(keyspace: &mut Keyspace<'_>, keys: &[Bytes]) -> RespResult {
+    let mut union = Fields::default();
+    for key in &keys[1..] {
+        let members = read(keyspace, ValueKind::Set, key, &[])?;
+        union = union.iter().chain(members.iter()).collect();
+        check_value_len(union.encoded_len())?;
+    }
+    let count = union.len();
+    let operation = match count {
+        0 => ValueOperation::Delete,
+        _ => ValueOperation::Fields(ValueKind::Set, FieldAction::Put, union),
+    };
+    keyspace.change(&keys[0], operation, Expiry::Never)?;
+    Ok(RespReply::Integer(count as i64))
 }
 
 /// Returns all fields at once, as Redis does for a small value.
@@ -165,15 +183,15 @@ pub(super) fn scan(
     kind: ValueKind,
     arguments: &[Bytes],
 ) -> RespResult {
-    let options = ScanOptions::parse(&arguments[1], &arguments[2..])?;
-    if options.kind.is_some() || (options.omits_values && kind == ValueKind::Set) {
-        return Err(RespError::SYNTAX);
-    }
+    let options = ScanOptions::parse_for_value(kind, &arguments[1..])?;
     // The pattern has the limit of a key.
     let pattern = name_key(keyspace.database, &options.pattern)?;
     let words_per_field = if kind == ValueKind::Set || options.omits_values { 1 } else { 2 };
     let fields = read(keyspace, kind, &arguments[0], &[])?;
     let matching = fields.iter().filter(|(name, _)| glob::matches(pattern.key(), name));
     let words = matching.flat_map(|(name, value)| [name, value].into_iter().take(words_per_field));
-    Ok(RespReply::Array(vec![RespReply::text("0"), RespReply::Array(words.map(copy).collect())]))
+    Ok(RespReply::Array(vec![
+        RespReply::text("0"),
+        RespReply::Array(words.map(RespReply::copy).collect()),
+    ]))
 }

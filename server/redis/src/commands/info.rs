@@ -1,4 +1,4 @@
-//! `INFO` and `TIME`. The keyspace is that of the whole store; all other figures are this node's.
+//! `INFO`, `TIME`, `ROLE` and `WAIT`. The keyspace is that of the whole store; all other figures are this node's.
 
 use std::fmt::Write as _;
 
@@ -6,11 +6,13 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use switchboard_engine::ValueKey;
 use switchboard_node::{ShardScan, StoreNode, ValueResult};
+use switchboard_process::metrics::read_resident_bytes;
 
 use crate::{
-    RespReply,
+    RespError, RespReply,
     limits::{CLIENT_NEWS_TIMEOUT, RESP_DATABASES},
     plan::CommandPlan,
+    replies::parse_number,
     results::RespResult,
     server::{REDIS_VERSION, RespServer, channels::NameKind, namespace_of_database},
 };
@@ -24,16 +26,39 @@ pub(super) fn format_time(now_ms: u64) -> RespReply {
     RespReply::Array(parts.into())
 }
 
+/// Every node takes writes, and no client has to know the other ones.
+pub(super) fn tell_role(plan: &mut CommandPlan) -> RespResult<()> {
+    let role = [RespReply::text("master"), RespReply::Integer(0), RespReply::Array(Vec::new())];
+    plan.reply(&RespReply::Array(role.into()))
+}
+
+/// `WAIT` has nothing to wait for: a write is answered when a majority has it. The reply is the size of
+/// the smallest majority, without its leader.
+pub(super) fn count_copies(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResult<()> {
+    parse_number(&arguments[0])?;
+    let timeout_ms = parse_number(&arguments[1])
+        .map_err(|_| RespError::fixed("ERR timeout is not an integer or out of range"))?;
+    if timeout_ms < 0 {
+        return Err(RespError::fixed("ERR timeout is negative"));
+    }
+    let StoreNode { replicas, leaders, .. } = &*plan.server.store;
+    let voters = replicas.own_shards().into_iter().map(|shard| leaders.replicas_of(shard).len());
+    plan.reply(&RespReply::Integer(voters.min().unwrap_or(0) as i64 / 2))
+}
+
 pub(super) fn describe_server(plan: &mut CommandPlan, wanted: &[Bytes]) -> RespResult<()> {
     let (server, wanted) = (plan.server.clone(), wanted.to_vec());
     plan.run(Box::pin(async move {
         let is_named =
             |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-        let wants_all =
-            wanted.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
+        let wants_all = is_named("all") || is_named("everything");
+        let wants_default = wants_all || wanted.is_empty() || is_named("default");
         let mut sections = describe_node(&server);
-        sections.retain(|(name, _)| wants_all || is_named(name));
-        if wants_all || is_named("Keyspace") {
+        sections.retain(|(name, _)| wants_default || is_named(name));
+        if wants_all || is_named("Commandstats") {
+            sections.push(("Commandstats", server.stats.describe_commands().join(" ")));
+        }
+        if wants_default || is_named("Keyspace") {
             // Clients ask for this when they connect. A shard without a leader must not stop them.
             let keyspace = server.store.replicas.read_shards(|| describe_keyspace(&server.store));
             if let Ok(Ok(fields)) = tokio::time::timeout(CLIENT_NEWS_TIMEOUT, keyspace).await {
@@ -65,9 +90,12 @@ fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
         uptime / 86_400
     );
     let clients = server.clients.count();
+    let resident = read_resident_bytes().map_or_else(String::new, |bytes| {
+        format!("used_memory_rss:{bytes} used_memory_rss_human:{:.2}M", in_mib(bytes))
+    });
     let memory = format!(
-        "used_memory:{used} used_memory_human:{:.2}M maxmemory:{max} maxmemory_human:{:.2}M \
-         maxmemory_policy:noeviction number_of_cached_scripts:{}",
+        "used_memory:{used} used_memory_human:{:.2}M {resident} maxmemory:{max} \
+         maxmemory_human:{:.2}M maxmemory_policy:noeviction number_of_cached_scripts:{}",
         in_mib(used),
         in_mib(max),
         server.scripts.count()
@@ -85,6 +113,8 @@ fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
         ("keyspace_misses", totals.misses.get()),
         ("pubsub_channels", channels.count(NameKind::Channel) as u64),
         ("pubsub_patterns", channels.count(NameKind::Pattern) as u64),
+        ("pubsubshard_channels", channels.count(NameKind::ShardChannel) as u64),
+        ("total_error_replies", server.stats.total_errors()),
     ];
     let persistence = "loading:0 rdb_bgsave_in_progress:0 aof_enabled:1 aof_rewrite_in_progress:0";
     vec![
@@ -97,6 +127,8 @@ fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
         ("Persistence", persistence.to_owned()),
         ("Stats", stats.map(|(name, count)| format!("{name}:{count}")).join(" ")),
         ("Replication", "role:master connected_slaves:0".to_owned()),
+        ("Errorstats", server.stats.describe_errors().join(" ")),
+        ("Refusals", server.stats.describe_refusals().join(" ")),
         ("Cluster", "cluster_enabled:0".to_owned()),
     ]
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use switchboard_api::limits::VALUE_BYTES_MAX;
-use switchboard_engine::{Expiry, FieldAction, Fields, ValueKind, ValueOperation};
+use switchboard_engine::{Expiry, FieldAction, Fields, SortedSet, ValueKind, ValueOperation};
 use switchboard_node::{DataSelection, ValueView};
 
 use crate::{
@@ -58,6 +58,10 @@ fn encode_dump(value: ValueView) -> RespResult<Bytes> {
     let fields = decode_fields(Some(value), kind)?;
     let dumped = match kind {
         ValueKind::Set => DumpedValue::Set(fields.iter().map(|(name, _)| copy(name)).collect()),
+        ValueKind::SortedSet => {
+            let decode = |(name, score)| Some((copy(name), SortedSet::decode_score(score)?));
+            DumpedValue::SortedSet(fields.iter().filter_map(decode).collect())
+        }
         _ => DumpedValue::Hash(
             fields.iter().map(|(name, value)| (copy(name), copy(value))).collect(),
         ),
@@ -94,6 +98,11 @@ pub(super) fn restore(keyspace: &mut Keyspace<'_>, arguments: &[Bytes]) -> RespR
         DumpedValue::Hash(fields) => put_fields(ValueKind::Hash, Fields::from_iter(fields)),
         DumpedValue::Set(names) => {
             put_fields(ValueKind::Set, names.iter().map(|name| (name, b"")).collect())
+        }
+        DumpedValue::SortedSet(members) => {
+            let fields =
+                members.iter().map(|(name, score)| (name, SortedSet::encode_score(*score)));
+            put_fields(ValueKind::SortedSet, fields.collect())
         }
     };
     let mut put = keyspace.prepare(key, operation, expiry)?;

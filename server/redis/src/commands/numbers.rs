@@ -1,10 +1,22 @@
-//! The fractions of `INCRBYFLOAT` and `HINCRBYFLOAT`.
+//! The fractions of `INCRBYFLOAT` and `HINCRBYFLOAT`, and scores.
 
 use crate::{RespError, results::RespResult};
 
+const NOT_A_FLOAT: RespError = RespError::fixed("ERR value is not a valid float");
+
 pub(super) fn parse_float(text: &[u8]) -> RespResult<f64> {
     let number = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    number.filter(|it: &f64| !it.is_nan()).ok_or(RespError::new("ERR value is not a valid float"))
+    number.filter(|it: &f64| !it.is_nan()).ok_or(NOT_A_FLOAT)
+}
+
+/// Refuses a number that is too large or too small for 64 bits, as Redis does.
+pub(super) fn parse_score(text: &[u8]) -> RespResult<f64> {
+    let score = parse_float(text)?;
+    let mut digits = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+    let is_out_of_range =
+        (score == 0.0 || score.is_infinite()) && digits.any(|digit| (b'1'..=b'9').contains(digit));
+    // Adding 0 turns -0 into 0.
+    if is_out_of_range { Err(NOT_A_FLOAT) } else { Ok(score + 0.0) }
 }
 
 /// A fraction is rounded to 15 digits, so that 0.1 and 0.2 give 0.3.

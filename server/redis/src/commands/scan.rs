@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ValueKey,
+    ValueKey, ValueKind,
     limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
 };
 use switchboard_node::{ListedValue, ShardScan, StoreNode, key_in_scope};
@@ -22,23 +22,40 @@ use crate::{
 
 const BUCKETS: u64 = VALUE_BUCKETS as u64;
 
-/// The arguments of `SCAN`, `HSCAN` and `SSCAN`.
+/// The arguments of `SCAN`, `HSCAN`, `SSCAN` and `ZSCAN`.
 #[derive(Clone)]
 pub(super) struct ScanOptions {
     cursor: u64,
     count: usize,
     pub(super) pattern: Bytes,
     /// As `TYPE` names it.
-    pub(super) kind: Option<Bytes>,
+    kind: Option<Bytes>,
     pub(super) omits_values: bool,
+    pub(super) omits_scores: bool,
 }
 
 impl ScanOptions {
-    pub(super) fn parse(cursor: &[u8], words: &[Bytes]) -> RespResult<Self> {
+    /// `words` are the cursor and the options of a scan within one value.
+    pub(super) fn parse_for_value(kind: ValueKind, words: &[Bytes]) -> RespResult<Self> {
+        let options = Self::parse(&words[0], &words[1..])?;
+        let is_misplaced = options.kind.is_some()
+            || (options.omits_values && kind != ValueKind::Hash)
+            || (options.omits_scores && kind != ValueKind::SortedSet);
+        if is_misplaced { Err(RespError::SYNTAX) } else { Ok(options) }
+    }
+
+    fn parse(cursor: &[u8], words: &[Bytes]) -> RespResult<Self> {
         let cursor = str::from_utf8(cursor).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or(RespError::new("ERR invalid cursor"))?;
         let (pattern, mut words) = (Bytes::from_static(b"*"), words.iter());
-        let mut options = Self { cursor, count: 10, pattern, kind: None, omits_values: false };
+        let mut options = Self {
+            cursor,
+            count: 10,
+            pattern,
+            kind: None,
+            omits_values: false,
+            omits_scores: false,
+        };
         while let Some(name) = words.next() {
             let mut argument = || words.next().cloned().ok_or(RespError::SYNTAX);
             match &name.to_ascii_lowercase()[..] {
@@ -49,6 +66,7 @@ impl ScanOptions {
                 },
                 b"type" => options.kind = Some(argument()?),
                 b"novalues" => options.omits_values = true,
+                b"noscores" => options.omits_scores = true,
                 _ => return Err(RespError::SYNTAX),
             }
         }
@@ -58,7 +76,7 @@ impl ScanOptions {
 
 pub(super) fn scan(plan: &mut CommandPlan, cursor: &[u8], options: &[Bytes]) -> RespResult<()> {
     let options = ScanOptions::parse(cursor, options)?;
-    if options.omits_values {
+    if options.omits_values || options.omits_scores {
         return Err(RespError::SYNTAX);
     }
     let (store, pattern) = (plan.server.store.clone(), plan.key(&options.pattern)?);
@@ -74,7 +92,7 @@ fn find_prefix(pattern: &ValueKey) -> RespResult<ValueKey> {
 
 async fn keep_matching(pattern: &ValueKey, values: Vec<ListedValue>) -> RespResult<Vec<Bytes>> {
     let (pattern, keys) = (pattern.clone(), values.into_iter().map(|value| value.key));
-    // A long pattern can take a millisecond for a long key.
+    // A long pattern can take many milliseconds for a long key.
     let matching = move || keys.filter(|key| glob::matches(pattern.key(), key)).collect();
     tokio::task::spawn_blocking(matching).await.map_err(|it| RespError::new(format!("ERR {it}")))
 }

@@ -1,20 +1,34 @@
-//! `PUBLISH`, `SUBSCRIBE` and `UNSUBSCRIBE`, for channels and for patterns.
+//! `PUBLISH`, `SUBSCRIBE` and `UNSUBSCRIBE`, for channels, patterns and sharded channels, and `PUBSUB`.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use switchboard_api::v1::{CountSubscriptionsRequest, count_subscriptions_request::Kind};
+use switchboard_node::limits::CHANNEL_LIST_BYTES_MAX;
 
 use crate::{
     RespError, RespReply, key_events,
     keyspace::Keyspace,
-    limits::{RESP_CHANNEL_BYTES_MAX, RESP_SUBSCRIPTIONS_MAX, VALUE_HOLD_MAX},
+    limits::{RESP_CHANNEL_BYTES_MAX, RESP_NAME_BYTES_MAX, RESP_SUBSCRIPTIONS_MAX, VALUE_HOLD_MAX},
+    notices::{Notice, NoticeKind},
     plan::CommandPlan,
+    replies::{quote, unknown_subcommand},
     results::RespResult,
     server::channels::{NameKind, Subscriber},
     session::RespSession,
 };
 
-fn check_name(name: &Bytes) -> RespResult<()> {
-    let limit = || format!("ERR a channel or a pattern has at most {RESP_CHANNEL_BYTES_MAX} bytes");
-    if name.len() <= RESP_CHANNEL_BYTES_MAX { Ok(()) } else { Err(RespError::new(limit())) }
+const ANY_NAME: Bytes = Bytes::from_static(b"*");
+const TOO_MANY_CHANNELS: RespError =
+    RespError::fixed("ERR the list of channels is too large: the limit is 4 MiB");
+
+fn check_name(kind: NameKind, name: &[u8]) -> RespResult<()> {
+    let (what, bytes_max) = match kind {
+        NameKind::Pattern => ("pattern", RESP_NAME_BYTES_MAX),
+        NameKind::Channel | NameKind::ShardChannel => ("channel", RESP_CHANNEL_BYTES_MAX),
+    };
+    let limit = || RespError::new(format!("ERR a {what} has at most {bytes_max} bytes"));
+    if name.len() <= bytes_max { Ok(()) } else { Err(limit()) }
 }
 
 fn confirm(command: &'static str, name: Option<Bytes>, subscriptions: usize) -> RespReply {
@@ -22,20 +36,31 @@ fn confirm(command: &'static str, name: Option<Bytes>, subscriptions: usize) -> 
     RespReply::Push(vec![RespReply::text(command), RespReply::Bulk(name), count])
 }
 
-pub(super) fn publish(plan: &mut CommandPlan, channel: &Bytes, message: &Bytes) -> RespResult<()> {
-    check_name(channel)?;
+/// `arguments` are the channel and the message.
+fn build_publication(kind: NoticeKind, arguments: &[Bytes]) -> RespResult<Notice> {
+    check_name(NameKind::Channel, &arguments[0])?;
+    Ok(Notice { kind, subject: arguments[0].clone(), text: arguments[1].clone() })
+}
+
+pub(super) fn publish(
+    plan: &mut CommandPlan,
+    kind: NoticeKind,
+    arguments: &[Bytes],
+) -> RespResult<()> {
+    let publication = build_publication(kind, arguments)?;
     let server = plan.server.clone();
-    let channel = channel.clone();
-    let message = message.clone();
-    plan.run(Box::pin(async move {
-        Ok(RespReply::Integer(server.publish(channel, message).await as i64))
-    }))
+    plan.run(Box::pin(
+        async move { Ok(RespReply::Integer(server.publish(publication).await as i64)) },
+    ))
 }
 
 /// The message leaves after the commit, so its receivers are unknown.
-pub(super) fn publish_from_script(keyspace: &mut Keyspace<'_>, arguments: &[Bytes]) -> RespResult {
-    check_name(&arguments[0])?;
-    keyspace.publish(arguments[0].clone(), arguments[1].clone())?;
+pub(super) fn publish_from_script(
+    keyspace: &mut Keyspace<'_>,
+    kind: NoticeKind,
+    arguments: &[Bytes],
+) -> RespResult {
+    keyspace.publish(build_publication(kind, arguments)?)?;
     Ok(RespReply::Integer(0))
 }
 
@@ -45,7 +70,7 @@ pub(super) fn subscribe(
     kind: NameKind,
     names: &[Bytes],
 ) -> RespResult<()> {
-    names.iter().try_for_each(check_name)?;
+    names.iter().try_for_each(|name| check_name(kind, name))?;
     if session.subscriber.as_ref().map_or(0, |it| it.count()) + names.len() > RESP_SUBSCRIPTIONS_MAX
     {
         let limit = format!("ERR a connection has at most {RESP_SUBSCRIPTIONS_MAX} subscriptions");
@@ -58,7 +83,7 @@ pub(super) fn subscribe(
     let subscriber = subscriber.get_or_insert_with(create);
     for name in names {
         subscriber.add(kind, name);
-        let reply = confirm(command, Some(name.clone()), subscriber.count());
+        let reply = confirm(command, Some(name.clone()), subscriber.count_like(kind));
         if subscriber.key_events.is_some() || !key_events::may_match(kind, name) {
             plan.reply(&reply)?;
             continue;
@@ -82,8 +107,9 @@ pub(super) fn unsubscribe(
     names: &[Bytes],
 ) -> RespResult<()> {
     let RespSession { subscriber, plan, .. } = session;
-    let count =
-        |subscriber: &Option<Box<Subscriber>>| subscriber.as_ref().map_or(0, |it| it.count());
+    let count = |subscriber: &Option<Box<Subscriber>>| {
+        subscriber.as_ref().map_or(0, |it| it.count_like(kind))
+    };
     let names = match (names, &*subscriber) {
         ([], Some(subscriber)) => subscriber.list(kind),
         _ => names.to_vec(),
@@ -97,4 +123,64 @@ pub(super) fn unsubscribe(
     }
     subscriber.take_if(|it| it.count() == 0);
     Ok(())
+}
+
+/// `PUBSUB`, for the subscribers of all nodes.
+pub(super) fn inspect(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResult<()> {
+    let subcommand = quote(&arguments[0]).to_ascii_lowercase();
+    let kind = if subcommand.starts_with("shard") { Kind::ShardChannel } else { Kind::Channel };
+    match (&subcommand[..], &arguments[1..]) {
+        ("numsub" | "shardnumsub", names) => count_subscribers(plan, kind, names.to_vec()),
+        ("channels" | "shardchannels", pattern @ ([] | [_])) => {
+            let pattern = pattern.first().cloned().unwrap_or(ANY_NAME);
+            check_name(NameKind::Pattern, &pattern)?;
+            ask_all_nodes(plan, kind, Vec::new(), pattern, |counts| {
+                RespReply::Array(counts.into_keys().map(RespReply::text).collect())
+            })
+        }
+        ("numpat", []) => ask_all_nodes(plan, Kind::Pattern, Vec::new(), ANY_NAME, |counts| {
+            RespReply::Integer(counts.len() as i64)
+        }),
+        (name @ ("channels" | "shardchannels" | "numpat"), _) => {
+            Err(RespError::argument_count(&format!("pubsub|{name}")))
+        }
+        (name, _) => {
+            Err(unknown_subcommand(name, "CHANNELS, NUMPAT, NUMSUB, SHARDCHANNELS or SHARDNUMSUB"))
+        }
+    }
+}
+
+fn count_subscribers(plan: &mut CommandPlan, kind: Kind, names: Vec<Bytes>) -> RespResult<()> {
+    if names.is_empty() {
+        return plan.reply(&RespReply::Array(Vec::new()));
+    }
+    if names.iter().map(|name| size_of_val(name) + name.len()).sum::<usize>()
+        > CHANNEL_LIST_BYTES_MAX
+    {
+        return Err(TOO_MANY_CHANNELS);
+    }
+    let distinct = Vec::from_iter(BTreeSet::from_iter(names.iter().cloned()));
+    ask_all_nodes(plan, kind, distinct, Bytes::new(), move |counts| {
+        let describe = |name: Bytes| {
+            let count = counts.get(&name).copied().unwrap_or(0);
+            [RespReply::text(name), RespReply::Integer(count.cast_signed())]
+        };
+        RespReply::Array(names.into_iter().flat_map(describe).collect())
+    })
+}
+
+/// `build_reply` gets the number of subscribers for each name that has any.
+fn ask_all_nodes(
+    plan: &mut CommandPlan,
+    kind: Kind,
+    names: Vec<Bytes>,
+    pattern: Bytes,
+    build_reply: impl FnOnce(BTreeMap<Bytes, u64>) -> RespReply + Send + 'static,
+) -> RespResult<()> {
+    let request = CountSubscriptionsRequest { kind: kind.into(), names, pattern };
+    let store = plan.server.store.clone();
+    plan.run(Box::pin(async move {
+        let counts = store.client_news.count_everywhere(&request).await;
+        counts.finish().map(build_reply).ok_or(TOO_MANY_CHANNELS)
+    }))
 }

@@ -7,14 +7,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
 use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
 use switchboard_node::DataSelection;
 
 use crate::{
     RespError, RespReply,
     fallback::{ArrayBuilder, run_steps},
-    limits::RESP_WATCHED_KEYS_MAX,
+    limits::{RESP_KEYS_PER_READ_MAX, RESP_WATCHED_KEYS_MAX},
     plan::PlannedWork,
     replies::{encode_error, split_array, take_line},
     results::{RespResult, WHOLE_DATABASE, refuse_several_keys},
@@ -83,7 +82,7 @@ async fn add_stamps(
     if !placement.can_join(stamps.keys().take(1).chain(&keys).map(ValueKey::key)) {
         return Err(refuse_several_keys(placement));
     }
-    for keys in keys.chunks(ITEMS_PER_BATCH_MAX) {
+    for keys in keys.chunks(RESP_KEYS_PER_READ_MAX) {
         for (value, key) in
             values.get_values(keys, &DataSelection::Nothing).await.into_iter().zip(keys)
         {
@@ -122,6 +121,7 @@ pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {
         return Err(RespError::new("EXECABORT Transaction discarded because of previous errors."));
     }
     let is_resp3 = session.plan.is_resp3;
+    session.plan.origin.queued = queued.ids;
     for (action, arguments) in queued.commands {
         action.plan(session, arguments);
     }

@@ -1,4 +1,4 @@
-//! Collects the strings of a hash or a set within a limit of memory.
+//! Collects the strings of a hash, a set or a sorted set within a limit of memory.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::RespError;
 /// What an element counts beside its length, so that empty ones also reach the limit.
 const ELEMENT_OVERHEAD_BYTES: usize = 8;
 
-/// The members of a set, or the names and values of a hash in turns.
+/// The members of a set, or names and their values in turns.
 pub(super) struct DumpElements {
     /// All elements in one allocation.
     data: Vec<u8>,

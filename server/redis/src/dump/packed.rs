@@ -1,4 +1,4 @@
-//! The compact encodings in which Redis keeps small hashes and sets, each inside one string.
+//! The compact encodings in which Redis keeps small hashes, sets and sorted sets, each inside one string.
 
 use super::{BAD_FORMAT, elements::DumpElements, reader::DumpReader};
 use crate::RespError;

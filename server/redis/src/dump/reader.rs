@@ -65,6 +65,16 @@ impl<'a> DumpReader<'a> {
         }
     }
 
+    /// A score of Redis 3: its length and its text, or one of three lengths that stand for a value.
+    pub(super) fn text_score(&mut self) -> Result<f64, RespError> {
+        match self.byte()? {
+            253 => Ok(f64::NAN),
+            254 => Ok(f64::INFINITY),
+            255 => Ok(f64::NEG_INFINITY),
+            length => parse_score(self.take(length.into())?),
+        }
+    }
+
     /// Reads a string that is stored as it is, as a number, or compressed.
     pub(super) fn string(&mut self, bytes_max: usize) -> Result<Cow<'a, [u8]>, RespError> {
         let string = match self.byte()? {
@@ -84,6 +94,10 @@ impl<'a> DumpReader<'a> {
         };
         if string.len() > bytes_max { Err(TOO_LARGE) } else { Ok(string) }
     }
+}
+
+pub(super) fn parse_score(text: &[u8]) -> Result<f64, RespError> {
+    str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(BAD_FORMAT)
 }
 
 /// Stops within one instruction, which writes up to 264 bytes, when the output exceeds `length`.

@@ -30,6 +30,7 @@ fn sorted(mut value: DumpedValue) -> DumpedValue {
         DumpedValue::String(_) => {}
         DumpedValue::Hash(fields) => fields.sort(),
         DumpedValue::Set(members) => members.sort(),
+        DumpedValue::SortedSet(members) => members.sort_by(|one, other| one.0.cmp(&other.0)),
     }
     value
 }
@@ -47,7 +48,12 @@ fn expected(name: &str) -> Result<DumpedValue, &'static str> {
         "intset-64" => set("-1 5000000000"),
         "set" => set("a 1 -300 hello"),
         "list" => return Err("a list"),
-        "zset" => return Err("a sorted set"),
+        "zset" => DumpedValue::SortedSet(vec![("a".into(), 1.0)]),
+        "packed-scores" | "plain-scores" => {
+            let scores =
+                [f64::NEG_INFINITY, -300.0, 0.1, 1.5e300, 1_798_000_000_123.0, f64::INFINITY];
+            DumpedValue::SortedSet((0..).map(|n: u8| n.to_string().into()).zip(scores).collect())
+        }
         "stream" => return Err("a stream"),
         "field-lifetime" | "plain-field-lifetime" => return Err("fields have lifetimes"),
         other => panic!("unknown payload {other}"),
@@ -72,7 +78,10 @@ fn the_payloads_of_real_servers_are_read_or_refused_by_name() {
             other => panic!("{name}: {other:?}"),
         }
     }
-    for encoding in [STRING, SET, HASH, SET_INTSET, HASH_ZIPLIST, HASH_LISTPACK, SET_LISTPACK] {
+    let plain = [STRING, SET, HASH, SET_INTSET, SORTED_SET];
+    let packed =
+        [HASH_ZIPLIST, HASH_LISTPACK, SET_LISTPACK, SORTED_SET_ZIPLIST, SORTED_SET_LISTPACK];
+    for encoding in plain.into_iter().chain(packed) {
         assert!(encodings.contains(&encoding), "no payload has the type {encoding}");
     }
 }
@@ -81,6 +90,12 @@ fn the_payloads_of_real_servers_are_read_or_refused_by_name() {
 fn a_string_is_written_as_by_a_server_of_its_version() {
     let payload = DumpedValue::String("hello".into()).encode();
     assert!(golden_payloads().any(|(_, golden)| golden == payload));
+}
+
+#[test]
+fn scores_in_the_text_of_redis_3_are_read() {
+    let members = vec![("a".into(), -1.5), ("b".into(), f64::INFINITY)];
+    assert_eq!(decode_body(b"\x03\x02\x01a\x04-1.5\x01b\xfe"), Ok(DumpedValue::SortedSet(members)));
 }
 
 #[test]
@@ -117,6 +132,11 @@ fn malformed_values_are_refused() {
         ("a repeat before the start", b"\x00\xc3\x02\x03\x20\x00"),
         ("more output than declared", b"\x00\xc3\x05\x03\x00a\xe0\xff\x00"),
         ("bytes after the value", b"\x00\x01ab"),
+        ("an empty sorted set", b"\x05\x00"),
+        ("a score that is NaN", b"\x05\x01\x01a\0\0\0\0\0\0\xf8\x7f"),
+        ("a text score that is NaN", b"\x03\x01\x01a\xfd"),
+        ("a score that is no number", b"\x11\x0d\x0d\0\0\0\x02\0\x81a\x02\x81b\x02\xff"),
+        ("a member with two scores", b"\x03\x02\x01a\x011\x01a\x012"),
         ("an unknown type", b"\x63\x00"),
     ] {
         assert_eq!(decode_body(body), Err(BAD_FORMAT), "{what}");

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use switchboard_engine::{
-    Expiry, FieldAction, Fields, ValueBatch, ValueCondition, ValueDraft, ValueKey, ValueOperation,
-    ValueOutcome, ValueReply, WriteValue,
+    Expiry, FieldAction, Fields, SortedSet, ValueBatch, ValueCondition, ValueDraft, ValueKey,
+    ValueOperation, ValueOutcome, ValueReply, WriteValue,
 };
 use switchboard_node::{DataSelection, KeyPlacement, StoreNode, ValueView, Values, data_len};
 use tokio::time::Instant;
@@ -17,7 +17,8 @@ use crate::{
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
     limits::VALUE_HOLD_MAX,
     results::{
-        CONTENDED, RespResult, check_value_len, check_write, is_applied, refuse_several_keys,
+        CONTENDED, RespResult, check_value_len, check_write, expect_sorted_set, is_applied,
+        refuse_several_keys,
     },
     server::RespServer,
     step::{RespStep, ValueStamp},
@@ -187,6 +188,11 @@ impl ValueSource for KeyDraft {
             }
             None => ValueView::of_fields(&info, now_ms, selection),
         }))
+    }
+
+    fn read_sorted_set(&mut self, key: &ValueKey) -> RespResult<Option<SortedSet>> {
+        self.check_key(key)?;
+        self.after.info().as_ref().map(expect_sorted_set).transpose()
     }
 
     fn write(&mut self, write: WriteValue) -> RespResult<ValueReply> {

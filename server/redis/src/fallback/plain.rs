@@ -10,7 +10,7 @@ use switchboard_node::{DataSelection, ValueCallError, ValueView, data_len};
 
 use crate::{
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
-    limits::VALUE_BATCH_BYTES_MAX,
+    limits::{RESP_KEYS_PER_READ_MAX, VALUE_BATCH_BYTES_MAX},
     results::{RespResult, check_write},
     server::{RespServer, StepOrder},
     step::RespStep,
@@ -130,6 +130,7 @@ fn collect_batch(
         match find_call(server, step, date_ms) {
             Some(StoreCall::Read(key, selection))
                 if batch.writes.is_empty()
+                    && batch.keys.len() < RESP_KEYS_PER_READ_MAX
                     && (batch.keys.is_empty() || selection == batch.selection) =>
             {
                 batch.keys.push(key);

@@ -42,7 +42,7 @@ async fn move_value(
     let write = async |write| check_write(store.values.write_value(write).await);
     let delete =
         |key: &ValueKey| WriteValue::new(key.clone(), ValueOperation::DeleteRenamed, Expiry::Never);
-    store.values.check_format_supports_fields(&[&from, &to].map(delete)).await?;
+    store.values.check_format_supports_writes(&[&from, &to].map(delete)).await?;
     let deadline = Instant::now() + VALUE_HOLD_MAX;
     // The version of the call's own copy, 0 before it has one, or `None` once it has replaced a value.
     let mut own_version = Some(0);

@@ -6,6 +6,7 @@ use mlua::{Lua, LuaString, Result, Table, Value};
 use super::budget::Budget;
 use super::native::NativeCall;
 use crate::limits::MAX_NESTING;
+use crate::replies::format_double;
 use crate::{RespError, RespReply};
 
 /// Stands in for a table that is nested too deeply.
@@ -58,7 +59,7 @@ pub(super) fn reply_to_lua(call: &NativeCall<'_>, reply: &RespReply) -> Result<V
         RespReply::Boolean(is_true) if is_resp3 => Ok(Value::Boolean(*is_true)),
         RespReply::Boolean(is_true) => Ok(Value::Number(f64::from(*is_true))),
         RespReply::Double(number) if is_resp3 => wrap(lua, "double", Value::Number(*number)),
-        RespReply::Double(number) => call.string(format_number(*number).as_bytes()),
+        RespReply::Double(number) => call.string(format_double(*number).as_bytes()),
         RespReply::Set(members) if is_resp3 => {
             let table = lua.create_table()?;
             for member in members {
@@ -73,7 +74,14 @@ pub(super) fn reply_to_lua(call: &NativeCall<'_>, reply: &RespReply) -> Result<V
             }
             wrap(lua, "map", Value::Table(table))
         }
-        RespReply::Map(entries) => {
+        RespReply::Pairs(pairs) if is_resp3 => {
+            let table = lua.create_table_with_capacity(pairs.len(), 0)?;
+            for (index, (name, score)) in pairs.iter().enumerate() {
+                table.raw_seti(index + 1, list_to_lua(call, &mut [name, score].into_iter())?)?;
+            }
+            Ok(Value::Table(table))
+        }
+        RespReply::Map(entries) | RespReply::Pairs(entries) => {
             list_to_lua(call, &mut entries.iter().flat_map(|(name, value)| [name, value]))
         }
         RespReply::Array(items) | RespReply::Set(items) | RespReply::Push(items) => {

@@ -16,7 +16,7 @@ use crate::{
 
 pub(super) enum QueueEntry {
     Step(QueuedStep),
-    /// It may begin with publications.
+    /// It may begin with notices.
     StepReply(Bytes),
     Reply(Bytes),
     Task(BoxFuture<'static, Bytes>),

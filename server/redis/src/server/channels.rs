@@ -11,16 +11,24 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use switchboard_api::v1::{CountSubscriptionsRequest, count_subscriptions_request::Kind};
+use switchboard_node::SubscriptionCounts;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{RespReply, glob, limits::RESP_REPLY_BYTES_MAX};
 
 /// What a subscription names.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NameKind {
     Channel,
     Pattern,
+    /// It reaches all nodes like any channel, but has names of its own, which no pattern matches.
+    ShardChannel,
+}
+
+impl NameKind {
+    const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
 }
 
 /// For each channel or pattern, its subscribers by id.
@@ -29,7 +37,7 @@ type SubscriberTable = HashMap<Bytes, HashMap<i64, Arc<Inbox>>>;
 #[derive(Default)]
 pub(crate) struct Channels {
     /// By [`NameKind`].
-    tables: RwLock<[SubscriberTable; 2]>,
+    tables: RwLock<[SubscriberTable; NameKind::ALL.len()]>,
     /// It runs for as long as a subscriber holds it.
     pub(crate) key_events: Mutex<Weak<KeyEventTask>>,
 }
@@ -47,7 +55,9 @@ struct Inbox {
 }
 
 struct Delivery {
-    pattern: Option<Bytes>,
+    kind: NameKind,
+    /// The channel or the pattern of the subscription.
+    name: Bytes,
     channel: Bytes,
     message: Bytes,
 }
@@ -71,23 +81,45 @@ impl Inbox {
 
 impl Channels {
     /// Returns the number of subscriptions that have got the message.
-    pub(crate) fn deliver(&self, channel: &[u8], message: &[u8]) -> u64 {
-        let [channels, patterns] = &*self.tables.read();
-        let by_pattern = patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel));
-        let by_name = channels.get(channel).map(|inboxes| (None, inboxes));
+    pub(crate) fn deliver(&self, kind: NameKind, channel: &[u8], message: &[u8]) -> u64 {
+        let tables = self.tables.read();
+        let by_name = tables[kind as usize].get_key_value(channel).map(|found| (kind, found));
+        let patterns = (kind == NameKind::Channel).then(|| &tables[NameKind::Pattern as usize]);
+        let matching = patterns.into_iter().flatten().filter(|(it, _)| glob::matches(it, channel));
+        let by_pattern = matching.map(|found| (NameKind::Pattern, found));
         let (mut copies, mut count) = (None, 0);
-        for (pattern, inboxes) in by_name.into_iter().chain(by_pattern.map(|it| (Some(it.0), it.1)))
-        {
+        for (kind, (name, inboxes)) in by_name.into_iter().chain(by_pattern) {
             // A copy does not keep the whole buffer of the publisher alive.
             let copies =
                 copies.get_or_insert_with(|| [channel, message].map(Bytes::copy_from_slice));
             for inbox in inboxes.values() {
                 let [channel, message] = copies.clone();
-                inbox.add(Delivery { pattern: pattern.cloned(), channel, message });
+                inbox.add(Delivery { kind, name: name.clone(), channel, message });
                 count += 1;
             }
         }
         count
+    }
+
+    pub(crate) fn count_subscribers(
+        &self,
+        request: &CountSubscriptionsRequest,
+        counts: &mut SubscriptionCounts,
+    ) {
+        let kind = match request.kind() {
+            Kind::Channel => NameKind::Channel,
+            Kind::Pattern => NameKind::Pattern,
+            Kind::ShardChannel => NameKind::ShardChannel,
+        };
+        let table = &self.tables.read()[kind as usize];
+        let mut add = |(name, inboxes): (_, &HashMap<_, _>)| counts.add(name, inboxes.len() as u64);
+        if request.names.is_empty() {
+            table
+                .iter()
+                .filter(|(name, _)| glob::matches(&request.pattern, name))
+                .for_each(&mut add);
+        }
+        request.names.iter().filter_map(|name| table.get_key_value(name)).for_each(add);
     }
 
     /// The number of channels, or of patterns, that have a subscriber.
@@ -101,7 +133,7 @@ pub(crate) struct Subscriber {
     id: i64,
     channels: Arc<Channels>,
     /// By [`NameKind`].
-    names: [BTreeSet<Bytes>; 2],
+    names: [BTreeSet<Bytes>; NameKind::ALL.len()],
     inbox: Arc<Inbox>,
     deliveries: mpsc::UnboundedReceiver<Delivery>,
     pub(crate) key_events: Option<Arc<KeyEventTask>>,
@@ -120,6 +152,12 @@ impl Subscriber {
 
     pub(crate) fn count(&self) -> usize {
         self.names.iter().map(BTreeSet::len).sum()
+    }
+
+    /// What a confirmation reports: sharded channels count apart from channels and patterns.
+    pub(crate) fn count_like(&self, kind: NameKind) -> usize {
+        let sharded = self.names[NameKind::ShardChannel as usize].len();
+        if kind == NameKind::ShardChannel { sharded } else { self.count() - sharded }
     }
 
     pub(crate) fn has_overflowed(&self) -> bool {
@@ -155,14 +193,12 @@ impl Subscriber {
                 return Poll::Pending;
             };
             self.inbox.bytes.fetch_sub(delivery.bytes(), Ordering::Relaxed);
-            let (Delivery { pattern, channel, message }, [channels, patterns]) =
-                (delivery, &self.names);
-            let words = match pattern {
-                Some(pattern) if patterns.contains(&pattern) => {
-                    vec!["pmessage".into(), pattern, channel, message]
-                }
-                None if channels.contains(&channel) => vec!["message".into(), channel, message],
-                _ => continue,
+            let Delivery { kind, name, channel, message } = delivery;
+            let words = match kind {
+                _ if !self.names[kind as usize].contains(&name) => continue,
+                NameKind::Channel => vec!["message".into(), channel, message],
+                NameKind::Pattern => vec!["pmessage".into(), name, channel, message],
+                NameKind::ShardChannel => vec!["smessage".into(), channel, message],
             };
             return Poll::Ready(RespReply::Push(words.into_iter().map(RespReply::text).collect()));
         }
@@ -171,7 +207,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        for kind in [NameKind::Channel, NameKind::Pattern] {
+        for kind in NameKind::ALL {
             self.list(kind).iter().for_each(|name| self.remove(kind, name));
         }
     }

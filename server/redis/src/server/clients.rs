@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::{
     RespError, RespReply,
-    limits::RESP_CHANNEL_BYTES_MAX,
+    limits::RESP_NAME_BYTES_MAX,
     replies::{quote, unknown_subcommand},
     results::RespResult,
 };
@@ -28,6 +28,7 @@ struct ClientDetails {
 /// Keeps a connection in the table until it is dropped.
 pub(crate) struct ClientEntry {
     pub(crate) id: i64,
+    pub(crate) address: SocketAddr,
     table: ClientTable,
 }
 
@@ -37,7 +38,7 @@ impl ClientTable {
         let details =
             ClientDetails { address, connected_at, database: 0, name, library, library_version };
         self.0.lock().insert(id, details);
-        ClientEntry { id, table: self.clone() }
+        ClientEntry { id, address, table: self.clone() }
     }
 
     pub(crate) fn describe(&self, ids: RangeInclusive<i64>) -> RespReply {
@@ -57,7 +58,7 @@ impl Drop for ClientEntry {
 
 /// A line of `CLIENT LIST` separates its words by spaces.
 fn read_word(word: &[u8], what: &str) -> RespResult<String> {
-    if !word.iter().all(u8::is_ascii_graphic) || word.len() > RESP_CHANNEL_BYTES_MAX {
+    if !word.iter().all(u8::is_ascii_graphic) || word.len() > RESP_NAME_BYTES_MAX {
         let error = format!("ERR {what} cannot contain spaces, newlines or special characters.");
         return Err(RespError::new(error));
     }

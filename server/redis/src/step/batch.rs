@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use switchboard_engine::{
-    KeyRouting, ValueKey, ValueKind, ValueReply, WriteValue,
+    KeyRouting, SortedSet, ValueKey, ValueKind, ValueReply, WriteValue,
     steps::{PendingEffects, StepHalt, StepValues},
 };
 use switchboard_node::{
@@ -22,7 +22,7 @@ use crate::{
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
     limits::{RESP_INLINE_BYTES_MAX, RESP_INLINE_USE_BYTES, RESP_STEP_READ_BYTES_MAX},
     replies::ReplyWriter,
-    results::{CONTENDED, MEMORY_FULL, RespResult},
+    results::{CONTENDED, MEMORY_FULL, RespResult, expect_sorted_set},
 };
 
 pub(crate) struct RespBatch {
@@ -144,14 +144,6 @@ impl ShardSource<'_, '_> {
         }
         self.charge(RESP_INLINE_USE_BYTES)
     }
-
-    fn charge(&mut self, bytes: usize) -> RespResult<()> {
-        self.used_bytes += bytes;
-        if self.used_bytes > RESP_INLINE_BYTES_MAX && !self.may_block() {
-            self.ask_for_thread();
-        }
-        if self.values.is_halted() { Err(INTERRUPTED) } else { Ok(()) }
-    }
 }
 
 impl ValueSource for ShardSource<'_, '_> {
@@ -168,6 +160,19 @@ impl ValueSource for ShardSource<'_, '_> {
         }
         self.used_bytes += view.data.len();
         Ok(Some(view))
+    }
+
+    fn read_sorted_set(&mut self, key: &ValueKey) -> RespResult<Option<SortedSet>> {
+        self.admit(key)?;
+        self.values.find(key).as_ref().map(expect_sorted_set).transpose()
+    }
+
+    fn charge(&mut self, bytes: usize) -> RespResult<()> {
+        self.used_bytes += bytes;
+        if self.used_bytes > RESP_INLINE_BYTES_MAX && !self.may_block() {
+            self.ask_for_thread();
+        }
+        if self.values.is_halted() { Err(INTERRUPTED) } else { Ok(()) }
     }
 
     fn write(&mut self, write: WriteValue) -> RespResult<ValueReply> {

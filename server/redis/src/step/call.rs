@@ -31,6 +31,8 @@ pub(crate) enum KeyArguments {
     Pairs,
     /// Like `Pairs`, but the command cannot run key by key.
     JointPairs,
+    /// Like `All`, but the command cannot run key by key.
+    Joint,
 }
 
 impl KeyArguments {
@@ -93,7 +95,10 @@ impl ScriptCall {
         let mut has_called = false;
         let mut call = |words: Vec<Bytes>| {
             has_called = true;
-            self.run_command(keyspace, &words).unwrap_or_else(RespReply::Error)
+            self.run_command(keyspace, &words).unwrap_or_else(|error| {
+                keyspace.note_refusal(&words[0], &error);
+                RespReply::Error(error)
+            })
         };
         if may_block {
             // A script that reaches a limit must leave no effect.
@@ -153,7 +158,7 @@ impl StepCall {
 
     /// True if the call can run key by key where its keys cannot be atomic together.
     pub(crate) fn is_divisible(&self) -> bool {
-        matches!(&self.target, CallTarget::Command(command, _) if command.keys != KeyArguments::JointPairs)
+        matches!(&self.target, CallTarget::Command(command, _) if !matches!(command.keys, KeyArguments::JointPairs | KeyArguments::Joint))
     }
 
     pub(super) fn size(&self) -> usize {

@@ -47,14 +47,14 @@ async fn what_is_refused_has_no_effect() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(dir.path()).await.server;
     exchange(&server, "SET k \"a\\x20b\"\n").await;
-    let long_key = format!("DEL k {}\nPING\n", "k".repeat(1_025));
+    let long_key = format!("DEL k {}\nPING\n", "k".repeat(8_193));
     for (input, replies) in [
         (
             &*(set("k", VALUE_BYTES_MAX + 1) + "PING\n"),
             &["-ERR the value is too large", "+PONG"][..],
         ),
         (&(set("k", 2 * VALUE_BYTES_MAX) + "PING\n"), &["-ERR the command is too large", "+PONG"]),
-        (&long_key, &["-ERR `key` has 1025 bytes", "+PONG"]),
+        (&long_key, &["-ERR `key` has 8193 bytes", "+PONG"]),
         ("MULTI\nDEL k\nDEL\nEXEC\n", &["+OK", "+QUEUED", "-ERR wrong number", "-EXECABORT"]),
         ("MULTI\nDEL k\n", &["+OK", "+QUEUED"]),
         ("\"a\\r\\n+OK\"\n", &["-ERR unknown command 'a  +OK'"]),

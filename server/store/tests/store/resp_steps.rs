@@ -24,16 +24,17 @@ const MOVE_ONE: &str = "EVAL \"redis.call('decr', KEYS[1]) return redis.call('in
 /// Too long for an event loop.
 const SLOW_ADD: &str = "EVAL \"local n = redis.call('get', KEYS[1]) or 0 for i = 1, 200000 do end \
                         redis.call('set', KEYS[1], n + 1) return n + 1\" 1";
-const BEFORE_STEPS: Formats = Formats { newest: FORMAT_STEPS - 1, ..Formats::OF_THIS_BUILD };
+pub(crate) const BEFORE_STEPS: Formats =
+    Formats { newest: FORMAT_STEPS - 1, ..Formats::OF_THIS_BUILD };
 
-async fn start_with(change: impl FnOnce(&mut StoreConfig)) -> (TempDir, TestStore) {
+pub(crate) async fn start_with(change: impl FnOnce(&mut StoreConfig)) -> (TempDir, TestStore) {
     let dir = tempfile::tempdir().unwrap();
     let mut config = StoreConfig { shards: 1, ..config(dir.path()) };
     change(&mut config);
     (dir, start_configured(config).await.unwrap())
 }
 
-async fn split(operator: &Client, to: u32) {
+pub(crate) async fn split(operator: &Client, to: u32) {
     operator.begin_split(v1::BeginSplitRequest { to, force: true, dry_run: false }).await.unwrap();
     let has_ended =
         async || operator.split_progress().await.is_ok_and(|now| now.hand_overs_left == 0);

@@ -38,6 +38,44 @@ async fn publications_and_removals_reach_the_subscribers_of_another_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_subscribers_of_all_nodes_are_counted_and_sharded_channels_stay_apart() {
+    let nodes = TestStores::start().await;
+    let mut subscribers = Vec::new();
+    for store in &nodes.stores {
+        let mut subscriber = RespClient::connect(store).await;
+        let steps = "SUBSCRIBE requests => [subscribe requests 1]
+                     SSUBSCRIBE room => [ssubscribe room 1]
+                     PSUBSCRIBE r* => [psubscribe r* 2]";
+        subscriber.expect(steps).await;
+        subscribers.push(subscriber);
+    }
+    subscribers[2]
+        .expect("SUBSCRIBE own => [subscribe own 3]\nSUNSUBSCRIBE => [sunsubscribe room 0]")
+        .await;
+    let mut client = RespClient::connect(&nodes.stores[0]).await;
+    // A node that is slow to answer is left out.
+    for (command, expected) in [
+        ("PUBSUB NUMSUB requests room requests", "[requests 3 room 0 requests 3]"),
+        ("PUBSUB SHARDNUMSUB room requests", "[room 2 requests 0]"),
+        ("PUBSUB CHANNELS", "[own requests]"),
+        ("PUBSUB CHANNELS o*", "[own]"),
+        ("PUBSUB SHARDCHANNELS", "[room]"),
+        ("PUBSUB NUMPAT", "1"),
+    ] {
+        wait_until(command, async || client.call(command).await == expected).await;
+    }
+    client.call("SPUBLISH room one").await;
+    client.call("EVAL \"redis.call('spublish', 'room', 'two')\" 0").await;
+    for subscriber in &mut subscribers[..2] {
+        assert_eq!(subscriber.read().await, "[smessage room one]");
+        assert_eq!(subscriber.read().await, "[smessage room two]");
+    }
+    subscribers[2].expect("PING => [pong ]").await;
+    client.expect("WAIT 2 0 => 1\nROLE => [master 0 []]").await;
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_subscriber_that_does_not_read_is_dropped_and_delays_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;

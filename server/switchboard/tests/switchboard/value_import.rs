@@ -106,23 +106,27 @@ fn every_kind_is_copied_with_its_lifetime_and_shown() {
     }
     let pairs: Vec<String> = (0..600).map(|number| format!("key-{number} {number}")).collect();
     source.call(&format!("MSET {}", pairs.join(" ")));
+    source.call("ZADD scores 2.5 a -inf b");
     source.call("SELECT 3");
     source.call("SET other 3");
 
-    assert_eq!(target.import(&source.url()), [604, 0, 0, 0, 0]);
+    assert_eq!(target.import(&source.url()), [605, 0, 0, 0, 0]);
     assert_eq!([target.call("GET text"), target.call("GET key-599")], ["hello", "599"]);
     assert!((4000..=5000).contains(&target.ttl("text")));
     assert!((6000..=7000).contains(&target.ttl("hash")));
     assert_eq!([target.ttl("set"), target.ttl("other")], [-1, -2]);
     assert_eq!(target.call("HLEN large"), "4");
     assert!(target.call("HGET large d") == field);
-    assert_eq!(target.import(&source.url()), [0, 0, 0, 604, 0]);
+    assert_eq!(target.import(&source.url()), [0, 0, 0, 605, 0]);
 
     let fields = json!([{ "name": "a", "text": "1" }, { "name": "b", "text": "2" }]);
     assert_eq!(target.json("get hash")["fields"], fields);
     assert_eq!(target.json("get set")["members"], json!([{ "text": "x" }, { "text": "y" }]));
     assert_eq!(run_successfully(target.value_args("get set")), "x\ny\n");
     assert_eq!(target.json("list ha")[0]["kind"], "hash");
+    let members = json!([{ "text": "b", "score": "-inf" }, { "text": "a", "score": "2.5" }]);
+    assert_eq!(target.json("get scores")["members"], members);
+    assert_eq!(target.json("list scores")[0]["kind"], "sorted_set");
 
     let third = format!("{}/3", source.url());
     assert_eq!(target.import(&third), [1, 0, 0, 0, 0]);
@@ -155,9 +159,61 @@ fn a_further_import_follows_redis_but_never_undoes_the_application() {
     assert_eq!(target.import(&source.url()), [0, 0, 0, 5, 3]);
     let values = ["changed", "late", "written", "logout", "own", "gone"]
         .map(|key| target.call(&format!("GET {key}")));
-    assert_eq!(values, ["new", "new", "mine", "-1", "-1", "old"]);
+    assert_eq!(values, ["new", "new", "mine", "-1", "-1", "-1"]);
     assert_eq!(target.call("HLEN cart"), "1");
     assert!(target.ttl("active") > 5000 && target.ttl("shortened") <= 2000);
+}
+
+#[test]
+fn a_further_import_removes_what_redis_has_lost_unless_the_application_uses_it() {
+    let [mut source, mut other_source, mut target] = [(); 3].map(|()| RedisServer::start());
+    for key in ["lock", "written", "renewed"] {
+        source.call(&format!("SET {key} old EX 5000"));
+    }
+    // Together, these keys exceed a request and a page.
+    let long_keys = Vec::from_iter((0..520).map(|number| format!("{number:08192}")));
+    source.call(&format!("MSET {} 1", long_keys.join(" 1 ")));
+    other_source.call("SET merged 1");
+    assert_eq!(target.import(&source.url()), [523, 0, 0, 0, 0]);
+    assert_eq!(target.import(&other_source.url()), [1, 0, 0, 0, 0]);
+
+    source.call("FLUSHDB");
+    for line in ["SET written mine", "EXPIRE renewed 9000", "SET own mine"] {
+        target.call(line);
+    }
+    assert_eq!(target.json(&format!("import --from {}", source.url()))["removed"], 521);
+    assert_eq!(target.keys(), ["merged", "own", "renewed", "written"]);
+    source.call("SET lock again EX 5000");
+    assert_eq!(target.import(&source.url()), [1, 0, 0, 0, 0]);
+}
+
+#[test]
+fn a_dry_run_needs_no_store_and_names_the_keys_and_commands_that_would_not_work() {
+    let address = start_fixed_server(|command| match command {
+        "INFO" => "$0\r\n".to_owned(),
+        "INFO commandstats" => {
+            let calls =
+                ["zadd:calls=9", "lpush:calls=7", "config|get:calls=1", "client|kill:calls=2"];
+            let text = calls.map(|line| format!("cmdstat_{line},usec=1\r\n")).concat();
+            format!("${}\r\n{text}", text.len())
+        }
+        "SCAN 0 COUNT 512" => "*2\r\n+0\r\n*2\r\n+jobs\r\n+tries".to_owned(),
+        "TYPE jobs" => "+list".to_owned(),
+        "TYPE tries" => "+zset".to_owned(),
+        "ZCARD tries" | "PTTL tries" => ":1".to_owned(),
+        "ZRANGE tries 0 -1 WITHSCORES" => "*2\r\n+a\r\n+1.5e+3".to_owned(),
+        other => panic!("unexpected command {other}"),
+    });
+    let args = format!("value import --dry-run --output json --from redis://{address}");
+    let output = command(args.split(' ')).env_remove("REDISCLI_AUTH").output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{}", text(&output.stderr));
+    let expected = json!({
+        "kinds": { "sorted_set": { "keys": 1, "bytes": 16, "largest_bytes": 16 } },
+        "failed": 1,
+        "failures": [{ "key": "jobs", "reason": "the store has no type `list`" }],
+        "missing_commands": { "client|kill": 2, "lpush": 7 },
+    });
+    assert_eq!(parse_json(&text(&output.stdout)), expected);
 }
 
 #[test]
@@ -167,7 +223,7 @@ fn what_cannot_be_copied_is_named_and_no_password_is_printed() {
         "AUTH ann s3cret" => "+OK".to_owned(),
         "INFO" => "$24\r\ndb0:keys=5\r\ndb2:keys=9\r\n".to_owned(),
         "SCAN 0 COUNT 512" => {
-            let keys = ["good", "gone", "huge", "jobs\x1b", &"k".repeat(1025)]
+            let keys = ["good", "gone", "huge", "jobs\x1b", &"k".repeat(8193)]
                 .map(|key| format!("${}\r\n{key}", key.len()));
             format!("*2\r\n$1\r\n0\r\n*5\r\n{}", keys.join("\r\n"))
         }

@@ -4,10 +4,13 @@
 //! Redis ─▶ source ── keys ──▶ target ── writes ──▶ the store
 //!                               ▲ plan: what to do with one key, by its note
 //! ```
+//! A second pass goes through the notes, and removes the copies of keys that are gone in Redis.
 
+mod failures;
 mod note;
 mod plan;
 mod source;
+mod survey;
 mod target;
 
 use std::collections::BTreeMap;
@@ -16,17 +19,22 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish};
 use serde::Serialize;
-use switchboard_api::limits::{NAMESPACE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
-use switchboard_output::format::format_user;
+use switchboard_api::limits::NAMESPACE_BYTES_MAX;
+use switchboard_api::v1::ValueKind;
+use switchboard_engine::limits::SHORT_KEY_BYTES_MAX;
+use switchboard_engine::{FORMAT_FIELDS, FORMAT_LONG_KEYS, FORMAT_SORTED_SETS};
 use switchboard_output::{CommandError, OutputFormat, progress_style, row};
 use switchboard_process::telemetry;
 
+use self::failures::KeyFailures;
+use self::note::identify_source;
 use self::plan::KeyOutcome;
-use self::source::RedisSource;
+use self::source::{RedisSource, SourceValue};
+use self::survey::SourceSurvey;
 use self::target::{ImportTarget, NOTES_PREFIX};
 use crate::command::redis_client::{PASSWORD_VARIABLE, RedisAddress};
 use crate::command::store_client::StoreArgs;
-use crate::limits::{IMPORT_FAILURES_LISTED_MAX, IMPORT_TIMEOUT};
+use crate::limits::IMPORT_TIMEOUT;
 
 #[derive(Debug, Args)]
 pub(crate) struct ValueImportArgs {
@@ -37,6 +45,9 @@ pub(crate) struct ValueImportArgs {
     /// Namespace to copy into [default: that of the database in --from]
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
+    /// Copy nothing: name the keys, and the commands in the statistics of Redis, that would not work
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -49,16 +60,11 @@ struct ImportSummary {
     lengthened: u64,
     unchanged: u64,
     left_alone: u64,
-    failed: u64,
-    failures: Vec<KeyFailure>,
+    removed: u64,
+    #[serde(flatten)]
+    failures: KeyFailures,
     /// The number of keys in each database that was not copied, if the URL names none.
     other_databases: BTreeMap<u32, u64>,
-}
-
-#[derive(Serialize)]
-struct KeyFailure {
-    key: String,
-    reason: String,
 }
 
 impl ValueImportArgs {
@@ -67,23 +73,51 @@ impl ValueImportArgs {
         let address = RedisAddress::parse("--from", &self.from, password)?;
         let database = address.database.unwrap_or(0);
         let namespace = choose_namespace(self.namespace, database)?;
+        if self.dry_run {
+            return Box::pin(survey(&address, output)).await;
+        }
         let client = self.store.connect_with_timeout(IMPORT_TIMEOUT).await?;
         // A node of release 0.3.0 would keep a hash as a string.
-        if client.shard_map().await?.format_active < switchboard_engine::FORMAT_FIELDS {
+        let format = client.shard_map().await?.format_active;
+        if format < FORMAT_FIELDS {
             let why = "an import needs storage format 6: run `switchboard cluster upgrade` once every node has this release";
             return Err(CommandError::new(why));
         }
-        let target = ImportTarget::new(client, namespace);
+        let target = ImportTarget::new(
+            client,
+            namespace,
+            identify_source(&address.host, address.port, database),
+        );
         let (mut source, mut key_counts) = Box::pin(RedisSource::connect(&address)).await?;
 
         let bar = new_progress_bar(key_counts.remove(&database));
         let mut summary = ImportSummary::default();
-        Box::pin(copy_all(&mut source, &target, &mut summary, &bar)).await?;
+        Box::pin(copy_all(&mut source, &target, format, &mut summary, &bar)).await?;
+        Box::pin(remove_deleted(&mut source, &target, &mut summary, &bar)).await?;
         bar.finish_and_clear();
         if address.database.is_none() {
             summary.other_databases = key_counts;
         }
         summary.print(output)
+    }
+}
+
+async fn survey(address: &RedisAddress, output: OutputFormat) -> Result<(), CommandError> {
+    let (mut source, mut key_counts) = Box::pin(RedisSource::connect(address)).await?;
+    let bar = new_progress_bar(key_counts.remove(&address.database.unwrap_or(0)));
+    let survey = SourceSurvey::take(&mut source, &bar).await?;
+    bar.finish_and_clear();
+    if address.database.is_none() {
+        name_other_databases(&key_counts);
+    }
+    survey.print(output)
+}
+
+fn name_other_databases(key_counts: &BTreeMap<u32, u64>) {
+    for (database, keys) in key_counts {
+        telemetry::print(&format!(
+            "database {database} also has keys ({keys}): to copy them, end --from with /{database}"
+        ));
     }
 }
 
@@ -115,10 +149,17 @@ fn new_progress_bar(keys: Option<u64>) -> ProgressBar {
 async fn copy_all(
     source: &mut RedisSource,
     target: &ImportTarget,
+    format: u32,
     summary: &mut ImportSummary,
     bar: &ProgressBar,
 ) -> Result<(), CommandError> {
-    while let Some(batch) = source.next_batch().await? {
+    while let Some(mut batch) = source.next_batch().await? {
+        for value in batch.values.extract_if(.., |value| format < find_needed_format(value)) {
+            let needed = find_needed_format(&value);
+            let reason =
+                format!("it needs storage format {needed}: run `switchboard cluster upgrade`");
+            batch.failures.push((value.key, reason));
+        }
         for (key, reason) in batch.failures {
             summary.count(&key, KeyOutcome::Failed(reason), bar);
         }
@@ -127,6 +168,37 @@ async fn copy_all(
         }
     }
     Ok(())
+}
+
+fn find_needed_format(value: &SourceValue) -> u32 {
+    match value.kind {
+        _ if value.key.len() > SHORT_KEY_BYTES_MAX => FORMAT_LONG_KEYS,
+        ValueKind::SortedSet => FORMAT_SORTED_SETS,
+        _ => FORMAT_FIELDS,
+    }
+}
+
+async fn remove_deleted(
+    source: &mut RedisSource,
+    target: &ImportTarget,
+    summary: &mut ImportSummary,
+    bar: &ProgressBar,
+) -> Result<(), CommandError> {
+    let mut after = None;
+    loop {
+        let (copies, next_after) = target.list_copies(after).await?;
+        let deleted = source.keep_deleted(copies).await?;
+        for (key, outcome) in Box::pin(target.copy(deleted)).await? {
+            // The other counts are about the keys that Redis has.
+            if matches!(outcome, KeyOutcome::Removed | KeyOutcome::Failed(_)) {
+                summary.count(&key, outcome, bar);
+            }
+        }
+        if next_after.is_none() {
+            return Ok(());
+        }
+        after = next_after;
+    }
 }
 
 impl ImportSummary {
@@ -138,30 +210,21 @@ impl ImportSummary {
             KeyOutcome::Lengthened => self.lengthened += 1,
             KeyOutcome::Unchanged => self.unchanged += 1,
             KeyOutcome::LeftAlone => self.left_alone += 1,
-            KeyOutcome::Failed(reason) => {
-                self.failed += 1;
-                let key = format_user(&key[..key.len().min(VALUE_KEY_BYTES_MAX)]);
-                bar.suspend(|| telemetry::print(&format!("not copied: `{key}`: {reason}")));
-                if self.failures.len() < IMPORT_FAILURES_LISTED_MAX {
-                    self.failures.push(KeyFailure { key, reason });
-                }
-            }
+            KeyOutcome::Removed => self.removed += 1,
+            KeyOutcome::Failed(reason) => self.failures.add(key, reason, bar),
         }
     }
 
     /// Fails if a key was not copied.
     fn print(&self, output: OutputFormat) -> Result<(), CommandError> {
-        let Self { copied, replaced, lengthened, unchanged, left_alone, failed, .. } = self;
-        let columns = ["copied", "replaced", "lengthened", "unchanged", "left alone", "failed"];
-        let counts = row![copied, replaced, lengthened, unchanged, left_alone, failed];
+        let Self { copied, replaced, lengthened, unchanged, left_alone, removed, .. } = self;
+        let failed = self.failures.failed;
+        let columns =
+            ["copied", "replaced", "lengthened", "unchanged", "left alone", "failed", "removed"];
+        let counts = row![copied, replaced, lengthened, unchanged, left_alone, failed, removed];
         output.print_row(self, columns, counts)?;
-        for (database, keys) in &self.other_databases {
-            telemetry::print(&format!(
-                "database {database} also has keys ({keys}): to copy them, end --from with \
-                 /{database}"
-            ));
-        }
-        match self.failed {
+        name_other_databases(&self.other_databases);
+        match failed {
             0 => Ok(()),
             failed => Err(CommandError::new(format!("keys that could not be copied: {failed}"))),
         }

@@ -123,7 +123,7 @@ pub(super) async fn check_ranges([writer, reader, _]: &Handles) {
             assert!(found.iter().map(Value::key).eq(expected), "{range:?}");
         }
     }
-    assert!(matches!(reader.range(vec![0; 1_025].., 1).await, Err(ValueError::TooLong(_))));
+    assert!(matches!(reader.range(vec![0; 8_193].., 1).await, Err(ValueError::TooLong(_))));
 }
 
 pub(super) async fn check_json([writer, reader, _]: &Handles) {

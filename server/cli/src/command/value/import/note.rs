@@ -10,10 +10,14 @@ use crate::limits::IMPORT_NOTE_TTL_MS_MAX;
 /// The lifetime of a key without an expiry.
 pub(super) const NEVER_EXPIRES: u64 = u64::MAX;
 
-const FORMAT: u8 = 1;
-const NOTE_BYTES: usize = 50;
+/// Release 0.4.0 wrote this format, which lacks the source.
+const FIRST_FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
+const FIRST_NOTE_BYTES: usize = 50;
 
 pub(super) type ValueDigest = [u8; 32];
+/// Tells the databases apart that are copied into one namespace.
+pub(super) type SourceId = [u8; 8];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoteState {
@@ -23,6 +27,8 @@ pub(super) enum NoteState {
     Copied = 1,
     /// The key belongs to the application, and imports leave it alone.
     Foreign = 2,
+    /// The value with the noted version is a copy, and was about to be deleted.
+    Removing = 3,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +39,8 @@ pub(super) struct ImportNote {
     /// The time that the key had left in Redis when the note was written.
     pub(super) source_ttl_ms: u64,
     pub(super) digest: ValueDigest,
+    /// All zeros if it is unknown.
+    pub(super) source: SourceId,
 }
 
 impl ImportNote {
@@ -41,17 +49,22 @@ impl ImportNote {
         bytes.put_u64_le(self.version);
         bytes.put_u64_le(self.source_ttl_ms);
         bytes.put_slice(&self.digest);
+        bytes.put_slice(&self.source);
         bytes.into()
     }
 
-    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        if bytes.len() != NOTE_BYTES || bytes.get_u8() != FORMAT {
-            return None;
-        }
-        let states = [NoteState::Writing, NoteState::Copied, NoteState::Foreign];
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut bytes, rest) = bytes.split_at_checked(FIRST_NOTE_BYTES)?;
+        let source = match bytes.get_u8() {
+            FIRST_FORMAT if rest.is_empty() => SourceId::default(),
+            FORMAT => rest.try_into().ok()?,
+            _ => return None,
+        };
+        let states =
+            [NoteState::Writing, NoteState::Copied, NoteState::Foreign, NoteState::Removing];
         let state = *states.get(usize::from(bytes.get_u8()))?;
         let (version, source_ttl_ms) = (bytes.get_u64_le(), bytes.get_u64_le());
-        Some(Self { state, version, source_ttl_ms, digest: bytes.try_into().ok()? })
+        Some(Self { state, version, source_ttl_ms, digest: bytes.try_into().ok()?, source })
     }
 
     /// The ttl that Redis reports now, unless the key's expiry has changed since the import. The
@@ -67,6 +80,11 @@ impl ImportNote {
 /// The lifetime of the note about a key with this lifetime.
 pub(super) fn note_ttl_ms(source_ttl_ms: u64) -> u64 {
     source_ttl_ms.min(IMPORT_NOTE_TTL_MS_MAX)
+}
+
+pub(super) fn identify_source(host: &str, port: u16, database: u32) -> SourceId {
+    let digest = Sha256::digest(format!("{host}:{port}/{database}"));
+    std::array::from_fn(|index| digest[index])
 }
 
 /// The digest of a value whose data is these pieces in a row.
@@ -90,11 +108,15 @@ mod tests {
             version: 7,
             source_ttl_ms: 258,
             digest: [9; 32],
+            source: [5; 8],
         };
-        let mut bytes = vec![1_u8, 1, 7, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
+        let mut bytes = vec![2_u8, 1, 7, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
         bytes.extend([9_u8; 32]);
+        bytes.extend([5_u8; 8]);
         assert_eq!(note.encode(), bytes);
         assert_eq!(ImportNote::decode(&bytes), Some(note));
-        assert_eq!(ImportNote::decode(&bytes[..49]), None);
+        assert_eq!(ImportNote::decode(&bytes[..50]), None);
+        bytes[0] = FIRST_FORMAT;
+        assert_eq!(ImportNote::decode(&bytes[..50]), Some(ImportNote { source: [0; 8], ..note }));
     }
 }

@@ -3,7 +3,7 @@
 //! A key and its note are two values, so no write changes both. A note therefore announces each
 //! write with its digest. After an interruption, the next import recognizes the written data.
 
-use super::note::{ImportNote, NoteState, ValueDigest, digest_value, note_ttl_ms};
+use super::note::{ImportNote, NoteState, SourceId, ValueDigest, digest_value, note_ttl_ms};
 use super::source::SourceValue;
 use crate::limits::{IMPORT_NOTE_LAG_MS_MAX, IMPORT_TTL_TOLERANCE_MS};
 
@@ -13,6 +13,8 @@ pub(super) struct StoredKey {
     /// 0: there is no value.
     pub(super) version: u64,
     pub(super) time_left_ms: u64,
+    /// 0: never.
+    pub(super) expires_at_ms: u64,
     pub(super) digest: Option<ValueDigest>,
     /// The content, if the value is a note.
     pub(super) note: Option<ImportNote>,
@@ -24,6 +26,8 @@ pub(super) enum KeyOutcome {
     Replaced,
     Lengthened,
     Unchanged,
+    /// The key is gone in Redis, and its copy has been deleted.
+    Removed,
     /// The application has created, changed or deleted the key in the store.
     LeftAlone,
     Failed(String),
@@ -36,19 +40,28 @@ pub(super) enum CopyStep {
     /// Writes the piece of the value with this index. The first one replaces the value.
     Piece(usize),
     Lengthen,
+    /// Deletes the value if it still has this expiry.
+    Remove {
+        expires_at_ms: u64,
+    },
+    RemoveNote,
 }
 
 /// `value` is the key in the target namespace, and `noted` the key among the notes.
 pub(super) fn plan_key(
+    source_id: SourceId,
     source: &SourceValue,
     value: &StoredKey,
     noted: &StoredKey,
 ) -> (KeyOutcome, Vec<CopyStep>) {
+    if source.is_deleted() {
+        return plan_removal(value, noted);
+    }
     let (digest, ttl_ms) = (digest_value(source.kind, &source.pieces), source.time_left_ms());
     let exceeds =
         |ttl_ms: u64, other_ms: u64| ttl_ms > other_ms.saturating_add(IMPORT_TTL_TOLERANCE_MS);
     let is_note_current = |state: NoteState| {
-        noted.note.is_some_and(|note| note.state == state)
+        noted.note.is_some_and(|note| note.state == state && note.source == source_id)
             && !exceeds(note_ttl_ms(ttl_ms), noted.time_left_ms)
     };
     let mut steps = Vec::new();
@@ -82,12 +95,34 @@ pub(super) fn plan_key(
     (KeyOutcome::Unchanged, steps)
 }
 
+/// For a key that Redis no longer has.
+fn plan_removal(value: &StoredKey, noted: &StoredKey) -> (KeyOutcome, Vec<CopyStep>) {
+    let Some(note) = noted.note.filter(|note| may_write(value, Some(*note))) else {
+        return (KeyOutcome::LeftAlone, Vec::new());
+    };
+    // Without its note, the key is copied again if it returns, as a lock does.
+    if value.version == 0 {
+        return (KeyOutcome::Unchanged, vec![CopyStep::RemoveNote]);
+    }
+    // A new expiry keeps the version. So only the lifetime shows that the application uses the copy.
+    let expected_ms = note.expected_source_ttl_ms(noted.time_left_ms);
+    let shortest_ms = expected_ms.saturating_sub(IMPORT_NOTE_LAG_MS_MAX);
+    let longest_ms = expected_ms.saturating_add(IMPORT_TTL_TOLERANCE_MS);
+    if !(shortest_ms..=longest_ms).contains(&value.time_left_ms) {
+        return (KeyOutcome::LeftAlone, Vec::new());
+    }
+    let announce = CopyStep::Note(NoteState::Removing, note.digest);
+    let remove = CopyStep::Remove { expires_at_ms: value.expires_at_ms };
+    (KeyOutcome::Removed, vec![announce, remove, CopyStep::RemoveNote])
+}
+
 /// True if the store has what an import has written, or has never had the key.
 fn may_write(value: &StoredKey, note: Option<ImportNote>) -> bool {
     let Some(note) = note else { return value.version == 0 };
     match note.state {
         NoteState::Writing => value.version == note.version || value.digest == Some(note.digest),
         NoteState::Copied => value.version == note.version,
+        NoteState::Removing => value.version == note.version || value.version == 0,
         NoteState::Foreign => false,
     }
 }
@@ -103,6 +138,15 @@ mod tests {
     use super::*;
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+    const SOURCE_ID: SourceId = [1; 8];
+
+    fn plan_key(
+        source: &SourceValue,
+        value: &StoredKey,
+        noted: &StoredKey,
+    ) -> (KeyOutcome, Vec<CopyStep>) {
+        super::plan_key(SOURCE_ID, source, value, noted)
+    }
 
     fn source(pieces: &[&'static str], ttl_ms: u64) -> SourceValue {
         let pieces = pieces.iter().copied().map(Bytes::from).collect();
@@ -115,13 +159,24 @@ mod tests {
     }
 
     fn value(version: u64, data: &'static str, time_left_ms: u64) -> StoredKey {
-        StoredKey { version, time_left_ms, digest: Some(digest(data)), note: None }
+        StoredKey { version, time_left_ms, digest: Some(digest(data)), ..StoredKey::default() }
     }
 
     /// A note that was written just now.
     fn note(state: NoteState, version: u64, data: &'static str, source_ttl_ms: u64) -> StoredKey {
-        let note = Some(ImportNote { state, version, source_ttl_ms, digest: digest(data) });
-        StoredKey { version: 1, time_left_ms: note_ttl_ms(source_ttl_ms), digest: None, note }
+        let note = Some(ImportNote {
+            state,
+            version,
+            source_ttl_ms,
+            digest: digest(data),
+            source: SOURCE_ID,
+        });
+        StoredKey {
+            version: 1,
+            time_left_ms: note_ttl_ms(source_ttl_ms),
+            note,
+            ..StoredKey::default()
+        }
     }
 
     #[test]
@@ -160,6 +215,36 @@ mod tests {
         }
         let ending = note(NoteState::Copied, 5, "old", 20);
         assert_eq!(plan_key(&source, &missing, &ending), (KeyOutcome::LeftAlone, Vec::new()));
+    }
+
+    #[test]
+    fn a_deletion_in_redis_removes_only_a_copy_that_the_application_has_not_touched() {
+        let (deleted, missing) = (source(&[], DAY_MS), StoredKey::default());
+        let copied = note(NoteState::Copied, 5, "a", DAY_MS);
+        let removing = note(NoteState::Removing, 5, "a", DAY_MS);
+        for (value, noted, expected) in [
+            (value(5, "a", DAY_MS), copied, KeyOutcome::Removed),
+            (value(5, "a", DAY_MS), removing, KeyOutcome::Removed),
+            (missing, removing, KeyOutcome::Unchanged),
+            (value(6, "a", DAY_MS), copied, KeyOutcome::LeftAlone),
+            (value(6, "a", DAY_MS), removing, KeyOutcome::LeftAlone),
+            (value(5, "a", DAY_MS + 5_000), copied, KeyOutcome::LeftAlone),
+            (value(5, "a", DAY_MS / 2), copied, KeyOutcome::LeftAlone),
+            (value(5, "a", NEVER_EXPIRES), copied, KeyOutcome::LeftAlone),
+            (
+                value(5, "a", DAY_MS),
+                note(NoteState::Foreign, 5, "a", DAY_MS),
+                KeyOutcome::LeftAlone,
+            ),
+            (missing, copied, KeyOutcome::LeftAlone),
+        ] {
+            let (outcome, steps) = plan_key(&deleted, &value, &noted);
+            assert_eq!(
+                steps.last() == Some(&CopyStep::RemoveNote),
+                expected != KeyOutcome::LeftAlone
+            );
+            assert_eq!(outcome, expected);
+        }
     }
 
     #[test]

@@ -7,13 +7,13 @@ use std::time::Instant;
 use bytes::Bytes;
 use switchboard_api::limits::{FIELDS_BYTES_MAX, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
 use switchboard_api::v1::ValueKind;
-use switchboard_engine::Fields;
+use switchboard_engine::{Fields, SortedSet};
 use switchboard_loadgen::redis_protocol::RedisReply;
 use switchboard_output::CommandError;
 
 use super::note::NEVER_EXPIRES;
 use crate::command::redis_client::{RedisAddress, RedisConnection};
-use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_KEYS_MAX};
+use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_KEY_BYTES, IMPORT_BATCH_KEYS_MAX};
 
 /// Redis tells only the number of fields, so pipelines are planned with this size for each.
 const ASSUMED_FIELD_BYTES: usize = 1_024;
@@ -26,7 +26,7 @@ const FIELD_LENGTHS_BYTES: usize = 8;
 pub(super) struct SourceValue {
     pub(super) key: Bytes,
     pub(super) kind: ValueKind,
-    /// The data, cut so that each piece fits one write. A string has one piece.
+    /// The data, cut so that each piece fits one write. A string has one piece, a deleted key none.
     pub(super) pieces: Vec<Bytes>,
     /// The time that was left at `read_at`, or [`NEVER_EXPIRES`].
     pub(super) ttl_ms: u64,
@@ -34,6 +34,15 @@ pub(super) struct SourceValue {
 }
 
 impl SourceValue {
+    /// A key that is gone, and would otherwise have had `ttl_ms` left.
+    pub(super) fn deleted(key: Bytes, ttl_ms: u64) -> Self {
+        Self { key, kind: ValueKind::String, pieces: Vec::new(), ttl_ms, read_at: Instant::now() }
+    }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        self.pieces.is_empty()
+    }
+
     /// The time that is left now and at least 1, or [`NEVER_EXPIRES`].
     pub(super) fn time_left_ms(&self) -> u64 {
         match self.ttl_ms {
@@ -101,6 +110,37 @@ impl RedisSource {
         Ok(Some(batch))
     }
 
+    /// Returns those of `values` whose keys Redis does not have. Call it after the last batch.
+    pub(super) async fn keep_deleted(
+        &mut self,
+        values: Vec<SourceValue>,
+    ) -> Result<Vec<SourceValue>, CommandError> {
+        for value in &values {
+            self.connection.queue("TYPE", &[&value.key[..]]);
+        }
+        let mut deleted = Vec::new();
+        for value in values {
+            if expect_strings("TYPE", self.connection.receive().await?)?.concat() == b"none" {
+                deleted.push(value);
+            }
+        }
+        Ok(deleted)
+    }
+
+    /// How often each command has been called, if the server tells it. Call it before the first batch.
+    pub(super) async fn count_calls(
+        &mut self,
+    ) -> Result<Option<BTreeMap<String, u64>>, CommandError> {
+        self.connection.queue("INFO", &[b"commandstats"]);
+        let RedisReply::Strings(info) = self.connection.receive().await? else { return Ok(None) };
+        let info = String::from_utf8_lossy(&info.concat()).into_owned();
+        let calls = info.lines().filter_map(|line| {
+            let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+            Some((name.to_ascii_lowercase(), rest.split(',').next()?.parse().ok()?))
+        });
+        Ok(Some(BTreeMap::from_iter(calls)).filter(|calls| !calls.is_empty()))
+    }
+
     async fn scan(&mut self, cursor: &[u8]) -> Result<(), CommandError> {
         let count = IMPORT_BATCH_KEYS_MAX.to_string();
         self.connection.queue("SCAN", &[cursor, "COUNT".as_bytes(), count.as_bytes()]);
@@ -116,7 +156,13 @@ impl RedisSource {
         &mut self,
         batch: &mut SourceBatch,
     ) -> Result<Vec<(Bytes, ValueKind)>, CommandError> {
-        let first = self.scanned.len().saturating_sub(IMPORT_BATCH_KEYS_MAX);
+        let mut bytes = 0;
+        let taken = self.scanned.iter().rev().take(IMPORT_BATCH_KEYS_MAX).take_while(|key| {
+            let has_room = bytes < IMPORT_BATCH_KEY_BYTES;
+            bytes += key.len();
+            has_room
+        });
+        let first = self.scanned.len() - taken.count();
         let (keys, long_keys): (Vec<Bytes>, Vec<Bytes>) =
             self.scanned.drain(first..).partition(|key| key.len() <= VALUE_KEY_BYTES_MAX);
         for key in long_keys {
@@ -140,6 +186,7 @@ impl RedisSource {
                 "string" => typed.push((key, ValueKind::String)),
                 "hash" => typed.push((key, ValueKind::Hash)),
                 "set" => typed.push((key, ValueKind::Set)),
+                "zset" => typed.push((key, ValueKind::SortedSet)),
                 other => batch.failures.push((key, format!("the store has no type `{other}`"))),
             }
         }
@@ -157,13 +204,14 @@ impl RedisSource {
                 ValueKind::String => "STRLEN",
                 ValueKind::Hash => "HLEN",
                 ValueKind::Set => "SCARD",
+                ValueKind::SortedSet => "ZCARD",
             };
             self.connection.queue(command, &[&key[..]]);
         }
         for (key, kind) in typed {
             let (size_max, unit_bytes) = match kind {
                 ValueKind::String => (VALUE_BYTES_MAX, 1),
-                ValueKind::Hash | ValueKind::Set => (FIELDS_MAX, ASSUMED_FIELD_BYTES),
+                _ => (FIELDS_MAX, ASSUMED_FIELD_BYTES),
             };
             match self.connection.receive().await? {
                 RedisReply::Integer(size) if (0..=size_max as i64).contains(&size) => {
@@ -182,12 +230,14 @@ impl RedisSource {
         while bytes < IMPORT_BATCH_BYTES
             && let Some((key, kind, estimated_bytes)) = self.measured.pop_front()
         {
-            let command = match kind {
-                ValueKind::String => "GET",
-                ValueKind::Hash => "HGETALL",
-                ValueKind::Set => "SMEMBERS",
-            };
-            self.connection.queue(command, &[&key[..]]);
+            match kind {
+                ValueKind::String => self.connection.queue("GET", &[&key]),
+                ValueKind::Hash => self.connection.queue("HGETALL", &[&key]),
+                ValueKind::Set => self.connection.queue("SMEMBERS", &[&key]),
+                ValueKind::SortedSet => {
+                    self.connection.queue("ZRANGE", &[&key, b"0", b"-1", b"WITHSCORES"])
+                }
+            }
             // Applications often set the lifetime after the value, so it is also read afterwards.
             self.connection.queue("PTTL", &[&key[..]]);
             self.requested.push_back((key, kind));
@@ -207,9 +257,12 @@ impl RedisSource {
                 (_, RedisReply::Integer(-2)) => {}
                 (RedisReply::Strings(strings), _) if strings.is_empty() => {}
                 (RedisReply::Strings(strings), RedisReply::Integer(ttl_ms)) => {
-                    let Some(pieces) = cut_into_pieces(kind, &strings) else {
-                        batch.failures.push((key, too_large()));
-                        continue;
+                    let pieces = match cut_into_pieces(kind, &strings) {
+                        Ok(pieces) => pieces,
+                        Err(reason) => {
+                            batch.failures.push((key, reason));
+                            continue;
+                        }
                     };
                     bytes += pieces.iter().map(Bytes::len).sum::<usize>();
                     let ttl_ms = u64::try_from(ttl_ms).unwrap_or(NEVER_EXPIRES);
@@ -225,20 +278,23 @@ impl RedisSource {
     }
 }
 
-/// Returns `None` if the store cannot take the value.
-fn cut_into_pieces(kind: ValueKind, strings: &[Vec<u8>]) -> Option<Vec<Bytes>> {
+/// Fails with the reason if the store cannot take the value.
+fn cut_into_pieces(kind: ValueKind, strings: &[Vec<u8>]) -> Result<Vec<Bytes>, String> {
+    let pairs = strings.as_chunks().0.iter().map(|[name, value]| (name, value));
     let fields: Fields = match kind {
         ValueKind::String => {
             let data = Bytes::from(strings.concat());
-            return (data.len() <= VALUE_BYTES_MAX).then(|| vec![data]);
+            return (data.len() <= VALUE_BYTES_MAX).then(|| vec![data]).ok_or_else(too_large);
         }
-        ValueKind::Hash => {
-            strings.iter().step_by(2).zip(strings.iter().skip(1).step_by(2)).collect()
+        ValueKind::Hash => pairs.collect(),
+        ValueKind::SortedSet => {
+            let members = pairs.map(|(name, score)| Some((name, parse_score(score)?)));
+            members.collect::<Option<_>>().ok_or("Redis has sent a score that is not a number")?
         }
         ValueKind::Set => strings.iter().map(|member| (member, "")).collect(),
     };
     if fields.encoded_len() > FIELDS_BYTES_MAX {
-        return None;
+        return Err(too_large());
     }
     let (mut pieces, mut piece, mut piece_bytes) = (Vec::new(), Vec::new(), 0);
     for (name, value) in fields.iter() {
@@ -251,7 +307,16 @@ fn cut_into_pieces(kind: ValueKind, strings: &[Vec<u8>]) -> Option<Vec<Bytes>> {
         piece_bytes += bytes;
     }
     pieces.push(piece.into_iter().collect::<Fields>().encode());
-    pieces.iter().all(|piece| piece.len() <= VALUE_BYTES_MAX).then_some(pieces)
+    pieces
+        .iter()
+        .all(|piece| piece.len() <= VALUE_BYTES_MAX)
+        .then_some(pieces)
+        .ok_or_else(too_large)
+}
+
+fn parse_score(text: &[u8]) -> Option<[u8; 8]> {
+    let score: f64 = str::from_utf8(text).ok()?.parse().ok()?;
+    (!score.is_nan()).then(|| SortedSet::encode_score(score))
 }
 
 /// Refuses a server that has only a part of the keys. Returns the number of keys in each database.
@@ -305,6 +370,6 @@ fn cluster_error() -> CommandError {
 fn too_large() -> String {
     format!(
         "too large: the limits are {VALUE_BYTES_MAX} bytes for a string or a field, and \
-         {FIELDS_BYTES_MAX} for a hash or a set"
+         {FIELDS_BYTES_MAX} for a hash, a set or a sorted set"
     )
 }

@@ -7,15 +7,16 @@ use bytes::Bytes;
 use switchboard_api::limits::REQUEST_BYTES_MAX;
 use switchboard_api::v1::value_write::{Condition, Expiry, Operation};
 use switchboard_api::v1::{
-    ItemStatus, StoredValue, ValueRef, ValueWrite, WriteOutcome, write_values_response,
+    ItemStatus, ScanValuesRequest, StoredValue, ValueRef, ValueWrite, WriteOutcome,
+    write_values_response,
 };
 use switchboard_output::CommandError;
 use switchboard_sdk::Client;
 
-use super::note::{ImportNote, NEVER_EXPIRES, digest_value, note_ttl_ms};
+use super::note::{ImportNote, NEVER_EXPIRES, NoteState, SourceId, digest_value, note_ttl_ms};
 use super::plan::{CopyStep, KeyOutcome, StoredKey, plan_key};
 use super::source::SourceValue;
-use crate::limits::IMPORT_ATTEMPTS_MAX;
+use crate::limits::{IMPORT_ATTEMPTS_MAX, IMPORT_BATCH_KEYS_MAX};
 
 /// The namespace of the notes has this before the name of the target namespace.
 pub(super) const NOTES_PREFIX: &str = "import-";
@@ -27,6 +28,7 @@ pub(super) struct ImportTarget {
     client: Client,
     namespace: Bytes,
     notes: Bytes,
+    source_id: SourceId,
 }
 
 /// A key whose plan is being carried out.
@@ -42,10 +44,30 @@ struct KeyCopy {
 }
 
 impl ImportTarget {
-    pub(super) fn new(client: Client, namespace: String) -> Self {
+    pub(super) fn new(client: Client, namespace: String, source_id: SourceId) -> Self {
         let name = if namespace.is_empty() { "0" } else { namespace.as_str() };
         let notes = Bytes::from(format!("{NOTES_PREFIX}{name}"));
-        Self { client, namespace: namespace.into(), notes }
+        Self { client, namespace: namespace.into(), notes, source_id }
+    }
+
+    /// Returns a page of the keys that were copied from this source, each as if it had been deleted
+    /// there. Also returns the `after` of the next page.
+    pub(super) async fn list_copies(
+        &self,
+        after: Option<Bytes>,
+    ) -> Result<(Vec<SourceValue>, Option<Bytes>), CommandError> {
+        let prefix = Some(ValueRef { namespace: self.notes.clone(), ..ValueRef::default() });
+        let limit = IMPORT_BATCH_KEYS_MAX as u32;
+        let request = ScanValuesRequest { prefix, after, limit, without_data: false };
+        let page = Box::pin(self.client.scan_values(request)).await?;
+        let copies = page.values.into_iter().filter_map(|stored| {
+            let note = ImportNote::decode(&stored.data)?;
+            let is_copy = note.source == self.source_id && note.state != NoteState::Foreign;
+            is_copy.then(|| {
+                SourceValue::deleted(stored.key, note.expected_source_ttl_ms(stored.ttl_ms))
+            })
+        });
+        Ok((copies.collect(), page.next_after))
     }
 
     /// Takes keys that all differ. Fails if the store takes no more writes.
@@ -58,8 +80,9 @@ impl ImportTarget {
             let notes = self.read(&self.notes, &sources).await?;
             let values = self.read(&self.namespace, &sources).await?;
             let keys = std::mem::take(&mut sources).into_iter().zip(values.iter().zip(&notes));
-            let mut copies: Vec<KeyCopy> =
-                keys.map(|(source, (value, noted))| KeyCopy::plan(source, value, noted)).collect();
+            let mut copies: Vec<KeyCopy> = keys
+                .map(|(source, (value, noted))| KeyCopy::plan(self.source_id, source, value, noted))
+                .collect();
             self.write(&mut copies).await?;
             for copy in copies {
                 match copy.outcome {
@@ -131,7 +154,13 @@ impl ImportTarget {
         };
         Some(match *copy.steps.front()? {
             CopyStep::Note(state, digest) => {
-                let note = ImportNote { state, version, source_ttl_ms: ttl_ms, digest };
+                let note = ImportNote {
+                    state,
+                    version,
+                    source_ttl_ms: ttl_ms,
+                    digest,
+                    source: self.source_id,
+                };
                 ValueWrite {
                     expiry: Some(Expiry::TtlMs(note_ttl_ms(ttl_ms))),
                     if_version: Some(copy.note_version),
@@ -150,13 +179,28 @@ impl ImportTarget {
                 };
                 ValueWrite { condition: condition.into(), ..change(Operation::Touch) }
             }
+            CopyStep::Remove { expires_at_ms } => {
+                let expiry = (expires_at_ms != 0).then_some(Expiry::ExpiresAtMs(expires_at_ms));
+                let condition =
+                    if expiry.is_some() { Condition::ExpiresThen } else { Condition::NeverExpires };
+                ValueWrite { expiry, condition: condition.into(), ..change(Operation::Delete) }
+            }
+            CopyStep::RemoveNote => ValueWrite {
+                if_version: Some(copy.note_version),
+                ..ValueWrite::new(Operation::Delete, name_in(&self.notes, source))
+            },
         })
     }
 }
 
 impl KeyCopy {
-    fn plan(source: SourceValue, value: &StoredKey, noted: &StoredKey) -> Self {
-        let (outcome, steps) = plan_key(&source, value, noted);
+    fn plan(
+        source_id: SourceId,
+        source: SourceValue,
+        value: &StoredKey,
+        noted: &StoredKey,
+    ) -> Self {
+        let (outcome, steps) = plan_key(source_id, &source, value, noted);
         Self {
             source,
             steps: steps.into(),
@@ -176,7 +220,8 @@ impl KeyCopy {
                     self.value_version = result.version;
                     self.is_partial = index + 1 < self.source.pieces.len();
                 }
-                Some(CopyStep::Lengthen) | None => {}
+                Some(CopyStep::Lengthen | CopyStep::Remove { .. } | CopyStep::RemoveNote)
+                | None => {}
             }
             return Ok(());
         }
@@ -201,6 +246,7 @@ fn describe(value: &StoredValue) -> StoredKey {
     StoredKey {
         version: value.version,
         time_left_ms: if value.expires_at_ms == 0 { NEVER_EXPIRES } else { value.ttl_ms },
+        expires_at_ms: value.expires_at_ms,
         digest: Some(digest_value(value.kind(), std::slice::from_ref(&value.data))),
         note: ImportNote::decode(&value.data),
     }

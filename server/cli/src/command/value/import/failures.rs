@@ -1,0 +1,35 @@
+//! The keys that an import cannot copy.
+
+use indicatif::ProgressBar;
+use serde::Serialize;
+use switchboard_engine::limits::SHORT_KEY_BYTES_MAX;
+use switchboard_output::format::format_user;
+use switchboard_process::telemetry;
+
+use crate::limits::IMPORT_FAILURES_LISTED_MAX;
+
+#[derive(Default, Serialize)]
+pub(super) struct KeyFailures {
+    pub(super) failed: u64,
+    /// Only the first ones.
+    failures: Vec<KeyFailure>,
+}
+
+#[derive(Serialize)]
+struct KeyFailure {
+    /// Only the start of a long key.
+    key: String,
+    reason: String,
+}
+
+impl KeyFailures {
+    /// Also names the key on standard error.
+    pub(super) fn add(&mut self, key: &[u8], reason: String, bar: &ProgressBar) {
+        self.failed += 1;
+        let key = format_user(&key[..key.len().min(SHORT_KEY_BYTES_MAX)]);
+        bar.suspend(|| telemetry::print(&format!("not copied: `{key}`: {reason}")));
+        if self.failures.len() < IMPORT_FAILURES_LISTED_MAX {
+            self.failures.push(KeyFailure { key, reason });
+        }
+    }
+}
