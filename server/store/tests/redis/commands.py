@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from lua import RUN_COMMANDS, SCRIPTS
 from resp import Command, Word, command
 
-KEY_BYTES_MAX = 1024
+KEY_BYTES_MAX = 8192
 KEYS = [b"", b"a", b"b", b"ab", b"A", b"sess:a", b"sess:b", b"a*", b"[a]", b"a\\", b"a b", b"-"]
 KEYS += [b"\0", b"\xff\r\n\x80", "é".encode(), b"k" * KEY_BYTES_MAX]
 NUMBERS = [0, 1, -1, 7, 2**31, 2**53 + 1, 2**63 - 1, 2**63 - 2, -(2**63), 1 - 2**63]
@@ -21,6 +21,10 @@ FIELDS: list[Word] = ["", "a", "b", "ab", 7, -1, "07", b"\xff\0" * 40]
 # Sums of these are exact in the precision of both servers.
 FLOATS: list[Word] = [0, 3, -3, "0.5", "-0.25", "1e3", "2.50", ".5", "+1", "-0"]
 NOT_FLOATS: list[Word] = ["", "x", " 1", "1 ", "nan", "inf", "-inf"]
+# Redis 7.0 writes 17 digits of a score. These and their sums need no more than they have.
+# It keeps the sign of -0, but only in a large set.
+SCORES: list[Word] = [*(it for it in FLOATS if it != "-0"), 1, 2, "1798000000123", "inf", "+inf", "-inf"]
+NOT_SCORES: list[Word] = ["x", "1 ", "nan", "((1"]
 WITH_ONE_KEY = [
     "GET",
     "GETDEL",
@@ -40,11 +44,14 @@ WITH_ONE_KEY = [
     "HVALS",
     "SMEMBERS",
     "SCARD",
+    "ZCARD",
 ]
 WITH_KEYS = ["MGET", "DEL", "UNLINK", "EXISTS", "TOUCH"]
-WITH_ONE_FIELD = ["HGET", "HEXISTS", "HSTRLEN", "SISMEMBER"]
-WITH_FIELDS = ["HMGET", "HDEL", "SADD", "SREM", "SMISMEMBER"]
-ON_KEYS = [*WITH_ONE_KEY, *WITH_KEYS, *WITH_ONE_FIELD, *WITH_FIELDS, *UNIT_OF_COMMAND]
+WITH_ONE_FIELD = ["HGET", "HEXISTS", "HSTRLEN", "SISMEMBER", "ZSCORE", "ZRANK", "ZREVRANK"]
+WITH_FIELDS = ["HMGET", "HDEL", "SADD", "SREM", "SMISMEMBER", "ZREM", "ZMSCORE"]
+ON_SCORES = ["ZADD", "ZINCRBY", "ZCOUNT", "ZRANGE", "ZREVRANGE", "ZRANGEBYSCORE", "ZPOPMIN"]
+ON_SCORES += ["ZREVRANGEBYSCORE", "ZREMRANGEBYSCORE", "ZREMRANGEBYRANK", "ZPOPMAX", "ZSCAN"]
+ON_KEYS = [*WITH_ONE_KEY, *WITH_KEYS, *WITH_ONE_FIELD, *WITH_FIELDS, *UNIT_OF_COMMAND, *ON_SCORES]
 ON_KEYS += [
     "SET",
     "GETEX",
@@ -69,9 +76,11 @@ ON_KEYS += [
     "RENAME",
     "RENAMENX",
     "RESTORE",
+    "SUNIONSTORE",
 ]
 NAMES = [*ON_KEYS, "SCAN", "DBSIZE", "HELLO", "AUTH", "PING", "ECHO", "SELECT", "CLIENT", "INFO"]
 NAMES += ["COMMAND", "KEYS", "TIME", "CONFIG", "SCRIPT", "EXEC", "DISCARD", "UNWATCH", "PUBLISH"]
+NAMES += ["SPUBLISH", "ROLE"]
 IN_BLOCKS = [
     "QUIT",
     "RESET",
@@ -87,18 +96,22 @@ IN_BLOCKS = [
     "PSUBSCRIBE",
     "UNSUBSCRIBE",
     "PUNSUBSCRIBE",
+    "PUBSUB",
+    "WAIT",
 ]
 # With a word more or less, the first two are valid. The others could have two errors at once, of
 # which each server may name either.
 ALWAYS_WELL_FORMED = ["INFO", "CONFIG", "HSCAN", "SSCAN", "RESTORE"]
 # Redis words the error of this one differently.
 ALWAYS_WELL_FORMED += ["EXEC"]
+# Since Redis 7.2, the first two take a word more.
+ALWAYS_WELL_FORMED += ["ZRANK", "ZREVRANK", "ZSCAN"]
 FREQUENT = [*["SET"] * 10, *["HSET", "SADD", "DEL", "PTTL"] * 4, "GET", "GETEX", "HGETALL"]
-FREQUENT += ["RENAME", "RENAMENX", "MSET", "MSETNX", "MGET"]
+FREQUENT += ["RENAME", "RENAMENX", "MSET", "MSETNX", "MGET", *["ZADD"] * 4]
 CHANNELS = ["news", "new", "", "n*", b"\xff\r\n"]
 CHANNEL_PATTERNS = ["n*", "new?", "[a-n]ews", "n\\*"]
 REMOVALS = ["DEL a", "UNLINK a a", "GETDEL a", "EXPIRE a -1", "PEXPIREAT a 1", "GETEX a PXAT 1"]
-REMOVALS += ["HDEL a field", "SREM a member", "RENAME a b", "SET a 2", "FLUSHDB"]
+REMOVALS += ["HDEL a field", "SREM a member", "ZPOPMIN a", "RENAME a b", "SET a 2", "FLUSHDB"]
 REMOVALS += ["MULTI; DEL a; EXEC", "MULTI; SET a 2; DEL a; EXEC", "EVAL redis.call('DEL','a') 1 a"]
 DATABASES = [0, 1, 15]
 DAY_S = 86_400
@@ -161,7 +174,10 @@ class CommandSource(random.Random):
 
     def scan_options(self) -> list[Word]:
         match: list[Word] = ["MATCH", self.pattern()]
-        count, kind = self.one_of(1, 3, 5000), self.one_of("string", "STRING", "hash", "set")
+        count, kind = (
+            self.one_of(1, 3, 5000),
+            self.one_of("string", "STRING", "hash", "set", "zset"),
+        )
         return self.some_of(match, match, match, ["COUNT", count], ["TYPE", kind])
 
     def several(self, words: Sequence[Word]) -> list[Word]:
@@ -172,6 +188,39 @@ class CommandSource(random.Random):
 
     def offset(self) -> Word:
         return self.one_of(0, 0, 1, 2, -1, -2, 199, -300, 5000, "x")
+
+    def score(self) -> Word:
+        return self.one_of(*SCORES * 4, *NOT_SCORES, "", "1e400", "1e-400")
+
+    def bounds(self, by_score: bool) -> list[Word]:
+        if not by_score:
+            return self.choices([0, 0, 1, 2, -1, -1, -2, -9, 9, *NUMBERS[-4:], "x"], k=2)
+        scores = self.choices([*SCORES * 2, "-0", *["-inf", "+inf"] * 8, *NOT_SCORES], k=2)
+        return [f"{self.one_of('', '', '(')}{score}" for score in scores]
+
+    def score_arguments(self, name: str) -> list[Word]:
+        limit: list[Word] = ["LIMIT", self.one_of(0, 0, 1, 2, -1), self.one_of(0, 1, 2, 9, -1, "x")]
+        match name:
+            case "ZADD":
+                flags = self.some_of(["NX"], ["XX"], ["GT"], ["LT"], ["CH"], ["INCR"])
+                members = [word for it in self.several(FIELDS) for word in (self.score(), it)]
+                return [*self.choice([flags, []]), *members]
+            case "ZINCRBY":
+                return [self.score(), self.choice(FIELDS)]
+            case "ZPOPMIN" | "ZPOPMAX":
+                return self.choice([[], [], [0], [1], [2], [9], [-1], ["x"]])
+            case "ZSCAN":
+                return [0, *self.some_of(["MATCH", self.pattern()], ["COUNT", 100])]
+            case "ZRANGE" if self.random() < 0.5:
+                return [
+                    *self.bounds(True),
+                    "BYSCORE",
+                    *self.some_of(["REV"], ["WITHSCORES"], limit),
+                ]
+            case "ZCOUNT" | "ZREMRANGEBYSCORE" | "ZREMRANGEBYRANK":
+                return self.bounds(name != "ZREMRANGEBYRANK")
+        options = self.some_of(["WITHSCORES"], ["WITHSCORES"], ["REV"], limit)
+        return [*self.bounds(name.endswith("SCORE")), *options]
 
     def key_arguments(self, name: str, keys: list[bytes]) -> list[Word]:
         key, field = self.choice(keys), self.choice(FIELDS)
@@ -210,6 +259,10 @@ class CommandSource(random.Random):
                 return [key, self.choice(keys)]
             case "RESTORE":
                 return [key, *self.restore_arguments()]
+            case "SUNIONSTORE":
+                return [key, *(self.several(keys) if self.can_combine_keys else [key])]
+        if name in ON_SCORES:
+            return [key, *self.score_arguments(name)]
         if unit := UNIT_OF_COMMAND.get(name):
             return [key, self.expiry(unit), *self.some_of(["NX"], ["XX"], ["GT"], ["LT"])]
         if name in WITH_FIELDS:
@@ -241,7 +294,7 @@ class CommandSource(random.Random):
                 return ["GET", self.one_of("databases", "databas?s", "nothing")]
             case "SCRIPT":
                 return self.choice([["EXISTS", "0" * 40, "x"], ["FLUSH", "x"], ["nothing"]])
-            case "PUBLISH":
+            case "PUBLISH" | "SPUBLISH":
                 return ["unheard", self.value()]
             case "PING" | "ECHO":
                 return [self.value()]
@@ -257,7 +310,9 @@ class CommandSource(random.Random):
             case "INFO":
                 return [self.one_of("cluster", "CLUSTER", "nothing")]
             case "COMMAND":
-                return ["INFO", *self.sample([*NAMES, *IN_BLOCKS, "nothing"], 3)]
+                # Redis lists a sharded channel as a key. Here, every node serves it.
+                names = [name for name in (*NAMES, *IN_BLOCKS) if name != "SPUBLISH"]
+                return ["INFO", *self.sample([*names, "nothing"], 3)]
             # The valid forms of these two take several commands: see `compare_keys`.
             case "SCAN":
                 wrong = self.choice([["COUNT", 0], ["COUNT", "x"], ["nothing", 1]])
@@ -346,6 +401,17 @@ class CommandSource(random.Random):
         sums = [command(*self.choice(forms), step) for step in steps]
         return [command("DEL", key), command(*first), *sums]
 
+    def sorted_set(self) -> list[Command]:
+        """Many commands on one set, with the ranges of names while all its scores are equal."""
+        key = self.choice(self.keys)
+        names = ["-", "+", "[a", "(a", "[", "(ab", "[b", "a"]
+        options = self.some_of(["REV"], ["LIMIT", 1, 2], ["WITHSCORES"])
+        members = [word for member in FIELDS for word in (1, member)]
+        start = [command("DEL", key), command("ZADD", key, *members)]
+        start += [command("ZRANGE", key, *self.choices(names, k=2), "BYLEX", *options)]
+        chosen = self.choices([*ON_SCORES, *["ZADD"] * 6, "ZRANK", "ZREVRANK", "ZREM"], k=20)
+        return [*start, *(command(name, *self.key_arguments(name, [key])) for name in chosen)]
+
     def next_block(self) -> list[Command]:
         """One command, or some that belong together."""
         blocks = [
@@ -356,6 +422,7 @@ class CommandSource(random.Random):
             (5, self.watched_transaction),
             (5, self.script),
             (2, self.float_sums),
+            (3, self.sorted_set),
             (1, lambda: [command(self.one_of("FLUSHDB", "FLUSHALL"), *self.flush_options())]),
         ]
         weights, makers = zip(*blocks, strict=True)
@@ -365,14 +432,23 @@ class CommandSource(random.Random):
         return self.some_of(["SYNC"], ["ASYNC"], ["nothing"])
 
     def subscriber_command(self) -> Command:
-        name = self.choice(["SUBSCRIBE", "PSUBSCRIBE"] * 2 + ["UNSUBSCRIBE", "PUNSUBSCRIBE"])
+        name = self.choice(["", "P", "S"]) + self.choice(["SUBSCRIBE", "SUBSCRIBE", "UNSUBSCRIBE"])
         channels = self.several(CHANNEL_PATTERNS if name.startswith("P") else CHANNELS)
         others = [command(name), command("GET", "a"), command("PING"), command("PING", "x")]
         return self.choice([*[command(name, *channels)] * 6, *others])
 
+    def subscription_queries(self) -> list[Command]:
+        prefix = self.choice(["", "SHARD"])
+        return [
+            command("PUBSUB", f"{prefix}NUMSUB", *self.several(CHANNELS)),
+            command("PUBSUB", f"{prefix}CHANNELS", *self.choice([[], ["n*"], ["?"]])),
+            command("PUBSUB", "NUMPAT"),
+            command("WAIT", *self.choice([["x", 0], [0, "x"], [0, -1]])),
+        ]
+
     def deletion(self) -> list[Command]:
         """Creates the key `a`, and then removes it in one of the ways that there are."""
-        write = self.choice(["SET a 1", "HSET a field 1", "SADD a member"])
+        write = self.choice(["SET a 1", "HSET a field 1", "SADD a member", "ZADD a 1 member"])
         return [command(*it.split()) for it in (write, *self.choice(REMOVALS).split(";"))]
 
     def large_value(self) -> Command:
@@ -384,5 +460,7 @@ class CommandSource(random.Random):
         long = self.choice([self.randbytes(20_000), b"session " * 3000])
         items = self.choice([numbers, texts, [*numbers, *texts], [*texts, long]])
         fields = [word for pair in zip(items, reversed(items), strict=True) for word in pair]
-        name, words = self.choice([("SET", items[-1:]), ("SADD", items), ("HSET", fields)])
+        scored = [word for item in items for word in (self.choice(SCORES), item)]
+        forms = [("SET", items[-1:]), ("SADD", items), ("HSET", fields), ("ZADD", scored)]
+        name, words = self.choice(forms)
         return command(name, "dumped", *words)

@@ -4,11 +4,21 @@ import os
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from replayed_libraries import AspNet, Library, Magento, Session, Spring, SpringIndexed, new_id
+from replayed_libraries import (
+    AspNet,
+    Library,
+    Magento,
+    Session,
+    Spring,
+    SpringIndexed,
+    SpringSorted,
+    new_id,
+)
 
 LIBRARIES = {
     "spring": Spring,
     "spring-indexed": SpringIndexed,
+    "spring-sorted": SpringSorted,
     "aspnet": AspNet,
     "magento": Magento,
 }

@@ -116,16 +116,40 @@ class SpringIndexed(Spring):
             ask("DEL", marker)
         kept_ms = (session.lifetime_s + self.GRACE_S) * 1000
         expect(ask("PEXPIRE", self.KEY + session.id, kept_ms), 1, "PEXPIRE of the hash")
-        ask("PEXPIRE", self.minute_key(session), kept_ms)
-        ask("SADD", self.minute_key(session), f"expires:{session.id}")
+        self.add_expiration(session, kept_ms)
+
+    def add_expiration(self, session: Session, kept_ms: int) -> None:
+        self.redis.ask("PEXPIRE", self.minute_key(session), kept_ms)
+        self.redis.ask("SADD", self.minute_key(session), f"expires:{session.id}")
+
+    def remove_expiration(self, session: Session) -> None:
+        self.redis.ask("SREM", self.minute_key(session), f"expires:{session.id}")
 
     def delete(self, session: Session) -> None:
         ask, index = self.redis.ask, self.USER + session.data["user"]
         assert session.id in ask("SMEMBERS", index), "the session is not among those of its user"
         expect(ask("SREM", index, session.id), 1, "SREM")
-        ask("SREM", self.minute_key(session), f"expires:{session.id}")
+        self.remove_expiration(session)
         expect(ask("DEL", self.MARKER + session.id), 1, "DEL")
         self.save(Session(session.id, session.id, session.data, lifetime_s=0))
+
+
+class SpringSorted(SpringIndexed):
+    """The same with SortedSetRedisSessionExpirationStore: one sorted set has all ends."""
+
+    EXPIRATIONS = f"{Spring.KEY}expirations"
+
+    def add_expiration(self, session: Session, _: int) -> None:
+        ask, now_ms = self.redis.ask, int(time.time() * 1000)
+        # Java writes such a number with an exponent.
+        ask("ZADD", self.EXPIRATIONS, f"{now_ms + session.lifetime_s * 1000:.12E}", session.id)
+        ended = ask("ZREVRANGEBYSCORE", self.EXPIRATIONS, now_ms, "0.0", "LIMIT", 0, 100)
+        expect(session.id in ended, not session.lifetime_s, "the clean-up finds the session")
+        if ended:
+            ask("EXISTS", self.MARKER + ended[0])
+
+    def remove_expiration(self, session: Session) -> None:
+        expect(self.redis.ask("ZREM", self.EXPIRATIONS, session.id), 1, "ZREM")
 
 
 class AspNet(Library):

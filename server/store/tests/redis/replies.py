@@ -56,6 +56,7 @@ def comparable(name: bytes, reply: Reply) -> Reply:
     marker, content = reply
     match name, marker:
         case _, b"-":
+            content = re.sub(rb"(called from script): '.*?'", rb"\1", content)
             return marker, re.sub(rb"(?s)(ERR unknown (sub)?command '.*?').*", rb"\1", content)
         case b"HELLO", _:
             return marker, [it[0] if index in (3, 7) else it for index, it in enumerate(content)]
@@ -66,6 +67,10 @@ def comparable(name: bytes, reply: Reply) -> Reply:
             return marker, [it[1][:2] + it[1][3:6] if it[0] == b"*" else it for it in content]
         case b"TIME", b"*":
             return marker, [(it[0], it[1].isdigit()) for it in content]
+        case b"PUBSUB", b"*" if all(it[0] == b"$" for it in content):
+            return marker, sorted(content)
+        case b"ZSCAN", b"*":
+            return marker, [content[0], content[1][0], sorted(pairs(content[1][1]))]
         case b"KEYS" | b"HVALS", b"*":
             return marker, sorted(content)
     return reply
@@ -77,7 +82,7 @@ def replies_to(subscriber: Connection, words: Command) -> list[Reply]:
     replies = []
     while (reply := subscriber.read())[1] not in (b"end", [(b"$", b"pong"), (b"$", b"end")]):
         replies.append(reply)
-    if words in ([b"UNSUBSCRIBE"], [b"PUNSUBSCRIBE"]):
+    if words in ([b"UNSUBSCRIBE"], [b"PUNSUBSCRIBE"], [b"SUNSUBSCRIBE"]):
         # The channels come in no particular order, while their count goes down.
         channels = iter(sorted(items[1] for _, items in replies))
         return [(marker, [kind, next(channels), count]) for marker, (kind, _, count) in replies]
@@ -87,7 +92,8 @@ def replies_to(subscriber: Connection, words: Command) -> list[Reply]:
 def sample_payloads() -> list[bytes]:
     redis = Connection(REDIS)
     redis.pipeline(["AUTH", PASSWORD], ["SET", 1, 7], ["HSET", 2, "a", 1], ["SADD", 3, "a", "b"])
-    dumps = redis.call(*(command("DUMP", key) for key in (1, 2, 3)))
+    redis.ask("ZADD", 4, 1.5, "a", "-inf", "b")
+    dumps = redis.call(*(command("DUMP", key) for key in (1, 2, 3, 4)))
     redis.ask("FLUSHALL")
     return [payload for _, payload in dumps]
 
@@ -158,6 +164,7 @@ class Sequence:
     def compare_values(self, *keys: Word) -> None:
         reads = "GET", "HGETALL", "SMEMBERS", "PTTL"
         self.compare(*(command(name, key) for key in keys for name in reads))
+        self.compare(*(command("ZRANGE", key, 0, -1, "WITHSCORES") for key in keys))
 
     def compare_dumps(self) -> None:
         """Each server restores what the other has dumped."""
@@ -192,11 +199,13 @@ class Sequence:
         self.check(command("messages"), sorted(ours.read() for _ in expected), sorted(expected))
 
     def compare_subscriptions(self) -> None:
-        ours, redis = self.connect(self.node)
+        ours, redis = self.connect(self.source.choice(NODES))
         for _ in range(8):
             words = self.source.subscriber_command()
             self.check(words, replies_to(ours, words), replies_to(redis, words))
-            self.compare(command("PUBLISH", self.source.choice(CHANNELS), self.source.value()))
+            publish = self.source.choice(["PUBLISH", "SPUBLISH"])
+            self.compare(command(publish, self.source.choice(CHANNELS), self.source.value()))
+            self.compare(*self.source.subscription_queries())
             self.compare_messages(ours, redis)
         for words in command("RESET"), command("GET", "a"):
             self.compare_reply(words, *ours.call(words), *redis.call(words))

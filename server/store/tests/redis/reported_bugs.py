@@ -203,6 +203,36 @@ def empty_or_open_braces_are_no_tag(client: Client, _: Client) -> None:
         client.compare(f"INCR a{braces}; MGET a{braces} b{braces}")
 
 
+@reported("Yipit/dredis#34, redis/redis#6089, #15812, fppt/jedis-mock#480")
+def scores_keep_their_order_and_their_digits(client: Client, _: Client) -> None:
+    client.compare("ZADD z -2 a -3 b -0 c 0 d 3.25 e 20190509102112650 f; ZRANGE z 0 -1 WITHSCORES")
+
+
+@reported("fppt/jedis-mock#311, redis/redis#14043, dragonflydb/dragonfly#5204")
+def negative_limits_and_inverted_ranges(client: Client, _: Client) -> None:
+    client.compare("ZADD z " + " ".join(f"{number} m{number}" for number in range(1000)))
+    client.compare("ZRANGEBYSCORE z 0 9 LIMIT 0 -1; ZRANGEBYSCORE z 0 9 LIMIT -1 5")
+    client.compare("ZCOUNT z 945 261; ZREMRANGEBYSCORE z 945 261; ZREVRANGEBYSCORE z 261 945")
+
+
+@reported("dragonflydb/dragonfly#13, #8089")
+def comparisons_hold_for_long_members(client: Client, _: Client) -> None:
+    name = "a" * 2000
+    client.compare(f"ZADD z GT 10 {name}; ZADD z GT 3 {name}; ZADD z LT GT 1 x; ZSCORE z {name}")
+
+
+@reported("redis/redis#6543, RedisLabsModules/redex#14")
+def no_sorted_set_stays_empty(client: Client, _: Client) -> None:
+    for removal in "ZPOPMIN z 5", "ZREM z a", "ZREMRANGEBYRANK z 0 -1":
+        client.compare(f"ZADD z 1 a; {removal}; {removal}; ZADD z XX 1 a; TYPE z")
+
+
+@reported("socketio/socket.io-redis-adapter#267")
+def subscribers_of_other_nodes_count(client: Client, other: Client) -> None:
+    other.compare("SUBSCRIBE requests")
+    client.compare("PUBSUB NUMSUB requests; PUBSUB CHANNELS req*")
+
+
 def record(case: Case, addresses: list[str]) -> list[tuple[Command, Reply]]:
     transcript: list[tuple[Command, Reply]] = []
     first = Client(addresses[0], transcript)

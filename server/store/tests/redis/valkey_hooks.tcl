@@ -8,7 +8,7 @@ set ::test_depth 0
 set ::has_assertion 0
 set ::has_encoding_assertion 0
 set ::READ_TIMEOUT_MS 15000
-set ::LONG_TESTS {10000 numeric|10000 now|SETNX against expired|issue #4906|leak in the Lua stack}
+set ::LONG_TESTS {10000 numeric|10000 now|SETNX against expired|issue #4906|leak in the Lua stack|ZDIFF fuzzing}
 
 # Gives PROC a new body, in which `original_PROC` is the old one.
 proc wrap {name arguments body} {
@@ -129,11 +129,15 @@ wrap send_data_packet {channel status data {elapsed 0}} {
     original_send_data_packet $channel $status $data $elapsed
 }
 
-# A test that ends early leaves subscribers, an open transaction or unread replies behind.
-proc reset_clients {earlier_ids} {
-    set main [srv 0 client]
+proc speaks_resp3 {} {
     set is_resp3 0
-    catch {set is_resp3 $::valkey::testing_resp3([regsub {\D+} $main ""])}
+    catch {set is_resp3 $::valkey::testing_resp3([regsub {\D+} [srv 0 client] ""])}
+    return $is_resp3
+}
+
+# A test that ends early leaves subscribers, an open transaction, unread replies or its protocol behind.
+proc reset_clients {earlier_ids is_resp3} {
+    set main [srv 0 client]
     foreach id [array names ::valkey::fd] {
         if {$id ni $earlier_ids} {catch {::valkey::valkeyHandle$id close}}
     }
@@ -147,6 +151,7 @@ proc reset_clients {earlier_ids} {
 wrap test {name code {pattern undefined} {tags {}}} {
     if {$::env(QUICK) && [regexp $::LONG_TESTS $name]} {return [record skipped $name ""]}
     set earlier_ids [array names ::valkey::fd]
+    set was_resp3 [speaks_resp3]
     set outer_refusal $::refusal
     lassign {"" "" 0 0} ::refusal ::outcome ::has_assertion ::has_encoding_assertion
     incr ::test_depth
@@ -165,6 +170,6 @@ wrap test {name code {pattern undefined} {tags {}}} {
         set first [expr {[string match "*while executing*" $message] ? 2 : 1}]
         record failed $name [join [lrange [split $message "\n"] $first end]]
     }
-    if {$status eq "err"} {reset_clients $earlier_ids}
+    if {$status eq "err"} {reset_clients $earlier_ids $was_resp3}
     set ::refusal $outer_refusal
 }

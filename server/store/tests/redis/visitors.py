@@ -12,6 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from http.client import HTTPResponse
 from urllib.parse import urlsplit
 
 from browser import Site, cookies_of
@@ -21,7 +22,8 @@ from resp import expect
 USERS_PER_APP = 3
 TABS = 3
 LOCK_THEIR_SESSIONS = {"express", "django-redis", "php-locking", "laravel", "magento"}
-HAVE_A_CHECK = {"express", "django", "django-redis", "laravel"}
+HAVE_A_CHECK = {"express", "django", "django-redis", "symfony", "semaphore", "limiters"}
+HAVE_NO_SESSIONS = {"exporter", "oauth2-proxy", "nest", "flask", "symfony", "semaphore", "limiters"}
 
 
 def expect_pages(site: Site, path: str, cookie: str, *expected: str) -> None:
@@ -100,11 +102,16 @@ def check_laravel(site: Site) -> None:
         assert is_right, f"Laravel's {throttle} with a limit of 5 answered {statuses}"
 
 
-def check_nest(site: Site) -> None:
+def check_limit(site: Site) -> list[HTTPResponse]:
+    """Returns the five of twelve requests that have passed."""
     responses = [response for response, _ in site.get_at_once(12, f"/{uuid.uuid4().hex}")]
     statuses = Counter(response.status for response in responses)
-    expect(statuses, {200: 5, 429: 7}, "statuses of NestJS's throttler")
-    passed = [response for response in responses if response.status == 200]
+    expect(statuses, {200: 5, 429: 7}, f"statuses of {site.name}")
+    return [response for response in responses if response.status == 200]
+
+
+def check_nest(site: Site) -> None:
+    passed = check_limit(site)
     remaining = sorted(int(response.headers["X-RateLimit-Remaining"]) for response in passed)
     expect(remaining, [0, 1, 2, 3, 4], "remaining requests of NestJS's throttler")
 
@@ -118,14 +125,16 @@ def main(redis_address: str, servers: list[str]) -> None:
     sites = {name: Site(name, addresses[name]) for name in addresses}
     monitors = Monitors(redis_address, sites.get("exporter"))
     proxy = ProxyVisitor(sites["oauth2-proxy"]) if "oauth2-proxy" in sites else None
-    visits: list[Callable[[], None]] = [monitors.visit, *([proxy.visit] if proxy else [])]
+    visits: list[Callable[[], object]] = [monitors.visit, *([proxy.visit] if proxy else [])]
     for name, site in sites.items():
-        if name not in ("exporter", "oauth2-proxy", "nest"):
+        if name not in HAVE_NO_SESSIONS:
             visits += [Visitor(site, number).visit for number in range(USERS_PER_APP)]
         if name == "laravel":
             visits.append(partial(check_laravel, site))
         elif name == "nest":
             visits.append(partial(check_nest, site))
+        elif name == "flask":
+            visits.append(partial(check_limit, site))
         elif name in HAVE_A_CHECK:
             visits.append(partial(expect_pages, site, "/check", "", "ok"))
     with ThreadPoolExecutor(len(visits)) as threads:
