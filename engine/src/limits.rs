@@ -167,7 +167,14 @@ pub const BATCH_WRITES_MAX: usize = 1_024;
 pub const BATCH_BYTES_MAX: usize = VALUE_BYTES_MAX;
 /// Each entry frees this many expired values, and two more for each of its commands.
 pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
+/// A paced entry frees nothing at its start, but this many expired values before each command.
+pub(crate) const EXPIRED_VALUES_PER_PACED_COMMAND: usize = 8;
 
+/// A snapshot yields the records that were replaced meanwhile once they have this part of the values'
+/// memory.
+pub(crate) const REPLACED_VALUES_DIVISOR: u64 = 16;
+/// One step of a defragmentation visits this many ids.
+pub(crate) const DEFRAGMENTED_VALUES_PER_STEP: u32 = 256;
 /// The fields of a long hash or set are kept in pages of about this length. A change copies one.
 pub(crate) const FIELD_PAGE_BYTES: usize = 16 * 1024;
 /// Maximum length of a leaf in the trees of a sorted set, unless it has only one member.
@@ -209,7 +216,9 @@ pub(crate) const MAPPED_TAIL_BYTES: usize = 2 * 1024 * 1024;
 pub(crate) const OLD_MAPPED_TAIL_BYTES: usize = 4 * 1024 * 1024;
 /// Mapped writes share a log entry up to this length.
 pub(crate) const OPEN_ENTRY_BYTES_MAX: usize = 128 * 1024;
-/// How long such an entry waits for further writes before the log syncs it.
+/// A mapped write joins a paced entry only while this much is left of its memory limit.
+pub(crate) const PACED_WRITE_MEMORY_MARGIN: u64 = 1024 * 1024;
+/// How long an open entry waits for further writes before the log syncs it.
 pub(crate) const OPEN_ENTRY_WAIT: std::time::Duration = std::time::Duration::from_millis(1);
 /// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
 pub(crate) const SPACE_CHECK_BYTES: usize = 256 * 1024;
@@ -232,7 +241,7 @@ pub const USER_CHUNKS_MAX: usize = 512;
 /// further incarnations are stored in their bucket's overflow map.
 pub const SESSION_GATEWAYS_MAX: usize = 1 << 20;
 /// Number of imports after which a shard's session look-ups stop being lock-free, until the shard
-/// is opened again.
+/// is opened again. An import in place counts twice.
 pub const IMPORTS_MAX: usize = 64;
 /// Log time that the expiry scan takes to visit every user bucket once: 32.768 s.
 pub const EXPIRY_ROUND_MS: u64 = USER_BUCKETS as u64 * EXPIRY_SLOT_MS;

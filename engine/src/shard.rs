@@ -343,6 +343,14 @@ impl Shard {
         self.state.load().range()
     }
 
+    /// Whether the shard has given a part of `range` to a successor.
+    #[must_use]
+    pub fn has_handed_over(&self, range: ShardRange) -> bool {
+        let state = self.state.load();
+        // During an import, the range is empty without a hand-over.
+        state.applied().is_some() && !state.range().covers(range)
+    }
+
     /// Whether dropping the shard would lose users, values, access lists, reports or revocations.
     #[must_use]
     pub fn has_data(&self) -> bool {

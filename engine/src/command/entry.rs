@@ -1,7 +1,7 @@
 //! The format of an entry: a timestamp and up to 65,535 commands.
 //!
 //! ```text
-//! byte 0      format version, 1
+//! byte 0      format version: 1, or 2 for a paced entry
 //! bytes 1-8   timestamp, Unix milliseconds
 //! bytes 9-10  number of commands
 //! then        the commands, each a tag and its fields
@@ -20,6 +20,8 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
+/// A *paced* entry frees expired values between its commands, and not at its start.
+const PACED_VERSION: u8 = 2;
 /// Offset of the number of commands.
 const COUNT_OFFSET: usize = 9;
 
@@ -62,7 +64,7 @@ impl EntryBuilder {
     pub fn with_capacity(stamp_ms: u64, capacity: usize) -> Self {
         let bytes = BytesMut::with_capacity(capacity.clamp(ENTRY_HEAD_BYTES, ENTRY_BYTES_MAX));
         let mut builder = Self { bytes, count: 0 };
-        builder.restart(stamp_ms);
+        builder.restart(stamp_ms, false);
         builder
     }
 
@@ -113,9 +115,9 @@ impl EntryBuilder {
     }
 
     /// Begins another entry in the same memory.
-    pub(crate) fn restart(&mut self, stamp_ms: u64) {
+    pub(crate) fn restart(&mut self, stamp_ms: u64, is_paced: bool) {
         self.bytes.clear();
-        self.bytes.put_u8(VERSION);
+        self.bytes.put_u8(if is_paced { PACED_VERSION } else { VERSION });
         self.bytes.put_u64_le(stamp_ms);
         self.bytes.put_u16_le(0);
         self.count = 0;
@@ -151,6 +153,7 @@ pub struct EntryReader {
     stamp_ms: u64,
     count: u16,
     remaining: u16,
+    is_paced: bool,
     has_failed: bool,
 }
 
@@ -158,15 +161,16 @@ impl EntryReader {
     /// Creates a reader for `payload`, and decodes the entry's version, timestamp and command
     /// count.
     pub fn new(payload: Bytes) -> Result<Self, DecodeError> {
+        let is_paced = payload.first() == Some(&PACED_VERSION);
         let mut reader = ByteReader::new(payload);
-        reader.version("entry", VERSION)?;
+        reader.version("entry", if is_paced { PACED_VERSION } else { VERSION })?;
         let stamp_ms = reader.u64()?;
         let count = reader.u16()?;
         if count == 0 {
             // An entry without commands ends here. With commands, `decode_next` checks the end.
             reader.expect_end()?;
         }
-        Ok(Self { reader, stamp_ms, count, remaining: count, has_failed: false })
+        Ok(Self { reader, stamp_ms, count, remaining: count, is_paced, has_failed: false })
     }
 
     /// The timestamp of the entry, Unix milliseconds. `apply` uses it as the current time.
@@ -182,6 +186,10 @@ impl EntryReader {
     /// Whether the entry has no command.
     pub fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    pub(crate) fn is_paced(&self) -> bool {
+        self.is_paced
     }
 
     fn decode_next(&mut self) -> Result<DecodedCommand, DecodeError> {

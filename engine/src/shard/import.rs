@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::{CheckpointError, ImportError, Shard, export};
 use crate::{
-    CheckpointMeta, GroupId, LogId, Position, ShardStats, ValueStats,
+    CheckpointMeta, GroupId, LogId, Position, ShardRange, ShardStats, ValueStats,
     codec::ByteReader,
     state::{GroupHeader, MessageLocation, ReplicatedState, StateSnapshot},
     storage::{
@@ -119,6 +119,27 @@ impl Shard {
         self.import_with(self.group, input, |_| Ok(()))
     }
 
+    /// Like [`Self::import`], but frees the present state first, so that the shard is never in memory
+    /// twice. Meanwhile the shard has applied nothing, and its [range](Self::range) is empty.
+    ///
+    /// # Errors
+    /// See [`ImportError`]. After an error the shard may stay empty until another import succeeds, or
+    /// until it is opened again from its files.
+    pub fn import_in_place(&self, input: &mut dyn Read) -> Result<(), ImportError> {
+        let _checkpoint_guard = self.checkpoint_lock.lock();
+        self.check_not_being_removed()?;
+        // This lock keeps a state hash from seeing the empty state.
+        let _apply_guard = self.apply_lock.lock();
+        let free_state = || {
+            let mut header = GroupHeader::new(self.group);
+            header.range = ShardRange::NONE;
+            self.swap_state(Arc::new(ReplicatedState::new(header)));
+        };
+        let state = self.read_state_and_bodies(self.group, input, free_state);
+        let imported = state.and_then(|state| self.replace_state(state));
+        imported.inspect_err(|_| self.remove_failed_checkpoint())
+    }
+
     /// Like [`Self::import`], for an export that `predecessor` has made while it was
     /// [being copied](crate::HandOverPhase::Copying) for this group. With a `generation`, it must instead
     /// be sealed for another cell. It gets that generation, because a lost copy may have given out further
@@ -219,25 +240,33 @@ impl Shard {
         input: &mut dyn Read,
         prepare: impl FnOnce(&ReplicatedState) -> Result<(), ImportError>,
     ) -> Result<(), ImportError> {
-        let imported = self.read_state_and_bodies(exporter, input).and_then(|state| {
+        let imported = self.read_state_and_bodies(exporter, input, || ()).and_then(|state| {
             prepare(&state)?;
+            let _guard = self.apply_lock.lock();
             self.replace_state(state)
         });
         imported.inspect_err(|_| self.remove_failed_checkpoint())
     }
 
-    /// Reads the state of an export and writes its message bodies to body files.
+    /// Reads the state of an export and writes its message bodies to body files. Calls
+    /// `on_accepted` once the header has passed its checks.
     fn read_state_and_bodies(
         &self,
         exporter: GroupId,
         input: &mut dyn Read,
+        on_accepted: impl FnOnce(),
     ) -> Result<ReplicatedState, ImportError> {
         // The writer needs the format of the export, which is known only after its header is read.
         // So the writer is created at the first record.
         let (format, mut writer) = (Cell::new(0), None);
+        let on_accepted = Cell::new(Some(on_accepted));
         let check_header = |header: &GroupHeader| {
             format.set(header.format);
-            self.check_not_behind(header.applied)
+            self.check_not_behind(header.applied)?;
+            if let Some(on_accepted) = on_accepted.take() {
+                on_accepted();
+            }
+            Ok(())
         };
         let state =
             reader::read_state(exporter, input, check_header, |expires_at_ms, record, crc| {
@@ -259,24 +288,29 @@ impl Shard {
     }
 
     /// Makes an imported state durable and then replaces the current state.
+    ///
+    /// The caller must hold `apply_lock`. Otherwise an entry could be applied after the check below,
+    /// and would be lost when the state is replaced.
     fn replace_state(&self, state: ReplicatedState) -> Result<(), ImportError> {
         let state = Arc::new(state);
         let snapshot = StateSnapshot::new(&state);
         let at = snapshot.header.applied.ok_or(CheckpointError::Empty)?;
-        // Holding the lock blocks `apply`. Otherwise an entry could be applied after the check
-        // below, and would be lost when the state is replaced.
-        let _guard = self.apply_lock.lock();
         self.check_not_behind(Some(at))?;
         let written = self.write_checkpoint(&snapshot, at, BTreeSet::new(), true)?;
         let membership = snapshot.header.membership.clone();
         drop(snapshot);
-        let previous = self.state.swap(Arc::clone(&state));
-        self.session_index.replace(Arc::clone(state.session_index()));
+        self.swap_state(Arc::clone(&state));
         self.imports.fetch_add(1, Ordering::Relaxed);
-        drop(previous);
         *self.checkpoint_meta.write() = Some(CheckpointMeta { at, membership });
         self.checkpoint_live_bytes.store(state.stored_bytes(), Ordering::Relaxed);
         self.dead_body_bytes.store(0, Ordering::Relaxed);
         Ok(self.adopt_checkpoint_files(at.index, written)?)
+    }
+
+    fn swap_state(&self, state: Arc<ReplicatedState>) {
+        let index = Arc::clone(state.session_index());
+        let previous = self.state.swap(state);
+        self.session_index.replace(index);
+        drop(previous);
     }
 }

@@ -6,6 +6,9 @@
 //! ```
 //! The writes of small values in one millisecond share the *open entry*. They are applied one by one,
 //! before the log has that entry. So a snapshot, and any other entry, close it first.
+//!
+//! While many expired values wait, the entry is *paced*: each command frees a few of them, and none
+//! waits for hundreds.
 
 use std::sync::mpsc::SyncSender;
 
@@ -15,7 +18,7 @@ use parking_lot::MutexGuard;
 use super::{Shard, mapped_tail::MappedTail};
 use crate::{
     ApplyError, Command, EntryBuilder, EntryPayload, LogId, Position, Reply,
-    limits::OPEN_ENTRY_BYTES_MAX,
+    limits::{OPEN_ENTRY_BYTES_MAX, PACED_WRITE_MEMORY_MARGIN},
     log::{AppendError, Record},
 };
 
@@ -43,6 +46,7 @@ struct OpenEntry {
     stamp_ms: u64,
     /// The room that the log has promised.
     bytes_max: usize,
+    is_paced: bool,
 }
 
 impl Shard {
@@ -85,8 +89,8 @@ impl Shard {
             self.log.append_admitted(vec![Self::build_entry(self.group, open.at.index, payload)]);
     }
 
-    /// Applies the write of a small value without waiting for the disk. Returns the command if that is
-    /// not possible now, and with `may_wait` false also if another thread is applying.
+    /// Applies a tick or the write of a small value without waiting for the disk. Returns the command if
+    /// that is not possible now, and with `may_wait` false also if another thread is applying.
     #[expect(clippy::result_large_err, reason = "a box would cost an allocation")]
     pub(crate) fn try_apply_mapped(
         &self,
@@ -94,20 +98,29 @@ impl Shard {
         command: Command,
         may_wait: bool,
     ) -> Result<Reply, Command> {
-        let mut guard =
+        let guard =
             if may_wait { Some(self.apply_lock.lock()) } else { self.apply_lock.try_lock() };
-        let Some(writer) = guard.as_deref_mut().and_then(Option::as_mut) else {
-            return Err(command);
-        };
+        let Some(mut guard) = guard else { return Err(command) };
+        let Some(writer) = guard.as_mut() else { return Err(command) };
         let Some((open, place)) = self.add_to_open_entry(writer, now_ms, &command) else {
             return Err(command);
         };
         let (reply, may_grow) =
-            self.state.load().apply_next((open.at, place), open.stamp_ms, command);
+            self.state.load().apply_next((open.at, place), open.stamp_ms, open.is_paced, command);
         if !may_grow {
             self.close_entry(writer);
         }
+        if open.is_paced {
+            // Ticks follow each other without a pause, and would overtake a write that waits.
+            MutexGuard::unlock_fair(guard);
+        }
         Ok(reply)
+    }
+
+    /// False near the memory limit, where a write may need the memory of many expired values.
+    fn may_pace(&self, command: &Command) -> bool {
+        let needed_bytes = self.value_stats().memory_bytes + PACED_WRITE_MEMORY_MARGIN;
+        command.value_writes().iter().all(|write| needed_bytes <= write.memory_bytes_max)
     }
 
     /// Returns the entry, and the place of the command in it.
@@ -119,11 +132,17 @@ impl Shard {
     ) -> Option<(OpenEntry, u16)> {
         let len = command.encoded_len();
         // Another thread may have read the clock later, and got the lock first.
-        let fits =
-            |it: &OpenEntry| now_ms <= it.stamp_ms && writer.builder.bytes() + len <= it.bytes_max;
+        let fits = |it: &OpenEntry| {
+            now_ms <= it.stamp_ms
+                && writer.builder.bytes() + len <= it.bytes_max
+                && (!it.is_paced || self.may_pace(command))
+        };
         let open = match writer.open.filter(fits) {
             Some(open) => open,
-            None => self.open_entry(writer, now_ms, len)?,
+            None => {
+                let is_paced = self.has_expiry_backlog(now_ms) && self.may_pace(command);
+                self.open_entry(writer, now_ms, is_paced, len)?
+            }
         };
         let (place, offset) = (writer.builder.len(), writer.builder.bytes());
         writer.builder.push(command).ok()?;
@@ -140,16 +159,17 @@ impl Shard {
         &self,
         writer: &mut MappedWriter,
         stamp_ms: u64,
+        is_paced: bool,
         len: usize,
     ) -> Option<OpenEntry> {
         self.close_entry(writer);
         let at = Some(self.next_log_id()).filter(|it| Position::new(0, it.index, 0).is_some())?;
         let room = self.log.admit_entry(OPEN_ENTRY_BYTES_MAX);
         let bytes_max = room.filter(|it| len <= *it && !self.log.is_short_of_descriptors())?;
-        writer.builder.restart(stamp_ms);
+        writer.builder.restart(stamp_ms, is_paced);
         // A full channel has the news already.
         writer.on_open.iter().for_each(|thread| _ = thread.try_send(()));
-        Some(*writer.open.insert(OpenEntry { at, stamp_ms, bytes_max }))
+        Some(*writer.open.insert(OpenEntry { at, stamp_ms, bytes_max, is_paced }))
     }
 
     /// Appends and applies a whole entry. It waits for the disk only when the tail is full.

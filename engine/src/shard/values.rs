@@ -180,6 +180,20 @@ impl Shard {
         self.state().values.table.lock().stats()
     }
 
+    /// An estimate of the memory that removed values have left unused between the others, since the
+    /// last [defragmentation](Self::defragment_values) began.
+    #[must_use]
+    pub fn value_hole_bytes(&self) -> u64 {
+        self.state().values.table.lock().hole_bytes()
+    }
+
+    /// Moves a few values to new allocations, so that the allocator can free pages that are mostly
+    /// empty. The state does not change. The first `cursor` is 0, and the result is the next one.
+    #[must_use]
+    pub fn defragment_values(&self, cursor: u32) -> Option<u32> {
+        self.state().values.table.lock().defragment(cursor)
+    }
+
     /// Whether more values have expired by `now_ms`, or were flushed, than one entry frees.
     #[must_use]
     pub fn has_expiry_backlog(&self, now_ms: u64) -> bool {

@@ -20,7 +20,10 @@ use crate::{
         RaiseFormat, RecordRef, Rules, ValueOperation,
     },
     dates::{CorrectDate, subtract_offset},
-    limits::{GENERATION_MAX, PREFETCH_COMMANDS},
+    limits::{
+        EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, GENERATION_MAX,
+        PREFETCH_COMMANDS,
+    },
     planted,
     reply::{CommandStatus, Reply},
 };
@@ -72,7 +75,7 @@ impl ReplicatedState {
             EntryPayload::Commands(bytes) => {
                 let malformed = |source| ApplyError::Malformed { at, source };
                 let reader = EntryReader::new(bytes.clone()).map_err(malformed)?;
-                let stamp_ms = reader.stamp_ms();
+                let (stamp_ms, is_paced) = (reader.stamp_ms(), reader.is_paced());
                 // The whole entry is decoded first, so that a malformed entry changes nothing.
                 let mut commands = Vec::with_capacity(reader.len());
                 for decoded in reader {
@@ -81,16 +84,15 @@ impl ReplicatedState {
                 if Position::new(0, at.index, 0).is_none() {
                     return Err(ApplyError::IndexTooHigh { index: at.index });
                 }
-                replies = self.apply_commands(at, stamp_ms, commands);
+                replies = self.apply_commands(at, stamp_ms, is_paced, commands);
             }
         }
         self.header.write().applied = Some(at);
         Ok(replies)
     }
 
-    /// Advances log time, and frees what has expired. Returns that time, and whether all expired values
-    /// are freed.
-    fn begin_entry(&self, stamp_ms: u64, writes: usize) -> (u64, bool) {
+    /// Advances log time, and frees what has expired, except values. Returns that time.
+    fn begin_entry(&self, stamp_ms: u64) -> u64 {
         let (previous_ms, now_ms, rules, format) = {
             let mut header = self.header.write();
             let previous_ms = header.log_time_ms;
@@ -102,22 +104,32 @@ impl ReplicatedState {
         self.dedup.lock().forget_old_slices(now_ms, &rules);
         self.forget_revocations(now_ms);
         self.drop_expired(previous_ms, now_ms, &rules, format);
-        (now_ms, self.values.begin_entry(now_ms, writes))
+        now_ms
     }
 
-    /// Applies the command at `place` of an entry that is still being written. It must be a write of
-    /// a small value, without a request id.
+    /// Frees more expired values than single writes can add: each adds a value and a reply. Returns
+    /// whether all are freed.
+    fn free_values_for_entry(&self, now_ms: u64, writes: usize) -> bool {
+        self.values.advance(now_ms, EXPIRED_VALUES_PER_ENTRY + 2 * writes)
+    }
+
+    /// Applies the command at `place` of an entry that is still being written. It must be a tick, or
+    /// a write of a small value without a request id.
     ///
-    /// Also returns whether the entry may get more commands. A longer entry would free more expired
-    /// values at its start, so a replay ends in the same state only if none is left.
+    /// Also returns whether the entry may get more commands. Unless it is paced, a longer entry would
+    /// free more expired values at its start, so a replay ends in the same state only if none is left.
     pub(crate) fn apply_next(
         &self,
         (at, place): (LogId, u16),
         stamp_ms: u64,
+        is_paced: bool,
         command: Command,
     ) -> (Reply, bool) {
-        let (now_ms, may_grow) =
-            if place == 0 { self.begin_entry(stamp_ms, 1) } else { (self.log_time_ms(), true) };
+        let now_ms = if place == 0 { self.begin_entry(stamp_ms) } else { self.log_time_ms() };
+        if is_paced {
+            self.values.advance(now_ms, EXPIRED_VALUES_PER_PACED_COMMAND);
+        }
+        let may_grow = is_paced || place > 0 || self.free_values_for_entry(now_ms, 1);
         let decoded = DecodedCommand { command, record: None };
         let reply = self.apply_command(at, place, now_ms, decoded, None);
         if place == 0 {
@@ -130,10 +142,14 @@ impl ReplicatedState {
         &self,
         at: LogId,
         stamp_ms: u64,
+        is_paced: bool,
         commands: Vec<DecodedCommand>,
     ) -> Vec<Reply> {
         let writes = commands.iter().map(|it| it.command.value_writes().len().max(1)).sum();
-        let (now_ms, _) = self.begin_entry(stamp_ms, writes);
+        let now_ms = self.begin_entry(stamp_ms);
+        if !is_paced {
+            self.free_values_for_entry(now_ms, writes);
+        }
         let mut replies = Vec::with_capacity(commands.len());
         let (mut commands, was_copy) = (commands.into_iter(), self.is_unsealed_copy());
         while commands.len() > 0 {
@@ -146,6 +162,9 @@ impl ReplicatedState {
                 if was_copy && !self.is_unsealed_copy() && decoded.command.routing_key().is_some() {
                     replies.push(decoded.command.build_refusal(CommandStatus::Unavailable));
                     continue;
+                }
+                if is_paced {
+                    self.values.advance(now_ms, EXPIRED_VALUES_PER_PACED_COMMAND);
                 }
                 let place = u16::try_from(replies.len()).unwrap_or(u16::MAX);
                 replies.push(self.apply_command(at, place, now_ms, decoded, hash));

@@ -20,6 +20,7 @@ mod expiry_tree;
 mod field_changes;
 mod flush_marks;
 mod flushes;
+mod holes;
 mod index;
 mod name_hashes;
 mod name_order;
@@ -43,7 +44,7 @@ use parking_lot::Mutex;
 
 use self::{index::ValueIndex, table::ValueTable};
 use crate::{
-    limits::{EXPIRED_VALUES_PER_ENTRY, VALUE_PAGE_MAX},
+    limits::VALUE_PAGE_MAX,
     value::{NameRange, ValueInfo, ValueKey, ValueRecord},
 };
 
@@ -149,11 +150,10 @@ impl ValueState {
         ValuePage { values, more }
     }
 
-    /// Frees more expired records than single writes can add: each adds a value and a reply. Returns
-    /// whether all are freed, and all flushed ones too.
-    pub(super) fn begin_entry(&self, now_ms: u64, writes: usize) -> bool {
+    /// Frees up to `max` expired records, and twice as many flushed ones. Returns whether all are freed.
+    pub(super) fn advance(&self, now_ms: u64, max: usize) -> bool {
         self.log_time_ms.store(now_ms, Ordering::Release);
-        let (mut table, max) = (self.table.lock(), EXPIRED_VALUES_PER_ENTRY + 2 * writes);
+        let mut table = self.table.lock();
         table.free_flushed(2 * max);
         table.remove_expired(now_ms, max) && !table.is_flushing()
     }

@@ -160,7 +160,10 @@ impl Committer {
     /// first.
     #[expect(clippy::result_large_err, reason = "a box would cost an allocation")]
     fn try_write_mapped(&self, command: Command, may_wait: bool) -> Result<Reply, Command> {
-        let is_small = matches!(&command, Command::WriteValue(it) if it.large_value().is_none());
+        let is_small = match &command {
+            Command::WriteValue(write) => write.large_value().is_none(),
+            other => matches!(other, Command::Tick),
+        };
         if !is_small || self.is_check_due() || self.is_closed.load(Ordering::Relaxed) {
             return Err(command);
         }
@@ -322,6 +325,15 @@ impl Committer {
     pub(super) fn sync(&self) -> Result<(), AppendError> {
         self.shard.close_open_entry();
         if self.mode == CommitMode::ReadOnly { Ok(()) } else { self.log.flush() }
+    }
+
+    /// Like [`Self::tick_if_due`], but frees a backlog in steps so small that mapped writes hardly wait.
+    pub(super) fn free_some_expired(&self) -> Result<(), StoreError> {
+        let has_backlog = self.shard.has_expiry_backlog(self.time.read().log_time_ms);
+        if has_backlog && self.try_write_mapped(Command::Tick, true).is_ok() {
+            return Ok(());
+        }
+        self.tick_if_due()
     }
 
     /// Commits a `Tick` if something is due to expire, because only new entries advance log time. That

@@ -50,7 +50,7 @@ impl StoreUpkeep {
     fn free_expired(&self, is_stopping: impl Fn() -> bool) {
         loop {
             let live_bytes = self.shard.live_bytes();
-            let has_failed = self.committer.tick_if_due().is_err();
+            let has_failed = self.committer.free_some_expired().is_err();
             if has_failed || self.shard.live_bytes() >= live_bytes || is_stopping() {
                 return;
             }

@@ -148,6 +148,36 @@ impl RecordBlock {
         self.0 == other.0
     }
 
+    /// The length of the allocation, without the collection that it points to.
+    pub(crate) fn allocated_len(&self) -> usize {
+        layout_of(self.bytes().len(), self.collection_pointer().is_some()).size()
+    }
+
+    /// A copy in another allocation. `None` for a block that points to a collection.
+    pub(crate) fn try_copy(&self) -> Option<Self> {
+        if self.collection_pointer().is_some() {
+            return None;
+        }
+        let (shape, version) = (self.head().shape, self.version());
+        let expires_at_ms = self.current_expiry_ms().into();
+        let head = BlockHead { references: 1.into(), shape, version, expires_at_ms };
+        let bytes = self.bytes();
+        let layout = layout_of(bytes.len(), false);
+        // A request for zeros bypasses the binary's cache of freed blocks. That cache would return the
+        // places that earlier copies have just left.
+        // SAFETY: the layout is not empty. The writes fill the new allocation exactly.
+        unsafe {
+            let start = NonNull::new(alloc::alloc_zeroed(layout).cast::<BlockHead>())?;
+            start.write(head);
+            start
+                .add(1)
+                .cast::<u8>()
+                .as_ptr()
+                .copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
+            Some(Self(start))
+        }
+    }
+
     /// Only for the last reference, when it is dropped.
     fn free(&mut self) {
         let collection = self.collection_pointer();

@@ -13,6 +13,7 @@ mod fields;
 mod flushes;
 mod golden;
 mod ids;
+mod memory;
 mod random_commands;
 mod restoring;
 mod revocations;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{ScanDirection, ValueState, cells::RecordId};
 use crate::{
-    limits::VALUE_PAGE_MAX,
+    limits::{REPLACED_VALUES_DIVISOR, VALUE_PAGE_MAX},
     value::{NameRange, RecordBlock, ValueRecord},
 };
 
@@ -16,6 +16,8 @@ pub(super) struct SnapshotProgress {
     /// A bit for each id that was in use or free when the snapshot began.
     settled: Vec<u64>,
     replaced: Vec<ValueRecord>,
+    /// The memory of `replaced`.
+    replaced_bytes: u64,
 }
 
 impl SnapshotProgress {
@@ -27,8 +29,11 @@ impl SnapshotProgress {
     }
 
     pub(super) fn note_change(&mut self, id: RecordId, old: Option<&RecordBlock>) {
-        if self.settle(id) {
-            self.replaced.extend(old.map(ValueRecord::read));
+        if self.settle(id)
+            && let Some(old) = old
+        {
+            self.replaced_bytes += old.size().memory;
+            self.replaced.push(ValueRecord::read(old));
         }
     }
 }
@@ -43,22 +48,37 @@ impl ValueSnapshot {
     pub(crate) fn begin(state: &Arc<ValueState>) -> Self {
         let table = &mut *state.table.lock();
         let settled = vec![0; (table.next_id as usize).div_ceil(64)];
-        let number = table.snapshots.insert(SnapshotProgress { settled, replaced: Vec::new() });
+        let progress = SnapshotProgress { settled, replaced: Vec::new(), replaced_bytes: 0 };
+        let number = table.snapshots.insert(progress);
         Self { state: Arc::clone(state), number }
     }
 
-    /// Yields each record once, in two runs that are each in the order of names. A second call yields
+    /// Yields each record once, in a few runs that are each in the order of names. A second call yields
     /// nothing.
     pub(crate) fn take_records(&self) -> impl Iterator<Item = ValueRecord> {
         let mut rest = NameRange::all();
-        let unchanged = std::iter::from_fn(move || self.take_page(&mut rest)).flatten();
-        let replaced = std::iter::once_with(|| {
-            let mut records =
-                std::mem::take(&mut self.state.table.lock().snapshots[self.number].replaced);
-            records.sort_unstable_by(|one, other| one.name().cmp(other.name()));
-            records
+        let pages = std::iter::from_fn(move || self.take_page(&mut rest));
+        let runs = pages.flat_map(|page| {
+            let unchanged = page.into_iter().map(|(_, record)| record);
+            // Replaced records leave early, so that a slow reader holds no second copy of the values.
+            unchanged.chain(self.take_replaced(|memory| memory / REPLACED_VALUES_DIVISOR))
         });
-        unchanged.map(|(_, record)| record).chain(replaced.flatten())
+        runs.chain(std::iter::once_with(|| self.take_replaced(|_| 0)).flatten())
+    }
+
+    /// Takes the replaced records, unless they have less than `bytes_min` of the table's memory.
+    fn take_replaced(&self, bytes_min: impl FnOnce(u64) -> u64) -> Vec<ValueRecord> {
+        let mut table = self.state.table.lock();
+        let bytes_min = bytes_min(table.size.memory);
+        let progress = &mut table.snapshots[self.number];
+        if progress.replaced_bytes < bytes_min {
+            return Vec::new();
+        }
+        progress.replaced_bytes = 0;
+        let mut records = std::mem::take(&mut progress.replaced);
+        drop(table);
+        records.sort_unstable_by(|one, other| one.name().cmp(other.name()));
+        records
     }
 
     fn take_page(&self, rest: &mut NameRange) -> Option<Vec<(RecordId, ValueRecord)>> {

@@ -11,6 +11,7 @@ use super::{
     counts::ValueCounts,
     expiry_tree::{ExpiryRank, ExpiryTree},
     flush_marks::FlushMarks,
+    holes::MemoryHoles,
     index::ValueIndex,
     reply_block::ReplyBlock,
     snapshot::SnapshotProgress,
@@ -18,7 +19,7 @@ use super::{
 };
 use crate::{
     ShardRange,
-    limits::USER_VALUES_MAX,
+    limits::{DEFRAGMENTED_VALUES_PER_STEP, USER_VALUES_MAX},
     value::{
         EpochGuard, KeyRouting, NameRange, NamespaceStats, RecordBlock, RecordSize, ValueChange,
         ValueKey, ValueRecord, ValueStats,
@@ -37,6 +38,8 @@ pub(crate) struct ValueTable {
     /// How many expired values this table has freed. It is no part of the replicated state.
     pub(crate) expired: u64,
     pub(crate) size: RecordSize,
+    /// Since the last defragmentation began. It is no part of the replicated state.
+    holes: MemoryHoles,
     pub(super) snapshots: Slab<SnapshotProgress>,
     pub(super) replies: ReplyBlock,
     pub(crate) watchers: ValueWatchers,
@@ -62,6 +65,7 @@ impl ValueTable {
             flushes: FlushMarks::default(),
             expired: 0,
             size: RecordSize::default(),
+            holes: MemoryHoles::default(),
             snapshots: Slab::new(),
             replies: ReplyBlock::default(),
             watchers: ValueWatchers::default(),
@@ -129,6 +133,8 @@ impl ValueTable {
         if !old.zip(new.as_ref()).is_some_and(|(old, new)| old.is_same_allocation(new)) {
             self.size.subtract(old.map(RecordBlock::size).unwrap_or_default());
             self.size.add(new.as_ref().map(RecordBlock::size).unwrap_or_default());
+            old.iter().for_each(|it| self.holes.note_free(it.allocated_len()));
+            new.iter().for_each(|it| self.holes.note_allocation(it.allocated_len()));
             cell.store(new, guard);
         }
         self.expiries.update(id, (old_rank, new_rank), read_ranks(&self.index, guard));
@@ -216,9 +222,31 @@ impl ValueTable {
         }
     }
 
+    pub(crate) fn hole_bytes(&self) -> u64 {
+        self.holes.total_bytes()
+    }
+
+    /// Moves some records from id `first` on to new allocations. Returns the id to continue with.
+    pub(crate) fn defragment(&mut self, first: RecordId) -> Option<RecordId> {
+        if first == 0 {
+            self.holes = MemoryHoles::default();
+        }
+        let end = first.saturating_add(DEFRAGMENTED_VALUES_PER_STEP).min(self.next_id);
+        for id in first..end {
+            // Old blocks are freed in step with the number of guards.
+            let guard = &EpochGuard::pin();
+            let cell = self.index.cells.get_or_create(id);
+            // The content stays, so neither snapshots nor totals have to know.
+            if let Some(copy) = cell.load(guard).and_then(|block| block.try_copy()) {
+                cell.store(Some(copy), guard);
+            }
+        }
+        (end < self.next_id).then_some(end)
+    }
+
     /// Fills an empty table. Returns false if a name occurs twice.
     pub(crate) fn fill(&mut self, mut records: Vec<ValueRecord>) -> bool {
-        // This sort is quick for the two ordered runs of a snapshot.
+        // This sort is quick for the few ordered runs of a snapshot.
         records.sort_by(|one, other| one.name().cmp(other.name()));
         self.load_marks(&records);
         self.index.hashes.fill(records.len(), |id| records[id].name());

@@ -89,6 +89,9 @@ fn the_table_agrees_with_a_sorted_map_through_snapshots_and_reloads() {
             step += 1;
             change_at_random(&state, &mut model, &mut random, step);
             seen.extend(random.one_in(2).then(|| records.next()).flatten());
+            if random.one_in(KEYS / 8) {
+                state.table.lock().defragment(random.below(KEYS) as u32);
+            }
             if random.one_in(KEYS / 4) {
                 expire_some(&state, &mut model, random.below(20), random.below(KEYS / 8) as usize);
                 check_reads(&state, &model, &mut random);

@@ -94,6 +94,24 @@ fn a_write_that_was_refused_during_a_wave_of_expiries_stays_refused_after_a_kill
 }
 
 #[test]
+fn during_a_wave_of_expiries_a_put_frees_few_values_and_a_replay_frees_the_same() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 40)));
+    let mut options = Options { clock: clock.clone(), ..Options::default() };
+    options.log.writer = WriterMode::Stepped;
+    let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
+    (0..2_000_u16).for_each(|n| _ = store.put(n.to_be_bytes(), "", Duration::from_secs(1)));
+    clock.advance(Duration::from_secs(1));
+    for n in 1..=100 {
+        store.put("other", "", None).unwrap();
+        assert_eq!(store.value_stats().values, 2_001 - 8 * n);
+        clock.advance(Duration::from_millis(n % 3 / 2));
+    }
+    let hash = store.state_hash();
+    drop(store);
+    assert_eq!(Store::open(&dir, options).unwrap().state_hash(), hash);
+}
+
+#[test]
 fn large_values_stay_readable_while_checkpoints_move_them() {
     let dir = tempfile::tempdir().unwrap();
     let store = &open(dir.path(), WriterMode::Thread, Durability::Mapped);

@@ -1,0 +1,147 @@
+//! What keeps the memory of a shard near that of its values.
+
+use std::io::{self, Read, Write};
+
+use switchboard_engine::{
+    Command, Expiry, ImportError, Rules, Shard, ShardOptions, ShardRange, ValueKey,
+    ValueOperation::{self, Delete, Put},
+    WriteValue,
+};
+
+use super::support::{LogDriver, TestReplica};
+
+fn key(number: u32) -> ValueKey {
+    ValueKey::new(b"", b"web", format!("{number:05}").as_bytes()).unwrap()
+}
+
+fn put(byte: u8, len: usize) -> ValueOperation {
+    Put(vec![byte; len].into())
+}
+
+fn write_all(
+    driver: &mut LogDriver,
+    replicas: &[&TestReplica],
+    numbers: impl Iterator<Item = u32>,
+    operation: &ValueOperation,
+) {
+    let write = |n| Command::WriteValue(WriteValue::new(key(n), operation.clone(), Expiry::Never));
+    for commands in Vec::from_iter(numbers.map(write)).chunks(50) {
+        driver.propose(replicas, commands);
+    }
+}
+
+/// Returns a replica with older values, its leader, and an export of the leader.
+fn replica_behind_its_leader() -> (TestReplica, TestReplica, Vec<u8>) {
+    let [replica, leader] = [1, 2].map(|seed| TestReplica::new(seed, ShardOptions::default()));
+    let mut driver = LogDriver::initialize(&[&replica, &leader], Rules::default());
+    write_all(&mut driver, &[&replica, &leader], 0..500, &put(1, 1_000));
+    write_all(&mut driver, &[&leader], 0..500, &put(2, 1_000));
+    let mut export = Vec::new();
+    leader.shard.export(&mut export).unwrap();
+    (replica, leader, export)
+}
+
+/// Calls its function before each read.
+struct ObservedReader<'a, F>(&'a [u8], F);
+
+impl<F: FnMut(usize)> Read for ObservedReader<'_, F> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.1(self.0.len());
+        self.0.read(bytes)
+    }
+}
+
+#[test]
+fn an_import_in_place_frees_the_old_values_before_it_reads_the_new_ones() {
+    let (replica, leader, export) = replica_behind_its_leader();
+    let (shard, mut checks) = (&replica.shard, 0);
+    let check = |bytes_left| {
+        if bytes_left + 1_000 < export.len() {
+            assert_eq!(shard.value_stats().memory_bytes, 0);
+            assert!(!shard.owns_value(&key(0)), "no reader may take the value for missing");
+            assert!(!shard.has_handed_over(ShardRange::ALL));
+            checks += 1;
+        }
+    };
+    shard.import_in_place(&mut ObservedReader(&export, check)).unwrap();
+    assert!(checks > 0 && shard.owns_value(&key(0)));
+    assert_eq!(shard.state_hash(), leader.shard.state_hash());
+    assert_eq!(replica.reopen_after_power_cut().shard.state_hash(), leader.shard.state_hash());
+}
+
+#[test]
+fn a_failed_import_in_place_leaves_the_files_whole() {
+    let (replica, _, export) = replica_behind_its_leader();
+    let before = replica.shard.state_hash();
+    replica.shard.checkpoint().unwrap();
+    assert!(replica.shard.import_in_place(&mut &export[..export.len() / 2]).is_err());
+    assert!(replica.shard.checkpoint().is_err(), "the empty state must not be saved");
+    replica.shard.compact().unwrap();
+    assert_eq!(replica.reopen().shard.state_hash(), before);
+}
+
+#[test]
+fn an_older_export_frees_nothing() {
+    let (replica, leader, _) = replica_behind_its_leader();
+    let (before, mut older) = (leader.shard.state_hash(), Vec::new());
+    replica.shard.export(&mut older).unwrap();
+    let refused = leader.shard.import_in_place(&mut &older[..]);
+    assert!(matches!(refused, Err(ImportError::Behind { .. })), "{refused:?}");
+    assert_eq!(leader.shard.state_hash(), before);
+}
+
+/// Calls its function with the output so far, after each write.
+struct ObservedWriter<F>(Vec<u8>, F);
+
+impl<F: FnMut(&[u8])> Write for ObservedWriter<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.extend_from_slice(bytes);
+        self.1(&self.0);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn an_export_does_not_keep_replaced_values_until_its_end() {
+    let [leader, copy] = [1, 2].map(|seed| TestReplica::new(seed, ShardOptions::default()));
+    let mut driver = LogDriver::initialize(&[&leader], Rules::default());
+    write_all(&mut driver, &[&leader], 0..5_000, &put(1, 100));
+    let (hash, mut has_replaced) = (leader.shard.state_hash(), false);
+    let replace_last_values = |output: &[u8]| {
+        if output.len() > 10_000 && !std::mem::replace(&mut has_replaced, true) {
+            write_all(&mut driver, &[&leader], 4_500..5_000, &put(2, 100));
+        }
+    };
+    let mut export = ObservedWriter(Vec::new(), replace_last_values);
+    leader.shard.export(&mut export).unwrap();
+    let find = |name: &[u8]| export.0.windows(name.len()).position(|it| it == name).unwrap();
+    assert!(find(b"04999") < find(b"04000"));
+    copy.shard.import(&mut &export.0[..]).unwrap();
+    assert_eq!(copy.shard.state_hash(), hash);
+}
+
+fn defragment(shard: &Shard) {
+    std::iter::successors(Some(0), |cursor| shard.defragment_values(*cursor)).for_each(drop);
+}
+
+#[test]
+fn holes_come_from_shifting_sizes_and_end_with_a_defragmentation() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    write_all(&mut driver, &[&replica], 0..1_000, &put(1, 200));
+    write_all(&mut driver, &[&replica], 0..1_000, &put(2, 200));
+    write_all(&mut driver, &[&replica], 0..100, &Delete);
+    write_all(&mut driver, &[&replica], 0..100, &put(2, 200));
+    assert_eq!(replica.shard.value_hole_bytes(), 0, "values of the same size fill the holes");
+    write_all(&mut driver, &[&replica], 0..900, &put(3, 400));
+    assert!((900 * 200..900 * 300).contains(&replica.shard.value_hole_bytes()));
+
+    let before = (replica.shard.state_hash(), replica.shard.value_stats());
+    defragment(&replica.shard);
+    assert_eq!(replica.shard.value_hole_bytes(), 0);
+    assert_eq!((replica.shard.state_hash(), replica.shard.value_stats()), before);
+}
