@@ -14,6 +14,7 @@ use crate::error::ProposeError;
 use crate::group::Group;
 use crate::node::Node;
 
+mod catch_up;
 mod disk_replacement;
 mod late_messages;
 mod lease;

@@ -23,12 +23,13 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use parking_lot::Mutex;
 use switchboard_engine::log::Log;
 use switchboard_engine::{Command, GroupId, HandOverPhase, Shard};
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use self::new_replica::NewReplicaMark;
-use self::status::{GroupStatus, ReplicaRole};
+use self::status::GroupStatus;
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
 use crate::error::{OverloadReason, Overloaded};
@@ -36,7 +37,7 @@ use crate::executor::{ExecutorHandle, StepAnswer, StepRequest};
 use crate::limits::{DEFERRED_WAIT_MAX, OVERLOADED_RETRY_MAX};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
-use crate::openraft::network::UnsentSnapshots;
+use crate::openraft::catch_ups::CatchUps;
 use crate::openraft::transport::Transport;
 use crate::openraft::types::TypeConfig;
 use crate::propose::admission::DiskAdmission;
@@ -46,6 +47,7 @@ use crate::propose::replies::PendingReplies;
 use crate::read::barrier::ReadBarrier;
 use crate::read::staleness::FollowerFreshness;
 
+mod catch_up;
 pub(crate) mod checkpoint;
 pub(crate) mod lifecycle;
 pub(crate) mod membership;
@@ -75,7 +77,9 @@ pub struct Group {
     new_replica: NewReplicaMark,
     disk_history: Arc<DiskHistory>,
     transport: Arc<dyn Transport>,
-    unsent_snapshots: UnsentSnapshots,
+    catch_ups: CatchUps,
+    /// Runs the tasks of the replica.
+    runtime: Handle,
     /// Held during a change of members, so that there is only one change at a time.
     membership_lock: tokio::sync::Mutex<()>,
     lease_barrier: Arc<ReadBarrier>,
@@ -144,9 +148,21 @@ impl Group {
         self.shard.hand_over().map(|it| it.phase)
     }
 
-    /// Whether copies on any node may still have to read the log up to a seal.
-    pub(crate) fn must_keep_log(&self) -> bool {
-        matches!(self.hand_over_phase(), Some(HandOverPhase::Copying | HandOverPhase::Sealed))
+    /// Moves all values to new allocations; see [`Shard::defragment_values`].
+    ///
+    /// It runs on the replica's event loop in short steps, because an allocator frees a page sooner
+    /// for the thread that has filled it.
+    pub async fn defragment_values(&self) {
+        let shard = Arc::downgrade(&self.shard);
+        let steps = self.runtime.spawn(async move {
+            let mut cursor = 0;
+            while let Some(next) = shard.upgrade().and_then(|it| it.defragment_values(cursor)) {
+                cursor = next;
+                tokio::task::yield_now().await;
+            }
+        });
+        // The task fails only if its runtime ends.
+        drop(steps.await);
     }
 
     /// The node that leads the group, as far as this replica knows.
@@ -259,24 +275,5 @@ impl Group {
     /// Whether the disk has no room for entries replicated from the leader.
     fn is_disk_full(&self) -> bool {
         self.admission.is_disk_full(&self.log)
-    }
-
-    /// Deletes the snapshot files of failed transfers that will not be resumed, because the
-    /// receiver has left the group or another replica leads.
-    pub(crate) fn drop_unsent_snapshots(&self) {
-        let mut unsent = self.unsent_snapshots.lock();
-        if unsent.is_empty() {
-            return;
-        }
-        let status = self.status();
-        let is_leader = status.role == ReplicaRole::Leader;
-        unsent.retain(|node, _| {
-            is_leader && (status.voters.contains(node) || status.learners.contains(node))
-        });
-    }
-
-    /// Deletes the snapshot files of all failed transfers. They may hold data that was deleted since.
-    fn drop_all_unsent_snapshots(&self) {
-        self.unsent_snapshots.lock().clear();
     }
 }

@@ -91,6 +91,24 @@ pub const APPLIED_EVENTS_MAX: usize = 1_024;
 
 /// Buffer size for reading and writing snapshot files.
 pub const SNAPSHOT_BUFFER_BYTES: usize = 256 << 10;
+/// A snapshot file is synced after this many bytes, although it need not be durable. Otherwise the
+/// system would write gigabytes at once, and the log's syncs would wait for them.
+pub(crate) const SNAPSHOT_SYNC_BYTES: u64 = 4 << 20;
+/// The pause before a leader looks again whether it is connected to a follower.
+pub(crate) const DISCONNECTED_RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+// Catching up
+
+/// A leader keeps its log and its snapshot file for this long after the connection to the follower
+/// is lost. So the transfer can resume.
+pub(crate) const CATCH_UP_ABSENCE_MAX: Duration = Duration::from_secs(60);
+/// The log may exceed its limit by this many times the size of the snapshot. That is enough for a
+/// follower that is only just faster than the writes.
+pub(crate) const CATCH_UP_LOG_FACTOR: u64 = 6;
+/// No log is kept for longer, because deleted data has to leave all files within a day.
+pub(crate) const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(6 * 60 * 60);
+/// A follower that needs no snapshot is reported as catching up from this lag on.
+pub(crate) const CATCH_UP_REPORTED_ENTRIES_MIN: u64 = 256;
 
 // Log and disk
 

@@ -22,6 +22,7 @@ use crate::NodeId;
 
 pub(crate) mod append_coalescing;
 pub(crate) mod apply_notifier;
+pub(crate) mod catch_ups;
 pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod convert;

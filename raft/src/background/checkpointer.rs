@@ -14,7 +14,7 @@
 //! node's whole log reaches `log_bytes`, a group with entries in the oldest segment is checkpointed
 //! too. Without this rule, a quiet group would keep that segment and all later ones on disk for a
 //! long time. While disk space is short, both bounds are divided by eight, because purges of the
-//! log free space.
+//! log free space. A group that keeps its log for a follower or for a copy waits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -127,6 +127,9 @@ impl Checkpointer {
                 () = stop.cancelled() => return,
                 _ = interval.tick() => {}
             }
+            for group in self.groups.all() {
+                group.review_catch_ups(self.policy.log_bytes).await;
+            }
             if compactor.step().await {
                 interval.reset_after(CHECKPOINT_INTERVAL / 10);
             }
@@ -147,7 +150,6 @@ impl Checkpointer {
 
     fn choose_group(&mut self) -> Option<(Arc<Group>, CheckpointChoice, u64)> {
         let groups = self.groups.all();
-        groups.iter().for_each(|group| group.drop_unsent_snapshots());
         let log = groups.first()?.log().clone();
         let stats = log.stats();
         let oldest = stats.oldest.map_or_else(Vec::new, |oldest| oldest.groups);

@@ -59,6 +59,10 @@ struct TestNetworkState {
     snapshots_sent: Vec<u64>,
     /// How many of the next snapshots are lost.
     snapshots_to_lose: usize,
+    /// While this is set, snapshots stay in flight.
+    holds_snapshots: bool,
+    /// How many appends with entries were sent to nodes that are cut off.
+    wasted_appends: usize,
 }
 
 /// Returns false if `node` knows that `other` has lost its original disk.
@@ -122,6 +126,15 @@ impl TestNetwork {
 
     pub(super) fn lose_snapshots(&self, count: usize) {
         self.0.lock().snapshots_to_lose = count;
+    }
+
+    pub(super) fn hold_snapshots(&self, holds: bool) {
+        self.0.lock().holds_snapshots = holds;
+    }
+
+    /// How many appends with entries were sent to nodes that are cut off.
+    pub(super) fn wasted_appends(&self) -> usize {
+        self.0.lock().wasted_appends
     }
 
     /// The numbers of the snapshot files that were sent, including lost ones.
@@ -214,6 +227,11 @@ impl Transport for LocalTransport {
         time_max: Option<Duration>,
     ) -> BoxFuture<'static, Result<PeerResponse, TransportError>> {
         let (network, from) = (self.network.clone(), self.from);
+        if matches!(&request, PeerRequest::Append(it) if !it.entries.is_empty())
+            && network.is_cut_off(to)
+        {
+            network.0.lock().wasted_appends += 1;
+        }
         if network.overtakes_delayed_requests(to, &request) {
             return Box::pin(async move { network.deliver(from, to, group, request).await });
         }
@@ -239,6 +257,10 @@ impl Transport for LocalTransport {
         })
     }
 
+    fn can_reach(&self, to: NodeId) -> bool {
+        !self.network.is_cut_off(self.from) && !self.network.is_cut_off(to)
+    }
+
     fn send_snapshot(
         &self,
         to: NodeId,
@@ -256,6 +278,9 @@ impl Transport for LocalTransport {
             }
         }
         Box::pin(async move {
+            while network.0.lock().holds_snapshots {
+                sleep(Duration::from_millis(1)).await;
+            }
             match network.find_receiver(from, to, group) {
                 Some(group) => {
                     let installed = group.receive_snapshot(vote, snapshot).await;

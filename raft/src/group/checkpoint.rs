@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::Group;
 use crate::limits::CHECKPOINT_NOTE_WAIT_MAX;
 use crate::openraft::convert::to_engine;
+use crate::openraft::snapshot::delete_files;
 use crate::openraft::types::TypeConfig;
 use crate::{planted_bugs, tasks};
 
@@ -78,7 +79,8 @@ pub(crate) fn compact_and_purge(group: &Group, last: Option<LogId>) -> BoxFuture
                 tracing::warn!(group = group.id(), %error, "compaction failed and will be retried");
                 false
             });
-        group.drop_all_unsent_snapshots();
+        // The files of failed transfers may hold data that was deleted since.
+        delete_files(group.catch_ups.take_unsent_files()).await;
         let Some(at) = last_checkpoint(group) else { return is_compacted };
         purge_log(group, at, last.min(Some(at))).await.is_some() && is_compacted
     })
@@ -118,7 +120,7 @@ fn has_other_replicas(group: &Group) -> bool {
 }
 
 /// Reports the checkpoint at `at` to openraft as a snapshot, and asks openraft to purge the log.
-/// Waits until both steps are done.
+/// Waits until both steps are done. Returns `None` unless all entries up to `upto` are purged.
 fn purge_log(group: &Group, at: LogId, upto: Option<LogId>) -> BoxFuture<'_, Option<()>> {
     Box::pin(async move {
         let raft = group.raft();
@@ -127,16 +129,14 @@ fn purge_log(group: &Group, at: LogId, upto: Option<LogId>) -> BoxFuture<'_, Opt
             metrics.snapshot.as_ref().map(to_engine) >= Some(at)
         };
         raft.wait_until("checkpoint noted", CHECKPOINT_NOTE_WAIT_MAX, &is_noted).await.ok()?;
-        let Some(upto) = upto else { return Some(()) };
-        if group.must_keep_log() {
-            return None;
-        }
+        let Some(wanted) = upto else { return Some(()) };
+        let upto = group.purge_bound().unwrap_or(upto)?.min(wanted);
         raft.trigger().purge_log(upto.index).await.ok()?;
         // A leader delays the purge while it sends these entries to a follower.
         let is_purged = |metrics: &RaftMetrics<TypeConfig>| {
             metrics.purged.as_ref().map(to_engine) >= Some(upto)
         };
         raft.wait_until("log purged", CHECKPOINT_NOTE_WAIT_MAX, &is_purged).await.ok()?;
-        Some(())
+        (upto == wanted).then_some(())
     })
 }

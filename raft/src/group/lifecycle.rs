@@ -23,10 +23,11 @@ use crate::executor::{ExecutorHandle, ShardLeader};
 use crate::limits::{GROUP_STOP_WAIT_MAX, ROLE_CHECK_PAUSE};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
+use crate::openraft::catch_ups::CatchUps;
 use crate::openraft::config::{VOTE_PAUSE_AFTER_RESTART, raft_config};
 use crate::openraft::entry_sink::RaftEntrySink;
 use crate::openraft::log_store::LogStore;
-use crate::openraft::network::{NetworkFactory, UnsentSnapshots};
+use crate::openraft::network::NetworkFactory;
 use crate::openraft::snapshot::SnapshotDir;
 use crate::openraft::state_machine::StateMachine;
 use crate::openraft::transport::Transport;
@@ -93,12 +94,12 @@ impl Group {
             Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
         let machine =
             StateMachine::new(shard.clone(), notifier.clone(), snapshots, log_users.token());
-        let unsent_snapshots = UnsentSnapshots::default();
+        let catch_ups = CatchUps::default();
         let network = NetworkFactory {
             transport: transport.clone(),
             node_id,
             group: id,
-            unsent_snapshots: unsent_snapshots.clone(),
+            catch_ups: catch_ups.clone(),
             disk_history: parts.disk_history.clone(),
         };
         let config = raft_config(format!("group-{id}"))
@@ -138,7 +139,8 @@ impl Group {
             new_replica,
             disk_history: parts.disk_history,
             transport,
-            unsent_snapshots,
+            catch_ups,
+            runtime: Handle::current(),
             membership_lock: tokio::sync::Mutex::default(),
             lease_barrier,
             read_index_barrier: ReadBarrier::by_read_index(raft.clone()),

@@ -50,7 +50,8 @@ impl Group {
     #[must_use]
     pub fn staleness(&self) -> Staleness {
         let applied = self.shard.applied();
-        let follower_age = self.freshness.age(applied.map_or(0, |at| at.index));
+        // A replica that installs a snapshot is empty, however recently it was fresh.
+        let follower_age = applied.and_then(|at| self.freshness.age(at.index));
         Staleness::of_replica(&self.raft.metrics().borrow_watched(), applied, follower_age)
     }
 

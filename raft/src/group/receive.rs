@@ -120,7 +120,7 @@ impl Group {
             }
             // Installing needs as much space again, because it copies the snapshot into body files
             // and a checkpoint.
-            if !self.log().space().has_room_for(file.size().map_err(ReceiveError::Snapshot)?) {
+            if !self.log().space().has_room_for(file.size()) {
                 return Err(ReceiveError::DiskFull);
             }
             let meta = file.read_meta().map_err(ReceiveError::Snapshot)?;

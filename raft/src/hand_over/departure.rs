@@ -108,7 +108,7 @@ impl CopySource {
         tasks::run_or_panic(move || {
             let mut out = Vec::new();
             out.put_u64_le(file.read_meta()?.last_log_id.map_or(0, |at| at.index));
-            out.put_u64_le(file.size()?);
+            out.put_u64_le(file.size());
             file.reader_from(offset)?.take(APPEND_BYTES_MAX as u64).read_to_end(&mut out)?;
             Ok(out.into())
         })

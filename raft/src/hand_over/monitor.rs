@@ -56,7 +56,7 @@ impl HandOverMonitor {
     fn split_progress(&self, range: ShardRange) -> HandOverProgress {
         // `None` before the seal, and `Some(None)` once the hand-over has ended.
         let phase_after_seal = |id| {
-            let group = self.groups.get(id).filter(|it| !it.shard().range().covers(range))?;
+            let group = self.groups.get(id).filter(|it| it.shard().has_handed_over(range))?;
             Some(group.shard().hand_over().filter(|it| it.range == range).map(|it| it.phase))
         };
         let from = self.groups.read_meta(|meta| meta.group_of(range));

@@ -128,7 +128,7 @@ impl ShardCopier {
             .check_room(2 * (source.stats().message_bytes + source.checkpoint_file_bytes()))?;
         let dir = self.installer.snapshots().clone();
         let file = SnapshotData::Live { shard: source.clone(), dir }.into_file().await?;
-        self.installer.check_room(file.size()?)?;
+        self.installer.check_room(file.size())?;
         let is_still_due = || {
             source.hand_over() == hand_over
                 && self.find_shard_to_copy().is_some_and(|it| it.1 == id)

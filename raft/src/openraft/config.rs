@@ -34,7 +34,7 @@ pub(crate) const QUORUM_LOSS_PAUSE: Duration = Duration::from_millis(800);
 /// Before the restart, the voter may have promised not to vote while a leader's lease lasts. That
 /// promise was kept in memory only.
 pub(crate) const VOTE_PAUSE_AFTER_RESTART: Duration = ELECTION_TIMEOUT_MAX;
-/// A snapshot contains every message of a shard, so sending and installing it may take minutes.
+/// How long a snapshot may make no progress. Its installation shows none, and may take minutes.
 pub(crate) const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 const _: () = assert!(ELECTION_TIMEOUT_MIN.as_millis() > 2 * HEARTBEAT_INTERVAL.as_millis());

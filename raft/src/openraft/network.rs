@@ -3,8 +3,8 @@
 //! Heartbeats use a separate `PeerNetwork`. A heartbeat refers only to the last entry that the
 //! follower has confirmed, so it may overtake appends.
 
-use std::collections::BTreeMap;
 use std::future::Future;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,18 +19,19 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{ErrorSubject, ErrorVerb, OptionalSend, ToStorageResult};
-use parking_lot::Mutex;
 use switchboard_engine::GroupId;
 use switchboard_engine::fs::lacks_descriptors;
+use tokio::time::{sleep, timeout};
 
 use super::append_coalescing::{AppendMessage, CoalescedAppends};
-use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile};
+use super::catch_ups::CatchUps;
+use super::convert::to_raft;
+use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile, delete_files};
 use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
-use super::types::{RaftVote, SnapshotMeta, TypeConfig};
+use super::types::{RaftVote, TypeConfig};
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
-use crate::limits::APPENDS_IN_FLIGHT_MAX;
-use crate::tasks;
+use crate::limits::{APPENDS_IN_FLIGHT_MAX, DISCONNECTED_RETRY_PAUSE};
 
 /// Creates the networks of one group.
 #[derive(Clone)]
@@ -38,15 +39,9 @@ pub(crate) struct NetworkFactory {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) node_id: NodeId,
     pub(crate) group: GroupId,
-    pub(crate) unsent_snapshots: UnsentSnapshots,
+    pub(crate) catch_ups: CatchUps,
     pub(crate) disk_history: Arc<DiskHistory>,
 }
-
-/// Snapshot files whose transfer failed, by receiver. The next transfer resumes them.
-///
-/// Each peer has a task of its own, and all of them use this map. The lock is held only to insert
-/// or remove one file.
-pub(crate) type UnsentSnapshots = Arc<Mutex<BTreeMap<NodeId, SnapshotFile>>>;
 
 /// The network between one group's replica here and its replica on one peer.
 pub(crate) struct PeerNetwork {
@@ -126,15 +121,64 @@ impl PeerNetwork {
         self.to_rpc_error(error, action, timeout)
     }
 
-    /// Takes the snapshot file that a failed transfer has left, if the file contains all entries up
-    /// to `meta`.
+    /// Fails if the peer is down, before any work is done for it.
+    async fn check_reachable(&self) -> Result<(), RpcError> {
+        // Heartbeats cost nothing, and may have a connection of their own that still works.
+        if self.is_for_heartbeats || self.factory.transport.can_reach(self.target) {
+            return Ok(());
+        }
+        // openraft pauses only when it reads entries, so it would retry at once.
+        sleep(DISCONNECTED_RETRY_PAUSE).await;
+        Err(RPCError::Unreachable(Unreachable::new(&TransportError::Unreachable(self.target))))
+    }
+
+    /// Keeps the log after `snapshot`, and returns a file with at least its entries.
     ///
-    /// With this file, the transfer resumes where it was cut off, and the shard is not exported
-    /// again.
-    fn take_unsent_snapshot(&self, meta: &SnapshotMeta) -> Option<SnapshotFile> {
-        let unsent = self.factory.unsent_snapshots.lock().remove(&self.target)?;
-        let unsent_meta = unsent.read_meta().ok()?;
-        (unsent_meta.last_log_id >= meta.last_log_id).then_some(unsent)
+    /// If a failed transfer has left such a file, the transfer resumes where it was cut off.
+    async fn prepare_file(&self, snapshot: RaftSnapshot) -> io::Result<SnapshotFile> {
+        let (catch_ups, target) = (self.factory.catch_ups.clone(), self.target);
+        let (shard, dir) = match snapshot.snapshot {
+            SnapshotData::Live { shard, dir } => (shard, dir),
+            SnapshotData::File(file) => return Ok(file),
+        };
+        let (unsent, needed) = (catch_ups.begin_attempt(target), snapshot.meta.last_log_id);
+        // openraft continues after `needed`. A newer checkpoint may have purged that entry's successor
+        // just before the log was kept.
+        if shard.checkpoint_meta().map(|it| to_raft(it.at)) > needed {
+            return Err(io::Error::new(io::ErrorKind::Interrupted, "a newer checkpoint exists"));
+        }
+        let is_usable =
+            |file: &SnapshotFile| file.read_meta().is_ok_and(|it| it.last_log_id >= needed);
+        match unsent.filter(is_usable) {
+            Some(unsent) => Ok(unsent),
+            None => dir.export(shard, move |it| catch_ups.note_export(target, it)).await,
+        }
+    }
+
+    /// Sends a file, and waits until the peer has installed it.
+    ///
+    /// openraft leaves the timeout to the network. Without one, a receiver that hangs would get no
+    /// further entries. A large snapshot on a slow link has no upper bound, so only a stall counts.
+    async fn transfer_file(
+        &self,
+        vote: RaftVote,
+        file: SnapshotFile,
+        stall_max: Duration,
+    ) -> Result<RaftVote, TransportError> {
+        let NetworkFactory { transport, group, catch_ups, .. } = &self.factory;
+        delete_files(catch_ups.note_transfer(self.target, &file)).await;
+        let mut response = transport.send_snapshot(self.target, *group, vote, file.clone());
+        let vote = loop {
+            let sent_bytes = file.progress().read_bytes();
+            match timeout(stall_max, &mut response).await {
+                Ok(response) => break response?,
+                Err(_) if file.progress().read_bytes() != sent_bytes => {}
+                Err(_) => return Err(TransportError::Timeout(self.target)),
+            }
+        };
+        drop(response);
+        delete_files(catch_ups.note_installed(self.target).into_iter().chain([file])).await;
+        Ok(vote)
     }
 
     async fn request_vote(
@@ -186,7 +230,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let responses = CoalescedAppends::new(input, self.factory.group)
             .map(move |rpc| this.send_append(rpc, &option))
             .buffered(APPENDS_IN_FLIGHT_MAX);
-        Box::pin(async move { Ok(responses.boxed()) })
+        Box::pin(async move { this.check_reachable().await.map(|()| responses.boxed()) })
     }
 
     async fn vote(
@@ -214,31 +258,22 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let signature = snapshot.meta.signature();
         let send = async {
-            let file = match self.take_unsent_snapshot(&snapshot.meta) {
-                Some(unsent) => Ok(unsent),
-                None => snapshot.snapshot.into_file().await,
-            };
-            // A storage error would stop the group, but a lack of space or descriptors passes.
+            self.check_reachable().await?;
+            let file = self.prepare_file(snapshot).await;
+            // A storage error would stop the group, but these errors pass.
             if let Err(error) = &file
-                && (lacks_descriptors(error) || error.kind() == std::io::ErrorKind::StorageFull)
+                && (lacks_descriptors(error)
+                    || matches!(
+                        error.kind(),
+                        io::ErrorKind::StorageFull | io::ErrorKind::Interrupted
+                    ))
             {
                 tracing::warn!(group = self.factory.group, %error, "snapshot not exported yet");
                 return Err(RPCError::Unreachable(Unreachable::new(error)).into());
             }
             let file =
                 file.sto_res(|| (ErrorSubject::Snapshot(Some(signature)), ErrorVerb::Read))?;
-            let NetworkFactory { transport, group, unsent_snapshots, .. } = &self.factory;
-            let response = transport.send_snapshot(self.target, *group, vote, file.clone());
-            // openraft leaves this timeout to the network. Without a timeout, a receiver that hangs
-            // during the installation would get no further entries.
-            let response = tokio::time::timeout(option.hard_ttl(), response).await;
-            let response = response.unwrap_or(Err(TransportError::Timeout(self.target)));
-            if response.is_err() {
-                unsent_snapshots.lock().insert(self.target, file);
-            } else {
-                // Deleting a large file would hold up the event loop.
-                drop(tasks::run_independent(move || drop(file)).await);
-            }
+            let response = self.transfer_file(vote, file, option.hard_ttl()).await;
             response.map(SnapshotResponse::new).map_err(|error| {
                 self.to_rpc_error(error, RPCTypes::InstallSnapshot, option.hard_ttl()).into()
             })

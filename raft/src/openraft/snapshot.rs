@@ -22,7 +22,7 @@ use switchboard_engine::{ExportError, Shard};
 
 use super::convert::{decode_stored_membership, to_raft};
 use super::types::{SnapshotMeta, TypeConfig};
-use crate::limits::SNAPSHOT_BUFFER_BYTES;
+use crate::limits::{SNAPSHOT_BUFFER_BYTES, SNAPSHOT_SYNC_BYTES};
 use crate::tasks;
 
 pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -56,26 +56,24 @@ impl SnapshotDir {
         Ok(Self { files, dir, next_number: Arc::default() })
     }
 
-    /// Creates a file and calls `export` to fill it, on a thread that may block.
-    async fn create<F>(&self, export: F) -> io::Result<SnapshotFile>
-    where
-        F: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
-    {
-        let dir = self.clone();
-        tasks::run_blocking(move || dir.write(export)).await.map_err(io::Error::other)?
-    }
-
-    /// Like [`Self::create`], on the calling thread.
-    pub(crate) fn write(
+    /// Exports a shard to a new file, on a thread that may block. `on_created` gets the progress of
+    /// the file before the export begins.
+    pub(crate) async fn export(
         &self,
-        export: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+        shard: Arc<Shard>,
+        on_created: impl FnOnce(Arc<FileProgress>) + Send + 'static,
     ) -> io::Result<SnapshotFile> {
-        let mut partial = self.create_partial()?;
-        let mut writer = BufWriter::with_capacity(SNAPSHOT_BUFFER_BYTES, &mut partial.writer);
-        export(&mut writer)?;
-        writer.flush()?;
-        drop(writer);
-        Ok(partial.finish())
+        let dir = self.clone();
+        let keep_kind = |error| match error {
+            ExportError::Write(error) => error,
+            error => io::Error::other(error),
+        };
+        let export = move || {
+            let partial = dir.create_partial()?;
+            on_created(partial.file.progress().clone());
+            partial.fill(|writer| shard.export(writer).map_err(keep_kind))
+        };
+        tasks::run_blocking(export).await.map_err(io::Error::other)?
     }
 
     /// Creates an empty file. Writing to it blocks.
@@ -83,8 +81,27 @@ impl SnapshotDir {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let (files, path) = (self.files.clone(), self.dir.join(format!("{number:08}{SUFFIX}")));
         let handle = files.open(&path, OpenMode::CreateNew)?;
-        let file = SnapshotFile(Arc::new(TemporaryFile { files, path, number }));
-        Ok(PartialSnapshot { file, writer: FileStream { handle, position: 0 } })
+        let progress = Arc::<FileProgress>::default();
+        let writer = FileStream { handle, position: 0, progress: progress.clone() };
+        let file = SnapshotFile(Arc::new(TemporaryFile { files, path, number, progress }));
+        Ok(PartialSnapshot { file, writer })
+    }
+}
+
+/// How far a snapshot file is written, and where it was last read. It may outlive the file.
+#[derive(Debug, Default)]
+pub(crate) struct FileProgress {
+    written_bytes: AtomicU64,
+    read_bytes: AtomicU64,
+}
+
+impl FileProgress {
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn read_bytes(&self) -> u64 {
+        self.read_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -112,6 +129,18 @@ impl PartialSnapshot {
         self.writer.write_all(bytes)
     }
 
+    /// Lets `export` write the whole file. Blocks.
+    pub(crate) fn fill(
+        mut self,
+        export: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<SnapshotFile> {
+        let mut writer = BufWriter::with_capacity(SNAPSHOT_BUFFER_BYTES, &mut self.writer);
+        export(&mut writer)?;
+        writer.flush()?;
+        drop(writer);
+        Ok(self.finish())
+    }
+
     /// Returns the file. Call this only when the file is complete.
     #[must_use]
     pub fn finish(self) -> SnapshotFile {
@@ -132,7 +161,7 @@ impl SnapshotFile {
     /// Reads the file from byte `offset`.
     pub fn reader_from(&self, offset: u64) -> io::Result<impl Read + use<>> {
         let handle = self.0.files.open(&self.0.path, OpenMode::Read)?;
-        let stream = FileStream { handle, position: offset };
+        let stream = FileStream { handle, position: offset, progress: self.progress().clone() };
         Ok(BufReader::with_capacity(SNAPSHOT_BUFFER_BYTES, stream))
     }
 
@@ -142,8 +171,14 @@ impl SnapshotFile {
         self.0.number
     }
 
-    pub(crate) fn size(&self) -> io::Result<u64> {
-        self.0.files.open(&self.0.path, OpenMode::Read)?.size()
+    /// The length of the file.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        self.progress().written_bytes()
+    }
+
+    pub(crate) fn progress(&self) -> &Arc<FileProgress> {
+        &self.0.progress
     }
 
     /// The last log id and membership in the file, from its header.
@@ -157,11 +192,20 @@ impl SnapshotFile {
     }
 }
 
+/// Drops handles on a thread that may block, because deleting a large file would hold up an event loop.
+pub(crate) async fn delete_files(files: impl IntoIterator<Item = SnapshotFile>) {
+    let files = Vec::from_iter(files);
+    if !files.is_empty() {
+        drop(tasks::run_independent(move || drop(files)).await);
+    }
+}
+
 /// Deletes its file when dropped.
 struct TemporaryFile {
     files: Arc<dyn Files>,
     path: PathBuf,
     number: u64,
+    progress: Arc<FileProgress>,
 }
 
 impl std::fmt::Debug for TemporaryFile {
@@ -192,13 +236,7 @@ impl SnapshotData {
     pub(crate) async fn into_file(self) -> io::Result<SnapshotFile> {
         match self {
             Self::File(file) => Ok(file),
-            Self::Live { shard, dir } => {
-                let keep_kind = |error| match error {
-                    ExportError::Write(error) => error,
-                    error => io::Error::other(error),
-                };
-                dir.create(move |writer| shard.export(writer).map_err(keep_kind)).await
-            }
+            Self::Live { shard, dir } => dir.export(shard, drop).await,
         }
     }
 }
@@ -207,12 +245,14 @@ impl SnapshotData {
 struct FileStream {
     handle: Arc<dyn FileHandle>,
     position: u64,
+    progress: Arc<FileProgress>,
 }
 
 impl Read for FileStream {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let read = self.handle.read_at(bytes, self.position)?;
         self.position += read as u64;
+        self.progress.read_bytes.store(self.position, Ordering::Relaxed);
         Ok(read)
     }
 }
@@ -220,7 +260,12 @@ impl Read for FileStream {
 impl Write for FileStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.handle.write_at(bytes, self.position)?;
-        self.position += bytes.len() as u64;
+        let end = self.position + bytes.len() as u64;
+        if end / SNAPSHOT_SYNC_BYTES > self.position / SNAPSHOT_SYNC_BYTES {
+            self.handle.sync_data()?;
+        }
+        self.position = end;
+        self.progress.written_bytes.store(end, Ordering::Relaxed);
         Ok(bytes.len())
     }
 

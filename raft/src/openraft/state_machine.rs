@@ -110,6 +110,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: SnapshotData,
     ) -> io::Result<()> {
         let file = snapshot.into_file().await?;
+        let bytes = file.size();
         let (shard, expected) = (self.shard.clone(), meta.clone());
         let install = move || {
             let found = file.read_meta()?;
@@ -117,9 +118,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 let message = format!("snapshot file holds {found}, expected {expected}");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
-            shard.import(&mut file.reader()?).map_err(io::Error::other)
+            shard.import_in_place(&mut file.reader()?).map_err(io::Error::other)
         };
         run_when_descriptors_are_free(install).await?;
+        tracing::info!(group = self.shard.group(), bytes, "snapshot installed");
         self.notifier.log_time.set_calendar(self.shard.calendar());
         self.notifier.notify_snapshot(self.shard.applied(), self.shard.log_time_ms());
         Ok(())

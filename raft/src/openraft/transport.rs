@@ -205,6 +205,12 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Option<Duration>,
     ) -> BoxFuture<'static, Result<PeerResponse, TransportError>>;
 
+    /// Whether calls reach the peer at this moment. A leader reads no entries and exports no snapshot
+    /// for a peer that they cannot reach.
+    fn can_reach(&self, _to: NodeId) -> bool {
+        true
+    }
+
     /// Sends a snapshot and resolves with the peer's vote when the peer has installed it.
     fn send_snapshot(
         &self,

@@ -148,7 +148,7 @@ impl PlacementFollower {
         let is_sealed = current.is_some_and(|range| {
             self.groups
                 .get(meta.group_of(range))
-                .is_some_and(|it| !it.shard().range().covers(range))
+                .is_some_and(|it| it.shard().has_handed_over(range))
         });
         (meta.is_pending_successor(id) && !is_sealed)
             || arrival::find_open(meta).is_some_and(|it| it.successor == id)

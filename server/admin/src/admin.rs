@@ -84,7 +84,7 @@ impl Admin {
         let cells = CellCommands::new(replicas, &read_points);
         let upgrades = Upgrades::new(replicas, forwarder, &read_points, &statuses);
         let api_keys = ApiKeys::new(replicas, forwarder);
-        let move_steps = MoveSteps::new(replicas, peers);
+        let move_steps = MoveSteps::new(replicas);
         let placement = Placement::new(
             replicas,
             &node.values,

@@ -14,6 +14,7 @@ pub(crate) mod client_news;
 pub(crate) mod forwarding;
 pub(crate) mod leaders;
 
+pub(crate) mod memory_watch;
 pub(crate) mod peers;
 pub(crate) mod replicas;
 pub(crate) mod rules;

@@ -23,6 +23,7 @@ mod cluster;
 pub mod errors;
 mod grpc;
 pub mod limits;
+mod machine_memory;
 mod responses;
 mod store_node;
 mod values;
@@ -58,6 +59,7 @@ pub use self::{
         rpcs::{FORWARDED_COUNT, PERMISSIONS},
         values::serve_writes,
     },
+    machine_memory::MachineMemory,
     responses::{
         ResponseStream, StreamSender, end_with_error, end_with_shutdown_error, fit_nodes,
         fit_processes, spawn_stream,

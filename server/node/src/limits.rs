@@ -76,6 +76,36 @@ pub const VALUE_CHANGES_MAX: usize = 8_192;
 /// How often a watch checks that its replicas still follow their leaders.
 pub(crate) const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+// Memory
+
+/// How often a node measures its own memory.
+pub(crate) const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a node asks the others for their memory, and how long it waits for them.
+pub(crate) const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The memory that the default limit leaves to the buffers and caches of a busy node.
+pub(crate) const MEMORY_RESERVE_BYTES: u64 = 128 << 20;
+/// The default limit is this part of the other memory. The rest is for holes, checkpoints, snapshots
+/// and connections.
+pub(crate) const MEMORY_FOR_VALUES_PERCENT: u64 = 66;
+/// A node that uses more of its memory raises an alarm, and values stop growing.
+pub(crate) const MEMORY_FULL_PERCENT: u64 = 90;
+/// Values that take less than this part of the memory are not the cause of a shortage.
+pub(crate) const MEMORY_VALUES_MIN_DIVISOR: u64 = 8;
+/// A node raises an alarm once it would use more of its memory during a split.
+pub(crate) const SPLIT_MEMORY_ALARM_PERCENT: u64 = 70;
+/// Values are defragmented when their holes have this part of their memory. So at most this many
+/// bytes are copied for each freed one.
+pub(crate) const HOLES_DIVISOR: u64 = 4;
+/// The same part while the memory is almost full.
+pub(crate) const URGENT_HOLES_DIVISOR: u64 = 32;
+/// Fewer bytes of holes are left alone.
+pub(crate) const HOLE_BYTES_MIN: u64 = 4 << 20;
+
+const _: () = assert!(SPLIT_MEMORY_ALARM_PERCENT < MEMORY_FULL_PERCENT);
+const _: () = assert!(
+    MEMORY_FOR_VALUES_PERCENT + MEMORY_FOR_VALUES_PERCENT / HOLES_DIVISOR < MEMORY_FULL_PERCENT
+);
+
 // The console
 
 /// Number of seconds for which a node remembers its rates and latencies.

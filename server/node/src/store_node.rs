@@ -14,12 +14,14 @@ use crate::{
         client_news::ClientNews,
         forwarding::{Forwarder, RpcTable},
         leaders::Leaders,
+        memory_watch::MemoryWatch,
         peers::PeerNodes,
         replicas::Replicas,
         rules,
         shard_map::ShardMap,
         watches::Watches,
     },
+    machine_memory::MachineMemory,
     values::Values,
 };
 
@@ -31,6 +33,7 @@ pub struct StoreNode {
     pub forwarder: Arc<Forwarder>,
     pub watches: Arc<Watches>,
     pub values: Arc<Values>,
+    pub(crate) memory: Arc<MemoryWatch>,
     pub client_news: ClientNews,
     pub(crate) shard_map: Arc<ShardMap>,
     /// Ends the tasks and calls of all parts.
@@ -40,14 +43,22 @@ pub struct StoreNode {
 }
 
 impl StoreNode {
-    /// `value_memory_bytes_max` is the limit for the values of all shards together.
-    pub fn start(raft: Node, peers: Arc<PeerNodes>, value_memory_bytes_max: u64) -> Arc<Self> {
+    /// `value_memory_bytes_max` is the limit for the values of all shards together. With 0, the limit
+    /// follows the memory of the nodes.
+    pub fn start(
+        raft: Node,
+        peers: Arc<PeerNodes>,
+        machine: MachineMemory,
+        value_memory_bytes_max: u64,
+    ) -> Arc<Self> {
         let shutdown = Shutdown::new();
         let replicas = Replicas::new(&peers, raft);
         let leaders = Leaders::new(&replicas, &peers);
         let shard_map = ShardMap::new(&replicas, &leaders, &shutdown);
         let watches = Watches::new(&replicas, &peers, &leaders, &shutdown);
+        let memory = MemoryWatch::new(&replicas, &peers, machine);
 
+        shutdown.spawn_until_triggered(memory.clone().run());
         shutdown.spawn_until_triggered(rules::keep_up_to_date(replicas.clone()));
         shutdown.spawn_until_triggered(leaders.clone().poll_leaders());
         shutdown.spawn_until_triggered(shard_map.clone().publish_shard_map());
@@ -56,7 +67,15 @@ impl StoreNode {
 
         Arc::new(Self {
             forwarder: Forwarder::new(&replicas, &peers, &leaders),
-            values: Values::new(&replicas, &peers, &leaders, &watches, value_memory_bytes_max),
+            values: Values::new(
+                &replicas,
+                &peers,
+                &leaders,
+                &watches,
+                &memory,
+                value_memory_bytes_max,
+            ),
+            memory,
             client_news: ClientNews::new(&replicas, &peers),
             peers,
             replicas,

@@ -38,7 +38,10 @@ use switchboard_engine::{CellId, ValueInfo, ValueKey};
 use switchboard_raft::shard_of;
 use switchboard_transport::RequestIdPool;
 
-use crate::cluster::{leaders::Leaders, peers::PeerNodes, replicas::Replicas, watches::Watches};
+use crate::cluster::{
+    leaders::Leaders, memory_watch::MemoryWatch, peers::PeerNodes, replicas::Replicas,
+    watches::Watches,
+};
 
 /// Reads, writes and lists values, on this node or through the leaders of their shards.
 pub struct Values {
@@ -46,8 +49,9 @@ pub struct Values {
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,
     watches: Arc<Watches>,
-    /// The limit for all shards together.
-    memory_bytes_max: u64,
+    memory: Arc<MemoryWatch>,
+    /// The configured limit for all shards together, or 0.
+    configured_bytes_max: u64,
     request_ids: RequestIdPool,
     open_batches: write_batches::OpenBatches,
     turns: turns::LeaderTurns,
@@ -67,14 +71,16 @@ impl Values {
         peers: &Arc<PeerNodes>,
         leaders: &Arc<Leaders>,
         watches: &Arc<Watches>,
-        memory_bytes_max: u64,
+        memory: &Arc<MemoryWatch>,
+        configured_bytes_max: u64,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
             leaders: leaders.clone(),
             watches: watches.clone(),
-            memory_bytes_max,
+            memory: memory.clone(),
+            configured_bytes_max,
             request_ids: RequestIdPool::default(),
             open_batches: Mutex::default(),
             turns: turns::LeaderTurns::default(),
@@ -85,11 +91,6 @@ impl Values {
             cell_formats: Mutex::default(),
             last_memory_refusal: Mutex::default(),
         })
-    }
-
-    /// The memory that the values of all shards together may take.
-    pub fn memory_bytes_max(&self) -> u64 {
-        self.memory_bytes_max
     }
 
     fn are_in_one_shard<'a>(&self, keys: impl Iterator<Item = &'a ValueKey>) -> bool {

@@ -9,7 +9,6 @@ use std::{
 
 use switchboard_admin::ServerOptions;
 use switchboard_api::{limits::SHARDS_MAX, v1::NodeInfo};
-use switchboard_engine::limits::VALUE_MEMORY_BYTES_MAX;
 use switchboard_service::is_host_port;
 use switchboard_transport::Credentials;
 
@@ -34,7 +33,7 @@ pub struct ClusterOptions {
     /// The files of the CA, the certificate and its key.
     credentials: Option<[PathBuf; 3]>,
     shards: u32,
-    memory_bytes_max: u64,
+    memory_bytes_max: Option<u64>,
 }
 
 impl ClusterOptions {
@@ -60,7 +59,7 @@ impl ClusterOptions {
             listen: None,
             credentials: None,
             shards: 0,
-            memory_bytes_max: VALUE_MEMORY_BYTES_MAX,
+            memory_bytes_max: None,
         }
     }
 
@@ -106,10 +105,10 @@ impl ClusterOptions {
         Self { shards, ..self }
     }
 
-    /// The memory that all values may take on each node; at least 1 MiB. Default: 4 GiB. Give all
-    /// nodes the same limit.
+    /// The memory that all values may take on each node; at least 1 MiB. Give all nodes the same
+    /// limit. Default: two thirds of the smallest machine or container; 4 GiB outside of Linux.
     pub fn memory_limit(self, bytes: u64) -> Self {
-        Self { memory_bytes_max: bytes, ..self }
+        Self { memory_bytes_max: Some(bytes), ..self }
     }
 
     /// Lets the start fail if the cluster does not serve this long after the directory was opened.
@@ -133,7 +132,7 @@ impl ClusterOptions {
         let mut config = ServerOptions::new(&self.dir, self.node_id, listen);
         config.single = self.peers.len() == 1 && !self.is_joining;
         config.shards = self.shards;
-        config.value_memory_bytes_max = self.memory_bytes_max;
+        config.value_memory_bytes_max = self.memory_bytes_max.unwrap_or(0);
         config.raft.log.segment_bytes = SEGMENT_BYTES;
         if own.port() != 0 {
             config.raft.address = self.address();
@@ -161,7 +160,7 @@ impl ClusterOptions {
                 "shards",
                 "`grow_from` begins with one: run `switchboard shard split` later".to_owned(),
             )
-        } else if bytes < MEMORY_LIMIT_BYTES_MIN {
+        } else if let Some(bytes @ ..MEMORY_LIMIT_BYTES_MIN) = bytes {
             ("memory_limit", format!("{bytes} bytes are less than 1 MiB"))
         } else {
             self.peers.iter().try_for_each(|peer| self.check_peer(peer))?;

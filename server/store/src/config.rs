@@ -173,8 +173,8 @@ settings! {
         pub mailbox_drop_oldest: bool = Rules::default().drop_oldest,
         /// The memory that all values of the cluster may take, counted once for all replicas; at
         /// least 1 MiB. Each shard gets an equal part, and refuses to grow beyond it. Give all
-        /// nodes the same value.
-        pub value_memory_bytes_max: u64 = switchboard_engine::limits::VALUE_MEMORY_BYTES_MAX,
+        /// nodes the same value. 0 means as much as the smallest machine or container can hold.
+        pub value_memory_bytes_max: u64,
         /// Maximum number of queued commands per shard. Further commands are refused (OVERLOADED).
         pub waiting_items_max: usize = switchboard_raft::limits::WAITING_ITEMS_MAX,
         /// Maximum total size of the queued commands per shard. Further commands are refused
@@ -209,12 +209,9 @@ impl LimitsConfig {
         let day_ms = 24 * 60 * 60 * 1000;
         faults.check_range(&key("dedup_horizon_ms"), self.dedup_horizon_ms, 1_000, day_ms);
         faults.check_range(&key("dedup_ids_max"), self.dedup_ids_max, 1_000, 100_000_000);
-        faults.check_range(
-            &key("value_memory_bytes_max"),
-            self.value_memory_bytes_max,
-            1 << 20,
-            1 << 50,
-        );
+        if let bytes @ 1.. = self.value_memory_bytes_max {
+            faults.check_range(&key("value_memory_bytes_max"), bytes, 1 << 20, 1 << 50);
+        }
         let items_min = contract::ITEMS_PER_BATCH_MAX;
         faults.check_range(&key("waiting_items_max"), self.waiting_items_max, items_min, 1 << 20);
         let bytes_min = contract::REQUEST_BYTES_MAX;

@@ -2,7 +2,7 @@
 
 #![allow(clippy::result_large_err, reason = "a process starts once")]
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::Router;
 use futures::future::BoxFuture;
@@ -47,6 +47,8 @@ pub struct Environment {
     /// How long a new node with `single` listens for a cluster that knows its address. Beyond
     /// loopback, the timeout of a connection is added. `None`: no cluster can know the address.
     pub founding_wait: Option<Duration>,
+    /// The folder with `proc` and `sys`, where the node reads how much memory it has and uses.
+    pub system_root: PathBuf,
 }
 
 impl Default for Environment {
@@ -54,7 +56,8 @@ impl Default for Environment {
         let clock = Arc::new(SystemClock::new());
         let files = Arc::new(RealFiles);
         let (pages, local) = (Router::new(), InProcessNetwork::default());
-        Self { clock, files, pages, local, founding_wait: Some(limits::FOUNDING_WAIT) }
+        let founding_wait = Some(limits::FOUNDING_WAIT);
+        Self { clock, files, pages, local, founding_wait, system_root: "/".into() }
     }
 }
 
@@ -134,6 +137,7 @@ fn build_options(
         founders: Vec::new(),
         founding_wait: environment.founding_wait,
         value_memory_bytes_max: config.limits.value_memory_bytes_max,
+        system_root: environment.system_root.clone(),
         messaging: MessagingOptions {
             lease: Duration::from_millis(config.lease_ms),
             logins_per_second: config.logins_per_second,

@@ -3781,6 +3781,77 @@ pub struct StatusResponse {
     /// What an operator has to correct on this node, one sentence each.
     #[prost(string, repeated, tag = "25")]
     pub alarms: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The replicas that are far behind in the groups that this node leads.
+    #[prost(message, repeated, tag = "30")]
+    pub catch_ups: ::prost::alloc::vec::Vec<CatchUpStatus>,
+}
+/// How far a replica has come that catches up with its leader.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CatchUpStatus {
+    /// Absent: the meta group.
+    #[prost(uint32, optional, tag = "1")]
+    pub shard: ::core::option::Option<u32>,
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    #[prost(enumeration = "catch_up_status::Phase", tag = "3")]
+    pub phase: i32,
+    /// The size of the snapshot file so far. 0: the replica has needed no snapshot.
+    #[prost(uint64, tag = "4")]
+    pub snapshot_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub sent_bytes: u64,
+    /// The entries of the leader that the replica is not known to have.
+    #[prost(uint64, tag = "6")]
+    pub entries_behind: u64,
+}
+/// Nested message and enum types in `CatchUpStatus`.
+pub mod catch_up_status {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Phase {
+        /// The leader sends entries of its log.
+        Log = 0,
+        /// The leader writes a snapshot file.
+        Export = 1,
+        /// The leader sends that file.
+        Transfer = 2,
+        /// The replica loads it.
+        Install = 3,
+    }
+    impl Phase {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Log => "LOG",
+                Self::Export => "EXPORT",
+                Self::Transfer => "TRANSFER",
+                Self::Install => "INSTALL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "LOG" => Some(Self::Log),
+                "EXPORT" => Some(Self::Export),
+                "TRANSFER" => Some(Self::Transfer),
+                "INSTALL" => Some(Self::Install),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitClusterRequest {
@@ -9784,7 +9855,7 @@ pub struct WatchShardRequest {
 pub struct ForwardedCall {
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -9897,6 +9968,8 @@ pub mod forwarded_call {
         SplitLoss(super::SplitLossRequest),
         #[prost(message, tag = "98")]
         CountSubscriptions(super::CountSubscriptionsRequest),
+        #[prost(message, tag = "99")]
+        Memory(super::MemoryRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -10170,6 +10243,28 @@ pub mod run_steps_response {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SplitLossRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemoryRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemoryResponse {
+    /// A node also names the others that it knows of, because they may be down.
+    #[prost(message, repeated, tag = "1")]
+    pub machines: ::prost::alloc::vec::Vec<memory_response::Machine>,
+    /// The answering node has no memory for further values.
+    #[prost(bool, tag = "2")]
+    pub is_exhausted: bool,
+}
+/// Nested message and enum types in `MemoryResponse`.
+pub mod memory_response {
+    /// The machine or the container of a node.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Machine {
+        #[prost(uint64, tag = "1")]
+        pub node_id: u64,
+        #[prost(uint64, tag = "2")]
+        pub memory_bytes: u64,
+    }
+}
 /// Each batch gets one result.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteBatchesRequest {
@@ -10430,7 +10525,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -10543,6 +10638,8 @@ pub mod forwarded_answer {
         SplitLoss(super::SplitLoss),
         #[prost(message, tag = "98")]
         CountSubscriptions(super::CountSubscriptionsResponse),
+        #[prost(message, tag = "99")]
+        Memory(super::MemoryResponse),
     }
 }
 /// A gRPC status.
@@ -10578,6 +10675,9 @@ pub struct InstallSnapshotRequest {
     /// The first byte that is sent. Header only.
     #[prost(uint64, tag = "12")]
     pub offset: u64,
+    /// The length of the whole snapshot. Header only. 0: the sender's release does not say it.
+    #[prost(uint64, tag = "13")]
+    pub size: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotOffsetRequest {
@@ -14130,5 +14230,6 @@ pub mod methods {
         RunSteps(v1::RunStepsRequest) -> v1::RunStepsResponse;
         SplitLoss(v1::SplitLossRequest) -> v1::SplitLoss;
         CountSubscriptions(v1::CountSubscriptionsRequest) -> v1::CountSubscriptionsResponse;
+        Memory(v1::MemoryRequest) -> v1::MemoryResponse;
     }
 }

@@ -18,7 +18,7 @@ use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, Values, hex, nod
 use switchboard_raft::NodeId;
 use tonic::Status;
 
-use super::audit_trail::AuditTrail;
+use super::{audit_trail::AuditTrail, catch_ups::list_catch_ups};
 use crate::limits;
 
 /// Reports the status of this node, and collects the statuses of the others.
@@ -124,6 +124,7 @@ impl NodeStatuses {
             format_active: self.replicas.active_format(),
             meta_leader_node_id: self.replicas.meta().leader().unwrap_or(0),
             alarms: self.alarms().into_iter().map(|(_, text)| text).collect(),
+            catch_ups: list_catch_ups(&self.replicas),
         }
     }
 
@@ -132,7 +133,7 @@ impl NodeStatuses {
     pub fn alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = self.peers.alarms();
         alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
-        alarms.extend(self.values.explain_memory_shortage().map(|text| ("memory", text)));
+        alarms.extend(self.values.memory_alarms());
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
             let text = "this node has other members, but still the setting `single`, with which it \
                         may found a second cluster if it loses its disk: remove it and restart";

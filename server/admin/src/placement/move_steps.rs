@@ -4,8 +4,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use switchboard_api::v1::{self, MoveStep};
-use switchboard_node::{PeerNodes, Replicas};
-use switchboard_raft::{Group, MembershipError, NodeId};
+use switchboard_node::Replicas;
+use switchboard_raft::{CatchUpPhase, CatchUpProgress, Group, MembershipError, NodeId};
 use tonic::Status;
 
 use crate::{
@@ -19,12 +19,11 @@ type StepResult = Result<v1::AdvanceMoveResponse, String>;
 /// Changes the voters and the leader of a shard that this node leads.
 pub struct MoveSteps {
     replicas: Arc<Replicas>,
-    peers: Arc<PeerNodes>,
 }
 
 impl MoveSteps {
-    pub(crate) fn new(replicas: &Arc<Replicas>, peers: &Arc<PeerNodes>) -> Arc<Self> {
-        Arc::new(Self { replicas: replicas.clone(), peers: peers.clone() })
+    pub(crate) fn new(replicas: &Arc<Replicas>) -> Arc<Self> {
+        Arc::new(Self { replicas: replicas.clone() })
     }
 
     /// Takes the next step of a move. If `request.allowed` does not cover that step yet, reports
@@ -90,10 +89,12 @@ impl MoveSteps {
             return Ok(response_at_step(MoveStep::MoveCatchingUp));
         };
         if !progress.is_near(CATCH_UP_ENTRIES_MAX) {
+            let is_snapshot = |it: &CatchUpProgress| it.node == to && it.phase != CatchUpPhase::Log;
+            let snapshot = group.catch_ups().into_iter().find(is_snapshot);
             return Ok(v1::AdvanceMoveResponse {
                 matched_index: progress.matched.unwrap_or(0),
                 last_index: progress.last,
-                snapshot_bytes: self.peers.snapshot_bytes_sent(to, group.id()),
+                snapshot_bytes: snapshot.map_or(0, |it| it.sent_bytes),
                 ..response_at_step(MoveStep::MoveCatchingUp)
             });
         }

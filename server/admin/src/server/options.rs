@@ -1,9 +1,12 @@
 //! What a node needs to start, in a process of its own or inside a program.
 
-use std::{net::SocketAddr, path::Path, time::Duration};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use switchboard_api::v1;
-use switchboard_engine::limits::VALUE_MEMORY_BYTES_MAX;
 use switchboard_messaging::MessagingOptions;
 use switchboard_raft::{NodeId, NodeOptions};
 use switchboard_service::grpc::{AcceptedCallers, GrpcServer};
@@ -27,8 +30,10 @@ pub struct ServerOptions {
     /// How long a new node with `single` listens for a cluster that knows its address. `None`: no
     /// cluster can know the address.
     pub founding_wait: Option<Duration>,
-    /// The limit for the values of all shards together.
+    /// The limit for the values of all shards together. With 0, it follows the memory of the nodes.
     pub value_memory_bytes_max: u64,
+    /// The folder with `proc` and `sys`, where the node reads its memory.
+    pub system_root: PathBuf,
     pub messaging: MessagingOptions,
     /// Where gateways and chats in the same process find the node.
     pub local: InProcessNetwork,
@@ -48,7 +53,8 @@ impl ServerOptions {
             shards: 0,
             founders: Vec::new(),
             founding_wait: Some(FOUNDING_WAIT),
-            value_memory_bytes_max: VALUE_MEMORY_BYTES_MAX,
+            value_memory_bytes_max: 0,
+            system_root: "/".into(),
             messaging: MessagingOptions::default(),
             local: InProcessNetwork::default(),
             http_address: None,

@@ -151,7 +151,9 @@ impl ClusterStatusArgs {
             nodes,
         };
         output.print(&status, |status| {
-            with_alarms(&build_node_table(&status.nodes), status.alarms.iter().cloned())
+            let text = with_alarms(&build_node_table(&status.nodes), status.alarms.iter().cloned());
+            let catch_ups = status.nodes.iter().flat_map(|node| &node.catch_ups);
+            catch_ups.fold(text, |text, catch_up| format!("{text}\n{catch_up}"))
         })?;
         match status.faults().as_slice() {
             [] => Ok(()),

@@ -1,5 +1,6 @@
 //! `node list|add|remove|drain`: the store nodes of a cluster.
 
+mod catch_up;
 mod drain;
 mod membership;
 
@@ -63,6 +64,8 @@ pub(super) struct NodeStatus {
     log_bytes: Option<u64>,
     /// Problems of the node that an operator must correct.
     pub(super) alarms: Vec<String>,
+    /// The replicas on other nodes that catch up with a leader on this one.
+    pub(super) catch_ups: Vec<catch_up::ReplicaCatchUp>,
 }
 
 impl NodeCommand {
@@ -116,6 +119,11 @@ impl NodeStatus {
             uptime_ms: status.map(|status| status.uptime_ms),
             log_bytes: status.map(|status| status.log_bytes),
             alarms: status.map(|status| status.alarms.clone()).unwrap_or_default(),
+            catch_ups: status
+                .iter()
+                .flat_map(|it| &it.catch_ups)
+                .map(catch_up::ReplicaCatchUp::new)
+                .collect(),
             address: info.address,
         }
     }

@@ -73,7 +73,6 @@ pub struct PeerNodes {
     run_id: u64,
     /// Snapshots that this node has received in part.
     pub(crate) partial_snapshots: PartialSnapshots,
-    snapshots_in_flight: SnapshotsInFlight,
     membership_invalidated: Notify,
     /// The streams that other nodes keep open to this one.
     pub(crate) inbound: Arc<InboundStreams>,
@@ -82,18 +81,6 @@ pub struct PeerNodes {
     claims: Mutex<BTreeMap<AddressClaim, std::time::Instant>>,
     /// Held while a membership is saved and applied, because all saves use the same temporary file.
     saving: tokio::sync::Mutex<()>,
-}
-
-/// How many bytes of each snapshot in flight have been sent, by destination and group.
-type SnapshotsInFlight = Arc<Mutex<BTreeMap<(NodeId, GroupId), u64>>>;
-
-/// When dropped, removes a snapshot from [`SnapshotsInFlight`].
-struct InFlightGuard(SnapshotsInFlight, (NodeId, GroupId));
-
-impl Drop for InFlightGuard {
-    fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
-    }
 }
 
 #[derive(Default)]
@@ -134,7 +121,6 @@ impl PeerNodes {
             cells: CellConnections::default(),
             run_id: rand::random(),
             partial_snapshots: PartialSnapshots::default(),
-            snapshots_in_flight: Arc::default(),
             membership_invalidated: Notify::new(),
             inbound: Arc::default(),
             is_unreachable: AtomicBool::new(false),
@@ -271,11 +257,6 @@ impl PeerNodes {
     /// Returns a receiver that is notified of every new membership.
     pub(crate) fn watch_members(&self) -> watch::Receiver<()> {
         self.members_changed.subscribe()
-    }
-
-    /// Bytes sent so far of a snapshot in flight; 0 if there is none.
-    pub fn snapshot_bytes_sent(&self, to: NodeId, group: GroupId) -> u64 {
-        self.snapshots_in_flight.lock().get(&(to, group)).copied().unwrap_or(0)
     }
 
     /// Streams the session events of a shard from another node, over a connection of its own.
@@ -422,6 +403,11 @@ impl Transport for PeerNodes {
         })
     }
 
+    fn can_reach(&self, to: NodeId) -> bool {
+        // The system accepts connections even for a process that is frozen, or still loads its data.
+        self.links(to).is_some_and(|links| links.entries.is_accepted())
+    }
+
     fn send_snapshot(
         &self,
         to: NodeId,
@@ -430,14 +416,10 @@ impl Transport for PeerNodes {
         snapshot: SnapshotFile,
     ) -> BoxFuture<'static, Result<RaftVote, TransportError>> {
         let target = self.links(to).map(|links| links.entries.target().clone());
-        let (in_flight, run_id) = (self.snapshots_in_flight.clone(), self.run_id);
+        let run_id = self.run_id;
         Box::pin(async move {
             let target = target.ok_or(TransportError::Unreachable(to))?;
-            let _guard = InFlightGuard(in_flight.clone(), (to, group));
-            let report_progress = move |bytes| {
-                in_flight.lock().insert((to, group), bytes);
-            };
-            let sent = snapshot::send(target, group, vote, run_id, snapshot, report_progress).await;
+            let sent = snapshot::send(target, group, vote, run_id, snapshot).await;
             sent.map_err(|error| {
                 tracing::warn!(to, group, %error, "another node did not install a snapshot");
                 TransportError::Broken(to)

@@ -105,6 +105,7 @@ rpc_table! {
             from_cell: Ok(store.client_news.count_in_cell(&request).await),
         RunSteps to UserLeader(&request.routing_key) => store.values.answer_steps(request).await,
         SplitLoss => Ok(store.values.recent_split_loss()),
+        Memory => Ok(store.memory.report()),
         Leads => Ok(store.leaders.led_shards()),
     }
 }

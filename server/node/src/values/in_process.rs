@@ -94,7 +94,7 @@ impl Values {
             Command::WriteBatch(batch) => self.write_batch(batch).await?,
             _ => return Err(ValueCallError::Invalid.into()),
         };
-        ValueError::check_outcome(reply.outcome, reply.version, self.memory_bytes_max)?;
+        ValueError::check_outcome(reply.outcome, reply.version, self.memory_bytes_max())?;
         Ok(reply)
     }
 

@@ -29,14 +29,26 @@ impl ShardMemoryLimit {
 }
 
 impl Values {
+    /// The memory that the values of all shards together may take.
+    pub fn memory_bytes_max(&self) -> u64 {
+        match self.configured_bytes_max {
+            0 => self.memory.allowance().default_bytes_max,
+            configured => configured,
+        }
+    }
+
+    fn shard_part_bytes(&self, meta: &MetaState) -> u64 {
+        // During a split, a group still has the values of two shards.
+        let groups = meta.split().map_or(meta.shards(), |it| it.range.shards());
+        self.memory_bytes_max() / u64::from(groups.max(1))
+    }
+
     pub(super) fn shard_memory_limit(&self) -> ShardMemoryLimit {
-        self.replicas.read_meta(|meta: &MetaState| {
-            // During a split, a group still has the values of two shards.
-            let groups = meta.split().map_or(meta.shards(), |it| it.range.shards());
-            ShardMemoryLimit {
-                bytes_max: self.memory_bytes_max / u64::from(groups.max(1)),
-                counts_compactly: meta.format() >= FORMAT_COMPACT_VALUES,
-            }
+        // A limit of 0 still lets writes succeed that need no more memory.
+        let is_exhausted = self.memory.allowance().is_exhausted;
+        self.replicas.read_meta(|meta| ShardMemoryLimit {
+            bytes_max: if is_exhausted { 0 } else { self.shard_part_bytes(meta) },
+            counts_compactly: meta.format() >= FORMAT_COMPACT_VALUES,
         })
     }
 
@@ -53,11 +65,20 @@ impl Values {
         }
     }
 
+    /// The names and texts of the alarms about memory.
+    pub fn memory_alarms(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let at_limit = self.explain_memory_limit().map(|text| ("memory", text));
+        at_limit.into_iter().chain(self.memory.alarm())
+    }
+
     /// The text of an alarm, if a shard on this node is at its memory limit or close to it.
-    pub fn explain_memory_shortage(&self) -> Option<String> {
-        let alarm_bytes = self.shard_memory_limit().bytes_max / 100 * VALUE_MEMORY_ALARM_PERCENT;
+    fn explain_memory_limit(&self) -> Option<String> {
+        let part_bytes = self.replicas.read_meta(|meta| self.shard_part_bytes(meta));
+        let alarm_bytes = part_bytes / 100 * VALUE_MEMORY_ALARM_PERCENT;
         let replicas = self.replicas.shard_replicas();
+        // The node that is exhausted explains the refusals that it causes.
         let refusal = *self.last_memory_refusal.lock();
+        let refusal = refusal.filter(|_| !self.memory.allowance().is_exhausted);
         let state = if refusal.is_some_and(|at| at.elapsed() < VALUE_MEMORY_ALARM_TIME) {
             "have reached their part of `limits.value_memory_bytes_max`, and writes are refused"
         } else if replicas.iter().any(|it| it.shard().value_stats().memory_bytes > alarm_bytes) {
@@ -65,6 +86,10 @@ impl Values {
         } else {
             return None;
         };
-        Some(format!("the values of a shard {state}: delete some, or raise the limit"))
+        let remedy = match self.configured_bytes_max {
+            0 => "give the smallest node more memory",
+            _ => "raise the limit",
+        };
+        Some(format!("the values of a shard {state}: delete some, or {remedy}"))
     }
 }

@@ -44,7 +44,7 @@ impl TestStores {
         nodes
     }
 
-    fn init_request(&self) -> v1::InitClusterRequest {
+    pub(crate) fn init_request(&self) -> v1::InitClusterRequest {
         let peer = |(store, node_id): (&TestStore, u64)| NodeInfo {
             node_id,
             address: address(&store.server, "store-grpc").to_string(),

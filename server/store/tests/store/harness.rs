@@ -74,6 +74,13 @@ pub(crate) async fn start_on(
 ) -> Result<TestStore, StoreStartError> {
     let mut environment = Environment::default();
     environment.files = files;
+    start_in(environment, config).await
+}
+
+pub(crate) async fn start_in(
+    environment: Environment,
+    config: StoreConfig,
+) -> Result<TestStore, StoreStartError> {
     Ok(connect(switchboard_store::start_with(config, environment).await?).await)
 }
 

@@ -16,6 +16,7 @@ mod identity;
 mod in_process;
 mod json_schema;
 mod limits;
+mod memory;
 mod probe;
 mod resp;
 mod resp_atomic;

@@ -15,6 +15,7 @@ mod files;
 mod home_redirects;
 mod key_service;
 mod linearizability;
+mod memory;
 mod operators;
 mod outside_services;
 mod placement;

@@ -19,10 +19,12 @@ impl PeerNodes {
 
     /// The number of open links to other nodes, without the links for urgent calls. The other nodes
     /// should have as many links to this node.
+    ///
+    /// Only accepted links count. A node that loads its data listens already, but calls nobody yet.
     fn open_link_count(&self) -> usize {
         let table = self.table.read();
         let links = table.links.values().flat_map(|links| [&links.entries, &links.requests]);
-        links.filter(|link| link.is_open()).count()
+        links.filter(|link| link.is_accepted()).count()
     }
 
     fn unreachable_alarm(&self) -> String {

@@ -9,6 +9,7 @@
 use std::{
     collections::BTreeMap,
     io::{self, Read as _},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -16,7 +17,9 @@ use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 use switchboard_api::{limits::GRPC_MESSAGE_BYTES_MAX, v1};
 use switchboard_engine::GroupId;
-use switchboard_raft::{Node, PartialSnapshot, RaftVote, SnapshotFile, decode_vote, encode_vote};
+use switchboard_raft::{
+    Node, PartialSnapshot, RaftVote, ReceiveError, SnapshotFile, decode_vote, encode_vote,
+};
 use switchboard_transport::IncomingMessages;
 use tokio::{
     sync::mpsc,
@@ -32,8 +35,8 @@ use crate::{errors, limits};
 pub(crate) type SnapshotId = (u64, u64);
 
 /// Snapshots received in part, one per group. The lock is held for one look-up or change.
-#[derive(Default)]
-pub(crate) struct PartialSnapshots(Mutex<BTreeMap<GroupId, (SnapshotId, PartialSnapshot)>>);
+#[derive(Clone, Default)]
+pub(crate) struct PartialSnapshots(Arc<Mutex<BTreeMap<GroupId, (SnapshotId, PartialSnapshot)>>>);
 
 impl PartialSnapshots {
     /// How many bytes of a snapshot this node has received.
@@ -62,7 +65,6 @@ pub(super) async fn send(
     vote: RaftVote,
     sender_run: u64,
     snapshot: SnapshotFile,
-    report_progress: impl Fn(u64) + Send + 'static,
 ) -> Result<RaftVote, Status> {
     let channel = target
         .endpoint()
@@ -87,10 +89,11 @@ pub(super) async fn send(
         sender_life: sender_run,
         number,
         offset,
+        size: snapshot.size(),
         ..Default::default()
     };
     let (messages, receiver) = mpsc::channel(limits::SNAPSHOT_CHUNKS_AHEAD_MAX);
-    let sending = tokio::spawn(send_chunks(header, snapshot, messages, report_progress));
+    let sending = tokio::spawn(send_chunks(header, snapshot, messages));
     let response = client.install_snapshot(ReceiverStream::new(receiver)).await;
     // The receiver may respond with an error before it has read everything.
     sending.abort();
@@ -103,7 +106,6 @@ async fn send_chunks(
     header: v1::InstallSnapshotRequest,
     snapshot: SnapshotFile,
     messages: mpsc::Sender<v1::InstallSnapshotRequest>,
-    report_progress: impl Fn(u64) + Send,
 ) {
     let offset = header.offset;
     if messages.send(header).await.is_err() {
@@ -121,7 +123,6 @@ async fn send_chunks(
             }
         };
         sent += chunk.len() as u64;
-        report_progress(offset + sent);
         let last = chunk.is_empty();
         let message = v1::InstallSnapshotRequest { chunk, last, ..Default::default() };
         if messages.send(message).await.is_err() {
@@ -160,19 +161,36 @@ pub(crate) async fn receive(
     mut messages: IncomingMessages<v1::InstallSnapshotRequest>,
 ) -> Result<v1::InstallSnapshotResponse, Status> {
     let v1::InstallSnapshotRequest {
-        group: group_id, sender_life: sender_run, number, offset, ..
+        group: group_id,
+        sender_life: sender_run,
+        number,
+        offset,
+        size,
+        ..
     } = header;
     let (group, id) = (node.group(group_id), (sender_run, number));
     let group = group.ok_or_else(errors::not_initialized)?;
     let vote = decode_vote(&header.vote).map_err(|error| errors::invalid_peer_message(&error))?;
-    let partial = match partial_snapshots.take(group_id, id, offset) {
-        Some(partial) => Ok(partial),
-        None if offset == 0 => node.begin_snapshot(),
-        None => Err(io::ErrorKind::NotFound.into()),
-    };
-    let partial = partial.map_err(|error| errors::invalid_peer_message(&error))?;
+    // Installing needs the space of the file once more.
+    if !node.log().space().has_room_for(size.saturating_mul(2).saturating_sub(offset)) {
+        return Err(errors::invalid_peer_message(&ReceiveError::DiskFull));
+    }
     let (chunks, received_chunks) = mpsc::channel::<Bytes>(limits::SNAPSHOT_CHUNKS_AHEAD_MAX);
-    let writing = tokio::task::spawn_blocking(move || write_file(partial, received_chunks));
+    let (node, partials) = (node.clone(), partial_snapshots.clone());
+    // The thread itself keeps the received part, because a broken connection may cancel this call.
+    let writing = tokio::task::spawn_blocking(move || {
+        let mut partial = match partials.take(group_id, id, offset) {
+            Some(partial) => partial,
+            None if offset == 0 => node.begin_snapshot()?,
+            None => return Err(io::ErrorKind::NotFound.into()),
+        };
+        drop(node);
+        if write_chunks(&mut partial, received_chunks)? {
+            return Ok(partial.finish());
+        }
+        partials.insert(group_id, id, partial);
+        Err(io::Error::from(io::ErrorKind::UnexpectedEof))
+    });
     let receiving = async {
         while let Some(message) = messages.try_next().await? {
             let v1::InstallSnapshotRequest { chunk, last, .. } = message;
@@ -188,36 +206,23 @@ pub(crate) async fn receive(
     };
     let (written, received) = tokio::join!(writing, receiving);
     let written = written.map_err(|error| errors::invalid_peer_message(&error))?;
-    let file = match written.map_err(|error| errors::invalid_peer_message(&error))? {
-        WrittenSnapshot::Complete(file) => file,
-        WrittenSnapshot::Partial(partial) => {
-            partial_snapshots.insert(group_id, id, partial);
-            received?;
-            let error = io::Error::from(io::ErrorKind::UnexpectedEof);
-            return Err(errors::invalid_peer_message(&error));
-        }
-    };
+    let file =
+        written.map_err(|error| received.err().unwrap_or(errors::invalid_peer_message(&error)))?;
     let vote = group.receive_snapshot(vote, file).await;
     let vote = vote.map_err(|error| errors::invalid_peer_message(&error))?;
     Ok(v1::InstallSnapshotResponse { vote: encode_vote(&vote) })
 }
 
-/// The snapshot file at the end of the stream: complete, or only a part of it.
-enum WrittenSnapshot {
-    Complete(SnapshotFile),
-    Partial(PartialSnapshot),
-}
-
-/// Writes chunks until an empty one marks the end.
-fn write_file(
-    mut partial: PartialSnapshot,
+/// Writes chunks until an empty one marks the end. Returns false if the stream ends before that.
+fn write_chunks(
+    partial: &mut PartialSnapshot,
     mut chunks: mpsc::Receiver<Bytes>,
-) -> io::Result<WrittenSnapshot> {
+) -> io::Result<bool> {
     while let Some(chunk) = chunks.blocking_recv() {
         if chunk.is_empty() {
-            return Ok(WrittenSnapshot::Complete(partial.finish()));
+            return Ok(true);
         }
         partial.write(&chunk)?;
     }
-    Ok(WrittenSnapshot::Partial(partial))
+    Ok(false)
 }

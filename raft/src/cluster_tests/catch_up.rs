@@ -1,0 +1,93 @@
+//! A follower returns after its leader has purged the log. Time is paused, so no election comes between.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::{LocalCluster, wait_until};
+use crate::NodeId;
+use crate::group::Group;
+use crate::group::checkpoint::{compact_and_purge, take_checkpoint_and_purge};
+use crate::limits::CATCH_UP_ABSENCE_MAX;
+use crate::openraft::catch_ups::CatchUpPhase;
+
+const GROUP: u32 = 1;
+
+/// Returns a cluster, the leader of [`GROUP`], and a node that is cut off and needs a snapshot.
+async fn cluster_with_absent_follower() -> (LocalCluster, Arc<Group>, NodeId) {
+    let cluster = LocalCluster::with_two_shards().await;
+    cluster.tick(GROUP).await;
+    // The balancer gives each group its lasting leader.
+    sleep(Duration::from_secs(20)).await;
+    let leader = cluster.wait_for_leader(GROUP).await;
+    let absent = leader.node_id() % 3 + 1;
+    cluster.network.cut_off(absent);
+    assert!(write_and_purge(&cluster, &leader).await);
+    (cluster, leader, absent)
+}
+
+/// Returns whether the whole log was purged.
+async fn write_and_purge(cluster: &LocalCluster, leader: &Arc<Group>) -> bool {
+    for _ in 0..5 {
+        cluster.tick(GROUP).await;
+    }
+    take_checkpoint_and_purge(leader, true).await.is_some()
+}
+
+async fn begin_transfer(cluster: &LocalCluster) {
+    cluster.network.hold_snapshots(true);
+    cluster.network.reconnect_all();
+    wait_until("a snapshot is sent", || !cluster.network.snapshots_sent().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_snapshot_is_enough_however_many_checkpoints_are_due_meanwhile() {
+    let (cluster, leader, absent) = cluster_with_absent_follower().await;
+    begin_transfer(&cluster).await;
+    let purged = leader.status().purged;
+    for _ in 0..3 {
+        assert!(!write_and_purge(&cluster, &leader).await);
+        assert!(!compact_and_purge(&leader, leader.shard().applied()).await);
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(leader.status().purged, purged);
+    let [progress] = leader.catch_ups()[..] else { panic!("{:?}", leader.catch_ups()) };
+    assert_eq!((progress.node, progress.phase), (absent, CatchUpPhase::Transfer));
+    assert!(progress.snapshot_bytes > 0 && progress.entries_behind >= 20, "{progress:?}");
+
+    cluster.network.hold_snapshots(false);
+    wait_until("the log is released", || !leader.must_keep_log()).await;
+    let follower = cluster.node(absent).group(GROUP).expect("a replica");
+    wait_until("caught up", || follower.shard().applied() == leader.shard().applied()).await;
+    assert_eq!(follower.shard().state_hash(), leader.shard().state_hash());
+    assert_eq!(cluster.network.snapshots_sent().len(), 1);
+    sleep(Duration::from_secs(2)).await;
+    assert!(leader.catch_ups().is_empty() && write_and_purge(&cluster, &leader).await);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_down_gets_no_entries_and_no_snapshot() {
+    let (cluster, leader, _) = cluster_with_absent_follower().await;
+    let before = cluster.network.wasted_appends();
+    for _ in 0..3 {
+        sleep(Duration::from_secs(2)).await;
+        assert!(write_and_purge(&cluster, &leader).await);
+    }
+    assert_eq!(cluster.network.wasted_appends(), before);
+    assert!(cluster.network.snapshots_sent().is_empty() && leader.catch_ups().is_empty());
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_log_is_not_kept_for_a_node_that_goes_down_during_its_snapshot() {
+    let (cluster, leader, absent) = cluster_with_absent_follower().await;
+    begin_transfer(&cluster).await;
+    cluster.network.cut_off(absent);
+    cluster.network.hold_snapshots(false);
+    assert!(!write_and_purge(&cluster, &leader).await, "the transfer may still resume");
+    sleep(CATCH_UP_ABSENCE_MAX + Duration::from_secs(1)).await;
+    assert!(write_and_purge(&cluster, &leader).await);
+    cluster.shutdown().await;
+}

@@ -1,0 +1,269 @@
+//! The followers of one group that catch up from a snapshot, and the log that is kept for them.
+//!
+//! ```text
+//!  export ─▶ transfer ─▶ install ─▶ entries that were written meanwhile ─▶ caught up
+//!  └────── no checkpoint ───────┘   └── no purge of what the follower lacks ──┘
+//! ```
+//! openraft purges the log without regard to a snapshot in flight. The follower would then need the
+//! next snapshot, and so on for as long as clients write. Nothing here is durable: the next leader
+//! begins again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use switchboard_engine::LogId;
+use tokio::time::Instant;
+
+use super::snapshot::{FileProgress, SnapshotFile};
+use crate::NodeId;
+use crate::limits::{CATCH_UP_ABSENCE_MAX, CATCH_UP_LOG_FACTOR, CATCH_UP_TIME_MAX};
+
+/// What a leader and its follower are doing to close the gap between them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CatchUpPhase {
+    /// The leader writes a snapshot file.
+    Export,
+    /// The leader sends that file.
+    Transfer,
+    /// The follower loads it.
+    Install,
+    /// The leader sends entries.
+    #[default]
+    Log,
+}
+
+/// How far a follower has come that catches up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CatchUpProgress {
+    /// The node of the follower.
+    pub node: NodeId,
+    /// What happens at the moment.
+    pub phase: CatchUpPhase,
+    /// The size of the snapshot file so far; 0 if the follower has needed none.
+    pub snapshot_bytes: u64,
+    /// How much of that file is sent.
+    pub sent_bytes: u64,
+    /// The leader's entries that the follower is not known to have.
+    pub entries_behind: u64,
+}
+
+/// What a leader knows of one follower at a [review](CatchUps::review).
+#[derive(Clone, Copy)]
+pub(crate) struct FollowerSample {
+    pub(crate) matched: Option<LogId>,
+    pub(crate) is_reachable: bool,
+}
+
+/// The leader's log at a [review](CatchUps::review).
+#[derive(Clone, Copy)]
+pub(crate) struct LogSample {
+    pub(crate) last: Option<LogId>,
+    /// How far the group's log exceeds the limit of the node's log.
+    pub(crate) excess_bytes: u64,
+    /// Whether the disk can spare that space.
+    pub(crate) has_room: bool,
+}
+
+struct FollowerCatchUp {
+    began_at: Instant,
+    reachable_at: Instant,
+    /// `Install` is not stored. It follows from a transfer that has read the whole file.
+    phase: CatchUpPhase,
+    progress: Arc<FileProgress>,
+    /// The file of a transfer that has not succeeded yet. The next one resumes it.
+    unsent: Option<SnapshotFile>,
+    matched: Option<LogId>,
+    /// The leader's last entry at the last review. A follower that reaches it has caught up.
+    goal: Option<LogId>,
+    /// False while keeping the log costs too much.
+    may_keep_log: bool,
+}
+
+impl FollowerCatchUp {
+    fn new() -> Self {
+        Self {
+            began_at: Instant::now(),
+            reachable_at: Instant::now(),
+            phase: CatchUpPhase::Export,
+            progress: Arc::default(),
+            unsent: None,
+            matched: None,
+            goal: None,
+            may_keep_log: true,
+        }
+    }
+
+    /// Returns false if the catch-up has ended.
+    fn review(&mut self, follower: FollowerSample, log: LogSample) -> bool {
+        if follower.is_reachable {
+            self.reachable_at = Instant::now();
+        }
+        self.matched = follower.matched;
+        let goal = std::mem::replace(&mut self.goal, log.last);
+        let has_caught_up = goal.is_some() && follower.matched >= goal;
+        let excess_max = match self.phase {
+            CatchUpPhase::Export => u64::MAX,
+            _ => self.progress.written_bytes().saturating_mul(CATCH_UP_LOG_FACTOR),
+        };
+        self.may_keep_log = log.has_room
+            && log.excess_bytes <= excess_max
+            && self.began_at.elapsed() < CATCH_UP_TIME_MAX;
+        !has_caught_up && self.reachable_at.elapsed() < CATCH_UP_ABSENCE_MAX
+    }
+}
+
+/// The catch-ups of one group, by follower. Each follower's task and the checkpointer share it. The
+/// lock is never held during I/O: files that leave it are returned to the caller.
+#[derive(Clone, Default)]
+pub(crate) struct CatchUps(Arc<Mutex<BTreeMap<NodeId, FollowerCatchUp>>>);
+
+impl CatchUps {
+    /// Keeps the log from now on. Returns the file that a failed transfer has left.
+    pub(super) fn begin_attempt(&self, node: NodeId) -> Option<SnapshotFile> {
+        let mut followers = self.0.lock();
+        let catch_up = followers.entry(node).or_insert_with(FollowerCatchUp::new);
+        if catch_up.phase == CatchUpPhase::Log {
+            catch_up.phase = CatchUpPhase::Export;
+        }
+        catch_up.unsent.clone()
+    }
+
+    pub(super) fn note_export(&self, node: NodeId, progress: Arc<FileProgress>) {
+        if let Some(catch_up) = self.0.lock().get_mut(&node) {
+            (catch_up.phase, catch_up.progress) = (CatchUpPhase::Export, progress);
+        }
+    }
+
+    /// Returns the file of an earlier transfer.
+    pub(super) fn note_transfer(&self, node: NodeId, file: &SnapshotFile) -> Option<SnapshotFile> {
+        let mut followers = self.0.lock();
+        let catch_up = followers.get_mut(&node)?;
+        (catch_up.phase, catch_up.progress) = (CatchUpPhase::Transfer, file.progress().clone());
+        catch_up.unsent.replace(file.clone())
+    }
+
+    /// Returns the file of the transfer.
+    pub(super) fn note_installed(&self, node: NodeId) -> Option<SnapshotFile> {
+        let mut followers = self.0.lock();
+        let catch_up = followers.get_mut(&node)?;
+        catch_up.phase = CatchUpPhase::Log;
+        catch_up.unsent.take()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    /// Ends the catch-ups of followers that have caught up or are gone, and returns their files.
+    /// `sample` returns `None` for a node that this replica does not replicate to.
+    pub(crate) fn review(
+        &self,
+        log: LogSample,
+        sample: impl Fn(NodeId) -> Option<FollowerSample>,
+    ) -> Vec<SnapshotFile> {
+        let mut files = Vec::new();
+        self.0.lock().retain(|node, catch_up| {
+            let goes_on = sample(*node).is_some_and(|follower| catch_up.review(follower, log));
+            if !goes_on {
+                files.extend(catch_up.unsent.take());
+            }
+            goes_on
+        });
+        files
+    }
+
+    /// Takes the files of all failed transfers.
+    pub(crate) fn take_unsent_files(&self) -> Vec<SnapshotFile> {
+        self.0.lock().values_mut().filter_map(|it| it.unsent.take()).collect()
+    }
+
+    /// The last entry that may be purged for the sake of the followers. `None` if no log is kept for
+    /// them, and `Some(None)` if all of it is.
+    pub(crate) fn purge_bound(&self) -> Option<Option<LogId>> {
+        let followers = self.0.lock();
+        let kept = followers.values().filter(|it| it.may_keep_log);
+        kept.map(|it| it.matched.filter(|_| it.phase == CatchUpPhase::Log)).min()
+    }
+
+    /// The progress of a follower's snapshot, if it has needed one.
+    pub(crate) fn progress_of(&self, node: NodeId) -> Option<CatchUpProgress> {
+        let followers = self.0.lock();
+        let catch_up = followers.get(&node)?;
+        let snapshot_bytes = catch_up.progress.written_bytes();
+        let sent_bytes = catch_up.progress.read_bytes();
+        let phase = match catch_up.phase {
+            CatchUpPhase::Transfer if sent_bytes == snapshot_bytes => CatchUpPhase::Install,
+            phase => phase,
+        };
+        Some(CatchUpProgress { node, phase, snapshot_bytes, sent_bytes, entries_behind: 0 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const NODE: NodeId = 2;
+
+    fn at(index: u64) -> Option<LogId> {
+        Some(LogId::new(1, index))
+    }
+
+    fn log(last: u64) -> LogSample {
+        LogSample { last: at(last), excess_bytes: 0, has_room: true }
+    }
+
+    fn review(catch_ups: &CatchUps, log: LogSample, matched: u64, is_reachable: bool) {
+        catch_ups.review(log, |_| Some(FollowerSample { matched: at(matched), is_reachable }));
+    }
+
+    fn begun() -> CatchUps {
+        let catch_ups = CatchUps::default();
+        catch_ups.begin_attempt(NODE);
+        catch_ups
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_log_is_kept_until_the_follower_has_reached_a_recent_end_of_it() {
+        let catch_ups = begun();
+        review(&catch_ups, log(100), 5, true);
+        assert_eq!(catch_ups.purge_bound(), Some(None));
+        catch_ups.note_installed(NODE);
+        review(&catch_ups, log(110), 60, true);
+        assert_eq!(catch_ups.purge_bound(), Some(at(60)));
+        review(&catch_ups, log(120), 110, true);
+        assert!(catch_ups.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_absence_keeps_the_log_and_a_long_one_does_not() {
+        let catch_ups = begun();
+        for is_kept in [true, false] {
+            advance(CATCH_UP_ABSENCE_MAX / 2).await;
+            review(&catch_ups, log(100), 5, false);
+            assert_eq!(catch_ups.purge_bound().is_some(), is_kept);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_log_is_kept_beyond_the_bounds_of_space_and_time() {
+        let catch_ups = begun();
+        review(&catch_ups, LogSample { has_room: false, ..log(100) }, 5, true);
+        catch_ups.begin_attempt(NODE);
+        assert_eq!(catch_ups.purge_bound(), None, "a further attempt changes nothing");
+        review(&catch_ups, log(100), 5, true);
+        assert_eq!(catch_ups.purge_bound(), Some(None));
+
+        catch_ups.note_installed(NODE);
+        review(&catch_ups, LogSample { excess_bytes: 1, ..log(100) }, 5, true);
+        assert_eq!(catch_ups.purge_bound(), None, "the snapshot was smaller than the excess");
+        advance(CATCH_UP_TIME_MAX).await;
+        review(&catch_ups, log(100), 5, true);
+        assert_eq!(catch_ups.purge_bound(), None);
+    }
+}

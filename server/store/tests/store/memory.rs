@@ -1,0 +1,155 @@
+//! Nodes on machines with little memory. The tests write the files in which a system describes it.
+
+use std::{fs, path::Path};
+
+use switchboard_store::{Environment, StoreConfig};
+use tempfile::TempDir;
+
+use crate::{
+    cluster::TestStores,
+    harness::{TestStore, config, member_config, start_in},
+    resp_client::RespClient,
+    retries::wait_until,
+};
+
+/// The default limit in a container of 10 MiB.
+const SMALL_LIMIT: u64 = (5 << 20) / 100 * 66;
+const VALUE_BYTES: usize = 3_000;
+
+/// The files of a container on a large machine.
+struct Container(TempDir);
+
+impl Container {
+    fn with_mib(limit: u64) -> Self {
+        let container = Self(tempfile::tempdir().unwrap());
+        container.write("proc/meminfo", "MemTotal: 64000000 kB");
+        container.write("proc/self/cgroup", "0::/");
+        container.write("proc/self/mountinfo", "1 1 0:1 / /sys rw - cgroup2 cgroup2 rw");
+        container.resize(limit);
+        container.set_resident_kib(1_000);
+        container
+    }
+
+    /// A node never sees half of a file.
+    fn write(&self, path: &str, text: &str) {
+        let (new, path) = (self.0.path().join("new"), self.0.path().join(path));
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&new, text).unwrap();
+        fs::rename(new, path).unwrap();
+    }
+
+    fn resize(&self, limit_mib: u64) {
+        self.write("sys/memory.max", &(limit_mib << 20).to_string());
+    }
+
+    fn set_resident_kib(&self, kib: u64) {
+        self.write("proc/self/status", &format!("VmRSS: 99999999 kB\nRssAnon: {kib} kB"));
+    }
+
+    async fn start(&self, config: StoreConfig) -> TestStore {
+        let mut environment = Environment::default();
+        environment.system_root = self.0.path().to_owned();
+        start_in(environment, config).await.unwrap()
+    }
+}
+
+fn one_shard(data: &Path) -> StoreConfig {
+    StoreConfig { shards: 1, ..config(data) }
+}
+
+fn set(key: impl std::fmt::Display) -> String {
+    format!("SET {key} {}", "x".repeat(VALUE_BYTES))
+}
+
+/// Sets the keys from 0 to `count`. Returns how many were stored; the others have got `OOM`.
+async fn fill(client: &mut RespClient, count: usize) -> usize {
+    let mut stored = 0;
+    for first in (0..count).step_by(100) {
+        let replies = client.pipeline((first..first + 100).map(set)).await;
+        assert!(replies.iter().all(|it| it == "OK" || it.starts_with("-OOM")), "{replies:?}");
+        stored += replies.iter().filter(|it| *it == "OK").count();
+    }
+    stored
+}
+
+async fn wait_for_limit(store: &TestStore, is_expected: impl Fn(u64) -> bool) {
+    let values = &store.server.node().values;
+    wait_until("the limit", async || is_expected(values.memory_bytes_max())).await;
+}
+
+async fn wait_for_alarm(store: &TestStore, name: &str, part: &str) {
+    let alarms = || store.server.admin().statuses.alarms();
+    wait_until(part, async || alarms().iter().any(|it| it.0 == name && it.1.contains(part))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_container_refuses_writes_and_a_smaller_one_still_opens_the_data() {
+    let (dir, container) = (tempfile::tempdir().unwrap(), Container::with_mib(10));
+    let config = one_shard(dir.path());
+    let store = container.start(config.clone()).await;
+    let stored = fill(&mut RespClient::connect(&store).await, 1_300).await;
+    assert!((900..SMALL_LIMIT as usize / VALUE_BYTES).contains(&stored), "{stored}");
+    wait_for_alarm(&store, "memory", "give the smallest node more memory").await;
+    store.server.shutdown().await;
+
+    container.resize(5);
+    let store = container.start(config).await;
+    let mut client = RespClient::connect(&store).await;
+    client.expect(&format!("DBSIZE => {stored}\n{} => OK\nSET new x => -OOM", set(0))).await;
+    container.resize(20);
+    wait_for_limit(&store, |bytes| bytes > SMALL_LIMIT).await;
+    client.expect("SET new x => OK").await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resident_memory_warns_while_a_split_fits_and_then_stops_values_from_growing() {
+    let (dir, container) = (tempfile::tempdir().unwrap(), Container::with_mib(10));
+    let mut config = one_shard(dir.path());
+    config.limits.value_memory_bytes_max = 1 << 30;
+    let store = container.start(config).await;
+    let mut client = RespClient::connect(&store).await;
+    assert_eq!(fill(&mut client, 700).await, 700);
+    assert_eq!(store.server.admin().statuses.alarms(), []);
+
+    container.set_resident_kib(6_000);
+    wait_for_alarm(&store, "split_memory", "shard split").await;
+    container.set_resident_kib(9_500);
+    wait_for_alarm(&store, "memory", "values cannot grow").await;
+    wait_until("a refusal", async || client.call("APPEND 1 x").await.starts_with("-OOM")).await;
+    client.expect(&format!("{} => OK\nDEL 2 => 1\nSET new x => -OOM", set(0))).await;
+    container.set_resident_kib(4_000);
+    wait_until("room again", async || client.call("SET new x").await == "OK").await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_nodes_follow_the_smallest_one_also_while_it_is_down() {
+    let containers = [1_000, 2_000, 10].map(Container::with_mib);
+    let mut nodes = TestStores { dirs: Vec::new(), stores: Vec::new() };
+    let mut configs = Vec::new();
+    for (node_id, container) in (1..).zip(&containers) {
+        let dir = tempfile::tempdir().unwrap();
+        let config = member_config(dir.path(), node_id);
+        nodes.stores.push(container.start(config.clone()).await);
+        nodes.dirs.push(dir);
+        configs.push(config);
+    }
+    let init = nodes.init_request();
+    nodes.stores[0].cluster.init_cluster(init).await.unwrap();
+    let is_small = |bytes: u64| bytes.abs_diff(SMALL_LIMIT) < 4;
+    for store in &nodes.stores {
+        store.server.ready().await;
+        wait_for_limit(store, is_small).await;
+    }
+    let stored = fill(&mut RespClient::connect(&nodes.stores[0]).await, 1_300).await;
+    assert!(stored < SMALL_LIMIT as usize / VALUE_BYTES, "{stored}");
+    nodes.assert_equal_replicas().await;
+
+    for _ in 0..2 {
+        nodes.stores.pop().unwrap().server.shutdown().await;
+    }
+    nodes.stores.push(containers[1].start(configs[1].clone()).await);
+    wait_for_limit(&nodes.stores[1], is_small).await;
+    nodes.shutdown().await;
+}

@@ -1,0 +1,105 @@
+//! The resident memory of real processes, with the binary's allocator.
+
+#![cfg(target_os = "linux")]
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use switchboard_harness::{TIMEOUT, TestProcess, wait_until};
+
+use crate::support::{server_binary, start_cluster_with_settings, write_store_config};
+
+const MIB: u64 = 1 << 20;
+const SETTINGS: &str = "listen_resp = \"127.0.0.1:0\"\nsegment_bytes = 4194304\n\
+                        checkpoint_bytes = 8388608\nlog_bytes_max = 16777216";
+
+/// The memory that the system cannot take back.
+fn resident_bytes(process: &TestProcess) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.pid())).unwrap();
+    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    kib.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
+}
+
+/// A metric of the only shard; 0 if the node does not report it yet.
+fn read_metric(store: &TestProcess, name: &str) -> u64 {
+    let (metrics, name) = (store.metrics(), format!("switchboard_store_{name}{{"));
+    let line = metrics.lines().find(|it| it.starts_with(&name) && it.contains("shard=\"0\""));
+    line.map_or(0, |it| it.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64)
+}
+
+/// Sets the keys to values of `len` bytes. Repeats what fails, for example in an election.
+fn write_values(store: &TestProcess, keys: impl Iterator<Item = u64>, len: u64) {
+    let socket = TcpStream::connect(store.address("store-resp").unwrap()).unwrap();
+    let mut replies = BufReader::new(&socket).lines().map(Result::unwrap);
+    let value = "x".repeat(len as usize);
+    let set = |key| format!("*3\r\n$3\r\nSET\r\n$8\r\n{key:08}\r\n${len}\r\n{value}\r\n");
+    for keys in Vec::from_iter(keys).chunks((MIB / 4 / len) as usize) {
+        wait_until("the values are written", || {
+            (&socket).write_all(keys.iter().map(set).collect::<String>().as_bytes()).unwrap();
+            replies.by_ref().take(keys.len()).filter(|it| it == "+OK").count() == keys.len()
+        });
+    }
+}
+
+/// Restarts a node, and returns the most memory that it was seen with until it has caught up.
+fn peak_of_restart(store: &mut TestProcess, index: u64) -> u64 {
+    store.respawn().unwrap();
+    store.wait_listening(3).unwrap();
+    let (deadline, mut peak) = (Instant::now() + 5 * TIMEOUT, 0);
+    loop {
+        let has_caught_up = read_metric(store, "applied_index") >= index;
+        peak = peak.max(resident_bytes(store));
+        if has_caught_up {
+            return peak;
+        }
+        assert!(Instant::now() < deadline, "the node does not catch up");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn a_returning_node_needs_no_second_copy_of_its_sessions() {
+    const SESSIONS: u64 = 16_000;
+    const SESSION_BYTES: u64 = 4_000;
+    let data = tempfile::tempdir().unwrap();
+    let mut stores = start_cluster_with_settings(SETTINGS, data.path(), 1);
+    let mut returning = stores.pop().unwrap();
+    write_values(&stores[0], 0..SESSIONS, SESSION_BYTES);
+    let read_index = |store| read_metric(store, "applied_index");
+    let usual = peak_of_restart(&mut returning, read_index(&stores[0]));
+    returning.kill().unwrap();
+
+    // Each replica purges its log up to its previous checkpoint, at the least.
+    for _ in 0..3 {
+        let index = stores.iter().map(read_index).max().unwrap();
+        let has_checkpoint = (0..1_000).any(|_| {
+            write_values(&stores[0], std::iter::repeat_n(SESSIONS, 40), 50_000);
+            stores.iter().all(|it| read_metric(it, "checkpoint_index") > index)
+        });
+        assert!(has_checkpoint);
+    }
+    let peak = peak_of_restart(&mut returning, read_index(&stores[0]));
+    returning.wait_for_message("snapshot installed");
+    assert!(peak < usual + SESSIONS * SESSION_BYTES / 2, "{} and {} MiB", usual / MIB, peak / MIB);
+}
+
+#[test]
+fn resident_memory_follows_the_values_when_their_sizes_shift() {
+    const ROUND_BYTES: u64 = 32 * MIB;
+    let data = tempfile::tempdir().unwrap();
+    let config = write_store_config(SETTINGS, data.path());
+    let flags = ["--single", "--config", &config];
+    let mut store = server_binary("store").start_store(1, &data.path().join("1"), &flags).unwrap();
+    store.wait_ready().unwrap();
+    let mut with_first_round = None;
+    for (round, len) in (0..).zip([950, 1_900, 2_800, 3_900]) {
+        let keys = (round << 20..).take((ROUND_BYTES / len) as usize);
+        write_values(&store, keys.clone(), len);
+        with_first_round.get_or_insert(resident_bytes(&store));
+        // A tenth stays, and would hold all pages of the allocator.
+        write_values(&store, keys.filter(|key| key % 10 != 0), 10);
+    }
+    let bytes_max = with_first_round.unwrap() + ROUND_BYTES / 2;
+    wait_until("the memory is returned", || resident_bytes(&store) < bytes_max);
+}
