@@ -52,7 +52,8 @@ install_tools() {
 }
 
 # What the fault campaign needs.
-campaign_packages="iproute2 nftables strace e2fsprogs xfsprogs libfaketime vde-switch vde-wirefilter"
+campaign_packages="iproute2 nftables strace e2fsprogs xfsprogs libfaketime vde-switch vde-wirefilter
+  haproxy redis-tools"
 
 # prepare DEBIAN PYPI CONDA: builds the tests, and meanwhile installs the campaign's tools and these.
 prepare() {

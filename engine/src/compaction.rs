@@ -9,6 +9,7 @@
 //! | for space | at least half of the data is dead; the log counts only while the store is idle |
 //! | for writes | the disk is almost full, and a small part of the data is dead |
 //! | for erasure | [`COMPACTION_INTERVAL`] has passed |
+//! | for repair | a segment of the log is damaged |
 
 use std::{sync::Arc, time::Duration};
 
@@ -73,6 +74,9 @@ impl CompactionSchedule {
         if self.pause_rounds > 0 {
             self.pause_rounds -= 1;
             return false;
+        }
+        if log.damage().is_some() {
+            return true;
         }
         if self.compacted == Some(applied) {
             self.deadline = self.round_at.saturating_add(COMPACTION_INTERVAL);

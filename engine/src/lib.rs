@@ -129,8 +129,8 @@ pub mod replication {
             ValueOutcome, ValueReply,
         },
         shard::{
-            CheckpointLoadError, ExportHeader, ImportError, PublishedKeys, Restoration, Shard,
-            ShardOpenError, ShardOptions,
+            CheckpointLoadError, ExportHeader, ImportError, PendingStateHash, PublishedKeys,
+            Restoration, Shard, ShardOpenError, ShardOptions,
         },
         shard_range::ShardRange,
         state::{

@@ -45,18 +45,17 @@ mod active_bug {
         /// Plants the bug for everything that runs on this thread, until the guard is dropped.
         #[must_use]
         pub fn plant(self) -> PlantGuard {
-            BUG_OF_THREAD.set(Some(self));
-            PlantGuard(())
+            PlantGuard(BUG_OF_THREAD.replace(Some(self)))
         }
     }
 
-    /// Guard returned by [`PlantedBug::plant`]. Dropping it deactivates the bug.
+    /// Guard returned by [`PlantedBug::plant`]. Dropping it brings back the bug from before, if any.
     #[derive(Debug)]
-    pub struct PlantGuard(());
+    pub struct PlantGuard(Option<PlantedBug>);
 
     impl Drop for PlantGuard {
         fn drop(&mut self) {
-            BUG_OF_THREAD.set(None);
+            BUG_OF_THREAD.set(self.0);
         }
     }
 }

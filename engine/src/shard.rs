@@ -21,6 +21,7 @@ mod access;
 mod checkpoint;
 mod compact;
 mod current_session_index;
+mod damage;
 mod error;
 mod export;
 mod fetch;
@@ -40,7 +41,9 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use self::{current_session_index::CurrentSessionIndex, mapped_writes::MappedWriter};
+use self::{
+    current_session_index::CurrentSessionIndex, damage::LostBodies, mapped_writes::MappedWriter,
+};
 use crate::{
     ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, HandOver,
     LogId, MailboxStat, MetaState, PublishedKeyStatus, Reply, RevokedSessions, Rules,
@@ -83,7 +86,7 @@ pub struct Shard {
     body_files: BodyFiles,
     id_files: IdFiles,
     /// How much of each body file the newest checkpoint uses. Only the holder of `checkpoint_lock`
-    /// takes this lock.
+    /// changes it.
     body_file_usage: Mutex<BodyFileUsage>,
     checkpoint_files: CheckpointFiles,
     /// Held while an entry is applied and while a snapshot begins. It guards the mapped tail, if there
@@ -100,6 +103,19 @@ pub struct Shard {
     checkpoint_live_bytes: AtomicU64,
     /// The bytes in body files that the newest checkpoint does not use.
     dead_body_bytes: AtomicU64,
+    lost_bodies: LostBodies,
+}
+
+/// The state of a shard as of one entry, from [`Shard::begin_state_hash`].
+#[derive(Debug)]
+pub struct PendingStateHash(StateSnapshot);
+
+impl PendingStateHash {
+    /// Returns what [`Shard::state_hash`] would have returned. Blocks the calling thread.
+    #[must_use]
+    pub fn finish(self) -> (LogId, u128) {
+        (self.0.header.applied.unwrap_or_default(), self.0.hash())
+    }
 }
 
 impl Shard {
@@ -320,7 +336,13 @@ impl Shard {
     /// on disk, so replicas have the same hash at the same log id.
     #[must_use]
     pub fn state_hash(&self) -> (LogId, u128) {
-        self.state_hash_for(self.group)
+        self.begin_state_hash().finish()
+    }
+
+    /// Fixes the state to be hashed, and returns at once. Further entries can be applied meanwhile.
+    #[must_use]
+    pub fn begin_state_hash(&self) -> PendingStateHash {
+        PendingStateHash(self.snapshot())
     }
 
     /// Describes the newest durable checkpoint.
@@ -368,6 +390,6 @@ impl Shard {
     pub fn state_hash_for(&self, successor: GroupId) -> (LogId, u128) {
         let mut snapshot = self.snapshot();
         snapshot.header.group = successor;
-        (snapshot.header.applied.unwrap_or_default(), snapshot.hash())
+        PendingStateHash(snapshot).finish()
     }
 }

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchboard_engine::log::Log;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::{BACKLOG_TICK_INTERVAL, DISK_SPACE_INTERVAL, TICK_INTERVAL};
+use crate::limits::{BACKLOG_TICK_INTERVAL, TICK_INTERVAL};
 use crate::local_node::GroupTable;
-use crate::propose::admission::DiskAdmission;
 use crate::tasks;
 
 pub(crate) mod checkpointer;
@@ -19,6 +17,7 @@ pub(crate) mod compactor;
 pub(crate) mod disk_reports;
 pub(crate) mod failure_watch;
 pub(crate) mod heartbeats;
+pub(crate) mod scrubber;
 
 /// The running tasks of a node. Dropping this value asks them to stop.
 #[derive(Default)]
@@ -82,22 +81,5 @@ pub(crate) async fn propose_ticks(groups: Arc<GroupTable>, stop: CancellationTok
             // `tick_if_due` takes a while on a large shard, so yield between groups.
             tokio::task::yield_now().await;
         }
-    }
-}
-
-/// Measures the free space of the disk, for [`DiskAdmission`].
-pub(crate) async fn measure_disk_space(
-    log: Log,
-    admission: Arc<DiskAdmission>,
-    stop: CancellationToken,
-) {
-    let mut interval = tokio::time::interval(DISK_SPACE_INTERVAL);
-    loop {
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            _ = interval.tick() => {}
-        }
-        admission.set_level(log.space().level);
     }
 }

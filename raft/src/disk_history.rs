@@ -54,6 +54,14 @@ pub(crate) struct DiskHistory {
     exchange_requests: Notify,
 }
 
+/// How a report has arrived. Only a response can announce a new run, because it comes from the address
+/// of the member. A request may come from a copy of its directory that was started beside it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReportOrigin {
+    Request,
+    Response,
+}
+
 struct HistoryState {
     file: HistoryFile,
     is_run_saved: bool,
@@ -183,6 +191,7 @@ impl DiskHistory {
     pub(crate) fn read_report(
         &self,
         bytes: Bytes,
+        origin: ReportOrigin,
         lacks: &dyn Fn(&AcknowledgedEntry) -> bool,
     ) -> Result<NodeId, DecodeError> {
         let report = DiskReport::decode(bytes)?;
@@ -205,7 +214,11 @@ impl DiskHistory {
         if known.is_none_or(|it| report.runs.has_reached(it, report.position))
             && let Some(mark) = report.runs.mark(report.disk_id, report.position)
         {
-            state.file.marks.insert(peer, mark);
+            if origin == ReportOrigin::Request && known.is_some_and(|it| it.run_id != mark.run_id) {
+                self.exchange_requests.notify_one();
+            } else {
+                state.file.marks.insert(peer, mark);
+            }
         }
         Ok(peer)
     }

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use switchboard_engine::log::Log;
 use switchboard_engine::{Command, GroupId, HandOverPhase, Shard};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -32,7 +33,7 @@ use self::new_replica::NewReplicaMark;
 use self::status::GroupStatus;
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
-use crate::error::{OverloadReason, Overloaded};
+use crate::error::{OverloadReason, Overloaded, ProposeError};
 use crate::executor::{ExecutorHandle, StepAnswer, StepRequest};
 use crate::limits::{DEFERRED_WAIT_MAX, OVERLOADED_RETRY_MAX};
 use crate::openraft::GroupRaft;
@@ -46,9 +47,11 @@ use crate::propose::queue::QueueUsage;
 use crate::propose::replies::PendingReplies;
 use crate::read::barrier::ReadBarrier;
 use crate::read::staleness::FollowerFreshness;
+use crate::replica_health::ReplicaHealth;
 
 mod catch_up;
 pub(crate) mod checkpoint;
+mod health;
 pub(crate) mod lifecycle;
 pub(crate) mod membership;
 pub(crate) mod new_replica;
@@ -73,6 +76,11 @@ pub struct Group {
     /// last field, so that the token is dropped after the log.
     log_users: TaskTracker,
     admission: Arc<DiskAdmission>,
+    health: Arc<ReplicaHealth>,
+    /// What the health was when the replica last acted on it.
+    was_frozen: AtomicBool,
+    was_withdrawn: AtomicBool,
+    role_changes: watch::Sender<()>,
     freshness: FollowerFreshness,
     new_replica: NewReplicaMark,
     disk_history: Arc<DiskHistory>,
@@ -127,6 +135,10 @@ impl Group {
         mut commands: Vec<Command>,
         wait_max: Duration,
     ) -> Result<PendingReplies, Overloaded> {
+        if self.is_withdrawn() {
+            let refusal = ProposeError::NotLeader { leader: self.leader() };
+            return Ok(PendingReplies::ready(Err(refusal)));
+        }
         if !self.admission.accepts(&commands) {
             let reason = OverloadReason::DiskReserve;
             return Err(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason });
@@ -136,6 +148,13 @@ impl Group {
         }
         self.log_time().convert_expiries(&mut commands);
         self.proposer.propose_within(commands, wait_max.min(DEFERRED_WAIT_MAX))
+    }
+
+    /// Whether the disks have room for a command, so that it would not make a proposal fail.
+    #[must_use]
+    pub fn has_room_for(&self, command: &Command) -> bool {
+        // A withdrawn replica refuses for another reason, and the next leader may have room.
+        self.admission.accepts_write(|| command.stores_data()) || self.is_withdrawn()
     }
 
     /// Runs steps after those of all earlier calls, whether or not the future is polled.
@@ -165,10 +184,12 @@ impl Group {
         drop(steps.await);
     }
 
-    /// The node that leads the group, as far as this replica knows.
+    /// The node that leads the group, as far as this replica knows. One that
+    /// [is withdrawn](Self::is_withdrawn) never names itself.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        self.raft.metrics().borrow_watched().current_leader
+        let leader = self.raft.metrics().borrow_watched().current_leader;
+        leader.filter(|leader| *leader != self.node_id || !self.is_withdrawn())
     }
 
     /// Whether this replica believes that it leads.
@@ -190,19 +211,17 @@ impl Group {
         self.new_replica.is_set()
     }
 
-    /// Lets the replica become a candidate, unless it is new. An only voter does that at once, and
-    /// then answers nothing until its vote is on the disk.
+    /// Lets the replica become a candidate, unless it is new or frozen. An only voter does that at
+    /// once, and then answers nothing until its vote is on the disk.
     pub(crate) fn allow_elections(&self) {
-        if !self.is_new() {
-            self.raft.runtime_config().elect(true);
-        }
+        self.raft.runtime_config().elect(!self.is_new() && !self.health.is_frozen());
     }
 
     /// Lets a new replica vote and become a candidate.
     pub(crate) fn admit_to_vote(&self) -> BoxFuture<'_, std::io::Result<()>> {
         Box::pin(async move {
             self.new_replica.remove().await?;
-            self.raft.runtime_config().elect(true);
+            self.allow_elections();
             Ok(())
         })
     }

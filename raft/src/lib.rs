@@ -24,12 +24,13 @@
 //! | `propose` | the queue of proposals, and how they become entries |
 //! | `read` | barriers, and how stale a follower is |
 //! | `time` | clocks, and the log time that they give |
-//! | `replicas` | bootstrap, placement, lost disks, leaders |
+//! | `replicas` | bootstrap, placement, lost disks, leaders, rebuilds |
+//! | `health`, `replica_health` | what is wrong with this node, and what each replica may still do |
 //! | `disk_history` | finds out that the disk is an older copy |
 //! | `hand_over` | splits shards, or copies them to another cell, while they serve |
 //! | `cells`, `cell_client`, `cell_protocol` | which cluster owns which shard |
 //! | `executor` | runs commands, transactions and scripts in order at the leader |
-//! | `background` | ticks, checkpoints, clock exchange, failures |
+//! | `background` | ticks, checkpoints, scrubs, clock exchange, failures |
 //! | `openraft` | the adapter: log, state machine, network, wire format |
 //! | `restore` | creates a data directory from a backup |
 //! | `tasks` | spawns and joins tasks, and runs blocking work |
@@ -53,6 +54,7 @@ mod error;
 pub mod executor;
 mod group;
 mod hand_over;
+mod health;
 pub mod limits;
 mod local_node;
 mod node;
@@ -62,6 +64,7 @@ pub mod operator;
 pub mod planted_bugs;
 mod propose;
 mod read;
+mod replica_health;
 mod replicas;
 mod restore;
 mod shard_of;
@@ -84,6 +87,7 @@ pub use group::Group;
 pub use group::membership::ReplicationProgress;
 pub use group::receive::ReceiveError;
 pub use group::status::{GroupStatus, ReplicaRole};
+pub use health::{HealthFinding, Sickness};
 pub use local_node::options::NodeOptions;
 pub use node::Node;
 pub use propose::proposer::ProposerStats;

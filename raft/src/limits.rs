@@ -24,6 +24,51 @@ pub(crate) const DISK_RUNS_MAX: usize = 64;
 /// Largest size of the file `disk-history`, which has 48 bytes for each peer.
 pub(crate) const DISK_HISTORY_BYTES_MAX: usize = 1 << 20;
 
+// Health
+
+/// The shortest election timeout (configurable). It is also the lowest value of that option.
+pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
+/// The highest value of that option. An election then still ends before clients give up.
+pub const ELECTION_TIMEOUT_LONGEST: Duration = Duration::from_secs(2);
+/// How long a sync may take before the peers are told that the disk is slow.
+pub(crate) const DISK_SLOW_AFTER: Duration = Duration::from_secs(1);
+/// How long they are told so afterwards.
+pub(crate) const DISK_SLOW_MEMORY: Duration = Duration::from_secs(5);
+/// How long a sync may take before the disk counts as stalled.
+pub(crate) const DISK_STALLED_AFTER: Duration = Duration::from_secs(2);
+/// The pause between two questions to a peer about its health.
+pub(crate) const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// A peer is silent after this time without an answer. A longer election timeout stretches it.
+pub(crate) const PEER_SILENCE_MAX: Duration = Duration::from_millis(1_500);
+/// A link is cut if a peer that is up stays silent for this much longer.
+pub(crate) const LINK_CUT_AFTER: Duration = Duration::from_millis(1_500);
+/// How long a node must be well before the balancer gives it a group to lead.
+pub(crate) const RECOVERY_TIME: Duration = Duration::from_secs(30);
+/// A replica that is staler than this does not stand in for a damaged one.
+pub(crate) const BEHIND_AFTER_MS: u64 = 3_000;
+/// A leader transfers a group of its own accord only if a majority has answered within this time.
+pub(crate) const QUORUM_RECENT_MAX: Duration = Duration::from_secs(1);
+/// How often a sick node looks for others to lead its groups.
+pub(crate) const RELIEF_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum lag, in entries, of a replica that takes over from a sick leader.
+pub(crate) const RELIEF_ENTRIES_BEHIND_MAX: u64 = 64;
+/// How often a leader looks for replicas to rebuild.
+pub(crate) const REBUILD_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a rebuild could not begin.
+pub(crate) const REBUILD_RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The pause before a leader reads a damaged entry again.
+pub(crate) const DAMAGED_ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How often replicas compare their hashes, in log time.
+pub(crate) const HASH_INTERVAL: Duration = Duration::from_secs(600);
+/// The shortest pause between two scrubs.
+pub(crate) const SCRUB_INTERVAL: Duration = Duration::from_secs(600);
+/// The pause is at least this many times as long as the last scrub.
+pub(crate) const SCRUB_PAUSE_FACTOR: u32 = 10;
+/// How fast a scrub reads.
+pub(crate) const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
+/// A scrub sleeps in steps of this length, so it ends soon after the node stops.
+pub(crate) const SCRUB_SLEEP: Duration = Duration::from_millis(50);
+
 // Proposals
 
 /// Commands in the proposal queue of a shard (configurable). Further proposals are refused.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`LocalNode`] | the options, the log and the history of the disk |
 //! | [`GroupTable`] | the running groups, and the lock that allows adding or removing one |
-//! | [`GroupOpener`] | what groups share with each other: clocks, disk admission, snapshot files |
+//! | [`GroupOpener`] | what groups share with each other: clocks and snapshot files |
 
 use std::sync::Arc;
 

@@ -21,6 +21,7 @@ use crate::NodeId;
 use crate::cell_protocol::{CellChange, CellError, CellReport};
 use crate::error::{BootstrapError, ClusterBootstrapError, NodeFailure, NodeOpenError};
 use crate::group::Group;
+use crate::health::HealthFinding;
 use crate::local_node::options::NodeOptions;
 use crate::openraft::snapshot::PartialSnapshot;
 use crate::openraft::transport::HandOverProgress;
@@ -157,6 +158,24 @@ impl Node {
         }
     }
 
+    /// What is wrong with this node at the moment. It never waits, not even for a disk that hangs.
+    #[must_use]
+    pub fn health(&self) -> Vec<HealthFinding> {
+        self.parts.health.view().findings.clone()
+    }
+
+    /// The answer to a peer's [`Transport::ask_health`](crate::Transport::ask_health).
+    #[must_use]
+    pub fn health_report(&self) -> Bytes {
+        self.parts.health.view().encode_report()
+    }
+
+    /// Whether `peer` is sicker than this node, so that it would not keep the lead of `group`.
+    #[must_use]
+    pub fn is_too_sick_to_lead(&self, peer: NodeId, group: GroupId) -> bool {
+        self.parts.health.view().is_worse(peer, group)
+    }
+
     /// Whether another node has shown that this node runs on an older copy of its disk. The node
     /// then takes no votes and no entries, also after a restart. It needs an empty disk.
     #[must_use]
@@ -256,7 +275,7 @@ impl Node {
     /// Transfers every group that this node leads to the most up-to-date voter. If a transfer
     /// fails, an election follows when this node stops.
     pub async fn hand_over_leadership(&self) {
-        leadership::transfer_all(self.groups()).await;
+        leadership::transfer_all(self.groups(), &self.parts.health.view()).await;
     }
 
     /// How far this node has come in the split or move that creates the group `id`.

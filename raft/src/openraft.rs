@@ -16,6 +16,7 @@ use openraft::errors::Fatal;
 use openraft::metrics::WaitError;
 use openraft::{Raft, RaftMetrics, RaftState, ReadPolicy, ServerState};
 
+use self::config::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, ElectionTiming};
 use self::state_machine::StateMachine;
 use self::types::{TypeConfig, vote_parts};
 use crate::NodeId;
@@ -46,7 +47,11 @@ pub(crate) mod wire;
 /// these types once. With the concrete types, it would check them again for each async function
 /// that uses a group, in every crate. This would take most of the time of a build.
 #[derive(Clone)]
-pub(crate) struct GroupRaft(Arc<dyn AsRef<OpenRaft> + Send + Sync>);
+pub(crate) struct GroupRaft {
+    raft: Arc<dyn AsRef<OpenRaft> + Send + Sync>,
+    /// Whether openraft's lease is longer than the one that every follower respects.
+    has_long_lease: bool,
+}
 
 type OpenRaft = Raft<TypeConfig, StateMachine>;
 
@@ -57,8 +62,8 @@ impl GroupRaft {
         self.read_index_by_lease().is_some_and(|index| applied() >= Some(index))
     }
 
-    pub(crate) fn new(raft: OpenRaft) -> Self {
-        Self(Arc::new(Box::new(raft)))
+    pub(crate) fn new(raft: OpenRaft, timing: ElectionTiming) -> Self {
+        Self { raft: Arc::new(Box::new(raft)), has_long_lease: timing.0 > ELECTION_TIMEOUT_MIN }
     }
 
     /// Reads the members from openraft's state. Its metrics are empty for a moment after a start.
@@ -87,8 +92,19 @@ impl GroupRaft {
         if self.server_metrics().borrow_watched().state != ServerState::Leader {
             return None;
         }
+        if self.has_long_lease && !self.has_default_lease() {
+            return None;
+        }
         let linearizer = self.get_local_read_linearizer(ReadPolicy::LeaseRead).now_or_never()?;
         Some(linearizer.ok()?.read_log_id().index())
+    }
+
+    fn has_default_lease(&self) -> bool {
+        let metrics = self.metrics();
+        let metrics = metrics.borrow_watched();
+        let age = metrics.last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
+        age.is_some_and(|age| age < ELECTION_TIMEOUT_MAX)
+            || metrics.membership_config.voter_ids().eq([metrics.id])
     }
 
     /// Waits until the metrics meet a condition. `what` describes the condition in the error.
@@ -106,7 +122,7 @@ impl Deref for GroupRaft {
     type Target = OpenRaft;
 
     fn deref(&self) -> &OpenRaft {
-        (*self.0).as_ref()
+        (*self.raft).as_ref()
     }
 }
 

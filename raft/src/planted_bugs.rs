@@ -47,3 +47,15 @@ pub const REPLY_BEFORE_COMMIT: PlantedBug = PlantedBug("reply-before-commit");
 pub const EFFECT_OUTLIVES_TERM: PlantedBug = PlantedBug("effect-outlives-term");
 /// The executor runs a repeated step again.
 pub const STEP_RUNS_TWICE: PlantedBug = PlantedBug("step-runs-twice");
+/// A disk that hangs counts as well.
+pub const STALL_GOES_UNSEEN: PlantedBug = PlantedBug("stall-goes-unseen");
+/// A node does not notice that its link to a running node is cut.
+pub const CUT_LINK_GOES_UNSEEN: PlantedBug = PlantedBug("cut-link-goes-unseen");
+/// A sick leader hands nothing over.
+pub const SICK_LEADER_STAYS: PlantedBug = PlantedBug("sick-leader-stays");
+/// A replica with a damaged file goes on as if it were whole.
+pub const DAMAGED_REPLICA_SERVES: PlantedBug = PlantedBug("damaged-replica-serves");
+/// A replica goes on although the majority has another hash.
+pub const WRONG_HASH_SERVES: PlantedBug = PlantedBug("wrong-hash-serves");
+/// A replica obeys an order to truncate entries that it has applied.
+pub const COMMITTED_ENTRIES_GO: PlantedBug = PlantedBug("committed-entries-go");

@@ -4,3 +4,5 @@ pub(crate) mod bootstrap;
 pub(crate) mod disk_replacement;
 pub(crate) mod leadership;
 pub(crate) mod placement;
+pub(crate) mod rebuild;
+pub(crate) mod relief;

@@ -86,6 +86,15 @@ pub(crate) async fn run_or_panic<T: Send + 'static>(
     }
 }
 
+/// Pauses blocking work. A simulation has only one thread, so there it returns at once.
+pub(crate) fn sleep_blocking(duration: std::time::Duration) {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::is_running() {
+        return;
+    }
+    std::thread::sleep(duration);
+}
+
 /// The number of blocking tasks to run at the same time.
 pub(crate) fn parallelism() -> usize {
     #[cfg(feature = "simulation")]

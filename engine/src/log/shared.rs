@@ -1,5 +1,6 @@
 //! The state that callers, the writer and the segment pool's thread share.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -36,6 +37,8 @@ pub(super) struct LogShared {
     /// False while no written entry is likely to be read, so that none stays in memory.
     pub(super) keeps_recent: AtomicBool,
     pub(super) counters: LogCounters,
+    /// What is wrong with each damaged segment. It is locked before the index.
+    pub(super) damage: Mutex<BTreeMap<PathBuf, String>>,
     /// Where recovery found the end of the log, as a [`position`].
     pub(super) position_at_open: u64,
     /// The directory lock. It is kept here so that it is held until the writer's thread ends, even
@@ -54,6 +57,8 @@ pub(super) struct LogCounters {
     /// How long recent writes took. A slow one raises this at once, and each frame lowers it by an
     /// eighth.
     pub(super) recent_write_us: AtomicU64,
+    /// How long the writes of all `frames` took.
+    pub(super) write_us: AtomicU64,
 }
 
 /// A place in the log as one number, which grows along the log. Offsets have at most 32 bits.
@@ -68,6 +73,7 @@ impl LogCounters {
 
     pub(super) fn note_write(&self, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        Self::add(&self.write_us, us);
         let before = self.recent_write_us.load(Ordering::Relaxed);
         self.recent_write_us.store(us.max(before - before / 8), Ordering::Relaxed);
     }

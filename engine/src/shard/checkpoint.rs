@@ -69,7 +69,12 @@ impl Shard {
             self.purge_log_if_configured(at)?;
         }
         let written = self.write_checkpoint(&snapshot, at, body_files_to_rewrite, false);
-        let mut written = written.inspect_err(|_| self.remove_failed_checkpoint())?;
+        let mut written = written.inspect_err(|error| {
+            if let CheckpointError::Message(error) = error {
+                self.note_failed_read(error);
+            }
+            self.remove_failed_checkpoint();
+        })?;
         let membership = snapshot.header.membership.clone();
         drop(snapshot);
 
@@ -158,7 +163,9 @@ impl Shard {
             let size = sizes.get(&file).copied().unwrap_or(0);
             let is_one_of_many_small =
                 small_count > BODY_FILES_SMALL_MAX && size < BODY_FILE_SMALL_BYTES;
-            is_one_of_many_small || used_bytes.saturating_mul(2) < size
+            // A file with a lost body would make each checkpoint fail.
+            (is_one_of_many_small || used_bytes.saturating_mul(2) < size)
+                && !self.lost_bodies.contains(&self.body_files.path(file))
         };
         let room_bytes = self.room_to_rewrite();
         self.body_file_usage.lock().choose_to_rewrite(sizes, room_bytes, should_rewrite).0
@@ -176,6 +183,7 @@ impl Shard {
         self.id_files.set_in_use(written.id_files);
         *self.body_file_usage.lock() = written.users.body_file_usage;
         self.checkpoint_files.note_adoption();
+        self.forget_unused_damage();
         self.remove_replaced_files(index)
     }
 

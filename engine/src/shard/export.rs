@@ -48,6 +48,14 @@ impl Shard {
         // The lock excludes checkpoints. A checkpoint could purge log entries with message bodies
         // that the snapshot still needs.
         let _guard = self.checkpoint_lock.lock();
+        self.write_export(out).inspect_err(|error| {
+            if let ExportError::Message(error) = error {
+                self.note_failed_read(error);
+            }
+        })
+    }
+
+    fn write_export(&self, out: &mut dyn Write) -> Result<(), ExportError> {
         let snapshot = self.snapshot();
         let mut sections = SectionWriter::new(out, FILE_KIND)?;
         write_header(&mut sections, &snapshot.header)?;

@@ -88,7 +88,10 @@ impl Shard {
                 // An import has replaced the state meanwhile and may have removed the files of the
                 // old state. The loop repeats only after another import, and imports are rare.
                 Err(_) if !Arc::ptr_eq(&state, &self.state()) => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.note_failed_read(&error);
+                    return Err(error);
+                }
             }
         };
         let read =
@@ -113,7 +116,10 @@ impl Shard {
                 Ok(found) => break found,
                 // An import has replaced the state, as in `fetch`.
                 Err(_) if !Arc::ptr_eq(&state, &self.state()) => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.note_failed_read(&error);
+                    return Err(error);
+                }
             }
         };
         let Some((record, pinned)) = found else { return Ok(None) };
@@ -158,7 +164,8 @@ impl Shard {
         message: &QueuedMessage,
         pinned: &PinnedBody,
     ) -> Result<StoredMessage, FetchError> {
-        let record = self.read_record(message, pinned)?;
+        let record =
+            self.read_record(message, pinned).inspect_err(|it| self.note_failed_read(it))?;
         let split = RecordHead::split(record);
         let (head, body) =
             split.map_err(|source| FetchError::Record { seq: message.seq, source })?;

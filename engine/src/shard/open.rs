@@ -90,6 +90,7 @@ impl Shard {
             apply_lock: Mutex::new(None),
             checkpoint_lock: Mutex::new(()),
             imports: 0.into(),
+            lost_bodies: Default::default(),
             is_being_removed: AtomicBool::new(false),
             checkpoint_meta: RwLock::new(checkpoint_meta),
             checkpoint_file_bytes: file_bytes.map_err(directory)?.into(),

@@ -41,7 +41,10 @@ impl Shard {
                 Err(error) => error,
             };
             match self.find_value(&info.0.key()) {
-                Some(current) if current.0 == info.0 => return Err(error),
+                Some(current) if current.0 == info.0 => {
+                    self.note_failed_read(&error);
+                    return Err(error);
+                }
                 Some(current) => info = current,
                 None => return Ok(None),
             }

@@ -123,7 +123,11 @@ impl BodyFiles {
         listed.map_err(BodyError::io("list", &self.dir))
     }
 
-    fn path(&self, number: u32) -> PathBuf {
+    pub(crate) fn files(&self) -> &dyn Files {
+        &*self.files
+    }
+
+    pub(crate) fn path(&self, number: u32) -> PathBuf {
         self.dir.join(format!("{number:010}{SUFFIX}"))
     }
 

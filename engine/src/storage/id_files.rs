@@ -59,7 +59,7 @@ pub(crate) struct IdFiles {
     files: Arc<dyn Files>,
     dir: PathBuf,
     group: GroupId,
-    /// This lock is taken only to write or load a checkpoint.
+    /// This lock is taken only to write, load or scrub a checkpoint.
     catalog: Mutex<IdFileCatalog>,
 }
 
@@ -67,6 +67,8 @@ struct IdFileCatalog {
     /// The files that the newest checkpoint refers to.
     in_use: Vec<IdFile>,
     next_number: u64,
+    /// False if one of the files in use may be damaged.
+    may_reuse: bool,
 }
 
 impl std::fmt::Debug for IdFiles {
@@ -82,12 +84,22 @@ impl IdFiles {
         files.create_dir_all(&dir)?;
         let numbers: Vec<u64> = list_numbers(&*files, &dir, SUFFIX)?;
         let next_number = numbers.last().map_or(1, |last| last.saturating_add(1));
-        let catalog = Mutex::new(IdFileCatalog { in_use: Vec::new(), next_number });
+        let catalog =
+            Mutex::new(IdFileCatalog { in_use: Vec::new(), next_number, may_reuse: true });
         Ok(Self { files, dir, group, catalog })
     }
 
     fn path(&self, number: u64) -> PathBuf {
         self.dir.join(format!("{number:016}{SUFFIX}"))
+    }
+
+    pub(crate) fn list_paths_in_use(&self) -> Vec<PathBuf> {
+        self.catalog.lock().in_use.iter().map(|file| self.path(file.number)).collect()
+    }
+
+    /// Makes the next checkpoint write all ids from memory.
+    pub(crate) fn rewrite_all_next_time(&self) {
+        self.catalog.lock().may_reuse = false;
     }
 
     /// Reads the ids of a checkpoint's dedup table.
@@ -110,7 +122,8 @@ impl IdFiles {
             let reason = "the id files do not match the dedup index";
             return Err(StateLoadError::Inconsistent { at: 0, reason });
         }
-        self.catalog.lock().in_use = files;
+        let mut catalog = self.catalog.lock();
+        (catalog.in_use, catalog.may_reuse) = (files, true);
         Ok(dedup)
     }
 
@@ -157,7 +170,8 @@ impl IdFiles {
         let (mut files, number) = {
             let mut catalog = self.catalog.lock();
             catalog.next_number += 1;
-            (catalog.in_use.clone(), catalog.next_number - 1)
+            let reusable = if catalog.may_reuse { catalog.in_use.clone() } else { Vec::new() };
+            (reusable, catalog.next_number - 1)
         };
         files.retain(|file| file.end > dedup.first_ordinal);
         if rewrite_all || files.len() >= ID_FILES_MAX {

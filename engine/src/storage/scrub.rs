@@ -107,10 +107,12 @@ pub fn scrub(
                     inspect::check_segment(files, dir, sequence, &segment_ends)
                 }
                 FileFormat::Sections(kind) => {
-                    verify_stream(files, check, |input| find_section_damage(input, kind))
+                    verify_stream(files, &check.path, |input| find_section_damage(input, kind))
+                        .map(Vec::from_iter)
                 }
                 FileFormat::BodyFile(group) => {
-                    verify_stream(files, check, |input| body_files::find_damage(input, group))
+                    verify_stream(files, &check.path, |input| body_files::find_damage(input, group))
+                        .map(Vec::from_iter)
                 }
             };
             let fault = |(offset, what)| ScrubFault { file: check.path.clone(), offset, what };
@@ -209,19 +211,22 @@ fn open_file(files: &dyn Files, path: &Path) -> Result<Arc<dyn FileHandle>, File
 
 /// Reads a file from start to end. Stops at the first fault, because the record or section
 /// boundaries after it are unknown.
-fn verify_stream(
+pub(crate) fn verify_stream(
     files: &dyn Files,
-    check: &FileCheck,
+    path: &Path,
     find_damage: impl FnOnce(&mut dyn Read) -> io::Result<Option<(u64, String)>>,
-) -> Result<Vec<(u64, String)>, FileError> {
-    let handle = open_file(files, &check.path)?;
+) -> Result<Option<(u64, String)>, FileError> {
+    let handle = open_file(files, path)?;
     let mut input = BufReader::with_capacity(FILE_WRITE_BYTES, FileCursor::new(handle.clone()));
-    let fault = find_damage(&mut input).map_err(|e| FileError::new("read", &check.path, e))?;
+    let fault = find_damage(&mut input).map_err(|e| FileError::new("read", path, e))?;
     // A running store shortens a checkpoint that it has removed.
-    Ok(fault.into_iter().filter(|_| !handle.is_removed()).collect())
+    Ok(fault.filter(|_| !handle.is_removed()))
 }
 
-fn find_section_damage(input: &mut dyn Read, kind: FileKind) -> io::Result<Option<(u64, String)>> {
+pub(crate) fn find_section_damage(
+    input: &mut dyn Read,
+    kind: FileKind,
+) -> io::Result<Option<(u64, String)>> {
     let end = SectionReader::new(input, kind).and_then(|mut reader| {
         while reader.next()?.is_some() {}
         Ok(reader.offset())

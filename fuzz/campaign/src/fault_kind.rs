@@ -51,6 +51,10 @@ pub(super) enum FaultKind {
     FlippedBit,
     /// A bit flips in a sealed log segment of a killed store, and the node is rebuilt
     DamagedSegment,
+    /// A running store has a full or hung disk, a flipped bit or cut links, maybe beside a restart
+    SickNode,
+    /// Each of these sicknesses hits the leader and a follower
+    EachSickness,
     /// A store loses its disk, and is rebuilt
     LostDisk,
     /// A store loses its disk, and starts with the setting `single`
@@ -120,7 +124,12 @@ impl FaultKind {
     pub(super) fn is_exclusive(self) -> bool {
         let needs_peers =
             matches!(self, Self::ForgottenSingle | Self::OldDisk | Self::NewAddresses);
-        self == Self::DeadGateway || needs_peers || self.is_procedure() || self.is_beside()
+        self.needs_network() || needs_peers || self.is_procedure() || self.is_beside()
+    }
+
+    /// Whether a fault of the servers also changes the network.
+    pub(super) fn needs_network(self) -> bool {
+        matches!(self, Self::DeadGateway | Self::SickNode | Self::EachSickness)
     }
 
     /// Whether the fault is a long sequence of steps. Random episodes have it only on request.
@@ -128,6 +137,7 @@ impl FaultKind {
         matches!(
             self,
             Self::DamagedSegment
+                | Self::EachSickness
                 | Self::GrowShrink
                 | Self::MoveShard
                 | Self::SplitShards
@@ -153,7 +163,9 @@ impl FaultKind {
         match self {
             Partition | FlappingLinks | PacketLoss | SlowLink => "network",
             ClockStep => "clocks",
-            Kill | KillBeforeSilence | Restart | Pause | DeadGateway => "processes",
+            Kill | KillBeforeSilence | Restart | Pause | DeadGateway | SickNode | EachSickness => {
+                "processes"
+            }
             PowerCut | CheckpointCut | Blackout | LostWrites | FullDisk | SlowDisk
             | FailingDisk | FlippedBit | DamagedSegment | LostDisk | NoDescriptors
             | ShortenedFile | ForgottenSingle | OldDisk | NewAddresses => "disks",

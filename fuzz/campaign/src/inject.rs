@@ -14,6 +14,7 @@ mod partition;
 mod placement;
 mod processes;
 mod restores;
+mod sick_node;
 mod side;
 mod upgrade;
 

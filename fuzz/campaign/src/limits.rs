@@ -42,6 +42,20 @@ pub(super) const FAULT_DELAY_MS: Range<u64> = 0..2_000;
 /// Time without faults between two episodes.
 pub(super) const CALM_MS: Range<u64> = 500..3_000;
 
+/// How long a store is sick, and when another one restarts meanwhile.
+pub(super) const SICKNESS_LENGTH: Duration = Duration::from_secs(14);
+pub(super) const SICK_RESTART_AFTER: Duration = Duration::from_secs(3);
+/// How long each write and sync takes meanwhile, on all stores.
+pub(super) const USUAL_SYNC_MS: u64 = 2;
+/// The longest time in which a ready store may leave a request without an answer.
+pub(super) const SERVICE_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A sickness must show in `cluster status` within this time.
+pub(super) const ALARM_TIMEOUT: Duration = Duration::from_secs(30);
+/// The keys that a probe writes, the pause between its requests, and the size of their values.
+pub(super) const PROBE_KEYS: usize = 8;
+pub(super) const PROBE_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const KEPT_VALUE_BYTES: usize = 8_000;
+
 /// How long the system may take to become healthy, and an operator's step to succeed.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the traffic may take to complete after the last fault.

@@ -30,6 +30,8 @@ const TOOLS: &[(&str, &str)] = &[
     ("ip", "iproute2"),
     ("nft", "nftables"),
     ("strace", "strace"),
+    ("haproxy", "haproxy"),
+    ("redis-cli", "redis-tools"),
     ("xfs_io", "xfsprogs"),
     ("vde_switch", "vde-switch"),
     ("wirefilter", "vde-wirefilter"),

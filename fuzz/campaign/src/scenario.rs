@@ -31,6 +31,8 @@ pub(crate) enum Scenario {
     LostDisk,
     /// A disk is full, a store lacks file descriptors, and a file is cut short
     DiskAccidents,
+    /// Each sickness hits the leader and a follower, behind a load balancer
+    SickNodes,
     /// A node has `single` on an empty disk, one has an old disk, and all get new addresses
     Identity,
     /// A single node has each accident of disks, and gets a new address
@@ -82,6 +84,8 @@ impl Scenario {
             Self::DiskAccidents => {
                 &[&[(FullDisk, Any)], &[(NoDescriptors, Any)], &[(ShortenedFile, Any)]]
             }
+            Self::SickNodes if is_short => &[&[(SickNode, Any)]],
+            Self::SickNodes => &[&[(EachSickness, Any)]],
             Self::Identity => {
                 &[&[(ForgottenSingle, Any)], &[(OldDisk, Any)], &[(NewAddresses, Any)]]
             }
@@ -113,7 +117,7 @@ impl Scenario {
     /// The number of rounds without `--short`.
     pub(crate) fn default_rounds(self) -> usize {
         match self {
-            Self::MoveCells | Self::LoseCells | Self::Restores => 1,
+            Self::MoveCells | Self::LoseCells | Self::Restores | Self::SickNodes => 1,
             Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::DiskAccidents => 5,

@@ -185,12 +185,14 @@ impl SeedRun {
                     target,
                     random,
                 };
-                match network {
-                    Some(network) => injector.end_gateway_lease(network),
-                    None => injector.inject(kind),
+                match (kind, network) {
+                    (FaultKind::SickNode, Some(network)) => injector.make_node_sick(network),
+                    (FaultKind::EachSickness, Some(network)) => injector.run_each_sickness(network),
+                    (_, Some(network)) => injector.end_gateway_lease(network),
+                    (_, None) => injector.inject(kind),
                 }
             };
-        if episode.servers.is_some_and(|fault| fault.kind == FaultKind::DeadGateway) {
+        if episode.servers.is_some_and(|fault| fault.kind.needs_network()) {
             return run_fault(episode.servers, journal, |kind, random| {
                 inject_in_servers(kind, random, Some(network))
             });

@@ -8,6 +8,7 @@ mod host;
 mod logs;
 mod network;
 mod operator;
+mod redis_cli;
 mod servers;
 mod side_cluster;
 
@@ -22,6 +23,7 @@ pub(super) use disk::StoreDisk;
 pub(super) use host::{TestCell, TestHost};
 pub(super) use network::{DirectedLink, HostNetwork};
 pub(super) use operator::{ClusterOperator, check_nodes};
+pub(super) use redis_cli::{RedisCli, start_load_balancer};
 pub(super) use servers::{CA_FILE, LOGIN_KEY_FILE, RecoveryFailure, ServerRelease, ServerSet};
 pub(super) use side_cluster::{SIDE_DISK, SideCluster};
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
-use crate::disk_history::{AcknowledgedEntry, DiskHistory};
+use crate::disk_history::{AcknowledgedEntry, DiskHistory, ReportOrigin};
 use crate::group::Group;
 use crate::limits::{DISK_MARKS_SAVE_INTERVAL, DISK_REPORT_INTERVAL, DISK_REPORT_PAUSE};
 use crate::local_node::{GroupTable, LocalNode};
@@ -97,19 +97,21 @@ impl DiskReports {
         let request = self.write_report(peer);
         let response = self.local.transport().exchange_disk_reports(peer, request);
         match timeout(DISK_REPORT_INTERVAL, response).await {
-            Ok(Ok(Some(response))) => drop(self.accept(response).await),
+            Ok(Ok(Some(response))) => drop(self.accept(response, ReportOrigin::Response).await),
             Ok(Ok(None)) => self.history().admit_unchecked(peer),
             Ok(Err(_)) | Err(_) => {}
         }
     }
 
     pub(crate) fn answer(&self, request: Bytes) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(async move { Some(self.write_report(self.accept(request).await?)) })
+        Box::pin(async move {
+            Some(self.write_report(self.accept(request, ReportOrigin::Request).await?))
+        })
     }
 
     /// Returns the sender, or `None` if the report is invalid.
-    async fn accept(&self, report: Bytes) -> Option<NodeId> {
-        let peer = self.history().read_report(report, &|entry| self.lacks(entry));
+    async fn accept(&self, report: Bytes, origin: ReportOrigin) -> Option<NodeId> {
+        let peer = self.history().read_report(report, origin, &|entry| self.lacks(entry));
         let peer = peer.inspect_err(|error| tracing::error!(%error, "invalid disk report")).ok()?;
         self.history().save(false).await;
         Some(peer)

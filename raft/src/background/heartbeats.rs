@@ -5,24 +5,28 @@
 //! responses must not write. Sending heartbeats from this module allows an interval that is shorter
 //! than the timeout.
 //!
-//! A leader that has not heard from a majority for [`QUORUM_SILENCE_MAX`] pauses its heartbeats.
+//! A leader that has not heard from a majority for a while pauses its heartbeats.
 //! Without the pause, followers that still receive the heartbeats would never elect another leader.
 //! After the pause, the leader sends heartbeats again for a while, because the followers may be
 //! reachable again. It repeats this until a majority responds.
+//!
+//! A leader that is too sick to lead sends none at all.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use switchboard_engine::GroupId;
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::group::Group;
 use crate::local_node::GroupTable;
-use crate::openraft::config::{HEARTBEAT_INTERVAL, QUORUM_LOSS_PAUSE, QUORUM_SILENCE_MAX};
+use crate::openraft::config::{ElectionTiming, HEARTBEAT_INTERVAL};
 
 /// For each group that this node leads: the term, and when this task first saw the node lead in
 /// that term.
@@ -53,7 +57,7 @@ impl Leadership {
     }
 }
 
-pub(crate) async fn run(groups: Arc<GroupTable>, stop: CancellationToken) {
+pub(crate) async fn run(groups: Arc<GroupTable>, timing: ElectionTiming, stop: CancellationToken) {
     let mut interval = tokio::time::interval(HEARTBEAT_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut led_terms = LedTerms::new();
@@ -74,9 +78,10 @@ pub(crate) async fn run(groups: Arc<GroupTable>, stop: CancellationToken) {
             // A new leader has had no contact with a majority yet, so its silence counts from the
             // start of its leadership.
             let silence = quorum_silence.unwrap_or(Duration::MAX).min(led_since.elapsed());
-            if is_heartbeat_due(silence) {
-                // This fails if the group has stopped, which the failure watch reports.
-                let _ = group.raft().trigger().heartbeat().await;
+            if is_heartbeat_due(silence, timing) && !group.health().must_yield() {
+                // This fails if the group has stopped, which the failure watch reports. It waits only
+                // if the replica hangs, which must not hold up the other groups.
+                let _ = unconstrained(group.raft().trigger().heartbeat()).now_or_never();
             }
         }
         led_terms = still_led;
@@ -85,18 +90,20 @@ pub(crate) async fn run(groups: Arc<GroupTable>, stop: CancellationToken) {
 
 /// Whether a leader should send a heartbeat. `silence` is the time since it last heard from a
 /// majority.
-fn is_heartbeat_due(silence: Duration) -> bool {
-    let Some(excess) = silence.checked_sub(QUORUM_SILENCE_MAX) else { return true };
-    (excess.as_millis() / QUORUM_LOSS_PAUSE.as_millis()) % 2 == 1
+fn is_heartbeat_due(silence: Duration, timing: ElectionTiming) -> bool {
+    let Some(excess) = silence.checked_sub(timing.quorum_silence_max()) else { return true };
+    (excess.as_millis() / timing.quorum_loss_pause().as_millis()) % 2 == 1
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::openraft::config::{ELECTION_TIMEOUT_MIN, QUORUM_LOSS_PAUSE, QUORUM_SILENCE_MAX};
 
     #[test]
     fn a_leader_without_a_quorum_pauses_its_heartbeats_and_resumes_them() {
-        let moment = Duration::from_millis(1);
+        let (moment, timing) = (Duration::from_millis(1), ElectionTiming(ELECTION_TIMEOUT_MIN));
+        let is_heartbeat_due = |silence| is_heartbeat_due(silence, timing);
         let resumed = QUORUM_SILENCE_MAX + QUORUM_LOSS_PAUSE;
         assert!(is_heartbeat_due(Duration::ZERO));
         assert!(is_heartbeat_due(QUORUM_SILENCE_MAX - moment));

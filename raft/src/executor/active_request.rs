@@ -179,6 +179,9 @@ impl ActiveRequest {
             match halt {
                 None => return Ok(()),
                 Some(StepHalt::Unfit) => return Err(StepDelay::Stopped(StepStop::Unfit)),
+                Some(StepHalt::Unreadable(_)) if turn.rounds.leader.health.is_withdrawn() => {
+                    return Err(StepDelay::Stopped(StepStop::Unavailable));
+                }
                 Some(StepHalt::Unreadable(error)) => {
                     tracing::error!(%error, "cannot read a value from the disk");
                     output.effects.clear();

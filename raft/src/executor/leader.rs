@@ -11,6 +11,7 @@ use crate::{
     openraft::GroupRaft,
     propose::{admission::DiskAdmission, proposer::Proposer},
     read::barrier::ReadBarrier,
+    replica_health::ReplicaHealth,
     time::log_time::LogTime,
 };
 
@@ -21,6 +22,7 @@ pub(crate) struct ShardLeader {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) log_time: Arc<LogTime>,
     pub(crate) admission: Arc<DiskAdmission>,
+    pub(crate) health: Arc<ReplicaHealth>,
     pub(crate) lease_barrier: Arc<ReadBarrier>,
 }
 
@@ -38,10 +40,13 @@ pub(super) type PendingCommit = BoxFuture<'static, CommitOutcome>;
 
 impl ShardLeader {
     pub(super) fn has_lease(&self) -> bool {
-        self.raft.has_lease(&self.shard)
+        !self.health.is_withdrawn() && self.raft.has_lease(&self.shard)
     }
 
     pub(super) fn confirm(&self) -> PendingCommit {
+        if self.health.is_withdrawn() {
+            return Box::pin(async { CommitOutcome::Failed(StepStop::Unavailable) });
+        }
         let barrier = (!self.has_lease()).then(|| self.lease_barrier.clone());
         Box::pin(async move {
             match barrier {
@@ -56,7 +61,7 @@ impl ShardLeader {
     /// Proposes the effects of a round, or a tick.
     pub(super) fn commit(&self, command: Command) -> PendingCommit {
         let commands = vec![command];
-        let is_accepted = self.admission.accepts(&commands);
+        let is_accepted = !self.health.is_withdrawn() && self.admission.accepts(&commands);
         let proposed = is_accepted.then(|| self.proposer.propose_within(commands, Duration::ZERO));
         Box::pin(async move {
             let Some(Ok(replies)) = proposed else {

@@ -50,6 +50,11 @@ impl Group {
         delete_files(self.catch_ups.review(log, sample)).await;
     }
 
+    /// See [`CatchUps::end_replay`](crate::openraft::catch_ups::CatchUps::end_replay).
+    pub(crate) fn end_replay(&self, node: NodeId) -> bool {
+        self.catch_ups.end_replay(node)
+    }
+
     /// Whether a checkpoint would be in vain, because not even the last one may be purged.
     pub(crate) fn must_keep_log(&self) -> bool {
         let checkpoint = self.shard.checkpoint_meta().map(|it| it.at);

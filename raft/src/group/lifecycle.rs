@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use futures::{FutureExt, future::BoxFuture};
 use openraft::Raft;
@@ -24,7 +25,7 @@ use crate::limits::{GROUP_STOP_WAIT_MAX, ROLE_CHECK_PAUSE};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
 use crate::openraft::catch_ups::CatchUps;
-use crate::openraft::config::{VOTE_PAUSE_AFTER_RESTART, raft_config};
+use crate::openraft::config::{ElectionTiming, VOTE_PAUSE_AFTER_RESTART, raft_config};
 use crate::openraft::entry_sink::RaftEntrySink;
 use crate::openraft::log_store::LogStore;
 use crate::openraft::network::NetworkFactory;
@@ -36,6 +37,7 @@ use crate::propose::proposer::Proposer;
 use crate::propose::queue::QueueBounds;
 use crate::read::barrier::ReadBarrier;
 use crate::read::staleness::FollowerFreshness;
+use crate::replica_health::ReplicaHealth;
 use crate::time::clocks::ClusterClocks;
 use crate::time::log_time::LogTime;
 use crate::{NodeId, tasks};
@@ -55,7 +57,8 @@ pub(crate) struct GroupParts {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) snapshots: SnapshotDir,
     pub(crate) queue_bounds: QueueBounds,
-    pub(crate) admission: Arc<DiskAdmission>,
+    pub(crate) timing: ElectionTiming,
+    pub(crate) hash_interval: Duration,
     pub(crate) role_changes: watch::Sender<()>,
 }
 
@@ -74,7 +77,9 @@ impl Group {
 
     async fn start_raft(parts: GroupParts) -> Result<Arc<Self>, GroupOpenError> {
         let GroupParts { id, node_id, log, shard, clocks, transport, .. } = parts;
-        let GroupParts { snapshots, queue_bounds, admission, new_replica, .. } = parts;
+        let GroupParts { snapshots, queue_bounds, new_replica, role_changes, .. } = parts;
+        let admission = Arc::new(DiskAdmission::new(log.space().level));
+        let health = Arc::new(ReplicaHealth::new(shard.clone(), parts.hash_interval));
         let log_users = TaskTracker::new();
         let mut store = LogStore::new(log.clone(), id, log_users.token())
             .map_err(|source| GroupOpenError::Vote { group: id, source })?;
@@ -92,8 +97,13 @@ impl Group {
         let last_at_open = log.group_state(id).last;
         let notifier =
             Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
-        let machine =
-            StateMachine::new(shard.clone(), notifier.clone(), snapshots, log_users.token());
+        let machine = StateMachine::new(
+            shard.clone(),
+            health.clone(),
+            notifier.clone(),
+            snapshots,
+            log_users.token(),
+        );
         let catch_ups = CatchUps::default();
         let network = NetworkFactory {
             transport: transport.clone(),
@@ -102,14 +112,14 @@ impl Group {
             catch_ups: catch_ups.clone(),
             disk_history: parts.disk_history.clone(),
         };
-        let config = raft_config(format!("group-{id}"))
+        let config = raft_config(format!("group-{id}"), parts.timing)
             .map_err(|error| GroupOpenError::Config { reason: error.to_string() })?;
         let raft = Raft::new(node_id, config, network, store, machine)
             .boxed()
             .await
-            .map(GroupRaft::new)
+            .map(|raft| GroupRaft::new(raft, parts.timing))
             .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
-        tasks::spawn(announce_role_changes(raft.clone(), parts.role_changes));
+        tasks::spawn(announce_role_changes(raft.clone(), role_changes.clone()));
         let proposer = Arc::new(Proposer::new(log_time.clone(), queue_bounds));
         let applied = notifier.watch_applied();
         let sink = RaftEntrySink { raft: raft.clone(), log: log.clone(), group: id, applied };
@@ -122,6 +132,7 @@ impl Group {
             proposer: proposer.clone(),
             log_time,
             admission: admission.clone(),
+            health: health.clone(),
             lease_barrier: lease_barrier.clone(),
         };
         Ok(Arc::new(Self {
@@ -135,6 +146,10 @@ impl Group {
             proposer_task: Mutex::new(Some(proposer_task)),
             log_users,
             admission,
+            health,
+            was_frozen: AtomicBool::new(false),
+            was_withdrawn: AtomicBool::new(false),
+            role_changes,
             freshness: FollowerFreshness::default(),
             new_replica,
             disk_history: parts.disk_history,

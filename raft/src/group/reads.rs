@@ -20,7 +20,11 @@ impl Group {
     /// be. Concurrent calls share one check of leadership.
     pub async fn barrier(&self, consistency: Consistency) -> Result<Staleness, BarrierError> {
         match consistency {
-            Consistency::Local => return Ok(self.staleness()),
+            Consistency::Local if !self.health.has_diverged() => return Ok(self.staleness()),
+            _ if self.is_withdrawn() => {
+                return Err(BarrierError::NotLeader { leader: self.leader() });
+            }
+            Consistency::Local => {}
             Consistency::Lease if self.has_lease() => {}
             Consistency::Lease => self.lease_barrier.wait().await?,
             Consistency::Linearizable => self.read_index_barrier.wait().await?,
@@ -31,7 +35,7 @@ impl Group {
     /// Whether a read with [`Consistency::Lease`] can be answered at this moment, without waiting.
     #[must_use]
     pub fn has_lease(&self) -> bool {
-        self.raft.has_lease(&self.shard)
+        !self.is_withdrawn() && self.raft.has_lease(&self.shard)
     }
 
     /// False once the group has handed this user or key over. Ask *after* a read.
@@ -58,7 +62,8 @@ impl Group {
     /// Whether this replica is recent enough to take part in a hand-over.
     pub(crate) fn is_current(&self) -> bool {
         let is_recent = self.staleness().ms.is_some_and(|ms| ms <= HAND_OVER_STALENESS_MS_MAX);
-        self.shard().is_initialized() && (is_recent || self.status().voters == [self.node_id()])
+        let is_usable = self.shard().is_initialized() && !self.is_withdrawn();
+        is_usable && (is_recent || self.status().voters == [self.node_id()])
     }
 
     /// Records the leader's commit index, received at `arrived_at`, for computing staleness.

@@ -4,6 +4,7 @@ use futures::{FutureExt, future::BoxFuture};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
+use switchboard_engine::LogId;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
@@ -13,12 +14,13 @@ use crate::openraft::convert::to_engine;
 use crate::openraft::snapshot::{SnapshotData, SnapshotFile};
 use crate::openraft::transport::{AppendResponse, PeerRequest, PeerResponse};
 use crate::openraft::types::{RaftVote, TypeConfig, vote_parts};
+use crate::planted_bugs;
 
 /// Why a request of a peer gets no response. The peer may retry.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
     /// The group is shut down, stopped by a storage error, or waits for the sender to check that
-    /// this node's disk is no older copy.
+    /// this node's disk is no older copy. Or the replica is too sick for the request.
     #[error("group is stopped")]
     Stopped,
     /// The disk has no room for entries or a snapshot. They are refused before openraft gets them,
@@ -45,9 +47,6 @@ impl Group {
                 return Err(ReceiveError::Stopped);
             }
             Ok(match request {
-                PeerRequest::Append(rpc) if !rpc.entries.is_empty() && self.is_disk_full() => {
-                    return Err(ReceiveError::DiskFull);
-                }
                 PeerRequest::Append(rpc) | PeerRequest::Heartbeat(rpc) => {
                     PeerResponse::Append(self.append(rpc).await?)
                 }
@@ -62,6 +61,11 @@ impl Group {
                 PeerRequest::PreVote(rpc) => {
                     let response = self.raft().pre_vote(rpc).boxed().await;
                     PeerResponse::Vote(response.map_err(|_| ReceiveError::Stopped)?)
+                }
+                PeerRequest::TransferLeader(rpc)
+                    if *rpc.to_node_id() == self.node_id && self.health.is_frozen() =>
+                {
+                    return Err(ReceiveError::Stopped);
                 }
                 PeerRequest::TransferLeader(rpc) => {
                     let response = self.raft().handle_transfer_leader(rpc).boxed().await;
@@ -84,6 +88,15 @@ impl Group {
         // A leader of release 0.3.0 that steps down may still send its successor's commit index.
         // Under that index, this replica may have other entries than the successor.
         rpc.leader_commit.take_if(|at| to_engine(at).term > vote_parts(&rpc.vote).0);
+        if self.knows_rival_of(&rpc.vote) {
+            return self.refuse_rival(&rpc.vote);
+        }
+        if self.has_other_history(&rpc) {
+            return self.refuse_other_history(&rpc);
+        }
+        if !rpc.entries.is_empty() {
+            self.check_takes_entries()?;
+        }
         let committed = rpc.leader_commit.as_ref().map(|at| at.index);
         let progress = AppendProgress::of(&rpc);
         // Tokio makes a busy task yield at its next channel operation. Without `unconstrained`, a
@@ -95,6 +108,47 @@ impl Group {
             self.admit_if_caught_up(progress).await;
         }
         Ok(response)
+    }
+
+    fn check_takes_entries(&self) -> Result<(), ReceiveError> {
+        if self.health.is_frozen() {
+            return Err(ReceiveError::Stopped);
+        }
+        if self.is_disk_full() { Err(ReceiveError::DiskFull) } else { Ok(()) }
+    }
+
+    /// Of two leaders in one term, the one that still has a majority is right. Its entries can be told
+    /// from this replica's only in a later term, so it is made to start one.
+    fn refuse_rival(&self, leader: &RaftVote) -> Result<AppendResponse, ReceiveError> {
+        if !self.is_behind() {
+            return Err(ReceiveError::Stopped);
+        }
+        self.health.mark_diverged();
+        Ok(AppendResponse::HigherVote(RaftVote::new(vote_parts(leader).0 + 1, self.node_id)))
+    }
+
+    /// Whether the append would undo committed entries. If so, this replica has diverged.
+    fn has_other_history(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let entries = rpc.entries.iter().map(|entry| &entry.log_id);
+        let ids = rpc.prev_log_id.iter().chain(entries).chain(&rpc.leader_commit).map(to_engine);
+        let differs = self.is_contradicted(vote_parts(&rpc.vote).0, ids)
+            && !planted_bugs::COMMITTED_ENTRIES_GO.is_planted();
+        if differs {
+            self.health.mark_diverged();
+        }
+        differs
+    }
+
+    /// A conflict makes the leader look further back, until it sends a snapshot.
+    fn refuse_other_history(
+        &self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendResponse, ReceiveError> {
+        let is_missing = rpc.prev_log_id.as_ref().map(to_engine).is_some_and(|previous| {
+            previous.index > self.last_index()
+                || self.is_contradicted(vote_parts(&rpc.vote).0, [previous].into_iter())
+        });
+        if is_missing { Ok(AppendResponse::Conflict) } else { Err(ReceiveError::Stopped) }
     }
 
     /// Installs a snapshot that a leader sent, unless this replica is ahead of it or the disk has
@@ -124,10 +178,25 @@ impl Group {
                 return Err(ReceiveError::DiskFull);
             }
             let meta = file.read_meta().map_err(ReceiveError::Snapshot)?;
+            self.check_snapshot_fits(&vote, meta.last_log_id.as_ref().map(to_engine))?;
             let snapshot = Snapshot { meta, snapshot: SnapshotData::File(file) };
             let installed = self.raft().install_full_snapshot(vote, snapshot).await;
             installed.map(|response| response.vote).map_err(|_| ReceiveError::Stopped)
         })
+    }
+
+    /// A replica that has diverged takes only a snapshot that replaces all its entries.
+    fn check_snapshot_fits(&self, vote: &RaftVote, at: Option<LogId>) -> Result<(), ReceiveError> {
+        if self.is_contradicted(vote_parts(vote).0, at.into_iter()) {
+            self.health.mark_diverged();
+        }
+        let is_early =
+            self.health.has_diverged() && at.is_none_or(|at| at.index <= self.last_index());
+        if is_early || self.health.is_stalled_alone() || self.knows_rival_of(vote) {
+            Err(ReceiveError::Stopped)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether the leader or candidate with this vote has checked this node's disk.
@@ -158,7 +227,7 @@ impl Group {
         }
     }
 
-    fn vote(&self) -> RaftVote {
+    pub(super) fn vote(&self) -> RaftVote {
         self.raft().metrics().borrow_watched().vote
     }
 

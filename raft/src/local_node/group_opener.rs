@@ -14,7 +14,6 @@ use crate::group::Group;
 use crate::group::lifecycle::GroupParts;
 use crate::group::new_replica::NewReplicaMark;
 use crate::openraft::snapshot::SnapshotDir;
-use crate::propose::admission::DiskAdmission;
 use crate::propose::queue::QueueBounds;
 use crate::tasks;
 use crate::time::clocks::ClusterClocks;
@@ -23,7 +22,6 @@ use crate::time::clocks::ClusterClocks;
 pub(crate) struct GroupOpener {
     local: Arc<LocalNode>,
     snapshots: SnapshotDir,
-    admission: Arc<DiskAdmission>,
     clocks: Arc<ClusterClocks>,
     role_changes: watch::Sender<()>,
     allows_elections: AtomicBool,
@@ -32,16 +30,12 @@ pub(crate) struct GroupOpener {
 impl GroupOpener {
     pub(crate) fn new(local: Arc<LocalNode>, snapshots: SnapshotDir) -> Self {
         let clocks = Arc::new(ClusterClocks::new(local.options().clock.clone()));
-        let (admission, role_changes, allows_elections) = Default::default();
-        Self { local, snapshots, admission, clocks, role_changes, allows_elections }
+        let (role_changes, allows_elections) = Default::default();
+        Self { local, snapshots, clocks, role_changes, allows_elections }
     }
 
     pub(crate) fn snapshots(&self) -> &SnapshotDir {
         &self.snapshots
-    }
-
-    pub(crate) fn admission(&self) -> &Arc<DiskAdmission> {
-        &self.admission
     }
 
     pub(crate) fn clocks(&self) -> &Arc<ClusterClocks> {
@@ -174,7 +168,8 @@ impl GroupOpener {
                     commands_max: options.waiting_items_max,
                     bytes_max: options.waiting_bytes_max,
                 },
-                admission: self.admission.clone(),
+                timing: options.timing(),
+                hash_interval: options.hash_interval,
                 role_changes: self.role_changes.clone(),
             };
             let runtime =

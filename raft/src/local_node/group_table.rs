@@ -99,7 +99,8 @@ impl GroupTable {
         let group = groups.by_shard.get(shard_of(user, count) as usize)?.as_ref()?;
         // The answer to a write from just before a seal may still need the user's data.
         let has_user = group.owns(user) || group.hand_over_phase() == Some(HandOverPhase::Sealed);
-        (has_user && group.shard().applied().is_some()).then(|| group.clone())
+        let is_usable = group.shard().applied().is_some() && !group.health().has_diverged();
+        (has_user && is_usable).then(|| group.clone())
     }
 
     /// A group by its id, if this node has a replica.

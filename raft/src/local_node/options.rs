@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use switchboard_engine::command::Rules;
 use switchboard_engine::fs::{Files, RealFiles};
@@ -12,6 +13,7 @@ use tokio::runtime::Handle;
 use crate::NodeId;
 use crate::error::NodeOpenError;
 use crate::limits;
+use crate::openraft::config::ElectionTiming;
 use crate::openraft::transport::{NoPeers, Transport};
 
 /// The options of a node.
@@ -53,6 +55,13 @@ pub struct NodeOptions {
     /// Whether those runtimes write and sync small entries themselves, while they are nearly idle
     /// and syncs take less than a millisecond. Default: only the log's thread writes.
     pub writes_on_runtimes: bool,
+    /// The shortest election timeout, from 250 ms to 2 s. A dead leader is replaced after about three
+    /// times this. Default: 250 ms.
+    pub election_timeout: Duration,
+    /// The shortest pause between two passes that verify all files. Default: 10 minutes.
+    pub scrub_interval: Duration,
+    /// How often replicas compare their hashes. It must be the same on all nodes. Default: 10 minutes.
+    pub hash_interval: Duration,
 }
 
 impl NodeOptions {
@@ -75,15 +84,28 @@ impl NodeOptions {
             formats: Formats::OF_THIS_BUILD,
             runtimes: Vec::new(),
             writes_on_runtimes: false,
+            election_timeout: limits::ELECTION_TIMEOUT,
+            scrub_interval: limits::SCRUB_INTERVAL,
+            hash_interval: limits::HASH_INTERVAL,
         }
     }
 
-    /// Refuses segments that are too small for the log to accept a full entry.
+    pub(crate) fn timing(&self) -> ElectionTiming {
+        ElectionTiming(self.election_timeout)
+    }
+
+    /// Refuses segments that are too small for the log to accept a full entry, and an election timeout
+    /// outside its range.
     pub(crate) fn check(&self) -> Result<(), NodeOpenError> {
         let (found, bytes_min) = (self.log.segment_bytes, limits::SEGMENT_BYTES_MIN);
         if found < bytes_min {
             let reason = format!("{found} is too small: must be at least {bytes_min}");
             return Err(NodeOpenError::Options { option: "log.segment_bytes", reason });
+        }
+        let (shortest, longest) = (limits::ELECTION_TIMEOUT, limits::ELECTION_TIMEOUT_LONGEST);
+        if !(shortest..=longest).contains(&self.election_timeout) {
+            let reason = format!("must be from {shortest:?} to {longest:?}");
+            return Err(NodeOpenError::Options { option: "election_timeout", reason });
         }
         Ok(())
     }

@@ -18,18 +18,21 @@ use crate::background::checkpointer::{CheckpointPolicy, Checkpointer};
 use crate::background::compactor::{Compactor, mark_newest_segment};
 use crate::background::disk_reports::DiskReports;
 use crate::background::failure_watch::find_unreadable_format;
-use crate::background::{self, BackgroundTasks, clock_exchange, failure_watch, heartbeats};
+use crate::background::{
+    self, BackgroundTasks, clock_exchange, failure_watch, heartbeats, scrubber,
+};
 use crate::cells::{CellConfirmation, CellService, ReportExchange};
 use crate::disk_history::DiskHistory;
 use crate::error::{NodeFailure, NodeOpenError};
 use crate::hand_over::{CopyInstaller, CopySource, HandOverMonitor, ShardCopier, StepProposer};
+use crate::health::{HealthBoard, HealthMonitor};
 use crate::local_node::options::NodeOptions;
 use crate::local_node::{GroupOpener, GroupTable, ImportMark, LocalNode};
 use crate::openraft::snapshot::SnapshotDir;
 use crate::replicas::bootstrap::Bootstrap;
 use crate::replicas::disk_replacement::DiskReplacement;
-use crate::replicas::leadership;
 use crate::replicas::placement::PlacementFollower;
+use crate::replicas::{leadership, rebuild, relief};
 use crate::restore::is_restore_unfinished;
 use crate::tasks;
 
@@ -44,6 +47,7 @@ pub(super) struct NodeParts {
     pub(super) hand_overs: Arc<HandOverMonitor>,
     pub(super) cells: CellService,
     pub(super) disk_reports: Arc<DiskReports>,
+    pub(super) health: Arc<HealthBoard>,
     /// Set by the failure watch.
     pub(super) failure: watch::Sender<Option<NodeFailure>>,
     tasks: BackgroundTasks,
@@ -91,6 +95,7 @@ impl NodeParts {
                 source.clone(),
             ),
             disk_reports: DiskReports::new(local.clone(), groups.clone()),
+            health: Arc::default(),
             failure: watch::Sender::new(None),
             tasks: BackgroundTasks::default(),
             hand_overs,
@@ -98,18 +103,31 @@ impl NodeParts {
             groups,
             opener,
         };
+        parts.start_health_tasks();
         parts.start_replication_tasks();
         parts.start_hand_over_tasks(installer, source);
         parts.start_maintenance_tasks();
         parts
     }
 
+    fn start_health_tasks(&self) {
+        let Self { local, groups, health, tasks, .. } = self;
+        tasks.spawn(|stop| {
+            HealthMonitor::new(local.clone(), groups.clone(), health.clone()).run(stop)
+        });
+        tasks.spawn(|stop| relief::run(groups.clone(), health.clone(), stop));
+        tasks.spawn(|stop| rebuild::run(groups.clone(), health.clone(), stop));
+        tasks.spawn(|stop| scrubber::run(local.clone(), groups.clone(), stop));
+    }
+
     fn start_replication_tasks(&self) {
-        let Self { local, groups, tasks, .. } = self;
+        let Self { local, groups, health, tasks, .. } = self;
         tasks.spawn(|stop| self.disk_reports.clone().run(stop));
-        tasks.spawn(|stop| heartbeats::run(groups.clone(), stop));
+        tasks.spawn(|stop| heartbeats::run(groups.clone(), local.options().timing(), stop));
         tasks.spawn(|stop| background::propose_ticks(groups.clone(), stop));
-        tasks.spawn(|stop| leadership::balance_leaders(local.id(), groups.clone(), stop));
+        tasks.spawn(|stop| {
+            leadership::balance_leaders(local.id(), groups.clone(), health.clone(), stop)
+        });
         tasks.spawn(|stop| DiskReplacement::new(local.clone(), groups.clone()).run(stop));
     }
 
@@ -138,9 +156,6 @@ impl NodeParts {
         let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
         let compactor = Compactor::new(log.clone(), groups.clone(), schedule);
         tasks.spawn(|stop| Checkpointer::new(policy, groups.clone()).run(compactor, stop));
-        tasks.spawn(|stop| {
-            background::measure_disk_space(log.clone(), opener.admission().clone(), stop)
-        });
         let (clocks, transport) = (opener.clocks().clone(), options.transport.clone());
         let roles = opener.watch_roles();
         tasks.spawn(|stop| {

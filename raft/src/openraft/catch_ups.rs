@@ -153,6 +153,14 @@ impl CatchUps {
         catch_up.unsent.take()
     }
 
+    /// Keeps no more entries for a follower that needs a further snapshot. Returns whether one is being
+    /// sent already.
+    pub(crate) fn end_replay(&self, node: NodeId) -> bool {
+        let mut followers = self.0.lock();
+        followers.retain(|follower, it| *follower != node || it.phase != CatchUpPhase::Log);
+        followers.contains_key(&node)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().is_empty()
     }

@@ -1,7 +1,8 @@
 //! The configuration of openraft, with the reason for each value.
 //!
-//! The values are constants and not options. Lease, election timeout and checkpoint policy are
-//! correct only in combination, and tests with other values would test another system.
+//! The values are correct only in combination, so there is one option: the election timeout. It
+//! stretches the others in proportion ([`ElectionTiming`]). Reads never rely on a longer lease than the
+//! default one, so nodes with different settings are safe together.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const HEARTBEAT_ANSWER_MAX: Duration = Duration::from_millis(240);
 ///
 /// The timeout starts when the leader's lease has expired, so a follower asks for votes 650 to 800
 /// ms after it last heard from a leader. This wait accounts for nearly all of the failover time.
-pub(crate) const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+pub(crate) const ELECTION_TIMEOUT_MIN: Duration = limits::ELECTION_TIMEOUT;
 /// The longest election timeout, which is also the length of a leader's lease.
 pub(crate) const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(400);
 /// How long a leader keeps sending heartbeats without hearing from a majority. On a slow and
@@ -41,13 +42,40 @@ const _: () = assert!(ELECTION_TIMEOUT_MIN.as_millis() > 2 * HEARTBEAT_INTERVAL.
 const _: () = assert!(ELECTION_TIMEOUT_MIN.as_millis() > HEARTBEAT_ANSWER_MAX.as_millis());
 const _: () = assert!(QUORUM_LOSS_PAUSE.as_millis() >= 2 * ELECTION_TIMEOUT_MAX.as_millis());
 
+/// The timeouts of a node whose shortest election timeout is this.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ElectionTiming(pub(crate) Duration);
+
+impl ElectionTiming {
+    fn stretch(self, default: Duration) -> Duration {
+        Duration::from_millis(
+            to_millis(default) * to_millis(self.0) / to_millis(ELECTION_TIMEOUT_MIN),
+        )
+    }
+
+    pub(crate) fn quorum_silence_max(self) -> Duration {
+        self.stretch(QUORUM_SILENCE_MAX)
+    }
+
+    pub(crate) fn quorum_loss_pause(self) -> Duration {
+        self.stretch(QUORUM_LOSS_PAUSE)
+    }
+
+    pub(crate) fn peer_silence_max(self) -> Duration {
+        self.stretch(limits::PEER_SILENCE_MAX)
+    }
+}
+
 const fn to_millis(duration: Duration) -> u64 {
-    // Every duration above is a small constant.
+    // Every duration here is small.
     duration.as_millis() as u64
 }
 
 /// The configuration of one group.
-pub(crate) fn raft_config(cluster_name: String) -> Result<Arc<Config>, ConfigError> {
+pub(crate) fn raft_config(
+    cluster_name: String,
+    timing: ElectionTiming,
+) -> Result<Arc<Config>, ConfigError> {
     let config = Config {
         cluster_name,
         // Heartbeats are sent by `background/heartbeats.rs`. openraft uses this interval only as
@@ -56,9 +84,9 @@ pub(crate) fn raft_config(cluster_name: String) -> Result<Arc<Config>, ConfigErr
         enable_tick: false,
         // See `Group::allow_elections`.
         enable_elect: false,
-        heartbeat_interval: to_millis(HEARTBEAT_ANSWER_MAX),
-        election_timeout_min: to_millis(ELECTION_TIMEOUT_MIN),
-        election_timeout_max: to_millis(ELECTION_TIMEOUT_MAX),
+        heartbeat_interval: to_millis(timing.stretch(HEARTBEAT_ANSWER_MAX)),
+        election_timeout_min: to_millis(timing.stretch(ELECTION_TIMEOUT_MIN)),
+        election_timeout_max: to_millis(timing.stretch(ELECTION_TIMEOUT_MAX)),
         // Without a pre-vote, a node that returns from a partition would depose a healthy leader by
         // its higher term.
         enable_pre_vote: Some(true),
@@ -90,7 +118,10 @@ mod tests {
 
     #[test]
     fn openraft_accepts_the_config() {
-        let config = raft_config("test".into()).expect("valid");
+        let config =
+            raft_config("test".into(), ElectionTiming(ELECTION_TIMEOUT_MIN)).expect("valid");
+        raft_config("test".into(), ElectionTiming(limits::ELECTION_TIMEOUT_LONGEST))
+            .expect("valid");
         assert_eq!(config.enable_leader_restore, Some(false));
         assert_eq!(config.snapshot_policy, SnapshotPolicy::Never);
         assert!(config.max_payload_entries >= 1_024);

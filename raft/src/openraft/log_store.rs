@@ -30,7 +30,7 @@ use super::codec::{decode_vote, encode_vote};
 use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
 use super::loop_writer::LoopWriter;
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
-use crate::limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX};
+use crate::limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, DAMAGED_ENTRY_RETRY_PAUSE};
 use crate::{planted_bugs, tasks};
 
 /// One group's part of the node's log.
@@ -109,6 +109,11 @@ impl LogStore {
         tasks::run_independent(move || read_pinned(&pinned)).await.map_err(io::Error::other)?
     }
 
+    fn note_damage(&self, error: &io::Error) -> bool {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        cause.is_some_and(|cause| self.log.note_damage(cause))
+    }
+
     fn log_id_at(&self, index: u64) -> io::Result<LogId> {
         self.log.log_id_at(self.group, index).ok_or_else(|| {
             io::Error::new(io::ErrorKind::NotFound, format!("no entry at index {index}"))
@@ -170,7 +175,18 @@ impl RaftLogReader<TypeConfig> for LogStore {
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
         let range = self.clamp_to_log(start..end);
-        if range.is_empty() { Ok(Vec::new()) } else { self.read(range, APPEND_BYTES_MAX).await }
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        match self.read(range, APPEND_BYTES_MAX).await {
+            // An error would stop the group. A compaction purges the entry, and the follower that
+            // needs it gets a snapshot.
+            Err(error) if self.note_damage(&error) => {
+                tokio::time::sleep(DAMAGED_ENTRY_RETRY_PAUSE).await;
+                Ok(Vec::new())
+            }
+            entries => entries,
+        }
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {

@@ -66,6 +66,8 @@ impl SnapshotDir {
         let dir = self.clone();
         let keep_kind = |error| match error {
             ExportError::Write(error) => error,
+            // A damaged replica hands the lead over, so the group must not stop.
+            error @ ExportError::Message(_) => io::Error::new(io::ErrorKind::Interrupted, error),
             error => io::Error::other(error),
         };
         let export = move || {

@@ -27,11 +27,13 @@ use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::limits::{APPLY_COMMANDS_PER_TURN, DESCRIPTOR_RETRY_PAUSE};
 use crate::planted_bugs;
+use crate::replica_health::ReplicaHealth;
 use crate::tasks;
 
 /// The state machine of one group.
 pub(crate) struct StateMachine {
     shard: Arc<Shard>,
+    health: Arc<ReplicaHealth>,
     notifier: Arc<ApplyNotifier>,
     snapshots: SnapshotDir,
     in_use: TaskTrackerToken,
@@ -40,11 +42,12 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     pub(crate) fn new(
         shard: Arc<Shard>,
+        health: Arc<ReplicaHealth>,
         notifier: Arc<ApplyNotifier>,
         snapshots: SnapshotDir,
         in_use: TaskTrackerToken,
     ) -> Self {
-        Self { shard, notifier, snapshots, in_use }
+        Self { shard, health, notifier, snapshots, in_use }
     }
 
     fn new_snapshot_builder(&self, take_checkpoint: bool) -> SnapshotBuilder {
@@ -79,7 +82,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if planted_bugs::APPLY_BY_WALL_CLOCK.is_planted() {
                 payload = replace_stamp(self.notifier.log_time.clock_ms(), payload);
             }
+            let before_ms = self.shard.log_time_ms();
             let replies = self.shard.apply(log_id, &payload).map_err(io::Error::other)?;
+            self.health.hash_if_due(before_ms);
             commands += replies.len().max(1);
             let replies = Replies::new(replies);
             self.notifier.log_time.set_calendar(self.shard.calendar());

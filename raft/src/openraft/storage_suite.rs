@@ -16,6 +16,8 @@ use super::log_store::LogStore;
 use super::snapshot::SnapshotDir;
 use super::state_machine::StateMachine;
 use super::types::TypeConfig;
+use crate::limits::HASH_INTERVAL;
+use crate::replica_health::ReplicaHealth;
 use crate::time::clocks::ClusterClocks;
 use crate::time::log_time::LogTime;
 
@@ -41,7 +43,9 @@ fn build_stores() -> Result<(LogStore, StateMachine), Box<dyn std::error::Error 
     let notifier = Arc::new(ApplyNotifier::new(log_time, None, None));
     let snapshots = SnapshotDir::open(files, dir)?;
     let in_use = tokio_util::task::TaskTracker::new().token();
-    let machine = StateMachine::new(Arc::new(shard), notifier, snapshots, in_use.clone());
+    let shard = Arc::new(shard);
+    let health = Arc::new(ReplicaHealth::new(shard.clone(), HASH_INTERVAL));
+    let machine = StateMachine::new(shard, health, notifier, snapshots, in_use.clone());
     Ok((LogStore::new(log, 1, in_use)?, machine))
 }
 

@@ -241,6 +241,13 @@ pub trait Transport: Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
+    /// Calls [`Node::health_report`](crate::Node::health_report) on a peer, on the path of the
+    /// heartbeats. Resolves with `None` if the peer does not know this call. Without this method, a sick
+    /// node never steps back, and no replica is rebuilt.
+    fn ask_health(&self, _to: NodeId) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Calls [`Node::answer_cell`](crate::Node::answer_cell) on the node of any cell that has this
     /// address. The call fails when the connection is lost. Without this method, a cluster cannot
     /// be a cell.

@@ -1,51 +1,63 @@
-//! Decides which commands a node accepts while its disk is almost full.
+//! Decides which commands a replica accepts while disks are almost full.
 //!
-//! The log keeps a reserve of disk space, and reports when all other space is used up. From then
-//! on, a leader refuses commands that store more data: messages, sessions and values.
-//! Commands that free
-//! space, such as acks, purges and the end of sessions, still fit into the reserve, and so does a
-//! checkpoint.
+//! The log keeps a reserve of disk space, and reports when all other space is used up. Once no
+//! majority of a group has other space, its leader refuses commands that store more data: messages,
+//! sessions and values. Commands that free space, such as acks, purges and the end of sessions,
+//! still fit into the reserve, and so does a checkpoint.
 //!
-//! Once the disk has no room for another segment, a leader refuses every command, and a follower
+//! Once its own disk has no room for another segment, a leader refuses every command, and a follower
 //! refuses entries. The follower's leader sends them again later. A full node therefore delays its
 //! callers and does not fail.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use switchboard_engine::Command;
 use switchboard_engine::log::{Log, SpaceLevel};
 
 use crate::limits::SEGMENT_BYTES_MIN;
+use crate::planted_bugs;
 
-/// The free space on a node's disk when it was last measured. All groups of the node share it.
+/// This node's disk at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DiskState {
+    pub(crate) level: SpaceLevel,
+    /// So many writes wait that the log's queue could overflow, which would stop the group.
+    pub(crate) is_backlogged: bool,
+}
+
+/// What the disks allowed when they were last measured.
 #[derive(Debug, Default)]
 pub(crate) struct DiskAdmission {
-    level: AtomicU8,
+    is_in_reserve: AtomicBool,
+    refuses_data: AtomicBool,
+    refuses_all: AtomicBool,
 }
 
 impl DiskAdmission {
-    /// Notes the measured free space.
-    pub(crate) fn set_level(&self, level: SpaceLevel) {
-        let level = match level {
-            _ if crate::planted_bugs::FULL_DISK_ACCEPTS.is_planted() => 0,
-            SpaceLevel::Ample => 0,
-            SpaceLevel::Reserve => 1,
-            SpaceLevel::Full => 2,
-        };
-        self.level.store(level, Ordering::Relaxed);
+    pub(crate) fn new(level: SpaceLevel) -> Self {
+        let admission = Self::default();
+        admission.update(DiskState { level, is_backlogged: false }, level != SpaceLevel::Ample);
+        admission
+    }
+
+    /// `lacks_room` is true if no majority of the group has space beyond the reserve.
+    pub(crate) fn update(&self, own: DiskState, lacks_room: bool) {
+        if planted_bugs::FULL_DISK_ACCEPTS.is_planted() {
+            return;
+        }
+        self.is_in_reserve.store(own.level == SpaceLevel::Reserve, Relaxed);
+        self.refuses_data.store(lacks_room, Relaxed);
+        self.refuses_all.store(own.level == SpaceLevel::Full || own.is_backlogged, Relaxed);
     }
 
     /// Whether a follower has to refuse entries. Within the reserve it asks the log itself, because a
     /// burst of appends can fill the last segment between two measurements.
     pub(crate) fn is_disk_full(&self, log: &Log) -> bool {
-        match self.level.load(Ordering::Relaxed) {
-            0 => false,
-            1 => {
-                let stats = log.stats();
-                stats.space.level == SpaceLevel::Full || stats.queued_bytes > SEGMENT_BYTES_MIN / 4
-            }
-            _ => true,
-        }
+        let is_about_to_fill = || {
+            let stats = log.stats();
+            stats.space.level == SpaceLevel::Full || stats.queued_bytes > SEGMENT_BYTES_MIN / 4
+        };
+        self.refuses_all.load(Relaxed) || (self.is_in_reserve.load(Relaxed) && is_about_to_fill())
     }
 
     /// Whether all of `commands` may be proposed at this moment.
@@ -54,11 +66,9 @@ impl DiskAdmission {
     }
 
     pub(crate) fn accepts_write(&self, stores_data: impl FnOnce() -> bool) -> bool {
-        match self.level.load(Ordering::Relaxed) {
-            0 => true,
-            1 => !stores_data(),
-            _ => false,
-        }
+        let is_refused =
+            self.refuses_all.load(Relaxed) || (self.refuses_data.load(Relaxed) && stores_data());
+        !is_refused
     }
 }
 
@@ -80,14 +90,14 @@ mod tests {
             connection_id: 1,
             push_token: bytes::Bytes::new(),
         });
-        let admission = DiskAdmission::default();
+        let admission = DiskAdmission::new(SpaceLevel::Ample);
         assert!(admission.accepts(&[release(), claim.clone()]));
-        admission.set_level(SpaceLevel::Reserve);
+        let admission = DiskAdmission::new(SpaceLevel::Reserve);
         assert!(admission.accepts(&[release(), Command::Tick]));
         assert!(!admission.accepts(&[release(), claim]));
-        admission.set_level(SpaceLevel::Full);
+        let admission = DiskAdmission::new(SpaceLevel::Full);
         assert!(!admission.accepts(&[release()]));
-        admission.set_level(SpaceLevel::Ample);
+        let admission = DiskAdmission::new(SpaceLevel::Ample);
         assert!(admission.accepts(&[release()]));
     }
 }

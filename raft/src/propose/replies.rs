@@ -28,7 +28,7 @@ impl PendingReplies {
         (ReplySlot::Whole(sender), Self { receiver })
     }
 
-    pub(super) fn ready(result: ProposalResult) -> Self {
+    pub(crate) fn ready(result: ProposalResult) -> Self {
         let (sender, receiver) = oneshot::channel();
         // Sending cannot fail, because the receiver still exists.
         let _ = sender.send(result);

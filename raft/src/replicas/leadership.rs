@@ -5,29 +5,30 @@
 //! gets its share of the groups back.
 //!
 //! Which node should lead which group is a pure function of the placement. Every node has the
-//! placement, so the nodes need not agree on anything else.
+//! placement, so the nodes need not agree on anything else. A node that is sick, or was a short while
+//! ago, is passed over.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openraft::async_runtime::WatchReceiver;
 use switchboard_engine::{GroupId, META_GROUP};
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
 use crate::group::Group;
 use crate::group::status::{GroupStatus, ReplicaRole};
+use crate::health::{HealthBoard, HealthView};
 use crate::limits::{BALANCE_ENTRIES_BEHIND_MAX, BALANCE_INTERVAL};
 use crate::local_node::GroupTable;
 use crate::tasks::join_all;
 
 /// Transfers every group that this node leads to the most up-to-date voter.
-pub(crate) fn transfer_all(groups: Vec<Arc<Group>>) -> BoxFuture<'static, Vec<()>> {
-    join_all(groups.into_iter().map(|group| async move {
-        let Some(to) = choose_successor(group.node_id(), &group.status()) else { return };
+pub(crate) fn transfer_all(groups: Vec<Arc<Group>>, health: &HealthView) -> BoxFuture<'_, Vec<()>> {
+    join_all(groups.into_iter().map(move |group| async move {
+        let is_worse = |voter| health.is_worse(voter, group.id());
+        let Some(to) = choose_successor(group.node_id(), &group.status(), is_worse) else { return };
         if let Err(error) = group.transfer_leader(to).await {
             tracing::warn!(group = group.id(), to, %error, "leadership was not transferred");
         }
@@ -35,8 +36,12 @@ pub(crate) fn transfer_all(groups: Vec<Arc<Group>>) -> BoxFuture<'static, Vec<()
 }
 
 /// The other voter that holds the most entries, or `None` if this node does not lead. Among equals,
-/// the lowest id wins.
-fn choose_successor(node_id: NodeId, status: &GroupStatus) -> Option<NodeId> {
+/// the lowest id wins. A sick voter is the last choice.
+fn choose_successor(
+    node_id: NodeId,
+    status: &GroupStatus,
+    is_sick: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
     if status.role != ReplicaRole::Leader {
         return None;
     }
@@ -45,7 +50,7 @@ fn choose_successor(node_id: NodeId, status: &GroupStatus) -> Option<NodeId> {
         found.and_then(|(_, log_id)| log_id.map(|at| at.index))
     };
     let others = status.voters.iter().copied().filter(|voter| *voter != node_id);
-    others.max_by_key(|voter| (matched(*voter), Reverse(*voter)))
+    others.max_by_key(|voter| (!is_sick(*voter), matched(*voter), Reverse(*voter)))
 }
 
 /// Picks a leader round-robin by group id, ignoring how many other groups each voter leads.
@@ -137,6 +142,7 @@ fn plan_transfers(
 pub(crate) async fn balance_leaders(
     node_id: NodeId,
     groups: Arc<GroupTable>,
+    health: Arc<HealthBoard>,
     stop: CancellationToken,
 ) {
     let mut pause = BALANCE_INTERVAL;
@@ -147,20 +153,14 @@ pub(crate) async fn balance_leaders(
             () = tokio::time::sleep(pause) => {}
         }
         let groups = groups.all();
-        // A leader without a quorum does not know how far its followers have caught up.
-        let has_quorum = |group: &&Arc<Group>| {
-            let metrics = group.raft().metrics();
-            let acked = metrics.borrow_watched().last_quorum_acked;
-            acked.is_some_and(|acked| openraft::Instant::elapsed(&*acked) < Duration::from_secs(1))
-        };
         let statuses: Vec<_> =
-            groups.iter().filter(has_quorum).map(|group| group.status()).collect();
+            groups.iter().filter(|it| it.has_recent_quorum()).map(|group| group.status()).collect();
         pause = BALANCE_INTERVAL;
         let meta = groups.iter().find(|group| group.id() == META_GROUP);
         let desired_leaders = meta.map(|meta| compute_desired_leaders(meta)).unwrap_or_default();
         for (id, to) in plan_transfers(node_id, &statuses, &desired_leaders) {
             let Some(group) = groups.iter().find(|group| group.id() == id) else { continue };
-            if group.log_time().has_open_step() {
+            if group.log_time().has_open_step() || !health.view().is_well(to, id) {
                 continue;
             }
             match group.transfer_leader(to).await {
@@ -258,8 +258,10 @@ mod tests {
     }
 
     #[test]
-    fn the_voter_with_the_most_entries_is_the_successor() {
-        assert_eq!(choose_successor(1, &leader_status(1, &[(1, 1_000), (2, 7), (3, 8)])), Some(3));
-        assert_eq!(choose_successor(1, &leader_status(1, &[(2, 8), (3, 8)])), Some(2));
+    fn the_sound_voter_with_the_most_entries_is_the_successor() {
+        let uneven = leader_status(1, &[(1, 1_000), (2, 7), (3, 8)]);
+        assert_eq!(choose_successor(1, &uneven, |_| false), Some(3));
+        assert_eq!(choose_successor(1, &uneven, |voter| voter == 3), Some(2));
+        assert_eq!(choose_successor(1, &leader_status(1, &[(2, 8), (3, 8)]), |_| false), Some(2));
     }
 }

@@ -158,6 +158,13 @@ pub(crate) fn from_transfer_error(error: &TransferError) -> Status {
     }
 }
 
+pub(crate) fn too_sick_to_lead(node: u64) -> Status {
+    let message = format!(
+        "node {node} is sick and would hand the lead back: see `switchboard cluster status`"
+    );
+    status(Code::Unavailable, "TRANSFER_REFUSED", message, Some(RETRY_AFTER))
+}
+
 pub fn unknown_node(node: u64) -> Status {
     status(Code::NotFound, "UNKNOWN_NODE", format!("there is no node {node} in this cluster"), None)
 }

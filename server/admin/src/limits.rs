@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
+pub use switchboard_node::limits::REPLICAS_PER_SHARD;
 pub(crate) use switchboard_node::limits::{
-    CELL_LINK_CHECK_INTERVAL, FORWARD_TIMEOUT, LEADERLESS_MAX, PEER_CONNECT_TIMEOUT,
-    PEER_DIAL_PAUSE, PEER_PING_INTERVAL, PEER_PING_TIMEOUT, RETRY_AFTER,
+    CELL_LINK_CHECK_INTERVAL, FORWARD_TIMEOUT, PEER_CONNECT_TIMEOUT, PEER_DIAL_PAUSE,
+    PEER_PING_INTERVAL, PEER_PING_TIMEOUT, READY_CHECK_INTERVAL, RETRY_AFTER,
 };
 
 // Plans
-
-/// A plan adds replicas to a shard until it has this many.
-pub const REPLICAS_PER_SHARD: usize = 3;
 
 // The number of shards
 
@@ -111,13 +109,6 @@ pub(crate) const BACKUP_FAILED_NODES_MAX: usize = 8;
 
 // Starting and stopping
 
-/// How often a starting node checks whether every shard has a leader.
-pub const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// How often a node that was ready checks whether every shard still has a leader.
-pub const READINESS_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a starting node that serves half of the shards waits for the others, before it is
-/// ready.
-pub(crate) const ALL_SHARDS_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a new node with `single` listens for a cluster that knows its address.
 pub const FOUNDING_WAIT: Duration = Duration::from_millis(400);
 /// How often a node with `single` checks whether another cluster has called it.

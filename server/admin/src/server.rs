@@ -5,7 +5,6 @@ mod error;
 mod identity;
 mod open_node;
 mod options;
-mod readiness;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -84,7 +83,7 @@ async fn launch(
     let readiness = Readiness::new();
     store
         .shutdown
-        .spawn_until_triggered(readiness::keep_up_to_date(store.clone(), readiness.clone()));
+        .spawn_until_triggered(store.health.clone().keep_readiness_up_to_date(readiness.clone()));
     let mut rpcs = messaging_rpcs(&messaging);
     rpcs.extend(admin_rpcs(&admin));
     let grpc = build_grpc_server(&store, rpcs, &readiness, config.accepted.clone());
@@ -185,7 +184,7 @@ impl StoreServer {
     /// Resolves when this node belongs to a cluster in which every shard has a leader, or 10 s
     /// after half of them have one, and its replicas have caught up.
     pub async fn ready(&self) {
-        readiness::wait_until_ready(&self.store).await;
+        self.store.health.wait_until_ready().await;
     }
 
     /// Like [`Self::ready`], but fails if the node cannot continue, and so never becomes ready.

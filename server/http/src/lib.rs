@@ -37,7 +37,7 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
 use serde_json::Value;
 use switchboard_messaging::Messaging;
-use switchboard_node::{Replicas, Scope, Values, check_api_key};
+use switchboard_node::{Replicas, Scope, Values, check_api_key, may_lack_api_key};
 use switchboard_process::Shutdown;
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -172,10 +172,11 @@ impl RequestGuard {
         let value = headers.get(header::AUTHORIZATION).ok_or_else(ProblemDetails::missing_key)?;
         let credentials = value.to_str().ok().and_then(|value| value.split_once(' '));
         let key = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let key = key.and_then(|(_, key)| check_api_key(&self.replicas, key.trim()));
-        match key {
+        let key = key.map_or("", |(_, key)| key.trim());
+        match check_api_key(&self.replicas, key) {
             Some(key) if key.allows(scope) => Ok(ApiCaller::Key(key)),
             Some(_) => Err(ProblemDetails::missing_scope(scope.name())),
+            None if may_lack_api_key(&self.replicas, key) => Err(ProblemDetails::unchecked_key()),
             None => Err(self.wrong_keys.count()),
         }
     }

@@ -90,6 +90,11 @@ impl ProblemDetails {
         Self::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", detail)
     }
 
+    pub(crate) fn unchecked_key() -> Self {
+        let detail = "this node cannot check the API key now: try again, or ask another node";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE", detail)
+    }
+
     pub(crate) fn too_many_wrong_keys() -> Self {
         let detail = "too many requests with wrong API keys";
         Self::new(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY_WRONG_KEYS", detail)

@@ -2,6 +2,7 @@
 
 use switchboard_api::v1::ItemStatus;
 pub(crate) use switchboard_node::errors::*;
+use switchboard_raft::Group;
 use tonic::{Code, Status};
 
 /// `min_position` is higher than any position that the shard has assigned.
@@ -10,9 +11,12 @@ pub(crate) fn unknown_position(position: u64) -> Status {
     status(Code::InvalidArgument, "POSITION_UNKNOWN", message, None)
 }
 
-/// A message cannot be read from the disk.
-pub(crate) fn unreadable_message(error: &dyn std::error::Error) -> Status {
+/// A message cannot be read from the disk. The caller may repeat if another replica takes over.
+pub(crate) fn unreadable_message(replica: &Group, error: &dyn std::error::Error) -> Status {
     tracing::error!(%error, "cannot read a message from the disk");
+    if replica.is_withdrawn() {
+        return not_yet("this replica is damaged, and another one takes over");
+    }
     status(Code::DataLoss, "UNREADABLE", format!("cannot read a message: {error}"), None)
 }
 

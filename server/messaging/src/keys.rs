@@ -161,7 +161,7 @@ impl KeyDirectory {
         let read = tokio::task::spawn_blocking(move || shard.published_keys(&device));
         let published = match read.await {
             Ok(Ok(published)) => published,
-            Ok(Err(error)) => return Err(errors::unreadable_message(&error)),
+            Ok(Err(error)) => return Err(errors::unreadable_message(&group, &error)),
             Err(error) => return Err(errors::internal(format!("the read task ended: {error}"))),
         };
         let Some(published) = published else { return check_owner(&group, &user).map(|()| None) };

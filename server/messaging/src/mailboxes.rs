@@ -78,7 +78,7 @@ impl Mailboxes {
         });
         let page = match read.await {
             Ok(Ok(page)) => page,
-            Ok(Err(error)) => return Err(errors::unreadable_message(&error)),
+            Ok(Err(error)) => return Err(errors::unreadable_message(&group, &error)),
             Err(error) => return Err(errors::internal(format!("the fetch task ended: {error}"))),
         };
         check_owner(&group, &user)?;

@@ -7,7 +7,7 @@
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest};
 use switchboard_engine::{ApiKeyId, ApiKeyInfo};
 
-use crate::{cluster::replicas::Replicas, hex};
+use crate::{cluster::replicas::Replicas, hex, limits::API_KEYS_STALENESS_MS_MAX};
 
 /// An action that an API key can permit. The discriminant is a bit position in the replicated
 /// state, so it must never change.
@@ -114,4 +114,13 @@ pub fn check_api_key(replicas: &Replicas, key: &str) -> Option<ValidApiKey> {
         verify_slices_are_equal(&known.sha256, &sha256).ok()?;
         Some(ValidApiKey { id, scopes: known.scopes })
     })
+}
+
+/// Whether a word that [`check_api_key`] has not found may be a valid key all the same, because this
+/// node has not heard from the meta group lately.
+pub fn may_lack_api_key(replicas: &Replicas, word: &str) -> bool {
+    let meta = replicas.meta();
+    let is_recent = meta.staleness().ms.is_some_and(|ms| ms <= API_KEYS_STALENESS_MS_MAX);
+    let is_current = is_recent && !meta.is_new() && !meta.is_wrong();
+    word.starts_with("sb_") && !is_current
 }

@@ -5,6 +5,8 @@
 //!    ▼
 //!  store_node.rs   holds the parts below, and starts their tasks
 //!    ▼
+//!  health.rs       whether the node is ready, or out of service
+//!    ▼
 //!  values/         the key-value store, in the types of the engine
 //!    ▼
 //!  cluster/        the replicas here, the other nodes, and which of them answers
@@ -22,6 +24,7 @@ mod api_keys;
 mod cluster;
 pub mod errors;
 mod grpc;
+mod health;
 pub mod limits;
 mod machine_memory;
 mod responses;
@@ -29,7 +32,9 @@ mod store_node;
 mod values;
 
 pub use self::{
-    api_keys::{Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, hash_key},
+    api_keys::{
+        Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, hash_key, may_lack_api_key,
+    },
     cluster::{
         client_news::{ClientNews, RedisPort, SubscriptionCounts},
         forwarding::{Destination, Forwarder, PendingAnswer, RpcTable},
@@ -59,6 +64,7 @@ pub use self::{
         rpcs::{FORWARDED_COUNT, PERMISSIONS},
         values::serve_writes,
     },
+    health::{NodeHealth, describe_alarm},
     machine_memory::MachineMemory,
     responses::{
         ResponseStream, StreamSender, end_with_error, end_with_shutdown_error, fit_nodes,

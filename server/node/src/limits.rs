@@ -25,6 +25,19 @@ pub const HTTP2_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// A node stops being ready once a shard has had no leader for this long. An election takes less
 /// time.
 pub const LEADERLESS_MAX: Duration = Duration::from_secs(3);
+/// It is at least this many election timeouts.
+pub(crate) const LEADERLESS_ELECTION_TIMEOUTS: u32 = 4;
+/// A plan adds replicas to a shard until it has this many.
+pub const REPLICAS_PER_SHARD: usize = 3;
+/// How often a starting node checks whether every shard has a leader.
+pub const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a node that was ready checks whether every shard still has a leader.
+pub(crate) const READINESS_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a starting node that serves half of the shards waits for the others, before it is
+/// ready.
+pub(crate) const ALL_SHARDS_WAIT_MAX: Duration = Duration::from_secs(10);
+/// A node calls an API key wrong only if its replica of the meta group is at most this stale.
+pub(crate) const API_KEYS_STALENESS_MS_MAX: u64 = 1_000;
 /// How often a leader compares the limits of its shards with its configuration.
 pub const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

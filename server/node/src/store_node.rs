@@ -21,6 +21,7 @@ use crate::{
         shard_map::ShardMap,
         watches::Watches,
     },
+    health::NodeHealth,
     machine_memory::MachineMemory,
     values::Values,
 };
@@ -34,7 +35,8 @@ pub struct StoreNode {
     pub watches: Arc<Watches>,
     pub values: Arc<Values>,
     pub(crate) memory: Arc<MemoryWatch>,
-    pub client_news: ClientNews,
+    pub health: Arc<NodeHealth>,
+    pub client_news: Arc<ClientNews>,
     pub(crate) shard_map: Arc<ShardMap>,
     /// Ends the tasks and calls of all parts.
     pub shutdown: Shutdown,
@@ -57,7 +59,13 @@ impl StoreNode {
         let shard_map = ShardMap::new(&replicas, &leaders, &shutdown);
         let watches = Watches::new(&replicas, &peers, &leaders, &shutdown);
         let memory = MemoryWatch::new(&replicas, &peers, machine);
+        let values =
+            Values::new(&replicas, &peers, &leaders, &watches, &memory, value_memory_bytes_max);
+        let client_news = ClientNews::new(&replicas, &peers);
+        let health = NodeHealth::new(&replicas, &peers, &leaders, &values);
 
+        shutdown.spawn_until_triggered(client_news.clone().report_misses());
+        shutdown.spawn_until_triggered(health.clone().judge_service());
         shutdown.spawn_until_triggered(memory.clone().run());
         shutdown.spawn_until_triggered(rules::keep_up_to_date(replicas.clone()));
         shutdown.spawn_until_triggered(leaders.clone().poll_leaders());
@@ -67,16 +75,10 @@ impl StoreNode {
 
         Arc::new(Self {
             forwarder: Forwarder::new(&replicas, &peers, &leaders),
-            values: Values::new(
-                &replicas,
-                &peers,
-                &leaders,
-                &watches,
-                &memory,
-                value_memory_bytes_max,
-            ),
+            values,
+            health,
+            client_news,
             memory,
-            client_news: ClientNews::new(&replicas, &peers),
             peers,
             replicas,
             leaders,

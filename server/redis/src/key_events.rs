@@ -2,8 +2,10 @@
 //!
 //! While a node has a subscriber for such events, it follows the removals in all shards, and publishes
 //! them to its own subscribers. The setting is a value of the store, so it holds for all nodes.
+//!
+//! If the node loses track of the removals, it closes the connections of these subscribers.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -75,21 +77,29 @@ pub(crate) fn follow(server: &RespServer) -> Arc<KeyEventTask> {
     });
     *running = Arc::downgrade(&task);
     server.store.shutdown.spawn(stop.run_until_cancelled_owned(async move {
+        let mut letters = Bytes::new();
         loop {
-            let ended = publish_removals(&store, &channels, &has_started).await;
+            let ended = publish_removals(&store, &channels, &has_started, &mut letters).await;
             tracing::debug!(?ended, "events of keys are interrupted");
+            if has_started.is_cancelled() && !letters.is_empty() {
+                // The next subscriber starts a new task, and waits until that follows the removals.
+                *channels.key_events.lock() = Weak::new();
+                return channels.close_subscribers(|kind, name, _| may_match(kind, name));
+            }
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }));
     task
 }
 
+/// Keeps `letters` at the setting as it was last read.
 async fn publish_removals(
     store: &StoreNode,
     channels: &Channels,
     has_started: &CancellationToken,
+    letters: &mut Bytes,
 ) -> ValueResult<()> {
-    let mut letters = read_setting(store).await.unwrap_or_default();
+    *letters = read_setting(store).await.unwrap_or(letters.clone());
     let removals = store.values.watch_values(WatchFilter::Removals, Vec::new()).await?;
     let mut removals = removals.ready_chunks(VALUE_CHANGES_MAX);
     has_started.cancel();
@@ -100,10 +110,10 @@ async fn publish_removals(
         // would overflow if it were not read meanwhile.
         let mut read = std::pin::pin!(read_setting(store));
         let mut later = Vec::new();
-        letters = loop {
+        *letters = loop {
             tokio::select! {
                 biased;
-                read = &mut read => break read.unwrap_or(letters),
+                read = &mut read => break read.unwrap_or(letters.clone()),
                 Some(more) = removals.next() => later.extend(more),
             }
         };
@@ -111,7 +121,7 @@ async fn publish_removals(
         for removal in chunk {
             let removal = removal?;
             if let Some(database) = databases.iter().position(|it| *it == removal.namespace) {
-                publish_removal(channels, &letters, database, &removal);
+                publish_removal(channels, letters, database, &removal);
             }
         }
     }

@@ -78,6 +78,8 @@ pub(crate) const RESP_REPEAT_AGE_MAX: Duration =
 pub(crate) const RESP_WATCHED_KEYS_MAX: usize = 16_384;
 /// The time for a TLS handshake, and then for the login.
 pub(crate) const RESP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// When a node goes out of service, its connections get this long for the replies that are due.
+pub(crate) const RESP_CLOSE_WAIT: Duration = Duration::from_secs(1);
 /// A client that neither finishes its command nor reads a reply is closed after once to twice this
 /// time.
 pub(crate) const RESP_STALL_TIMEOUT: Duration = Duration::from_secs(15);

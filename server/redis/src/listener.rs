@@ -13,7 +13,9 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     commands, connection, limits,
-    server::{RespServer, StepOrder, passwords::RespPasswords, stats::CommandStats},
+    server::{
+        RespServer, StepOrder, passwords::RespPasswords, socket::SharedSocket, stats::CommandStats,
+    },
     session::RespSession,
 };
 
@@ -76,6 +78,7 @@ impl RespListener {
             self.order,
             stats,
         );
+        server.store.shutdown.spawn_until_triggered(close_during_outages(server.clone()));
         for id in 1.. {
             let event_loop = event_loops::pick();
             let accepted = event_loops::accept_for(&event_loop, self.listener.accept()).await;
@@ -90,7 +93,14 @@ impl RespListener {
                 continue;
             }
             server.totals.connections.add(1);
-            let session = RespSession::new(server.clone(), server.clients.add(id, address));
+            let Ok(socket) = prepare(socket) else { continue };
+            // A child token has a lock of its own, which the connections of other loops do not share.
+            let stop = server.store.shutdown.token().child_token();
+            let client = server.clients.add(id, address, socket.clone(), stop.clone());
+            let mut session = RespSession::new(server.clone(), client, stop);
+            if let Some(reason) = server.store.health.explain_outage() {
+                session.close_with(RespSession::out_of_service(&reason));
+            }
             let (tls, guard) = (tls.clone(), server.store.shutdown.hold());
             event_loop.spawn(async move {
                 let connections = metrics::gauge!("switchboard_store_resp_connections");
@@ -105,15 +115,29 @@ impl RespListener {
     }
 }
 
-async fn serve(
-    socket: TcpStream,
-    tls: Option<TlsAcceptor>,
-    session: RespSession,
-) -> io::Result<()> {
+/// Clients open a new connection only if theirs breaks. That is how they get to another node.
+async fn close_during_outages(server: Arc<RespServer>) {
+    loop {
+        server.store.health.wait_for_outage().await;
+        server.clients.close_all();
+        sleep(limits::RESP_CLOSE_WAIT).await;
+        server.clients.cut_closing();
+    }
+}
+
+fn prepare(socket: TcpStream) -> io::Result<SharedSocket> {
     socket.set_nodelay(true)?;
     // Pools keep connections idle for hours, so only the system can tell that a client is gone.
     let probes = socket2::TcpKeepalive::new().with_time(limits::RESP_KEEP_ALIVE);
     socket2::SockRef::from(&socket).set_tcp_keepalive(&probes)?;
+    Ok(SharedSocket::new(socket))
+}
+
+async fn serve(
+    socket: SharedSocket,
+    tls: Option<TlsAcceptor>,
+    session: RespSession,
+) -> io::Result<()> {
     match tls {
         Some(tls) => {
             let socket =

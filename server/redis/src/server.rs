@@ -3,15 +3,19 @@
 pub(crate) mod channels;
 pub(crate) mod clients;
 pub(crate) mod passwords;
+pub(crate) mod socket;
 pub(crate) mod stats;
 
 mod guesses;
 mod refusals;
 mod script_cache;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -167,6 +171,10 @@ impl RedisPort for NewsListener {
             News::ShardPublication(it) => return deliver(NameKind::ShardChannel, it),
             News::Script(source) => drop(self.scripts.keep(source)),
             News::ForgetScripts(_) => self.scripts.forget_all(),
+            News::MissedMsAgo(ms) => {
+                self.channels.close_subscribers(|_, _, age| age >= Duration::from_millis(*ms));
+            }
+            News::Relay(_) => {}
         }
         0
     }

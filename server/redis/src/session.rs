@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_engine::ValueKey;
-use switchboard_node::{Scope, ValidApiKey, check_api_key, has_api_key};
+use switchboard_node::{Scope, ValidApiKey, check_api_key, has_api_key, may_lack_api_key};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -28,7 +28,7 @@ pub(crate) struct RespSession {
     pub(crate) client: ClientEntry,
     /// No further command is read.
     pub(crate) is_closing: bool,
-    /// Closes the connection: at a shutdown, or when too many publications wait for it.
+    /// Closes the connection: at a shutdown or an outage, or when a subscriber misses publications.
     pub(crate) stop: CancellationToken,
     pub(crate) transaction: Option<QueuedCommands>,
     pub(crate) watched: Option<WatchedKeys>,
@@ -99,10 +99,13 @@ impl QueuedCommands {
 pub(crate) type WatchedKeys = Arc<Mutex<RespResult<BTreeMap<ValueKey, ValueStamp>>>>;
 
 impl RespSession {
-    pub(crate) fn new(server: Arc<RespServer>, client: ClientEntry) -> Self {
+    pub(crate) fn new(
+        server: Arc<RespServer>,
+        client: ClientEntry,
+        stop: CancellationToken,
+    ) -> Self {
         Self {
-            // A child token has a lock of its own, which the connections of other loops do not share.
-            stop: server.store.shutdown.token().child_token(),
+            stop,
             plan: CommandPlan::new(server),
             client,
             is_closing: false,
@@ -169,9 +172,14 @@ impl RespSession {
 
     fn log_in(&mut self, word: &[u8]) -> RespResult<()> {
         let replicas = &self.server().store.replicas;
-        let key = check_api_key(replicas, &String::from_utf8_lossy(word.trim_ascii()));
+        let text = String::from_utf8_lossy(word.trim_ascii());
+        let key = check_api_key(replicas, &text);
+        let may_be_valid = key.is_none() && may_lack_api_key(replicas, &text);
         if key.is_none() && self.log_in_with_password(word)? {
             return Ok(());
+        }
+        if may_be_valid {
+            return Err(RespError::fixed("TRYAGAIN this node cannot check the API key now"));
         }
         let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
         let key = key.ok_or(RespError::new(wrong))?;
@@ -255,7 +263,15 @@ impl RespSession {
         self.plan.reply(&self.client.answer(&arguments[0], &arguments[1..])?)
     }
 
+    /// The error with which Redis tells load balancers and clients that it cannot serve yet.
+    pub(crate) fn out_of_service(reason: &str) -> RespError {
+        RespError::new(format!("LOADING this node cannot serve: {reason}"))
+    }
+
     pub(crate) fn ping(&mut self, arguments: &[Bytes]) -> RespResult<()> {
+        if let Some(reason) = self.server().store.health.explain_failed_check() {
+            return Err(Self::out_of_service(&reason));
+        }
         let reply = match arguments {
             [_, _, ..] => return Err(RespError::argument_count("ping")),
             _ if self.is_only_listening() => {

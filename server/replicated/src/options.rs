@@ -9,6 +9,7 @@ use std::{
 
 use switchboard_admin::ServerOptions;
 use switchboard_api::{limits::SHARDS_MAX, v1::NodeInfo};
+use switchboard_raft::limits::{ELECTION_TIMEOUT, ELECTION_TIMEOUT_LONGEST};
 use switchboard_service::is_host_port;
 use switchboard_transport::Credentials;
 
@@ -33,6 +34,7 @@ pub struct ClusterOptions {
     /// The files of the CA, the certificate and its key.
     credentials: Option<[PathBuf; 3]>,
     shards: u32,
+    election_timeout: Duration,
     memory_bytes_max: Option<u64>,
 }
 
@@ -59,6 +61,7 @@ impl ClusterOptions {
             listen: None,
             credentials: None,
             shards: 0,
+            election_timeout: ELECTION_TIMEOUT,
             memory_bytes_max: None,
         }
     }
@@ -111,6 +114,12 @@ impl ClusterOptions {
         Self { memory_bytes_max: Some(bytes), ..self }
     }
 
+    /// The shortest election timeout, from 250 ms to 2 s. A dead leader is replaced after about three
+    /// times this. Raise it if machines pause for long. Default: 250 ms.
+    pub fn election_timeout(self, timeout: Duration) -> Self {
+        Self { election_timeout: timeout, ..self }
+    }
+
     /// Lets the start fail if the cluster does not serve this long after the directory was opened.
     /// Default: it waits, and logs every 5 s what it waits for.
     pub fn start_timeout(self, timeout: Duration) -> Self {
@@ -133,6 +142,7 @@ impl ClusterOptions {
         config.single = self.peers.len() == 1 && !self.is_joining;
         config.shards = self.shards;
         config.value_memory_bytes_max = self.memory_bytes_max.unwrap_or(0);
+        config.raft.election_timeout = self.election_timeout;
         config.raft.log.segment_bytes = SEGMENT_BYTES;
         if own.port() != 0 {
             config.raft.address = self.address();
@@ -162,6 +172,9 @@ impl ClusterOptions {
             )
         } else if let Some(bytes @ ..MEMORY_LIMIT_BYTES_MIN) = bytes {
             ("memory_limit", format!("{bytes} bytes are less than 1 MiB"))
+        } else if !(ELECTION_TIMEOUT..=ELECTION_TIMEOUT_LONGEST).contains(&self.election_timeout) {
+            let range = format!("from {ELECTION_TIMEOUT:?} to {ELECTION_TIMEOUT_LONGEST:?}");
+            ("election_timeout", format!("{:?} is not {range}", self.election_timeout))
         } else {
             self.peers.iter().try_for_each(|peer| self.check_peer(peer))?;
             match find_socket(&self.address()) {

@@ -90,6 +90,9 @@ settings! {
         /// If the log grows beyond this size, the shard that still needs the oldest segment writes
         /// a checkpoint; 16 MiB to 1 TiB.
         pub log_bytes_max: u64 = switchboard_raft::limits::LOG_BYTES_MAX,
+        /// The shortest election timeout in milliseconds; 250 to 2,000. A dead leader is replaced
+        /// after about three times this. Raise it if machines pause for long.
+        pub election_timeout_ms: u64 = switchboard_raft::limits::ELECTION_TIMEOUT.as_millis() as u64,
         /// The size of a log segment; 4 MiB to 256 MiB.
         pub segment_bytes: u64 = 64 << 20,
         /// Who may write to users who have no policy of their own: `everybody` or `allowed_only`.
@@ -242,6 +245,7 @@ impl Config for StoreConfig {
         faults.check(is_local || has_tls || self.insecure, "listen_resp", exposed);
         faults.check_range("lease_ms", self.lease_ms, contract::LEASE_MS_MIN, 600_000);
         faults.check_range("logins_per_second", self.logins_per_second, 0, 1_000_000);
+        faults.check_range("election_timeout_ms", self.election_timeout_ms, 250, 2_000);
         faults.check_range("checkpoint_bytes", self.checkpoint_bytes, 1 << 20, 16 << 30);
         faults.check_range("log_bytes_max", self.log_bytes_max, 16 << 20, 1 << 40);
         faults.check_range(

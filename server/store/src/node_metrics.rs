@@ -129,6 +129,7 @@ fn report_state(replicas: &Replicas) {
         "Messages and receipts of a shard that expired before a device acknowledged them."
     );
     gauge!("switchboard_store_disk_almost_full").set(u8::from(replicas.is_disk_almost_full()));
+    report_disk(replicas);
     let set_leader = |shard: String, is_leader: bool| {
         gauge!("switchboard_store_leader", "shard" => shard).set(u8::from(is_leader));
     };
@@ -161,6 +162,18 @@ fn report_state(replicas: &Replicas) {
             gauge!("switchboard_store_moves_stalled").set(stalled as f64);
         }
     });
+}
+
+fn report_disk(replicas: &Replicas) {
+    describe_counter!("switchboard_store_syncs_total", "Syncs of the log that have ended.");
+    describe_counter!(
+        "switchboard_store_sync_microseconds_total",
+        "Time that the disk took for the syncs of the log."
+    );
+    let progress = replicas.raft().log().write_progress();
+    let sync_us = u64::try_from(progress.sync_time.as_micros()).unwrap_or(u64::MAX);
+    counter!("switchboard_store_syncs_total").absolute(progress.syncs);
+    counter!("switchboard_store_sync_microseconds_total").absolute(sync_us);
 }
 
 fn report_replica(shard: &str, group: &Group) {

@@ -123,6 +123,7 @@ fn build_options(
     raft.waiting_items_max = config.limits.waiting_items_max;
     raft.waiting_bytes_max = config.limits.waiting_bytes_max;
     raft.checkpoint_bytes = config.checkpoint_bytes;
+    raft.election_timeout = Duration::from_millis(config.election_timeout_ms);
     raft.log_bytes_max = config.log_bytes_max;
     raft.log.segment_bytes = config.segment_bytes;
     Ok(ServerOptions {

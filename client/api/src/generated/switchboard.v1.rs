@@ -9818,7 +9818,7 @@ pub struct PeerCalls {
 pub struct PeerCall {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(oneof = "peer_call::Call", tags = "2, 3, 4")]
+    #[prost(oneof = "peer_call::Call", tags = "2, 3, 4, 5")]
     pub call: ::core::option::Option<peer_call::Call>,
 }
 /// Nested message and enum types in `PeerCall`.
@@ -9833,6 +9833,9 @@ pub mod peer_call {
         /// called node. Sent from format 6 on.
         #[prost(bytes, tag = "4")]
         DiskReport(::prost::bytes::Bytes),
+        /// Always true. `raft` of the answer is encoded by `raft/src/health/report.rs`.
+        #[prost(bool, tag = "5")]
+        HealthReport(bool),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10048,7 +10051,7 @@ pub mod scan_shard_response {
 /// News for the Redis port of a node. A node of another cell passes it on within that cell.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellClientsRequest {
-    #[prost(oneof = "tell_clients_request::News", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "tell_clients_request::News", tags = "1, 2, 3, 4, 5, 6")]
     pub news: ::core::option::Option<tell_clients_request::News>,
 }
 /// Nested message and enum types in `TellClientsRequest`.
@@ -10059,6 +10062,15 @@ pub mod tell_clients_request {
         pub channel: ::prost::bytes::Bytes,
         #[prost(bytes = "bytes", tag = "2")]
         pub message: ::prost::bytes::Bytes,
+    }
+    /// News for a node that the caller has no link to.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Relay {
+        #[prost(uint64, tag = "1")]
+        pub to_node_id: u64,
+        /// An encoded `TellClientsRequest`.
+        #[prost(bytes = "bytes", tag = "2")]
+        pub request: ::prost::bytes::Bytes,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum News {
@@ -10072,6 +10084,11 @@ pub mod tell_clients_request {
         /// For a sharded channel.
         #[prost(message, tag = "4")]
         ShardPublication(Publication),
+        /// A publication may not have reached the called node, at the latest this long ago.
+        #[prost(uint64, tag = "5")]
+        MissedMsAgo(u64),
+        #[prost(message, tag = "6")]
+        Relay(Relay),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10079,6 +10096,9 @@ pub struct TellClientsResponse {
     /// The subscriptions that have got a publication.
     #[prost(uint64, tag = "1")]
     pub receivers: u64,
+    /// True if the node that a `Relay` names has answered.
+    #[prost(bool, tag = "2")]
+    pub is_relayed: bool,
 }
 /// Asks the Redis port of a node. A node of another cell answers for that whole cell.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -77,6 +77,7 @@ pub(super) fn start(
         writes_direct,
         keeps_recent: (log_use == LogUse::Node).into(),
         counters: LogCounters::default(),
+        damage: Mutex::default(),
         position_at_open: position(writer.sequence(), end.offset),
         options,
         _lock: lock,

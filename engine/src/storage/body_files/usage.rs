@@ -67,6 +67,10 @@ impl BodyFileUsage {
         other.files.iter().for_each(|(file, records)| self.add(*file, *records));
     }
 
+    pub(crate) fn files(&self) -> impl Iterator<Item = u32> {
+        self.files.keys().copied()
+    }
+
     pub(crate) fn contains(&self, file: u32) -> bool {
         self.files.contains_key(&file)
     }

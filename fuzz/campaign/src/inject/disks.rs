@@ -80,7 +80,7 @@ impl ServerFaultInjector<'_> {
         self.servers.start(host)
     }
 
-    fn delay_writes(&mut self, host: TestHost, delay_ms: u64) -> Result<ChildProcess> {
+    pub(super) fn delay_writes(&mut self, host: TestHost, delay_ms: u64) -> Result<ChildProcess> {
         self.servers.ensure_running(host)?;
         StoreDisk::delay_writes(self.servers.process(host)?.pid(), delay_ms)
     }

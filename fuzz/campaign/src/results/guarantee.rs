@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fault_kind::FaultKind;
 
-/// The twelve guarantees of `docs/consistency.md`, and six more that the manual gives.
+/// The twelve guarantees of `docs/consistency.md`, and seven more that the manual gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Guarantee {
@@ -25,11 +25,12 @@ pub(crate) enum Guarantee {
     Encryption,
     MistakesRefused,
     Backups,
+    Service,
     Recovery,
 }
 
 impl Guarantee {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 19] = [
         Self::SentIsSafe,
         Self::Values,
         Self::Linearizable,
@@ -47,6 +48,7 @@ impl Guarantee {
         Self::Encryption,
         Self::MistakesRefused,
         Self::Backups,
+        Self::Service,
         Self::Recovery,
     ];
 
@@ -69,6 +71,7 @@ impl Guarantee {
             Self::Encryption => "Encrypted messages can be read",
             Self::MistakesRefused => "Harmful commands are refused",
             Self::Backups => "Backups can be restored",
+            Self::Service => "One sick node harms nobody",
             Self::Recovery => "The system recovers",
         }
     }
@@ -141,6 +144,10 @@ impl Guarantee {
                 "After a restore, a mailbox or a value is as it was at the backup, a new seq or \
                  version is above all earlier ones, a conversation succeeds, or no attachment is \
                  missing. Or the old cluster of a cell serves nothing."
+            }
+            Self::Service => {
+                "While one store is sick, the load balancer and each store that passes PING answer \
+                 within 10 s. Or the sickness shows in `cluster status` within 30 s."
             }
             Self::Recovery => {
                 "The cluster is healthy within two minutes of an episode. Besides, no process \

@@ -1,6 +1,6 @@
 //! Collects the results of a seed from all its threads and tasks.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -100,6 +100,13 @@ impl SeedJournal {
     pub(crate) fn add_shown_latency(&self, written: Instant) {
         let sample = self.sample_latency(written);
         self.record.lock().shown.push(sample);
+    }
+
+    /// The longest time from writing to being shown, among the messages written since `time`.
+    pub(crate) fn longest_delivery_since(&self, time: Instant) -> Duration {
+        let (since, record) = (self.seconds_at(time) as f32, self.record.lock());
+        let later = record.shown.iter().filter(|sample| sample.second >= since);
+        Duration::from_secs_f32(later.map(|sample| sample.ms).fold(0.0, f32::max) / 1e3)
     }
 
     fn sample_latency(&self, written: Instant) -> LatencySample {

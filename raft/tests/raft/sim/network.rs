@@ -82,6 +82,14 @@ pub enum SimMessage {
         content: Bytes,
         answer: oneshot::Sender<Option<Bytes>>,
     },
+    /// A question about a node's health, or with a `report` the response to one. The call fails at once
+    /// if it is lost.
+    Health {
+        from: NodeId,
+        to: NodeId,
+        report: Option<Bytes>,
+        answer: oneshot::Sender<Option<Bytes>>,
+    },
     ClientRequest {
         to: NodeId,
         request: ClientRequest,
@@ -102,6 +110,7 @@ impl SimMessage {
             | Self::HandOverPoll { from, to, .. }
             | Self::Cell { from, to, .. }
             | Self::DiskReport { from, to, .. }
+            | Self::Health { from, to, .. }
             | Self::SnapshotInstalled { from, to, .. } => Some((*from, *to)),
             Self::ClientRequest { .. } | Self::ClientResponse { .. } => None,
         }
@@ -117,6 +126,7 @@ impl SimMessage {
             Self::HandOverPoll { .. }
             | Self::Cell { .. }
             | Self::DiskReport { .. }
+            | Self::Health { .. }
             | Self::ClientRequest { .. }
             | Self::ClientResponse { .. } => None,
         }
@@ -148,6 +158,7 @@ impl SimMessage {
             }
             Self::Cell { from, to, content, .. } => format!("{from}>{to} cell {}", content.len()),
             Self::DiskReport { from, to, .. } => format!("{from}>{to} disk report"),
+            Self::Health { from, to, .. } => format!("{from}>{to} health"),
             Self::ClientRequest { to, request } => format!("client>{to} {request:?}"),
             Self::ClientResponse { from, response } => format!("{from}>client {response:?}"),
         }
@@ -246,6 +257,10 @@ impl SimNetwork {
     /// Cuts a link in one direction.
     pub fn cut_link(&self, from: NodeId, to: NodeId) {
         self.state.lock().cut_links.insert((from, to));
+    }
+
+    pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.state.lock().cut_links.contains(&(from, to))
     }
 
     /// Restores all links, and makes the network `GOOD_NETWORK` again.
@@ -431,6 +446,12 @@ impl Transport for SimTransport {
     ) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
         let (from, (answer, response)) = (self.from, oneshot::channel());
         self.network.send(SimMessage::DiskReport { from, to, is_response: false, content, answer });
+        Box::pin(wait_for_response(to, Duration::MAX, response))
+    }
+
+    fn ask_health(&self, to: NodeId) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
+        let (answer, response) = oneshot::channel();
+        self.network.send(SimMessage::Health { from: self.from, to, report: None, answer });
         Box::pin(wait_for_response(to, Duration::MAX, response))
     }
 

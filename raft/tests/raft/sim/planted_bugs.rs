@@ -85,13 +85,7 @@ fn changing_voters_without_the_joint_step_is_found() {
 
 #[test]
 fn letting_a_node_with_a_new_disk_vote_is_found() {
-    let invariants = [
-        "no lost message",
-        "state machine safety",
-        "leader completeness",
-        "linearizability",
-        "availability",
-        "recovery",
-    ];
+    let invariants =
+        ["no lost message", "state machine safety", "leader completeness", "linearizability"];
     assert_found(planted_bugs::LOST_DISK_VOTES, 10, &invariants);
 }

@@ -7,6 +7,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,6 +17,7 @@ use switchboard_engine::fs::sim::{Random, SimFiles};
 use switchboard_engine::log::{Log, LogStep, WriterMode};
 use switchboard_raft::limits::SEGMENT_BYTES_MIN;
 use switchboard_raft::operator;
+use switchboard_raft::planted_bugs::PlantedBug;
 use switchboard_raft::{Node, NodeId, NodeOptions};
 use tokio::runtime::{Builder, Runtime};
 
@@ -47,6 +49,12 @@ pub struct NodeProcess {
     pub disk: SimFiles,
     /// How many milliseconds a sync takes at most.
     pub sync_ms_max: Arc<Mutex<u64>>,
+    /// While this is set, no sync of the log ends.
+    pub is_disk_hung: Arc<AtomicBool>,
+    /// A bug that only this process has.
+    pub own_bug: Option<PlantedBug>,
+    /// The time between two scrubs, and between two comparisons of hashes.
+    pub check_interval: Duration,
     /// While the process is down: when it starts again.
     pub restart_ms: Option<u64>,
     /// How often the process was started.
@@ -75,6 +83,9 @@ impl NodeProcess {
             clock: SimClock::new(time.clone()),
             disk: SimFiles::new(seed),
             sync_ms_max: Arc::new(Mutex::new(NORMAL_SYNC_MS_MAX)),
+            is_disk_hung: Arc::default(),
+            own_bug: None,
+            check_interval: Duration::from_secs(4),
             restart_ms: Some(0),
             starts: 0,
             groups: groups.to_vec(),
@@ -109,6 +120,8 @@ impl NodeProcess {
         options.log.writer = WriterMode::Stepped;
         // This is small enough for checkpoints to be taken during a run.
         options.checkpoint_bytes = 256 << 10;
+        (options.scrub_interval, options.hash_interval) =
+            (self.check_interval, self.check_interval);
         options
     }
 
@@ -121,7 +134,7 @@ impl NodeProcess {
         let (random, sync_ms_max) =
             (Random::new(self.seed ^ self.starts << 32), self.sync_ms_max.clone());
         let (options, groups) = (self.options(), self.groups.clone());
-        let result = opened.clone();
+        let (result, is_hung) = (opened.clone(), self.is_disk_hung.clone());
         runtime.spawn(async move {
             let node = Node::open(options).await.map_err(|error| format!("{error:?}"));
             if let Ok(node) = &node {
@@ -129,7 +142,7 @@ impl NodeProcess {
                     // This fails only if the disk fails, and then the process crashes.
                     let _ = operator::open_group(node, group).await;
                 }
-                tokio::spawn(write_log(node.log().clone(), random, sync_ms_max));
+                tokio::spawn(write_log(node.log().clone(), random, sync_ms_max, is_hung));
             }
             *result.lock() = Some(node);
         });
@@ -139,6 +152,7 @@ impl NodeProcess {
     /// Lets the process run for one step.
     pub fn step(&self) {
         let Some(running) = &self.running else { return };
+        let _bug = self.own_bug.map(PlantedBug::plant);
         let step = async { tokio::time::sleep(Duration::from_millis(STEP_MS)).await };
         running.runtime.block_on(step);
     }
@@ -180,11 +194,19 @@ impl NodeProcess {
 
 /// Runs the log's writer. The writer pauses before each sync. So a crash can happen while other
 /// nodes have entries that are not yet on this node's disk.
-async fn write_log(log: Log, mut random: Random, sync_ms_max: Arc<Mutex<u64>>) {
+async fn write_log(
+    log: Log,
+    mut random: Random,
+    sync_ms_max: Arc<Mutex<u64>>,
+    is_hung: Arc<AtomicBool>,
+) {
     let mut idle_steps = 0;
     loop {
         let pause = 1 + random.below(*sync_ms_max.lock());
         tokio::time::sleep(Duration::from_millis(pause)).await;
+        if is_hung.load(Ordering::Relaxed) {
+            continue;
+        }
         match log.step() {
             LogStep::Wrote => idle_steps = 0,
             LogStep::Idle => idle_steps += 1,

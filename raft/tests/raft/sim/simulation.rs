@@ -39,6 +39,7 @@ mod message_delivery;
 mod old_disk;
 mod phases;
 mod restores;
+mod sick_nodes;
 mod slow_links;
 mod splits;
 mod steps;
@@ -120,6 +121,8 @@ struct Simulation {
     value_clients: ValueClients,
     step_clients: StepClients,
     observer: ReplicaObserver,
+    /// False while a fault has broken the invariants of replicas on purpose.
+    is_observing: bool,
     trace: EventTrace,
     counters: RunCounters,
     random: Random,
@@ -163,6 +166,7 @@ impl Simulation {
             value_clients: ValueClients::default(),
             step_clients: StepClients::default(),
             observer: ReplicaObserver::default(),
+            is_observing: true,
             trace: EventTrace::default(),
             counters: RunCounters::default(),
             random,
@@ -237,7 +241,7 @@ impl Simulation {
         self.finish_membership_change();
         self.check_vote_events()?;
         self.continue_disk_replacement();
-        if now_ms.is_multiple_of(CHECK_INTERVAL_MS) {
+        if self.is_observing && now_ms.is_multiple_of(CHECK_INTERVAL_MS) {
             self.check_replicas(now_ms.is_multiple_of(STATE_CHECK_INTERVAL_MS))?;
         }
         Ok(())

@@ -77,7 +77,10 @@ impl ReplicaComparison {
         // Hashing reads the whole state, so it runs on a blocking thread.
         let hashed = tokio::task::spawn_blocking(move || shard.state_hash()).await;
         let (log_id, hash) = hashed.map_err(|error| errors::internal(error.to_string()))?;
-        let hash = hash.to_be_bytes().to_vec().into();
+        // The hash covers the checksums of bodies, and not their bytes. A damaged replica must differ
+        // all the same, also from another damaged one.
+        let damage = if group.shard().is_damaged() { self.replicas.node_id() } else { 0 };
+        let hash = (hash ^ u128::from(damage)).to_be_bytes().to_vec().into();
         Ok(v1::StateHashResponse { index: log_id.index, hash })
     }
 }

@@ -14,7 +14,9 @@ use std::{
 use futures::future::join_all;
 use switchboard_api::v1::{self, list_nodes_response, list_shards_response as list};
 use switchboard_engine::{NodeInfo, NodeState, ShardRange};
-use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, Values, hex, node_infos};
+use switchboard_node::{
+    Forwarder, Leaders, PeerNodes, Replicas, Values, describe_alarm, hex, node_infos,
+};
 use switchboard_raft::NodeId;
 use tonic::Status;
 
@@ -132,6 +134,7 @@ impl NodeStatuses {
     /// text.
     pub fn alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = self.peers.alarms();
+        alarms.extend(self.replicas.raft().health().iter().filter_map(describe_alarm));
         alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
         alarms.extend(self.values.memory_alarms());
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {

@@ -169,6 +169,9 @@ impl MoveSteps {
     ) -> Result<v1::TransferLeaderResponse, Status> {
         let group = self.replicas.shard_replica(request.shard);
         let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
+        if self.replicas.raft().is_too_sick_to_lead(request.to_node_id, group.id()) {
+            return Err(errors::too_sick_to_lead(request.to_node_id));
+        }
         let transferred = group.transfer_leader(request.to_node_id).await;
         transferred.map_err(|error| errors::from_transfer_error(&error))?;
         Ok(v1::TransferLeaderResponse {})

@@ -1,29 +1,37 @@
 //! Brings publications and scripts to the Redis ports of all nodes, in all cells, and counts their
 //! subscriptions.
 //!
-//! News is not logged. A node that does not answer in time misses it, like a subscriber of Redis that
-//! is not connected. So its subscribers are not counted either.
+//! News is not logged. It goes around a cut link through a third node. A node that does not answer in
+//! time may have missed it, so its subscribers are not counted. That node is told as soon as it answers,
+//! and closes their connections: that is how a subscriber of Redis learns of a gap.
 
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
+    time::Instant,
 };
 
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::Mutex;
+use prost::Message as _;
 use switchboard_api::v1::{
     CountSubscriptionsRequest, CountSubscriptionsResponse, TellClientsRequest, TellClientsResponse,
-    count_subscriptions_response::Count, tell_clients_request::News,
+    count_subscriptions_response::Count,
+    tell_clients_request::{News, Relay},
 };
-use switchboard_raft::NodeId;
-use tokio::time::timeout;
+use switchboard_raft::{NodeId, Sickness};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 use tonic::Status;
 
 use super::{
     peers::{PeerNodes, cells::node_of_cell},
     replicas::Replicas,
 };
-use crate::limits::{CHANNEL_LIST_BYTES_MAX, CLIENT_NEWS_TIMEOUT};
+use crate::limits::{CHANNEL_LIST_BYTES_MAX, CLIENT_NEWS_TIMEOUT, PEER_DIAL_PAUSE};
 
 /// The Redis port of this node, which a crate above this one has.
 pub trait RedisPort: Send + Sync {
@@ -78,11 +86,21 @@ pub struct ClientNews {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     port: OnceLock<Box<dyn RedisPort>>,
+    /// When each node may last have missed a publication, until it has been told so.
+    missed_at: Mutex<BTreeMap<NodeId, Instant>>,
+    has_missed: Notify,
 }
 
 impl ClientNews {
-    pub(crate) fn new(replicas: &Arc<Replicas>, peers: &Arc<PeerNodes>) -> Self {
-        Self { replicas: replicas.clone(), peers: peers.clone(), port: OnceLock::new() }
+    pub(crate) fn new(replicas: &Arc<Replicas>, peers: &Arc<PeerNodes>) -> Arc<Self> {
+        let (port, missed_at, has_missed) = Default::default();
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            peers: peers.clone(),
+            port,
+            missed_at,
+            has_missed,
+        })
     }
 
     /// Only the first call has an effect.
@@ -103,20 +121,84 @@ impl ClientNews {
 
     /// Passes on the news of another cell.
     pub(crate) async fn tell_cell(&self, request: &TellClientsRequest) -> TellClientsResponse {
-        let here = self.tell_here(request).receivers;
-        TellClientsResponse {
-            receivers: here + self.tell_nodes(self.list_other_members(), request).await,
-        }
+        let receivers =
+            self.tell_here(request) + self.tell_nodes(self.list_other_members(), request).await;
+        TellClientsResponse { receivers, is_relayed: false }
     }
 
-    pub(crate) fn tell_here(&self, request: &TellClientsRequest) -> TellClientsResponse {
+    /// Answers another node of this cell.
+    pub(crate) async fn answer(&self, request: &TellClientsRequest) -> TellClientsResponse {
+        let Some(News::Relay(relay)) = &request.news else {
+            return TellClientsResponse { receivers: self.tell_here(request), is_relayed: false };
+        };
+        let Ok(request) = TellClientsRequest::decode(relay.request.clone()) else {
+            return TellClientsResponse::default();
+        };
+        let answer = self.peers.forward(relay.to_node_id, request).await;
+        answer.map(|it| TellClientsResponse { is_relayed: true, ..it }).unwrap_or_default()
+    }
+
+    fn tell_here(&self, request: &TellClientsRequest) -> u64 {
         let told = self.port.get().zip(request.news.as_ref());
-        TellClientsResponse { receivers: told.map_or(0, |(port, news)| port.tell(news)) }
+        told.map_or(0, |(port, news)| port.tell(news))
     }
 
     async fn tell_nodes(&self, nodes: Vec<NodeId>, request: &TellClientsRequest) -> u64 {
-        let answers = ask_nodes(nodes, |node| self.peers.forward(node, request.clone())).await;
-        answers.iter().map(|answer| answer.receivers).sum()
+        let is_for_subscribers =
+            !matches!(request.news, Some(News::Script(_) | News::ForgetScripts(_)));
+        let tell = async |node| {
+            let receivers = self.tell_node(node, request.clone()).await;
+            if receivers.is_none() && is_for_subscribers {
+                self.missed_at.lock().insert(node, Instant::now());
+                self.has_missed.notify_one();
+            }
+            receivers.unwrap_or(0)
+        };
+        join_all(nodes.into_iter().map(tell)).await.into_iter().sum()
+    }
+
+    /// Returns the number of receivers, or `None` if the node may not have got the news.
+    async fn tell_node(&self, node: NodeId, mut request: TellClientsRequest) -> Option<u64> {
+        let relay = self.find_relay(node);
+        if relay.is_some() {
+            let relayed = Relay { to_node_id: node, request: request.encode_to_vec().into() };
+            request.news = Some(News::Relay(relayed));
+        }
+        let answer = self.peers.forward(relay.unwrap_or(node), request);
+        let answer = timeout(CLIENT_NEWS_TIMEOUT, answer).await.ok()?.ok()?;
+        (relay.is_none() || answer.is_relayed).then_some(answer.receivers)
+    }
+
+    /// A third node, if the link to `peer` is cut.
+    fn find_relay(&self, peer: NodeId) -> Option<NodeId> {
+        if self.peers.is_connected(peer) {
+            return None;
+        }
+        let findings = self.replicas.raft().health();
+        findings.iter().find(|it| it.sickness == Sickness::LinkCut { peer })?;
+        self.list_other_members().into_iter().find(|node| self.peers.is_connected(*node))
+    }
+
+    /// Tells each node that may have missed a publication. Does not return.
+    pub(crate) async fn report_misses(self: Arc<Self>) {
+        loop {
+            let others = self.list_all_others();
+            self.missed_at.lock().retain(|node, _| others.contains(node));
+            let misses = self.missed_at.lock().clone();
+            if misses.is_empty() {
+                self.has_missed.notified().await;
+            }
+            join_all(misses.into_iter().map(|(node, at)| self.report_miss(node, at))).await;
+            sleep(PEER_DIAL_PAUSE).await;
+        }
+    }
+
+    async fn report_miss(&self, node: NodeId, at: Instant) {
+        let ms_ago = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let request = TellClientsRequest { news: Some(News::MissedMsAgo(ms_ago)) };
+        if self.tell_node(node, request).await.is_some() {
+            self.missed_at.lock().retain(|missing, latest| (*missing, *latest) != (node, at));
+        }
     }
 
     pub async fn count_everywhere(

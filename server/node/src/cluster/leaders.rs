@@ -190,11 +190,11 @@ impl Leaders {
         (node, response.ok().and_then(Result::ok).unwrap_or_default())
     }
 
-    /// Whether this node's replica is being added or removed. Such a replica may not know its
-    /// leader. A new replica counts even before this node has applied the meta group's record of
+    /// Whether this node's replica is being added, removed or rebuilt. Such a replica may not know
+    /// its leader. A new replica counts even before this node has applied the meta group's record of
     /// the move.
     fn is_in_transition(&self, group: &Group) -> bool {
-        group.is_new() || self.table.is_in_transition(group.id())
+        group.is_new() || group.is_withdrawn() || self.table.is_in_transition(group.id())
     }
 
     fn latest_leader(&self, shard: u32, group: &Group) -> Option<NodeId> {

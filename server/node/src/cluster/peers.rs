@@ -285,6 +285,22 @@ impl PeerNodes {
         self.table.read().links.get(&to).cloned()
     }
 
+    fn ask_for_report(
+        &self,
+        to: NodeId,
+        call: peer_call::Call,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
+        let pending = self.links(to).and_then(|links| links.urgent.call(call));
+        Box::pin(async move {
+            match pending.ok_or(TransportError::Unreachable(to))?.await {
+                Some(peer_answer::Answer::Raft(report)) => Ok(Some(report)),
+                // An older release does not know the call.
+                Some(_) => Ok(None),
+                None => Err(TransportError::Broken(to)),
+            }
+        })
+    }
+
     /// Sends a request to another node. The request is queued by this call, before the future is
     /// polled. So requests to one node arrive in the order of the calls.
     pub fn forward<R: NodeRequest>(
@@ -346,16 +362,11 @@ impl Transport for PeerNodes {
         to: NodeId,
         report: Bytes,
     ) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
-        let call = peer_call::Call::DiskReport(report);
-        let pending = self.links(to).and_then(|links| links.urgent.call(call));
-        Box::pin(async move {
-            match pending.ok_or(TransportError::Unreachable(to))?.await {
-                Some(peer_answer::Answer::Raft(report)) => Ok(Some(report)),
-                // An older release does not know the call.
-                Some(_) => Ok(None),
-                None => Err(TransportError::Broken(to)),
-            }
-        })
+        self.ask_for_report(to, peer_call::Call::DiskReport(report))
+    }
+
+    fn ask_health(&self, to: NodeId) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
+        self.ask_for_report(to, peer_call::Call::HealthReport(true))
     }
 
     fn hand_over_progress(

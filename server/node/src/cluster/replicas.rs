@@ -197,9 +197,15 @@ impl Replicas {
             .is_some_and(|it| it.id() == replica.id())
     }
 
+    /// How long a group may be without a leader before that is more than an election.
+    pub(crate) fn leaderless_max(&self) -> Duration {
+        let elections = self.raft.options().election_timeout * limits::LEADERLESS_ELECTION_TIMEOUTS;
+        limits::LEADERLESS_MAX.max(elections)
+    }
+
     /// Whether this replica believes that it leads, but has had no contact with a majority lately.
     pub fn has_lost_majority(&self, group: &Group) -> bool {
-        let is_stale = |ms: u64| u128::from(ms) > limits::LEADERLESS_MAX.as_millis();
+        let is_stale = |ms: u64| u128::from(ms) > self.leaderless_max().as_millis();
         !self.peers.is_alone() && group.is_leader() && group.staleness().ms.is_none_or(is_stale)
     }
 
@@ -314,13 +320,20 @@ impl Replicas {
     /// True if the replica has heard from its leader recently. A replica that is cut off applies no
     /// entries, so its watchers would miss events.
     pub fn is_up_to_date(&self, replica: &Group) -> bool {
-        let is_recent = |ms: u64| u128::from(ms) <= limits::LEADERLESS_MAX.as_millis();
-        self.peers.is_alone() || replica.staleness().ms.is_some_and(is_recent)
+        let is_recent = |ms: u64| u128::from(ms) <= self.leaderless_max().as_millis();
+        self.peers.is_alone()
+            || (!replica.is_withdrawn() && replica.staleness().ms.is_some_and(is_recent))
     }
 
     /// Whether the disk has only its reserve left, or less.
     pub fn is_disk_almost_full(&self) -> bool {
         self.raft.log().space().level != SpaceLevel::Ample
+    }
+
+    /// False if the shard of a command is known to refuse it for lack of disk space.
+    pub(crate) fn has_room_for(&self, command: &Command) -> bool {
+        let replica = self.route_command(command).and_then(|key| self.shard_for(key));
+        replica.is_none_or(|replica| replica.has_room_for(command))
     }
 
     /// This node's replica of a group.

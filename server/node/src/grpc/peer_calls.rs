@@ -183,6 +183,9 @@ async fn answer_call(store: &StoreNode, call: PeerCall, is_from_other_cell: bool
         Some(Call::DiskReport(report)) if !is_from_other_cell => {
             store.replicas.raft().answer_disk_report(report).await.map(peer_answer::Answer::Raft)
         }
+        Some(Call::HealthReport(_)) if !is_from_other_cell => {
+            Some(peer_answer::Answer::Raft(store.replicas.raft().health_report()))
+        }
         Some(Call::Forwarded(v1::ForwardedCall { call: Some(call) })) => Some(
             peer_answer::Answer::Forwarded(answer_forwarded(store, call, is_from_other_cell).await),
         ),

@@ -99,7 +99,7 @@ rpc_table! {
             => values::answer_shard_scan(&store.values, request).await,
         WriteBatches to UserLeader(route_batches(store, &request))
             => values::answer_batches(&store.values, request).await,
-        TellClients => Ok(store.client_news.tell_here(&request));
+        TellClients => Ok(store.client_news.answer(&request).await);
             from_cell: Ok(store.client_news.tell_cell(&request).await),
         CountSubscriptions => Ok(store.client_news.count_here(&request));
             from_cell: Ok(store.client_news.count_in_cell(&request).await),

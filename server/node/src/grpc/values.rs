@@ -43,10 +43,6 @@ pub(super) async fn get(
         _ => values.ask_leaders(&selection, keys, reach).await,
     };
     check_any_answered(&found)?;
-    let mut failures = found.iter().filter_map(|result| result.as_ref().err());
-    if let Some(damage) = failures.find(|error| matches!(error, ValueCallError::Unreadable(_))) {
-        return Err(damage.clone().into());
-    }
     let results = found.into_iter().map(|found| match found {
         Ok(view) => get_values_response::Result {
             status: ItemStatus::Ok.into(),

@@ -249,6 +249,10 @@ pub(super) async fn load(group: &Group, info: ValueInfo) -> ValueResult<Option<V
     let read = read.map_err(|error| errors::internal(error.to_string()))?;
     read.map_err(|error| {
         tracing::error!(%error, "cannot read a value from the disk");
-        ValueCallError::Unreadable(Arc::new(error))
+        match group.is_withdrawn() {
+            // Another replica takes over.
+            true => ValueCallError::NoLeader,
+            false => ValueCallError::Unreadable(Arc::new(error)),
+        }
     })
 }

@@ -85,7 +85,9 @@ impl Values {
                 self.assign_ids(&mut commands, request.id, request.sequence);
             }
             let is_temporary = |error: &ValueCallError| match error {
-                ValueCallError::Overloaded => !self.replicas.is_disk_almost_full(),
+                ValueCallError::Overloaded => {
+                    commands.iter().all(|it| self.replicas.has_room_for(it))
+                }
                 error => needs_ids && error.is_unavailable(),
             };
             self.ask_with_retries(&WriteCall, &commands, is_temporary).await

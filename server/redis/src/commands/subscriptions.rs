@@ -91,8 +91,11 @@ pub(super) fn subscribe(
         // Once the client has its reply, it gets the event of each removal.
         let has_started =
             subscriber.key_events.insert(key_events::follow(&plan.server)).has_started.clone();
+        let close_connection = subscriber.close_connection();
         plan.run(Box::pin(async move {
-            let _ = tokio::time::timeout(VALUE_HOLD_MAX, has_started.cancelled()).await;
+            if tokio::time::timeout(VALUE_HOLD_MAX, has_started.cancelled()).await.is_err() {
+                close_connection.cancel();
+            }
             Ok(reply)
         }))?;
     }

@@ -7,6 +7,7 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll, ready},
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -52,6 +53,7 @@ struct Inbox {
     queue: mpsc::UnboundedSender<Delivery>,
     bytes: AtomicUsize,
     close_connection: CancellationToken,
+    created_at: Instant,
 }
 
 struct Delivery {
@@ -101,6 +103,18 @@ impl Channels {
         count
     }
 
+    /// Closes the connections that may have missed something. `has_missed` gets each subscription, and
+    /// the time since its connection has begun to listen.
+    pub(crate) fn close_subscribers(&self, has_missed: impl Fn(NameKind, &[u8], Duration) -> bool) {
+        for (kind, table) in NameKind::ALL.into_iter().zip(&*self.tables.read()) {
+            for (name, inboxes) in table {
+                let missing =
+                    inboxes.values().filter(|it| has_missed(kind, name, it.created_at.elapsed()));
+                missing.for_each(|inbox| inbox.close_connection.cancel());
+            }
+        }
+    }
+
     pub(crate) fn count_subscribers(
         &self,
         request: &CountSubscriptionsRequest,
@@ -146,7 +160,8 @@ impl Subscriber {
         close_connection: CancellationToken,
     ) -> Self {
         let (queue, deliveries) = mpsc::unbounded_channel();
-        let inbox = Arc::new(Inbox { queue, bytes: AtomicUsize::new(0), close_connection });
+        let (bytes, created_at) = (AtomicUsize::new(0), Instant::now());
+        let inbox = Arc::new(Inbox { queue, bytes, close_connection, created_at });
         Self { id, channels, names: Default::default(), inbox, deliveries, key_events: None }
     }
 
@@ -158,6 +173,10 @@ impl Subscriber {
     pub(crate) fn count_like(&self, kind: NameKind) -> usize {
         let sharded = self.names[NameKind::ShardChannel as usize].len();
         if kind == NameKind::ShardChannel { sharded } else { self.count() - sharded }
+    }
+
+    pub(crate) fn close_connection(&self) -> CancellationToken {
+        self.inbox.close_connection.clone()
     }
 
     pub(crate) fn has_overflowed(&self) -> bool {

@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
+use super::socket::SharedSocket;
 use crate::{
     RespError, RespReply,
     limits::RESP_NAME_BYTES_MAX,
@@ -18,6 +20,8 @@ pub(crate) struct ClientTable(Arc<Mutex<BTreeMap<i64, ClientDetails>>>);
 
 struct ClientDetails {
     address: SocketAddr,
+    socket: SharedSocket,
+    stop: CancellationToken,
     connected_at: Instant,
     database: i64,
     name: String,
@@ -33,16 +37,41 @@ pub(crate) struct ClientEntry {
 }
 
 impl ClientTable {
-    pub(crate) fn add(&self, id: i64, address: SocketAddr) -> ClientEntry {
+    /// `stop` closes the connection after the replies that are due.
+    pub(crate) fn add(
+        &self,
+        id: i64,
+        address: SocketAddr,
+        socket: SharedSocket,
+        stop: CancellationToken,
+    ) -> ClientEntry {
         let (connected_at, [name, library, library_version]) = (Instant::now(), Default::default());
-        let details =
-            ClientDetails { address, connected_at, database: 0, name, library, library_version };
+        let details = ClientDetails {
+            address,
+            socket,
+            stop,
+            connected_at,
+            database: 0,
+            name,
+            library,
+            library_version,
+        };
         self.0.lock().insert(id, details);
         ClientEntry { id, address, table: self.clone() }
     }
 
     pub(crate) fn describe(&self, ids: RangeInclusive<i64>) -> RespReply {
         RespReply::Verbatim(self.0.lock().range(ids).map(describe).collect())
+    }
+
+    pub(crate) fn close_all(&self) {
+        self.0.lock().values().for_each(|client| client.stop.cancel());
+    }
+
+    /// Cuts the connections that should have closed.
+    pub(crate) fn cut_closing(&self) {
+        let clients = self.0.lock();
+        clients.values().filter(|it| it.stop.is_cancelled()).for_each(|it| it.socket.cut());
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -66,7 +95,8 @@ fn read_word(word: &[u8], what: &str) -> RespResult<String> {
 }
 
 fn describe((id, client): (&i64, &ClientDetails)) -> String {
-    let ClientDetails { address, connected_at, database, name, library, library_version } = client;
+    let ClientDetails { address, connected_at, database, name, library, library_version, .. } =
+        client;
     format!(
         "id={id} addr={address} name={name} age={} db={database} lib-name={library} \
          lib-ver={library_version}\n",

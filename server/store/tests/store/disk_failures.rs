@@ -24,7 +24,7 @@ pub(crate) struct GatedFiles {
 }
 
 impl GatedFiles {
-    fn block_syncs(&self, is_blocked: bool) {
+    pub(crate) fn block_syncs(&self, is_blocked: bool) {
         *self.gate.0.lock() = is_blocked;
         self.gate.1.notify_all();
     }

@@ -33,6 +33,7 @@ mod roles;
 mod server;
 mod sessions;
 mod shard_moves;
+mod sick_nodes;
 mod splits;
 mod status;
 mod upgrade;

@@ -105,6 +105,14 @@ impl Simulation {
                     network.send(SimMessage::DiskReport { from, to, is_response, content, answer });
                 });
             }
+            SimMessage::Health { report: report @ Some(_), answer, .. } => {
+                drop(answer.send(report))
+            }
+            SimMessage::Health { from, to, answer, .. } => {
+                let Some(node) = self.processes[to as usize - 1].node() else { return };
+                let report = Some(node.health_report());
+                network.send(SimMessage::Health { from: to, to: from, report, answer });
+            }
             SimMessage::ClientRequest { to, request } => {
                 let process = &self.processes[to as usize - 1];
                 let (client, number) = (request.client, request.number);

@@ -77,7 +77,7 @@ impl Simulation {
         self.processes[index].node().is_some_and(|node| node.has_old_disk())
     }
 
-    fn run_clients(&mut self, ms: u64) -> CheckResult {
+    pub(super) fn run_clients(&mut self, ms: u64) -> CheckResult {
         (0..ms).try_for_each(|_| self.step(true))
     }
 }

@@ -167,7 +167,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn describe_groups(&self) -> String {
+    pub(super) fn describe_groups(&self) -> String {
         let mut text = String::new();
         for index in 0..self.processes.len() {
             for &id in &self.groups {

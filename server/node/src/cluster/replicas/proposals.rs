@@ -4,16 +4,22 @@
 //! keeps their order within every shard. All commands for one shard go into one proposal. If a
 //! proposal fails with an error that permits a retry, all its commands fail. So no later item
 //! succeeds while an earlier one must be retried.
+//!
+//! A command that is invalid, or that the disks have no room for, stays out of the proposal. So it fails
+//! alone.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use switchboard_api::v1::ItemStatus;
-use switchboard_engine::{Command, CommandStatus, GroupId, Reply};
-use switchboard_raft::{Group, Overloaded, PendingReplies, ProposeError, shard_of};
+use switchboard_engine::{Command, CommandStatus, GroupId, Reply, ValueKey};
+use switchboard_raft::{
+    Group, OverloadReason, Overloaded, PendingReplies, ProposeError, limits::OVERLOADED_RETRY_MAX,
+    shard_of,
+};
 use tonic::Status;
 
 use super::{Replicas, activity::ActivityHistory};
@@ -51,6 +57,28 @@ impl From<ProposalFailure> for ItemStatus {
             ProposalFailure::Refused(status) => errors::item_status(status),
             ProposalFailure::OutcomeUnknown => Self::Unavailable,
         }
+    }
+}
+
+/// Picks out the commands that would make a whole proposal fail.
+#[derive(Default)]
+struct CommandAdmission {
+    refusal: Option<Overloaded>,
+    /// A refused write may be repeated, so no later write of its key may overtake it.
+    refused_keys: BTreeSet<ValueKey>,
+}
+
+impl CommandAdmission {
+    fn check(&mut self, group: &Group, command: &Command) -> Result<(), ProposalFailure> {
+        command.check().map_err(ProposalFailure::Refused)?;
+        let keys = || command.value_writes().iter().map(|write| &write.key);
+        if group.has_room_for(command) && !keys().any(|key| self.refused_keys.contains(key)) {
+            return Ok(());
+        }
+        self.refused_keys.extend(keys().cloned());
+        let reason = OverloadReason::DiskReserve;
+        self.refusal = Some(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason });
+        Err(ProposalFailure::OVERLOADED)
     }
 }
 
@@ -94,6 +122,7 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
         // Each shard's list gets room for 25 % more items than the average, so that few lists
         // reallocate.
         let capacity = items.size_hint().0 * 5 / 4 / shards.len().max(1) + 1;
+        let mut admission = CommandAdmission::default();
         for item in items {
             let position = replies.len();
             // For a valid item, this is a placeholder until its reply arrives.
@@ -105,6 +134,10 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
             };
             // During a split, two shards have one group, and their commands keep their order.
             let Some(Some(group)) = shards.get(shard_of(user, count) as usize) else { continue };
+            if let Err(failure) = admission.check(group, &command) {
+                replies[position] = Err(failure.into());
+                continue;
+            }
             let (_, positions, commands) = by_group.entry(group.id()).or_insert_with(|| {
                 (group, Vec::with_capacity(capacity), Vec::with_capacity(capacity))
             });
@@ -118,7 +151,7 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
             started: wait_max.is_zero().then(Instant::now),
             activity: replicas.activity.clone(),
         };
-        let mut refused: Option<Overloaded> = None;
+        let mut refused = admission.refusal;
         for (group, positions, commands) in by_group.into_values() {
             match group.propose_within(commands, wait_max) {
                 Ok(proposed) => batch.proposals.push((positions, proposed)),

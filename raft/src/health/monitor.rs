@@ -1,0 +1,197 @@
+//! The task that judges this node, ten times a second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use switchboard_engine::log::SpaceLevel;
+use tokio::time::{MissedTickBehavior, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::disk::DiskWatch;
+use super::links::PeerLinks;
+use super::report::{HealthReport, ReplicaReport};
+use super::sickness::{HealthFinding, Sickness};
+use super::view::{HashVerdict, HealthBoard, HealthView, is_majority};
+use crate::group::Group;
+use crate::limits::{DISK_SPACE_INTERVAL, LINK_CUT_AFTER, RECOVERY_TIME};
+use crate::local_node::{GroupTable, LocalNode};
+use crate::propose::admission::DiskState;
+use crate::{NodeId, planted_bugs};
+
+/// A peer, and its answer if it gave one in time.
+type PollOutcome = (NodeId, Option<Option<Bytes>>);
+
+pub(crate) struct HealthMonitor {
+    local: Arc<LocalNode>,
+    groups: Arc<GroupTable>,
+    board: Arc<HealthBoard>,
+    /// The sum of the ticks so far.
+    now: Duration,
+    disk: DiskWatch,
+    links: PeerLinks,
+    /// When each present sickness was found.
+    found_at: BTreeMap<Sickness, Duration>,
+    /// When each unlinked peer was first seen to be up.
+    cut_at: BTreeMap<NodeId, Duration>,
+    /// The last time at which the node was too sick to lead.
+    sick_at: Option<Duration>,
+}
+
+impl HealthMonitor {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        groups: Arc<GroupTable>,
+        board: Arc<HealthBoard>,
+    ) -> Self {
+        let links = PeerLinks::new(local.id(), local.options().timing());
+        let (now, disk, found_at, cut_at) = Default::default();
+        Self { local, groups, board, now, disk, links, found_at, cut_at, sick_at: None }
+    }
+
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        let mut interval = tokio::time::interval(DISK_SPACE_INTERVAL);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut polls = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                Some(outcome) = polls.next() => self.note_outcome(outcome),
+                _ = interval.tick() => {
+                    self.now += DISK_SPACE_INTERVAL;
+                    self.judge();
+                    polls.extend(self.links.take_due(self.now).into_iter().map(|it| self.poll(it)));
+                }
+            }
+        }
+    }
+
+    fn poll(&self, peer: NodeId) -> BoxFuture<'static, PollOutcome> {
+        let answer = self.local.transport().ask_health(peer);
+        let wait_max = self.local.options().timing().peer_silence_max();
+        Box::pin(async move { (peer, timeout(wait_max, answer).await.ok().and_then(Result::ok)) })
+    }
+
+    fn note_outcome(&mut self, (peer, answer): PollOutcome) {
+        let Some(answer) = answer else { return self.links.note_failure(peer, self.now) };
+        let report = answer.and_then(|bytes| HealthReport::decode(bytes).ok());
+        self.links.note_answer(peer, report, self.now);
+    }
+
+    fn judge(&mut self) {
+        let (log, groups, now) = (self.local.log(), self.groups.all(), self.now);
+        let progress = log.write_progress();
+        let disk = DiskState { level: log.space().level, is_backlogged: progress.is_backlogged };
+        self.disk.observe(progress, now);
+        let members: BTreeSet<_> = groups.iter().flat_map(|group| group.known_members()).collect();
+        self.links.set_members(&members, now);
+        let mut found = self.find_link_sicknesses();
+        let mut view = self.begin_view(disk.level, &groups);
+        for group in &groups {
+            found.extend(judge_replica(group, &view, disk));
+        }
+        if view.is_stalled {
+            let is_alone = groups.iter().any(|group| group.health().is_stalled_alone());
+            found.push(Sickness::DiskStalled { is_alone });
+        }
+        found.extend(view.own.lacks_room.then_some(Sickness::DiskFull));
+        let log_damage = self.local.log().damage();
+        found.extend(log_damage.map(|detail| Sickness::Damaged { group: None, detail }));
+        view.findings = self.date_findings(found);
+        self.board.publish(view);
+    }
+
+    fn find_link_sicknesses(&mut self) -> Vec<Sickness> {
+        let now = self.now;
+        let mut cut = self.links.list_cut(now);
+        cut.retain(|_| !planted_bugs::CUT_LINK_GOES_UNSEEN.is_planted());
+        let since = |peer| (peer, self.cut_at.get(&peer).copied().unwrap_or(now));
+        self.cut_at = cut.into_iter().map(since).collect();
+        let mut found: Vec<_> = self.cut_peers().map(|peer| Sickness::LinkCut { peer }).collect();
+        let voters = self.groups.meta().known_voters();
+        let reached = voters.iter().filter(|voter| !self.links.is_unlinked(**voter, now)).count();
+        if !voters.is_empty() && !is_majority(reached, &voters) {
+            found.push(Sickness::CutOff);
+        }
+        found
+    }
+
+    /// After a restart of a peer, each node needs a moment to connect. That is no cut.
+    fn cut_peers(&self) -> impl Iterator<Item = NodeId> {
+        let lasting = self.cut_at.iter().filter(|(_, at)| self.now - **at >= LINK_CUT_AFTER);
+        lasting.map(|(peer, _)| *peer)
+    }
+
+    fn begin_view(&mut self, space: SpaceLevel, groups: &[Arc<Group>]) -> HealthView {
+        let now = self.now;
+        let (is_stalled, lacks_room) = (self.disk.is_stalled(now), space != SpaceLevel::Ample);
+        let cut_links = u32::try_from(self.cut_peers().count()).unwrap_or(u32::MAX);
+        if is_stalled || lacks_room || cut_links > 0 {
+            self.sick_at = Some(now);
+        }
+        let own = HealthReport {
+            is_disk_slow: self.disk.is_slow(now),
+            lacks_room,
+            is_disk_full: space == SpaceLevel::Full,
+            is_recovering: self.sick_at.is_some_and(|at| now - at < RECOVERY_TIME),
+            cut_links,
+            heard: self.links.list_heard(now),
+            silent: self.links.list_silent(now),
+            replicas: groups.iter().map(|group| (group.id(), describe_replica(group))).collect(),
+        };
+        let (node_id, peers) = (self.local.id(), self.links.list_linked(now));
+        HealthView { node_id, is_stalled, own, peers, findings: Vec::new() }
+    }
+
+    /// Logs what has begun and what has ended.
+    fn date_findings(&mut self, found: Vec<Sickness>) -> Vec<HealthFinding> {
+        let mut before = std::mem::take(&mut self.found_at);
+        for sickness in found {
+            let found_at = before.remove(&sickness).unwrap_or_else(|| {
+                tracing::warn!(%sickness, "node is sick");
+                self.now
+            });
+            self.found_at.insert(sickness, found_at);
+        }
+        before.keys().for_each(|sickness| tracing::info!(%sickness, "sickness has ended"));
+        let describe = |(sickness, at): (&Sickness, &Duration)| HealthFinding {
+            sickness: sickness.clone(),
+            duration: self.now - *at,
+        };
+        self.found_at.iter().map(describe).collect()
+    }
+}
+
+fn describe_replica(group: &Group) -> ReplicaReport {
+    let health = group.health();
+    ReplicaReport {
+        is_wrong: health.is_wrong(),
+        is_frozen: health.is_frozen(),
+        is_behind: group.is_behind(),
+        last_index: group.last_index(),
+        digest: health.digest(),
+    }
+}
+
+/// Tells a replica what it may do, and returns what is wrong with it.
+fn judge_replica(group: &Group, view: &HealthView, disk: DiskState) -> Option<Sickness> {
+    let (id, health, voters) = (group.id(), group.health(), group.known_voters());
+    let verdict = health.digest().map(|own| view.compare_hashes(id, own, &voters));
+    if verdict == Some(HashVerdict::Outvoted) && !planted_bugs::WRONG_HASH_SERVES.is_planted() {
+        health.mark_diverged();
+    }
+    let has_peers = group.known_members().len() > 1;
+    health.update(view.is_stalled, view.assess_other_voters(id, &voters), has_peers);
+    group.follow_health(disk, view.lacks_room(&voters));
+    if health.has_diverged() {
+        Some(Sickness::Diverged { group: id })
+    } else if let Some(detail) = group.shard().damage() {
+        Some(Sickness::Damaged { group: Some(id), detail })
+    } else {
+        (verdict == Some(HashVerdict::Undecided)).then_some(Sickness::ReplicasDiffer { group: id })
+    }
+}

@@ -1,0 +1,220 @@
+//! What follows for clients and operators from the [health](switchboard_raft::Node::health) of this
+//! node, and from the leaders that it reaches.
+//!
+//! | the node | if | and then |
+//! |---|---|---|
+//! | is *out of service* | other nodes can answer what it cannot | it closes its Redis connections, and fails `PING` |
+//! | is *ready* | it is in service, and a full replica | `/readyz` and gRPC health succeed |
+//!
+//! A node judges only itself. If it also waited for the other nodes, one node that is down would
+//! take all of them out of a load balancer.
+
+mod replicas;
+
+use std::{sync::Arc, time::Duration};
+
+use switchboard_engine::{CellPhase, META_GROUP};
+use switchboard_raft::{HealthFinding, Sickness};
+use switchboard_service::Readiness;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use self::replicas::is_full_replica;
+use crate::{
+    cluster::{leaders::Leaders, peers::PeerNodes, replicas::Replicas},
+    limits,
+    values::Values,
+};
+
+const TOO_FEW_LEADERS: &str = "it reaches the leaders of fewer than half of the shards";
+
+pub struct NodeHealth {
+    replicas: Arc<Replicas>,
+    peers: Arc<PeerNodes>,
+    leaders: Arc<Leaders>,
+    values: Arc<Values>,
+    service: watch::Sender<ServiceState>,
+}
+
+/// Whether clients should use this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum ServiceState {
+    /// It has not served yet. Requests wait for leaders.
+    Starting,
+    Serving,
+    /// With the reason.
+    Out(String),
+}
+
+impl NodeHealth {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<PeerNodes>,
+        leaders: &Arc<Leaders>,
+        values: &Arc<Values>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            peers: peers.clone(),
+            leaders: leaders.clone(),
+            values: values.clone(),
+            service: watch::Sender::new(ServiceState::Starting),
+        })
+    }
+
+    /// Why this node is out of service, if it is.
+    pub fn explain_outage(&self) -> Option<String> {
+        match &*self.service.borrow() {
+            ServiceState::Out(reason) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+
+    /// Like [`Self::explain_outage`], but also has a reason while the node starts.
+    pub fn explain_failed_check(&self) -> Option<String> {
+        let is_starting = *self.service.borrow() == ServiceState::Starting;
+        match self.replicas.shard_count() {
+            None => Some("it belongs to no cluster yet".to_owned()),
+            _ if is_starting && !self.serves_half_of_the_shards() => {
+                Some(TOO_FEW_LEADERS.to_owned())
+            }
+            _ => self.explain_outage(),
+        }
+    }
+
+    /// Resolves as soon as this node is out of service.
+    pub async fn wait_for_outage(&self) {
+        let is_out = |state: &ServiceState| matches!(state, ServiceState::Out(_));
+        // This value has the sender, so the wait cannot fail.
+        drop(self.service.subscribe().wait_for(is_out).await);
+    }
+
+    /// Waits until this node can answer requests for every shard. Stops waiting once it has served
+    /// at least half of them for `ALL_SHARDS_WAIT_MAX`.
+    pub async fn wait_until_ready(&self) {
+        let mut below_half_at = Instant::now();
+        while !(self.is_every_group_led() && is_full_replica(self, false)) {
+            if !self.serves_half_of_the_shards() {
+                below_half_at = Instant::now();
+            } else if below_half_at.elapsed() >= limits::ALL_SHARDS_WAIT_MAX
+                && is_full_replica(self, true)
+            {
+                return;
+            }
+            sleep(limits::READY_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Keeps `readiness` up to date. The node stays ready during an election,
+    /// because requests wait for the new leader. It also stays ready while it serves half of the
+    /// shards: otherwise one lost shard would take every node out of a load balancer.
+    pub async fn keep_readiness_up_to_date(self: Arc<Self>, readiness: Readiness) {
+        self.wait_until_ready().await;
+        let mut led_at = Instant::now();
+        loop {
+            if self.serves_half_of_the_shards() && is_full_replica(&self, true) {
+                led_at = Instant::now();
+            }
+            self.values.update_lost_shards();
+            let is_led = led_at.elapsed() < self.replicas.leaderless_max();
+            readiness.set(is_led && self.explain_outage().is_none());
+            sleep(limits::READINESS_INTERVAL).await;
+        }
+    }
+
+    /// Takes the node out of service, and back. Does not return.
+    ///
+    /// It counts its own pauses, so a process that was suspended first gets time to find its leaders.
+    pub(crate) async fn judge_service(self: Arc<Self>) {
+        let mut unserved_for = Duration::ZERO;
+        loop {
+            let serves_half = self.serves_half_of_the_shards();
+            unserved_for = match serves_half || self.replicas.shard_count().is_none() {
+                true => Duration::ZERO,
+                false => unserved_for + limits::READINESS_INTERVAL,
+            };
+            let next = match self.find_outage(unserved_for) {
+                Some(reason) => Some(ServiceState::Out(reason)),
+                None => serves_half.then_some(ServiceState::Serving),
+            };
+            if let Some(next) = next.filter(|next| *next != *self.service.borrow()) {
+                if let ServiceState::Out(reason) = &next {
+                    tracing::warn!(reason, "node is out of service");
+                }
+                self.service.send_replace(next);
+            }
+            sleep(limits::READINESS_INTERVAL).await;
+        }
+    }
+
+    /// `unserved_for` is the time since the node has last served half of the shards.
+    fn find_outage(&self, unserved_for: Duration) -> Option<String> {
+        if matches!(self.replicas.cell_phase(), Some(CellPhase::Replaced | CellPhase::Removed)) {
+            return self.replicas.explain_inactive_cell().map(str::to_owned);
+        }
+        if self.replicas.raft().has_old_disk() {
+            return Some("it runs on an older copy of its disk".to_owned());
+        }
+        let (findings, grace) = (self.replicas.raft().health(), self.replicas.leaderless_max());
+        let is_link =
+            |it: &HealthFinding| matches!(it.sickness, Sickness::LinkCut { .. } | Sickness::CutOff);
+        let ends_service = |finding: &&HealthFinding| match finding.sickness {
+            Sickness::Diverged { group } => group == META_GROUP,
+            _ if finding.duration < grace => false,
+            // An event loop that hangs in a sync takes its links and its clients with it.
+            Sickness::DiskStalled { is_alone } => is_alone || findings.iter().any(is_link),
+            Sickness::CutOff => !unserved_for.is_zero(),
+            Sickness::LinkCut { .. } => self.count_unserved_shards() > 0,
+            _ => false,
+        };
+        if let Some(finding) = findings.iter().find(ends_service) {
+            return Some(finding.sickness.to_string());
+        }
+        let is_overdue = unserved_for >= limits::VALUE_HOLD_MAX.max(2 * grace);
+        is_overdue.then(|| self.replicas.explain_idle_cell().unwrap_or(TOO_FEW_LEADERS.to_owned()))
+    }
+
+    fn is_every_group_led(&self) -> bool {
+        let is_led = |shard| self.leaders.leader_of(shard).is_some();
+        let groups = self.replicas.raft().groups();
+        self.has_shards()
+            && self.replicas.own_shards().into_iter().all(is_led)
+            && groups.iter().all(|group| !self.replicas.has_lost_majority(group))
+    }
+
+    fn serves_half_of_the_shards(&self) -> bool {
+        self.has_shards() && 2 * self.count_unserved_shards() <= self.replicas.own_shards().len()
+    }
+
+    fn count_unserved_shards(&self) -> usize {
+        let shards = self.replicas.own_shards().into_iter();
+        shards.filter(|shard| !self.leaders.serves_shard(*shard)).count()
+    }
+
+    fn has_shards(&self) -> bool {
+        !self.replicas.shard_table().is_empty() && !self.replicas.raft().is_waiting_for_cells()
+    }
+}
+
+/// The name and the text of the alarm for a finding. A full disk has a field of its own in the status.
+pub fn describe_alarm(finding: &HealthFinding) -> Option<(&'static str, String)> {
+    let (name, advice) = match finding.sickness {
+        Sickness::DiskStalled { .. } => ("disk_stalled", "check the disk, and stop no other node"),
+        Sickness::Damaged { .. } => (
+            "damaged",
+            "it is rebuilt if other replicas are whole; otherwise restore a backup, or delete what \
+             cannot be read",
+        ),
+        Sickness::Diverged { .. } => ("diverged", "it is rebuilt as soon as the others can commit"),
+        Sickness::ReplicasDiffer { .. } => {
+            ("replicas_differ", "start all replicas, and see `switchboard shard compare`")
+        }
+        _ if finding.duration < limits::LEADERLESS_MAX => return None,
+        Sickness::LinkCut { .. } => ("link_cut", "check the network between the two"),
+        Sickness::CutOff => ("cut_off", "start the other nodes, or check the network"),
+        _ => return None,
+    };
+    Some((name, format!("{}: {advice}", finding.sickness)))
+}

@@ -1,0 +1,78 @@
+//! Links between nodes that a test can cut.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use parking_lot::Mutex;
+use prost::Message as _;
+use switchboard_api::v1::{PeerCalls, PeerHello};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+};
+
+/// Forwards the connections to one node, except those of the node that is set.
+pub(super) struct NodeRelay {
+    pub(super) address: SocketAddr,
+    pub(super) cut_from: watch::Sender<u64>,
+}
+
+impl NodeRelay {
+    pub(super) async fn start(node: SocketAddr) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, (cut_from, cut)) = (listener.local_addr().unwrap(), watch::channel(u64::MAX));
+        tokio::spawn(async move {
+            while let Ok((caller, _)) = listener.accept().await {
+                tokio::spawn(relay(caller, node, cut.clone()));
+            }
+        });
+        Self { address, cut_from }
+    }
+}
+
+async fn relay(
+    mut caller: TcpStream,
+    node: SocketAddr,
+    mut cut: watch::Receiver<u64>,
+) -> Option<()> {
+    let mut node = TcpStream::connect(node).await.ok()?;
+    [&caller, &node].iter().try_for_each(|socket| socket.set_nodelay(true)).ok()?;
+    let ((mut from_caller, mut to_caller), (mut from_node, mut to_node)) =
+        (caller.split(), node.split());
+    let (caller_id, refused) = (Arc::new(Mutex::new(None)), cut.clone());
+    let forward = async {
+        let mut is_first_data = true;
+        let mut frame = vec![0; b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len()];
+        from_caller.read_exact(&mut frame).await.ok()?;
+        while *caller_id.lock() != Some(*refused.borrow()) {
+            to_node.write_all(&frame).await.ok()?;
+            frame.resize(FRAME_HEAD_BYTES, 0);
+            from_caller.read_exact(&mut frame).await.ok()?;
+            let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
+            frame.resize(FRAME_HEAD_BYTES + len, 0);
+            from_caller.read_exact(&mut frame[FRAME_HEAD_BYTES..]).await.ok()?;
+            if frame[3] == DATA_FRAME && std::mem::take(&mut is_first_data) {
+                *caller_id.lock() = read_hello(&frame).map(|hello| hello.from_node_id);
+            }
+        }
+        Some(())
+    };
+    tokio::select! {
+        _ = forward => None,
+        _ = tokio::io::copy(&mut from_node, &mut to_caller) => None,
+        _ = cut.wait_for(|id| *caller_id.lock() == Some(*id)) => None,
+    }
+}
+
+/// Of HTTP/2.
+const FRAME_HEAD_BYTES: usize = 9;
+const DATA_FRAME: u8 = 0;
+/// Of gRPC.
+const MESSAGE_HEAD_BYTES: usize = 5;
+
+/// The hello is the first field of the first message, so the rest may be missing.
+fn read_hello(frame: &[u8]) -> Option<PeerHello> {
+    let mut calls = PeerCalls::default();
+    let _ = calls.merge(frame.get(FRAME_HEAD_BYTES + MESSAGE_HEAD_BYTES..)?);
+    calls.hello
+}
