@@ -18,7 +18,7 @@ use crate::{
 pub(super) enum RangeUnit {
     Rank,
     Score,
-    /// As in Redis, this is meant for members that all have one score.
+    /// As in Redis, this is meant for members whose ranks are in the order of their names.
     Name,
 }
 
@@ -56,16 +56,29 @@ impl<'a> RangeBorder<'a> {
     }
 
     fn count_before(&self, members: &SortedSet) -> usize {
-        let first_score = || members.range(0..1).next().map_or(0.0, |(_, score)| score);
         match *self {
             Self::Start => 0,
             Self::End => members.len(),
             Self::BelowScore(score) => members.count_below(score, b""),
             Self::AboveScore(score) => members.count_up_to(score),
-            Self::BelowName(name) => members.count_below(first_score(), name),
-            Self::AboveName(name) => members.count_below(first_score(), &[name, &[0]].concat()),
+            Self::BelowName(name) => count_leading(members, |other| other < name),
+            Self::AboveName(name) => count_leading(members, |other| other <= name),
         }
     }
+}
+
+/// Finds by bisection the first rank whose name is not before the border.
+fn count_leading(members: &SortedSet, is_before: impl Fn(&[u8]) -> bool) -> usize {
+    let (mut start, mut end) = (0, members.len());
+    while start < end {
+        let middle = start.midpoint(end);
+        if members.range(middle..middle + 1).all(|(name, _)| is_before(name)) {
+            start = middle + 1;
+        } else {
+            end = middle;
+        }
+    }
+    start
 }
 
 pub(super) enum MemberRange<'a> {

@@ -21,7 +21,7 @@ const CAUSES: [(&str, &[&str]); 12] = [
     ("memory", &["OOM "]),
     ("old_format", &["`switchboard cluster upgrade`"]),
     ("cross_slot", &["CROSSSLOT "]),
-    ("unavailable", &["TRYAGAIN ", "no leader", "overloaded"]),
+    ("unavailable", &["TRYAGAIN ", "LOADING ", "no leader", "overloaded"]),
     ("not_offered", &["does not offer", "not allowed", "CONFIG SET"]),
     ("too_large", &["too large", "too long", "larger than", "at most", " bytes", " MiB"]),
     ("arguments", &["number of arg", "syntax", " is not ", "valid", "range", "not compatible"]),

@@ -73,6 +73,9 @@ async fn sorted_sets_answer_like_those_of_redis_and_bad_input_changes_nothing() 
         MULTI => OK
         ZRANGEBYSCORE copy -inf +inf => QUEUED
         EXEC => [[low a b]]
+        ZADD names 1 a 2 b 3 c 3 d => 4
+        ZRANGE names [b (d BYLEX => [b c]
+        ZRANGE names [d (b BYLEX REV => [d c]
         SADD s a b => 2
         SADD t b c => 2
         ZADD s 1 a => -WRONGTYPE
