@@ -43,7 +43,7 @@ pub fn seeds() -> Vec<SeedInput> {
         .flat_map(|n| [&write(n)[..], &[[26, 9], [28, 30], [29, n]][usize::from(n % 3)]].concat());
     // Mostly changes of fields in two keys, without conditions. Now and then come a checkpoint, a restart
     // and an import.
-    let fields = |seed: u64| {
+    let fields = |seed: u64, change: u8| {
         let mut random = switchboard_engine::fs::sim::Random::new(seed);
         let mut step = move |n: usize| {
             let [name, operation, choice, expiry] =
@@ -51,7 +51,7 @@ pub fn seeds() -> Vec<SeedInput> {
             let write = [
                 32,
                 name * 4,
-                [0, 3, 5, 12, 8, 8, 8, 8][usize::from(operation)],
+                [0, 3, 5, 12, change, change, change, change][usize::from(operation)],
                 choice,
                 expiry,
                 90,
@@ -64,8 +64,9 @@ pub fn seeds() -> Vec<SeedInput> {
         (0..80).flat_map(&mut step).collect()
     };
     vec![
-        ("fields", fields(1)),
-        ("more-fields", fields(2)),
+        ("fields", fields(1, 8)),
+        ("more-fields", fields(2, 8)),
+        ("sorted-sets", fields(3, 13)),
         ("every", every(240)),
         ("few", every(30)),
         ("claims", claims),

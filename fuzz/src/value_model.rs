@@ -84,11 +84,15 @@ impl ValueModel {
             return;
         }
         let (reply, position) = propose(replica, generation, command);
-        let expected = self.apply_once(write.request, now_ms, |model| {
+        let mut expected = self.apply_once(write.request, now_ms, |model| {
             let result = model.execute(name, &write, position, now_ms);
             let outcome = result.err().unwrap_or(ValueOutcome::Applied);
             (outcome, model.version_of(name, now_ms), result.unwrap_or(0))
         });
+        // The number of shards is no part of the reply that is remembered.
+        if matches!(write.operation, ValueOperation::Flush) {
+            expected.2 = 1;
+        }
         assert_eq!(reply, expected, "{write:?}");
     }
 
@@ -234,7 +238,7 @@ impl ValueModel {
             }
             ValueOperation::Flush => {
                 self.values.retain(|(scope, _), _| *scope != name.0);
-                return Ok(1);
+                return Ok(0);
             }
             ValueOperation::Increment(by) => {
                 let text = existing.map_or(Bytes::from_static(b"0"), |value| value.data);
