@@ -8,7 +8,10 @@ set ::test_depth 0
 set ::has_assertion 0
 set ::has_encoding_assertion 0
 set ::READ_TIMEOUT_MS 15000
-set ::LONG_TESTS {10000 numeric|10000 now|SETNX against expired|issue #4906|leak in the Lua stack|ZDIFF fuzzing}
+set ::LONG_TESTS [join {
+    {10000 numeric} {10000 now} {SETNX against expired} {issue #4906} {leak in the Lua stack}
+    {ZDIFF fuzzing} {fuzzy test} {stress testing} {order consistency}
+} |]
 
 # Gives PROC a new body, in which `original_PROC` is the old one.
 proc wrap {name arguments body} {
