@@ -244,3 +244,43 @@ impl DiskHistory {
         self.state.write().is_run_saved = true;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use switchboard_engine::fs::sim::SimFiles;
+    use switchboard_engine::log::LogOptions;
+
+    use super::*;
+
+    fn open_log(seed: u64) -> (Arc<dyn Files>, Log) {
+        let files: Arc<dyn Files> = Arc::new(SimFiles::new(seed));
+        let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
+        (files.clone(), Log::open(files, "/data".as_ref(), options).unwrap())
+    }
+
+    async fn start(node: NodeId, (files, log): &(Arc<dyn Files>, Log)) -> DiskHistory {
+        let history = DiskHistory::open(node, log.clone(), files.clone(), "/data".into()).unwrap();
+        history.save(true).await;
+        history
+    }
+
+    fn tell(from: &DiskHistory, to: &DiskHistory, origin: ReportOrigin) {
+        to.read_report(from.write_report(to.node_id, Vec::new()), origin, &|_| false).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_copy_that_starts_beside_its_original_does_not_make_it_old() {
+        let (disk, peer) = (open_log(1), start(2, &open_log(2)).await);
+        let original = start(1, &disk).await;
+        tell(&original, &peer, ReportOrigin::Response);
+        let copy = start(1, &disk).await;
+        tell(&copy, &peer, ReportOrigin::Request);
+        tell(&peer, &original, ReportOrigin::Request);
+        assert!(!original.is_old());
+
+        // Now the copy answers at the member's address, so it is the member.
+        tell(&copy, &peer, ReportOrigin::Response);
+        tell(&peer, &original, ReportOrigin::Response);
+        assert!(original.is_old());
+    }
+}

@@ -16,8 +16,7 @@ pub const PURGE_BEFORE_CHECKPOINT: PlantedBug = PlantedBug("purge-before-checkpo
 pub const STALE_READ: PlantedBug = PlantedBug("stale-read");
 /// Entry timestamps follow the leader's own clock instead of the median of all clocks.
 pub const OWN_CLOCK: PlantedBug = PlantedBug("own-clock");
-/// A node that lost its disk stays a voter. The test itself plants this bug: it does not remove the
-/// node.
+/// An empty replica votes before it has caught up, although its node may have lost its disk.
 pub const LOST_DISK_VOTES: PlantedBug = PlantedBug("lost-disk-votes");
 /// A node on an older copy of its disk votes as if it had forgotten nothing.
 pub const OLD_DISK_VOTES: PlantedBug = PlantedBug("old-disk-votes");

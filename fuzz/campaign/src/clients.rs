@@ -28,7 +28,7 @@ pub(super) use histories::check_histories;
 pub(super) use logins::DeviceLogins;
 pub(super) use sessions::check_sessions;
 pub(super) use traffic::{DeviceTraffic, USERS_PER_GROUP, user_name};
-pub(super) use values::check_values;
+pub(super) use values::{check_values, create_password};
 
 pub(crate) fn first_device(user: &str) -> DeviceRef {
     DeviceRef { user: user.to_owned().into(), device: 1 }

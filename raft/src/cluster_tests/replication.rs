@@ -86,7 +86,11 @@ async fn a_follower_with_a_full_disk_refuses_entries_until_there_is_room() {
     let many_commands = vec![set_node_command(20); 2_000];
     let leader = loop {
         let leader = cluster.write_to_meta(many_commands.clone()).await;
-        if full.log().space().level == SpaceLevel::Full {
+        // A follower that fell behind would need a snapshot, refuse it, and never fill up.
+        let is_full = || full.log().space().level == SpaceLevel::Full;
+        let has_followed = || is_full() || applied_index(full) >= applied_index(&leader);
+        super::wait_until("the follower has the entries, or is full", has_followed).await;
+        if is_full() {
             break leader;
         }
     };

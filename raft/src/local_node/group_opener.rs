@@ -15,8 +15,8 @@ use crate::group::lifecycle::GroupParts;
 use crate::group::new_replica::NewReplicaMark;
 use crate::openraft::snapshot::SnapshotDir;
 use crate::propose::queue::QueueBounds;
-use crate::tasks;
 use crate::time::clocks::ClusterClocks;
+use crate::{planted_bugs, tasks};
 
 /// Opens groups, and holds the resources that all groups of a node share.
 pub(crate) struct GroupOpener {
@@ -84,6 +84,7 @@ impl GroupOpener {
         id: GroupId,
         may_have_voted: bool,
     ) -> BoxFuture<'_, Result<Arc<Group>, NodeOpenError>> {
+        let may_have_voted = may_have_voted && !planted_bugs::LOST_DISK_VOTES.is_planted();
         Box::pin(async move {
             if !self.has_data(id) {
                 let (files, dir) =

@@ -79,7 +79,7 @@ fn every_invariant_holds_under_faults() {
     let fault_mix = fault_mix_from_env();
     let mut summary = RunSummary::default();
     for seed in seeds.clone() {
-        let config = SimConfig { seed, fault_ms, fault_mix, trust_replaced_disks: false };
+        let config = SimConfig { seed, fault_ms, fault_mix };
         let result = run(config);
         if let Some(violation) = result.violation {
             let repeat = format_repeat_command("every_invariant", config);
@@ -96,7 +96,7 @@ fn every_invariant_holds_under_faults() {
 #[test]
 fn runs_with_the_same_seed_are_identical() {
     let fault_mix = FaultMix::Even;
-    let config = SimConfig { seed: 77, fault_ms: 4_000, fault_mix, trust_replaced_disks: false };
+    let config = SimConfig { seed: 77, fault_ms: 4_000, fault_mix };
     let (one, two) = (run_with_trace(config, true), run_with_trace(config, true));
     assert_eq!(one.violation, two.violation);
     assert_eq!(one.counters, two.counters);

@@ -16,6 +16,7 @@ use switchboard_harness::ChildProcess;
 use self::probe::{KEPT_KEY, ProbeResult, probe};
 use super::partition::links_between;
 use super::{ServerFaultInjector, choose};
+use crate::clients::create_password;
 use crate::fault_kind::FaultKind;
 use crate::limits::{
     ALARM_TIMEOUT, KEPT_VALUE_BYTES, POLL_INTERVAL, RECOVERY_TIMEOUT, SERVICE_PAUSE_MAX,
@@ -83,9 +84,12 @@ impl ServerFaultInjector<'_> {
         let mut stores = self.servers.stores();
         stores.rotate_left(self.random.random_range(0..3));
         let (sick, leader) = (stores[0], stores[usize::from(!case.hits_leader)]);
-        let _balancer = start_load_balancer(&stores, sick)?;
+        let api_key = &self.operator.repeat("create an API key", async |client| {
+            create_password(client, self.random.random()).await.context("no answer")
+        })?;
+        let _balancer = start_load_balancer(&stores, sick, api_key)?;
         let kept = Alphanumeric.sample_string(self.random, KEPT_VALUE_BYTES);
-        let kept_place = self.store_kept_value(sick, &kept)?;
+        let kept_place = self.store_kept_value(sick, api_key, &kept)?;
         let delays = stores.iter().map(|host| self.delay_writes(*host, USUAL_SYNC_MS));
         let mut delays = delays.collect::<Result<Vec<_>>>()?;
         self.give_lead_to(leader)?;
@@ -94,8 +98,9 @@ impl ServerFaultInjector<'_> {
         let (alarm, results) = std::thread::scope(|scope| {
             let kept = &kept;
             let hosts = [TestHost::Clients].into_iter().chain(stores.clone());
-            let probes =
-                Vec::from_iter(hosts.map(|it| scope.spawn(move || probe(it, kept, is_over))));
+            let probes = Vec::from_iter(
+                hosts.map(|it| scope.spawn(move || probe(it, api_key, kept, is_over))),
+            );
             std::thread::sleep(POLL_INTERVAL);
             let alarm = self
                 .begin_sickness(case.sickness, &stores, &kept_place, &mut delays[0], network)
@@ -150,8 +155,8 @@ impl ServerFaultInjector<'_> {
     }
 
     /// Returns the file of `host` that has the value, and an offset in the value.
-    fn store_kept_value(&self, host: TestHost, kept: &str) -> Result<(String, u64)> {
-        let mut client = RedisCli::start(host)?;
+    fn store_kept_value(&self, host: TestHost, api_key: &str, kept: &str) -> Result<(String, u64)> {
+        let mut client = RedisCli::start(host, api_key)?;
         let padding = format!("SET {{{KEPT_KEY}}}padding {}", kept.to_lowercase().repeat(16));
         let mut set = |command: &str| {
             let is_set = client.call(command, "OK", RECOVERY_TIMEOUT)?;

@@ -20,6 +20,8 @@ const HAPROXY_CONFIG: &str = "defaults
 listen sessions
   bind :6379
   option tcp-check
+  tcp-check send \"AUTH API_KEY\\r\\n\"
+  tcp-check expect string +OK
   tcp-check send PING\\r\\n
   tcp-check expect string +PONG
   default-server check inter 500ms fall 2 rise 2
@@ -27,13 +29,17 @@ listen sessions
 
 /// Starts HAProxy at the Redis address of [`TestHost::Clients`]. New connections go to `first` while
 /// that node passes the check.
-pub(crate) fn start_load_balancer(stores: &[TestHost], first: TestHost) -> Result<ChildProcess> {
+pub(crate) fn start_load_balancer(
+    stores: &[TestHost],
+    first: TestHost,
+    api_key: &str,
+) -> Result<ChildProcess> {
     let describe = |host: &TestHost| {
         let backup = if *host == first { "" } else { "backup" };
         format!("  server {host} {} {backup}\n", host.redis_address())
     };
     let servers: String = stores.iter().map(describe).collect();
-    std::fs::write("haproxy.cfg", format!("{HAPROXY_CONFIG}{servers}"))?;
+    std::fs::write("haproxy.cfg", HAPROXY_CONFIG.replace("API_KEY", api_key) + &servers)?;
     let mut command = tool_command("haproxy -db -q -f haproxy.cfg");
     Ok(ChildProcess::spawn(command.stdin(Stdio::null()).stderr(Stdio::null()))?)
 }
@@ -45,10 +51,11 @@ pub(crate) struct RedisCli {
 }
 
 impl RedisCli {
-    pub(crate) fn start(host: TestHost) -> Result<Self> {
+    pub(crate) fn start(host: TestHost, api_key: &str) -> Result<Self> {
         let (reader, writer) = std::io::pipe()?;
         let process = Command::new("redis-cli")
             .args(["--csv", "-h", &host.ip().to_string()])
+            .env("REDISCLI_AUTH", api_key)
             .stdin(Stdio::piped())
             .stdout(writer.try_clone()?)
             .stderr(writer)

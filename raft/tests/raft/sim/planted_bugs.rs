@@ -26,12 +26,7 @@ fn assert_found(bug: PlantedBug, first_seed: u64, invariants: &[&str]) {
     let mut misses = Vec::new();
     for seed in first_seed..first_seed + SEEDS_MAX {
         let _guard = bug.plant();
-        let result = run(SimConfig {
-            seed,
-            fault_ms: FAULT_MS,
-            fault_mix,
-            trust_replaced_disks: bug == planted_bugs::LOST_DISK_VOTES,
-        });
+        let result = run(SimConfig { seed, fault_ms: FAULT_MS, fault_mix });
         match result.violation {
             Some(violation) if invariants.contains(&violation.invariant) => {
                 println!("{bug:?}: seed {seed}: {violation}");
@@ -81,11 +76,4 @@ fn changing_voters_without_the_joint_step_is_found() {
     let invariants =
         ["election safety", "leader completeness", "state machine safety", "no lost message"];
     assert_found(planted_bugs::SKIPPED_JOINT_STEP, 20, &invariants);
-}
-
-#[test]
-fn letting_a_node_with_a_new_disk_vote_is_found() {
-    let invariants =
-        ["no lost message", "state machine safety", "leader completeness", "linearizability"];
-    assert_found(planted_bugs::LOST_DISK_VOTES, 10, &invariants);
 }

@@ -15,7 +15,7 @@ use switchboard_engine::GroupId;
 use switchboard_engine::fs::Files;
 use switchboard_engine::fs::sim::{Random, SimFiles};
 use switchboard_engine::log::{Log, LogStep, WriterMode};
-use switchboard_raft::limits::SEGMENT_BYTES_MIN;
+use switchboard_raft::limits::{ELECTION_TIMEOUT, SEGMENT_BYTES_MIN};
 use switchboard_raft::operator;
 use switchboard_raft::planted_bugs::PlantedBug;
 use switchboard_raft::{Node, NodeId, NodeOptions};
@@ -55,6 +55,7 @@ pub struct NodeProcess {
     pub own_bug: Option<PlantedBug>,
     /// The time between two scrubs, and between two comparisons of hashes.
     pub check_interval: Duration,
+    pub election_timeout: Duration,
     /// While the process is down: when it starts again.
     pub restart_ms: Option<u64>,
     /// How often the process was started.
@@ -86,6 +87,7 @@ impl NodeProcess {
             is_disk_hung: Arc::default(),
             own_bug: None,
             check_interval: Duration::from_secs(4),
+            election_timeout: ELECTION_TIMEOUT,
             restart_ms: Some(0),
             starts: 0,
             groups: groups.to_vec(),
@@ -117,6 +119,7 @@ impl NodeProcess {
         options.clock = Arc::new(self.clock.clone());
         options.transport = Arc::new(SimTransport { network: self.network.clone(), from: self.id });
         options.log.segment_bytes = SEGMENT_BYTES_MIN;
+        options.election_timeout = self.election_timeout;
         options.log.writer = WriterMode::Stepped;
         // This is small enough for checkpoints to be taken during a run.
         options.checkpoint_bytes = 256 << 10;

@@ -59,8 +59,6 @@ pub struct SimConfig {
     /// How long faults are injected, in simulated milliseconds.
     pub fault_ms: u64,
     pub fault_mix: FaultMix,
-    /// Treat a node with a new disk as if it still had its old one. This is a planted bug.
-    pub trust_replaced_disks: bool,
 }
 
 /// The result of a run.
@@ -91,6 +89,20 @@ pub fn run_with_trace(config: SimConfig, traces_messages: bool) -> RunResult {
         process.crash(NodeCrash::Kill, u64::MAX);
     }
     RunResult { violation, counters, trace: simulation.trace }
+}
+
+fn run_on_three_nodes(
+    config: SimConfig,
+    run: impl FnOnce(&mut Simulation) -> CheckResult,
+) -> CheckResult {
+    let _guard = switchboard_raft::simulation::enter(config.seed);
+    let mut simulation = Simulation::new(config);
+    simulation.processes.truncate(3);
+    let result = run(&mut simulation);
+    for process in &mut simulation.processes {
+        process.crash(NodeCrash::Kill, u64::MAX);
+    }
+    result
 }
 
 /// An input to the vote durability check.

@@ -21,8 +21,13 @@ pub(super) struct ProbeResult {
 /// Writes large values and reads the kept one until `is_over`, and repeats each request that fails.
 ///
 /// A store has to answer only while it passes `PING`. The load balancer always has to.
-pub(super) fn probe(host: TestHost, kept: &str, is_over: &AtomicBool) -> Result<ProbeResult> {
-    let (mut client, mut result) = (RedisCli::start(host)?, ProbeResult::default());
+pub(super) fn probe(
+    host: TestHost,
+    api_key: &str,
+    kept: &str,
+    is_over: &AtomicBool,
+) -> Result<ProbeResult> {
+    let (mut client, mut result) = (RedisCli::start(host, api_key)?, ProbeResult::default());
     let writes =
         (0..PROBE_KEYS).map(|key| (format!("SET probe-{key} {}", "p".repeat(kept.len())), "OK"));
     let requests = Vec::from_iter(writes.chain([(format!("GET {KEPT_KEY}"), kept)]));

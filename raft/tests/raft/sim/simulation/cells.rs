@@ -236,7 +236,7 @@ fn run_with_cells<T>(config: SimConfig, disturb: Disturbance<T>) -> Result<T, Vi
 }
 
 fn short_run(seed: u64) -> SimConfig {
-    SimConfig { seed, fault_ms: 2_000, fault_mix: FaultMix::Even, trust_replaced_disks: false }
+    SimConfig { seed, fault_ms: 2_000, fault_mix: FaultMix::Even }
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn cells_keep_every_invariant_under_faults() {
     let (fault_ms, fault_mix) =
         (number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS / 2), fault_mix_from_env());
     let groups = seeds_from_env().map(|seed| {
-        let config = SimConfig { seed, fault_ms, fault_mix, trust_replaced_disks: false };
+        let config = SimConfig { seed, fault_ms, fault_mix };
         run_with_cells(config, Simulation::move_under_faults)
             .unwrap_or_else(|it| panic!("{it}\n{}", format_repeat_command("cells_keep", config)))
     });

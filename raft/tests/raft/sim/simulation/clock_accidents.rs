@@ -183,7 +183,7 @@ fn put_command(key: &str, expiry: Expiry) -> Command {
 }
 
 fn config(seed: u64) -> SimConfig {
-    SimConfig { seed, fault_ms: 0, fault_mix: FaultMix::Even, trust_replaced_disks: false }
+    SimConfig { seed, fault_ms: 0, fault_mix: FaultMix::Even }
 }
 
 /// `accident` is the error of the clocks, and whether the nodes start with it. By default, the seed

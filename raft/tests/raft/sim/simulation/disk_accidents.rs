@@ -218,7 +218,7 @@ fn run_with_disk_accidents(config: SimConfig) -> CheckResult {
 
 fn config(seed: u64) -> SimConfig {
     let fault_ms = number_from_env("SWITCHBOARD_SIM_MS", SHORTAGE_MS);
-    SimConfig { seed, fault_ms, fault_mix: FaultMix::Even, trust_replaced_disks: false }
+    SimConfig { seed, fault_ms, fault_mix: FaultMix::Even }
 }
 
 #[test]

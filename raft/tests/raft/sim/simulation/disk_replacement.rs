@@ -49,9 +49,6 @@ impl Simulation {
         let restart_ms = self.now_ms() + self.random.below(400);
         self.processes[index].crash(NodeCrash::PowerCut, restart_ms);
         self.processes[index].disk = SimFiles::new(self.random.next());
-        if self.config.trust_replaced_disks {
-            return;
-        }
         for id in GROUPS {
             self.vote_events.lock().push(VoteEvent::ReplicaLost { node, group: id });
             self.network.exclude(node, id);

@@ -6,7 +6,7 @@ use switchboard_engine::fs::sim::SimFiles;
 use switchboard_engine::fs::{Files, write_atomic};
 use switchboard_raft::planted_bugs;
 
-use super::{SimConfig, Simulation, VoteEvent};
+use super::{SimConfig, Simulation, VoteEvent, run_on_three_nodes};
 use crate::sim::faults::{FaultMix, FaultSchedule, SimFault};
 use crate::sim::invariants::{CheckResult, check_history, violation};
 use crate::sim::process::NodeCrash;
@@ -23,15 +23,8 @@ impl Simulation {
         self.survive_crashes_without_old_disks()?;
 
         let old = self.random.below(NODES as u64) as usize;
-        let (lagging, current) = ((old + 1) % NODES, (old + 2) % NODES);
         let copy = copy_disk(&self.processes[old].disk, self.random.next());
-        self.run_clients(PHASE_MS)?;
-        self.inject(SimFault::Isolate { node: lagging, prefer_leader: false, neighbour: None });
-        self.run_clients(PHASE_MS)?;
-        self.swap_disk(old, copy);
-        self.network.heal();
-        self.inject(SimFault::Isolate { node: current, prefer_leader: false, neighbour: None });
-        self.run_clients(PHASE_MS)?;
+        self.swap_disk_at_worst_moment(old, copy)?;
         if !self.has_old_disk(old) {
             return violation("identity", "an older copy of a disk is not noticed");
         }
@@ -44,6 +37,17 @@ impl Simulation {
         })?;
         self.recover()?;
         check_history(&self.history).map(drop)
+    }
+
+    fn swap_disk_at_worst_moment(&mut self, node: usize, disk: SimFiles) -> CheckResult {
+        let (lagging, current) = ((node + 1) % NODES, (node + 2) % NODES);
+        self.run_clients(PHASE_MS)?;
+        self.inject(SimFault::Isolate { node: lagging, prefer_leader: false, neighbour: None });
+        self.run_clients(PHASE_MS)?;
+        self.swap_disk(node, disk);
+        self.network.heal();
+        self.inject(SimFault::Isolate { node: current, prefer_leader: false, neighbour: None });
+        self.run_clients(PHASE_MS)
     }
 
     /// No crash, partition or torn write may look like an older copy.
@@ -94,18 +98,11 @@ pub(super) fn copy_disk(disk: &SimFiles, seed: u64) -> SimFiles {
 }
 
 fn run_with_old_disk(config: SimConfig) -> CheckResult {
-    let _guard = switchboard_raft::simulation::enter(config.seed);
-    let mut simulation = Simulation::new(config);
-    simulation.processes.truncate(NODES);
-    let result = simulation.run_old_disk_phases();
-    for process in &mut simulation.processes {
-        process.crash(NodeCrash::Kill, u64::MAX);
-    }
-    result
+    run_on_three_nodes(config, Simulation::run_old_disk_phases)
 }
 
 fn config(seed: u64, fault_ms: u64) -> SimConfig {
-    SimConfig { seed, fault_ms, fault_mix: FaultMix::Even, trust_replaced_disks: false }
+    SimConfig { seed, fault_ms, fault_mix: FaultMix::Even }
 }
 
 #[test]
@@ -126,4 +123,19 @@ fn letting_an_older_copy_of_a_disk_vote_is_found() {
         run_with_old_disk(config(seed, 0)).is_err_and(|it| invariants.contains(&it.invariant))
     };
     assert!((1..=10).any(is_found));
+}
+
+#[test]
+fn letting_a_node_with_a_new_disk_vote_is_found() {
+    let run = || {
+        run_on_three_nodes(config(1, 0), |it| {
+            it.create_cluster()?;
+            let leader = it.leader_index(1).unwrap();
+            it.swap_disk_at_worst_moment(leader, SimFiles::new(1))
+        })
+    };
+    assert_eq!(run(), Ok(()));
+    let _guard = planted_bugs::LOST_DISK_VOTES.plant();
+    let found = run().map_err(|violation| violation.invariant);
+    assert!(matches!(found, Err("leader completeness" | "election safety")), "{found:?}");
 }

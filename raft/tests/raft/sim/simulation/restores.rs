@@ -168,7 +168,7 @@ fn run_with_restores(config: SimConfig) -> Result<usize, Violation> {
 }
 
 fn config_of(seed: u64) -> SimConfig {
-    SimConfig { seed, fault_ms: FAULT_MS, fault_mix: FaultMix::Even, trust_replaced_disks: false }
+    SimConfig { seed, fault_ms: FAULT_MS, fault_mix: FaultMix::Even }
 }
 
 #[test]

@@ -20,7 +20,7 @@ use switchboard_raft::planted_bugs::{self, PlantedBug};
 use self::probes::{LARGE_BYTES, ServiceProbes, can_read_kept_value, key, put};
 use super::disk_accidents::Shortage;
 use super::old_disk::copy_disk;
-use super::{GROUPS, SimConfig, Simulation};
+use super::{GROUPS, SimConfig, Simulation, run_on_three_nodes};
 use crate::sim::faults::{FaultMix, SimFault};
 use crate::sim::invariants::{CheckResult, check_history, violation};
 use crate::sim::process::NodeCrash;
@@ -83,22 +83,17 @@ impl SickRun {
 
     fn config(self) -> SimConfig {
         let (seed, fault_mix) = (self.seed, FaultMix::Even);
-        SimConfig { seed, fault_ms: 0, fault_mix, trust_replaced_disks: false }
+        SimConfig { seed, fault_ms: 0, fault_mix }
     }
 
     fn run(self) -> CheckResult {
-        let _guard = switchboard_raft::simulation::enter(self.seed);
-        let mut simulation = Simulation::new(self.config());
-        simulation.processes.truncate(NODES);
-        // A comparison of hashes would hide it if the history were not noticed.
-        for process in simulation.processes.iter_mut().filter(|_| self.sickness == OwnHistory) {
-            process.check_interval = Duration::from_secs(1 << 30);
-        }
-        let result = simulation.run_sick_phases(self);
-        for process in &mut simulation.processes {
-            process.crash(NodeCrash::Kill, u64::MAX);
-        }
-        result
+        run_on_three_nodes(self.config(), |simulation| {
+            // A comparison of hashes would hide it if the history were not noticed.
+            for process in simulation.processes.iter_mut().filter(|_| self.sickness == OwnHistory) {
+                process.check_interval = Duration::from_secs(1 << 30);
+            }
+            simulation.run_sick_phases(self)
+        })
     }
 }
 
@@ -300,6 +295,46 @@ fn a_replica_with_another_hash_is_rebuilt() {
 #[test]
 fn a_replica_never_keeps_a_history_of_its_own() {
     assert_harmless(SickRun::on_leader(OwnHistory));
+}
+
+#[test]
+fn nobody_steps_back_while_all_disks_are_slow_alike() {
+    let run = |it: &mut Simulation| {
+        it.create_cluster()?;
+        for time_ms in 0..8_000 {
+            // Each sync takes 2.5 s, and the disks end theirs at different moments.
+            for (process, offset_ms) in it.processes.iter().zip([0, 700, 1_400]) {
+                process
+                    .is_disk_hung
+                    .store((time_ms + offset_ms) % 2_500 < 2_495, Ordering::Relaxed);
+            }
+            it.step(true)?;
+            let mut replicas = (0..NODES).filter_map(|node| it.replica(node, SHARD));
+            assert!(!replicas.any(|it| it.is_withdrawn()), "after {time_ms} ms");
+        }
+        Ok(())
+    };
+    assert_eq!(run_on_three_nodes(SickRun::of_seed(1).config(), run), Ok(()));
+}
+
+#[test]
+fn a_longer_election_timeout_delays_elections_but_lengthens_no_lease() {
+    let run = |it: &mut Simulation| {
+        it.processes.iter_mut().for_each(|it| it.election_timeout = Duration::from_secs(1));
+        it.create_cluster()?;
+        let node = it.leader_index(SHARD).unwrap();
+        let has_lease = |it: &Simulation| {
+            it.processes[node].call_node(|it| it.group(SHARD).unwrap().has_lease()) == Some(true)
+        };
+        it.run_until("the leader has a lease", |it| has_lease(it))?;
+        it.inject(SimFault::Isolate { node, prefer_leader: false, neighbour: None });
+        it.run_clients(410)?;
+        assert!(!has_lease(it));
+        it.run_clients(1_500)?;
+        assert_eq!(it.leader_index(SHARD), Some(node));
+        it.run_until("another node leads", |it| it.leader_index(SHARD) != Some(node))
+    };
+    assert_eq!(run_on_three_nodes(SickRun::of_seed(1).config(), run), Ok(()));
 }
 
 fn assert_found(bug: PlantedBug, run: SickRun, invariant: &str) {

@@ -93,7 +93,7 @@ fn message(number: u64) -> Command {
 /// and group 2 (led by node 3).
 fn measure_commit_rates(slow_nodes: &[NodeId]) -> BTreeMap<GroupId, u64> {
     let (seed, fault_mix) = (1, FaultMix::Even);
-    let config = SimConfig { seed, fault_ms: 0, fault_mix, trust_replaced_disks: false };
+    let config = SimConfig { seed, fault_ms: 0, fault_mix };
     let _guard = switchboard_raft::simulation::enter(seed);
     let mut simulation = Simulation::new(config);
     simulation.create_cluster().expect("a cluster");

@@ -136,7 +136,7 @@ fn splits_keep_every_invariant_under_faults() {
     let (fault_ms, fault_mix) =
         (number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS / 2), fault_mix_from_env());
     for seed in seeds_from_env() {
-        let config = SimConfig { seed, fault_ms, fault_mix, trust_replaced_disks: false };
+        let config = SimConfig { seed, fault_ms, fault_mix };
         if let Err(violation) = run_with_splits(config) {
             panic!("{violation}\n{}", format_repeat_command("splits_keep", config));
         }
@@ -152,12 +152,7 @@ fn planted_bugs_of_a_hand_over_are_found() {
     ] {
         let _guard = bug.plant();
         let is_found = (1..=SEEDS_MAX).any(|seed| {
-            let config = SimConfig {
-                seed,
-                fault_ms: 3_000,
-                fault_mix: FaultMix::Even,
-                trust_replaced_disks: false,
-            };
+            let config = SimConfig { seed, fault_ms: 3_000, fault_mix: FaultMix::Even };
             let result = run_with_splits(config);
             println!("{bug:?}, seed {seed}: {:?}", result.as_ref().map_err(|it| it.invariant));
             result.is_err_and(|it| invariants.contains(&it.invariant))

@@ -46,12 +46,7 @@ fn assert_found(bug: PlantedBug) {
     let _guard = bug.plant();
     let is_found = (1..=SEEDS_MAX).any(|number| {
         let fault_mix = FaultMix::Even;
-        let config = SimConfig {
-            seed: 2 * number,
-            fault_ms: FAULT_MS,
-            fault_mix,
-            trust_replaced_disks: false,
-        };
+        let config = SimConfig { seed: 2 * number, fault_ms: FAULT_MS, fault_mix };
         run_with_steps(config).is_err_and(|violation| violation.invariant == INVARIANT)
     });
     assert!(is_found, "{bug:?} was not found");
@@ -63,7 +58,7 @@ fn steps_are_strictly_serializable_under_faults() {
     let fault_mix = fault_mix_from_env();
     let mut writes = 0;
     for seed in seeds_from_env() {
-        let config = SimConfig { seed, fault_ms, fault_mix, trust_replaced_disks: false };
+        let config = SimConfig { seed, fault_ms, fault_mix };
         writes += run_with_steps(config).unwrap_or_else(|violation| {
             panic!("{violation}\n{}", format_repeat_command("steps_are_strictly", config))
         });

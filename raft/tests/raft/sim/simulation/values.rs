@@ -53,7 +53,7 @@ fn run_with_values(config: SimConfig, has_request_ids: bool) -> Result<ValueHist
 fn finds_violation(has_request_ids: bool) -> bool {
     (1..=SEEDS_MAX).any(|seed| {
         let fault_mix = FaultMix::Even;
-        let config = SimConfig { seed, fault_ms: 4_000, fault_mix, trust_replaced_disks: false };
+        let config = SimConfig { seed, fault_ms: 4_000, fault_mix };
         run_with_values(config, has_request_ids).is_err_and(|it| it.invariant == INVARIANT)
     })
 }
@@ -64,7 +64,7 @@ fn values_are_linearizable_under_faults() {
     let fault_mix = fault_mix_from_env();
     let (mut found, mut missing, mut applied, mut conflicts) = (0, 0, 0, 0);
     for seed in seeds_from_env() {
-        let config = SimConfig { seed, fault_ms, fault_mix, trust_replaced_disks: false };
+        let config = SimConfig { seed, fault_ms, fault_mix };
         let history = run_with_values(config, true).unwrap_or_else(|violation| {
             panic!("{violation}\n{}", format_repeat_command("values_are_linearizable", config))
         });
