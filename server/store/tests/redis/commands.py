@@ -23,7 +23,8 @@ FLOATS: list[Word] = [0, 3, -3, "0.5", "-0.25", "1e3", "2.50", ".5", "+1", "-0"]
 NOT_FLOATS: list[Word] = ["", "x", " 1", "1 ", "nan", "inf", "-inf"]
 # Redis 7.0 writes 17 digits of a score. These and their sums need no more than they have.
 # It keeps the sign of -0, but only in a large set.
-SCORES: list[Word] = [*(it for it in FLOATS if it != "-0"), 1, 2, "1798000000123", "inf", "+inf", "-inf"]
+SCORES: list[Word] = [it for it in FLOATS if it != "-0"]
+SCORES += [1, 2, "1798000000123", "inf", "+inf", "-inf"]
 NOT_SCORES: list[Word] = ["x", "1 ", "nan", "((1"]
 WITH_ONE_KEY = [
     "GET",
