@@ -39,7 +39,7 @@ function chooseDevice(name) {
   return { user: name, device: Number(localStorage.getItem(`device of ${name}`)) };
 }
 
-/** @returns {Promise<{push_key: string, page_version: string}>} */
+/** @returns {Promise<{push_key: string | null, page_version: string}>} */
 async function loadConfig() {
   const response = await fetch("config.json");
   if (!response.ok) throw new Error(await response.text());

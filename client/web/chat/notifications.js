@@ -47,8 +47,12 @@ function showProblem(reason) {
   problem.textContent = `No notifications: ${reason}`;
 }
 
-/** @param {import("./session.js").Session} session @param {string} pushKey */
+/** @param {import("./session.js").Session} session @param {string | null} pushKey */
 export async function startNotifications({ messenger, signOutSteps }, pushKey) {
+  if (!pushKey) {
+    toggle.onchange = () => showProblem("this server has no key for Web Push");
+    return;
+  }
   if (!navigator.serviceWorker || !globalThis.PushManager) {
     toggle.onchange = () =>
       showProblem("they need HTTPS or localhost, and a browser with Web Push");

@@ -80,7 +80,8 @@ impl Shard {
     }
 
     /// An estimate of the disk space that the shard's data needs.
-    pub(crate) fn live_bytes(&self) -> u64 {
+    #[must_use]
+    pub fn live_bytes(&self) -> u64 {
         self.state.load().stored_bytes()
     }
 

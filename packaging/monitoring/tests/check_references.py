@@ -91,7 +91,9 @@ def check_rules(metrics: Metrics) -> Iterator[str]:
 
 def check_dashboard(metrics: Metrics) -> Iterator[str]:
     rules = []
-    for panel in json.loads((FOLDER / "dashboard.json").read_bytes())["panels"]:
+    parts = json.loads((FOLDER / "dashboard.json").read_bytes())["panels"]
+    # A closed row contains its panels.
+    for panel in [panel for part in parts for panel in part.get("panels", [part])]:
         for target in panel["targets"]:
             query = target["expr"].replace("$__rate_interval", "1m")
             yield from check_query(query, target["legendFormat"], metrics)

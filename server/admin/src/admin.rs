@@ -2,10 +2,13 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use futures::{TryFutureExt as _, future::BoxFuture};
+use futures::{
+    TryFutureExt as _,
+    future::{BoxFuture, join_all},
+};
 use switchboard_api::v1;
 use switchboard_messaging::Leases;
-use switchboard_node::{Forwarder, Leaders, Replicas, StoreNode, Watches};
+use switchboard_node::{Forwarder, Leaders, Replicas, StoreNode, Values, Watches};
 use switchboard_service::Shutdown;
 use tonic::Status;
 
@@ -13,8 +16,8 @@ use crate::{
     backup::Backups,
     bootstrap::Bootstrap,
     cluster::{
-        api_keys::ApiKeys, cells::CellCommands, members::Members, read_points::ReadPoints,
-        upgrade::Upgrades,
+        api_keys::ApiKeys, cells::CellCommands, founding::PeerAnswer, members::Members,
+        read_points::ReadPoints, upgrade::Upgrades,
     },
     inspection::{
         comparison::ReplicaComparison, mailbox_search::MailboxSearch, probe::Probes,
@@ -27,6 +30,7 @@ use crate::{
 /// part knows this type.
 pub struct Admin {
     pub replicas: Arc<Replicas>,
+    pub values: Arc<Values>,
     pub(crate) leaders: Arc<Leaders>,
     pub forwarder: Arc<Forwarder>,
     pub leases: Arc<Leases>,
@@ -106,6 +110,7 @@ impl Admin {
 
         Arc::new(Self {
             replicas: replicas.clone(),
+            values: node.values.clone(),
             leaders: leaders.clone(),
             forwarder: forwarder.clone(),
             leases: leases.clone(),
@@ -142,6 +147,15 @@ impl Admin {
     /// Asks another node for its identity. It need not be a member.
     pub async fn identify(&self, node: &v1::NodeInfo) -> Result<v1::IdentifyResponse, Status> {
         self.members.identify_node(node.node_id, &node.address).await
+    }
+
+    /// Asks all of `nodes` but this one at the same time.
+    pub fn identify_others(&self, mut nodes: Vec<v1::NodeInfo>) -> BoxFuture<'_, Vec<PeerAnswer>> {
+        nodes.retain(|node| node.node_id != self.replicas.node_id());
+        Box::pin(join_all(nodes.into_iter().map(move |node| async move {
+            let answer = self.identify(&node).await;
+            (node, answer)
+        })))
     }
 
     /// Does what `switchboard cluster init` does.

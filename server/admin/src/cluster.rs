@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 pub(crate) mod api_keys;
 pub(crate) mod cells;
+pub mod founding;
 pub(crate) mod members;
 pub(crate) mod read_points;
 pub(crate) mod upgrade;

@@ -15,6 +15,13 @@ pub(crate) fn splitting_first() -> Status {
     status(Code::Unavailable, "SPLITTING_FIRST", message, Some(RETRY_AFTER))
 }
 
+pub(crate) fn needs_split() -> Status {
+    let message = "this move first splits the cluster into 16 shards, which cannot be merged again. \
+                   Scripts and transactions of Redis clients are then atomic only on keys with a \
+                   common {tag}";
+    placement_refused("NEEDS_SPLIT", message.to_owned())
+}
+
 // Cluster membership
 
 pub(crate) fn from_membership_file_error(error: &dyn std::error::Error) -> Status {

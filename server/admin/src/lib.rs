@@ -36,10 +36,13 @@ mod server;
 
 pub use self::{
     admin::Admin,
-    cluster::api_keys::ApiKeys,
+    cluster::{
+        api_keys::{ApiKeys, generate_api_key},
+        founding,
+    },
     inspection::{
         mailbox_search::merge_deepest,
-        status::{NodeStatuses, replica_status},
+        status::{COPIES_ALARM, NodeStatuses, replica_status},
     },
     placement::moves::replica_move,
     rpcs::PERMISSIONS,

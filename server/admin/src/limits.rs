@@ -10,6 +10,9 @@ pub(crate) use switchboard_node::limits::{
 
 // Plans
 
+/// A rebalance that the console has begun ends if it cannot plan or begin moves for this long.
+pub(crate) const REBALANCE_RETRY_TIME_MAX: Duration = Duration::from_secs(60);
+
 // The number of shards
 
 /// How long one call waits for the split that creates the shard which it names. Callers repeat it.
@@ -25,6 +28,10 @@ pub const LOAD_SAMPLES: usize = 6;
 
 /// A node that takes longer to return its status counts as down.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The rates and latencies in a status are those of this many seconds.
+pub const STATUS_TRAFFIC_SECONDS: usize = 5;
+/// The latencies of values in the metrics are those of this many seconds.
+pub const METRICS_TRAFFIC_SECONDS: usize = 60;
 
 // The console
 
@@ -43,8 +50,21 @@ pub const DEEPEST_MAILBOXES_MAX: usize = 10;
 pub const MAILBOX_SEARCHES_MAX: usize = 1;
 /// How long the list of the deepest mailboxes is reused, because a search may read every user.
 pub const MAILBOX_SEARCH_REUSE: Duration = Duration::from_secs(5);
+/// Number of keys on one page of the console's search.
+pub const FOUND_KEYS_MAX: usize = 50;
+/// The console shows at most this much of a value.
+pub const SHOWN_VALUE_BYTES_MAX: usize = 64 << 10;
+/// The console shows at most this many fields of a value.
+pub const SHOWN_FIELDS_MAX: usize = 200;
+/// An audit record has only the start of a longer key, because that may be the id of a session.
+pub const AUDITED_KEY_BYTES_MAX: usize = 24;
 
 // Members
+
+/// How often a node with `peers` asks them whether a cluster can be founded.
+pub const FOUNDING_SURVEY_INTERVAL: Duration = Duration::from_millis(100);
+/// How often such a node logs what it waits for.
+pub const FOUNDING_WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Pause between two requests to other nodes for a newer membership.
 pub const MEMBERSHIP_REFRESH_PAUSE: Duration = Duration::from_secs(1);

@@ -6,6 +6,7 @@
 //!                                     ├─ splits.rs   splits begin and are aborted
 //!                                     └─ moves.rs    moves begin and are aborted
 //!  planner.rs        chooses moves that balance the cluster
+//!  rebalance.rs      plans all rounds of such moves, and begins one after the other
 //!  mover.rs          carries moves out, on the leader of the meta group
 //!  move_steps.rs     takes one step of a move, on the leader of the shard
 //!  meta_voters.rs    chooses the nodes that vote in the meta group
@@ -18,6 +19,7 @@ pub(crate) mod mover;
 pub(crate) mod moves;
 mod nodes;
 mod planner;
+mod rebalance;
 mod splits;
 
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use switchboard_node::{Forwarder, Replicas, Values};
 use switchboard_raft::Consistency;
 use tonic::Status;
 
-use self::{meta_voters::MetaVoters, moves::replica_move_message};
+use self::meta_voters::MetaVoters;
 use crate::{
     cluster::{members::Members, read_points::ReadPoints},
     errors,
@@ -88,7 +90,8 @@ impl Placement {
         // change.
         let _placement = self.lock.lock().await;
         let is_leader = self.replicas.meta().barrier(Consistency::Lease).await;
-        is_leader.map_err(|_| errors::not_yet("the meta group has no leader with a majority"))?;
+        let why = "the meta group has no leader with a majority (see `switchboard cluster status`)";
+        is_leader.map_err(|_| errors::not_yet(why))?;
         match request.change {
             Some(Change::AddNode(request)) => self.add_node(request).await?,
             Some(Change::RemoveNode(request)) => self.remove_node(request.node_id).await?,
@@ -106,21 +109,5 @@ impl Placement {
         }
         let placement_version = self.replicas.read_meta(|meta| meta.placement().version());
         Ok(v1::ChangePlacementResponse { placement_version })
-    }
-
-    /// Plans the moves that would add missing replicas, or else balance the cluster. Catches up
-    /// with the meta group first: a plan for an older placement would be refused, or lack moves.
-    pub async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Status> {
-        self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
-        let without_room = self.statuses.find_nodes_without_room().await;
-        Ok(self.replicas.read_meta(|meta| {
-            let (nodes, shards) = planner::collect_input(meta, &without_room);
-            let missing = planner::plan_missing_replicas(&nodes, &shards);
-            let moves = if missing.is_empty() { planner::plan(&nodes, &shards) } else { missing };
-            v1::PlanRebalanceResponse {
-                placement_version: meta.placement().version(),
-                moves: moves.into_iter().map(replica_move_message).collect(),
-            }
-        }))
     }
 }

@@ -34,7 +34,8 @@ rpc_table! {
     }
     ClusterService::TransferLeader for [Operator] {
         serve: {
-            admin.placement.split_for_shard(Some(request.shard)).await?;
+            let shard = admin.placement.containing_shard(request.shard);
+            let request = v1::TransferLeaderRequest { shard, ..request };
             admin.replicas.check_own_shard(request.shard)?;
             let leader = admin.leaders.leader_of(request.shard).unwrap_or(admin.replicas.node_id());
             admin.forwarder.ask_node(leader, request, |it| admin.answer_here(it)).await
@@ -46,10 +47,7 @@ rpc_table! {
         serve: admin.upgrades.upgrade(request).await,
     }
     ClusterService::CompareReplicas for [Operator] {
-        serve: {
-            admin.placement.split_for_shard(request.shards.iter().max().copied()).await?;
-            admin.comparison.compare_replicas(request).await
-        },
+        serve: compare_replicas(&admin, request.shards).await,
     }
     ClusterService::Backup for [Node, Operator] {
         serve: admin.backups.backup(request.groups),
@@ -89,7 +87,7 @@ rpc_table! {
     ClusterService::MoveShard for [Operator] {
         serve: {
             let moves = request.replica.into_iter().collect();
-            apply_plan(&admin, v1::ApplyPlanRequest { placement_version: 0, moves }).await
+            apply_plan(&admin, v1::ApplyPlanRequest { moves, ..Default::default() }).await
         },
     }
     ClusterService::AbortMove for [Operator] {
@@ -116,7 +114,7 @@ rpc_table! {
     CellService::Change for [Operator] {
         serve: {
             if let Some(v1::change_cells_request::Change::BeginMove(it)) = &request.change {
-                admin.placement.split_for_cell_move(it.shard).await?;
+                admin.placement.split_for_cell_move(it).await?;
             }
             Ok(v1::ChangeCellsResponse { lost_shards: admin.cells.change_cells(request).await? })
         },
@@ -164,14 +162,28 @@ pub(crate) fn admin_rpcs(admin: &Arc<Admin>) -> Vec<Rpc> {
     rpcs(admin)
 }
 
+/// Each result has the number under which its shard was named.
+async fn compare_replicas(
+    admin: &Admin,
+    named: Vec<u32>,
+) -> Result<v1::CompareReplicasResponse, Status> {
+    let shards = named.iter().map(|shard| admin.placement.containing_shard(*shard)).collect();
+    let mut compared =
+        admin.comparison.compare_replicas(v1::CompareReplicasRequest { shards }).await?;
+    for (result, shard) in compared.shards.iter_mut().zip(named) {
+        result.shard = shard;
+    }
+    Ok(compared)
+}
+
 /// Begins moves and reports their progress until all have ended.
 async fn apply_plan(
     admin: &Admin,
     mut request: v1::ApplyPlanRequest,
 ) -> Result<ResponseStream<v1::MoveProgress>, Status> {
     let permit = admin.watches.acquire_watch_permit()?;
-    admin.placement.split_for_shard(request.moves.iter().map(|it| it.shard).max()).await?;
     let is_done = admin.placement.remove_inherited_moves(&mut request.moves);
+    admin.placement.split_for_moves(&request).await?;
     let shards = request.moves.iter().map(|replica_move| replica_move.shard).collect();
     if !is_done {
         admin.placement.request_change(Change::BeginMoves(request)).await?;

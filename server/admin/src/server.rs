@@ -35,6 +35,7 @@ pub struct StoreServer {
     readiness: Readiness,
     /// The node is a cluster of `single` at an address that another cluster may know.
     yields_to_claims: bool,
+    has_founded_alone: bool,
     grpc: JoinHandle<Result<(), tonic::transport::Error>>,
 }
 
@@ -66,7 +67,7 @@ async fn launch(
     let peers = PeerNodes::open(raft.node_id, raft.formats, &raft.data_dir, credentials)?;
     let founding_wait = identity::founding_wait(&config);
     let defers = founding_wait.is_some();
-    let node = open_node::open_node(&config, &peers, address, defers).await?;
+    let (node, has_founded_alone) = open_node::open_node(&config, &peers, address, defers).await?;
 
     let machine = switchboard_node::MachineMemory::find(&config.system_root);
     let store = StoreNode::start(node, peers, machine, config.value_memory_bytes_max);
@@ -104,6 +105,7 @@ async fn launch(
         admin,
         readiness,
         yields_to_claims: defers,
+        has_founded_alone,
         grpc,
     };
     match founding_wait.filter(|_| open_node::is_new(server.store.replicas.raft())) {
@@ -127,6 +129,7 @@ async fn found_unless_claimed(
         server.shutdown().await;
         return Err(error);
     }
+    server.has_founded_alone = true;
     Ok(server)
 }
 
@@ -174,6 +177,12 @@ impl StoreServer {
     #[must_use]
     pub fn readiness(&self) -> &Readiness {
         &self.readiness
+    }
+
+    /// True if this start has created a cluster of `single`.
+    #[must_use]
+    pub fn has_founded_alone(&self) -> bool {
+        self.has_founded_alone
     }
 
     /// Lists a further listener, which serves until the node's shutdown.

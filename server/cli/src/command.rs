@@ -7,6 +7,7 @@ pub(crate) mod cert;
 pub(crate) mod chat;
 pub(crate) mod cluster;
 pub(crate) mod completions;
+mod confirmation;
 mod credentials;
 pub(crate) mod dev;
 pub(crate) mod gateway;
@@ -24,10 +25,12 @@ pub(crate) mod settings;
 pub(crate) mod shard;
 pub(crate) mod store;
 mod store_client;
+mod store_figures;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod user;
 pub(crate) mod value;
+mod web_chat;
 
 use std::num::NonZero;
 

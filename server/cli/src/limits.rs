@@ -12,8 +12,8 @@ pub(crate) const PLAN_BYTES_MAX: u64 = 1 << 20;
 pub(crate) const REVOCATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest wait for blocked threads at the end of a command. They cannot be cancelled.
 pub(crate) const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The replicas that a plan gives each shard.
-pub(crate) const REPLICAS_PER_SHARD: usize = 3;
+/// How long `shard rebalance` waits for the cluster to spread its leaders after the last move.
+pub(crate) const LEADER_BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How long a command waits for a connection to Redis, or for a reply.
 pub(crate) const REDIS_TIMEOUT: Duration = Duration::from_secs(30);

@@ -72,6 +72,18 @@ pub async fn start_in(
     config: GatewayConfig,
     local: InProcessNetwork,
 ) -> Result<GatewayServer, GatewayStartError> {
+    start_with_pages(config, local, http::Router::new()).await
+}
+
+/// Like [`start_in`], and also serves `pages` on the HTTP address.
+///
+/// # Errors
+/// See [`GatewayStartError`].
+pub async fn start_with_pages(
+    config: GatewayConfig,
+    local: InProcessNetwork,
+    pages: http::Router,
+) -> Result<GatewayServer, GatewayStartError> {
     if config.tls_cert.is_some() && !config.checks_tokens() {
         for (key, address) in
             [("listen_tls", config.listen_tls), ("listen_quic", config.listen_quic)]
@@ -79,7 +91,7 @@ pub async fn start_in(
             require_loopback(&config, key, address, "accepting every token")?;
         }
     }
-    launch(config, TokenVerifier::accept_any(), &local)
+    launch(config, TokenVerifier::accept_any(), &local, pages)
 }
 
 /// Starts a gateway process. It listens at once and registers at the store in the background.
@@ -92,13 +104,14 @@ pub async fn start_with(
     config: GatewayConfig,
     token_verifier: TokenVerifier,
 ) -> Result<GatewayServer, GatewayStartError> {
-    launch(config, token_verifier, &InProcessNetwork::default())
+    launch(config, token_verifier, &InProcessNetwork::default(), http::Router::new())
 }
 
 fn launch(
     config: GatewayConfig,
     token_verifier: TokenVerifier,
     local: &InProcessNetwork,
+    pages: http::Router,
 ) -> Result<GatewayServer, GatewayStartError> {
     let tokens = Arc::new(TokenChecker::new(&config, token_verifier)?);
     let listeners = Listeners::bind(&config)?;
@@ -120,7 +133,7 @@ fn launch(
     // Ends the tasks if a later step fails.
     let stop_on_error = stop.clone().drop_guard();
     let readiness = Readiness::new();
-    let http_address = http::serve(http_listener, &readiness, Default::default(), &shutdown)?;
+    let http_address = http::serve(http_listener, &readiness, pages, &shutdown)?;
     addresses.push(("gateway-http", http_address));
     let alarms = client.alarms();
     spawn_until(&stop, report_health("gateway", readiness.clone(), move || alarms.names()));

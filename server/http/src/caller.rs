@@ -24,7 +24,7 @@ use crate::{limits::WRONG_KEYS_PER_S, problem::ProblemDetails};
 pub(crate) const LOCAL_PREFIX: &str = "/local";
 /// The scopes of the routes under [`LOCAL_PREFIX`].
 pub(crate) const LOCAL_SCOPES: &[Scope] =
-    &[Scope::ReadCluster, Scope::ReadUsers, Scope::OperateCluster];
+    &[Scope::ReadCluster, Scope::ReadUsers, Scope::OperateCluster, Scope::Values];
 
 const CONSOLE_HEADER: &str = "switchboard-console";
 /// Headers that show that a proxy has passed a request on.
@@ -179,7 +179,10 @@ mod tests {
             let scopes = scopes.filter(|scope| access.admit(&headers, *scope).is_ok());
             scopes.map(Scope::name).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(admitted("127.0.0.1:1", false), "users:read cluster:read cluster:operate");
+        assert_eq!(
+            admitted("127.0.0.1:1", false),
+            "users:read cluster:read cluster:operate values"
+        );
         assert_eq!(admitted("[::1]:1", true), "cluster:read");
         assert_eq!(admitted("0.0.0.0:1", false), "");
         assert_eq!(admitted("10.0.0.1:1", true), "");

@@ -49,7 +49,10 @@ use self::{
 pub use self::{
     caller::{ApiCaller, LocalAccess},
     problem::ProblemDetails,
-    request::{ApiRequest, insert_user, with_whole_numbers},
+    request::{
+        ApiRequest, decode_hex, insert_bytes, insert_user, required_bytes, text_or_base64,
+        with_whole_numbers,
+    },
     routes::{BACK_END_ROUTES, BoundRoute, Route},
 };
 
@@ -106,7 +109,8 @@ pub fn http_router(
         let (guard, served) = (guard.clone(), route.clone());
         let serve = move |request| guard.clone().serve(served.clone(), request);
         let method = MethodFilter::try_from(route.method.clone()).unwrap_or(MethodFilter::GET);
-        if LOCAL_SCOPES.contains(&route.scope) {
+        // The console has routes of its own for values, which are audited.
+        if LOCAL_SCOPES.contains(&route.scope) && !route.path.starts_with("/v1/values") {
             let path = format!("{LOCAL_PREFIX}{}", route.path);
             router = router.route(&path, on(method, serve.clone()));
         }
@@ -153,7 +157,7 @@ impl RequestGuard {
         tracing::debug!(route = route.path, key = caller.key_id(), "request of a back end");
         let request = ApiRequest::new(caller, path, head.uri.query(), body);
         // A `GET` may have a query that defeats caches. The routes for values check their own.
-        if route.method != Method::GET && route.scope != Scope::Values {
+        if route.method != Method::GET && !route.path.starts_with("/v1/values") {
             request.parameters([])?;
         }
         request.refuse_unused_body(&route.method)?;

@@ -214,7 +214,8 @@ impl ProblemDetails {
         Self::new(StatusCode::BAD_REQUEST, "INVALID_VERSION", detail)
     }
 
-    pub(crate) fn no_value() -> Self {
+    /// The key has no value.
+    pub fn no_value() -> Self {
         Self::new(StatusCode::NOT_FOUND, "NOT_FOUND", "the key has no value, or it has expired")
     }
 

@@ -19,7 +19,7 @@ use crate::{
     ApiResult, HttpApi,
     limits::REPORT_SHARDS_IN_FLIGHT_MAX,
     problem::ProblemDetails,
-    request::{ApiRequest, insert_user_as},
+    request::{ApiRequest, insert_bytes},
 };
 
 /// The order is by shard, reporter and id. A cursor is the id and the reporter of a page's last
@@ -57,8 +57,8 @@ pub(crate) async fn list(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
 fn report_json(report: Report) -> Value {
     let mut object = Map::new();
     object.insert("id".to_owned(), uuid_json(&report.id));
-    insert_user_as(&mut object, "reporter", &report.reporter);
-    insert_user_as(&mut object, "reported_user", &report.reported_user);
+    insert_bytes(&mut object, "reporter", &report.reporter);
+    insert_bytes(&mut object, "reported_user", &report.reported_user);
     object.insert("reason".to_owned(), report.reason.into());
     object.insert("received_at_ms".to_owned(), report.received_at_ms.into());
     object.insert("messages".to_owned(), report.messages.into_iter().map(message_json).collect());

@@ -125,7 +125,8 @@ impl ApiRequest {
     }
 }
 
-pub(crate) fn decode_hex(digits: &[u8]) -> Option<Bytes> {
+/// `None` unless `digits` are pairs of hexadecimal digits.
+pub fn decode_hex(digits: &[u8]) -> Option<Bytes> {
     let digit = |digit: &u8| char::from(*digit).to_digit(16);
     let byte = |pair: &[u8]| Some((digit(pair.first()?)? << 4 | digit(pair.get(1)?)?) as u8);
     digits.chunks(2).map(byte).collect()
@@ -165,19 +166,19 @@ pub fn with_whole_numbers<'de, D: Deserializer<'de>, T: DeserializeOwned>(
 
 /// Adds a user id to an object, as `user` or `user_base64`.
 pub fn insert_user(object: &mut Map<String, Value>, user: &[u8]) {
-    insert_user_as(object, "user", user);
+    insert_bytes(object, "user", user);
 }
 
-/// Adds a user id to an object: as text, or in base64 under another key if it is not UTF-8.
-pub(crate) fn insert_user_as(object: &mut Map<String, Value>, key: &str, user: &[u8]) {
-    match std::str::from_utf8(user) {
+/// Adds bytes to an object: as text, or in base64 under another key if they are not UTF-8.
+pub fn insert_bytes(object: &mut Map<String, Value>, key: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(key.to_owned(), text.into()),
-        Err(_) => object.insert(format!("{key}_base64"), STANDARD.encode(user).into()),
+        Err(_) => object.insert(format!("{key}_base64"), STANDARD.encode(bytes).into()),
     };
 }
 
 /// Returns the bytes of a value that a request can contain either as text or in base64.
-pub(crate) fn text_or_base64(
+pub fn text_or_base64(
     field: &'static str,
     text: Option<String>,
     base64_field: &'static str,
@@ -194,7 +195,8 @@ pub(crate) fn text_or_base64(
     }
 }
 
-pub(crate) fn required_bytes(
+/// Like [`text_or_base64`], but the request must contain one of the two.
+pub fn required_bytes(
     field: &'static str,
     text: Option<String>,
     base64_field: &'static str,

@@ -24,7 +24,7 @@ use crate::{
     ApiResult, HttpApi,
     limits::VALUE_PAGE_DEFAULT,
     problem::ProblemDetails,
-    request::{ApiRequest, decode_hex, insert_user_as, required_bytes, with_whole_numbers},
+    request::{ApiRequest, decode_hex, insert_bytes, required_bytes, with_whole_numbers},
 };
 
 #[derive(Deserialize)]
@@ -165,7 +165,7 @@ fn to_key(name: &ValueRef) -> ValueResult<ValueKey> {
 
 fn value_json(key: &[u8], value: &ValueView) -> Value {
     let mut object = Map::new();
-    insert_user_as(&mut object, "key", key);
+    insert_bytes(&mut object, "key", key);
     let kind = wire::encode_kind(value.kind);
     let mut object = Value::Object(object);
     if kind != ValueKind::String {

@@ -25,6 +25,7 @@ mod cluster;
 pub mod errors;
 mod grpc;
 mod health;
+mod latencies;
 pub mod limits;
 mod machine_memory;
 mod responses;
@@ -77,6 +78,7 @@ pub use self::{
         read::LocalReader,
         steps::{ClientSteps, KeyPlacement, PendingSteps, StepCounts, StepDecoder},
         tickets::{TicketBook, TicketRange},
+        traffic::TrafficHistory,
         view::{
             ChangedValue, DataSelection, ListedValue, NamespaceTotals, ShardPage, ShardScan,
             ValueListing, ValueView, WatchFilter, key_in_scope,

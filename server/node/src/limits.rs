@@ -123,6 +123,8 @@ const _: () = assert!(
 
 /// Number of seconds for which a node remembers its rates and latencies.
 pub const ACTIVITY_SECONDS: usize = 120;
+/// Number of separate counters for the traffic of values, so that event loops seldom share a lock.
+pub(crate) const TRAFFIC_STRIPES: usize = 16;
 
 // Connections between nodes
 

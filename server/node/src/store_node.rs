@@ -72,6 +72,7 @@ impl StoreNode {
         shutdown.spawn_until_triggered(shard_map.clone().publish_shard_map());
         let watched = peers.clone();
         shutdown.spawn_until_triggered(async move { watched.watch_reachability().await });
+        shutdown.spawn_until_triggered(values.clone().record_traffic());
 
         Arc::new(Self {
             forwarder: Forwarder::new(&replicas, &peers, &leaders),

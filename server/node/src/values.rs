@@ -21,6 +21,7 @@ pub(crate) mod routing;
 mod scan;
 pub(crate) mod steps;
 pub(crate) mod tickets;
+pub(crate) mod traffic;
 mod turns;
 pub(crate) mod view;
 pub(crate) mod watch;
@@ -63,6 +64,7 @@ pub struct Values {
     /// The formats that other cells are known to have reached.
     cell_formats: Mutex<BTreeMap<CellId, u32>>,
     last_memory_refusal: Mutex<Option<Instant>>,
+    traffic: traffic::TrafficHistory,
 }
 
 impl Values {
@@ -90,6 +92,7 @@ impl Values {
             lost_shards: Mutex::default(),
             cell_formats: Mutex::default(),
             last_memory_refusal: Mutex::default(),
+            traffic: traffic::TrafficHistory::new(),
         })
     }
 

@@ -111,6 +111,15 @@ pub fn format_option(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
+/// Formats a size in the largest unit in which the number is at least 1.
+pub fn format_bytes(bytes: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
+        Some((shift, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << shift) as f64),
+        None => format!("{bytes} B"),
+    }
+}
+
 /// Formats an error followed by its causes. Causes that its message already contains are left out.
 pub fn format_with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();

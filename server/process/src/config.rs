@@ -72,6 +72,9 @@ pub enum ConfigError {
     Invalid(Faults),
 }
 
+/// At the start of a path in a configuration file, this stands for the directory of that file.
+pub const CONFIG_DIR: &str = "${config_dir}/";
+
 /// The sources of a configuration.
 #[derive(Debug, Default)]
 pub struct ConfigSources {
@@ -129,7 +132,8 @@ impl ConfigSources {
         let mut faults = Faults::default();
         let mut layers = Vec::new();
         if let Some(path) = &self.file {
-            let values = read_file(path)?;
+            let mut values = read_file(path)?;
+            resolve_config_dir(&mut values, path);
             let source = format!("in {}", path.display());
             schema::find_unknown_keys(&values, &valid_keys, &mut |key, nearest| {
                 faults.add_unknown(&format!("key `{key}` {source}"), nearest);
@@ -210,6 +214,21 @@ fn read_file(path: &Path) -> Result<Dict, ConfigError> {
         let (line, message) = (before.split('\n').count(), error.message().to_owned());
         ConfigError::Toml { path: path.to_owned(), line, message }
     })
+}
+
+/// Replaces [`CONFIG_DIR`] at the start of each text with the directory of `file`.
+fn resolve_config_dir(values: &mut Dict, file: &Path) {
+    for value in values.values_mut() {
+        match value {
+            Value::Dict(_, section) => resolve_config_dir(section, file),
+            Value::String(_, text) => {
+                if let Some(name) = text.strip_prefix(CONFIG_DIR) {
+                    *text = file.with_file_name(name).display().to_string();
+                }
+            }
+            _ => {}
+        }
+    }
 }
 
 /// The values of one source.

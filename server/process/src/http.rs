@@ -4,8 +4,8 @@ mod bounded_listener;
 
 use std::net::SocketAddr;
 
+pub use axum::Router;
 use axum::{
-    Router,
     http::{StatusCode, header},
     response::IntoResponse,
     routing::get,

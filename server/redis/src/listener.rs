@@ -68,7 +68,7 @@ impl RespListener {
         let files_max =
             switchboard_process::open_files::limit().map_or(usize::MAX, |it| it as usize / 2);
         let connections_max = limits::RESP_CONNECTIONS_MAX.min(files_max);
-        let stats = CommandStats::new(commands::list_names());
+        let stats = CommandStats::new(commands::list_names(), store.values.clone());
         let server = RespServer::new(
             store,
             self.needs_key,
@@ -102,13 +102,17 @@ impl RespListener {
                 session.close_with(RespSession::out_of_service(&reason));
             }
             let (tls, guard) = (tls.clone(), server.store.shutdown.hold());
+            let values = server.store.values.clone();
             event_loop.spawn(async move {
+                values.traffic().add_redis_client();
                 let connections = metrics::gauge!("switchboard_store_resp_connections");
                 connections.increment(1);
                 if let Err(error) = serve(socket, tls, session).await {
                     tracing::debug!(id, %error, "connection of a Redis client ended");
                 }
                 connections.decrement(1);
+                values.traffic().remove_redis_client();
+                drop(values);
                 drop(guard);
             });
         }

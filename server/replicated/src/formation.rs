@@ -8,8 +8,11 @@
 
 use std::{convert::Infallible, sync::Arc};
 
-use futures::{FutureExt as _, future::join_all};
-use switchboard_admin::{Admin, StoreServer};
+use switchboard_admin::{
+    Admin, StoreServer,
+    founding::{self, FoundingStep, PeerAnswer},
+    limits::{FOUNDING_SURVEY_INTERVAL, FOUNDING_WARNING_INTERVAL},
+};
 use switchboard_api::v1::{IdentifyResponse, Member, NodeInfo};
 use switchboard_engine::{FORMAT_OLDEST, FORMAT_VALUES, META_GROUP};
 use switchboard_node::Replicas;
@@ -17,8 +20,8 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     ClusterError, ClusterOptions, growth,
-    limits::{DISAGREEMENT_LINGER, STATE_CHECK_INTERVAL, SURVEY_INTERVAL, WAIT_WARNING_INTERVAL},
-    peers::{self, FoundingStep, PeerAnswer},
+    limits::{DISAGREEMENT_LINGER, STATE_CHECK_INTERVAL},
+    peers,
 };
 
 pub(crate) struct Formation<'a> {
@@ -48,7 +51,7 @@ impl<'a> Formation<'a> {
 
     async fn log_warnings(&self) -> Infallible {
         loop {
-            sleep(WAIT_WARNING_INTERVAL).await;
+            sleep(FOUNDING_WARNING_INTERVAL).await;
             tracing::warn!("the cluster does not serve yet: {}", *self.waiting_for.borrow());
         }
     }
@@ -81,7 +84,8 @@ impl<'a> Formation<'a> {
             format!("this node waits for `switchboard node add {node_id} {address}`")
         } else {
             let answers = self.ask(|_| true).await;
-            match peers::check_new_node(self.options, &self.admin().identity(), &answers) {
+            let step = founding::check_new_node(&self.admin().identity(), &answers);
+            match step.map_err(|conflict| peers::explain_conflict(self.options, conflict)) {
                 Ok(FoundingStep::Wait(waiting_for)) => waiting_for,
                 Ok(FoundingStep::DiscardImport) => {
                     let discarded = self.replicas().raft().discard_import().await;
@@ -118,7 +122,7 @@ impl<'a> Formation<'a> {
                 peers::check_member(self.options, &own, &members)?;
             }
             let failure = if is_moving() {
-                let found = peers::list_answered(&members)
+                let found = founding::list_answered(&members)
                     .filter(|(peer, it)| it.node_id == peer.node_id)
                     .filter(|(_, it)| it.cluster_id == own.cluster_id);
                 let mut moved: Vec<_> = found.map(|(peer, _)| peer.clone()).collect();
@@ -129,7 +133,7 @@ impl<'a> Formation<'a> {
             } else {
                 None
             };
-            let reason = failure.or_else(|| peers::describe_silent(&members));
+            let reason = failure.or_else(|| founding::describe_silent(&members));
             self.wait(reason.unwrap_or_else(|| self.explain_unready())).await;
         }
     }
@@ -179,18 +183,13 @@ impl<'a> Formation<'a> {
 
     /// Asks the other peers that `is_chosen` selects.
     async fn ask(&self, is_chosen: impl Fn(&NodeInfo) -> bool) -> Vec<PeerAnswer> {
-        let mut questions = Vec::new();
-        for peer in &self.options.peers {
-            if peer.node_id != self.options.node_id && is_chosen(peer) {
-                questions.push(self.admin().identify(peer).map(|it| (peer.clone(), it)).boxed());
-            }
-        }
-        join_all(questions).await
+        let chosen = self.options.peers.iter().filter(|peer| is_chosen(peer));
+        self.admin().identify_others(chosen.cloned().collect()).await
     }
 
     async fn wait(&self, reason: String) {
         self.waiting_for.send_replace(reason);
-        sleep(SURVEY_INTERVAL).await;
+        sleep(FOUNDING_SURVEY_INTERVAL).await;
     }
 
     fn admin(&self) -> &Admin {

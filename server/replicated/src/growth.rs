@@ -2,7 +2,6 @@
 
 use std::{path::Path, sync::Arc};
 
-use switchboard_api::v1::IdentifyResponse;
 use switchboard_engine::{
     DirectoryKind,
     fs::{FileLock, RealFiles},
@@ -34,31 +33,6 @@ pub(crate) async fn import_store(
         Err(RestoreError::Log(LogOpenError::InUse { dir })) => Err(ClusterError::InUse { dir }),
         Err(error) => Err(ClusterError::Open(Arc::new(error))),
     }
-}
-
-/// Chooses among all copies of a new cluster the one whose import it begins with. `None` if the cluster
-/// is to begin empty.
-pub(crate) fn choose_importer(copies: &[&IdentifyResponse]) -> Result<Option<u64>, ClusterError> {
-    let mut importers = copies.iter().filter(|copy| !copy.import_id.is_empty());
-    // A copy that has begun to found the cluster stays its founder.
-    let chosen = importers.clone().min_by_key(|copy| (copy.cluster_id.is_empty(), copy.node_id));
-    let Some(chosen) = chosen else {
-        let is_begun = copies.iter().any(|copy| !copy.cluster_id.is_empty());
-        let Some(waiting) = copies.iter().find(|copy| copy.needs_import && !is_begun) else {
-            return Ok(None);
-        };
-        let reason = "it has `grow_from`, but no copy has found a `Store` there: check the path";
-        return Err(ClusterError::Disagreement { node_id: waiting.node_id, reason: reason.into() });
-    };
-    let Some(other) = importers.find(|copy| copy.import_id != chosen.import_id) else {
-        return Ok(Some(chosen.node_id));
-    };
-    let reason = format!(
-        "it has imported another `Store` than node {}, and a cluster grows from only one. Start \
-         one of the two on an empty directory and without `grow_from`",
-        chosen.node_id
-    );
-    Err(ClusterError::Disagreement { node_id: other.node_id, reason })
 }
 
 /// Refuses a serving cluster that began empty, although the program expects the data of its `Store`.

@@ -1,7 +1,7 @@
 /** The dialog of an action: its plan, the confirmation, and then its audit line. */
 import { request } from "./api.js";
 import { element, find, hint, table, update, withCode } from "./dom.js";
-import { formatBytes, formatNumber, toSentence } from "./format.js";
+import { formatBytes, formatCount, formatNumber, sum, toSentence } from "./format.js";
 import { describeNodes } from "./moves.js";
 import { replicaOn } from "./nodes.js";
 import { auditLine } from "./tables.js";
@@ -38,14 +38,18 @@ function planTable({ moves, transfers }) {
   const { shards } = getOverview();
   const rows = (changes, size) =>
     changes.map((change) => [change.shard, describeNodes(change), size(shards[change.shard])]);
-  const bytes = (shard) => formatBytes(shard.message_bytes);
-  const sessions = (shard) => formatNumber(shard.sessions);
+  const bytes = (shard) => formatBytes(shard.data_bytes);
+  const keys = (shard) => formatNumber(shard.keys);
   const tables = [
     moves.length > 0 && table(["Shard", "Replica", "#Size"], rows(moves, bytes)),
-    transfers.length > 0 && table(["Shard", "Leader", "#Sessions"], rows(transfers, sessions)),
+    transfers.length > 0 && table(["Shard", "Leader", "#Keys"], rows(transfers, keys)),
   ].filter(Boolean);
   const attributes = { tabindex: 0, role: "group", "aria-label": "Plan" };
-  return tables.length > 0 && element("div.scroller", attributes, tables);
+  const total = formatBytes(sum(moves.map((move) => shards[move.shard].data_bytes)));
+  return [
+    tables.length > 0 && element("div.scroller", attributes, tables),
+    moves.length > 0 && element("p", {}, `${formatCount(moves.length, "move")}, about ${total} in all.`),
+  ];
 }
 
 async function showPlan(action, warning) {
@@ -63,7 +67,7 @@ async function showPlan(action, warning) {
   const content = [
     warning && notice("warning", warning),
     planTable(current.plan),
-    current.plan.notes.map((note) => element("p", {}, withCode(note))),
+    current.plan.notes.map((note) => element("p", {}, withCode(toSentence(note)))),
     !canConfirm && notice("warning", "to do this, use a key with the scope `cluster:operate`"),
   ];
   showContent(content, { canConfirm });

@@ -1,33 +1,38 @@
-/** The top of the page: whether all is well, and if not, what to do. */
+/** The top of the page: how many nodes may fail, whether all is well, and if not, what to do. */
 import { actionButton, element, find, hint, update, withCode } from "./dom.js";
 import { formatCount, formatNumber, formatTime, sum, toSentence } from "./format.js";
 
-const HEADLINES = {
-  critical: "Some users are not served",
+const VERDICTS = {
+  critical: "Some requests are not served",
   warning: "The cluster needs attention",
   notice: "All is well",
 };
 
-function showHeadline(severity, text) {
+function showHeadline(severity, text, verdict) {
   find("headline").dataset.severity = severity;
   update(find("headline"), text);
-  document.title = `${text} · Switchboard`;
+  find("verdict").hidden = !verdict;
+  update(find("verdict"), verdict);
+  document.title = `${verdict ?? text} · Switchboard`;
 }
 
 const problemItem = (severity, problem, ...details) =>
   element(`li.problem.${severity}`, {}, element("h3", {}, problem), details);
 
-export function showAttention({ attention, nodes, shards, gateways, moves }) {
+export function showAttention({ attention, tolerance, store, nodes, shards, gateways, moves }) {
   const severity = attention[0]?.severity ?? "notice";
-  showHeadline(severity, HEADLINES[severity]);
+  showHeadline(severity, shards.length > 0 ? tolerance : "No cluster", VERDICTS[severity]);
   const reachable = nodes.filter((node) => node.reachable).length;
   const led = shards.filter((shard) => shard.leader !== null).length;
   const connections = gateways.map((gateway) => gateway.connections);
+  const ofMessenger = [
+    !connections.includes(null) && `${formatCount(sum(connections), "device")} connected`,
+    `${formatCount(sum(shards.map((shard) => shard.messages)), "message")} waiting`,
+  ];
   const totals = [
     `${reachable} of ${formatCount(nodes.length, "node")} up`,
     `${formatNumber(led)} of ${formatCount(shards.length, "shard")} led`,
-    !connections.includes(null) && `${formatCount(sum(connections), "device")} connected`,
-    `${formatCount(sum(shards.map((shard) => shard.messages)), "message")} waiting`,
+    ...(store.has_messenger ? ofMessenger : []),
     moves.length > 0 && `${formatCount(moves.length, "replica")} moving`,
   ];
   const spans = totals.filter(Boolean).map((total) => element("span", {}, total));

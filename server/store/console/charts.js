@@ -1,6 +1,6 @@
-/** Rates and latencies of the last two minutes. */
+/** The size of the store, and the rates and latencies of the last two minutes. */
 import { element, find, update } from "./dom.js";
-import { formatLatency, formatNumber, sum } from "./format.js";
+import { formatBytes, formatLatency, formatNumber, sum } from "./format.js";
 
 /** Charts of a cluster that has just started cover less time, but at least this much. */
 const SECONDS_MIN = 30;
@@ -8,20 +8,33 @@ const HEIGHT = 40;
 /** The share of the height that the peak reaches. */
 const PEAK_SHARE = 0.85;
 
-/** A latency of 0 means that nothing was committed. */
+/** A latency of 0 means that there was no call. */
 const slowest = (values) => Math.max(...values) || null;
-const RATE = { combine: sum, format: formatNumber, unit: "per second" };
-const CHARTS = [
-  { ...RATE, title: "Stored", series: ["stored"], note: "Messages and receipts" },
+const RATE = { combine: sum, format: formatNumber, caption: () => "per second" };
+const LATENCY = {
+  note: "Of the slowest node in each second",
+  combine: slowest,
+  format: formatLatency,
+  caption: (_, median) => (median ? `p99, median ${formatLatency(median)}` : "none now"),
+};
+const describeHits = (hits, misses) =>
+  hits + misses > 0 ? `per second, ${formatNumber((100 * hits) / (hits + misses))}%` : "per second";
+
+const STORE_CHARTS = [
+  { ...RATE, title: "Reads", series: ["reads"], note: "By all protocols" },
+  { ...RATE, title: "Writes", series: ["writes"], note: "With scripts and transactions" },
+  { ...LATENCY, title: "Read time", series: ["read_p99_us", "read_p50_us"] },
+  { ...LATENCY, title: "Write time", series: ["write_p99_us", "write_p50_us"] },
+  { ...RATE, title: "Hits", series: ["hits", "misses"], caption: describeHits, note: "Misses in grey" },
+  { ...RATE, title: "Expired", series: ["expired"], note: "Keys whose lifetime has ended" },
+  { ...RATE, title: "Refusals", series: ["refusals"], note: "Errors sent to clients" },
+  { ...RATE, title: "Clients", series: ["redis_clients"], caption: () => "on the Redis port" },
+];
+const MESSENGER_CHARTS = [
+  { ...RATE, title: "Messages stored", series: ["stored"], note: "Messages and receipts" },
   { ...RATE, title: "Delivered", series: ["acknowledged"], note: "Acknowledged by devices" },
   { ...RATE, title: "Logins", series: ["logins"], note: "Sessions that began" },
-  {
-    title: "Commit time",
-    series: ["commit_p99_us", "commit_p50_us"],
-    note: "Of the slowest node in each second",
-    combine: slowest,
-    format: formatLatency,
-  },
+  { ...LATENCY, title: "Commit time", series: ["commit_p99_us", "commit_p50_us"] },
 ];
 
 /**
@@ -54,9 +67,9 @@ function draw(values, peak) {
   return { line, area };
 }
 
-function chart({ title, series, note, combine, format, unit }, seconds, now) {
+function chart({ title, series, note, combine, format, caption }, seconds, now) {
   const [first, second] = series.map((name) => combineNodes(name, combine, seconds, now));
-  const peak = Math.max(...first);
+  const peak = Math.max(...first, ...(second ?? []));
   const { line, area } = draw(first, peak);
   const picture = element(
     "svg",
@@ -65,7 +78,7 @@ function chart({ title, series, note, combine, format, unit }, seconds, now) {
     element("path.line", { d: line }),
     second && element("path.line.second", { d: draw(second, peak).line }),
   );
-  const caption = unit ?? (second.at(-1) ? `p99, median ${format(second.at(-1))}` : "no commits");
+  const detail = caption(first.at(-1), second?.at(-1));
   const scale = [`last ${seconds} s`, peak > 0 && `peak ${format(peak)}`].map((t) =>
     element("span", {}, t),
   );
@@ -73,19 +86,30 @@ function chart({ title, series, note, combine, format, unit }, seconds, now) {
     "figure.panel.chart",
     { title: note, "aria-label": title },
     element("figcaption", {}, title),
-    element("p", {}, element("b", {}, format(first.at(-1))), " ", element("small", {}, caption)),
+    element("p", {}, element("b", {}, format(first.at(-1))), " ", element("small", {}, detail)),
     picture,
     element("p.scale.faint", {}, scale),
   );
 }
 
-export function showCharts({ activity }) {
+/** The keys, and their memory against the limit. */
+function sizeFigure({ keys, memory_bytes, memory_bytes_max }) {
+  const memory = `${formatBytes(memory_bytes)} of ${formatBytes(memory_bytes_max)}`;
+  return element(
+    "figure.panel.size",
+    { "aria-label": "Keys and memory" },
+    element("p", {}, element("b", {}, formatNumber(keys)), keys === 1 ? " key" : " keys"),
+    element("progress", { value: memory_bytes, max: memory_bytes_max, "aria-label": "Memory" }),
+    element("p", {}, `${memory} of memory`),
+  );
+}
+
+export function showCharts({ activity, store }) {
   const now = Date.now();
   for (const report of activity) reports.set(report.node, { report, receivedAt: now });
   const lengths = [...reports.values()].map(({ report }) => report.stored.length);
   const seconds = Math.max(SECONDS_MIN, ...lengths);
-  update(
-    find("charts"),
-    CHARTS.map((definition) => chart(definition, seconds, now)),
-  );
+  const drawAll = (definitions) => definitions.map((it) => chart(it, seconds, now));
+  update(find("charts"), sizeFigure(store), drawAll(STORE_CHARTS));
+  update(find("messenger-charts"), store.has_messenger && drawAll(MESSENGER_CHARTS));
 }

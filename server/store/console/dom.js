@@ -1,4 +1,5 @@
 /** Builds and updates elements. Text always becomes a text node, never HTML. */
+import { toSentence } from "./format.js";
 
 const SVG_TAGS = new Set(["svg", "path"]);
 
@@ -74,6 +75,9 @@ export const hint = (...children) => element("p.faint", {}, children);
 /** Shows the parts between backticks as code. @param {string} text */
 export const withCode = (text) =>
   text.split("`").map((part, at) => (at % 2 ? element("code", {}, part) : part));
+
+/** @param {Error} error */
+export const failure = (error) => element("p.critical", {}, withCode(toSentence(error.message)));
 
 /** A button that opens the plan of an action. `label` is its name for screen readers. */
 export const actionButton = (text, action, label) =>

@@ -35,6 +35,18 @@ export function formatTime(unixMs) {
   return day === new Date().toLocaleDateString("sv") ? time : `${day} ${time}`;
 }
 
+/**
+ * Bytes of a user, which the API gives as text or else in base64. Characters that could hide or
+ * reorder others are escaped.
+ * @param {string | undefined} text
+ * @param {string | undefined} base64
+ */
+export function formatData(text, base64) {
+  const hex = (character) => character.codePointAt(0).toString(16);
+  if (text !== undefined) return text.replace(/[\p{Cc}\p{Bidi_C}]/gu, (it) => `\\u{${hex(it)}}`);
+  return [...atob(base64)].map((byte) => `\\x${hex(byte).padStart(2, "0")}`).join("");
+}
+
 /** Makes a sentence of a message of the server. */
 export const toSentence = (text) =>
   text.charAt(0).toUpperCase() + text.slice(1) + (text.endsWith(".") ? "" : ".");

@@ -8,6 +8,7 @@ export const isLoginShown = () => !find("login").hidden;
 /** @param {{error?: string, canCancel?: boolean}} options */
 export function showLogin({ error, canCancel = false } = {}) {
   find("dialog").close();
+  find("key-dialog").close();
   find("main").hidden = find("sign-in").hidden = find("sign-out").hidden = true;
   find("login").hidden = false;
   find("login-cancel").hidden = !canCancel;

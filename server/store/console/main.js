@@ -4,6 +4,7 @@ import { hasKey, POLL_TIMEOUT_MS, request, setKey } from "./api.js";
 import { showAttention, showLostContact } from "./attention.js";
 import { showCharts } from "./charts.js";
 import { find, update } from "./dom.js";
+import { setUpKeys } from "./keys.js";
 import { isLoginShown, setUpLogin, showLogin, showLoginButtons } from "./login.js";
 import { showMoves } from "./moves.js";
 import { showNodes } from "./nodes.js";
@@ -24,10 +25,14 @@ function show() {
   showCharts(overview);
   showNodes(overview);
   showMoves(overview);
-  showProcesses(overview);
   showAudit(overview);
   showShards(overview);
-  refreshMailboxes(overview);
+  const { has_messenger } = overview.store;
+  for (const part of document.querySelectorAll(".messenger")) part.hidden = !has_messenger;
+  if (has_messenger) {
+    showProcesses(overview);
+    refreshMailboxes(overview);
+  }
 }
 
 /** @param {import("./api.js").ApiError} error */
@@ -73,6 +78,7 @@ async function poll() {
 find("header").hidden = false;
 setUpLogin(poll);
 setUpActions(() => overview, poll);
+setUpKeys(() => overview);
 setUpUsers(() => overview);
 find("shards-panel").addEventListener("toggle", () => showShards(overview));
 document.addEventListener("visibilitychange", poll);

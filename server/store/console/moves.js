@@ -20,8 +20,8 @@ export function describeNodes({ from, to }) {
 /** Returns how much of the data the new replica has, from 0 to 1, and that as text. */
 function measureCopy({ snapshot_bytes, matched_index, last_index }, shard) {
   if (snapshot_bytes > 0) {
-    // A snapshot also has sessions and keys, so this share is an estimate.
-    const share = Math.min(0.95, snapshot_bytes / shard.message_bytes);
+    // The size of the shard is an estimate.
+    const share = Math.min(0.95, snapshot_bytes / shard.data_bytes);
     return [share, `, ${formatBytes(snapshot_bytes)} copied`];
   }
   if (last_index === 0) return [0, ""];

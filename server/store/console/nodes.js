@@ -43,8 +43,9 @@ function tile(shard, node, move, isNumbered) {
 
 function badges(node, metaLeader) {
   const all = [
+    [node.fault === null, "notice", "healthy"],
     [!node.reachable, "critical", "no answer"],
-    [node.disk_almost_full, "critical", "disk almost full"],
+    [node.reachable && node.fault !== null, "critical", node.fault],
     [node.returning, "warning", "lost its disk"],
     [node.alarms.length > 0, "warning", "alarm"],
     [node.draining, "notice", "draining"],

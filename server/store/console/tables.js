@@ -45,7 +45,7 @@ function troubleOf({ leader, replicas }) {
   return Math.max(...replicas.map(({ lag }) => lag ?? Number.MAX_SAFE_INTEGER));
 }
 
-function shardRow({ shard, leader, term, sessions, messages, message_bytes, replicas }) {
+function shardRow({ shard, leader, term, keys, sessions, messages, data_bytes, replicas }, hasMessenger) {
   const replica = ({ node, lag }) => {
     const isFine = lag !== null && lag < LAG_ATTENTION_ENTRIES;
     const text = `node ${node}: ${lag === null ? "no answer" : formatNumber(lag)}`;
@@ -56,17 +56,18 @@ function shardRow({ shard, leader, term, sessions, messages, message_bytes, repl
     shard,
     leader === null ? element("span.critical", {}, "none") : `node ${leader}`,
     replicas.map(replica),
-    ...[term, sessions, messages].map(formatNumber),
-    formatBytes(message_bytes),
+    ...[term, keys, ...(hasMessenger ? [sessions, messages] : [])].map(formatNumber),
+    formatBytes(data_bytes),
     leader !== null && actionButton("Step down", stepDown, `Step down: shard ${shard}`),
   ];
 }
 
-export function showShards({ shards }) {
+export function showShards({ shards, store }) {
   if (!find("shards-panel").open) return;
   const worst = shards.toSorted((a, b) => troubleOf(b) - troubleOf(a)).slice(0, SHARD_ROWS_MAX);
-  const rows = worst.sort((a, b) => a.shard - b.shard).map(shardRow);
-  const columns = ["Shard", "Leader", "Entries behind", "#Term", "#Sessions", "#Messages", "#Size"];
+  const rows = worst.sort((a, b) => a.shard - b.shard).map((it) => shardRow(it, store.has_messenger));
+  const ofMessenger = store.has_messenger ? ["#Sessions", "#Messages"] : [];
+  const columns = ["Shard", "Leader", "Entries behind", "#Term", "#Keys", ...ofMessenger, "#Size"];
   update(
     find("shards"),
     table([...columns, "#Action"], rows),

@@ -1,8 +1,8 @@
 /** Finding a user, and the deepest mailboxes. */
 import { accessTables } from "./access.js";
 import { request } from "./api.js";
-import { element, find, hint, table, update, withCode } from "./dom.js";
-import { formatBytes, formatCount, formatDuration, formatNumber, toSentence } from "./format.js";
+import { element, failure, find, hint, table, update, withCode } from "./dom.js";
+import { formatBytes, formatCount, formatData, formatDuration, formatNumber } from "./format.js";
 
 /** A search may read every user, so it is repeated less often than the overview. */
 const MAILBOXES_PAUSE_MS = 10_000;
@@ -13,16 +13,9 @@ let lookUps = 0;
 
 /** Returns a user id for a path, and for people. An id is any bytes. */
 function describeId({ user, user_base64 }) {
-  if (user !== undefined) {
-    const escape = (character) => `\\u{${character.codePointAt(0).toString(16)}}`;
-    return { path: encodeURIComponent(user), text: user.replace(/[\p{Cc}\p{Bidi_C}]/gu, escape) };
-  }
-  const bytes = [...atob(user_base64)].map((byte) => byte.charCodeAt(0));
-  const prefixed = (prefix) => bytes.map((byte) => prefix + byte.toString(16).padStart(2, "0"));
-  return { path: prefixed("%").join(""), text: prefixed("\\x").join("") };
+  const text = formatData(user, user_base64);
+  return { text, path: user === undefined ? text.replaceAll("\\x", "%") : encodeURIComponent(user) };
 }
-
-const failure = (error) => element("p.critical", {}, withCode(toSentence(error.message)));
 
 function mailboxTable({ mailboxes, shards_missing }, nowMs) {
   const row = (mailbox) => {
@@ -120,6 +113,7 @@ export function setUpUsers(getOverview) {
   });
   document.addEventListener("keydown", (event) => {
     if (event.key !== "/" || event.target.closest("input, dialog")) return;
+    if (!find("user").checkVisibility()) return;
     event.preventDefault();
     find("user").select();
     find("user").focus();

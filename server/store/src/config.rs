@@ -1,10 +1,12 @@
 //! The configuration of a store process.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
-use switchboard_api::limits as contract;
+use switchboard_api::{limits as contract, v1, validate};
 use switchboard_engine::{AccessPolicy, Formats, Rules};
+use switchboard_http::decode_hex;
+use switchboard_node::Scope;
 use switchboard_process::{
     config::{Config, Faults, SettingType, ValueKind},
     settings,
@@ -33,6 +35,15 @@ settings! {
         /// Create a cluster that has only this node, when the node starts for the first time.
         #[flag]
         pub single: bool,
+        /// All nodes of a new cluster as ID=HOST:PORT, with this one. They create it when all of
+        /// them run.
+        ///
+        /// Give each the same list. It has no effect on a node that belongs to a cluster.
+        #[flag(value = "1=A,2=A,3=A")]
+        pub peers: Vec<String>,
+        /// API keys with the scope `values` that a cluster of `single` or `peers` begins with, each
+        /// as NAME=SHA256 with the hash in hexadecimal. A key that is revoked does not return.
+        pub first_api_keys: Vec<String>,
         /// Number of shards of a new cluster: a power of two from 1 to 4,096, which `shard split`
         /// can raise later. 0 means the default, which is one.
         #[flag]
@@ -82,7 +93,7 @@ settings! {
         /// Logins per second that all gateways together may accept. The node that leads the meta
         /// group divides this budget among the gateways, and reduces it as proposals queue up. 0
         /// means up to 10,000 for each core of that node, and fewer while logins delay commits; at
-        /// most 1,000,000.
+        /// most 1,000,000. Each gateway gets at least 1.
         pub logins_per_second: u32,
         /// Bytes of log that a shard writes between two checkpoints, or the size of its last
         /// checkpoint if that is more; 1 MiB to 16 GiB.
@@ -222,6 +233,66 @@ impl LimitsConfig {
     }
 }
 
+/// Parses a node of a cluster, written as `ID=HOST:PORT`.
+///
+/// # Errors
+/// Says which form the text must have.
+pub fn parse_peer(text: &str) -> Result<v1::NodeInfo, String> {
+    let invalid = || "must have the form ID=HOST:PORT, with an ID of at least 1".to_owned();
+    let (id, address) = text.split_once('=').ok_or_else(invalid)?;
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+    let node_id: u64 = id.parse().map_err(|_| invalid())?;
+    if node_id == 0 || host.is_empty() || port.parse::<u16>().is_err() {
+        return Err(invalid());
+    }
+    Ok(v1::NodeInfo { node_id, address: address.to_owned() })
+}
+
+fn parse_first_api_key(text: &str) -> Option<v1::CreateApiKeyRequest> {
+    let (name, digits) = text.rsplit_once('=')?;
+    validate::api_key_name(name).ok()?;
+    let sha256 = decode_hex(digits.as_bytes()).filter(|hash| hash.len() == 32)?;
+    let scopes = vec![Scope::Values.name().to_owned()];
+    Some(v1::CreateApiKeyRequest { name: name.to_owned(), scopes, sha256 })
+}
+
+impl StoreConfig {
+    /// The valid `peers`, sorted by id.
+    pub(crate) fn founders(&self) -> Vec<v1::NodeInfo> {
+        let mut founders = Vec::from_iter(self.peers.iter().flat_map(|peer| parse_peer(peer)));
+        founders.sort_by_key(|peer| peer.node_id);
+        founders
+    }
+
+    /// The valid `first_api_keys`.
+    pub(crate) fn first_key_requests(&self) -> Vec<v1::CreateApiKeyRequest> {
+        self.first_api_keys.iter().filter_map(|key| parse_first_api_key(key)).collect()
+    }
+
+    fn validate_founding(&self, faults: &mut Faults) {
+        let are_keys_valid = self.first_key_requests().len() == self.first_api_keys.len();
+        let form = "must have the form NAME=SHA256, with 64 hexadecimal digits";
+        faults.check(are_keys_valid, "first_api_keys", form);
+        if self.peers.is_empty() {
+            return;
+        }
+        for peer in &self.peers {
+            if let Err(form) = parse_peer(peer) {
+                faults.add("peers", &format!("has `{peer}`; each {form}"));
+            }
+        }
+        let founders = self.founders();
+        let ids = BTreeSet::from_iter(founders.iter().map(|peer| peer.node_id));
+        let addresses = BTreeSet::from_iter(founders.iter().map(|peer| &peer.address));
+        let are_distinct = ids.len().min(addresses.len()) == founders.len();
+        faults.check(are_distinct, "peers", "has an id or an address twice");
+        let missing = format!("lacks this node, {}", self.node_id);
+        faults.check(ids.contains(&self.node_id), "peers", &missing);
+        faults.check(self.peers.len() > 1, "peers", "has only one node: set `single` instead");
+        faults.check(!self.single, "peers", "and `single` exclude each other: remove one");
+    }
+}
+
 impl Config for StoreConfig {
     fn validate(&self, faults: &mut Faults) {
         let has_data = !self.data.as_os_str().is_empty();
@@ -233,6 +304,7 @@ impl Config for StoreConfig {
             "shards",
             &format!("is {}; it must be a power of two", self.shards),
         );
+        self.validate_founding(faults);
         self.credentials.validate(faults);
         let is_plain_text_allowed = self.insecure || self.credentials.are_set();
         faults.check_plain_text("listen", self.listen, is_plain_text_allowed);
@@ -257,5 +329,33 @@ impl Config for StoreConfig {
         self.limits.validate(faults);
         self.log.validate("log", faults);
         self.traces.validate(self.insecure, faults);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_are_ids_with_addresses() {
+        assert_eq!(parse_peer("3=[::1]:7400").unwrap().address, "[::1]:7400");
+        for wrong in ["", "2", "=a:1", "0=a:1", "x=a:1", "2=a", "2=:1", "2=a:70000"] {
+            assert!(parse_peer(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn peers_name_this_node_and_others_once_each() {
+        let is_valid = |peers: &str, single| {
+            let peers = peers.split(',').map(str::to_owned).collect();
+            let mut faults = Faults::default();
+            StoreConfig { peers, single, ..StoreConfig::default() }.validate_founding(&mut faults);
+            faults.is_empty()
+        };
+        assert!(is_valid("2=b:1,1=a:1", false));
+        assert!(!is_valid("2=b:1,1=a:1", true));
+        for wrong in ["1=a:1", "2=b:1,3=c:1", "1=a:1,1=b:1", "1=a:1,2=a:1", "1=a:1,2=b"] {
+            assert!(!is_valid(wrong, false), "{wrong}");
+        }
     }
 }

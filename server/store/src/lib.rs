@@ -14,19 +14,21 @@
 
 pub mod config;
 mod console;
+mod formation;
 pub mod limits;
 mod node_metrics;
 mod operator_routes;
 mod start;
+pub mod summary;
 
 pub use config::{DefaultPolicy, LimitsConfig, RespOrder, StoreConfig};
 pub use start::{Environment, start, start_with};
 pub use switchboard_admin::{
     ApiKeyFileError, PERMISSIONS as ADMIN_PERMISSIONS, StoreFailure, StoreServer, StoreStartError,
-    backup_file,
+    backup_file, generate_api_key,
 };
 pub use switchboard_messaging::PERMISSIONS as MESSAGING_PERMISSIONS;
-pub use switchboard_node::{MembershipFileError, PERMISSIONS as NODE_PERMISSIONS};
+pub use switchboard_node::{MembershipFileError, PERMISSIONS as NODE_PERMISSIONS, hash_key, hex};
 /// For verifying and restoring backups without a running store.
 pub use switchboard_raft::{
     RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,

@@ -4,13 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
-use switchboard_admin::NodeStatuses;
-use switchboard_node::Replicas;
+use switchboard_admin::Admin;
+use switchboard_node::{Replicas, Values};
 use switchboard_process::{
     Readiness,
     metrics::{report_at_scrapes, report_health},
 };
 use switchboard_raft::Group;
+
+use crate::limits::METRICS_TRAFFIC_SECONDS;
 
 const COUNTERS: &[(&str, &str)] = &[
     ("switchboard_store_swept_sessions_total", "Removed sessions of ended gateways."),
@@ -53,11 +55,7 @@ const HISTOGRAMS: &[(&str, &str)] = &[
 ];
 
 /// Describes the metrics, and reports the state of the node at each scrape. Does not return.
-pub(crate) async fn report_metrics(
-    replicas: Arc<Replicas>,
-    statuses: Arc<NodeStatuses>,
-    readiness: Readiness,
-) {
+pub(crate) async fn report_metrics(admin: Arc<Admin>, readiness: Readiness) {
     COUNTERS.iter().for_each(|(name, text)| describe_counter!(*name, *text));
     describe_gauge!(
         "switchboard_store_revoked_sessions",
@@ -70,8 +68,12 @@ pub(crate) async fn report_metrics(
     );
     HISTOGRAMS.iter().for_each(|(name, text)| describe_histogram!(*name, *text));
 
+    let statuses = admin.statuses.clone();
     let alarm_names = move || statuses.alarms().into_iter().map(|(name, _)| name).collect();
-    let state = report_at_scrapes(move || report_state(&replicas));
+    let state = report_at_scrapes(move || {
+        report_state(&admin.replicas);
+        report_traffic(&admin.values);
+    });
     join(state, report_health("store", readiness, alarm_names)).await;
 }
 
@@ -103,6 +105,11 @@ const GAUGES: &[(&str, &str)] = &[
     (
         "switchboard_store_value_memory_bytes",
         "Memory that counts against a shard's limit for values.",
+    ),
+    ("switchboard_store_value_memory_limit_bytes", "The limit for the values of all shards."),
+    (
+        "switchboard_store_value_latency_seconds",
+        "Percentiles of the time to answer a read or a write of values, over the last minute.",
     ),
     ("switchboard_store_processes", "Live gateway and chat processes."),
     (
@@ -174,6 +181,48 @@ fn report_disk(replicas: &Replicas) {
     let sync_us = u64::try_from(progress.sync_time.as_micros()).unwrap_or(u64::MAX);
     counter!("switchboard_store_syncs_total").absolute(progress.syncs);
     counter!("switchboard_store_sync_microseconds_total").absolute(sync_us);
+}
+
+fn report_traffic(values: &Values) {
+    let totals = values.traffic().totals();
+    for (name, text, total) in [
+        (
+            "switchboard_store_value_reads_total",
+            "Reads of values by clients of this node.",
+            totals.reads,
+        ),
+        (
+            "switchboard_store_value_writes_total",
+            "Writes of values by clients of this node.",
+            totals.writes,
+        ),
+        ("switchboard_store_value_hits_total", "Keys that reads have found.", totals.hits),
+        ("switchboard_store_value_misses_total", "Keys that reads have not found.", totals.misses),
+        (
+            "switchboard_store_value_refusals_total",
+            "Errors sent to clients of values.",
+            totals.refusals,
+        ),
+        (
+            "switchboard_store_values_expired_total",
+            "Expired values, counted by the leader.",
+            totals.expired,
+        ),
+    ] {
+        describe_counter!(name, text);
+        counter!(name).absolute(total);
+    }
+    let recent = values.traffic().sum_of_last(METRICS_TRAFFIC_SECONDS);
+    for (operation, percentile, us) in [
+        ("read", "50", recent.read_p50_us),
+        ("read", "99", recent.read_p99_us),
+        ("write", "50", recent.write_p50_us),
+        ("write", "99", recent.write_p99_us),
+    ] {
+        let labels = [("operation", operation), ("percentile", percentile)];
+        gauge!("switchboard_store_value_latency_seconds", &labels).set(f64::from(us) / 1e6);
+    }
+    gauge!("switchboard_store_value_memory_limit_bytes").set(values.memory_bytes_max() as f64);
 }
 
 fn report_replica(shard: &str, group: &Group) {

@@ -2,8 +2,10 @@
 
 mod actions;
 mod attention;
+mod audit;
 mod cluster;
 mod cluster_view;
+mod keys;
 mod mailboxes;
 mod overview;
 mod plans;
@@ -18,7 +20,7 @@ use switchboard_admin::Admin;
 use switchboard_http::{BoundRoute, Route};
 use switchboard_node::Scope;
 
-static ROUTES: [Route<Admin>; 5] = [
+static ROUTES: [Route<Admin>; 8] = [
     Route {
         method: Method::GET,
         path: "/v1/cluster",
@@ -48,6 +50,24 @@ static ROUTES: [Route<Admin>; 5] = [
         path: "/v1/cluster/actions",
         scope: Scope::OperateCluster,
         answer: |admin, request| actions::execute(admin, request).boxed(),
+    },
+    Route {
+        method: Method::POST,
+        path: "/v1/cluster/keys/find",
+        scope: Scope::Values,
+        answer: |admin, request| keys::find(admin, request).boxed(),
+    },
+    Route {
+        method: Method::POST,
+        path: "/v1/cluster/keys/show",
+        scope: Scope::Values,
+        answer: |admin, request| keys::show(admin, request).boxed(),
+    },
+    Route {
+        method: Method::POST,
+        path: "/v1/cluster/keys/delete",
+        scope: Scope::Values,
+        answer: |admin, request| keys::delete(admin, request).boxed(),
     },
 ];
 

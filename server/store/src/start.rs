@@ -26,7 +26,9 @@ use tokio::net::TcpListener;
 
 use crate::{
     config::{RespOrder, StoreConfig},
-    console, limits,
+    console,
+    formation::ClusterFounder,
+    limits,
     node_metrics::report_metrics,
     operator_routes,
 };
@@ -100,6 +102,8 @@ async fn launch(
     let options = build_options(&config, &environment, http_address)?;
     let mut server = start_node(options, grpc_listener).await?;
     switchboard_redis::enable_executors(server.node());
+    let founder = ClusterFounder::new(server.admin(), &config);
+    server.node().shutdown.spawn_until_triggered(founder.run(server.has_founded_alone()));
 
     let local_access = LocalAccess::new(http_address, config.credentials.are_set());
     let served = serve_http(&mut server, http_listener, local_access, environment.pages);
@@ -135,7 +139,7 @@ fn build_options(
         },
         single: config.single,
         shards: config.shards,
-        founders: Vec::new(),
+        founders: config.founders(),
         founding_wait: environment.founding_wait,
         value_memory_bytes_max: config.limits.value_memory_bytes_max,
         system_root: environment.system_root.clone(),
@@ -159,8 +163,7 @@ fn serve_http(
     server.add_address("store-http", listener.local_addr()?);
     let node = server.node();
     let statuses = &server.admin().statuses;
-    let metrics =
-        report_metrics(node.replicas.clone(), statuses.clone(), server.readiness().clone());
+    let metrics = report_metrics(server.admin().clone(), server.readiness().clone());
     node.shutdown.spawn_until_triggered(metrics);
     let operator_routes = operator_routes::bind_routes(server.admin());
     let api = http_router(&node.values, server.messaging(), local_access, operator_routes);

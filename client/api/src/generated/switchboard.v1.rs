@@ -3593,8 +3593,18 @@ pub struct PlanRebalanceResponse {
     /// The plan is valid only for this version of the placement.
     #[prost(uint64, tag = "1")]
     pub placement_version: u64,
+    /// At most one for each shard.
     #[prost(message, repeated, tag = "2")]
     pub moves: ::prost::alloc::vec::Vec<ReplicaMove>,
+    /// What later plans will contain, in their order, if nothing else changes.
+    #[prost(message, repeated, tag = "3")]
+    pub later_moves: ::prost::alloc::vec::Vec<ReplicaMove>,
+    /// Why the cluster will not be balanced after all these moves, one sentence each.
+    #[prost(string, repeated, tag = "4")]
+    pub obstacles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Not empty if only a split would give every node a replica: how to split, and what that changes.
+    #[prost(string, tag = "5")]
+    pub split_advice: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyPlanRequest {
@@ -3603,6 +3613,9 @@ pub struct ApplyPlanRequest {
     pub placement_version: u64,
     #[prost(message, repeated, tag = "2")]
     pub moves: ::prost::alloc::vec::Vec<ReplicaMove>,
+    /// Fail with NEEDS_SPLIT, instead of splitting a cluster that has the default number of shards.
+    #[prost(bool, tag = "3")]
+    pub refuse_split: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveShardRequest {
@@ -3745,6 +3758,46 @@ pub struct ShardStatus {
     /// In all namespaces. Expired values count until they are freed.
     #[prost(uint64, tag = "18")]
     pub values: u64,
+    /// What the values count against the memory limit.
+    #[prost(uint64, tag = "19")]
+    pub value_memory_bytes: u64,
+    /// An estimate of what a new replica has to copy: values, users and messages.
+    #[prost(uint64, tag = "20")]
+    pub data_bytes: u64,
+}
+/// What the clients of one node have done with values in some seconds, by any protocol.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ValueTraffic {
+    #[prost(uint32, tag = "1")]
+    pub seconds: u32,
+    /// A script or a transaction counts once, and as a write if it may write.
+    #[prost(uint64, tag = "2")]
+    pub reads: u64,
+    #[prost(uint64, tag = "3")]
+    pub writes: u64,
+    /// Keys that reads have found, and those that they have not.
+    #[prost(uint64, tag = "4")]
+    pub hits: u64,
+    #[prost(uint64, tag = "5")]
+    pub misses: u64,
+    /// Expired values that were freed in the shards that the node leads.
+    #[prost(uint64, tag = "6")]
+    pub expired: u64,
+    /// Reads, writes and other commands that were answered with an error.
+    #[prost(uint64, tag = "7")]
+    pub refusals: u64,
+    /// The time that the node took to answer. 0: there was no such call.
+    #[prost(uint32, tag = "8")]
+    pub read_p50_us: u32,
+    #[prost(uint32, tag = "9")]
+    pub read_p99_us: u32,
+    #[prost(uint32, tag = "10")]
+    pub write_p50_us: u32,
+    #[prost(uint32, tag = "11")]
+    pub write_p99_us: u32,
+    /// Connections to the Redis port at the end of these seconds.
+    #[prost(uint32, tag = "12")]
+    pub redis_clients: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
@@ -3781,6 +3834,18 @@ pub struct StatusResponse {
     /// What an operator has to correct on this node, one sentence each.
     #[prost(string, repeated, tag = "25")]
     pub alarms: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The name of each of these alarms, as in the metric `switchboard_alarm`.
+    #[prost(string, repeated, tag = "26")]
+    pub alarm_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The limit for the values of all shards together.
+    #[prost(uint64, tag = "27")]
+    pub value_memory_bytes_max: u64,
+    /// Of the last few seconds.
+    #[prost(message, optional, tag = "28")]
+    pub value_traffic: ::core::option::Option<ValueTraffic>,
+    /// A gateway or a chat process has registered at some time.
+    #[prost(bool, tag = "29")]
+    pub has_messenger: bool,
     /// The replicas that are far behind in the groups that this node leads.
     #[prost(message, repeated, tag = "30")]
     pub catch_ups: ::prost::alloc::vec::Vec<CatchUpStatus>,
@@ -10467,6 +10532,9 @@ pub struct ActivityResponse {
     /// The address to which the node's HTTP port is bound.
     #[prost(string, tag = "7")]
     pub http_address: ::prost::alloc::string::String,
+    /// One for each of the last seconds, the oldest first.
+    #[prost(message, repeated, tag = "8")]
+    pub value_traffic: ::prost::alloc::vec::Vec<ValueTraffic>,
 }
 /// An action of an operator, and how it ended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13108,6 +13176,9 @@ pub mod change_cells_request {
         /// The name of a cell.
         #[prost(string, tag = "2")]
         pub to: ::prost::alloc::string::String,
+        /// Fail with NEEDS_SPLIT, instead of splitting a cluster that has the default number of shards.
+        #[prost(bool, tag = "3")]
+        pub refuse_split: bool,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Resume {

@@ -32,9 +32,7 @@ impl ApiKeys {
         validate::api_key_name(&request.name).map_err(|fault| errors::invalid_request(&fault))?;
         let mut secret = String::new();
         if request.sha256.is_empty() {
-            let mut random = [0; 32];
-            rand::fill(&mut random).map_err(|error| errors::internal(error.to_string()))?;
-            secret = format!("sb_{}", hex(&random));
+            secret = generate_api_key().map_err(|error| errors::internal(error.to_string()))?;
             request.sha256 = hash_key(&secret).to_vec().into();
         }
         let created =
@@ -79,6 +77,13 @@ impl ApiKeys {
         self.replicas.change_meta(Command::RemoveApiKey(RemoveApiKey { id })).await?;
         Ok(v1::RevokeApiKeyResponse {})
     }
+}
+
+/// A new secret key. Fails if the system has no random numbers.
+pub fn generate_api_key() -> Result<String, aws_lc_rs::error::Unspecified> {
+    let mut random = [0; 32];
+    rand::fill(&mut random)?;
+    Ok(format!("sb_{}", hex(&random)))
 }
 
 fn parse_scopes(names: &[String]) -> Result<u32, Status> {

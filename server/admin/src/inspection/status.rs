@@ -23,6 +23,9 @@ use tonic::Status;
 use super::{audit_trail::AuditTrail, catch_ups::list_catch_ups};
 use crate::limits;
 
+/// The name of the alarm that a shard has fewer replicas than the nodes allow.
+pub const COPIES_ALARM: &str = "copies";
+
 /// Reports the status of this node, and collects the statuses of the others.
 pub struct NodeStatuses {
     replicas: Arc<Replicas>,
@@ -85,9 +88,10 @@ impl NodeStatuses {
     pub fn status(&self) -> v1::StatusResponse {
         let shards = self.replicas.local_shards().into_iter().map(|(shard, group)| {
             let (raft, mut state) = (group.status(), group.shard().stats());
-            let mut values = group.shard().value_stats().values;
+            let mut values = group.shard().value_stats();
+            let mut data_bytes = group.shard().live_bytes();
             if self.replicas.shares_replica(shard, &group) {
-                values = 0;
+                (values.values, values.memory_bytes, data_bytes) = (0, 0, 0);
                 (state.users, state.sessions, state.messages, state.message_bytes) = (0, 0, 0, 0);
             }
             v1::ShardStatus {
@@ -105,12 +109,15 @@ impl NodeStatuses {
                 message_bytes: state.message_bytes,
                 dedup_horizon_ms: state.dedup_horizon_ms,
                 log_time_ms: state.log_time_ms,
-                values,
+                values: values.values,
+                value_memory_bytes: values.memory_bytes,
+                data_bytes,
             }
         });
         let shards = shards.collect();
         let log = self.replicas.raft().log().stats();
         let formats = self.replicas.raft().formats();
+        let alarms = self.alarms();
         v1::StatusResponse {
             node_id: self.replicas.node_id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -125,7 +132,11 @@ impl NodeStatuses {
             format_newest: formats.newest,
             format_active: self.replicas.active_format(),
             meta_leader_node_id: self.replicas.meta().leader().unwrap_or(0),
-            alarms: self.alarms().into_iter().map(|(_, text)| text).collect(),
+            alarm_names: alarms.iter().map(|(name, _)| (*name).to_owned()).collect(),
+            alarms: alarms.into_iter().map(|(_, text)| text).collect(),
+            value_memory_bytes_max: self.values.memory_bytes_max(),
+            value_traffic: Some(self.values.traffic().sum_of_last(limits::STATUS_TRAFFIC_SECONDS)),
+            has_messenger: self.replicas.read_meta(|meta| meta.gateways().next().is_some()),
             catch_ups: list_catch_ups(&self.replicas),
         }
     }
@@ -137,6 +148,7 @@ impl NodeStatuses {
         alarms.extend(self.replicas.raft().health().iter().filter_map(describe_alarm));
         alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
         alarms.extend(self.values.memory_alarms());
+        alarms.extend(self.explain_missing_copies().map(|text| (COPIES_ALARM, text)));
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
             let text = "this node has other members, but still the setting `single`, with which it \
                         may found a second cluster if it loses its disk: remove it and restart";
@@ -182,6 +194,28 @@ impl NodeStatuses {
         alarms
     }
 
+    /// Only the leader of the meta group raises this alarm, so that the cluster has it once.
+    fn explain_missing_copies(&self) -> Option<String> {
+        if !self.replicas.meta().is_leader() {
+            return None;
+        }
+        self.replicas.read_meta(|meta| {
+            let placement = meta.placement();
+            let can_keep = |node: &&NodeInfo| {
+                placement.role(node.node_id).state == NodeState::Active
+                    && !placement.is_returning(node.node_id)
+            };
+            let wanted = meta.nodes().filter(can_keep).count().min(limits::REPLICAS_PER_SHARD);
+            let copies = (0..meta.shards()).filter_map(|shard| placement.replicas(shard));
+            let fewest =
+                copies.map(<[_]>::len).filter(|count| (1..wanted).contains(count)).min()?;
+            Some(format!(
+                "data has only {fewest} of the {wanted} copies that the nodes allow: `switchboard \
+                 shard rebalance` makes the missing replicas"
+            ))
+        })
+    }
+
     /// Lists every member, with its status if the member responds.
     pub async fn list_nodes(&self) -> v1::ListNodesResponse {
         let members = self.replicas.raft().known_nodes();
@@ -222,6 +256,7 @@ impl NodeStatuses {
         v1::ActivityResponse {
             audit: self.audit.records(),
             http_address: self.http_address.map(|it| it.to_string()).unwrap_or_default(),
+            value_traffic: self.values.traffic().list_seconds(),
             ..self.replicas.activity().report(Instant::now())
         }
     }

@@ -14,7 +14,7 @@ use crate::errors;
 
 impl Placement {
     pub(super) async fn begin_moves(&self, request: v1::ApplyPlanRequest) -> Result<(), Status> {
-        let v1::ApplyPlanRequest { placement_version, moves } = request;
+        let v1::ApplyPlanRequest { placement_version, moves, .. } = request;
         let moves: Vec<ReplicaMove> = moves.into_iter().map(replica_move).collect();
         let current = self.replicas.read_meta(|meta| meta.placement().version());
         if placement_version != 0 && placement_version != current {

@@ -73,18 +73,37 @@ pub(super) fn plan(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<Re
     layout.moves
 }
 
-/// Plans a further replica for each shard that has too few, as after a restore. Plans nothing if
-/// the cluster has too few nodes for all replicas.
-pub(super) fn plan_missing_replicas(
+/// Plans all moves until nothing is left to do, in rounds. A round has at most one move for each
+/// shard, and missing replicas come first. Also returns the placement at the end.
+pub(super) fn plan_rounds(
     nodes: &[PlacementNode],
     shards: &[PlacementShard],
-) -> Vec<ReplicaMove> {
+) -> (Vec<Vec<ReplicaMove>>, Vec<PlacementShard>) {
+    let mut shards = shards.to_vec();
+    let mut rounds = Vec::new();
+    loop {
+        let missing = plan_missing_replicas(nodes, &shards);
+        let moves = if missing.is_empty() { plan(nodes, &shards) } else { missing };
+        if moves.is_empty() && shards.iter().all(|shard| shard.moving.is_none()) {
+            return (rounds, shards);
+        }
+        let mut layout = ReplicaLayout::new(nodes, &shards);
+        for ReplicaMove { shard, from, to } in &moves {
+            layout.add_move(*shard, *from, *to);
+        }
+        let settle = |(shard, replicas)| PlacementShard { shard, replicas, moving: None };
+        shards = layout.replicas.into_iter().map(settle).collect();
+        rounds.push(moves);
+    }
+}
+
+/// Plans a further replica for each shard that has fewer than the nodes allow.
+fn plan_missing_replicas(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<ReplicaMove> {
     let mut layout = ReplicaLayout::new(nodes, shards);
-    if nodes.iter().filter(|node| node.keeps_replicas).count() >= REPLICAS_PER_SHARD {
-        for shard in layout.movable_shards() {
-            if layout.replicas.get(&shard).map_or(0, Vec::len) < REPLICAS_PER_SHARD {
-                layout.move_to_best_node(shard, 0);
-            }
+    let wanted = nodes.iter().filter(|node| node.keeps_replicas).count().min(REPLICAS_PER_SHARD);
+    for shard in layout.movable_shards() {
+        if layout.replicas.get(&shard).map_or(0, Vec::len) < wanted {
+            layout.move_to_best_node(shard, 0);
         }
     }
     layout.moves

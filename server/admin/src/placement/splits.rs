@@ -66,6 +66,16 @@ impl Placement {
         Some(self.values.collect_split_loss().await)
     }
 
+    /// [`Self::find_split_loss`] as a sentence.
+    pub async fn explain_split_loss(&self) -> Option<String> {
+        let v1::SplitLoss { divided_count, refused_count } = self.find_split_loss().await?;
+        Some(format!(
+            "With several shards, a script or transaction of a Redis client is atomic only on keys \
+             with a common {{tag}}: {divided_count} recent ones would run key by key, and \
+             {refused_count} would be refused"
+        ))
+    }
+
     /// Aborts the split. Succeeds also if no split is running.
     pub(super) async fn abort_split(&self) -> Result<(), Status> {
         self.replicas.propose_meta(Command::Split(SplitCommand::Abort)).await.map(drop)

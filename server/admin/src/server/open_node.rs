@@ -13,13 +13,14 @@ use crate::placement::default_shards::note_default_shards;
 
 /// Opens the data directory. `address` is where the gRPC server listens. With `defers_founding`,
 /// a new node creates no cluster yet.
+/// The flag is true if a cluster of `single` was created.
 pub(super) async fn open_node(
     config: &ServerOptions,
 
     peers: &Arc<PeerNodes>,
     address: SocketAddr,
     defers_founding: bool,
-) -> Result<Node, StoreStartError> {
+) -> Result<(Node, bool), StoreStartError> {
     let mut options = config.raft.clone();
     if options.address.is_empty() {
         options.address = address.to_string();
@@ -35,10 +36,11 @@ pub(super) async fn open_node(
     }
     peers.connect(node.disk_id());
     if peers.membership().is_some() || (defers_founding && is_new(&node)) {
-        return Ok(node);
+        return Ok((node, false));
     }
+    let founds = config.single && is_new(&node);
     match open_single_node_cluster(&node, config).await {
-        Ok(()) => Ok(node),
+        Ok(()) => Ok((node, founds)),
         Err(error) => {
             node.shutdown().await;
             Err(error)
@@ -57,7 +59,9 @@ pub(super) async fn open_single_node_cluster(
     config: &ServerOptions,
 ) -> Result<(), StoreStartError> {
     if is_new(node) && !config.single {
-        tracing::info!("no cluster yet: waiting for `switchboard cluster init`");
+        let awaited =
+            if config.founders.is_empty() { "`switchboard cluster init`" } else { "the peers" };
+        tracing::info!("no cluster yet: waiting for {awaited}");
         return Ok(());
     }
     // An existing cluster keeps its shard count, but the count may be unknown until the log is
@@ -71,6 +75,13 @@ pub(super) async fn open_single_node_cluster(
             Err(BootstrapError::OtherShardCount { found, .. }) => shards = found,
             other => break other?,
         }
+    }
+    if ![0, shards].contains(&config.shards) {
+        tracing::warn!(
+            "ignored `shards` = {}: the cluster has {shards}, and only `switchboard shard split` \
+             changes that",
+            config.shards
+        );
     }
     if has_default_shards {
         note_default_shards(node).await;

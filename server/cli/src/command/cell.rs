@@ -117,7 +117,7 @@ impl CellCommand {
                 settings.into_change(|it| Change::Add(Add { settings: Some(it), address }))
             }
             Self::Move { shard, to: Some(to), store, .. } => {
-                (store, Some(Change::BeginMove(Move { shard, to })))
+                (store, Some(Change::BeginMove(Move { shard, to, refuse_split: true })))
             }
             Self::Move { shard, store, .. } => (store, Some(Change::AbortMove(shard))),
             Self::Resume { name, cell_store, force, store } => {

@@ -1,6 +1,7 @@
-//! `cluster init|status|check|upgrade`
+//! `cluster prepare|init|status|check|upgrade`
 
 mod check;
+mod prepare;
 
 use std::time::Duration;
 
@@ -8,24 +9,29 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use switchboard_api::v1;
 use switchboard_output::{CommandError, OutputFormat, object, row, table, with_alarms};
+use switchboard_store::{config::parse_peer, summary::StoreSummary};
 
 use super::{
     gateway_ctl::{RegisteredProcess, list_processes},
     node::{NodeStatus, build_node_table, list_nodes},
     store_client::StoreArgs,
+    store_figures::describe_store,
 };
 
 /// Timeout for creating a cluster. It is long, because members are added to one shard at a time.
 const INIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Create a cluster of store nodes, check it, or upgrade its format
+/// Prepare or create a cluster of store nodes, check it, or upgrade its format
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
+  switchboard cluster prepare --out sessions \\
+      --node 1=10.0.0.1 --node 2=10.0.0.2 --node 3=10.0.0.3
   switchboard cluster init --store 10.0.0.1:7400 \\
       --peers 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
   switchboard cluster status
   switchboard cluster check perf")]
 pub(crate) enum ClusterCommand {
+    Prepare(prepare::ClusterPrepareArgs),
     Init(ClusterInitArgs),
     Status(ClusterStatusArgs),
     #[command(subcommand)]
@@ -55,7 +61,7 @@ pub(crate) struct ClusterInitArgs {
         required = true,
         value_parser = parse_peer
     )]
-    peers: Vec<(u64, String)>,
+    peers: Vec<v1::NodeInfo>,
     /// Number of shards: a power of two that can only be raised later [default: the setting of the
     /// node given by --store, or else 1]
     #[arg(long, value_name = "N")]
@@ -64,8 +70,8 @@ pub(crate) struct ClusterInitArgs {
     store: StoreArgs,
 }
 
-/// Show all nodes, and the problems that an operator must correct; fails if a node is unreachable
-/// or a shard has no leader
+/// Show how many nodes may fail, the figures of the store, all nodes, and the problems that an
+/// operator must correct; fails if a node is unreachable or a shard has no leader
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard cluster status
@@ -84,6 +90,8 @@ struct CreatedCluster {
 
 #[derive(Debug, Serialize)]
 struct ClusterStatus {
+    #[serde(flatten)]
+    store: StoreSummary,
     shards: usize,
     shards_without_leader: Vec<u32>,
     nodes_unreachable: Vec<u64>,
@@ -95,6 +103,7 @@ struct ClusterStatus {
 impl ClusterCommand {
     pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         match self {
+            ClusterCommand::Prepare(prepare) => prepare.run(output),
             ClusterCommand::Init(init) => init.run(output).await,
             ClusterCommand::Status(status) => status.run(output).await,
             ClusterCommand::Check(check) => check.run(output).await,
@@ -106,8 +115,7 @@ impl ClusterCommand {
 impl ClusterInitArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.client(INIT_TIMEOUT)?;
-        let node = |(node_id, address): (u64, String)| v1::NodeInfo { node_id, address };
-        let peers: Vec<_> = self.peers.into_iter().map(node).collect();
+        let peers = self.peers;
         let nodes = peers.len();
         let request = v1::InitClusterRequest { peers, shards: self.shards.unwrap_or(0) };
         let mut init = std::pin::pin!(client.init_cluster(request));
@@ -132,7 +140,7 @@ impl ClusterInitArgs {
 impl ClusterStatusArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
-        let nodes = list_nodes(&client).await?;
+        let (nodes, store) = list_nodes(&client).await?;
         let shards = client.list_shards().await?;
         let leaderless = shards.iter().filter(|shard| shard.leader_node_id == 0);
         let unreachable = nodes.iter().filter(|node| !node.reachable);
@@ -144,6 +152,7 @@ impl ClusterStatusArgs {
         let processes = list_processes(&client, false).await.unwrap_or_default();
         let of_processes = processes.iter().flat_map(RegisteredProcess::format_alarms);
         let status = ClusterStatus {
+            store,
             shards: shards.len(),
             shards_without_leader: leaderless.map(|shard| shard.shard).collect(),
             nodes_unreachable: unreachable.map(|node| node.node_id).collect(),
@@ -151,7 +160,9 @@ impl ClusterStatusArgs {
             nodes,
         };
         output.print(&status, |status| {
-            let text = with_alarms(&build_node_table(&status.nodes), status.alarms.iter().cloned());
+            let table = build_node_table(&status.nodes, status.store.has_messenger);
+            let nodes = with_alarms(&table, status.alarms.iter().cloned());
+            let text = format!("{}\n{nodes}", describe_store(&status.store));
             let catch_ups = status.nodes.iter().flat_map(|node| &node.catch_ups);
             catch_ups.fold(text, |text, catch_up| format!("{text}\n{catch_up}"))
         })?;
@@ -170,17 +181,6 @@ impl ClusterStatus {
             (!shards.is_empty()).then(|| format!("shards without a leader: {shards:?}"));
         [unreachable, leaderless].into_iter().flatten().collect()
     }
-}
-
-fn parse_peer(text: &str) -> Result<(u64, String), String> {
-    let invalid = || "must have the form ID=HOST:PORT, with an ID of at least 1".to_owned();
-    let (id, address) = text.split_once('=').ok_or_else(invalid)?;
-    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
-    let id: u64 = id.parse().map_err(|_| invalid())?;
-    if id == 0 || host.is_empty() || port.parse::<u16>().is_err() {
-        return Err(invalid());
-    }
-    Ok((id, address.to_owned()))
 }
 
 /// Switch the cluster to a newer data format, once every node supports it
@@ -227,19 +227,5 @@ impl ClusterUpgradeArgs {
         let nodes: Vec<_> = response.nodes.into_iter().map(node).collect();
         let upgrade = object! { format_before: before, format_active: active, dry_run, nodes };
         output.print(&upgrade, |_| table)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn peers_are_ids_with_addresses() {
-        assert_eq!(parse_peer("2=10.0.0.2:7400"), Ok((2, "10.0.0.2:7400".to_owned())));
-        assert_eq!(parse_peer("3=[::1]:7400"), Ok((3, "[::1]:7400".to_owned())));
-        for wrong in ["", "2", "=a:1", "0=a:1", "x=a:1", "2=a", "2=:1", "2=a:70000"] {
-            assert!(parse_peer(wrong).is_err(), "{wrong}");
-        }
     }
 }

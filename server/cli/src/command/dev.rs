@@ -6,7 +6,6 @@
 mod config;
 mod instructions;
 mod keys;
-mod web_chat;
 
 use std::path::Path;
 
@@ -23,7 +22,7 @@ use switchboard_store::{Environment, StoreConfig};
 pub(crate) use self::config::DevConfig;
 use self::config::SERVER_ROLES;
 use self::instructions::print_instructions;
-use self::keys::{ensure_vapid_key, issue_certificate, prepare_token_key, read_vapid_public_key};
+use self::keys::{ensure_vapid_key, issue_certificate, prepare_token_key};
 use super::block_on_store;
 use super::chat::start_chat;
 use super::credentials::require_roles;
@@ -34,6 +33,7 @@ use super::server::{
 };
 use super::settings::{SettingFlags, list_settings};
 use super::store::{start_store, write_addresses};
+use super::web_chat::{self, read_vapid_public_key};
 use switchboard_output::{CommandError, ErrorContext};
 
 /// The file with an API key, in the data directory.
@@ -152,8 +152,8 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         let credentials = config.credentials.load().context("cannot read the certificate")?;
         let options = ClientOptions::default().with_credentials(credentials);
         let store = Client::connect(&store_addresses, options).context("cannot call the store")?;
-        let push_key = read_vapid_public_key(&vapid_key_file)?;
-        let _ = web_chat_servers.set(web_chat::Servers { websocket, store, push_key });
+        let push_key = Some(read_vapid_public_key(&vapid_key_file)?);
+        let _ = web_chat_servers.set(web_chat::Servers { websocket, store: Some(store), push_key });
     }
     announce_addresses(&store);
     announce_addresses(&chat);

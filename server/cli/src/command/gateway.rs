@@ -4,6 +4,7 @@ mod with_chat;
 
 use std::net::SocketAddr;
 
+use axum::Router;
 use clap::Args;
 use switchboard_gateway::{GatewayConfig, GatewayServer, GatewayStartError};
 use switchboard_output::CommandError;
@@ -12,8 +13,9 @@ use switchboard_transport::InProcessNetwork;
 
 use self::with_chat::{EmbeddedChatArgs, GatewayWithChat};
 use super::block_on_servers;
-use super::server::{ConfigArgs, ServerLayout, run_server, start_error, start_traces};
+use super::server::{ConfigArgs, ServerLayout, address_of, run_server, start_error, start_traces};
 use super::settings::SettingFlags;
+use super::web_chat::{self, RunningServers, read_vapid_public_key};
 
 /// Run a gateway, which devices connect to over TCP, WebSocket, TLS and QUIC
 ///
@@ -28,6 +30,7 @@ use super::settings::SettingFlags;
   switchboard gateway --name gateway-3 --tls-cert certs/gateway-3.pem \\
       --tls-key certs/gateway-3.key --auth-keys login-key.pub
   switchboard gateway --name gateway-1 --with-chat
+  switchboard gateway --with-chat --web-chat --auth-keys login-key.pub
   switchboard gateway --name gateway-2 --with-chat --listen 127.0.0.1:0
   switchboard gateway --name gateway-1 --print-config")]
 pub(crate) struct GatewayCommand {
@@ -35,6 +38,10 @@ pub(crate) struct GatewayCommand {
     config: ConfigArgs,
     #[command(flatten)]
     flags: SettingFlags<GatewayConfig>,
+    /// Serve the web chat at /chat/ on the address of --http; the page asks for a login token if the
+    /// gateway checks tokens
+    #[arg(long, help_heading = "The web chat")]
+    web_chat: bool,
     #[command(flatten)]
     chat: EmbeddedChatArgs,
 }
@@ -49,17 +56,44 @@ impl GatewayCommand {
         let name = config.name.as_ref().or(config.advertise.as_ref());
         start_traces(&config.traces, name.map_or(config.listen.to_string(), String::clone))?;
         let sources = self.config.sources(&self.flags.values)?;
-        match self.chat.load(&config)? {
+        let chat = self.chat.load(&config)?;
+        let servers = RunningServers::default();
+        let mut pages = Router::new();
+        let mut push_key = None;
+        if self.web_chat {
+            check_web_chat(&config)?;
+            pages = web_chat::router(&servers);
+            let key_file = chat.as_ref().and_then(|chat| chat.push.vapid_key_file.as_deref());
+            push_key = key_file.map(read_vapid_public_key).transpose()?;
+        }
+        let on_start = |listeners: &[_]| {
+            if let Some(websocket) = address_of(listeners, "gateway-ws") {
+                servers.get_or_init(|| web_chat::Servers { websocket, store: None, push_key });
+            }
+        };
+        match chat {
             Some(chat) => {
-                let start = GatewayWithChat::start(config, chat, &sources);
-                block_on_servers(run_server(start, |_| {}))
+                let start = GatewayWithChat::start(config, chat, pages, &sources);
+                block_on_servers(run_server(start, on_start))
             }
             None => {
-                let start = start_gateway(config, InProcessNetwork::default(), &sources);
-                block_on_servers(run_server(start, |_| {}))
+                let start = start_gateway(config, InProcessNetwork::default(), pages, &sources);
+                block_on_servers(run_server(start, on_start))
             }
         }
     }
+}
+
+fn check_web_chat(config: &GatewayConfig) -> Result<(), CommandError> {
+    if config.listen_ws.is_none() {
+        return Err(CommandError::usage("--web-chat needs WebSocket: set --listen-ws"));
+    }
+    if !config.checks_tokens() {
+        tracing::warn!(
+            "everybody who reaches the web chat can log in as any user: set `auth_keys`"
+        );
+    }
+    Ok(())
 }
 
 /// Starts a gateway. If `listen` has port 0, a listener that `sources` do not set gets a free port
@@ -67,10 +101,13 @@ impl GatewayCommand {
 async fn start_gateway(
     mut config: GatewayConfig,
     local: InProcessNetwork,
+    pages: Router,
     sources: &ConfigSources,
 ) -> Result<GatewayServer, CommandError> {
     loop {
-        let error = match switchboard_gateway::start_in(config.clone(), local.clone()).await {
+        let start =
+            switchboard_gateway::start_with_pages(config.clone(), local.clone(), pages.clone());
+        let error = match start.await {
             Ok(gateway) => return Ok(gateway),
             Err(error) => error,
         };
@@ -129,7 +166,8 @@ mod tests {
         };
         config.attachments.directory = Some(dir.path().to_owned());
         let start = async |config: &GatewayConfig, sources: ConfigSources| {
-            start_gateway(config.clone(), InProcessNetwork::default(), &sources).await
+            start_gateway(config.clone(), InProcessNetwork::default(), Router::new(), &sources)
+                .await
         };
         let gateway = start(&config, ConfigSources::new()).await.unwrap();
         assert!(gateway.addresses().iter().all(|(_, address)| *address != taken));

@@ -8,15 +8,17 @@ mod progress;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use comfy_table::Table;
 use serde::{Deserialize, Serialize};
-use switchboard_api::v1;
+use switchboard_api::{limits::SHARDS_DEFAULT, v1};
+use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
 use tokio::time::Instant;
 
 pub(super) use self::progress::{MoveProgress, shard_bytes};
 use super::store_client::wait_for_ctrl_c;
-use switchboard_output::CommandError;
-use switchboard_output::format::format_node;
+use switchboard_output::format::{format_bytes, format_node};
+use switchboard_output::{CommandError, row, table};
 
 /// Interval at which the progress is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -108,6 +110,21 @@ impl PlannedMove {
     }
 }
 
+/// A table of moves with the size of each, and the bytes that all of them copy.
+pub(super) fn build_move_table(
+    moves: &[PlannedMove],
+    shard_bytes: &BTreeMap<u32, u64>,
+) -> (Table, u64) {
+    let mut table = table(["shard", "from node", "to node", "size"]);
+    let mut total = 0;
+    for PlannedMove { shard, from, to } in moves {
+        let bytes = shard_bytes.get(shard).copied().unwrap_or(0);
+        table.add_row(row![shard, format_node(*from), format_node(*to), format_bytes(bytes)]);
+        total += bytes;
+    }
+    (table, total)
+}
+
 /// Returns the name of a move's current step.
 pub(super) fn step_name(info: &v1::MoveInfo) -> &'static str {
     if info.aborting {
@@ -119,6 +136,23 @@ pub(super) fn step_name(info: &v1::MoveInfo) -> &'static str {
         v1::MoveStep::MoveChanging => "changing voters",
         v1::MoveStep::MoveHandingOver => "handing over",
         v1::MoveStep::MoveRemoving => "removing",
+    }
+}
+
+/// The shard that answers for `named`. A cluster with the default number of shards accepts the
+/// numbers up to 15, although it has only `count`.
+fn containing_shard(named: u32, count: u32) -> u32 {
+    if named < count { named } else { named.saturating_mul(count) / SHARDS_DEFAULT }
+}
+
+/// Says on standard error which shards have answered for those that the cluster does not have.
+pub(super) async fn name_containing_shards(client: &Client, named: &[u32]) {
+    let Ok(map) = client.shard_map().await else { return };
+    for named in named.iter().filter(|named| **named >= map.shards) {
+        let shard = containing_shard(*named, map.shards);
+        telemetry::print(&format!(
+            "shard {named} is a part of shard {shard}, which answers for it"
+        ));
     }
 }
 
@@ -134,14 +168,13 @@ fn unfinished_moves_error(reason: &str) -> CommandError {
 pub(super) async fn follow_moves(
     client: &Client,
     moves: &[PlannedMove],
-    mut progress: MoveProgress,
+    progress: &mut MoveProgress,
 ) -> Result<EndedMoves, CommandError> {
     let ended = tokio::select! {
-        ended = poll_moves(client, moves, &mut progress) => ended,
+        ended = poll_moves(client, moves, progress) => ended,
         () = wait_for_ctrl_c() => Err(unfinished_moves_error("interrupted")),
     };
-    progress.clear();
-    ended
+    ended.inspect_err(|_| progress.clear())
 }
 
 async fn poll_moves(
@@ -159,8 +192,8 @@ async fn poll_moves(
             progress.update(infos.iter().filter(|info| open.contains_key(&(*info).into())))?;
             for (planned, unlisted_polls) in std::mem::take(&mut open) {
                 let is_listed = infos.iter().any(|info| PlannedMove::from(info) == planned);
-                let is_done =
-                    replicas.get(&planned.shard).is_some_and(|nodes| planned.is_done(nodes));
+                let shard = containing_shard(planned.shard, replicas.len() as u32);
+                let is_done = replicas.get(&shard).is_some_and(|nodes| planned.is_done(nodes));
                 let unlisted_polls = if is_listed { 0 } else { unlisted_polls + 1 };
                 if is_done && !is_listed {
                     progress.end_move(planned, "done")?;
@@ -193,18 +226,18 @@ async fn list_moves_and_replicas(
 }
 
 /// Tolerates temporary errors, for example during an election or while a node restarts.
-struct FailureTolerance {
+pub(super) struct FailureTolerance {
     last_answer: Instant,
 }
 
 impl FailureTolerance {
-    fn new() -> FailureTolerance {
+    pub(super) fn new() -> FailureTolerance {
         FailureTolerance { last_answer: Instant::now() }
     }
 
     /// Returns `None` for a temporary error, and fails if there was no answer for
     /// [`NO_ANSWER_TIMEOUT`].
-    fn check<T>(&mut self, answer: Result<T, Error>) -> Result<Option<T>, CommandError> {
+    pub(super) fn check<T>(&mut self, answer: Result<T, Error>) -> Result<Option<T>, CommandError> {
         match answer {
             Ok(answer) => {
                 self.last_answer = Instant::now();

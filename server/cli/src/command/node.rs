@@ -11,6 +11,7 @@ use switchboard_api::v1::{NodeState, ShardInfo, StatusResponse, list_nodes_respo
 use switchboard_output::format::format_option;
 use switchboard_output::{CommandError, OutputFormat, row, table};
 use switchboard_sdk::Client;
+use switchboard_store::summary::{StoreSummary, find_node_fault};
 
 use super::store_client::StoreArgs;
 
@@ -28,7 +29,7 @@ pub(crate) enum NodeCommand {
     Drain(drain::NodeDrainArgs),
 }
 
-/// List the store nodes with their state, replicas and messages
+/// List the store nodes with their health, replicas and values
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard node list
@@ -46,6 +47,8 @@ pub(super) struct NodeStatus {
     pub(super) reachable: bool,
     /// `active`, `draining` or `removed`.
     state: &'static str,
+    /// Why the cluster cannot rely on the node.
+    fault: Option<&'static str>,
     /// Whether the node lost its disk and the cluster is still removing its old replicas.
     returning: bool,
     /// Whether the node votes in the meta group.
@@ -60,6 +63,7 @@ pub(super) struct NodeStatus {
     /// Number of replicas according to the placement.
     pub(super) replicas: usize,
     leads: Option<usize>,
+    keys: Option<u64>,
     messages: Option<u64>,
     log_bytes: Option<u64>,
     /// Problems of the node that an operator must correct.
@@ -73,7 +77,8 @@ impl NodeCommand {
         match self {
             NodeCommand::List(list) => {
                 let client = list.store.connect().await?;
-                output.print(&list_nodes(&client).await?, |nodes| build_node_table(nodes))
+                let (nodes, store) = list_nodes(&client).await?;
+                output.print(&nodes, |nodes| build_node_table(nodes, store.has_messenger))
             }
             NodeCommand::Add(add) => add.run(output).await,
             NodeCommand::Remove(remove) => remove.run(output).await,
@@ -82,10 +87,13 @@ impl NodeCommand {
     }
 }
 
-pub(super) async fn list_nodes(client: &Client) -> Result<Vec<NodeStatus>, CommandError> {
+pub(super) async fn list_nodes(
+    client: &Client,
+) -> Result<(Vec<NodeStatus>, StoreSummary), CommandError> {
     let responses = tokio::try_join!(client.list_nodes(), client.shard_map());
     let (nodes, map) = responses?;
-    Ok(nodes.into_iter().map(|node| NodeStatus::new(node, &map.placement)).collect())
+    let store = StoreSummary::new(&nodes, &map.placement);
+    Ok((nodes.into_iter().map(|node| NodeStatus::new(node, &map.placement)).collect(), store))
 }
 
 /// The number of replicas that the placement assigns to a node.
@@ -96,6 +104,7 @@ pub(super) fn count_replicas(node_id: u64, placement: &[ShardInfo]) -> usize {
 impl NodeStatus {
     fn new(node: list_nodes_response::Node, placement: &[ShardInfo]) -> NodeStatus {
         let state = state_name(node.state());
+        let fault = find_node_fault(&node);
         let (info, status) = (node.node.unwrap_or_default(), node.status);
         let status = status.as_ref();
         let leads = |status: &StatusResponse| {
@@ -107,11 +116,13 @@ impl NodeStatus {
             node_id: info.node_id,
             reachable: status.is_some(),
             state,
+            fault,
             returning: node.returning,
             meta_voter: node.meta_voter,
             zone: node.zone,
             leads: status.map(leads),
             replicas: count_replicas(info.node_id, placement),
+            keys: status.map(|status| status.shards.iter().map(|shard| shard.values).sum()),
             messages: status.map(messages),
             version: status.map(|status| status.version.clone()),
             disk_id: status.map(|status| status.disk_id.clone()),
@@ -129,8 +140,7 @@ impl NodeStatus {
     }
 
     fn format_state(&self) -> String {
-        let is_disk_almost_full = self.disk_almost_full == Some(true);
-        format_state(self.state, node_fault(self.returning, self.reachable, is_disk_almost_full))
+        format_state(self.state, self.fault)
     }
 }
 
@@ -142,33 +152,19 @@ pub(super) fn state_name(state: NodeState) -> &'static str {
     }
 }
 
-/// Describes what is wrong with a node, if anything.
-pub(super) fn node_fault(
-    is_returning: bool,
-    is_reachable: bool,
-    is_disk_almost_full: bool,
-) -> Option<&'static str> {
-    match (is_returning, is_reachable, is_disk_almost_full) {
-        // A node that is being readmitted after losing its disk gets no requests yet, so it never
-        // counts as reachable.
-        (true, _, _) => Some("replicas of its lost disk are being removed"),
-        (_, false, _) => Some("unreachable"),
-        (_, true, true) => Some("disk almost full"),
-        (_, true, false) => None,
-    }
-}
-
 /// The state of a node, followed by its fault.
 pub(super) fn format_state(state: &str, fault: Option<&str>) -> String {
     fault.map_or_else(|| state.to_owned(), |fault| format!("{state}, {fault}"))
 }
 
-pub(super) fn build_node_table(nodes: &[NodeStatus]) -> Table {
-    let mut table = table([
-        "node", "address", "zone", "state", "version", "leads", "replicas", "messages", "log", "up",
-    ]);
+pub(super) fn build_node_table(nodes: &[NodeStatus], has_messenger: bool) -> Table {
+    let mut columns =
+        vec!["node", "address", "zone", "state", "version", "leads", "replicas", "keys"];
+    columns.extend(has_messenger.then_some("messages"));
+    columns.extend(["log", "up"]);
+    let mut table = table(columns);
     for node in nodes {
-        table.add_row(row![
+        let mut cells = Vec::from(row![
             node.node_id,
             node.address,
             node.zone,
@@ -176,10 +172,12 @@ pub(super) fn build_node_table(nodes: &[NodeStatus]) -> Table {
             format_option(node.version.as_ref()),
             format_option(node.leads),
             node.replicas,
-            format_option(node.messages),
-            format_option(node.log_bytes.map(|bytes| format!("{} MiB", bytes >> 20))),
-            format_option(node.uptime_ms.map(|ms| format!("{} s", ms / 1_000)))
+            format_option(node.keys),
         ]);
+        cells.extend(has_messenger.then(|| format_option(node.messages)));
+        cells.push(format_option(node.log_bytes.map(|bytes| format!("{} MiB", bytes >> 20))));
+        cells.push(format_option(node.uptime_ms.map(|ms| format!("{} s", ms / 1_000))));
+        table.add_row(cells);
     }
     table
 }
@@ -212,7 +210,7 @@ mod tests {
         let shard = ShardInfo { replica_node_ids: vec![1, 2], ..Default::default() };
         let unreachable = NodeStatus::new(node, &[shard]);
         assert_eq!((unreachable.replicas, unreachable.log_bytes), (1, None));
-        let text = build_node_table(&[unreachable]).to_string();
+        let text = build_node_table(&[unreachable], true).to_string();
         assert!(text.contains(" - ") && !text.contains("0 MiB"), "{text}");
     }
 }

@@ -1,20 +1,23 @@
-//! `shard list|plan|apply|move|abort|transfer-leader|compare|split`: the shards and their replicas.
+//! `shard list|rebalance|plan|apply|move|abort|transfer-leader|compare|split`: the shards and their replicas.
 
 mod compare;
 mod list;
 mod moves;
 mod plan;
+mod rebalance;
 mod split;
 
 use clap::{Args, Subcommand};
 use switchboard_output::{CommandError, OutputFormat, row};
 
-use super::store_client::{StoreArgs, after_first_split};
+use super::moves::name_containing_shards;
+use super::store_client::StoreArgs;
 
-/// List, compare and split shards, and move their replicas
+/// List, rebalance, compare and split shards, and move their replicas
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   switchboard shard list
+  switchboard shard rebalance
   switchboard shard plan --output-file plan.json
   switchboard shard apply plan.json
   switchboard shard move 3 --from 1 --to 4
@@ -24,6 +27,7 @@ use super::store_client::{StoreArgs, after_first_split};
   switchboard shard compare")]
 pub(crate) enum ShardCommand {
     List(list::ShardListArgs),
+    Rebalance(rebalance::ShardRebalanceArgs),
     Plan(plan::ShardPlanArgs),
     Apply(plan::ShardApplyArgs),
     Move(moves::ShardMoveArgs),
@@ -54,6 +58,7 @@ impl ShardCommand {
     pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         match self {
             ShardCommand::List(list) => list.run(output).await,
+            ShardCommand::Rebalance(rebalance) => rebalance.run(output).await,
             ShardCommand::Plan(plan) => plan.run(output).await,
             ShardCommand::Apply(apply) => apply.run(output).await,
             ShardCommand::Move(move_replica) => move_replica.run(output).await,
@@ -69,7 +74,8 @@ impl ShardTransferLeaderArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let (shard, leader) = (self.shard, self.to);
-        after_first_split(|| client.transfer_leader(shard, leader)).await?;
+        client.transfer_leader(shard, leader).await?;
+        name_containing_shards(&client, &[shard]).await;
         let transferred = serde_json::json!({ "shard": shard, "leader": leader });
         let row = row![shard, leader];
         output.print_row(&transferred, ["shard", "leader"], row)

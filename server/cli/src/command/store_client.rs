@@ -9,7 +9,7 @@ use switchboard_api::v1::{ItemStatus, ShardMapRequest};
 use switchboard_output::CommandError;
 use switchboard_output::format::format_with_causes;
 use switchboard_process::{shared_settings::STORE_ADDRESS, telemetry};
-use switchboard_sdk::{Client, ClientOptions, Credentials, Error};
+use switchboard_sdk::{Client, ClientOptions, Credentials};
 use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, transport::Channel};
 
@@ -187,23 +187,6 @@ pub(crate) fn endpoint(
 ) -> Result<Endpoint, tonic::transport::Error> {
     let keep_alive = KeepAlive { interval: CALL_TIMEOUT, timeout: CALL_TIMEOUT };
     switchboard_transport::endpoint(address, CALL_TIMEOUT, keep_alive, credentials)
-}
-
-/// Repeats a call that names a shard, for as long as the store splits its shards to create that one.
-pub(super) async fn after_first_split<T, F: Future<Output = Result<T, Error>>>(
-    call: impl Fn() -> F,
-) -> Result<T, Error> {
-    let mut is_announced = false;
-    loop {
-        match call().await {
-            Err(Error::Retryable { reason, message, .. }) if reason == "SPLITTING_FIRST" => {
-                if !std::mem::replace(&mut is_announced, true) {
-                    telemetry::print(&message);
-                }
-            }
-            result => return result,
-        }
-    }
 }
 
 /// Resolves when Ctrl-C is pressed.

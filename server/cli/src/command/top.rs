@@ -31,7 +31,7 @@ use super::store_client::StoreArgs;
 /// Shortest and longest time between two samples, in seconds. Each sample asks every node.
 const INTERVAL_SECONDS: (f64, f64) = (0.1, 3_600.0);
 
-/// Watch the nodes, shards, gateways and moves of a cluster
+/// Watch the keys, traffic, nodes, shards, gateways and moves of a cluster
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard top
@@ -41,7 +41,7 @@ const INTERVAL_SECONDS: (f64, f64) = (0.1, 3_600.0);
 
 Keys: n, s, g, m or Tab select a part, arrows and PgUp, PgDn scroll, space pauses, q or Esc quits.
 A node that does not answer is dimmed and keeps its last figures. If standard output is not a
-terminal, one sample is printed. A single sample has no rates.")]
+terminal, one sample is printed. A single sample has no rate of log entries.")]
 pub(crate) struct TopCommand {
     /// Seconds between samples, from 0.1 to 3600
     #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = parse_interval)]

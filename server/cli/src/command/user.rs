@@ -4,15 +4,16 @@ mod access;
 mod devices;
 mod reports;
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand};
 use switchboard_api::v1::{DeviceRef, ItemStatus, Read, stat_request};
 use switchboard_output::format::{DeviceName, format_time, format_user, parse_user};
-use switchboard_output::{CommandError, ErrorContext, OutputFormat, object, row};
+use switchboard_output::{CommandError, OutputFormat, object, row};
 use switchboard_process::telemetry;
 use switchboard_sdk::Client;
 
+use super::confirmation::ask_yes_or_no;
 use super::store_client::{StoreArgs, check_status};
 use crate::limits::REVOCATION_TIMEOUT;
 
@@ -143,12 +144,7 @@ async fn is_confirmed(
         located.devices.len(),
         located.sessions.len()
     ));
-    eprint!("Delete it? [y/N] ");
-    let cannot_ask = "cannot ask for confirmation";
-    std::io::stderr().flush().context(cannot_ask)?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).context(cannot_ask)?;
-    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+    ask_yes_or_no("Delete it?")
 }
 
 /// Converts the status of a revocation or erasure to the command's result. `is_applied` says

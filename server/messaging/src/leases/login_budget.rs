@@ -29,6 +29,7 @@ impl Leases {
     pub(super) fn login_budget(&self, now: Duration) -> u32 {
         budget_per_gateway(
             self.total_login_budget(),
+            self.login_limit.per_s,
             self.proposal_queue_fullness(),
             self.active_gateways(now),
         )
@@ -95,13 +96,13 @@ fn follow_queue_delay(budget_max: u32, seconds: &ActivityResponse, share: f64) -
     budget as u32
 }
 
-/// Scales `total` by `1 - fullness`, but not below `LOGINS_MIN_PER_S`, and divides the result
-/// equally among the gateways.
-fn budget_per_gateway(total: u32, fullness: f64, gateways: usize) -> u32 {
+/// Scales `total` by `1 - fullness`, and divides the result equally among the gateways. Load lowers
+/// it to no less than `LOGINS_MIN_PER_S`, but it never exceeds `limit`.
+fn budget_per_gateway(total: u32, limit: u32, fullness: f64, gateways: usize) -> u32 {
     let free = 1.0 - fullness.clamp(0.0, 1.0);
     let available = (f64::from(total) * free) as u32;
     let gateways = u32::try_from(gateways.max(1)).unwrap_or(u32::MAX);
-    (available.max(limits::LOGINS_MIN_PER_S) / gateways).max(1)
+    (available.max(limits::LOGINS_MIN_PER_S).min(limit) / gateways).max(1)
 }
 
 #[cfg(test)]
@@ -146,13 +147,19 @@ mod tests {
     #[test]
     fn gateways_share_the_free_capacity_and_each_gets_something() {
         let total = 40_000;
-        assert_eq!(budget_per_gateway(total, 0.0, 1), total);
-        assert_eq!(budget_per_gateway(total, 0.0, 8), total / 8);
-        assert_eq!(budget_per_gateway(total, 0.5, 1), total / 2);
+        assert_eq!(budget_per_gateway(total, u32::MAX, 0.0, 1), total);
+        assert_eq!(budget_per_gateway(total, u32::MAX, 0.0, 8), total / 8);
+        assert_eq!(budget_per_gateway(total, u32::MAX, 0.5, 1), total / 2);
         for full in [1.0, 7.0] {
-            assert_eq!(budget_per_gateway(total, full, 1), limits::LOGINS_MIN_PER_S);
-            assert_eq!(budget_per_gateway(total, full, usize::MAX), 1);
+            assert_eq!(budget_per_gateway(total, u32::MAX, full, 1), limits::LOGINS_MIN_PER_S);
+            assert_eq!(budget_per_gateway(total, u32::MAX, full, usize::MAX), 1);
         }
-        assert_eq!(budget_per_gateway(total, 0.0, 0), total);
+        assert_eq!(budget_per_gateway(total, u32::MAX, 0.0, 0), total);
+    }
+
+    #[test]
+    fn a_low_limit_is_not_raised() {
+        assert_eq!(budget_per_gateway(100, 100, 0.0, 2), 50);
+        assert_eq!(budget_per_gateway(100, 100, 1.0, 1), 100);
     }
 }

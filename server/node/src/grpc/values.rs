@@ -39,7 +39,14 @@ pub(super) async fn get(
         names => DataSelection::Fields(names),
     };
     let found = match reach {
-        Reach::AllCells => values.get_values(&keys, &selection).await,
+        Reach::AllCells => {
+            let found = values.get_values(&keys, &selection).await;
+            // The client asks again for what has not fitted into the response.
+            let errors = found.iter().filter_map(|result| result.as_ref().err());
+            let refusals = errors.filter(|error| !matches!(error, ValueCallError::ResponseFull));
+            values.traffic().count_refusals(refusals.count());
+            found
+        }
         _ => values.ask_leaders(&selection, keys, reach).await,
     };
     check_any_answered(&found)?;
@@ -59,7 +66,17 @@ pub fn serve_writes(
     messages: Vec<v1::ValueWrite>,
 ) -> BoxFuture<'_, Result<v1::WriteValuesResponse, Status>> {
     let (writes, invalid) = separate_invalid(messages.into_iter().map(wire::decode_write));
-    Box::pin(async move { encode_replies(values, values.write_values(writes).await?, &invalid) })
+    Box::pin(async move {
+        let replies = values.write_values(writes).await?;
+        count_refused_writes(values, &replies);
+        encode_replies(values, replies, &invalid)
+    })
+}
+
+fn count_refused_writes(values: &Values, replies: &[ValueResult<ValueReply>]) {
+    let is_taken = |reply: &&ValueReply| reply.outcome != ValueOutcome::MemoryFull;
+    let taken = replies.iter().flatten().filter(is_taken).count();
+    values.traffic().count_refusals(replies.len() - taken);
 }
 
 pub(super) async fn apply(
@@ -67,7 +84,9 @@ pub(super) async fn apply(
     request: v1::ApplyValuesRequest,
 ) -> Result<v1::WriteValuesResponse, Status> {
     let batch = wire::decode_batch(request.writes).ok_or(ValueCallError::Invalid)?;
-    encode_replies(values, vec![values.write_batch(batch).await], &[])
+    let replies = vec![values.write_batch(batch).await];
+    count_refused_writes(values, &replies);
+    encode_replies(values, replies, &[])
 }
 
 pub(super) async fn answer_writes(

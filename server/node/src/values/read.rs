@@ -1,6 +1,6 @@
 //! Reads values under the lease of their shard's leader.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -13,6 +13,7 @@ use super::{
     forwarding::forward_reads,
     is_expired,
     routing::{LeaderCall, PendingResults},
+    traffic::{AnsweredCalls, TrafficHistory},
     view::{DataSelection, ValueView},
 };
 use crate::{
@@ -63,6 +64,7 @@ impl Values {
             if let Err(error) = self.check_format_supports_values() {
                 return vec![Err(error); keys.len()];
             }
+            let started_at = Instant::now();
             let mut results =
                 self.ask_with_retries(selection, keys, ValueCallError::is_unavailable).await;
             // Each leader has filled a response of its own.
@@ -73,6 +75,9 @@ impl Values {
                     *result = Err(full);
                 }
             }
+            let mut calls = AnsweredCalls::default();
+            results.iter().flatten().for_each(|found| calls.add_read(found.is_some()));
+            self.traffic.count_calls(calls, started_at.elapsed());
             results
         })
     }
@@ -159,6 +164,17 @@ pub struct LocalReader<'a> {
     shards: Arc<[Option<Arc<Group>>]>,
     /// Each shard whose lease was checked, with its current time; 0 until the time is needed.
     leased: Vec<(u32, u64)>,
+    traffic: &'a TrafficHistory,
+    created_at: Instant,
+    answered: AnsweredCalls,
+}
+
+impl Drop for LocalReader<'_> {
+    fn drop(&mut self) {
+        if self.answered.reads > 0 {
+            self.traffic.count_calls(self.answered, self.created_at.elapsed());
+        }
+    }
 }
 
 impl<'a> LocalReader<'a> {
@@ -167,12 +183,24 @@ impl<'a> LocalReader<'a> {
             replicas: &values.replicas,
             shards: values.replicas.shard_table(),
             leased: Vec::new(),
+            traffic: &values.traffic,
+            created_at: Instant::now(),
+            answered: AnsweredCalls::default(),
         }
     }
 
     /// Reads a small value. Returns `None` if the read has to wait; the caller
     /// then uses [`Values::get_values`].
     pub fn get(&mut self, key: &ValueKey) -> Option<Option<Value>> {
+        let found = self.find(key)?;
+        // The caller refuses other kinds on the usual way, where they are counted.
+        if found.as_ref().is_none_or(|value| value.info().kind() == ValueKind::String) {
+            self.answered.add_read(found.is_some());
+        }
+        Some(found)
+    }
+
+    fn find(&mut self, key: &ValueKey) -> Option<Option<Value>> {
         let shard = shard_of(self.replicas.route_value(key), self.shards.len().max(1) as u32);
         let group = self.shards.get(shard as usize)?.as_ref()?;
         let index = self.leased.iter().take_while(|it| it.0 != shard).count();

@@ -22,7 +22,7 @@ use switchboard_raft::{
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use super::{Values, tickets::TicketBook};
+use super::{Values, tickets::TicketBook, traffic::AnsweredCalls};
 use crate::{errors, limits::SPLIT_LOSS_PERIOD};
 
 /// How the keys without a user are spread over the shards.
@@ -67,6 +67,7 @@ pub trait ClientSteps: StepBatch {
     fn first_key(&self) -> &[u8];
     fn encode(&self) -> Bytes;
     fn counts(&self) -> StepCounts;
+    fn may_write(&self, index: usize) -> bool;
 }
 
 /// The inverse of [`ClientSteps::encode`]. `None` if this build cannot run the steps.
@@ -122,21 +123,41 @@ impl Values {
     ) -> PendingSteps {
         let routing_key = routing.of_key(steps.first_key());
         let group = self.replicas.shard_for(routing_key);
+        let (values, sent, sent_at) = (self.clone(), steps.clone(), Instant::now());
+        let count = move |answer: Option<(StepAnswer, StepCounts)>| {
+            answer.inspect(|(answer, counts)| values.count_steps(&*sent, answer, *counts, sent_at))
+        };
         match (
             self.leaders.remote_shard_leader(self.shard_of(routing_key), group.as_deref()),
             group,
         ) {
-            (Some(node), _) => self.forward_steps(node, routing_key, steps.encode(), tickets),
+            (Some(node), _) => {
+                Box::pin(self.forward_steps(node, routing_key, steps.encode(), tickets).map(count))
+            }
             (None, Some(group)) => {
                 // A single node has no elections.
                 let is_only_attempt = self.replicas.is_whole_store() && !tickets.is_repeat;
                 Box::pin(
                     self.run_steps(&group, steps, StepTickets { is_only_attempt, ..tickets })
-                        .map(Some),
+                        .map(Some)
+                        .map(count),
                 )
             }
             (None, None) => Box::pin(ready(Some(without_replies(StepStop::Unavailable)))),
         }
+    }
+
+    fn count_steps(
+        &self,
+        steps: &dyn ClientSteps,
+        answer: &StepAnswer,
+        StepCounts { hits, misses, .. }: StepCounts,
+        sent_at: Instant,
+    ) {
+        let answered = answer.replies.len().min(steps.count());
+        let writes = (0..answered).filter(|index| steps.may_write(*index)).count() as u32;
+        let calls = AnsweredCalls { reads: answered as u32 - writes, writes, hits, misses };
+        self.traffic.count_calls(calls, sent_at.elapsed());
     }
 
     fn run_steps(
@@ -194,7 +215,7 @@ impl Values {
         routing_key: &[u8],
         steps: Bytes,
         tickets: StepTickets,
-    ) -> PendingSteps {
+    ) -> impl Future<Output = Option<(StepAnswer, StepCounts)>> + use<> {
         let request = v1::RunStepsRequest {
             routing_key: Bytes::copy_from_slice(routing_key),
             origin: Bytes::copy_from_slice(&tickets.origin),
@@ -204,7 +225,7 @@ impl Values {
             is_repeat: tickets.is_repeat,
             steps,
         };
-        Box::pin(self.peers.forward_call(node, Call::RunSteps(request)).map(decode_answer))
+        self.peers.forward_call(node, Call::RunSteps(request)).map(decode_answer)
     }
 
     /// The other end of [`Self::forward_steps`].

@@ -1,6 +1,6 @@
 //! Writes values, each at most once.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use switchboard_engine::{
     Command, Reply, ValueBatch, ValueOperation, ValueReply, WriteValue, limits::SHARDS_MAX,
@@ -13,6 +13,7 @@ use super::{
     formats::find_needed_format,
     forwarding::forward_writes,
     routing::{LeaderCall, PendingResults},
+    traffic::AnsweredCalls,
 };
 use crate::cluster::replicas::proposals::{BatchProposal, ProposalFailure};
 
@@ -80,6 +81,7 @@ impl Values {
         let needs_ids = !self.replicas.is_whole_store() || self.replicas.active_split().is_some();
         commands.iter_mut().for_each(|command| self.separate_id(command));
         Box::pin(async move {
+            let started_at = Instant::now();
             let request = needs_ids.then(|| self.request_ids.take());
             if let Some(request) = &request {
                 self.assign_ids(&mut commands, request.id, request.sequence);
@@ -90,7 +92,11 @@ impl Values {
                 }
                 error => needs_ids && error.is_unavailable(),
             };
-            self.ask_with_retries(&WriteCall, &commands, is_temporary).await
+            let results = self.ask_with_retries(&WriteCall, &commands, is_temporary).await;
+            let writes = results.iter().flatten().count() as u32;
+            let calls = AnsweredCalls { writes, ..AnsweredCalls::default() };
+            self.traffic.count_calls(calls, started_at.elapsed());
+            results
         })
     }
 

@@ -2,7 +2,9 @@
 //!
 //! Many libraries swallow errors, so this may be the only trace of a limiter that does not work.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
+
+use switchboard_node::Values;
 
 use crate::limits::{MADE_UP_NAME_BYTES_MAX, MADE_UP_NAMES_MAX, REFUSAL_LOG_INTERVAL};
 
@@ -48,14 +50,19 @@ struct RefusalCount {
     logged_at: Option<Instant>,
 }
 
-#[derive(Default)]
 pub(super) struct Refusals {
+    /// They have the sum for all interfaces.
+    values: Arc<Values>,
     /// By command and cause.
     counts: BTreeMap<(String, &'static str), RefusalCount>,
     made_up_names: usize,
 }
 
 impl Refusals {
+    pub(super) fn new(values: Arc<Values>) -> Self {
+        Self { values, counts: BTreeMap::new(), made_up_names: 0 }
+    }
+
     /// `command` is `None` if the store does not know it. Only a client that has logged in can add
     /// names.
     pub(super) fn count(&mut self, command: Option<&str>, error: &str, is_logged_in: bool) {
@@ -63,6 +70,7 @@ impl Refusals {
         if error.starts_with("NOSCRIPT") {
             return;
         }
+        self.values.traffic().count_refusals(1);
         let cause = find_cause(error);
         let made_up = || find_made_up_name(error).filter(|_| is_logged_in);
         let made_up = match (command, cause) {

@@ -2,11 +2,15 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use switchboard_node::Values;
 
 use super::refusals::Refusals;
 use crate::{
@@ -48,13 +52,13 @@ pub(crate) struct CommandStats {
 
 impl CommandStats {
     /// `names` are those in the table of commands.
-    pub(crate) fn new(names: impl Iterator<Item = &'static str>) -> Self {
+    pub(crate) fn new(names: impl Iterator<Item = &'static str>, values: Arc<Values>) -> Self {
         let build =
             |name| CommandCounts { name, calls: 0.into(), rejected: 0.into(), failed: 0.into() };
         Self {
             commands: names.map(build).collect(),
             errors: Mutex::default(),
-            refusals: Mutex::default(),
+            refusals: Mutex::new(Refusals::new(values)),
         }
     }
 

@@ -87,6 +87,10 @@ impl StepBatch for RespBatch {
 }
 
 impl ClientSteps for RespBatch {
+    fn may_write(&self, index: usize) -> bool {
+        self.steps[index].may_write()
+    }
+
     fn first_key(&self) -> &[u8] {
         self.steps.first().map_or(&[], |step| step.first_key())
     }

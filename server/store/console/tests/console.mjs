@@ -1,6 +1,7 @@
 /** The nodes that `scripts/console` has started, and their consoles in Chromium. */
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
+import { connect } from "node:net";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 import { eventually, run, TIMEOUT_MS } from "./server.mjs";
@@ -15,13 +16,35 @@ export const problems = [];
 
 /** @param {number} id */
 export function node(id) {
-  const [pid, address, http] = process.env[`NODE_${id}`].split(" ");
-  return { address, url: `http://${http}/`, signal: (name) => process.kill(Number(pid), name) };
+  const [pid, address, http, resp] = process.env[`NODE_${id}`].split(" ");
+  return { address, resp, url: `http://${http}/`, signal: (name) => process.kill(Number(pid), name) };
 }
 
 /** Runs a command until it succeeds, and returns its output. */
 export const switchboard = (...words) =>
   eventually(async () => (await run(process.env.BINARY, words)).stdout);
+
+/** Sends commands whose replies have one line each to the Redis port of a node. */
+export async function redis(id, ...commands) {
+  const [host, port] = node(id).resp.split(":");
+  const socket = connect(Number(port), host);
+  const word = (text) => `$${Buffer.byteLength(text)}\r\n${text}\r\n`;
+  for (const words of [...commands, ["QUIT"]]) socket.write(`*${words.length}\r\n${words.map(word).join("")}`);
+  assert.doesNotMatch(Buffer.concat(await socket.toArray()).toString(), /^-/m);
+}
+
+/** Writes sessions that last for hours. */
+export async function fillStore(id, count) {
+  const BATCH = 5_000;
+  const set = (number) => {
+    const session = JSON.stringify({ user: number, cart: [] });
+    return ["SET", `session:${String(number).padStart(7, "0")}`, session, "EX", String(7_200 + (number * 7_919) % 70_000)];
+  };
+  for (let first = 0; first < count; first += BATCH) {
+    const numbers = Array.from({ length: Math.min(BATCH, count - first) }, (_, at) => first + at);
+    await redis(id, ...numbers.map(set));
+  }
+}
 
 /**
  * Keeps devices writing to each other. The load generator starts again every `seconds`, because
@@ -117,6 +140,11 @@ export class Console {
     });
   }
 
+  async findKeys(prefix) {
+    await this.page.getByLabel("Prefix").fill(prefix);
+    await this.get("button", "Find keys").click();
+  }
+
   async signIn(key) {
     await this.page.getByLabel("API key").fill(key);
     await this.page.keyboard.press("Enter");
@@ -125,7 +153,7 @@ export class Console {
   /** Checks names, roles and contrasts, and that nothing is wider than the screen. */
   async checkAccessibility() {
     await this.page.evaluate(axe.source);
-    const options = { runOnly: ["wcag2a", "wcag2aa"], preload: false };
+    const options = { preload: false };
     const { violations } = await this.page.evaluate((options) => axe.run(options), options);
     const found = violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`);
     assert.deepEqual(found, []);

@@ -29,6 +29,7 @@ async function createKey(name, scopes) {
 
 test("nodes, zones, leaders, gateways and rates are shown", async (context) => {
   context.after(startTraffic(4, 10, 20));
+  await local.waitForHeading("1 node may fail");
   await local.waitForHeading("All is well");
   for (const id of [1, 2, 3]) {
     await local.get("group", `Zone rack-${id}`).getByText(node(id).address).waitFor();
@@ -37,7 +38,7 @@ test("nodes, zones, leaders, gateways and rates are shown", async (context) => {
   const leaders = local.page.getByRole("img", { name: /: leader/ });
   await eventually(async () => assert.equal(await leaders.count(), 4));
   await local.expect(local.get("region", "Gateways and chats"), /gateway-1.*\s4\s+chat-1/s);
-  await local.expect(local.get("figure", "Stored"), /[1-9]\d* per second/);
+  await local.expect(local.get("figure", "Messages stored"), /[1-9]\d* per second/);
   await local.expect(local.get("figure", "Commit time"), /\d m?s p99/);
   await local.page.locator("summary").press("Enter");
   await local.expect(local.get("group", "Shards"), /(node 3: \d.*){4}/s);

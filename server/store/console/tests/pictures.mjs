@@ -1,18 +1,42 @@
 /** Takes the screenshots of the console for docs/pictures. */
 import { setTimeout as sleep } from "node:timers/promises";
-import { Console, launchBrowser, node, startTraffic, switchboard } from "./console.mjs";
+import { Console, fillStore, launchBrowser, node, redis, startTraffic, switchboard } from "./console.mjs";
 
-const DESKTOP = { viewport: { width: 1100, height: 800 } };
+const DESKTOP = { viewport: { width: 1100, height: 1000 } };
 const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, colorScheme: "dark" };
-const CHARTS_FILL_MS = 25_000;
+const KEYS = Number(process.env.KEYS ?? 1_000_000);
+/** The charts then show nothing of the filling. */
+const CHARTS_FILL_MS = 125_000;
 
-const save = ({ page }, name) =>
-  page.screenshot({ path: `${process.env.CHECKOUT}/docs/pictures/console-${name}.png` });
+const save = ({ page }, name, fullPage = false) =>
+  page.screenshot({ fullPage, path: `${process.env.CHECKOUT}/docs/pictures/console-${name}.png` });
 
+/** Keeps visitors of a web site coming, of whom some have no session. */
+function startVisits(id) {
+  const visit = () => {
+    const number = String(Math.floor(Math.random() * KEYS * 1.05)).padStart(7, "0");
+    return [["EXISTS", `session:${number}`], ["SET", `limit:${number}`, "1", "PX", "3000"]];
+  };
+  const send = () => redis(id, ...Array.from({ length: 10 + Math.random() * 10 }, visit).flat());
+  // A visit may fail while a node dies.
+  const timer = setInterval(() => send().catch(() => {}), 200);
+  return () => clearInterval(timer);
+}
+
+await Promise.all([fillStore(1, KEYS), fillStore(5, KEYS)]);
+const stopVisits = [startVisits(1), startVisits(5)];
 startTraffic(50, 20, 120);
 await sleep(CHARTS_FILL_MS);
 const browser = await launchBrowser();
 try {
+  const single = await Console.open(browser, node(5).url, DESKTOP);
+  await single.findKeys("session:00001");
+  await single.get("button", "Next page").waitFor();
+  await save(single, "keys", true);
+  await single.checkAccessibility();
+  await single.page.close();
+  stopVisits[1]();
+
   const desktop = await Console.open(browser, node(1).url, DESKTOP);
   await switchboard("node", "add", "4", node(4).address, "--zone", "rack-3");
   await desktop.carryOut(desktop.get("button", "Show the plan"));
@@ -21,7 +45,8 @@ try {
     .first()
     .waitFor();
   await save(desktop, "rebalance");
-  await desktop.get("region", "Moves").waitFor({ state: "hidden" });
+  await desktop.get("region", "Moves").waitFor({ state: "hidden", timeout: 0 });
+  await desktop.checkAccessibility();
   await desktop.page.close();
 
   const phone = await Console.open(browser, node(1).url, PHONE);
@@ -36,5 +61,6 @@ try {
   await phone.waitForHeading("The cluster needs attention");
   await save(phone, "phone");
 } finally {
+  for (const stop of stopVisits) stop();
   await browser.close();
 }

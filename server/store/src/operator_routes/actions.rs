@@ -8,13 +8,13 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Map, Value, json};
-use switchboard_admin::{Admin, errors};
+use switchboard_admin::Admin;
 use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_http::{ApiRequest, ApiResult, ProblemDetails, with_whole_numbers};
 use tonic::Status;
 
 use super::{
-    overview::audit_json,
+    audit::{audit_json, run_audited},
     plans::{ActionPlan, OperatorAction, PlannedChange},
 };
 use crate::limits;
@@ -60,24 +60,10 @@ pub(super) async fn execute(admin: Arc<Admin>, request: ApiRequest) -> ApiResult
     if plan.id() != plan_id {
         return Err(ProblemDetails::outdated_plan());
     }
-    let (admin, caller) = (admin.clone(), request.caller.describe(&admin.replicas));
-    let call = admin.shutdown.hold();
-    // A task of its own, so that the audit record is written even if the client disconnects.
-    let audited = tokio::spawn(async move {
-        let _call = call;
-        let result = carry_out(&admin, action, &plan).await;
-        let record = v1::AuditRecord {
-            at_ms: admin.replicas.clock().unix_ms(),
-            node_id: admin.replicas.node_id(),
-            caller,
-            summary: plan.summary,
-            error: result.as_ref().err().map(|e| e.message().to_owned()).unwrap_or_default(),
-        };
-        let answer = audit_json(&record);
-        admin.statuses.audit().record(record);
-        result.map(|()| answer)
-    });
-    Ok(audited.await.map_err(|error| errors::internal(error.to_string()))??)
+    let (acting, summary) = (admin.clone(), plan.summary.clone());
+    let carried_out = async move { carry_out(&acting, action, &plan).await };
+    let ((), record) = run_audited(&admin, request.caller, summary, carried_out).await?;
+    Ok(audit_json(&record))
 }
 
 /// Returns when leaderships have been transferred, or when moves have been recorded.
@@ -94,15 +80,17 @@ async fn carry_out(admin: &Admin, action: OperatorAction, plan: &ActionPlan) -> 
         OperatorAction::Drain { node } => drain(node, false),
         OperatorAction::StopDrain { node } => drain(node, true),
         OperatorAction::AbortMove { shard } => Change::AbortMove(v1::AbortMoveRequest { shard }),
-        OperatorAction::Rebalance {} | OperatorAction::Move { .. } => {
-            let message = |planned: &PlannedChange| v1::ReplicaMove {
-                shard: planned.shard,
-                from_node_id: planned.from.unwrap_or(0),
-                to_node_id: planned.to,
-            };
-            let moves = plan.moves.iter().map(message).collect();
-            let placement_version = plan.placement_version;
-            Change::BeginMoves(v1::ApplyPlanRequest { placement_version, moves })
+        OperatorAction::Move { .. } => Change::BeginMoves(plan.first_round.clone()),
+        OperatorAction::Rebalance {} => {
+            let begun = plan.first_round.moves.clone();
+            if !begun.is_empty() {
+                admin
+                    .placement
+                    .request_change(Change::BeginMoves(plan.first_round.clone()))
+                    .await?;
+            }
+            admin.shutdown.spawn_until_triggered(admin.placement.clone().continue_rebalance(begun));
+            return Ok(());
         }
     };
     admin.placement.request_change(change).await.map(|_| ())

@@ -7,6 +7,7 @@ mod tests;
 use std::{collections::BTreeSet, fmt::Display};
 
 use serde::Serialize;
+use switchboard_admin::COPIES_ALARM;
 use switchboard_api::v1::SplitProgress;
 
 use super::{
@@ -64,7 +65,9 @@ pub(super) fn find_items(view: &ClusterView) -> Vec<AttentionItem> {
     }
     check_moves(view, &mut items);
     check_split(view, &mut items);
-    check_processes(view, &mut items);
+    if view.store.has_messenger {
+        check_processes(view, &mut items);
+    }
     if view.nodes.iter().all(|node| node.reads_newer_format) {
         let problem = "All nodes can read a newer storage format".to_owned();
         let remedy = "Once you need no way back, run `switchboard cluster upgrade`.";
@@ -83,8 +86,8 @@ fn check_shard_leaders(view: &ClusterView, items: &mut Vec<AttentionItem>) {
         let down: BTreeSet<_> = replicas.filter(|r| r.lag.is_none()).map(|r| r.node).collect();
         let problem = format!("No majority for {}", list_shards(&stopped));
         let remedy = format!(
-            "Their users cannot log in or get new messages. Start {}. If they are running, this \
-             node is cut off: open the console of another one.",
+            "Their data can be neither read nor written. Start {}. If they are running, this node \
+             is cut off: open the console of another one.",
             list_ids("node", down.into_iter())
         );
         items.push(Severity::Critical.item(
@@ -112,10 +115,12 @@ fn check_meta_leader(view: &ClusterView, items: &mut Vec<AttentionItem>) {
         Severity::Warning.item(problem, remedy, "store-failures.md#a-node-has-died")
     } else {
         let down = voters().filter(|voter| !voter.reachable).map(|voter| voter.node);
-        let remedy = format!(
-            "Gateways cannot renew their leases and close their connections. Start {}.",
-            list_ids("node", down)
-        );
+        let effect = if view.store.has_messenger {
+            "Gateways cannot renew their leases and close their connections"
+        } else {
+            "Nodes, shards and API keys cannot be changed"
+        };
+        let remedy = format!("{effect}. Start {}.", list_ids("node", down));
         Severity::Critical.item(problem, remedy, "store-failures.md#two-of-three-nodes-are-down")
     });
 }
@@ -152,7 +157,16 @@ fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<Attent
                       network with `switchboard cluster check perf`.";
         items.push(Severity::Warning.item(problem, remedy, "store-failures.md#a-disk-is-slow"));
     }
-    items.extend(node.alarms.iter().map(|alarm| alarm_item(&format!("Node {id}"), alarm)));
+    for (at, alarm) in node.alarms.iter().enumerate() {
+        items.push(if node.alarm_names.get(at).is_some_and(|name| name == COPIES_ALARM) {
+            let problem = "Copies are missing".to_owned();
+            let item = Severity::Warning.item(problem, alarm, "resize.md#rebalance");
+            let action = view.moves.is_empty().then_some(OperatorAction::Rebalance {});
+            AttentionItem { action, ..item }
+        } else {
+            alarm_item(&format!("Node {id}"), alarm)
+        });
+    }
 }
 
 /// Finds the next step for a node that was added or drained.

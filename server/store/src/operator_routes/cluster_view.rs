@@ -15,10 +15,14 @@ use switchboard_raft::NodeId;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::limits;
+use crate::{
+    limits,
+    summary::{StoreSummary, find_node_fault},
+};
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct ClusterView {
+    pub(super) store: StoreSummary,
     /// `None` unless the leader and a majority of the voters answer.
     pub(super) meta_leader: Option<NodeId>,
     pub(super) nodes: Vec<NodeView>,
@@ -45,7 +49,11 @@ pub(super) struct NodeView {
     pub(super) uptime_ms: Option<u64>,
     pub(super) log_bytes: Option<u64>,
     pub(super) disk_almost_full: bool,
+    /// Why the cluster cannot rely on the node.
+    pub(super) fault: Option<&'static str>,
     pub(super) alarms: Vec<String>,
+    #[serde(skip)]
+    pub(super) alarm_names: Vec<String>,
     /// The node can read a newer storage format than the cluster writes.
     #[serde(skip)]
     pub(super) reads_newer_format: bool,
@@ -58,6 +66,9 @@ pub(super) struct ShardView {
     /// The node that the figures are from: the leader, or else the most advanced replica.
     pub(super) reporting_node: Option<NodeId>,
     pub(super) term: u64,
+    pub(super) keys: u64,
+    /// An estimate of what a new replica has to copy.
+    pub(super) data_bytes: u64,
     pub(super) sessions: u64,
     pub(super) messages: u64,
     pub(super) message_bytes: u64,
@@ -127,7 +138,13 @@ impl ClusterView {
         let shards = admin.statuses.describe_shards(&members).shards;
         let moves =
             moves.ok().and_then(Result::ok).unwrap_or_else(|| admin.mover.list_moves()).moves;
+        let place = |shard: &list_shards_response::Shard| v1::ShardInfo {
+            shard: shard.shard,
+            leader_node_id: shard.leader_node_id,
+            replica_node_ids: shard.replicas.iter().map(|replica| replica.node_id).collect(),
+        };
         Self {
+            store: StoreSummary::new(&members, &Vec::from_iter(shards.iter().map(place))),
             meta_leader,
             split,
             shards: shards.iter().map(|shard| ShardView::new(shard, &members_by_id)).collect(),
@@ -184,6 +201,8 @@ impl NodeView {
             log_bytes: status.map(|status| status.log_bytes),
             disk_almost_full: status.is_some_and(|status| status.disk_almost_full),
             alarms: status.map(|status| status.alarms.clone()).unwrap_or_default(),
+            alarm_names: status.map(|status| status.alarm_names.clone()).unwrap_or_default(),
+            fault: find_node_fault(member),
             reads_newer_format: status.is_some_and(|s| s.format_newest > s.format_active),
         }
     }
@@ -209,6 +228,8 @@ impl ShardView {
             leader,
             reporting_node: source.map(|(node, _)| node),
             term: figures.term,
+            keys: figures.values,
+            data_bytes: figures.data_bytes.max(figures.message_bytes),
             sessions: figures.sessions,
             messages: figures.messages,
             message_bytes: figures.message_bytes,
@@ -272,6 +293,7 @@ impl ClusterView {
             ..ShardView::default()
         };
         Self {
+            store: StoreSummary { has_messenger: true, ..StoreSummary::default() },
             meta_leader: Some(1),
             nodes: (1..=nodes).map(node).collect(),
             shards: (0..4).map(shard).collect(),

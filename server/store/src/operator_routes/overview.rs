@@ -10,7 +10,7 @@ use switchboard_engine::NodeInfo;
 use switchboard_http::{ApiRequest, ApiResult};
 use tokio::time::timeout;
 
-use super::{attention, cluster_view::ClusterView};
+use super::{attention, audit::audit_json, cluster_view::ClusterView};
 use crate::limits;
 
 pub(super) async fn describe(admin: Arc<Admin>, request: ApiRequest) -> ApiResult {
@@ -22,6 +22,7 @@ pub(super) async fn describe(admin: Arc<Admin>, request: ApiRequest) -> ApiResul
     overview["now_ms"] = admin.replicas.clock().unix_ms().into();
     overview["caller"] = request.caller.describe(&admin.replicas).into();
     overview["scopes"] = request.caller.scope_names().into();
+    overview["tolerance"] = view.store.describe_tolerance().into();
     overview["attention"] = json!(attention::find_items(&view));
     overview["activity"] = activity.into_iter().flatten().collect();
     overview["audit"] = admin.statuses.audit().records().iter().map(audit_json).collect();
@@ -34,6 +35,9 @@ async fn poll_activity(admin: &Admin, member: &NodeInfo) -> Option<Value> {
     let answer = admin.forwarder.ask_node(member.node_id, v1::ActivityRequest {}, answer_here);
     let activity = timeout(limits::STATUS_TIMEOUT, answer).await.ok()?.ok()?;
     admin.statuses.audit().merge(activity.audit);
+    let series = |figure: fn(&v1::ValueTraffic) -> u64| {
+        Vec::from_iter(activity.value_traffic.iter().map(figure))
+    };
     Some(json!({
         "node": member.node_id,
         "console_url": console_url(&member.address, &activity.http_address),
@@ -42,17 +46,18 @@ async fn poll_activity(admin: &Admin, member: &NodeInfo) -> Option<Value> {
         "logins": activity.logins,
         "commit_p50_us": activity.commit_p50_us,
         "commit_p99_us": activity.commit_p99_us,
+        "reads": series(|second| second.reads),
+        "writes": series(|second| second.writes),
+        "hits": series(|second| second.hits),
+        "misses": series(|second| second.misses),
+        "expired": series(|second| second.expired),
+        "refusals": series(|second| second.refusals),
+        "read_p50_us": series(|second| second.read_p50_us.into()),
+        "read_p99_us": series(|second| second.read_p99_us.into()),
+        "write_p50_us": series(|second| second.write_p50_us.into()),
+        "write_p99_us": series(|second| second.write_p99_us.into()),
+        "redis_clients": series(|second| second.redis_clients.into()),
     }))
-}
-
-pub(super) fn audit_json(record: &v1::AuditRecord) -> Value {
-    json!({
-        "at_ms": record.at_ms,
-        "node": record.node_id,
-        "caller": record.caller,
-        "summary": record.summary,
-        "error": Some(&record.error).filter(|error| !error.is_empty()),
-    })
 }
 
 /// The URL of a node's console. `None` if it listens on loopback and may be on another machine.

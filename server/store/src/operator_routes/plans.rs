@@ -9,7 +9,9 @@ use aws_lc_rs::digest;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use switchboard_admin::{Admin, errors, replica_move};
-use switchboard_api::v1::{BeginSplitRequest, change_placement_request::Change};
+use switchboard_api::v1::{
+    self, ApplyPlanRequest, BeginSplitRequest, change_placement_request::Change,
+};
 use switchboard_engine::ReplicaMove;
 use switchboard_node::hex;
 use switchboard_raft::NodeId;
@@ -64,9 +66,9 @@ pub(super) struct ActionPlan {
     pub(super) transfers: Vec<PlannedChange>,
     /// What the operator should know before agreeing.
     notes: Vec<String>,
-    /// The placement for which the moves are valid; 0 for any.
+    /// The moves that begin at once.
     #[serde(skip)]
-    pub(super) placement_version: u64,
+    pub(super) first_round: ApplyPlanRequest,
     /// The number of shards after a split.
     #[serde(skip)]
     pub(super) shards: u32,
@@ -83,15 +85,7 @@ impl ActionPlan {
         }
         let view = ClusterView::collect(admin).await;
         match action {
-            OperatorAction::Rebalance {} => {
-                let planned = admin.placement.plan_rebalance().await?;
-                let moves: Vec<_> = planned.moves.into_iter().map(replica_move).collect();
-                if moves.is_empty() {
-                    return Err(nothing_to_do("no move would improve the balance".to_owned()));
-                }
-                let plan = Self::of_moves("Rebalance the cluster".to_owned(), &moves);
-                Ok(Self { placement_version: planned.placement_version, ..plan })
-            }
+            OperatorAction::Rebalance {} => plan_rebalance(admin.placement.plan_rebalance().await?),
             OperatorAction::Drain { node } => {
                 admin.placement.check_member(node)?;
                 let moves = admin.placement.plan_drain(node).await?;
@@ -138,6 +132,27 @@ fn nothing_to_do(reason: String) -> Status {
     errors::placement_refused("NOTHING_TO_DO", reason)
 }
 
+fn plan_rebalance(planned: v1::PlanRebalanceResponse) -> Result<ActionPlan, Status> {
+    let v1::PlanRebalanceResponse {
+        placement_version,
+        moves,
+        later_moves,
+        obstacles,
+        split_advice,
+    } = planned;
+    let mut remarks = obstacles;
+    remarks.extend(Some(split_advice).filter(|advice| !advice.is_empty()));
+    let all = Vec::from_iter(moves.iter().chain(&later_moves).copied().map(replica_move));
+    if all.is_empty() {
+        remarks.insert(0, "no move would improve the balance".to_owned());
+        return Err(nothing_to_do(remarks.join("; ")));
+    }
+    let mut plan = ActionPlan::of_moves("Rebalance the cluster".to_owned(), &all);
+    plan.first_round = ApplyPlanRequest { placement_version, moves, refuse_split: true };
+    plan.notes.extend(remarks);
+    Ok(plan)
+}
+
 fn plan_move(view: &ClusterView, moving: ReplicaMove) -> Result<ActionPlan, Status> {
     let ReplicaMove { shard, from, to } = moving;
     if view.move_of(shard).is_some() {
@@ -149,6 +164,7 @@ fn plan_move(view: &ClusterView, moving: ReplicaMove) -> Result<ActionPlan, Stat
         _ => format!("Move shard {shard} from node {from} to node {to}"),
     };
     let mut plan = ActionPlan::of_moves(summary, &[moving]);
+    plan.first_round.moves.push(v1::ReplicaMove { shard, from_node_id: from, to_node_id: to });
     let target = view.node(to).ok_or_else(|| errors::unknown_node(to))?;
     let replicas =
         view.shards.iter().filter(|it| it.shard == shard).flat_map(|shard| &shard.replicas);
@@ -183,7 +199,9 @@ async fn plan_split(admin: &Admin, view: &ClusterView) -> Result<ActionPlan, Sta
          that copy. Half of its users then pause for a moment.",
         "Shards cannot be merged again. Until the end, there are no moves and no backups.",
     ];
-    let (summary, notes) = (format!("Double the shards to {to}"), notes.map(str::to_owned).into());
+    let mut notes = Vec::from(notes.map(str::to_owned));
+    notes.extend(admin.placement.explain_split_loss().await);
+    let summary = format!("Double the shards to {to}");
     Ok(ActionPlan { summary, notes, shards: to, ..ActionPlan::default() })
 }
 

@@ -49,7 +49,7 @@ pub(crate) fn add(name: &str, store: &TestStore) -> Change {
 }
 
 pub(crate) fn begin_move(shard: u32, to: &str) -> Change {
-    Change::BeginMove(Move { shard, to: to.into() })
+    Change::BeginMove(Move { shard, to: to.into(), refuse_split: false })
 }
 
 pub(crate) fn resume(name: &str, force: bool) -> Change {

@@ -1,25 +1,30 @@
 //! The console's page and routes, and who may call them. `scripts/console` tests it in a browser.
 
 use serde_json::{Value, json};
-use switchboard_api::v1::register_request::Kind;
+use switchboard_api::v1::{NodeInfo, register_request::Kind};
 
 use crate::{
     cluster::{TestStores, send},
-    harness::{TestStore, address, device, start},
+    harness::{TestStore, address, config, device, member_config, start, start_configured},
     http_api::{ApiResponse, BackEnd, assert_valid, create_back_end, send_request},
+    resp_client::RespClient,
     retries::{wait_for, wait_until},
     shard_moves::start_with_spare_node,
+    values::connect,
 };
 
 /// What the console sends from a browser on the node's machine.
 const LOCAL: &str = "Host: localhost:7401\r\nSwitchboard-Console: 1";
 /// The routes of the console, with their scopes.
-const ROUTES: [(&str, &str, &str); 5] = [
+const ROUTES: [(&str, &str, &str); 8] = [
     ("GET", "/v1/cluster/overview", "cluster:read"),
     ("POST", "/v1/cluster/plans", "cluster:read"),
     ("GET", "/v1/cluster/mailboxes", "users:read"),
     ("GET", "/v1/users/bob", "users:read"),
     ("POST", "/v1/cluster/actions", "cluster:operate"),
+    ("POST", "/v1/cluster/keys/find", "values"),
+    ("POST", "/v1/cluster/keys/show", "values"),
+    ("POST", "/v1/cluster/keys/delete", "values"),
 ];
 
 async fn request(store: &TestStore, route: (&str, &str), headers: &str) -> ApiResponse {
@@ -103,7 +108,7 @@ async fn the_page_has_a_strict_policy_and_the_status_table_for_programs() {
 async fn each_route_needs_a_key_with_its_scope_even_on_loopback() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
-    for granted in ["cluster:read", "users:read", "cluster:operate"] {
+    for granted in ["cluster:read", "users:read", "cluster:operate", "values"] {
         let (operator, _) = create_back_end(&store, &[granted]).await;
         for (method, path, scope) in ROUTES {
             let status = operator.request(method, path, "").await.status;
@@ -145,6 +150,7 @@ async fn only_the_console_on_this_machine_needs_no_key() {
     }
     for (method, path, status) in [
         ("POST", "/local/v1/messages", 404),
+        ("GET", "/local/v1/values/k", 404),
         ("POST", "/local/v1/users/bob/revoke", 404),
         ("DELETE", "/local/v1/users/bob", 405),
     ] {
@@ -292,4 +298,109 @@ async fn the_last_node_of_three_still_shows_the_cluster_and_its_mailboxes() {
     assert_eq!((&edge["name"], &edge["connections"]), (&json!("edge"), &Value::Null));
     wait_for_mailboxes(store).await;
     nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_without_a_messenger_is_healthy_and_shows_its_values_and_their_traffic() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let mut redis = RespClient::connect(&store).await;
+    for line in ["SET a 1", "SET b 2", "SET gone 3 PX 1", "GET a", "EXISTS b", "GET c", "HGET a f"]
+    {
+        redis.call(line).await;
+    }
+    let total = |overview: &Value, name: &str| -> u64 {
+        list(&overview["activity"][0][name]).iter().map(|count| count.as_u64().unwrap()).sum()
+    };
+    let totals = |overview: &Value| ["reads", "expired", "refusals"].map(|it| total(overview, it));
+    let overview = wait_for_overview(&store, |overview| totals(overview) == [4, 1, 1]).await;
+    assert_eq!(overview["attention"], json!([]));
+    assert_eq!(overview["tolerance"], "No node may fail");
+    let figures =
+        ["keys", "redis_clients", "has_messenger"].map(|name| overview["store"][name].clone());
+    assert_eq!(figures, [json!(2), json!(1), json!(false)]);
+    assert_eq!(["writes", "misses"].map(|name| total(&overview, name)), [3, 1]);
+    assert!(total(&overview, "hits") >= 2 && total(&overview, "write_p99_us") > 0, "{overview}");
+
+    store.register("gateway-1", Kind::Gateway).await;
+    wait_for_overview(&store, |it| has_problem(it, "No chat process is registered")).await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_are_found_by_prefix_and_each_look_and_deletion_is_audited() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    let mut redis = RespClient::connect(&store).await;
+    let secret = "session:0123456789abcdef0123456789abcdef";
+    for number in 0..60 {
+        redis.call(&format!("SET page:{number:02} v")).await;
+    }
+    let long = "é".repeat(40_000);
+    redis.call_with(&[b"SET", secret.as_bytes(), long.as_bytes(), b"EX", b"3600"]).await;
+    redis.call_with(&[b"HSET", b"session:\xff\n", b"<b>", b"\xfe"]).await;
+    let call = async |route: &str, body: Value, schema: &str| {
+        let answer = post(&store, &format!("keys/{route}"), &body).await.json;
+        assert_valid(schema, &answer);
+        answer
+    };
+
+    let first = call("find", json!({ "prefix": "page:" }), "FoundKeys").await;
+    let second =
+        call("find", json!({ "prefix": "page:", "after": first["after"] }), "FoundKeys").await;
+    assert_eq!([&first, &second].map(|page| list(&page["keys"]).len()), [50, 10]);
+    let found = call("find", json!({ "prefix": "session:" }), "FoundKeys").await;
+    let [string, hash] = list(&found["keys"]) else { panic!("{found}") };
+    assert_eq!((&string["kind"], &string["bytes"]), (&json!("string"), &json!(80_000)));
+    assert!(string["ttl_ms"].as_u64() > Some(0) && string.get("text").is_none(), "{string}");
+    assert_eq!((&hash["kind"], &hash["ttl_ms"]), (&json!("hash"), &Value::Null));
+
+    let shown = call("show", json!({ "key": secret }), "ShownValue").await;
+    assert_eq!((&shown["text"], &shown["complete"]), (&json!("é".repeat(32_768)), &json!(false)));
+    let name = json!({ "key_base64": hash["key_base64"] });
+    let shown = call("show", name.clone(), "ShownValue").await;
+    assert_eq!(shown["fields"], json!([{ "name": "<b>", "text_base64": "/g==" }]));
+    call("delete", name.clone(), "AuditRecord").await;
+    assert_eq!(post(&store, "keys/show", &name).await.status, 404);
+
+    redis.call("ZADD limit 1.5 first").await;
+    let shown = call("show", json!({ "key": "limit" }), "ShownValue").await;
+    assert_eq!(shown["kind"], "sorted_set");
+    assert_eq!(shown["fields"], json!([{ "name": "first", "text": "1.5" }]));
+
+    redis.call_with(&[b"SET", b"", b"of the empty key"]).await;
+    assert_eq!(call("show", json!({ "key": "" }), "ShownValue").await["text"], "of the empty key");
+
+    let audit = wait_for_overview(&store, |_| true).await["audit"].to_string();
+    assert!(audit.contains(r#"Delete key \"session:\\xff\\n\""#), "{audit}");
+    assert!(
+        audit.contains("Show the value of key \\\"session:0123...") && !audit.contains(secret),
+        "{audit}"
+    );
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_rebalance_of_the_console_makes_all_missing_copies() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let config = switchboard_store::StoreConfig { shards: 1, ..config(dirs[0].path()) };
+    let mut stores = vec![start_configured(config).await.unwrap()];
+    for (node_id, dir) in (2..).zip(&dirs[1..]) {
+        stores.push(start_configured(member_config(dir.path(), node_id)).await.unwrap());
+        let address = address(&stores[stores.len() - 1].server, "store-grpc").to_string();
+        let (client, node) = (connect(&stores[0]), NodeInfo { node_id, address });
+        wait_until("the node is added", async || {
+            client.add_node(node.clone(), "", false).await.is_ok()
+        })
+        .await;
+    }
+    wait_for_overview(&stores[0], |overview| has_problem(overview, "Copies are missing")).await;
+    execute(&stores[0], &json!({ "type": "rebalance" })).await;
+    wait_for_overview(&stores[0], |overview| {
+        overview["tolerance"] == "1 node may fail" && !has_problem(overview, "Copies are missing")
+    })
+    .await;
+    for store in stores {
+        store.server.shutdown().await;
+    }
 }

@@ -82,6 +82,7 @@ fn is_type(value: &Value, name: &Value) -> bool {
         Some("string") => value.is_string(),
         Some("boolean") => value.is_boolean(),
         Some("integer") => value.is_i64() || value.is_u64(),
+        Some("number") => value.is_number(),
         Some("null") => value.is_null(),
         _ => panic!("add the type {name} to this check"),
     }

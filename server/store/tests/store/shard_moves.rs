@@ -354,9 +354,9 @@ async fn moves_continue_when_the_leader_of_the_meta_group_restarts() {
     let others = nodes.stores.iter().enumerate().filter(|(at, _)| *at != leader);
     let load = SendLoad::start(others.map(|(_, store)| store));
     let plan = plan_moves(&mut nodes.stores[3], 3).await;
-    let v1::PlanRebalanceResponse { placement_version, moves } = plan;
+    let v1::PlanRebalanceResponse { placement_version, moves, .. } = plan;
     assert_eq!(moves.iter().map(|one| one.to_node_id).collect::<Vec<_>>(), [4; 3]);
-    let request = v1::ApplyPlanRequest { placement_version, moves };
+    let request = v1::ApplyPlanRequest { placement_version, moves, refuse_split: false };
     let mut cluster = nodes.stores[3].cluster.clone();
     let progress = retry_unavailable(async || cluster.apply_plan(request.clone()).await).await;
     // Node 4, which streams the progress, keeps running: it has no vote in the meta group yet, so

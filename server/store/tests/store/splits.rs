@@ -168,12 +168,11 @@ async fn a_split_names_a_full_disk_and_can_be_aborted_or_wait_for_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_default_number_of_shards_grows_to_16_for_a_command_that_names_one_of_them() {
-    for (shards, named, is_split) in [(0, 15, true), (0, 16, false), (4, 15, false)] {
+async fn only_with_a_default_number_of_shards_the_containing_one_answers_for_one_of_16() {
+    for (shards, named, is_answered) in [(0, 15, true), (0, 16, false), (4, 15, false)] {
         let dir = tempfile::tempdir().unwrap();
         let config = switchboard_store::StoreConfig { shards, ..config(dir.path()) };
         let store = start_configured(config.clone()).await.unwrap();
-        write_at(&store, ValueWrite::put(ValueRef::new("k"), "v")).await;
         let before = connect(&store).list_shards().await.unwrap().len();
         store.server.shutdown().await;
 
@@ -186,12 +185,15 @@ async fn only_a_default_number_of_shards_grows_to_16_for_a_command_that_names_on
             })
         })
         .await;
-        assert_eq!(compared.is_ok(), is_split, "{compared:?}");
-        assert_eq!(client.list_shards().await.unwrap().len(), if is_split { 16 } else { before });
-        assert!(client.get_value(ValueRef::new("k")).await.unwrap().is_some());
-        let inherited = v1::ReplicaMove { shard: 0, from_node_id: 2, to_node_id: 1 };
-        let plan = v1::ApplyPlanRequest { placement_version: 0, moves: vec![inherited] };
-        assert_eq!(client.apply_plan(plan).await.is_ok(), is_split);
+        assert_eq!(compared.ok().map(|results| results[0].shard), is_answered.then_some(named));
+        let apply = async |from_node_id, to_node_id| {
+            let moves = vec![v1::ReplicaMove { shard: named, from_node_id, to_node_id }];
+            client.apply_plan(v1::ApplyPlanRequest { moves, ..Default::default() }).await
+        };
+        assert_eq!(apply(2, 1).await.is_ok(), is_answered, "an earlier move has had this effect");
+        assert!(apply(1, 4).await.is_err() && apply(1, 0).await.is_err());
+        assert_eq!(client.list_shards().await.unwrap().len(), before);
+        assert!(has_ended(&client).await, "no split has begun");
         store.server.shutdown().await;
     }
 }

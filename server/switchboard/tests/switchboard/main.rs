@@ -19,6 +19,8 @@ mod memory;
 mod operators;
 mod outside_services;
 mod placement;
+mod prepare;
+mod rebalance;
 mod released;
 mod replay_cluster;
 mod replay_kills;

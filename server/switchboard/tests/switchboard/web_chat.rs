@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use switchboard_harness::http_get;
 
 use crate::dev::{DevServer, parse_json};
+use crate::support::{run_successfully, start_server};
 
 /// Sends a GET request and returns the response's head and body.
 fn get(dev: &DevServer, path: &str) -> (String, String) {
@@ -54,4 +55,23 @@ fn the_web_chat_loads_only_files_that_dev_serves() {
         }
     }
     assert!(found.contains("/chat/client/switchboard_web_bg.wasm"), "{found:?}");
+}
+
+#[test]
+fn a_gateway_serves_the_web_chat_only_if_asked_and_names_no_devices() {
+    let data = tempfile::tempdir().unwrap();
+    let dev = DevServer::start(data.path());
+    let key = data.path().join("login-key").display().to_string();
+    run_successfully(["token", "key", &key]);
+    let (store, public_key) = (dev.address("store-grpc"), format!("{key}.pub"));
+    for (flags, status) in [(&["--web-chat"][..], " 200 "), (&[], " 404 ")] {
+        let args = [&["--store", &store, "--auth-keys", &public_key], flags].concat();
+        let listeners = ["--listen", "--http", "--listen-tcp", "--listen-ws"];
+        let gateway = start_server("gateway", &args, &listeners);
+        let get = |path| http_get(gateway.arg("--http"), path).0;
+        for path in ["/chat/", "/chat/config.json", "/chat/client/switchboard_web_bg.wasm"] {
+            assert!(get(path).contains(status), "{path}: {}", get(path));
+        }
+        assert!(!get("/chat/devices/alice").contains(" 200 "));
+    }
 }

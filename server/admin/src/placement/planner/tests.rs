@@ -61,10 +61,11 @@ fn new_nodes_get_their_share_with_the_fewest_moves() {
 }
 
 #[test]
-fn shards_with_one_replica_get_two_more_in_other_zones_once_there_are_three_nodes() {
+fn shards_with_one_replica_get_as_many_as_the_nodes_allow_in_other_zones() {
     let nodes = [node(1, "a"), node(2, "a"), node(3, "b"), node(4, "c")];
     let mut all = shards(4, &[1]);
-    assert_eq!(plan_missing_replicas(&nodes[..2], &all), []);
+    assert_eq!(plan_missing_replicas(&nodes[..1], &all), []);
+    assert_eq!(count_replicas_per_node(&nodes, &plan_rounds(&nodes[..2], &all).1), [4, 4, 0, 0]);
     for _ in 0..2 {
         all = apply_moves(&all, &plan_missing_replicas(&nodes, &all));
     }
@@ -147,6 +148,13 @@ fn random_clusters_become_balanced() {
                 PlacementShard { shard, replicas, moving: None }
             })
             .collect();
+        let (rounds, end) = plan_rounds(&nodes, &all);
+        let mut now = all.clone();
+        for (at, round) in rounds.iter().enumerate() {
+            assert_eq!(plan_rounds(&nodes, &now).0, rounds[at..], "a repeat plans the rest");
+            now = apply_moves(&now, round);
+        }
+        assert_eq!(now, end);
         let (after, _) = balance(&nodes, &all);
         let stuck: BTreeSet<u32> = stuck_shards(&nodes, &after).into_iter().collect();
         for (before, shard) in all.iter().zip(&after) {

@@ -9,7 +9,7 @@ use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
 
 use super::losses::{describe_forced_removal, describe_forced_resume};
-use crate::command::store_client::after_first_split;
+use crate::command::confirmation::begin_move;
 
 /// A node may wait for another cell, which waits for a third.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,8 +101,14 @@ impl CellOperation {
     async fn request(&mut self) -> Result<Vec<u32>, Error> {
         let mut heard_at = Instant::now();
         loop {
-            let call = || self.client.change_cells(self.change.clone());
-            let message = match after_first_split(call).await {
+            let call = |refuse_split| {
+                let mut change = self.change.clone();
+                if let Change::BeginMove(request) = &mut change {
+                    request.refuse_split = refuse_split;
+                }
+                self.client.change_cells(change)
+            };
+            let message = match begin_move(call).await {
                 Err(Error::Rejected { reason, message }) if reason == "CELL_BUSY" => {
                     heard_at = Instant::now();
                     message
@@ -128,7 +134,7 @@ impl CellOperation {
         };
         match &self.change {
             Change::Add(Add { settings: Some(it), .. }) => wait_for(&it.name),
-            Change::BeginMove(Move { shard, to }) => match list
+            Change::BeginMove(Move { shard, to, .. }) => match list
                 .moves
                 .iter()
                 .find(|it| it.shard == *shard)

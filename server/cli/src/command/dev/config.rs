@@ -28,7 +28,8 @@ const VAPID_SUBJECT: &str = "mailto:switchboard-dev@example.org";
 const LOG_FILTER: &str = "warn,openraft=error,traces=info";
 
 /// The keys that say how separate processes find each other.
-const WIRING_KEYS: &[&str] = &["store", "name", "listen", "advertise", "http", "node_id", "single"];
+const WIRING_KEYS: &[&str] =
+    &["store", "name", "listen", "advertise", "http", "node_id", "single", "peers"];
 
 settings! {
     /// The configuration of `dev`.

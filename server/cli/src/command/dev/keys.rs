@@ -5,15 +5,12 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use switchboard_gateway::{GatewayConfig, SigningKey};
 use switchboard_output::{CommandError, ErrorContext};
 use switchboard_process::tls::{
     CertificateAuthority, CertificateError, CertificateRequest, CertificateRole,
 };
-use switchboard_transport::read_pem_file;
 use tempfile::NamedTempFile;
 
 use super::config::DevConfig;
@@ -94,11 +91,4 @@ pub(super) fn ensure_vapid_key(data: &Path) -> Result<PathBuf, CommandError> {
         written.context("cannot write vapid.pem in the data directory")?;
     }
     Ok(path)
-}
-
-/// Returns the value that browsers pass to `subscribe` as `applicationServerKey`.
-pub(super) fn read_vapid_public_key(path: &Path) -> Result<String, CommandError> {
-    let pem = read_pem_file(path).context("cannot read `push.vapid_key_file`")?;
-    let key = KeyPair::from_pem(&pem).context("invalid key in `push.vapid_key_file`")?;
-    Ok(URL_SAFE_NO_PAD.encode(key.public_key_raw()))
 }

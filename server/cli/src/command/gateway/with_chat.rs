@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use axum::Router;
 use clap::Args;
 use serde::Serialize;
 use switchboard_chat::{ChatConfig, ChatServer};
@@ -95,12 +96,13 @@ impl GatewayWithChat {
     pub(super) async fn start(
         gateway: GatewayConfig,
         chat: ChatConfig,
+        pages: Router,
         sources: &ConfigSources,
     ) -> Result<Self, CommandError> {
         require_roles(&gateway.credentials, &[CertificateRole::Gateway, CertificateRole::Chat])?;
         let local = InProcessNetwork::default();
         let chat = start_chat(chat, local.clone(), ServerLayout::EmbeddedChat).await?;
-        match start_gateway(gateway, local, sources).await {
+        match start_gateway(gateway, local, pages, sources).await {
             Ok(gateway) => Ok(Self { gateway, chat }),
             Err(error) => {
                 chat.shutdown().await;

@@ -22,7 +22,7 @@ pub(in crate::command) struct MoveProgress {
     display: ProgressDisplay,
     total: usize,
     ended: usize,
-    /// Bytes of messages in each shard, to estimate how much is left.
+    /// The size of each shard, to estimate how much is left.
     shard_bytes: BTreeMap<u32, u64>,
 }
 
@@ -127,7 +127,7 @@ impl MoveProgress {
     }
 
     /// Removes the bars from the terminal before the result is printed.
-    pub(super) fn clear(&self) {
+    pub(in crate::command) fn clear(&self) {
         if let ProgressDisplay::Bars { total, moves, .. } = &self.display {
             moves.values().for_each(ProgressBar::finish_and_clear);
             total.finish_and_clear();
@@ -204,7 +204,7 @@ fn stable_part(description: &str) -> &str {
     description.split_once(", ").map_or(description, |(stable, _)| stable)
 }
 
-/// The bytes of messages in each shard, according to the replica that has the most.
+/// The size of each shard, according to the replica that has the most.
 pub(in crate::command) fn shard_bytes(
     nodes: &[v1::list_nodes_response::Node],
 ) -> BTreeMap<u32, u64> {
@@ -212,7 +212,8 @@ pub(in crate::command) fn shard_bytes(
     for status in nodes.iter().filter_map(|node| node.status.as_ref()) {
         for shard in &status.shards {
             let highest = bytes.entry(shard.shard).or_insert(0);
-            *highest = shard.message_bytes.max(*highest);
+            // Earlier releases report only the messages.
+            *highest = shard.data_bytes.max(shard.message_bytes).max(*highest);
         }
     }
     bytes

@@ -7,7 +7,7 @@ use switchboard_output::{CommandError, OutputFormat, object, row, table};
 use super::count_replicas;
 use crate::command::store_client::StoreArgs;
 
-/// Add a new store node to the cluster; `shard plan` then assigns replicas to it
+/// Add a new store node to the cluster; `shard rebalance` then gives it replicas
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard node add 4 10.0.0.4:7400
@@ -62,7 +62,7 @@ impl NodeAddArgs {
             "\nthe node copies its replicas from other nodes; `switchboard shard list` shows the \
              progress"
         } else if count_replicas(self.id, &map.placement) == 0 {
-            "\nthe node has no replicas yet; `switchboard shard plan` shows which it would get"
+            "\nthe node has no replicas yet; `switchboard shard rebalance` gives it its share"
         } else {
             ""
         };

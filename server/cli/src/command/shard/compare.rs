@@ -7,7 +7,8 @@ use serde::Serialize;
 use switchboard_api::v1::compare_replicas_response::{Outcome, Replica, Shard};
 use switchboard_output::{CommandError, OutputFormat, object, row};
 
-use crate::command::store_client::{StoreArgs, after_first_split};
+use crate::command::moves::name_containing_shards;
+use crate::command::store_client::StoreArgs;
 
 /// How long a comparison may take: every replica reads its whole state. This is repeated until all
 /// replicas have read it at the same index.
@@ -34,7 +35,8 @@ pub(crate) struct ShardCompareArgs {
 impl ShardCompareArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_with_timeout(COMPARE_TIMEOUT).await?;
-        let shards = after_first_split(|| client.compare_replicas(self.shards.clone())).await?;
+        let shards = client.compare_replicas(self.shards.clone()).await?;
+        name_containing_shards(&client, &self.shards).await;
         let unequal = shards.iter().filter(|shard| shard.outcome() != Outcome::Equal).count();
         let columns = ["shard", "outcome", "replicas"];
         output.print_list(columns, shards.into_iter().map(to_json_and_row))?;

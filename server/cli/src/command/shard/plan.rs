@@ -1,25 +1,25 @@
 //! `shard plan` and `shard apply`: moves that balance a cluster, shown before they are executed.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
-use comfy_table::Table;
 use serde::{Deserialize, Serialize};
 use switchboard_api::v1;
-use switchboard_output::format::format_node;
 use switchboard_output::{
-    CommandError, ErrorContext, OutputFormat, object, print_json_line, row, table, write_json_file,
+    CommandError, ErrorContext, OutputFormat, object, print_json_line, row, write_json_file,
 };
 use switchboard_sdk::Client;
 use switchboard_transport::text_from_bytes;
 
-use crate::command::moves::{EndedMoves, MoveProgress, PlannedMove, follow_moves, shard_bytes};
-use crate::command::store_client::{StoreArgs, after_first_split};
-use crate::limits::{PLAN_BYTES_MAX, REPLICAS_PER_SHARD};
+use crate::command::confirmation::begin_move;
+use crate::command::moves::{
+    EndedMoves, MoveProgress, PlannedMove, build_move_table, follow_moves, shard_bytes,
+};
+use crate::command::store_client::StoreArgs;
+use crate::limits::PLAN_BYTES_MAX;
 
 /// Plan moves that add missing replicas, balance the cluster and empty drained nodes, without
 /// executing them
@@ -29,6 +29,7 @@ use crate::limits::{PLAN_BYTES_MAX, REPLICAS_PER_SHARD};
   switchboard shard plan --output-file plan.json
   switchboard shard plan --output json
 
+A plan moves at most one replica of each shard; `shard rebalance` goes on until the cluster is even.
 A plan is valid for the current placement: `shard apply` refuses it after any other move.")]
 pub(crate) struct ShardPlanArgs {
     /// File to write the plan to, for `shard apply`
@@ -68,30 +69,31 @@ impl ShardPlanArgs {
         let response = client.plan_rebalance().await?;
         let plan = MovePlan {
             placement_version: response.placement_version,
-            moves: response.moves.into_iter().map(PlannedMove::from).collect(),
+            moves: response.moves.iter().copied().map(PlannedMove::from).collect(),
         };
         if let Some(path) = &self.output_file {
             write_json_file(path, &plan)?;
         }
         let nodes = client.list_nodes().await?;
-        let shards = client.list_shards().await?.len();
+        let is_moving = !client.list_moves().await?.is_empty();
         output.print(&plan, |plan| {
-            let table = plan.to_table(&shard_bytes(&nodes));
-            let advice = advise_split(&nodes, shards).map(|it| format!("\n{it}"));
-            format!("{table}\n{}{}", self.describe_next_step(plan), advice.unwrap_or_default())
+            let (table, _) = build_move_table(&plan.moves, &shard_bytes(&nodes));
+            let is_last = response.later_moves.is_empty();
+            let is_balanced = is_last && !is_moving && response.obstacles.is_empty();
+            let mut lines = vec![table.to_string(), self.describe_next_step(plan, is_balanced)];
+            lines.extend(
+                (!is_last).then(|| "more moves are needed: plan again afterwards".to_owned()),
+            );
+            lines.extend(list_remarks(&response, &nodes));
+            lines.join("\n")
         })
     }
 
-    fn describe_next_step(&self, plan: &MovePlan) -> String {
+    fn describe_next_step(&self, plan: &MovePlan, is_balanced: bool) -> String {
         let version = plan.placement_version;
-        let adds_replicas = plan.moves.iter().any(|planned| planned.from == 0);
-        let afterwards = if adds_replicas {
-            "\neach move adds one missing replica: plan again afterwards"
-        } else {
-            ""
-        };
-        let step = match (plan.moves.len(), &self.output_file) {
-            (0, _) => "no moves needed: the cluster is balanced".to_owned(),
+        match (plan.moves.len(), &self.output_file) {
+            (0, _) if is_balanced => "no moves needed: the cluster is balanced".to_owned(),
+            (0, _) => "no move can begin now".to_owned(),
             (count, Some(path)) => format!(
                 "{count} moves for placement {version}; execute them with `switchboard shard apply \
                  {}`",
@@ -101,23 +103,19 @@ impl ShardPlanArgs {
                 "{count} moves for placement {version}; to execute them, write the plan to a file \
                  with --output-file PLAN"
             ),
-        };
-        step + afterwards
+        }
     }
 }
 
-/// Says why more shards would help, if they would.
-fn advise_split(nodes: &[v1::list_nodes_response::Node], shards: usize) -> Option<String> {
-    let active = nodes.iter().filter(|it| it.state() == v1::NodeState::NodeActive).count();
-    if shards > 0 && active > shards * REPLICAS_PER_SHARD {
-        let to = active.next_power_of_two();
-        return Some(format!(
-            "there are too few shards to use all {active} nodes: run `switchboard shard split --to \
-             {to}`, and plan again"
-        ));
-    }
-    let mut alarms = nodes.iter().flat_map(|it| &it.status).flat_map(|it| &it.alarms);
-    alarms.find(|alarm| alarm.contains("`switchboard shard split ")).cloned()
+/// What the moves cannot achieve, and why more shards would help, if they would.
+pub(super) fn list_remarks(
+    plan: &v1::PlanRebalanceResponse,
+    nodes: &[v1::list_nodes_response::Node],
+) -> Vec<String> {
+    let alarms = nodes.iter().flat_map(|it| &it.status).flat_map(|it| &it.alarms);
+    let mut advice = [&plan.split_advice].into_iter().chain(alarms);
+    let advice = advice.find(|text| text.contains("`switchboard shard split "));
+    plan.obstacles.iter().chain(advice).cloned().collect()
 }
 
 impl ShardApplyArgs {
@@ -138,12 +136,15 @@ pub(super) async fn execute_moves(
 ) -> Result<(), CommandError> {
     let started = Instant::now();
     if !moves.is_empty() {
-        let replica_moves = moves.iter().map(|planned| v1::ReplicaMove::from(*planned)).collect();
-        let request = v1::ApplyPlanRequest { placement_version, moves: replica_moves };
-        after_first_split(|| client.apply_plan(request.clone())).await?;
+        begin_move(|refuse_split| {
+            let moves = moves.iter().copied().map(v1::ReplicaMove::from).collect();
+            client.apply_plan(v1::ApplyPlanRequest { placement_version, moves, refuse_split })
+        })
+        .await?;
     }
-    let progress = MoveProgress::new(client, output, moves.len()).await;
-    let EndedMoves { done, undone } = follow_moves(client, moves, progress).await?;
+    let mut progress = MoveProgress::new(client, output, moves.len()).await;
+    let EndedMoves { done, undone } = follow_moves(client, moves, &mut progress).await?;
+    progress.clear();
     let seconds = started.elapsed().as_secs_f64();
     let executed = object! { event: "end", done: done.len(), undone: undone.len(), seconds };
     match output {
@@ -172,20 +173,6 @@ impl MovePlan {
         }
         let json = text_from_bytes(&json).context(&failure)?;
         serde_json::from_str(&json).map_err(|error| invalid_plan_error(path, &error.to_string()))
-    }
-
-    fn to_table(&self, shard_bytes: &BTreeMap<u32, u64>) -> Table {
-        let mut table = table(["shard", "from node", "to node", "messages"]);
-        for PlannedMove { shard, from, to } in &self.moves {
-            let mib = shard_bytes.get(shard).copied().unwrap_or(0) as f64 / f64::from(1 << 20);
-            table.add_row(row![
-                shard,
-                format_node(*from),
-                format_node(*to),
-                format!("{mib:.1} MiB")
-            ]);
-        }
-        table
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use switchboard_api::v1::{BeginSplitRequest, SplitProgress};
+use switchboard_api::v1::{self, BeginSplitRequest, SplitProgress};
 use switchboard_output::{CommandError, OutputFormat, object, row};
 use switchboard_process::telemetry;
 use switchboard_sdk::Client;
@@ -80,14 +80,15 @@ async fn print_plan(client: &Client, to: u32, output: OutputFormat) -> Result<()
     let shards = client.list_shards().await?;
     let parts = (to / client.shard_map().await?.shards.max(1)).max(1);
     let rows = shards.into_iter().map(|it| {
-        let (shard, sessions, messages) = (it.shard, it.sessions, it.messages);
+        let v1::list_shards_response::Shard { shard, values, sessions, messages, .. } = it;
         let (first, last) = (shard * parts, (shard + 1) * parts - 1);
         let nodes: Vec<_> = it.replicas.iter().map(|replica| replica.node_id).collect();
         let names: Vec<_> = nodes.iter().map(u64::to_string).collect();
-        let row = row![shard, format!("{first} to {last}"), names.join(", "), sessions, messages];
-        (object! { shard, first, last, nodes, sessions, messages }, row)
+        let row =
+            row![shard, format!("{first} to {last}"), names.join(", "), values, sessions, messages];
+        (object! { shard, first, last, nodes, values, sessions, messages }, row)
     });
-    output.print_list(["shard", "becomes", "nodes", "sessions", "messages"], rows)
+    output.print_list(["shard", "becomes", "nodes", "values", "sessions", "messages"], rows)
 }
 
 /// Reports each change on standard error, and returns the final number of shards.

@@ -1,10 +1,11 @@
 //! Builds each pane as a table of text, for both the live view and a printed sample.
 
-use switchboard_output::format::{format_node, format_option};
+use switchboard_output::format::{format_bytes, format_node, format_option};
 
 use super::rates::ApplyRates;
 use super::sample::{ClusterSample, NodeSample, ProcessSample, ShardSample};
 use crate::command::moves::MoveStatus;
+use crate::command::store_figures::format_rate;
 
 /// A part of the view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +46,11 @@ impl Pane {
         }
     }
 
+    /// Gateways are shown only where a messenger has run.
+    pub(super) fn is_shown(self, sample: &ClusterSample) -> bool {
+        self != Pane::Gateways || sample.store.has_messenger
+    }
+
     /// The table of this pane. It has a column of rates only if `rates` is given.
     pub(super) fn content(self, sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
         match self {
@@ -57,7 +63,11 @@ impl Pane {
 }
 
 fn build_nodes_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
-    let mut header = vec!["node", "state", "leads", "replicas", "sessions led", "messages led"];
+    let mut header = vec!["node", "state", "leads", "replicas", "reads/s", "writes/s", "clients"];
+    let has_messenger = sample.store.has_messenger;
+    if has_messenger {
+        header.extend(["sessions led", "messages led"]);
+    }
     header.extend(rates.map(|_| "entries/s"));
     header.extend(["log", "up", "zone", "address"]);
     let row = |node: &NodeSample| {
@@ -66,9 +76,13 @@ fn build_nodes_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneC
             node.format_state(),
             node.leads.to_string(),
             node.replicas.to_string(),
-            node.sessions_led.to_string(),
-            node.messages_led.to_string(),
+            format_rate(Some(&node.traffic.reads_per_second)),
+            format_rate(Some(&node.traffic.writes_per_second)),
+            node.traffic.redis_clients.to_string(),
         ];
+        if has_messenger {
+            cells.extend([node.sessions_led.to_string(), node.messages_led.to_string()]);
+        }
         cells.extend(rates.map(|rates| format_rate(rates.nodes.get(&node.node_id))));
         cells.extend([
             format_option(node.log_bytes.map(format_bytes)),
@@ -76,7 +90,7 @@ fn build_nodes_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneC
             node.zone.clone(),
             node.address.clone(),
         ]);
-        let style = match (node.reachable, node.fault()) {
+        let style = match (node.reachable, node.fault) {
             (false, _) => RowStyle::Stale,
             (true, Some(_)) => RowStyle::Alarm,
             (true, None) => RowStyle::Normal,
@@ -89,7 +103,11 @@ fn build_nodes_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneC
 fn build_shards_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
     let mut header = vec!["shard", "leader", "term", "applied"];
     header.extend(rates.map(|_| "entries/s"));
-    header.extend(["lag", "sessions", "messages", "bytes", "replicas"]);
+    header.extend(["lag", "keys", "memory", "replicas"]);
+    let has_messenger = sample.store.has_messenger;
+    if has_messenger {
+        header.extend(["sessions", "messages", "bytes"]);
+    }
     let row = |shard: &ShardSample| {
         let mut cells = vec![
             shard.shard.to_string(),
@@ -100,11 +118,14 @@ fn build_shards_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> Pane
         cells.extend(rates.map(|rates| format_rate(rates.shards.get(&shard.shard))));
         cells.extend([
             shard.lag.to_string(),
-            shard.sessions.to_string(),
-            shard.messages.to_string(),
-            format_bytes(shard.message_bytes),
+            shard.keys.to_string(),
+            format_bytes(shard.memory_bytes),
             format!("{}/{}", shard.replicas_reachable, shard.replicas),
         ]);
+        if has_messenger {
+            cells.extend([shard.sessions, shard.messages].map(|count| count.to_string()));
+            cells.push(format_bytes(shard.message_bytes));
+        }
         let style = match (shard.replicas_reachable, shard.leader) {
             (0, _) => RowStyle::Stale,
             (_, 0) => RowStyle::Alarm,
@@ -161,24 +182,6 @@ fn build_moves_pane(sample: &ClusterSample) -> PaneContent {
     PaneContent {
         header: vec!["shard", "from -> to", "step", "entry", "snapshot", "stalled"],
         rows,
-    }
-}
-
-/// A rate, or a dash if it is unknown.
-pub(super) fn format_rate(rate: Option<&f64>) -> String {
-    match rate {
-        None => "-".to_owned(),
-        Some(rate) if *rate < 10.0 => format!("{rate:.1}"),
-        Some(rate) => format!("{rate:.0}"),
-    }
-}
-
-/// Formats a size in the largest unit in which the number is at least 1.
-pub(super) fn format_bytes(bytes: u64) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
-        Some((shift, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << shift) as f64),
-        None => format!("{bytes} B"),
     }
 }
 

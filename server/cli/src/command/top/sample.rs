@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use switchboard_api::v1::{self, list_nodes_response};
+use switchboard_store::summary::{StoreSummary, TrafficRates, find_node_fault};
 
 pub(super) use self::totals::ClusterTotals;
 use super::poll::{ClusterState, PollResult};
@@ -23,6 +24,7 @@ use crate::command::node;
 /// Everything that `top` shows.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct ClusterSample {
+    pub(super) store: StoreSummary,
     pub(super) nodes: Vec<NodeSample>,
     pub(super) shards: Vec<ShardSample>,
     /// `None` until the first answer.
@@ -50,11 +52,15 @@ pub(super) struct NodeSample {
     /// `active`, `draining` or `removed`.
     pub(super) state: &'static str,
     pub(super) reachable: bool,
+    /// Why the cluster cannot rely on the node.
+    pub(super) fault: Option<&'static str>,
     /// Whether the node lost its disk and the cluster is still removing its old replicas.
     pub(super) returning: bool,
     pub(super) leads: usize,
     /// Number of replicas according to the placement.
     pub(super) replicas: usize,
+    #[serde(flatten)]
+    pub(super) traffic: TrafficRates,
     pub(super) sessions_led: u64,
     pub(super) messages_led: u64,
     pub(super) log_bytes: Option<u64>,
@@ -82,6 +88,8 @@ pub(super) struct ShardSample {
     pub(super) applied_index: u64,
     /// Committed entries that the slowest replica has not applied.
     pub(super) lag: u64,
+    pub(super) keys: u64,
+    pub(super) memory_bytes: u64,
     pub(super) sessions: u64,
     pub(super) messages: u64,
     pub(super) message_bytes: u64,
@@ -133,6 +141,8 @@ impl ClusterSample {
             Ok(moves) => next.moves = Some(moves.iter().map(MoveStatus::from).collect()),
             Err(error) => next.faults.moves = Some(error),
         }
+        // Nodes of an earlier release do not say whether a messenger has run.
+        next.store.has_messenger |= next.gateways.as_ref().is_some_and(|all| !all.is_empty());
         next.totals = ClusterTotals::new(&next);
         next
     }
@@ -156,7 +166,8 @@ impl ClusterSample {
             }
         }
         let (gateways, moves) = (self.gateways.clone(), self.moves.clone());
-        ClusterSample { nodes, shards, gateways, moves, ..ClusterSample::default() }
+        let store = StoreSummary::new(&state.nodes, &state.placement);
+        ClusterSample { store, nodes, shards, gateways, moves, ..ClusterSample::default() }
     }
 }
 
@@ -177,6 +188,8 @@ impl NodeSample {
             zone: node.zone.clone(),
             state,
             reachable: node.status.is_some(),
+            fault: find_node_fault(node),
+            traffic: TrafficRates::of_nodes([node]),
             returning: node.returning,
             leads: led_shards().count(),
             replicas: node::count_replicas(info.node_id, &cluster.placement),
@@ -201,6 +214,7 @@ impl NodeSample {
             zone: std::mem::take(&mut self.zone),
             state: self.state,
             reachable: false,
+            fault: self.fault,
             returning: self.returning,
             replicas: self.replicas,
             ..last.clone()
@@ -208,11 +222,7 @@ impl NodeSample {
     }
 
     pub(super) fn format_state(&self) -> String {
-        node::format_state(self.state, self.fault())
-    }
-
-    pub(super) fn fault(&self) -> Option<&'static str> {
-        node::node_fault(self.returning, self.reachable, self.disk_almost_full == Some(true))
+        node::format_state(self.state, self.fault)
     }
 }
 
@@ -246,6 +256,8 @@ impl ShardSample {
             committed_index: status.committed_index,
             applied_index: status.applied_index,
             lag: committed.unwrap_or(0).saturating_sub(slowest.unwrap_or(0)),
+            keys: status.values,
+            memory_bytes: status.value_memory_bytes,
             sessions: status.sessions,
             messages: status.messages,
             message_bytes: status.message_bytes,

@@ -1,7 +1,7 @@
 //! Screen layout and key handling. The view draws into a frame of any size and needs no terminal.
 //!
 //! ```text
-//!  header   two lines of totals, one line of alarms
+//!  header   how many nodes may fail, the figures of the store and of a messenger, alarms
 //!  panes    the selected one has all the lines that it needs, the others share the rest
 //!  footer   the keys
 //! ```
@@ -24,7 +24,6 @@ use super::poll::PollResult;
 use super::rates::{ApplyRates, compute_apply_rates};
 use super::sample::ClusterSample;
 
-const HEADER_LINES: u16 = 3;
 /// Lines of a pane above its rows: the title and the column names.
 const PANE_HEADER_LINES: u16 = 2;
 
@@ -123,13 +122,20 @@ impl View {
     }
 
     pub(super) fn draw(&mut self, frame: &mut Frame<'_>, now: Duration) {
-        let parts = [Constraint::Length(HEADER_LINES), Constraint::Fill(1), Constraint::Length(1)];
+        let totals = header::header(self, now, frame.area().width);
+        let parts = [
+            Constraint::Length(totals.height() as u16),
+            Constraint::Fill(1),
+            Constraint::Length(1),
+        ];
         let [header, middle, footer] = frame.area().layout(&Layout::vertical(parts));
-        frame.render_widget(header::header(self, now, header.width), header);
+        frame.render_widget(totals, header);
         let contents = Pane::ALL.map(|pane| pane.content(&self.sample, Some(&self.rates)));
-        let wanted = contents.each_ref().map(|content| {
+        let wanted: [u16; Pane::ALL.len()] = std::array::from_fn(|index| {
+            let content = &contents[index];
             let rows = u16::try_from(content.rows.len().max(1)).unwrap_or(u16::MAX);
-            rows.saturating_add(PANE_HEADER_LINES)
+            let is_shown = index == self.selected_pane || Pane::ALL[index].is_shown(&self.sample);
+            if is_shown { rows.saturating_add(PANE_HEADER_LINES) } else { 0 }
         });
         let heights = pane_heights(middle.height, wanted, self.selected_pane);
         let areas = middle
@@ -155,7 +161,8 @@ impl View {
 
     fn footer(&self) -> Line<'static> {
         let space = if self.is_paused { "resume" } else { "pause" };
-        let panes = "n nodes  s shards  g gateways  m moves";
+        let gateways = if Pane::Gateways.is_shown(&self.sample) { "  g gateways" } else { "" };
+        let panes = format!("n nodes  s shards{gateways}  m moves");
         let keys = format!("q quit  space {space}  {panes}  Tab  ↑↓ PgUp PgDn");
         Line::styled(keys, Style::new().dim())
     }

@@ -9,11 +9,7 @@ use parking_lot::Mutex;
 use switchboard_api::v1;
 use switchboard_engine::{CommandStatus, Reply};
 
-use crate::limits::ACTIVITY_SECONDS;
-
-/// Each doubling of a latency has 2^3 buckets, so a quantile is off by an eighth at most.
-const BUCKET_BITS: u32 = 3;
-const BUCKETS: usize = (u32::BITS as usize) << BUCKET_BITS;
+use crate::{latencies::LatencyCounts, limits::ACTIVITY_SECONDS};
 
 /// What this node has committed as a leader.
 pub struct ActivityHistory {
@@ -37,14 +33,15 @@ struct RecentSeconds {
     /// The number of the current second, counted from the start of the node.
     number: u64,
     current: SecondTotals,
-    /// The number of batches of the current second in each latency bucket.
-    latencies: [u32; BUCKETS],
+    /// Of the batches of the current second.
+    latencies: LatencyCounts,
 }
 
 impl ActivityHistory {
     pub(crate) fn new(started_at: Instant) -> Self {
         let (ended, current) = (VecDeque::new(), SecondTotals::default());
-        let seconds = RecentSeconds { ended, number: 0, current, latencies: [0; BUCKETS] };
+        let seconds =
+            RecentSeconds { ended, number: 0, current, latencies: LatencyCounts::default() };
         Self { started_at, seconds: Mutex::new(seconds) }
     }
 
@@ -75,8 +72,7 @@ impl ActivityHistory {
         let mut seconds = self.seconds.lock();
         seconds.advance_to(self.second_of(now));
         if let Some(proposed_at) = proposed_at.into() {
-            let latency_us = now.saturating_duration_since(proposed_at).as_micros();
-            seconds.latencies[bucket_of(u32::try_from(latency_us).unwrap_or(u32::MAX))] += 1;
+            seconds.latencies.add(now.saturating_duration_since(proposed_at), 1);
         }
         let current = &mut seconds.current;
         current.stored = current.stored.saturating_add(stored);
@@ -110,38 +106,15 @@ impl RecentSeconds {
         if number <= self.number {
             return;
         }
-        let (commit_p50_us, commit_p99_us) = (self.quantile_us(50), self.quantile_us(99));
+        let commit_p50_us = self.latencies.quantile_us(50);
+        let commit_p99_us = self.latencies.quantile_us(99);
         let totals = std::mem::take(&mut self.current);
         self.ended.push_back(SecondTotals { commit_p50_us, commit_p99_us, ..totals });
         let idle = (self.number + 1..number).take(ACTIVITY_SECONDS);
         self.ended.extend(idle.map(|_| SecondTotals::default()));
         self.ended.drain(..self.ended.len().saturating_sub(ACTIVITY_SECONDS));
-        (self.number, self.latencies) = (number, [0; BUCKETS]);
+        (self.number, self.latencies) = (number, LatencyCounts::default());
     }
-
-    /// A quantile of the latencies of the current second; 0 if there are none.
-    fn quantile_us(&self, percent: u64) -> u32 {
-        let total: u64 = self.latencies.iter().copied().map(u64::from).sum();
-        let (rank, mut seen) = ((total * percent).div_ceil(100).max(1), 0);
-        let bucket = self.latencies.iter().position(|count| {
-            seen += u64::from(*count);
-            seen >= rank
-        });
-        bucket.map_or(0, lowest_us_of)
-    }
-}
-
-/// A bucket is the position of the highest bit of a latency, followed by the next bits.
-fn bucket_of(us: u32) -> usize {
-    let us = us.max(1 << BUCKET_BITS);
-    let fraction = (us >> (us.ilog2() - BUCKET_BITS)) - (1 << BUCKET_BITS);
-    ((us.ilog2() << BUCKET_BITS) + fraction) as usize
-}
-
-fn lowest_us_of(bucket: usize) -> u32 {
-    let (highest_bit, fraction) =
-        (bucket as u32 >> BUCKET_BITS, bucket as u32 % (1 << BUCKET_BITS));
-    ((1 << BUCKET_BITS) + fraction) << highest_bit.saturating_sub(BUCKET_BITS)
 }
 
 #[cfg(test)]
@@ -181,14 +154,5 @@ mod tests {
         acknowledge(&history, 1, 10, 1);
         assert_eq!(report_at(&history, ACTIVITY_SECONDS as u64).acknowledged[0], 1);
         assert_eq!(report_at(&history, 1 << 30).acknowledged, [0; ACTIVITY_SECONDS]);
-    }
-
-    #[test]
-    fn a_bucket_begins_at_most_an_eighth_below_its_latencies() {
-        for us in (8..100_000).chain([u32::MAX]) {
-            let lowest = lowest_us_of(bucket_of(us));
-            assert!(bucket_of(us) < BUCKETS && lowest <= us && us - lowest <= us / 8, "{us}");
-        }
-        assert_eq!(lowest_us_of(bucket_of(0)), 8, "0 would mean that nothing was committed");
     }
 }

@@ -21,6 +21,23 @@ fn a_healthy_cluster_needs_no_attention() {
 }
 
 #[test]
+fn gateways_are_missed_only_where_a_messenger_has_run() {
+    let mut view = ClusterView { gateways: Vec::new(), ..ClusterView::for_test(3) };
+    assert_eq!(problems(&view), ["Warning: No gateway is registered"]);
+    view.store.has_messenger = false;
+    assert_eq!(problems(&view), [""; 0]);
+}
+
+#[test]
+fn missing_copies_are_made_by_a_rebalance() {
+    let mut view = ClusterView::for_test(3);
+    view.nodes[0].alarms.push("1 of 3".to_owned());
+    view.nodes[0].alarm_names.push(COPIES_ALARM.to_owned());
+    assert_eq!(problems(&view), ["Warning: Copies are missing"]);
+    assert_eq!(find_items(&view)[0].action, Some(OperatorAction::Rebalance {}));
+}
+
+#[test]
 fn an_election_differs_from_a_lost_majority() {
     let mut view = ClusterView::for_test(3);
     view.lose_node(1);

@@ -42,6 +42,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "raft",
             "redis",
             "transport",
+            "wire",
         ],
     ),
     ("switchboard-replicated", &["admin", "api", "engine", "node", "raft", "service", "transport"]),

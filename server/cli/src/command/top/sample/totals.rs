@@ -48,8 +48,7 @@ impl ClusterTotals {
 
 fn alarms(sample: &ClusterSample) -> Vec<String> {
     let members = sample.nodes.iter().filter(|node| node.state != "removed");
-    let nodes =
-        members.filter_map(|node| Some(format!("node {}: {}", node.node_id, node.fault()?)));
+    let nodes = members.filter_map(|node| Some(format!("node {}: {}", node.node_id, node.fault?)));
     let shards = sample.shards.iter().filter(|shard| shard.leader == 0);
     let shards = shards.map(|shard| match shard.replicas_reachable {
         0 => format!("shard {}: no replica answers, so totals exclude it", shard.shard),

@@ -4,17 +4,24 @@ use std::time::Duration;
 
 use ratatui::style::{Style, Stylize};
 use ratatui::text::{Line, Span, Text};
+use switchboard_output::format::format_bytes;
 
 use super::View;
-use crate::command::top::panes::{format_bytes, format_duration, format_rate};
+use crate::command::store_figures::{format_rate, list_store_figures};
+use crate::command::top::panes::format_duration;
 use crate::command::top::sample::ClusterTotals;
 
-/// Two lines of totals and one of alarms. Figures that do not fit are left out.
+/// The totals, and one line of alarms. Figures that do not fit are left out.
 pub(super) fn header(view: &View, now: Duration, width: u16) -> Text<'static> {
     let totals = &view.sample.totals;
     let is_stale = view.sample.faults.store.is_some();
     let style = if is_stale { Style::new().dim() } else { Style::new() };
+    let store = &view.sample.store;
+    let tolerance =
+        view.last_answer.map(|_| store.describe_tolerance() + ".  ").unwrap_or_default();
     let cluster = [
+        Span::raw(if view.is_paused { "paused  " } else { "" }).bold(),
+        Span::raw(tolerance).bold(),
         labelled_figure("nodes up ", format!("{}/{}", totals.nodes_up, totals.nodes)),
         labelled_figure(
             "  shards led ",
@@ -23,7 +30,6 @@ pub(super) fn header(view: &View, now: Duration, width: u16) -> Text<'static> {
         labelled_figure("  entries/s ", format_total_rate(view)),
         labelled_figure("  moves ", format_or_unknown(totals.moves.map(|count| count as u64))),
         labelled_figure("  alarms ", totals.alarms.len().to_string()),
-        Span::raw(if view.is_paused { "  paused" } else { "" }).bold(),
     ];
     let content = [
         labelled_figure("sessions ", totals.sessions.to_string()),
@@ -31,9 +37,16 @@ pub(super) fn header(view: &View, now: Duration, width: u16) -> Text<'static> {
         labelled_figure("  bytes ", format_bytes(totals.message_bytes)),
         labelled_figure("  connections ", format_or_unknown(totals.connections)),
     ];
-    let (cluster, content) =
-        (fit_figures(cluster, width).style(style), fit_figures(content, width).style(style));
-    Text::from(vec![cluster, content, alarm_line(view, totals, now)])
+    let mut lines = vec![fit_figures(cluster, width)];
+    for figures in list_store_figures(store) {
+        let spans = figures.into_iter().enumerate().map(|(at, (label, value))| {
+            Span::raw(format!("{}{label} {value}", if at > 0 { "  " } else { "" }))
+        });
+        lines.push(fit_figures(spans, width));
+    }
+    lines.extend(store.has_messenger.then(|| fit_figures(content, width)));
+    let totals_lines = lines.into_iter().map(|line| line.style(style));
+    Text::from_iter(totals_lines.chain([alarm_line(view, totals, now)]))
 }
 
 /// Entries per second over all shards; a lower bound if some shards have no rate.
@@ -69,7 +82,7 @@ fn alarm_line(view: &View, totals: &ClusterTotals, now: Duration) -> Line<'stati
 
 /// Builds a line from as many leading `figures` as fit entirely in `width`. A truncated figure
 /// would show a wrong number.
-fn fit_figures<const N: usize>(figures: [Span<'static>; N], width: u16) -> Line<'static> {
+fn fit_figures(figures: impl IntoIterator<Item = Span<'static>>, width: u16) -> Line<'static> {
     let mut used = 0;
     let fitting = figures.into_iter().take_while(|figure| {
         used += figure.width();

@@ -34,9 +34,9 @@ fn draw_text(view: &mut View, width: u16, height: u16) -> String {
 
 /// Whether the first character of `part` is dimmed.
 fn is_dim(view: &mut View, part: &str) -> bool {
-    let terminal = draw(view, 120, 40);
+    let terminal = draw(view, 160, 40);
     let buffer = terminal.backend().buffer();
-    let line = |y: u16| (0..120).map(|x| buffer[(x, y)].symbol()).collect::<String>();
+    let line = |y: u16| (0..160).map(|x| buffer[(x, y)].symbol()).collect::<String>();
     let y = (0..40).find(|y| line(*y).contains(part)).expect(part);
     let x = u16::try_from(line(y).find(part).unwrap()).unwrap();
     buffer[(x, y)].modifier.contains(Modifier::DIM)
@@ -50,8 +50,11 @@ fn press(view: &mut View, code: KeyCode) -> KeyAction {
 fn all_parts_are_shown() {
     let faster = [1, 2, 3].map(|id| TestNode::new(id).applied(150));
     let mut view = view_of([poll_result(1, &three_nodes()), poll_result(3, &faster)]);
-    let text = draw_text(&mut view, 120, 40);
+    let text = draw_text(&mut view, 160, 40);
     for part in [
+        "1 node may fail.",
+        "keys 0  memory 0 B",
+        "reads/s 0.0",
         "nodes up 3/3",
         "shards led 2/2",
         "entries/s 50",
@@ -79,6 +82,15 @@ fn all_parts_are_shown() {
 }
 
 #[test]
+fn a_store_without_a_messenger_shows_nothing_of_it() {
+    let nodes = [1, 2, 3].map(|id| TestNode::new(id).applied(0));
+    let result = PollResult { gateways: Ok(Vec::new()), ..poll_result(1, &nodes) };
+    let text = draw_text(&mut view_of([result]), 160, 40);
+    assert!(text.contains("keys") && text.contains("writes/s"), "{text}");
+    assert!(["gateway", "message", "session"].iter().all(|word| !text.contains(word)), "{text}");
+}
+
+#[test]
 fn a_total_rate_without_some_shards_is_a_lower_bound() {
     let mut view = view_of([poll_result(1, &three_nodes()), poll_result(2, &three_nodes())]);
     assert!(draw_text(&mut view, 120, 40).contains("entries/s 0.0"));
@@ -92,13 +104,13 @@ fn a_total_rate_without_some_shards_is_a_lower_bound() {
 fn a_narrow_terminal_shows_fewer_columns_and_no_cut_figures() {
     let mut view = view_of([poll_result(1, &three_nodes())]);
     let text = draw_text(&mut view, 43, 24);
-    assert!(text.contains("1     active  2      2         20          \""), "{text}");
+    assert!(text.contains("1     active  2      2         0.0         \""), "{text}");
     assert!(!text.contains("64.0") && !text.contains("rack"), "{text}");
     assert!(text.contains("messages queued 200") && !text.contains("bytes 50"), "{text}");
     let text = draw_text(&mut view, 36, 24);
-    assert!(text.contains("replicas  sess…") && text.contains("2         20   \""), "{text}");
+    assert!(text.contains("replicas  read…") && text.contains("2         0.0  \""), "{text}");
     assert!(
-        !draw_text(&mut view, 34, 24).contains("ses…"),
+        !draw_text(&mut view, 34, 24).contains("rea…"),
         "too few characters of that column would be left"
     );
     assert!(draw_text(&mut view, 60, 24).contains("node 4 does no…"));
@@ -197,20 +209,20 @@ fn keys_quit_pause_and_select_panes() {
 fn a_pane_with_more_rows_than_lines_scrolls() {
     let nodes: Vec<TestNode> = (1..=30).map(TestNode::new).collect();
     let mut view = view_of([poll_result(1, &nodes)]);
-    // 10 rows fit: 16 lines minus 3 for the header, 1 for the footer, and 2 above the rows.
-    assert!(draw_text(&mut view, 100, 16).contains("nodes (1-10 of 30)"));
+    // 10 rows fit: 18 lines minus 5 for the header, 1 for the footer, and 2 above the rows.
+    assert!(draw_text(&mut view, 100, 18).contains("nodes (1-10 of 30)"));
     press(&mut view, KeyCode::Down);
-    assert!(draw_text(&mut view, 100, 16).contains("nodes (2-11 of 30)"));
+    assert!(draw_text(&mut view, 100, 18).contains("nodes (2-11 of 30)"));
     press(&mut view, KeyCode::PageDown);
-    assert!(draw_text(&mut view, 100, 16).contains("nodes (12-21 of 30)"));
+    assert!(draw_text(&mut view, 100, 18).contains("nodes (12-21 of 30)"));
     press(&mut view, KeyCode::End);
     press(&mut view, KeyCode::Down);
-    assert!(draw_text(&mut view, 100, 16).contains("nodes (21-30 of 30)"), "not past the last row");
+    assert!(draw_text(&mut view, 100, 18).contains("nodes (21-30 of 30)"), "not past the last row");
     press(&mut view, KeyCode::PageUp);
     press(&mut view, KeyCode::Home);
     press(&mut view, KeyCode::Up);
     assert!(
-        draw_text(&mut view, 100, 16).contains("nodes (1-10 of 30)"),
+        draw_text(&mut view, 100, 18).contains("nodes (1-10 of 30)"),
         "not before the first row"
     );
 }

@@ -11,12 +11,17 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::{client::conn::http1, upgrade};
 use hyper_util::rt::TokioIo;
+use rcgen::KeyPair;
 use serde_json::{Value, json};
 use switchboard_api::v1;
 use switchboard_core::SignedDeviceList;
+use switchboard_output::{CommandError, ErrorContext};
 use switchboard_sdk::Client;
+use switchboard_transport::read_pem_file;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 
@@ -25,7 +30,7 @@ macro_rules! files {
         /// The files below `/chat/`: path and contents.
         static FILES: &[(&str, &[u8])] = &[$($((
             concat!($prefix, $name),
-            include_bytes!(concat!("../../../../../client/web/", $folder, $name)),
+            include_bytes!(concat!("../../../../client/web/", $folder, $name)),
         ),)*)*];
     };
 }
@@ -109,9 +114,10 @@ static PAGE_VERSION: LazyLock<String> = LazyLock::new(|| {
 pub(super) struct Servers {
     /// The address of the gateway's WebSocket listener.
     pub(super) websocket: SocketAddr,
-    pub(super) store: Client,
+    /// Only `dev` has one, because it tells everybody the devices of any user.
+    pub(super) store: Option<Client>,
     /// The public VAPID key, with which browsers subscribe to Web Push.
-    pub(super) push_key: String,
+    pub(super) push_key: Option<String>,
 }
 
 /// Empty until the servers have started.
@@ -127,6 +133,13 @@ pub(super) fn router(servers: &RunningServers) -> Router {
         .route("/chat/devices/{user}", get(serve_devices))
         .route("/chat/{*path}", get(async |Path(path): Path<String>| serve_file(&path)))
         .with_state(servers.clone())
+}
+
+/// Returns the value that browsers pass to `subscribe` as `applicationServerKey`.
+pub(super) fn read_vapid_public_key(path: &std::path::Path) -> Result<String, CommandError> {
+    let pem = read_pem_file(path).context("cannot read `push.vapid_key_file`")?;
+    let key = KeyPair::from_pem(&pem).context("invalid key in `push.vapid_key_file`")?;
+    Ok(URL_SAFE_NO_PAD.encode(key.public_key_raw()))
 }
 
 async fn serve_page(State(servers): State<RunningServers>) -> Response {
@@ -172,7 +185,7 @@ fn starting_response() -> Response {
 
 async fn serve_config(State(servers): State<RunningServers>, headers: HeaderMap) -> Json<Value> {
     let gateways: Vec<String> = gateway_url(&servers, &headers).into_iter().collect();
-    let push_key = servers.get().map(|servers| &servers.push_key);
+    let push_key = servers.get().and_then(|servers| servers.push_key.as_ref());
     Json(
         json!({ "gateways": gateways, "push_key": push_key, "page_version": PAGE_VERSION.as_str() }),
     )
@@ -192,7 +205,7 @@ async fn serve_devices(
 /// their own number. Returns `None` if the store does not answer.
 async fn fetch_device_numbers(servers: &RunningServers, user: String) -> Option<Vec<u16>> {
     let request = v1::DevicesRequest { user: user.clone().into() };
-    let list = servers.get()?.store.devices(request).await.ok()?.device_list;
+    let list = servers.get()?.store.as_ref()?.devices(request).await.ok()?.device_list;
     let signed = list.map(|list| SignedDeviceList::from_bytes(list.signed.to_vec()));
     let verified = signed.and_then(|signed| signed.verify(user.as_bytes(), None).ok());
     let devices = verified.map_or_else(Vec::new, |(list, _)| list.devices);

@@ -1,0 +1,88 @@
+/** A store of one node that has only values. KEYS is their number. */
+import assert from "node:assert/strict";
+import { after, afterEach, test } from "node:test";
+import {
+  Console,
+  FOREIGN_HOST,
+  fillStore,
+  launchBrowser,
+  node,
+  problems,
+  redis,
+  switchboard,
+} from "./console.mjs";
+
+const KEYS = Number(process.env.KEYS ?? 737);
+const MARKUP = "<img src=x onerror=alert(1)>\u202e";
+const SHOWN_MARKUP = "<img src=x onerror=alert(1)>\\u{202e}";
+const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, colorScheme: "dark" };
+
+await fillStore(5, KEYS);
+const browser = await launchBrowser();
+const local = await Console.open(browser, node(5).url);
+after(() => browser.close());
+afterEach(() => assert.deepEqual(problems.splice(0), []));
+
+test("a store without a messenger is healthy, and shows its keys and nothing of a messenger", async () => {
+  await local.waitForHeading("No node may fail");
+  await local.waitForHeading("All is well");
+  await local.expect(
+    local.get("figure", "Keys and memory"),
+    new RegExp(`^${KEYS.toLocaleString("en")} keys`),
+  );
+  await local.expect(local.get("figure", "Writes"), /peak [1-9]/);
+  assert.doesNotMatch(
+    await local.page.locator("main").innerText(),
+    /gateway|mailbox|message|device/i,
+  );
+  await local.checkAccessibility();
+});
+
+test("keys are found page by page", async () => {
+  await local.findKeys("session:");
+  await local.expect(
+    local.get("region", "Keys"),
+    /50 keys on this page.*session:0000049\s+string\s+\d+ B\s+\d+ (h|min)/s,
+  );
+  await local.get("button", "Next page").click();
+  await local.get("button", "Show: session:0000050").waitFor();
+  await local.checkAccessibility();
+});
+
+test("on a phone, keys and values stay text, and a look and a deletion are audited", async () => {
+  await redis(5, ["HSET", MARKUP, MARKUP, MARKUP]);
+  const phone = await Console.open(browser, node(5).url, PHONE);
+  await phone.findKeys("<img");
+  await phone.get("button", `Show: ${SHOWN_MARKUP}`).waitFor();
+  await phone.checkAccessibility();
+  await phone.get("button", `Show: ${SHOWN_MARKUP}`).tap();
+  await phone.dialog.getByRole("cell", { name: SHOWN_MARKUP }).nth(1).waitFor();
+  await phone.checkAccessibility();
+  await phone.get("button", "Close").tap();
+  await phone.get("button", `Delete: ${SHOWN_MARKUP}`).tap();
+  await phone.get("button", "Delete the key").tap();
+  await phone.expect(phone.dialog, /The key is deleted/);
+  await phone.get("button", "Close").tap();
+  await phone.expect(phone.get("region", "Keys"), /\b0 keys/);
+  await local.expect(
+    local.get("region", "Audit"),
+    /Delete key "<img.*Show the value of key "<img/s,
+  );
+  await phone.page.close();
+});
+
+test("a key without the scope values sees no keys", async () => {
+  const created = await switchboard(
+    "key",
+    "create",
+    "viewer",
+    "--scope",
+    "cluster:read",
+    "--store",
+    node(5).address,
+  );
+  const remote = await Console.open(browser, node(5).url.replace("127.0.0.1", FOREIGN_HOST));
+  await remote.signIn(/sb_\w+/.exec(created)[0]);
+  await remote.findKeys("");
+  await remote.expect(remote.get("region", "Keys"), /needs a key with the scope values/);
+});

@@ -1,0 +1,126 @@
+//! `cluster prepare`, and the nodes that start from its folders.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+
+use switchboard_harness::{TestProcess, free_address, wait_until};
+
+use crate::dev::parse_json;
+use crate::support::{binary, command, run, start_process, text};
+
+/// Returns the addresses of the nodes.
+fn prepare(out: &Path, count: usize) -> Vec<String> {
+    let mut ports = Vec::new();
+    while ports.len() < count {
+        let port = free_address().port();
+        if ports.iter().all(|other| port.abs_diff(*other) > 2) {
+            ports.push(port);
+        }
+    }
+    let addresses = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}")));
+    let nodes = (1..).zip(&addresses).map(|(id, address)| format!("--node={id}={address}"));
+    let output = command(["cluster", "prepare", "--out"]).arg(out).args(nodes).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    addresses
+}
+
+fn start_node(out: &Path, id: usize) -> TestProcess {
+    let config = out.join(format!("node-{id}/store.toml")).display().to_string();
+    // The two ports after that of gRPC are not reserved for this test.
+    let args = ["--config", &config, "--http", "127.0.0.1:0", "--listen-resp", "127.0.0.1:0"];
+    let mut node = start_process([&["store"], &args[..]].concat());
+    node.wait_listening(3).unwrap();
+    node
+}
+
+/// Runs a command in a shell that has read the operator's variables.
+fn operate(out: &Path, line: &str) -> Output {
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", &format!(". \"$1\" && exec \"$2\" {line}"), "sh"]);
+    shell.arg(out.join("operator/env")).arg(binary().path()).output().unwrap()
+}
+
+/// The ids of the API keys by their names.
+fn list_keys(out: &Path) -> Option<BTreeMap<String, String>> {
+    let output = Some(operate(out, "key list --output json")).filter(|it| it.status.success())?;
+    let keys = parse_json(&text(&output.stdout));
+    let field = |key: &serde_json::Value, name: &str| key[name].as_str().unwrap().to_owned();
+    Some(keys.as_array()?.iter().map(|key| (field(key, "name"), field(key, "id"))).collect())
+}
+
+fn read_files(out: &Path) -> BTreeMap<PathBuf, String> {
+    let list = |dir: &Path| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let files = list(out).flat_map(|folder| list(&folder));
+    files.map(|file| (file.clone(), fs::read_to_string(file).unwrap())).collect()
+}
+
+#[test]
+fn secrets_are_private_and_nothing_is_overwritten() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("new");
+    prepare(&out, 3);
+    let files = read_files(&out);
+    let password = files[&out.join("operator/redis-password")].trim();
+    for (path, content) in &files {
+        let is_secret = content.contains("PRIVATE KEY") || content.contains("sb_");
+        let mode = fs::metadata(path).unwrap().permissions().mode();
+        assert!(!is_secret || mode & 0o077 == 0, "{path:?}");
+        assert_eq!(content.contains(password), path.ends_with("redis-password"), "{path:?}");
+    }
+    let authorities = Vec::from_iter(files.keys().filter(|path| path.ends_with("ca.key")));
+    assert_eq!(authorities, [&out.join("operator/ca.key")]);
+
+    let out = out.to_str().unwrap();
+    for (nodes, code) in [("4=a", 1), ("4=a,4=b", 2), ("4=a:1,5=a:3", 2)] {
+        let refused = run(["cluster", "prepare", "--out", out, "--node", nodes]);
+        assert_eq!(refused.status.code(), Some(code), "{nodes}: {}", text(&refused.stderr));
+        assert_eq!(read_files(out.as_ref()), files);
+    }
+}
+
+#[test]
+fn prepared_nodes_form_one_cluster_and_never_a_second_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("it's new");
+    let addresses = prepare(&out, 3);
+    let mut nodes = [3, 2, 1].map(|id| start_node(&out, id));
+    wait_until("the cluster has its keys", || list_keys(&out).is_some_and(|keys| keys.len() == 2));
+    let may_lose_one =
+        || text(&operate(&out, "cluster status").stdout).starts_with("1 node may fail.");
+    wait_until("the cluster has three copies", may_lose_one);
+    wait_until("a value is written", || operate(&out, "value put k v").status.success());
+
+    let password = fs::read_to_string(out.join("operator/redis-password")).unwrap();
+    let id = list_keys(&out).unwrap()["redis"].clone();
+    assert!(switchboard_store::hex(&switchboard_store::hash_key(password.trim())).starts_with(&id));
+    operate(&out, &format!("key revoke {id}"));
+
+    // The founder loses its disk.
+    nodes[2].kill().unwrap();
+    fs::remove_dir_all(out.join("node-1/data")).unwrap();
+    nodes[2] = start_node(&out, 1);
+    let remedy = format!("node add 1 {} --lost-disk", addresses[0]);
+    nodes[2].wait_for_message(&remedy);
+    assert!(!nodes[2].is_ready());
+    wait_until("the node is added again", || operate(&out, &remedy).status.success());
+    wait_until("the cluster has three copies again", may_lose_one);
+    wait_until("the value is read", || operate(&out, "value get k").stdout == b"v");
+    wait_until("the key stays revoked", || list_keys(&out).is_some_and(|keys| keys.len() == 1));
+}
+
+#[test]
+fn a_single_node_gets_its_keys_only_once() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path(), 1);
+    let mut node = start_node(dir.path(), 1);
+    let founding = dir.path().join("node-1/data/founding");
+    let has_keys = |count| list_keys(dir.path()).is_some_and(|keys| keys.len() == count);
+    wait_until("the node has its keys", || has_keys(2) && !founding.exists());
+    operate(dir.path(), &format!("key revoke {}", list_keys(dir.path()).unwrap()["redis"]));
+    node.restart().unwrap();
+    node.wait_ready().unwrap();
+    assert!(has_keys(1) && !founding.exists());
+}

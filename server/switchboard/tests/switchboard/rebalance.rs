@@ -1,0 +1,135 @@
+//! A store of one node gets two more: its missing copies are an alarm, and one command makes them.
+
+use std::path::Path;
+
+use serde_json::Value;
+use switchboard_harness::{TestProcess, store_addresses, wait_until};
+
+use crate::dev::parse_json;
+use crate::support::{run, run_successfully, server_binary, text};
+
+/// Larger than what a node keeps in memory.
+const VALUE_BYTES: usize = 100_000;
+
+/// Node 1 has all data, and the others are members without replicas.
+struct GrownStore {
+    nodes: Vec<TestProcess>,
+}
+
+impl GrownStore {
+    fn start(dir: &Path, flags: &[&str], node_count: u64) -> Self {
+        let start = |id: u64, flags: &[&str]| {
+            server_binary("store").start_store(id, &dir.join(id.to_string()), flags).unwrap()
+        };
+        let mut store = Self { nodes: vec![start(1, &[&["--single"], flags].concat())] };
+        store.nodes[0].wait_ready().unwrap();
+        store.must(&format!("value put large {}", "v".repeat(VALUE_BYTES)));
+        for id in 2..=node_count {
+            let node = start(id, &[]);
+            store.must(&format!("node add {id} {}", node.arg("--listen")));
+            store.nodes.push(node);
+        }
+        store
+    }
+
+    fn args(&self, line: &str) -> Vec<String> {
+        let line = format!("{line} --store {}", store_addresses(&self.nodes));
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    fn must(&self, line: &str) -> String {
+        run_successfully(self.args(line))
+    }
+
+    /// The output of `cluster status`, which fails while a node is unreachable.
+    fn status(&self) -> String {
+        text(&run(self.args("cluster status")).stdout)
+    }
+
+    fn count_shards(&self) -> usize {
+        parse_json(&self.must("shard list --output json")).as_array().unwrap().len()
+    }
+}
+
+#[test]
+fn missing_copies_are_an_alarm_and_never_called_balanced() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = GrownStore::start(dir.path(), &[], 3);
+    wait_until("the alarm is raised", || store.status().contains("only 1 of the 3 copies"));
+    let status = store.status();
+    assert!(
+        status.starts_with("No node may fail.\nkeys 1 ") && !status.contains("messages"),
+        "{status}"
+    );
+
+    store.nodes[1].kill().unwrap();
+    store.nodes[2].kill().unwrap();
+    let plan = text(&run(store.args("shard plan")).stdout);
+    assert!(!plan.contains("balanced"), "{plan}");
+}
+
+#[test]
+fn one_rebalance_makes_all_copies_so_that_the_first_node_may_be_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = GrownStore::start(dir.path(), &["--shards", "2"], 3);
+    let mut plan = Value::Null;
+    wait_until("all nodes can take replicas", || {
+        plan = parse_json(&store.must("shard rebalance --dry-run --output json"));
+        plan["moves"].as_array().unwrap().len() == 4
+    });
+    assert!(plan["bytes"].as_u64() >= Some(2 * VALUE_BYTES as u64), "{plan}");
+    let unconfirmed = run(store.args("shard rebalance"));
+    assert_eq!(unconfirmed.status.code(), Some(2), "{}", text(&unconfirmed.stderr));
+    assert!(text(&unconfirmed.stdout).contains("4 moves copy about"), "{unconfirmed:?}");
+
+    // On a busy machine, a node may seem to be down for a moment. The command then asks for a repeat.
+    wait_until("the cluster is even", || run(store.args("shard rebalance --yes")).status.success());
+    wait_until("the status says so", || store.status().starts_with("1 node may fail."));
+    assert!(!store.status().contains("copies"));
+    let repeated = parse_json(&store.must("shard rebalance --dry-run --output json"));
+    assert_eq!(repeated["moves"], Value::Array(Vec::new()));
+
+    store.nodes[0].kill().unwrap();
+    wait_until("the value is read", || {
+        run(store.args("value get large")).stdout.len() == VALUE_BYTES
+    });
+    wait_until("the status says so", || store.status().starts_with("No node may fail."));
+}
+
+#[test]
+fn a_rebalance_names_the_split_that_would_use_all_nodes_and_does_not_make_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = GrownStore::start(dir.path(), &[], 4);
+    let plan = store.must("shard rebalance --dry-run");
+    assert!(plan.contains("shard split --to 4") && plan.contains("{tag}"), "{plan}");
+    assert_eq!(store.count_shards(), 1);
+}
+
+#[test]
+fn a_look_or_a_refused_command_splits_nothing_and_a_move_says_so_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = GrownStore::start(dir.path(), &[], 1);
+    for (line, succeeds) in [
+        ("shard compare 15", true),
+        ("shard transfer-leader 15 --to 1", true),
+        ("shard move 15 --from 1 --to 4", false),
+        ("cell move 15 --to west", false),
+    ] {
+        let output = run(store.args(line));
+        let errors = text(&output.stderr);
+        assert_eq!(output.status.success(), succeeds, "{line}: {errors}");
+        assert_eq!(errors.contains("shard 15 is a part of shard 0"), succeeds, "{line}: {errors}");
+        assert_eq!(store.count_shards(), 1, "{line}");
+    }
+
+    let second = server_binary("store").start_store(2, &dir.path().join("2"), &[]).unwrap();
+    store.must(&format!("node add 2 {}", second.arg("--listen")));
+    let mut errors = String::new();
+    wait_until("the replica is added", || {
+        let moved = run(store.args("shard move 15 --to 2"));
+        errors += &text(&moved.stderr);
+        moved.status.success()
+    });
+    assert!(errors.contains("first splits the cluster into 16 shards"), "{errors}");
+    assert_eq!(store.count_shards(), 16);
+}
