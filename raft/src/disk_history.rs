@@ -252,14 +252,14 @@ mod tests {
 
     use super::*;
 
-    fn open_log(seed: u64) -> (Arc<dyn Files>, Log) {
-        let files: Arc<dyn Files> = Arc::new(SimFiles::new(seed));
-        let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
-        (files.clone(), Log::open(files, "/data".as_ref(), options).unwrap())
+    fn disk(seed: u64) -> Arc<dyn Files> {
+        Arc::new(SimFiles::new(seed))
     }
 
-    async fn start(node: NodeId, (files, log): &(Arc<dyn Files>, Log)) -> DiskHistory {
-        let history = DiskHistory::open(node, log.clone(), files.clone(), "/data".into()).unwrap();
+    async fn start(node: NodeId, files: Arc<dyn Files>) -> DiskHistory {
+        let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
+        let log = Log::open(files.clone(), "/data".as_ref(), options).unwrap();
+        let history = DiskHistory::open(node, log, files, "/data".into()).unwrap();
         history.save(true).await;
         history
     }
@@ -269,18 +269,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_copy_that_starts_beside_its_original_does_not_make_it_old() {
-        let (disk, peer) = (open_log(1), start(2, &open_log(2)).await);
-        let original = start(1, &disk).await;
+    async fn a_copy_that_starts_beside_its_original_does_not_replace_its_mark() {
+        let (copied_disk, peer) = (disk(1), start(2, disk(2)).await);
+        let marked_run = || peer.state.read().file.marks[&1].run_number;
+        let original = start(1, copied_disk.clone()).await;
         tell(&original, &peer, ReportOrigin::Response);
-        let copy = start(1, &disk).await;
+        let original_run = marked_run();
+        drop(original);
+        let copy = start(1, copied_disk).await;
         tell(&copy, &peer, ReportOrigin::Request);
-        tell(&peer, &original, ReportOrigin::Request);
-        assert!(!original.is_old());
+        assert_eq!(marked_run(), original_run);
 
         // Now the copy answers at the member's address, so it is the member.
         tell(&copy, &peer, ReportOrigin::Response);
-        tell(&peer, &original, ReportOrigin::Response);
-        assert!(original.is_old());
+        assert_eq!(marked_run(), original_run + 1);
     }
 }

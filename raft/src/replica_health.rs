@@ -12,10 +12,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use switchboard_engine::Shard;
 
-use crate::{planted_bugs, tasks};
+use crate::openraft::GroupRaft;
+use crate::{NodeId, planted_bugs, tasks};
 
 /// The hash of a replica's state after the entry at `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,12 +27,14 @@ pub(crate) struct StateDigest {
 }
 
 /// What the other voters of a group can do without this replica.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct OtherVoters {
     /// One of them is whole and current, so it can lead.
     pub(crate) has_stand_in: bool,
     /// They can elect a leader and commit.
     pub(crate) are_majority: bool,
+    /// Those that have reported a wrong replica.
+    pub(crate) wrong: Vec<NodeId>,
 }
 
 pub(crate) struct ReplicaHealth {
@@ -38,6 +42,7 @@ pub(crate) struct ReplicaHealth {
     is_stalled_alone: AtomicBool,
     has_stand_in: AtomicBool,
     has_other_majority: AtomicBool,
+    wrong_voters: Mutex<Vec<NodeId>>,
     /// The replica has diverged until the shard's count of imports reaches this number.
     whole_from_import: AtomicU64,
     hash_interval_ms: u64,
@@ -60,6 +65,7 @@ impl ReplicaHealth {
             is_stalled_alone: false.into(),
             has_stand_in: false.into(),
             has_other_majority: false.into(),
+            wrong_voters: Mutex::default(),
             whole_from_import: 0.into(),
             hash_interval_ms: u64::try_from(hash_interval.as_millis()).unwrap_or(u64::MAX).max(1),
             has_peers: false.into(),
@@ -73,6 +79,7 @@ impl ReplicaHealth {
         self.is_stalled_alone.store(is_alone, Ordering::Relaxed);
         self.has_stand_in.store(others.has_stand_in, Ordering::Relaxed);
         self.has_other_majority.store(others.are_majority, Ordering::Relaxed);
+        *self.wrong_voters.lock() = others.wrong;
         self.has_peers.store(has_peers, Ordering::Relaxed);
     }
 
@@ -99,6 +106,15 @@ impl ReplicaHealth {
 
     pub(crate) fn is_withdrawn(&self) -> bool {
         self.must_yield() || self.is_damaged_with_stand_in()
+    }
+
+    /// Whether another replica may answer a read that has failed here, if only once it is current.
+    pub(crate) fn may_get_stand_in(&self, raft: &GroupRaft) -> bool {
+        // A voter may have joined since the monitor's last look.
+        let metrics = raft.metrics().borrow_watched().clone();
+        let wrong = self.wrong_voters.lock();
+        let may_be_whole = |voter| voter != metrics.id && !wrong.contains(&voter);
+        metrics.membership_config.voter_ids().any(may_be_whole)
     }
 
     pub(crate) fn is_frozen(&self) -> bool {

@@ -185,7 +185,12 @@ impl ActiveRequest {
                 Some(StepHalt::Unreadable(error)) => {
                     tracing::error!(%error, "cannot read a value from the disk");
                     output.effects.clear();
-                    output.refuse(&*self.request.steps, &StepRefusal::Unreadable(error));
+                    let leader = &turn.rounds.leader;
+                    let refusal = match leader.health.may_get_stand_in(&leader.raft) {
+                        true => StepRefusal::AwaitsStandIn,
+                        false => StepRefusal::Unreadable(error),
+                    };
+                    output.refuse(&*self.request.steps, &refusal);
                     return Ok(());
                 }
                 Some(StepHalt::NeedsFile(info)) => {

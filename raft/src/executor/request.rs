@@ -78,6 +78,8 @@ pub enum StepRefusal {
     MemoryFull,
     DiskFull,
     Unreadable(FetchError),
+    /// A value is unreadable on this replica, and no other one can take over yet.
+    AwaitsStandIn,
     /// Its values kept changing or expiring while it ran.
     Contended,
     Panicked,

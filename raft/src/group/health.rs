@@ -20,6 +20,12 @@ impl Group {
         self.health.is_withdrawn()
     }
 
+    /// Whether another replica may answer a read that has failed on this one's disk.
+    #[must_use]
+    pub fn may_get_stand_in(&self) -> bool {
+        self.health.may_get_stand_in(&self.raft)
+    }
+
     /// Whether this replica is damaged, or differs from those of the majority.
     #[must_use]
     pub fn is_wrong(&self) -> bool {

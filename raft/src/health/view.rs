@@ -95,6 +95,9 @@ impl HealthView {
         let (mut others, mut working) = (OtherVoters::default(), 0);
         for voter in voters {
             let Some((report, replica)) = self.find_replica(*voter, group) else { continue };
+            if replica.is_wrong {
+                others.wrong.push(*voter);
+            }
             if report.is_disk_slow || report.is_disk_full || replica.is_frozen {
                 continue;
             }

@@ -14,8 +14,8 @@ pub(crate) fn unknown_position(position: u64) -> Status {
 /// A message cannot be read from the disk. The caller may repeat if another replica takes over.
 pub(crate) fn unreadable_message(replica: &Group, error: &dyn std::error::Error) -> Status {
     tracing::error!(%error, "cannot read a message from the disk");
-    if replica.is_withdrawn() {
-        return not_yet("this replica is damaged, and another one takes over");
+    if replica.may_get_stand_in() {
+        return not_yet("this replica is damaged, and another one may take over");
     }
     status(Code::DataLoss, "UNREADABLE", format!("cannot read a message: {error}"), None)
 }

@@ -277,8 +277,7 @@ pub(super) async fn load(group: &Group, info: ValueInfo) -> ValueResult<Option<V
     let read = read.map_err(|error| errors::internal(error.to_string()))?;
     read.map_err(|error| {
         tracing::error!(%error, "cannot read a value from the disk");
-        match group.is_withdrawn() {
-            // Another replica takes over.
+        match group.may_get_stand_in() {
             true => ValueCallError::NoLeader,
             false => ValueCallError::Unreadable(Arc::new(error)),
         }

@@ -75,6 +75,9 @@ impl StepBatch for RespBatch {
             StepRefusal::Unreadable(error) => {
                 RespError::new(format!("ERR cannot read a value: {error}"))
             }
+            StepRefusal::AwaitsStandIn => {
+                RespError::fixed("TRYAGAIN this replica cannot read the value; another one may")
+            }
             StepRefusal::Contended => CONTENDED,
             StepRefusal::Panicked => RespError::fixed("ERR internal error: nothing was written"),
             StepRefusal::ReadIsOutdated => RespError::fixed(

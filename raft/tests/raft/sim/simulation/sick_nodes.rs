@@ -103,7 +103,7 @@ impl Simulation {
         for shard in &GROUPS[1..] {
             self.commit_everywhere(
                 *shard,
-                Command::RaiseFormat(RaiseFormat { to: FORMAT_VALUES }),
+                &Command::RaiseFormat(RaiseFormat { to: FORMAT_VALUES }),
             )?;
         }
         self.run_clients(500)?;
@@ -150,7 +150,7 @@ impl Simulation {
                 self.is_observing = false;
                 self.processes[node].own_bug = Some(planted_bugs::APPLY_BY_WALL_CLOCK);
                 let expiry = Expiry::AfterMs(3_600_000);
-                self.commit_everywhere(SHARD, put("expiring", vec![1], expiry))?;
+                self.commit_everywhere(SHARD, &put("expiring", vec![1], expiry))?;
                 self.processes[node].own_bug = None;
             }
             OwnHistory => self.make_others_forget(node)?,
@@ -159,15 +159,15 @@ impl Simulation {
     }
 
     /// Waits until all running nodes have applied a command.
-    fn commit_everywhere(&mut self, group: GroupId, command: Command) -> CheckResult {
-        self.commit(group, &command)?;
+    fn commit_everywhere(&mut self, group: GroupId, command: &Command) -> CheckResult {
+        self.commit(group, command)?;
         self.run_clients(50)
     }
 
     /// Stores the kept value, and damages it or its key in a file with this extension.
     fn flip_bit(&mut self, node: usize, extension: &str) -> CheckResult {
         let data = Vec::from_iter((0..LARGE_BYTES).map(|_| self.random.next() as u8));
-        self.commit_everywhere(SHARD, put("kept", data.clone(), Expiry::Never))?;
+        self.commit_everywhere(SHARD, &put("kept", data.clone(), Expiry::Never))?;
         let group = self.replica(node, SHARD).expect("the node is up");
         assert!(group.shard().find_value(&key("kept")).is_some());
         if extension != "log" {
@@ -190,14 +190,14 @@ impl Simulation {
         let (forgetful, absent) = ((whole + 1) % NODES, (whole + 2) % NODES);
         self.is_observing = false;
         self.processes[absent].crash(NodeCrash::Kill, u64::MAX);
-        self.commit_everywhere(SHARD, Command::Tick)?;
+        self.commit_everywhere(SHARD, &Command::Tick)?;
         let copy = copy_disk(&self.processes[forgetful].disk, self.random.next());
-        self.commit_everywhere(SHARD, put("forgotten", vec![1], Expiry::Never))?;
+        self.commit_everywhere(SHARD, &put("forgotten", vec![1], Expiry::Never))?;
         self.run_clients(1_000)?;
         self.processes[whole].crash(NodeCrash::Kill, u64::MAX);
         self.swap_disk(forgetful, copy);
         self.processes[absent].restart_ms = Some(0);
-        self.commit_everywhere(SHARD, put("later", vec![2], Expiry::Never))?;
+        self.commit_everywhere(SHARD, &put("later", vec![2], Expiry::Never))?;
         self.processes[whole].restart_ms = Some(0);
         Ok(())
     }
