@@ -312,7 +312,9 @@ class CommandSource(random.Random):
                 return [self.one_of("cluster", "CLUSTER", "nothing")]
             case "COMMAND":
                 # Redis lists a sharded channel as a key. Here, every node serves it.
-                names = [name for name in (*NAMES, *IN_BLOCKS) if name != "SPUBLISH"]
+                # The ranks have the arity of Redis 7.2.
+                differing = "SPUBLISH", "ZRANK", "ZREVRANK"
+                names = [name for name in (*NAMES, *IN_BLOCKS) if name not in differing]
                 return ["INFO", *self.sample([*names, "nothing"], 3)]
             # The valid forms of these two take several commands: see `compare_keys`.
             case "SCAN":
