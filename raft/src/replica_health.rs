@@ -46,7 +46,7 @@ pub(crate) struct ReplicaHealth {
     /// The replica has diverged until the shard's count of imports reaches this number.
     whole_from_import: AtomicU64,
     hash_interval_ms: u64,
-    /// False for an only replica, which has nobody to compare with.
+    /// False if the group has no other replica. Then no hash is computed.
     has_peers: AtomicBool,
     digest: Arc<Mutex<DigestSlot>>,
 }
@@ -128,8 +128,8 @@ impl ReplicaHealth {
             && !planted_bugs::DAMAGED_REPLICA_SERVES.is_planted()
     }
 
-    /// Hashes the state if the entry that was just applied is the first of a period of log time. That
-    /// is the same entry on all replicas. `before_ms` is the log time before it.
+    /// Hashes the state once in each interval of log time, after the first entry of that interval.
+    /// So all replicas hash at the same entry. `before_ms` is the log time before the last entry.
     pub(crate) fn hash_if_due(&self, before_ms: u64) {
         // Groups have different offsets, so that they do not all hash at once.
         let offset_ms = u64::from(self.shard.group()) * (self.hash_interval_ms / 61);

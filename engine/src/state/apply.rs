@@ -91,7 +91,7 @@ impl ReplicatedState {
         Ok(replies)
     }
 
-    /// Advances log time, and frees what has expired, except values. Returns that time.
+    /// Advances log time and returns it. Frees everything that has expired, except values.
     fn begin_entry(&self, stamp_ms: u64) -> u64 {
         let (previous_ms, now_ms, rules, format) = {
             let mut header = self.header.write();

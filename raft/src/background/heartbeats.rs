@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_quorum_pauses_its_heartbeats_and_resumes_them() {
-        let (moment, timing) = (Duration::from_millis(1), ElectionTiming(ELECTION_TIMEOUT_MIN));
+        let moment = Duration::from_millis(1);
+        let timing = ElectionTiming(ELECTION_TIMEOUT_MIN);
         let is_heartbeat_due = |silence| is_heartbeat_due(silence, timing);
         let resumed = QUORUM_SILENCE_MAX + QUORUM_LOSS_PAUSE;
         assert!(is_heartbeat_due(Duration::ZERO));

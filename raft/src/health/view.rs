@@ -111,7 +111,7 @@ impl HealthView {
         others
     }
 
-    /// Whether new data would use up a reserve that the group needs for a majority.
+    /// Whether so many voters have a full disk that the others are no majority.
     pub(super) fn lacks_room(&self, voters: &[NodeId]) -> bool {
         let find = |voter: &NodeId| match *voter == self.node_id {
             true => Some(&self.own),

@@ -217,9 +217,11 @@ impl ServerFaultInjector<'_> {
         }
     }
 
-    /// Returns the time until `cluster status` has shown the sickness.
+    /// Returns how long `cluster status` took to show the sickness, or `None` if it never did.
     fn watch_sickness(&mut self, case: SickCase, stores: &[TestHost]) -> Result<Option<Duration>> {
-        let (began, mut alarm, mut has_restart) = (Instant::now(), None, case.has_restart);
+        let began = Instant::now();
+        let mut alarm = None;
+        let mut has_restart = case.has_restart;
         let awaits_alarm = case.sickness != Sickness::FlippedBit;
         while began.elapsed()
             < if alarm.is_none() && awaits_alarm { ALARM_TIMEOUT } else { SICKNESS_LENGTH }

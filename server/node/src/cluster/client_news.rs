@@ -1,9 +1,11 @@
 //! Brings publications and scripts to the Redis ports of all nodes, in all cells, and counts their
 //! subscriptions.
 //!
-//! News is not logged. It goes around a cut link through a third node. A node that does not answer in
-//! time may have missed it, so its subscribers are not counted. That node is told as soon as it answers,
-//! and closes their connections: that is how a subscriber of Redis learns of a gap.
+//! News is not written to the log. If the link to a node is cut, a third node passes the news on.
+//!
+//! A node that does not answer in time may have missed news, so its subscribers are not counted. When
+//! it answers again, it is told so and closes their connections. That is how a subscriber of Redis
+//! learns of a gap.
 
 use std::{
     collections::BTreeMap,

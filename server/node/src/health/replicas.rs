@@ -19,7 +19,8 @@ pub(super) fn is_full_replica(health: &NodeHealth, excuses_leaderless: bool) -> 
             && !group.is_withdrawn()
             && (group.staleness().ms.is_some_and(is_recent) || (excuses_leaderless && !has_leader))
     };
-    let (node, meta) = (replicas.node_id(), replicas.meta());
+    let node = replicas.node_id();
+    let meta = replicas.meta();
     let has_replica = |shard: u32| {
         let (is_placed, is_awaited) = replicas.read_meta(|meta| {
             let placement = meta.placement();

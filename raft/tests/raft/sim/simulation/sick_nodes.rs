@@ -187,7 +187,8 @@ impl Simulation {
 
     /// One of the others is down, and the second one returns on an older copy of its disk.
     fn make_others_forget(&mut self, whole: usize) -> CheckResult {
-        let (forgetful, absent) = ((whole + 1) % NODES, (whole + 2) % NODES);
+        let forgetful = (whole + 1) % NODES;
+        let absent = (whole + 2) % NODES;
         self.is_observing = false;
         self.processes[absent].crash(NodeCrash::Kill, u64::MAX);
         self.commit_everywhere(SHARD, &Command::Tick)?;
@@ -228,7 +229,8 @@ impl Simulation {
         while !(self.now_ms().is_multiple_of(100) && self.are_all_whole()) {
             if self.now_ms() > deadline_ms {
                 let nodes = self.processes.iter().map(|it| it.node().map(|node| node.health()));
-                let (findings, groups) = (Vec::from_iter(nodes), self.describe_groups());
+                let findings = Vec::from_iter(nodes);
+                let groups = self.describe_groups();
                 return violation("repair", format!("{findings:?}{groups}"));
             }
             // Hashes are compared only while entries are applied.

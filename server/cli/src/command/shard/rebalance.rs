@@ -244,7 +244,7 @@ impl RebalanceState {
         print_line(&[vec![plan], remarks].concat().join("\n"))
     }
 
-    /// Says what is not even yet among the healthy nodes, apart from the replicas.
+    /// Names a role, such as leading, that is still spread unevenly over the healthy nodes.
     fn find_uneven_roles(&self) -> Option<&'static str> {
         let is_usable = |node: &&list_nodes_response::Node| {
             node.state() == v1::NodeState::NodeActive && find_node_fault(node).is_none()

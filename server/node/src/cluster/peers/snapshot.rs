@@ -176,7 +176,8 @@ pub(crate) async fn receive(
         return Err(errors::invalid_peer_message(&ReceiveError::DiskFull));
     }
     let (chunks, received_chunks) = mpsc::channel::<Bytes>(limits::SNAPSHOT_CHUNKS_AHEAD_MAX);
-    let (node, partials) = (node.clone(), partial_snapshots.clone());
+    let node = node.clone();
+    let partials = partial_snapshots.clone();
     // The thread itself keeps the received part, because a broken connection may cancel this call.
     let writing = tokio::task::spawn_blocking(move || {
         let mut partial = match partials.take(group_id, id, offset) {
