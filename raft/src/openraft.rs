@@ -73,6 +73,12 @@ impl GroupRaft {
         Box::pin(self.with_raft_state(LatestMembership::of))
     }
 
+    /// The voters other than this replica, from openraft's metrics.
+    pub(crate) fn other_voters(&self) -> Vec<NodeId> {
+        let metrics = self.metrics().borrow_watched().clone();
+        metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id).collect()
+    }
+
     /// Makes the replica a candidate without waiting for an election timeout.
     pub(crate) fn start_election(&self) -> BoxFuture<'_, Result<(), Fatal<TypeConfig>>> {
         Box::pin(async { self.trigger().elect(false).await })

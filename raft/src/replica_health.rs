@@ -12,11 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use switchboard_engine::Shard;
 
-use crate::openraft::GroupRaft;
 use crate::{NodeId, planted_bugs, tasks};
 
 /// The hash of a replica's state after the entry at `index`.
@@ -108,13 +106,10 @@ impl ReplicaHealth {
         self.must_yield() || self.is_damaged_with_stand_in()
     }
 
-    /// Whether another replica may answer a read that has failed here, if only once it is current.
-    pub(crate) fn may_get_stand_in(&self, raft: &GroupRaft) -> bool {
-        // A voter may have joined since the monitor's last look.
-        let metrics = raft.metrics().borrow_watched().clone();
+    /// Whether one of `other_voters` may answer a read that has failed here, once it is current.
+    pub(crate) fn may_get_stand_in(&self, other_voters: &[NodeId]) -> bool {
         let wrong = self.wrong_voters.lock();
-        let may_be_whole = |voter| voter != metrics.id && !wrong.contains(&voter);
-        metrics.membership_config.voter_ids().any(may_be_whole)
+        other_voters.iter().any(|voter| !wrong.contains(voter))
     }
 
     pub(crate) fn is_frozen(&self) -> bool {
@@ -140,7 +135,8 @@ impl ReplicaHealth {
         {
             return;
         }
-        let (pending, imports) = (self.shard.begin_state_hash(), self.shard.import_count());
+        let pending = self.shard.begin_state_hash();
+        let imports = self.shard.import_count();
         let slot = self.digest.clone();
         tasks::spawn(async move {
             let (at, hash) = tasks::run_or_panic(move || pending.finish()).await;

@@ -186,9 +186,10 @@ impl ActiveRequest {
                     tracing::error!(%error, "cannot read a value from the disk");
                     output.effects.clear();
                     let leader = &turn.rounds.leader;
-                    let refusal = match leader.health.may_get_stand_in(&leader.raft) {
-                        true => StepRefusal::AwaitsStandIn,
-                        false => StepRefusal::Unreadable(error),
+                    let refusal = if leader.health.may_get_stand_in(&leader.raft.other_voters()) {
+                        StepRefusal::AwaitsStandIn
+                    } else {
+                        StepRefusal::Unreadable(error)
                     };
                     output.refuse(&*self.request.steps, &refusal);
                     return Ok(());

@@ -23,7 +23,7 @@ impl Group {
     /// Whether another replica may answer a read that has failed on this one's disk.
     #[must_use]
     pub fn may_get_stand_in(&self) -> bool {
-        self.health.may_get_stand_in(&self.raft)
+        self.health.may_get_stand_in(&self.raft.other_voters())
     }
 
     /// Whether this replica is damaged, or differs from those of the majority.
