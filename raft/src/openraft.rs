@@ -38,6 +38,7 @@ pub(crate) mod state_machine;
 mod storage_suite;
 pub(crate) mod transport;
 pub(crate) mod types;
+mod watch;
 pub(crate) mod wire;
 
 /// The openraft handle of one group. Clones are handles of the same group.

@@ -1,5 +1,5 @@
-//! openraft's runtime: Tokio, with boxed tasks. In a simulation, random numbers and wake-ups are
-//! repeatable.
+//! openraft's runtime: Tokio, with boxed tasks and a cheaper watch channel. In a simulation, random
+//! numbers are repeatable.
 //!
 //! openraft has a `DeterministicRng`, which keeps a seed for each task and panics in tasks that it
 //! did not spawn. Here the seed belongs to the thread, so that the same build also runs tests that
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
+use super::watch::OrderedWatch;
 use crate::tasks;
 
 /// The runtime of openraft in this crate.
@@ -26,11 +27,7 @@ impl AsyncRuntime for RaftRuntime {
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
-
-    #[cfg(not(feature = "simulation"))]
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
-    #[cfg(feature = "simulation")]
-    type Watch = crate::simulation::OrderedWatch;
+    type Watch = OrderedWatch;
 
     #[cfg(not(feature = "simulation"))]
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
