@@ -189,7 +189,12 @@ fn open_resp(address: SocketAddr, config: &StoreConfig) -> Result<RespListener, 
         RespOrder::Connection => StepOrder::Connection,
         RespOrder::Key => StepOrder::Key,
     };
-    let passwords = RespPasswords::load(config.resp_password_file.as_deref())
-        .map_err(StoreStartError::cannot_serve)?;
+    let passwords = RespPasswords::load(config.resp_password_file.as_deref()).map_err(|error| {
+        if error.is_configuration_error() {
+            StoreStartError::RespPasswords { reason: error.to_string() }
+        } else {
+            StoreStartError::cannot_serve(error)
+        }
+    })?;
     Ok(RespListener::new(listener, identity, needs_key, passwords, order))
 }

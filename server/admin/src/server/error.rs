@@ -30,6 +30,12 @@ pub enum StoreStartError {
     /// The certificate for the Redis protocol cannot be used.
     #[error(transparent)]
     RespCertificate(#[from] CertificateFileError),
+    /// The passwords for the Redis protocol are wrong. A missing file is [`Self::Serve`].
+    #[error("{reason}")]
+    RespPasswords {
+        /// What is wrong.
+        reason: String,
+    },
     /// Another node has seen a later state of this node's disk.
     #[error(
         "{} is an older copy of the disk of node {node_id}, which has forgotten votes and entries: \
@@ -74,7 +80,7 @@ impl StoreStartError {
     pub fn is_configuration_error(&self) -> bool {
         matches!(self, Self::Credentials(error) if error.is_configuration_error())
             || matches!(self, Self::RespCertificate(error) if is_wrong_content(error))
-            || matches!(self, Self::SecondCluster { .. })
+            || matches!(self, Self::RespPasswords { .. } | Self::SecondCluster { .. })
     }
 
     /// Whether another process uses the data directory.

@@ -42,6 +42,18 @@ pub enum RespPasswordError {
     TwoSources,
 }
 
+impl RespPasswordError {
+    /// True if a setting or the content of the file must be corrected. A missing file does not
+    /// count, because it may be mounted later.
+    #[must_use]
+    pub fn is_configuration_error(&self) -> bool {
+        match self {
+            Self::Unreadable(error) => error.kind() == io::ErrorKind::InvalidData,
+            Self::NotUnicode | Self::Count { .. } | Self::TwoSources => true,
+        }
+    }
+}
+
 /// One password, or two during a rotation.
 pub struct RespPasswords {
     file: Option<PathBuf>,

@@ -49,6 +49,37 @@ fn a_server_exits_with_1_if_a_key_file_is_missing_and_with_2_if_its_content_is_w
 }
 
 #[test]
+fn a_store_exits_with_1_if_its_password_file_is_missing_and_with_2_if_the_passwords_are_wrong() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::write(path("good"), "a\n").unwrap();
+    std::fs::write(path("empty"), "\n").unwrap();
+    std::fs::write(path("three"), "a\nb\nc\n").unwrap();
+    std::fs::write(path("latin-1"), b"s\xe9same\n").unwrap();
+    for (file, variable, exit_code) in [
+        (Some("missing"), None, 1),
+        (Some("empty"), None, 2),
+        (Some("three"), None, 2),
+        (Some("latin-1"), None, 2),
+        (Some("good"), Some("b"), 2),
+        (None, Some(""), 2),
+    ] {
+        let mut store = command(["store", "--single", "--data", &path("data")]);
+        for flag in ["--listen", "--http", "--listen-resp"] {
+            store.args([flag, "127.0.0.1:0"]);
+        }
+        if let Some(file) = file {
+            store.arg("--resp-password-file").arg(path(file));
+        }
+        store.envs(variable.map(|text| ("SWITCHBOARD_RESP_PASSWORD", text)));
+        let output = store.output().unwrap();
+        let errors = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(exit_code), "{file:?}, {variable:?}: {errors}");
+        assert!(errors.to_lowercase().contains("resp_password"), "{errors}");
+    }
+}
+
+#[test]
 fn the_error_for_an_address_in_use_names_the_flag_that_changes_it() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
