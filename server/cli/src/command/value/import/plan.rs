@@ -37,6 +37,11 @@ pub(super) enum KeyOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CopyStep {
     Note(NoteState, ValueDigest),
+    /// Notes a copy with this lifetime, which is longer than the one in Redis.
+    NoteLongerCopy {
+        digest: ValueDigest,
+        ttl_ms: u64,
+    },
     /// Writes the piece of the value with this index. The first one replaces the value.
     Piece(usize),
     Lengthen,
@@ -89,7 +94,14 @@ pub(super) fn plan_key(
         let steps = vec![CopyStep::Lengthen, CopyStep::Note(NoteState::Copied, digest)];
         return (KeyOutcome::Lengthened, steps);
     }
-    if !is_note_current(NoteState::Copied) {
+    if is_note_current(NoteState::Copied) {
+        return (KeyOutcome::Unchanged, steps);
+    }
+    // A copy does not follow a shorter lifetime, so its note must not either. Otherwise a removal
+    // would take the difference for a change by the application.
+    if exceeds(expected_ms, ttl_ms) {
+        steps.push(CopyStep::NoteLongerCopy { digest, ttl_ms: expected_ms });
+    } else {
         steps.push(CopyStep::Note(NoteState::Copied, digest));
     }
     (KeyOutcome::Unchanged, steps)
@@ -244,6 +256,20 @@ mod tests {
                 expected != KeyOutcome::LeftAlone
             );
             assert_eq!(outcome, expected);
+        }
+    }
+
+    #[test]
+    fn a_copy_is_still_removed_after_its_lifetime_has_become_shorter_in_redis() {
+        for (first_ms, left_ms) in [(30 * DAY_MS, 29 * DAY_MS), (NEVER_EXPIRES, NEVER_EXPIRES)] {
+            let stored = value(5, "a", left_ms);
+            let mut a_day_old = note(NoteState::Copied, 5, "a", first_ms);
+            a_day_old.time_left_ms -= DAY_MS;
+            let (_, steps) = plan_key(&source(&["a"], 14 * DAY_MS), &stored, &a_day_old);
+            assert_eq!(steps, [CopyStep::NoteLongerCopy { digest: digest("a"), ttl_ms: left_ms }]);
+
+            let renewed = note(NoteState::Copied, 5, "a", left_ms);
+            assert_eq!(plan_key(&source(&[], left_ms), &stored, &renewed).0, KeyOutcome::Removed);
         }
     }
 

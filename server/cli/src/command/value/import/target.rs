@@ -13,7 +13,9 @@ use switchboard_api::v1::{
 use switchboard_output::CommandError;
 use switchboard_sdk::Client;
 
-use super::note::{ImportNote, NEVER_EXPIRES, NoteState, SourceId, digest_value, note_ttl_ms};
+use super::note::{
+    ImportNote, NEVER_EXPIRES, NoteState, SourceId, ValueDigest, digest_value, note_ttl_ms,
+};
 use super::plan::{CopyStep, KeyOutcome, StoredKey, plan_key};
 use super::source::SourceValue;
 use crate::limits::{IMPORT_ATTEMPTS_MAX, IMPORT_BATCH_KEYS_MAX};
@@ -152,20 +154,18 @@ impl ImportTarget {
             if_version: Some(version),
             ..ValueWrite::new(operation, name_in(&self.namespace, source))
         };
+        let put_note = |state: NoteState, digest: ValueDigest, source_ttl_ms: u64| {
+            let note = ImportNote { state, version, source_ttl_ms, digest, source: self.source_id };
+            ValueWrite {
+                expiry: Some(Expiry::TtlMs(note_ttl_ms(source_ttl_ms))),
+                if_version: Some(copy.note_version),
+                ..ValueWrite::put(name_in(&self.notes, source), note.encode())
+            }
+        };
         Some(match *copy.steps.front()? {
-            CopyStep::Note(state, digest) => {
-                let note = ImportNote {
-                    state,
-                    version,
-                    source_ttl_ms: ttl_ms,
-                    digest,
-                    source: self.source_id,
-                };
-                ValueWrite {
-                    expiry: Some(Expiry::TtlMs(note_ttl_ms(ttl_ms))),
-                    if_version: Some(copy.note_version),
-                    ..ValueWrite::put(name_in(&self.notes, source), note.encode())
-                }
+            CopyStep::Note(state, digest) => put_note(state, digest, ttl_ms),
+            CopyStep::NoteLongerCopy { digest, ttl_ms } => {
+                put_note(NoteState::Copied, digest, ttl_ms)
             }
             CopyStep::Piece(index) => ValueWrite {
                 data: source.pieces[index].clone(),
@@ -215,7 +215,9 @@ impl KeyCopy {
     fn advance(&mut self, result: &write_values_response::Result) -> Result<(), &'static str> {
         if result.outcome() == WriteOutcome::Applied {
             match self.steps.pop_front() {
-                Some(CopyStep::Note(..)) => self.note_version = result.version,
+                Some(CopyStep::Note(..) | CopyStep::NoteLongerCopy { .. }) => {
+                    self.note_version = result.version;
+                }
                 Some(CopyStep::Piece(index)) => {
                     self.value_version = result.version;
                     self.is_partial = index + 1 < self.source.pieces.len();
