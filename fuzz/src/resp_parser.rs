@@ -16,7 +16,8 @@ use crate::{
 #[derive(Debug, PartialEq, Eq)]
 enum ParserEvent {
     Command(Vec<Bytes>),
-    TooLarge,
+    /// With the name of the command.
+    TooLarge(Option<Vec<u8>>),
     Error(RespSyntaxError),
     /// The input ends within a command, and this many bytes are left in the buffer.
     Incomplete(usize),
@@ -65,7 +66,9 @@ fn parse<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<ParserEvent> {
                 Ok(ParsedCommand::Words(words)) => {
                     events.push(ParserEvent::Command(words.to_vec()))
                 }
-                Ok(ParsedCommand::TooLarge) => events.push(ParserEvent::TooLarge),
+                Ok(ParsedCommand::TooLarge) => {
+                    events.push(ParserEvent::TooLarge(parser.command_name().map(<[u8]>::to_vec)));
+                }
                 Err(error) => {
                     events.push(ParserEvent::Error(error));
                     return events;

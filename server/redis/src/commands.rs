@@ -231,7 +231,7 @@ pub(crate) fn list_names() -> impl Iterator<Item = &'static str> {
     COMMANDS.iter().map(|(name, ..)| *name)
 }
 
-fn find_id(name: &[u8]) -> Option<CommandId> {
+pub(crate) fn find_id(name: &[u8]) -> Option<CommandId> {
     static BY_INITIAL: LazyLock<[Vec<CommandId>; 128]> = LazyLock::new(|| {
         let mut lists = [const { Vec::new() }; 128];
         for (id, name) in list_names().enumerate() {

@@ -306,6 +306,11 @@ impl RespConnection {
             let session = &mut self.session;
             let is_next = self.pipeline.is_empty() && self.output.len() < VALUE_RESPONSE_BYTES;
             match self.parser.parse(&mut self.input) {
+                Ok(Some(ParsedCommand::TooLarge)) => {
+                    session.plan.origin.command =
+                        self.parser.command_name().and_then(commands::find_id);
+                    commands::plan(session, &ParsedCommand::TooLarge);
+                }
                 Ok(Some(command)) => {
                     let key = if is_next { find_plain_get(session, &command) } else { None };
                     let is_answered = key.is_some_and(|key| {

@@ -46,6 +46,12 @@ impl RespParser {
         self.missing + self.to_skip > 0
     }
 
+    /// The name of the command that was returned last, unless the name itself was skipped.
+    #[must_use]
+    pub fn command_name(&self) -> Option<&[u8]> {
+        self.words.first().map(|name| &name[..])
+    }
+
     /// Takes the next command from `input`, or returns `None` if more bytes are needed.
     ///
     /// # Errors

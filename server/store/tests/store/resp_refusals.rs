@@ -53,6 +53,20 @@ async fn refusals_are_counted_by_command_and_cause_even_if_no_client_sees_them()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_is_too_large_to_be_read_is_counted_under_its_name() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let mut client = RespClient::connect(&store).await;
+    let large = vec![b'x'; 2 << 20];
+    let commands: [&[&[u8]]; 2] = [&[b"SET", b"session", &large], &[&large]];
+    for words in commands {
+        assert!(client.call_with(words).await.starts_with("-ERR the command is too large"));
+    }
+    let refusals = ["refused_other_too_large:count=1", "refused_set_too_large:count=1"];
+    assert_eq!(read_info(&mut client, "refusals").await, refusals);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn names_that_clients_make_up_stay_text_and_take_bounded_memory() {
     let (_dir, store) = start_with(|_| {}).await;
     let mut client = RespClient::connect(&store).await;
