@@ -18,6 +18,23 @@ use crate::{
     replies::split_array,
 };
 
+/// The first words of the store's own errors. Those that scripts make up cannot crowd them out.
+const OWN_ERROR_CODES: [&str; 13] = [
+    "BUSYKEY",
+    "CROSSSLOT",
+    "ERR",
+    "EXECABORT",
+    "LOADING",
+    "NOAUTH",
+    "NOPERM",
+    "NOPROTO",
+    "NOSCRIPT",
+    "OOM",
+    "TRYAGAIN",
+    "WRONGPASS",
+    "WRONGTYPE",
+];
+
 /// A place in the table of commands.
 pub(crate) type CommandId = usize;
 
@@ -99,7 +116,9 @@ impl CommandStats {
         let is_code = (1..=MADE_UP_NAME_BYTES_MAX).contains(&word.len())
             && word.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
         let mut errors = self.errors.lock();
-        let has_room = errors.len() < MADE_UP_NAMES_MAX || errors.contains_key(word);
+        let has_room = errors.len() < MADE_UP_NAMES_MAX
+            || errors.contains_key(word)
+            || OWN_ERROR_CODES.contains(&word);
         let code = if is_code && has_room { word } else { "ERR" };
         *errors.entry(code.to_owned()).or_default() += 1;
     }

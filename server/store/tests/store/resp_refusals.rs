@@ -86,6 +86,18 @@ async fn names_that_clients_make_up_stay_text_and_take_bounded_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn errors_that_scripts_make_up_do_not_hide_those_of_the_store() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let mut client = RespClient::connect(&store).await;
+    let words = ('A'..='Z').flat_map(|one| ('A'..='Z').map(move |other| format!("X{one}{other}")));
+    client.pipeline(words.map(|word| format!("EVAL \"return {{err = '{word} no'}}\" 0"))).await;
+    client.expect("SET text 1 => OK\nZCARD text => -WRONGTYPE").await;
+    let errors = read_info(&mut client, "errorstats").await;
+    assert!(errors.iter().any(|line| line == "errorstat_WRONGTYPE:count=1"), "{errors:?}");
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_dry_run_and_the_port_agree_on_the_subcommands() {
     let (_dir, store) = start_with(|_| {}).await;
     let mut client = RespClient::connect(&store).await;
