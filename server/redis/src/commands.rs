@@ -193,7 +193,7 @@ const COMMANDS: &[RespCommand] = &[
     ("flushdb", -1, NoKey, Database(|s, a| scan::flush(&mut s.plan, false, a))),
     ("flushall", -1, NoKey, Database(|s, a| scan::flush(&mut s.plan, true, a))),
 
-    ("ping", -1, NoKey, Keyless(RespSession::ping, |_, _| Ok(RespReply::status("PONG")))),
+    ("ping", -1, NoKey, Keyless(RespSession::ping, |_, a| ping_from_script(a))),
     ("echo", 2, NoKey, Keyless(|s, a| s.plan.reply(&echo(a)), |_, a| Ok(echo(a)))),
     ("hello", -1, NoKey, Connection(RespSession::hello)),
     ("auth", -2, NoKey, Connection(RespSession::auth)),
@@ -253,6 +253,14 @@ fn has_right_count((_, arity, ..): &RespCommand, words: &[Bytes]) -> bool {
 
 fn echo(arguments: &[Bytes]) -> RespReply {
     RespReply::text(arguments[0].clone())
+}
+
+fn ping_from_script(arguments: &[Bytes]) -> RespResult {
+    match arguments {
+        [] => Ok(RespReply::status("PONG")),
+        [_] => Ok(echo(arguments)),
+        _ => Err(RespError::argument_count("ping")),
+    }
 }
 
 fn to_action(&(name, _, keys, handler): &RespCommand) -> CommandAction {

@@ -50,6 +50,16 @@ async fn count_commits(store: &TestStore, keys: usize) -> usize {
 }
 
 #[tokio::test]
+async fn ping_has_the_same_replies_in_a_script() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let steps = r#"EVAL "return redis.call('PING')" 0 => PONG
+                   EVAL "return redis.call('PING', 'hello')" 0 => hello
+                   EVAL "return redis.call('PING', 'a', 'b')" 0 => -ERR wrong number"#;
+    RespClient::connect(&store).await.expect(steps).await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test]
 async fn commands_that_arrive_together_share_a_commit() {
     let (_dir, store) = start_with(|_| {}).await;
     let lines = (0..100).flat_map(|n| [format!("{MOVE_ONE} sum k{n}"), format!("GET k{n}")]);
