@@ -14,7 +14,7 @@ use crate::peers::redis::{DURABLE, RedisServer};
 use crate::run::BenchRun;
 use crate::slow_disk::SlowDisk;
 
-const LOADS: [&str; 3] = ["visit", "login", "hot"];
+const LOADS: [&str; 4] = ["visit", "login", "hot", "window"];
 const SECONDS: u64 = 4;
 /// The client leaves the other cores to the servers, which have no password.
 const CLIENT_SETTINGS: [(&str, &str); 2] = [("TOKIO_WORKER_THREADS", "1"), ("REDISCLI_AUTH", "")];

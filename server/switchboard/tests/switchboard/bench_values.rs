@@ -7,7 +7,7 @@ use crate::value_import::RedisServer;
 #[test]
 fn each_load_runs_without_errors_and_leaves_only_its_own_keys_with_lifetimes() {
     let mut server = RedisServer::start();
-    for load in ["visit", "login", "hot", "read", "write"] {
+    for load in ["visit", "login", "hot", "window", "read", "write"] {
         let line = format!(
             "bench values --redis {} --load {load} --users 3 --connections 2 --in-flight 3 \
              --warmup 0 --seconds 0.3 --quiet --output json",

@@ -1,6 +1,7 @@
 //! The commands that each load sends.
 
 use std::sync::{Arc, OnceLock};
+use std::time::UNIX_EPOCH;
 
 use clap::ValueEnum;
 use serde::Serialize;
@@ -13,6 +14,7 @@ pub(super) const SESSION_BYTES: usize = 1_024;
 const LOGIN_BYTES: usize = 256;
 const LOGINS_PER_USER: u32 = 4;
 const SAVED_SESSION_SHARE: f64 = 0.1;
+const WINDOW_MS: u128 = 1_000;
 /// The user whose counter is the hot key.
 const HOT_USER: u64 = 0;
 
@@ -26,6 +28,8 @@ pub enum ValuesLoad {
     Login,
     /// A script counts every request in the same key
     Hot,
+    /// A transaction adds the request to its user's sorted set, and counts those of the last second
+    Window,
     /// GET of a session of 1 KiB
     Read,
     /// SET of a session of 1 KiB
@@ -79,7 +83,7 @@ impl VisitorGroup {
                 let expire = ["EXPIRE", &set, &self.traffic.ttl_seconds];
                 self.connection.transact(&[&add, &expire]).await
             }
-            ValuesLoad::Hot | ValuesLoad::Write => Ok(()),
+            ValuesLoad::Hot | ValuesLoad::Window | ValuesLoad::Write => Ok(()),
         }
     }
 
@@ -112,6 +116,18 @@ impl VisitorGroup {
     async fn count_request(&self, user: u64) -> Result<(), VisitorError> {
         let key = self.key("rate", user);
         self.connection.call("EVALSHA", &[&self.script_hash, "1", &key]).await.map(drop)
+    }
+
+    async fn count_in_window(&self, user: u64) -> Result<(), VisitorError> {
+        let key = self.key("window", user);
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+        let start_ms = now_ms.saturating_sub(WINDOW_MS).to_string();
+        let request = rand::random::<u64>().to_string();
+        let forget = ["ZREMRANGEBYSCORE", &key, "0", &start_ms];
+        let add = ["ZADD", &key, &now_ms.to_string(), &request];
+        let count = ["ZCARD", &key];
+        let expire = ["EXPIRE", &key, &self.traffic.ttl_seconds];
+        self.connection.transact(&[&forget, &add, &count, &expire]).await
     }
 
     async fn read_session(&self, user: u64) -> Result<(), VisitorError> {
@@ -148,6 +164,7 @@ impl LoadTarget for VisitorGroup {
             ValuesLoad::Visit => self.visit(user, number).await,
             ValuesLoad::Login => self.log_in(user).await,
             ValuesLoad::Hot => self.count_request(HOT_USER).await,
+            ValuesLoad::Window => self.count_in_window(user).await,
             ValuesLoad::Read => self.read_session(user).await,
             ValuesLoad::Write => self.save_session(user).await,
         };
