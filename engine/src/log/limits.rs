@@ -69,6 +69,8 @@ pub const METHOD_TRIAL_BYTES: usize = 16 * 1024;
 pub const METHOD_TRIALS: usize = 7;
 /// Time limit for measuring the write methods, in milliseconds.
 pub const METHOD_TRIAL_MS: u64 = 50;
+/// While buffered writes are ahead, the trials may be this many times as many, and take as much longer.
+pub(super) const METHOD_CONFIRMATION_FACTOR: u32 = 8;
 
 /// Size of the record header in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 36;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::error::FileError;
 use super::frame::buffer::FrameBuffer;
-use super::limits::{METHOD_TRIAL_BYTES, METHOD_TRIAL_MS, METHOD_TRIALS};
+use super::limits::{METHOD_CONFIRMATION_FACTOR, METHOD_TRIAL_BYTES, METHOD_TRIAL_MS, METHOD_TRIALS};
 use super::options::{LogOptions, WriteMethod, WriterMode};
 use super::segment::SegmentFile;
 use crate::fs::{FileHandle, Files, OpenMode, lacks_descriptors};
@@ -108,28 +108,33 @@ fn is_direct_writing_better(
     let mut zeros = FrameBuffer::default();
     zeros.clear(METHOD_TRIAL_BYTES);
     zeros.resize(METHOD_TRIAL_BYTES);
-    let mut offset = unused_from;
-    let mut time_write = |output: &SegmentOutput| {
-        offset += METHOD_TRIAL_BYTES as u64;
-        output.write(newest, &zeros, offset - METHOD_TRIAL_BYTES as u64)
+    let time_write = |output: &SegmentOutput, place: usize| {
+        output.write(newest, &zeros, unused_from + (place * METHOD_TRIAL_BYTES) as u64)
     };
     // The first write after opening has extra costs, so its time is not counted.
-    time_write(&buffered)?;
+    time_write(&buffered, 0)?;
     let started = now();
-    let (mut direct_times, mut buffered_times) = (Vec::new(), Vec::new());
-    for trial in 0..METHOD_TRIALS {
-        match time_write(&direct) {
+    let mut direct_times = Vec::new();
+    let mut buffered_times = Vec::new();
+    while needs_further_trial(&direct_times, &buffered_times, elapsed(started)) {
+        let place = 1 + 2 * (direct_times.len() % METHOD_TRIALS);
+        match time_write(&direct, place) {
             Ok(time) => direct_times.push(time),
             // Some file systems open a file for direct writes, but refuse the writes.
             Err(e) if e.error.kind() == io::ErrorKind::InvalidInput => return Ok(false),
             Err(e) => return Err(e),
         }
-        buffered_times.push(time_write(&buffered)?);
-        if trial > 0 && elapsed(started) > Duration::from_millis(METHOD_TRIAL_MS) {
-            break;
-        }
+        buffered_times.push(time_write(&buffered, place + 1)?);
     }
     Ok(prefers_direct(&direct_times, &buffered_times))
+}
+
+/// On a busy machine, all of a few direct writes may be delayed. So buffered writes have to stay
+/// ahead for many more trials.
+fn needs_further_trial(direct: &[Duration], buffered: &[Duration], spent: Duration) -> bool {
+    let factor = if prefers_direct(direct, buffered) { 1 } else { METHOD_CONFIRMATION_FACTOR };
+    let has_time = spent <= Duration::from_millis(METHOD_TRIAL_MS) * factor;
+    direct.len() < 2 || (has_time && direct.len() < METHOD_TRIALS * factor as usize)
 }
 
 /// Compares the fastest write of each method, because other processes can only make a write slower.
@@ -165,5 +170,15 @@ mod tests {
         let buffered = us([115, 120, 118, 3_000, 125]);
         assert!(prefers_direct(&us([4_000, 80, 2_500, 900, 6_000]), &buffered));
         assert!(!prefers_direct(&us([400, 420, 410, 390, 405]), &buffered));
+    }
+
+    #[test]
+    fn a_few_delayed_direct_writes_do_not_end_the_trials() {
+        let quick = [Duration::from_micros(120); METHOD_TRIALS];
+        let delayed = [Duration::from_millis(9); METHOD_TRIALS];
+        let spent = Duration::from_millis(METHOD_TRIAL_MS + 1);
+        assert!(needs_further_trial(&delayed, &quick, spent));
+        assert!(!needs_further_trial(&quick, &quick, Duration::ZERO));
+        assert!(!needs_further_trial(&delayed, &quick, spent * METHOD_CONFIRMATION_FACTOR));
     }
 }
