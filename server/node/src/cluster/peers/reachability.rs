@@ -56,3 +56,32 @@ impl PeerNodes {
         refusals.chain(unreached).chain(claimed).chain(self.cell_alarms()).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, time::Duration};
+
+    use switchboard_engine::{Formats, NodeInfo};
+    use switchboard_transport::Credentials;
+
+    use crate::cluster::peers::{PeerNodes, membership::Membership};
+
+    #[tokio::test]
+    async fn a_node_that_loads_its_data_raises_no_advertise_alarm_on_the_others() {
+        // Like such a node, it accepts connections, never answers, and calls nobody.
+        let loading = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = loading.local_addr().expect("bound").to_string();
+        let members = vec![NodeInfo { node_id: 2, address, disk_id: [2; 16] }];
+        let membership = Membership { cluster_id: [7; 16], as_of: 0, members };
+        let dir = tempfile::tempdir().expect("a directory");
+        let peers = PeerNodes::open(1, Formats::OF_THIS_BUILD, dir.path(), Credentials::default())
+            .expect("an empty directory opens");
+        peers.table.write().membership = Some(Arc::new(membership));
+        peers.connect([1; 16]);
+        while !peers.is_connected(2) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(peers.open_link_count(), 0, "no stream from that node is expected yet");
+        peers.disconnect();
+    }
+}
