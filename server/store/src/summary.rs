@@ -3,7 +3,9 @@
 
 use serde::Serialize;
 use switchboard_admin::replica_status;
-use switchboard_api::v1::{self, list_nodes_response::Node};
+use switchboard_api::v1::{self, catch_up_status::Phase, list_nodes_response::Node};
+
+use crate::limits::LAG_ATTENTION_ENTRIES;
 
 /// The alarms of a node that answers but cannot be relied on, each with its description.
 const SICKNESSES: &[(&str, &str)] = &[
@@ -121,20 +123,34 @@ pub fn find_node_fault(node: &Node) -> Option<&'static str> {
     status.disk_almost_full.then_some("disk almost full").or(sickness)
 }
 
+/// True if a leader reports that the replica of `node_id` is too far behind to take part in commits.
+/// `shard` is `None` for the meta group.
+fn is_far_behind(nodes: &[Node], shard: Option<u32>, node_id: u64) -> bool {
+    let statuses = nodes.iter().filter_map(|node| node.status.as_ref());
+    statuses
+        .flat_map(|status| &status.catch_ups)
+        .filter(|it| it.shard == shard && it.node_id == node_id)
+        .any(|it| it.phase() != Phase::Log || it.entries_behind >= LAG_ATTENTION_ENTRIES)
+}
+
 /// The fewest healthy voters that a shard or the meta group has beyond its majority.
 fn count_spare_nodes(nodes: &[Node], placement: &[v1::ShardInfo]) -> Option<usize> {
     let id_of = |node: &Node| node.node.as_ref().map_or(0, |info| info.node_id);
     let meta_voters = Vec::from_iter(nodes.iter().filter(|node| node.meta_voter).map(id_of));
-    let groups = placement.iter().map(|shard| &shard.replica_node_ids).chain([&meta_voters]);
-    let count_spare = |voters: &Vec<u64>| {
+    let shards = placement.iter().map(|info| (Some(info.shard), &info.replica_node_ids));
+    let groups = shards.chain([(None, &meta_voters)]);
+    let count_spare = |(shard, voters): (Option<u32>, &Vec<u64>)| {
         let members = || nodes.iter().filter(|node| voters.contains(&id_of(node)));
         let majority = voters.len() / 2 + 1;
         let answering = members().filter(|node| node.status.is_some()).count();
-        let healthy = members().filter(|node| find_node_fault(node).is_none()).count();
+        let healthy = members()
+            .filter(|node| find_node_fault(node).is_none())
+            .filter(|node| !is_far_behind(nodes, shard, id_of(node)))
+            .count();
         (answering >= majority).then(|| healthy.saturating_sub(majority))
     };
     // The shards of other cells have no voters here. `None` is the least of all results.
-    groups.filter(|voters| !voters.is_empty()).map(count_spare).min().flatten()
+    groups.filter(|(_, voters)| !voters.is_empty()).map(count_spare).min().flatten()
 }
 
 #[cfg(test)]
@@ -185,5 +201,31 @@ mod tests {
         }
         nodes[0].status = Some(with_alarm("single"));
         assert_eq!(nodes_may_fail(&nodes, &[&[1, 2, 3]]), Some(1));
+    }
+
+    #[test]
+    fn a_replica_that_catches_up_counts_as_failed() {
+        for (shard, node_id, phase, entries_behind, expected) in [
+            (Some(0), 3, Phase::Transfer, 1, 0),
+            (None, 3, Phase::Install, 1, 0),
+            (Some(0), 3, Phase::Log, LAG_ATTENTION_ENTRIES, 0),
+            (Some(0), 3, Phase::Log, LAG_ATTENTION_ENTRIES - 1, 1),
+            // The target of a move has no vote yet.
+            (Some(0), 4, Phase::Transfer, 1, 1),
+        ] {
+            let catch_up = v1::CatchUpStatus {
+                shard,
+                node_id,
+                phase: phase.into(),
+                entries_behind,
+                ..Default::default()
+            };
+            let mut nodes = nodes(4);
+            nodes[3].meta_voter = false;
+            nodes[0].status =
+                Some(v1::StatusResponse { catch_ups: vec![catch_up], ..Default::default() });
+            let found = nodes_may_fail(&nodes, &[&[1, 2, 3]]);
+            assert_eq!(found, Some(expected), "node {node_id} in {phase:?}");
+        }
     }
 }
