@@ -73,6 +73,12 @@ impl PeerLinks {
         linked.map(|(peer, link)| (*peer, link.report.clone())).collect()
     }
 
+    /// The peers that answer this node, but cannot call it.
+    pub(super) fn list_one_way(&self, now: Duration) -> BTreeMap<NodeId, Arc<HealthReport>> {
+        let one_way = self.fresh(now).filter(|(peer, _)| self.is_unlinked(**peer, now));
+        one_way.filter_map(|(peer, link)| Some((*peer, link.report.clone()?))).collect()
+    }
+
     pub(super) fn list_heard(&self, now: Duration) -> Vec<NodeId> {
         self.fresh(now).filter(|(_, link)| link.report.is_some()).map(|(peer, _)| *peer).collect()
     }

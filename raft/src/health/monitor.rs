@@ -144,7 +144,8 @@ impl HealthMonitor {
             replicas: groups.iter().map(|group| (group.id(), describe_replica(group))).collect(),
         };
         let (node_id, peers) = (self.local.id(), self.links.list_linked(now));
-        HealthView { node_id, is_stalled, own, peers, findings: Vec::new() }
+        let one_way_peers = self.links.list_one_way(now);
+        HealthView { node_id, is_stalled, own, peers, one_way_peers, findings: Vec::new() }
     }
 
     /// Logs what has begun and what has ended.

@@ -1,5 +1,6 @@
 //! The latest judgement, and how this node compares with its peers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,6 +33,8 @@ pub(crate) struct HealthView {
     pub(super) is_stalled: bool,
     pub(super) own: HealthReport,
     pub(super) peers: LinkedPeers,
+    /// The peers that answer this node, but cannot call it.
+    pub(super) one_way_peers: BTreeMap<NodeId, Arc<HealthReport>>,
     pub(crate) findings: Vec<HealthFinding>,
 }
 
@@ -62,6 +65,23 @@ impl HealthView {
         // A disk that has room for only a moment must not get the lead back.
         let handicap = Handicap { is_weak: report.is_recovering, ..rate(report, group) };
         (!handicap.is_unfit && handicap < self.rate_own(group)).then_some(handicap)
+    }
+
+    /// Like [`Self::rate_relief`], for a peer that cannot call this node. Such a peer cannot forward
+    /// requests to this leader, and never stands for election while heartbeats arrive.
+    pub(crate) fn rate_one_way_relief(
+        &self,
+        peer: NodeId,
+        group: GroupId,
+        voters: &[NodeId],
+    ) -> Option<Handicap> {
+        let report = self.one_way_peers.get(&peer)?;
+        // The peer counts its link to this node only if a third node hears this one.
+        let handicap = Handicap { cut_links: report.cut_links.max(1), ..rate(report, group) };
+        let is_better = !handicap.is_unfit && handicap.cut_links < self.own.cut_links;
+        // The peer must win the election without the vote of this node.
+        let reached = voters.iter().filter(|it| **it == peer || report.heard.contains(it)).count();
+        (is_better && is_majority(reached, voters)).then_some(handicap)
     }
 
     /// Whether `peer` is known to be worse off than this node, so that it would return the lead.
@@ -202,6 +222,23 @@ mod tests {
         assert!(!one_full.lacks_room(&VOTERS) && one_full.rate_relief(2, GROUP).is_some());
         assert!(view_of(1, &[well(), full(), full()]).lacks_room(&VOTERS));
         assert_eq!(view_of(1, &[full(), full(), full()]).rate_relief(2, GROUP), None);
+    }
+
+    #[test]
+    fn a_peer_that_cannot_call_the_leader_relieves_it_only_with_a_majority_of_its_own() {
+        let is_relieved = |cut_links, heard| {
+            let peer = HealthReport { heard, silent: vec![1], ..well() };
+            let view = HealthView {
+                node_id: 1,
+                own: HealthReport { cut_links, ..well() },
+                one_way_peers: [(2, Arc::new(peer))].into(),
+                ..HealthView::default()
+            };
+            view.rate_one_way_relief(2, GROUP, &VOTERS).is_some()
+        };
+        assert!(is_relieved(2, vec![3]));
+        assert!(!is_relieved(2, Vec::new()), "node 2 would get no vote");
+        assert!(!is_relieved(1, vec![3]), "node 2 is no better off");
     }
 
     #[test]

@@ -38,12 +38,15 @@ async fn relieve(group: &Group, view: &HealthView) {
 
 /// The group takes no writes until the new leader has all entries, so that one must be near.
 fn choose_relief(group: &Group, view: &HealthView) -> Option<NodeId> {
+    let voters = group.known_voters();
     let rate = |voter: NodeId| {
-        let handicap = view.rate_relief(voter, group.id())?;
+        let handicap = view
+            .rate_relief(voter, group.id())
+            .or_else(|| view.rate_one_way_relief(voter, group.id(), &voters))?;
         let progress = group.replication_progress(voter)?;
         let is_near = progress.is_near(RELIEF_ENTRIES_BEHIND_MAX);
         is_near.then_some((handicap, Reverse(progress.matched), voter))
     };
-    let voters = group.known_voters().into_iter().filter(|_| group.has_recent_quorum());
-    voters.filter_map(rate).min().map(|(.., voter)| voter)
+    let candidates = voters.iter().copied().filter(|_| group.has_recent_quorum());
+    candidates.filter_map(rate).min().map(|(.., voter)| voter)
 }

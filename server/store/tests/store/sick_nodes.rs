@@ -10,7 +10,7 @@ use switchboard_engine::{Expiry, ValueKey, ValueOperation, WriteValue};
 use switchboard_raft::Node;
 use tokio::io::AsyncReadExt as _;
 
-use self::links::NodeRelay;
+use self::links::{ALL_NODES, NodeRelay};
 use crate::{
     cluster::TestStores,
     disk_failures::GatedFiles,
@@ -175,6 +175,17 @@ async fn with_one_link_cut_every_node_answers_and_no_subscriber_misses_anything_
     })
     .await;
     wait_until("an alarm", async || cluster.has_alarm(0, "link_cut")).await;
+    cluster.nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_no_node_can_call_hands_over_although_its_heartbeats_arrive() {
+    let cluster = SickCluster::start().await;
+    cluster.relays[0].cut_from.send_replace(ALL_NODES);
+    cluster.wait_until_first_leads_nothing().await;
+    for index in 1..3 {
+        cluster.expect_reply(index, &[b"SET", b"session", b"alice"], "OK").await;
+    }
     cluster.nodes.shutdown().await;
 }
 

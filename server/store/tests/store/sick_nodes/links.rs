@@ -11,6 +11,9 @@ use tokio::{
     sync::watch,
 };
 
+/// As `cut_from`, cuts the connections of all nodes.
+pub(super) const ALL_NODES: u64 = 0;
+
 /// Forwards the connections to one node, except those of the node that is set.
 pub(super) struct NodeRelay {
     pub(super) address: SocketAddr,
@@ -44,7 +47,7 @@ async fn relay(
         let mut is_first_data = true;
         let mut frame = vec![0; b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len()];
         from_caller.read_exact(&mut frame).await.ok()?;
-        while *caller_id.lock() != Some(*refused.borrow()) {
+        while !is_cut(*caller_id.lock(), *refused.borrow()) {
             to_node.write_all(&frame).await.ok()?;
             frame.resize(FRAME_HEAD_BYTES, 0);
             from_caller.read_exact(&mut frame).await.ok()?;
@@ -60,8 +63,12 @@ async fn relay(
     tokio::select! {
         _ = forward => None,
         _ = tokio::io::copy(&mut from_node, &mut to_caller) => None,
-        _ = cut.wait_for(|id| *caller_id.lock() == Some(*id)) => None,
+        _ = cut.wait_for(|id| is_cut(*caller_id.lock(), *id)) => None,
     }
+}
+
+fn is_cut(caller_id: Option<u64>, cut_from: u64) -> bool {
+    caller_id.is_some_and(|id| cut_from == id || cut_from == ALL_NODES)
 }
 
 /// Of HTTP/2.
