@@ -105,9 +105,10 @@ impl Placement {
 }
 
 /// By how much to multiply the shards, so that each node gets a replica and can lead one. `None` if
-/// each node gets a replica as it is.
+/// each node gets a replica as it is. A node that is down or full does not count, because the idle
+/// node may be its replacement.
 fn find_split_factor(nodes: &[PlacementNode], shards: usize) -> Option<u32> {
-    let active = nodes.iter().filter(|node| node.keeps_replicas).count();
+    let active = nodes.iter().filter(|node| node.keeps_replicas && !node.refuses_replicas).count();
     let has_idle_node = shards > 0 && active > shards * REPLICAS_PER_SHARD;
     has_idle_node.then(|| active.div_ceil(shards).next_power_of_two() as u32)
 }
@@ -157,6 +158,13 @@ mod tests {
         assert!(find_obstacles(&nodes, &on(vec![1, 2]))[0].starts_with("node 3 cannot take"));
         nodes[0].keeps_replicas = false;
         assert!(find_obstacles(&nodes, &on(vec![1, 2, 3]))[0].contains("replicas of node 1"));
+    }
+
+    #[test]
+    fn no_split_is_advised_for_the_replacement_of_a_failed_node() {
+        let mut nodes = nodes(4);
+        nodes[0].refuses_replicas = true;
+        assert_eq!(find_split_factor(&nodes, 1), None);
     }
 
     #[test]

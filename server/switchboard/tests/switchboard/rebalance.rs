@@ -100,8 +100,10 @@ fn one_rebalance_makes_all_copies_so_that_the_first_node_may_be_lost() {
 fn a_rebalance_names_the_split_that_would_use_all_nodes_and_does_not_make_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = GrownStore::start(dir.path(), &[], 4);
-    let plan = store.must("shard rebalance --dry-run");
-    assert!(plan.contains("shard split --to 4") && plan.contains("{tag}"), "{plan}");
+    wait_until("the split is advised", || {
+        let plan = store.must("shard rebalance --dry-run");
+        plan.contains("shard split --to 4") && plan.contains("{tag}")
+    });
     assert_eq!(store.count_shards(), 1);
 }
 

@@ -92,6 +92,17 @@ fn an_empty_node_is_to_be_filled_or_removed_once_nothing_moves() {
 }
 
 #[test]
+fn no_split_is_advised_for_the_replacement_of_a_failed_node() {
+    let mut view = ClusterView::for_test(4);
+    view.shards.truncate(1);
+    let advises_split =
+        |view: &ClusterView| problems(view).iter().any(|it| it.contains("too few shards"));
+    assert!(advises_split(&view));
+    view.lose_node(2);
+    assert!(!advises_split(&view));
+}
+
+#[test]
 fn a_long_list_is_cut_short() {
     assert_eq!(list_ids("node", 1..2), "node 1");
     assert_eq!(list_ids("shard", 0..8), "shards 0, 1, 2, 3, 4, 5, 6 and 7");
