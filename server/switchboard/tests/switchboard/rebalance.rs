@@ -97,6 +97,19 @@ fn one_rebalance_makes_all_copies_so_that_the_first_node_may_be_lost() {
 }
 
 #[test]
+fn a_rebalance_fails_and_names_a_dead_node_that_has_replicas() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = GrownStore::start(dir.path(), &[], 3);
+    wait_until("the cluster is even", || run(store.args("shard rebalance --yes")).status.success());
+    store.nodes[2].kill().unwrap();
+    wait_until("the node is named", || {
+        let refused = run(store.args("shard rebalance --yes"));
+        assert!(!refused.status.success(), "{refused:?}");
+        text(&refused.stderr).contains("node 3 (unreachable)")
+    });
+}
+
+#[test]
 fn a_rebalance_names_the_split_that_would_use_all_nodes_and_does_not_make_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = GrownStore::start(dir.path(), &[], 4);

@@ -21,6 +21,7 @@ use crate::command::confirmation::ask_yes_or_no;
 use crate::command::moves::{
     FailureTolerance, MoveProgress, PlannedMove, build_move_table, follow_moves, shard_bytes,
 };
+use crate::command::node::count_replicas;
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
 use crate::limits::LEADER_BALANCE_TIMEOUT;
 
@@ -81,6 +82,12 @@ impl ShardRebalanceArgs {
         if !state.plan.obstacles.is_empty() {
             let message = format!("the cluster is not even: {}", state.plan.obstacles.join("; "));
             return Err(CommandError::new(message).with_help(REPEAT_HELP));
+        }
+        if let Some(failed) = state.describe_failed_nodes() {
+            return Err(CommandError::new(failed).with_help(
+                "repeat the command when they are well, or move their replicas to other nodes \
+                 with `switchboard node drain ID`",
+            ));
         }
         let state = until_ctrl_c(wait_for_leaders(&client, state)).await?;
         print_end(&state, moved, started.elapsed(), output)
@@ -242,6 +249,19 @@ impl RebalanceState {
             count => format!("{table}\n{count} moves copy about {}", format_bytes(bytes)),
         };
         print_line(&[vec![plan], remarks].concat().join("\n"))
+    }
+
+    /// Names the nodes that have replicas, but are down or sick. Their copies cannot be relied on,
+    /// and the cluster does not spread their share of the leaders.
+    fn describe_failed_nodes(&self) -> Option<String> {
+        let describe = |node: &list_nodes_response::Node| {
+            let node_id = node.node.as_ref()?.node_id;
+            let fault = find_node_fault(node)?;
+            let has_replicas = count_replicas(node_id, &self.placement) > 0;
+            has_replicas.then(|| format!("node {node_id} ({fault})"))
+        };
+        let failed = Vec::from_iter(self.nodes.iter().filter_map(describe));
+        (!failed.is_empty()).then(|| format!("replicas are on failed nodes: {}", failed.join(", ")))
     }
 
     /// Names a role, such as leading, that is still spread unevenly over the healthy nodes.
