@@ -12,6 +12,8 @@ pub(crate) const PLAN_BYTES_MAX: u64 = 1 << 20;
 pub(crate) const REVOCATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest wait for blocked threads at the end of a command. They cannot be cancelled.
 pub(crate) const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a command that has met a cut-off node waits for the answers of the other nodes.
+pub(crate) const MAJORITY_SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long `shard rebalance` waits for the cluster to spread its leaders after the last move.
 pub(crate) const LEADER_BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -139,7 +139,7 @@ impl ClusterInitArgs {
 
 impl ClusterStatusArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let (nodes, store) = list_nodes(&client).await?;
         let shards = client.list_shards().await?;
         let leaderless = shards.iter().filter(|shard| shard.leader_node_id == 0);
@@ -205,7 +205,7 @@ pub(crate) struct ClusterUpgradeArgs {
 
 impl ClusterUpgradeArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let (to_format, dry_run) = (self.to.unwrap_or(0), self.dry_run);
         let request = v1::UpgradeRequest { to_format, dry_run };
         let response = client.upgrade(request).await?;

@@ -76,7 +76,7 @@ impl NodeCommand {
     pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         match self {
             NodeCommand::List(list) => {
-                let client = list.store.connect().await?;
+                let client = list.store.connect_to_majority().await?;
                 let (nodes, store) = list_nodes(&client).await?;
                 output.print(&nodes, |nodes| build_node_table(nodes, store.has_messenger))
             }

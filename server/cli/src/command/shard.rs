@@ -72,7 +72,7 @@ impl ShardCommand {
 
 impl ShardTransferLeaderArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let (shard, leader) = (self.shard, self.to);
         client.transfer_leader(shard, leader).await?;
         name_containing_shards(&client, &[shard]).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use switchboard_api::v1::cluster_service_client::ClusterServiceClient;
-use switchboard_api::v1::{ItemStatus, ShardMapRequest};
+use switchboard_api::v1::{ItemStatus, ShardMapRequest, StatusRequest, StatusResponse};
 use switchboard_output::CommandError;
 use switchboard_output::format::format_with_causes;
 use switchboard_process::{shared_settings::STORE_ADDRESS, telemetry};
@@ -14,6 +14,7 @@ use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, transport::Channel};
 
 use super::credentials::CredentialArgs;
+use crate::limits::MAJORITY_SEARCH_TIMEOUT;
 
 /// How long a command waits for a connection, and for each answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,6 +69,24 @@ impl StoreArgs {
     /// Creates a client and waits until it is connected.
     pub(crate) async fn connect(&self) -> Result<Client, CommandError> {
         self.connect_with_timeout(CALL_TIMEOUT).await
+    }
+
+    /// Like `connect`, but passes over a node that is cut off, if `--store` has one that is not. To
+    /// such a node, all others seem to have failed. Needs the role of an operator.
+    pub(crate) async fn connect_to_majority(&self) -> Result<Client, CommandError> {
+        let client = self.connect().await?;
+        if self.store.len() == 1 || !client.status().await.is_ok_and(|it| is_cut_off(&it)) {
+            return Ok(client);
+        }
+        let checks = self.store.iter().map(|address| {
+            let check = check_majority(address, client.credentials());
+            tokio::time::timeout(MAJORITY_SEARCH_TIMEOUT, check)
+        });
+        let results = join_all(checks).await;
+        let Some(address) = results.into_iter().find_map(|result| result.ok().flatten()) else {
+            return Ok(client);
+        };
+        Self { store: vec![address], credentials: self.credentials.clone() }.connect().await
     }
 
     /// Like `connect`, but with a custom timeout for slow calls.
@@ -164,6 +183,17 @@ impl StoreArgs {
         }
         Ok((self.first_channel().await?, self.first_address()))
     }
+}
+
+fn is_cut_off(status: &StatusResponse) -> bool {
+    status.alarm_names.iter().any(|name| name == "cut_off")
+}
+
+/// Returns the address if its node belongs to a cluster, and is not cut off from the majority.
+async fn check_majority(address: &str, credentials: &Credentials) -> Option<String> {
+    let mut node = ClusterServiceClient::new(channel(address, credentials).await.ok()?);
+    let status = node.status(StatusRequest {}).await.ok()?.into_inner();
+    (!status.nodes.is_empty() && !is_cut_off(&status)).then(|| address.to_owned())
 }
 
 /// Opens a gRPC channel to one node.

@@ -110,6 +110,24 @@ fn a_rebalance_fails_and_names_a_dead_node_that_has_replicas() {
 }
 
 #[test]
+fn the_status_comes_from_the_majority_if_a_replaced_node_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = GrownStore::start(dir.path(), &[], 4);
+    wait_until("the cluster is even", || run(store.args("shard rebalance --yes")).status.success());
+    store.nodes[0].kill().unwrap();
+    for line in ["node drain 1 --wait", "node remove 1"] {
+        wait_until(line, || run(store.args(line)).status.success());
+    }
+
+    store.nodes[0].respawn().unwrap();
+    let removed = store.nodes[0].arg("--listen");
+    wait_until("the removed node is cut off", || {
+        text(&run(["cluster", "status", "--store", &removed]).stdout).contains("cut off")
+    });
+    wait_until("the others answer", || store.status().starts_with("1 node may fail."));
+}
+
+#[test]
 fn a_rebalance_names_the_split_that_would_use_all_nodes_and_does_not_make_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = GrownStore::start(dir.path(), &[], 4);

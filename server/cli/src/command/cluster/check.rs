@@ -72,7 +72,7 @@ impl CheckCommand {
 
 impl ClusterCheckPerfArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let speed = match self.full {
             true => CheckSpeed::Full,
             false => CheckSpeed::Rate { items_per_second: self.rate },

@@ -35,7 +35,7 @@ pub(crate) struct NodeDrainArgs {
 impl NodeDrainArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let started = Instant::now();
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let placement_version = client.drain_node(self.id, self.undo).await?;
         let mut state = if self.undo { "active" } else { "draining" };
         let (mut moved, mut seconds) = (None, None);

@@ -51,7 +51,7 @@ pub(crate) struct NodeRemoveArgs {
 
 impl NodeAddArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         // Adding a member again updates its address and zone.
         let map = client.shard_map().await?;
         let is_member = map.nodes.iter().any(|node| node.node_id == self.id);
@@ -72,7 +72,7 @@ impl NodeAddArgs {
 
 impl NodeRemoveArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let placement_version = client.remove_node(self.id).await?;
         print_change(output, self.id, "removed", placement_version, "")
     }

@@ -24,7 +24,7 @@ pub(crate) struct ShardListArgs {
 
 impl ShardListArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let shards = client.list_shards().await?;
         // Moves cannot be listed while the meta group has no leader. The shards are shown
         // nevertheless.

@@ -55,14 +55,14 @@ impl ShardMoveArgs {
                 "--from and --to are both node {to}: choose different nodes"
             )));
         }
-        let client = store.connect().await?;
+        let client = store.connect_to_majority().await?;
         execute_moves(&client, 0, &[PlannedMove { shard, from, to }], output).await
     }
 }
 
 impl ShardAbortArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let shards = match self.shard {
             Some(shard) => vec![shard],
             None => {

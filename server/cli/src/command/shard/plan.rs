@@ -65,7 +65,7 @@ struct MovePlan {
 
 impl ShardPlanArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let response = client.plan_rebalance().await?;
         let plan = MovePlan {
             placement_version: response.placement_version,
@@ -121,7 +121,7 @@ pub(super) fn list_remarks(
 impl ShardApplyArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let plan = MovePlan::read(&self.plan)?;
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         execute_moves(&client, plan.placement_version, &plan.moves, output).await
     }
 }

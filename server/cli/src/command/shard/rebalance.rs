@@ -60,7 +60,7 @@ struct RebalanceState {
 
 impl ShardRebalanceArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let mut state = RebalanceState::fetch(&client).await?;
         if self.dry_run {
             return state.print_plan(output);

@@ -44,7 +44,7 @@ pub(crate) struct ShardSplitArgs {
 
 impl ShardSplitArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect().await?;
+        let client = self.store.connect_to_majority().await?;
         let first = match self.to {
             Some(to) => {
                 client

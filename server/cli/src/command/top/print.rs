@@ -16,7 +16,7 @@ pub(super) async fn print_sample(
     store: &StoreArgs,
     output: OutputFormat,
 ) -> Result<(), CommandError> {
-    let client = store.connect().await?;
+    let client = store.connect_to_majority().await?;
     let sample = ClusterSample::new(poll(&client, Instant::now()).await);
     if let Some(error) = &sample.faults.store {
         return Err(CommandError::new(error.clone()));
