@@ -82,6 +82,24 @@ fn secrets_are_private_and_nothing_is_overwritten() {
 }
 
 #[test]
+fn folders_that_could_not_work_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("new");
+    for (flags, reason) in [
+        ("--node=1=a --balancer=a", "HAProxy and a node both need port 6379 of a"),
+        ("--node=1=127.0.0.1", "HAProxy and a node both need port 6379 of localhost"),
+        ("--node=1=localhost:9000,2=127.0.0.1:9000", "two nodes need port 9000"),
+        ("--node=1=a --data=sessions", "is not an absolute path"),
+    ] {
+        let mut prepare = command(["cluster", "prepare", "--out"]);
+        let refused = prepare.arg(&out).args(flags.split(' ')).output().unwrap();
+        let errors = text(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(2), "{flags}: {errors}");
+        assert!(errors.contains(reason) && !out.exists(), "{flags}: {errors}");
+    }
+}
+
+#[test]
 fn prepared_nodes_form_one_cluster_and_never_a_second_one() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("it's new");

@@ -85,8 +85,9 @@ impl ClusterPrepareArgs {
             if !ids.insert(node.id) {
                 return Err(CommandError::usage(format!("--node has the id {} twice", node.id)));
             }
+            let machine = node.address.machine();
             if let Some(port) =
-                node.ports().into_iter().find(|port| !sockets.insert((node.host(), *port)))
+                node.ports().into_iter().find(|port| !sockets.insert((machine, *port)))
             {
                 let error =
                     CommandError::usage(format!("two nodes need port {port} of {}", node.host()));
@@ -95,9 +96,19 @@ impl ClusterPrepareArgs {
                 );
             }
         }
-        if self.data.is_some()
-            && BTreeSet::from_iter(self.node.iter().map(PreparedNode::host)).len() < ids.len()
-        {
+        let (host, port) = (&self.balancer.host, self.balancer.redis_port());
+        if sockets.contains(&(self.balancer.machine(), port)) {
+            let error =
+                CommandError::usage(format!("HAProxy and a node both need port {port} of {host}"));
+            return Err(error.with_help("give HAProxy another port with --balancer HOST:PORT"));
+        }
+        let Some(data) = &self.data else { return Ok(()) };
+        // A node that starts in another directory would seem to have lost its disk.
+        if !data.starts_with('/') {
+            return Err(CommandError::usage(format!("--data `{data}` is not an absolute path")));
+        }
+        let machines = BTreeSet::from_iter(self.node.iter().map(|node| node.address.machine()));
+        if machines.len() < ids.len() {
             return Err(CommandError::usage("nodes on one host cannot share --data: leave it out"));
         }
         Ok(())

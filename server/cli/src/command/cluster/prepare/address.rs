@@ -65,6 +65,11 @@ impl HostAddress {
         SocketAddr::new(self.host.parse().unwrap_or(of_name.into()), port)
     }
 
+    /// The host in a form that is equal for `localhost` and its address.
+    pub(super) fn machine(&self) -> &str {
+        if self.host == "localhost" { "127.0.0.1" } else { self.host.as_str() }
+    }
+
     pub(super) fn redis_port(&self) -> u16 {
         self.port.unwrap_or(REDIS_PORT)
     }
