@@ -137,8 +137,9 @@ fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<Attent
     }
     if node.disk_almost_full {
         let problem = format!("The disk of node {id} is almost full");
-        let remedy = "The shards that it leads refuse messages. Free space, enlarge the volume or \
-                      move shards away. Never delete files in the data directory.";
+        let remedy = "A shard refuses new values and messages once most of its nodes are that \
+                      full. Free space, enlarge the volume or move shards away. Never delete \
+                      files in the data directory.";
         items.push(Severity::Critical.item(problem, remedy, "store-failures.md#the-disk-is-full"));
     }
     if node.returning {
