@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 
 use super::error::FileError;
 use super::frame::buffer::FrameBuffer;
-use super::limits::{METHOD_CONFIRMATION_FACTOR, METHOD_TRIAL_BYTES, METHOD_TRIAL_MS, METHOD_TRIALS};
+use super::limits::{
+    METHOD_CONFIRMATION_FACTOR, METHOD_TRIAL_BYTES, METHOD_TRIAL_MS, METHOD_TRIALS,
+};
 use super::options::{LogOptions, WriteMethod, WriterMode};
 use super::segment::SegmentFile;
 use crate::fs::{FileHandle, Files, OpenMode, lacks_descriptors};

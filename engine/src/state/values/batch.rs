@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
+    cells::RecordId,
     table::ValueTable,
     write::{decide, is_within_limit},
 };
@@ -15,6 +16,7 @@ use crate::{
 
 /// A value before the batch, and after the writes so far.
 struct StagedValue {
+    id: Option<RecordId>,
     old: Option<ValueRecord>,
     new: Option<ValueRecord>,
 }
@@ -33,9 +35,9 @@ impl ValueTable {
             match table.stage(batch, in_entry, context) {
                 Ok(staged) => {
                     Arc::clone(&table.index).write_batch(|| {
-                        for (key, StagedValue { old, new }) in staged {
+                        for (key, StagedValue { id, old, new }) in staged {
                             if old != new {
-                                table.publish(key, old.as_ref(), new);
+                                table.publish(key, id.zip(old.as_ref()), new);
                             }
                         }
                     });
@@ -55,8 +57,8 @@ impl ValueTable {
         let mut staged = StagedValues::new();
         for (number, (write, in_entry)) in (0..).zip(locate_writes(&batch.writes, in_entry)) {
             let value = staged.entry(&write.key).or_insert_with(|| {
-                let old = self.get_live(&write.key, context.now_ms);
-                StagedValue { new: old.clone(), old }
+                let (id, old) = self.find_live(&write.key, context.now_ms).unzip();
+                StagedValue { id, new: old.clone(), old }
             });
             match decide(
                 write,
@@ -84,7 +86,7 @@ impl ValueTable {
     ) -> Result<(), ValueOutcome> {
         let mut size = self.size;
         let mut added_by_scope = BTreeMap::new();
-        for (key, StagedValue { old, new }) in staged {
+        for (key, StagedValue { old, new, .. }) in staged {
             size.subtract(old.as_ref().map(|it| it.size()).unwrap_or_default());
             size.add(new.as_ref().map(|it| it.size()).unwrap_or_default());
             added_by_scope.entry(key.scope()).or_insert((key, 0)).1 +=

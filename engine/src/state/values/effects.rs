@@ -123,13 +123,12 @@ impl ValueTable {
     ) {
         // The steps had their own times, so nothing expires between two of their effects.
         const NO_TIME_MS: u64 = 0;
-        let old = match write.operation {
-            ValueOperation::Put(_) => self.get_live(&write.key, context.now_ms),
-            _ => self.get_live(&write.key, NO_TIME_MS),
-        };
+        let is_put = matches!(write.operation, ValueOperation::Put(_));
+        let now_ms = if is_put { context.now_ms } else { NO_TIME_MS };
+        let (id, old) = self.find_live(&write.key, now_ms).unzip();
         // Only a removal can fail, if the value has expired by itself.
         match decide(write, old.as_ref(), in_entry, context.position.get(), NO_TIME_MS) {
-            Ok((Some(new), _)) => self.publish(&write.key, old.as_ref(), Some(new)),
+            Ok((Some(new), _)) => self.publish(&write.key, id.zip(old.as_ref()), Some(new)),
             Ok((None, _)) => self.remove(write.key.name(), write.cause_of_removal()),
             Err(_) => {}
         }

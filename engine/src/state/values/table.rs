@@ -80,9 +80,15 @@ impl ValueTable {
 
     /// Adds or replaces a record.
     pub(super) fn insert(&mut self, record: ValueRecord) {
+        let id = self.index.find(record.name(), &EpochGuard::pin()).map(|(id, _)| id);
+        self.insert_at(id, record);
+    }
+
+    /// Like [`Self::insert`], without a search. `id` is that of the record's name, if it has one.
+    pub(super) fn insert_at(&mut self, id: Option<RecordId>, record: ValueRecord) {
         self.absences.note_write(record.name());
         let guard = &EpochGuard::pin();
-        if let Some((id, _)) = self.index.find(record.name(), guard) {
+        if let Some(id) = id {
             return self.set_cell(id, Some(record), guard);
         }
         let id = self.free_ids.pop().unwrap_or(self.next_id);
@@ -101,7 +107,7 @@ impl ValueTable {
         }
     }
 
-    fn remove_id(&mut self, id: RecordId, cause: ValueChange, guard: &EpochGuard) {
+    pub(super) fn remove_id(&mut self, id: RecordId, cause: ValueChange, guard: &EpochGuard) {
         let record = self.index.cells.load(id, guard).map(|block| ValueRecord::read(&block));
         let Some(record) = record else { return };
         self.set_cell(id, None, guard);

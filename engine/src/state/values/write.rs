@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use super::{
+    cells::RecordId,
     field_changes::{change_fields, change_members, remove_ranks},
     numbers::add_to_number,
     table::ValueTable,
@@ -12,7 +13,8 @@ use crate::{
     reply::{ValueOutcome, ValueReply},
     state::ApplyContext,
     value::{
-        Expiry, FileLocation, NEVER, RecordSize, ValueChange, ValueKey, ValueKind, ValueRecord,
+        EpochGuard, Expiry, FileLocation, NEVER, RecordSize, ValueChange, ValueKey, ValueKind,
+        ValueRecord,
     },
 };
 
@@ -48,11 +50,22 @@ impl ValueTable {
     }
 
     pub(super) fn get_live(&mut self, key: &ValueKey, now_ms: u64) -> Option<ValueRecord> {
-        let record = self.index.get(key)?;
+        self.find_live(key, now_ms).map(|(_, record)| record)
+    }
+
+    /// Removes a record that has expired. So after `None`, the key has no id.
+    pub(super) fn find_live(
+        &mut self,
+        key: &ValueKey,
+        now_ms: u64,
+    ) -> Option<(RecordId, ValueRecord)> {
+        let guard = EpochGuard::pin();
+        let (id, block) = self.index.find(key.name(), &guard)?;
+        let record = ValueRecord::read(&block);
         if record.expires_at_ms() > now_ms && !self.flushes.hide(&record) {
-            return Some(record);
+            return Some((id, record));
         }
-        self.remove(key.name(), ValueChange::Expired);
+        self.remove_id(id, ValueChange::Expired, &guard);
         None
     }
 
@@ -63,7 +76,7 @@ impl ValueTable {
         context: &ApplyContext,
     ) -> ValueReply {
         let (key, applied) = (&write.key, ValueReply::new(ValueOutcome::Applied, 0));
-        let old = self.get_live(key, context.now_ms);
+        let (id, old) = self.find_live(key, context.now_ms).unzip();
         let (position, now_ms) = (context.position.get(), context.now_ms);
         match write.operation {
             ValueOperation::DeleteAll => {
@@ -87,24 +100,25 @@ impl ValueTable {
             }
             Ok((new, number)) => {
                 let version = new.as_ref().map_or(0, |it| it.version());
-                self.publish(key, old.as_ref(), new);
+                self.publish(key, id.zip(old.as_ref()), new);
                 ValueReply { version, number, ..applied }
             }
             Err(outcome) => ValueReply::new(outcome, old.map_or(0, |it| it.version())),
         }
     }
 
-    /// Replaces `old` by `new`, and tells the watchers.
+    /// Replaces `old`, which [`Self::find_live`] has returned, by `new`, and tells the watchers.
     pub(super) fn publish(
         &mut self,
         key: &ValueKey,
-        old: Option<&ValueRecord>,
+        old: Option<(RecordId, &ValueRecord)>,
         new: Option<ValueRecord>,
     ) {
         let Some(new) = new else { return self.remove(key.name(), ValueChange::Deleted) };
+        let (id, old) = old.unzip();
         let is_touch = old.is_some_and(|old| old.is_same_allocation(&new));
         let change = if is_touch { ValueChange::Touched } else { ValueChange::Written };
-        self.insert(new.clone());
+        self.insert_at(id, new.clone());
         self.watchers.notify(change, &new, self.date_offset_ms);
     }
 
