@@ -211,21 +211,21 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
-    use crate::openraft::runtime::RaftRuntime;
 
-    #[tokio::test(start_paused = true)]
-    async fn the_channel_passes_the_tests_of_openraft() {
-        type Suite = openraft::async_runtime::testing::Suite<RaftRuntime>;
-        Suite::test_watch_overwrite_init_value().await;
-        Suite::test_watch_send_error_no_receiver().await;
-        Suite::test_watch_send_if_modified().await;
-        Suite::test_watch_changed_marks_as_seen().await;
-        Suite::test_watch_borrow_and_update_marks_seen().await;
-        Suite::test_watch_changed_returns_immediately_when_unseen().await;
-        Suite::test_watch_changed_reports_final_value_before_close().await;
-        Suite::test_watch_multiple_borrow_then_changed().await;
-        Suite::test_watch_multiple_receivers().await;
-        Suite::test_watch_subscribe().await;
+    #[test]
+    fn each_change_is_reported_once_and_the_last_one_before_the_end() {
+        let (sender, mut receiver) = OrderedWatch::channel(0);
+        assert!(!sender.send_if_modified(|_| false));
+        assert_eq!(receiver.changed().now_or_never(), None);
+        sender.send(1).expect("there is a receiver");
+        assert_eq!(sender.subscribe().changed().now_or_never(), None);
+        assert_eq!(receiver.clone().changed().now_or_never(), Some(Ok(())));
+        assert_eq!(*receiver.borrow_and_update(), 1);
+        assert_eq!(receiver.changed().now_or_never(), None);
+        sender.send(2).expect("there is a receiver");
+        drop(sender);
+        assert_eq!(receiver.changed().now_or_never(), Some(Ok(())));
+        assert_eq!(receiver.changed().now_or_never(), Some(Err(RecvError(()))));
     }
 
     #[tokio::test(flavor = "current_thread")]
@@ -266,6 +266,7 @@ mod tests {
         assert_eq!(receiver.changed().now_or_never(), None);
         drop(receiver);
         assert!(sender.channel.changes.wakers.lock().is_empty());
+        assert!(sender.send(1).is_err());
     }
 
     #[test]
