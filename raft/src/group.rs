@@ -82,6 +82,8 @@ pub struct Group {
     was_withdrawn: AtomicBool,
     role_changes: watch::Sender<()>,
     freshness: FollowerFreshness,
+    /// Until this time, a busy follower lets committed entries gather. The lock is held for one access.
+    next_apply_at: Mutex<Instant>,
     new_replica: NewReplicaMark,
     disk_history: Arc<DiskHistory>,
     transport: Arc<dyn Transport>,

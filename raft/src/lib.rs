@@ -22,6 +22,7 @@
 //! | `local_node` | the options, the log and the table of groups |
 //! | `group` | one replica: its members, checkpoints, and the requests of its peers |
 //! | `propose` | the queue of proposals, and how they become entries |
+//! | `overlap` | how a busy leader works while its entry is on its way |
 //! | `read` | barriers, and how stale a follower is |
 //! | `time` | clocks, and the log time that they give |
 //! | `replicas` | bootstrap, placement, lost disks, leaders, rebuilds |
@@ -61,6 +62,7 @@ mod node;
 mod openraft;
 #[cfg(feature = "simulation")]
 pub mod operator;
+mod overlap;
 pub mod planted_bugs;
 mod propose;
 mod read;

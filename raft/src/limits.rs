@@ -82,6 +82,9 @@ pub const COMMAND_OVERHEAD_BYTES: usize = 64;
 pub(crate) const DEFERRED_COMMANDS_MAX: usize = 64;
 /// The longest time for which they wait.
 pub(crate) const DEFERRED_WAIT_MAX: Duration = Duration::from_secs(1);
+/// With this many commands, an entry leaves before the previous one is answered. For fewer, a further
+/// entry costs more than the overlap gains.
+pub(crate) const OVERLAP_COMMANDS_MIN: usize = 32;
 /// A group applies entries with about this many commands before it lets other tasks run.
 pub(crate) const APPLY_COMMANDS_PER_TURN: usize = 64;
 
@@ -128,6 +131,8 @@ pub const APPENDS_IN_FLIGHT_MAX: usize = 4;
 /// An append without entries only announces a commit, and is held back for this long. An append
 /// with entries that follows within this time replaces it.
 pub const COMMIT_NOTICE_WAIT: Duration = Duration::from_millis(2);
+/// A follower that gets entries without a pause applies them in groups, at this interval.
+pub(crate) const FOLLOWER_APPLY_INTERVAL: Duration = Duration::from_millis(2);
 /// A replica that gets entries without a pause looks for a change of its role at this interval.
 pub(crate) const ROLE_CHECK_PAUSE: Duration = Duration::from_millis(5);
 

@@ -50,6 +50,9 @@ pub(crate) trait EntrySink: Send + Sync + 'static {
     /// Whether the log has entries that are not applied yet.
     fn has_unapplied_entries(&self) -> bool;
 
+    /// Whether a commit takes much longer than the work on its commands.
+    fn has_slow_disk(&self) -> bool;
+
     /// Submits an entry. Entries are appended in the order of the calls.
     fn submit(
         &self,

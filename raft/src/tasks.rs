@@ -104,6 +104,18 @@ pub(crate) fn parallelism() -> usize {
     std::thread::available_parallelism().map_or(2, usize::from)
 }
 
+/// Lets the runtime finish so many turns. In each, it runs all ready tasks and looks at its sockets.
+pub(crate) async fn wait_turns(turns: usize) {
+    // In the caller's own task, any other wake-up would end a yield early.
+    let yielding = spawn(async move {
+        for _ in 0..turns {
+            tokio::task::yield_now().await;
+        }
+    });
+    // This fails only if the runtime is shutting down.
+    let _ = yielding.await;
+}
+
 /// Waits for a change of a watch channel that other tasks wait on too.
 ///
 /// Tokio wakes several waiters in a random order. A simulation must be repeatable, so it polls

@@ -47,6 +47,7 @@ pub(super) struct FinishedStep<'a> {
 struct OpenRound {
     /// Empty as long as the round has no step.
     origins: BTreeSet<OriginId>,
+    steps: usize,
     has_repeats: bool,
     needs_receipts: bool,
     receipt_bytes: usize,
@@ -85,6 +86,10 @@ impl Rounds {
         !self.open.origins.is_empty()
     }
 
+    pub(super) fn open_steps(&self) -> usize {
+        self.open.steps
+    }
+
     /// `None` while the time is unknown.
     pub(super) fn sample_shard(&self) -> Option<ShardSample> {
         let ShardLeader { shard, log_time, .. } = &self.leader;
@@ -120,6 +125,7 @@ impl Rounds {
     /// Returns the number of the open round.
     pub(super) fn join_open(&mut self, tickets: &StepTickets) -> RoundNumber {
         self.open.origins.insert(tickets.origin);
+        self.open.steps += 1;
         self.open.has_repeats |= tickets.is_repeat;
         self.open.needs_receipts |= !tickets.is_only_attempt;
         self.open_number

@@ -24,7 +24,7 @@ use super::{
     rounds::{Rounds, StepDelay},
     slow::{SlowLane, StepOutput},
 };
-use crate::{limits, planted_bugs, tasks};
+use crate::{limits, overlap::choose_share, planted_bugs, tasks};
 
 pub(crate) struct ExecutorHandle {
     inbox: mpsc::Sender<ActiveRequest>,
@@ -114,9 +114,9 @@ impl Executor {
         self.answer_committed();
         loop {
             self.poll_commit(task);
-            if self.can_seal() && self.rounds.leader.log.has_slow_disk() {
-                // A slow disk must not stand idle while the replies are written.
+            if self.can_seal() && self.should_seal_before_replies() {
                 self.seal();
+                self.rounds.leader.proposer.overlap_round();
                 return Poll::Ready(());
             }
             self.answer_committed();
@@ -124,7 +124,10 @@ impl Executor {
             let had_room = self.has_room();
             let has_finished = self.is_paused || self.run_waiting(task, started_at);
             self.rounds.leader.proposer.hold_time_before(self.rounds.effects.first_expiry_ms());
-            if self.can_seal() && (self.has_lingered || !has_finished) {
+            if self.can_seal() && !has_finished {
+                self.seal();
+                self.rounds.leader.proposer.overlap_round();
+            } else if self.can_seal() && self.has_lingered {
                 self.seal();
             } else if self.can_seal() {
                 self.has_lingered = true;
@@ -142,6 +145,21 @@ impl Executor {
         self.commit.is_none() && self.rounds.has_open_steps()
     }
 
+    /// Whether the disks should not stand idle while the replies are written.
+    fn should_seal_before_replies(&self) -> bool {
+        self.rounds.open_steps() >= limits::OVERLAP_COMMANDS_MIN
+            || self.rounds.leader.log.has_slow_disk()
+    }
+
+    /// The number of steps after which the open round should leave without the other waiting ones.
+    fn choose_round_size(&self) -> usize {
+        if self.commit.is_some() || self.rounds.leader.log.has_slow_disk() {
+            return usize::MAX;
+        }
+        let waiting: usize = self.waiting.iter().map(|it| it.request.steps.count()).sum();
+        choose_share(waiting + self.rounds.open_steps(), 0).unwrap_or(usize::MAX)
+    }
+
     /// Without room, a new request does not wake the executor.
     fn has_room(&self) -> bool {
         self.waiting.len() < limits::STEP_REQUESTS_MAX
@@ -157,7 +175,7 @@ impl Executor {
         }
     }
 
-    /// Returns false if the turn has ended before the work.
+    /// Returns false if steps are left for the next turn.
     fn run_waiting(&mut self, task: &mut Context<'_>, started_at: Instant) -> bool {
         if self.waiting.is_empty() {
             return true;
@@ -169,11 +187,17 @@ impl Executor {
             }
             return true;
         };
+        let round_size = self.choose_round_size();
         let Self { rounds, slow_lane, contended, output, is_paused, .. } = self;
         let mut turn = ExecutorTurn { rounds, slow_lane, contended, sample, task, now: started_at };
         let mut delayed = BTreeSet::new();
+        let mut is_divided = false;
         let deadline = started_at + limits::EXECUTOR_TURN;
         let have_run = self.waiting.extract_if(.., |request| {
+            if turn.rounds.open_steps() >= round_size {
+                is_divided = true;
+                return false;
+            }
             while turn.now < deadline && !*is_paused && !request.has_run() {
                 let advanced = find_predecessor(request, turn.rounds, &delayed)
                     .and_then(|()| request.advance(&mut turn, output));
@@ -198,7 +222,7 @@ impl Executor {
                 self.held.push_back(request);
             }
         }
-        turn.now < deadline
+        turn.now < deadline && !is_divided
     }
 
     fn seal(&mut self) {

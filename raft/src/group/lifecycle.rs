@@ -83,9 +83,6 @@ impl Group {
         let log_users = TaskTracker::new();
         let mut store = LogStore::new(log.clone(), id, log_users.token())
             .map_err(|source| GroupOpenError::Vote { group: id, source })?;
-        if parts.is_on_event_loop {
-            store.write_on_loop();
-        }
         let no_votes_until = (parts.is_restart && store.has_voted())
             .then(|| Instant::now() + VOTE_PAUSE_AFTER_RESTART);
         let arrival = clocks.take_arrival(id);
@@ -94,6 +91,10 @@ impl Group {
         if let Some(reading) = arrival {
             log_time.continue_from(reading, shard.log_time_ms());
         }
+        let proposer = Arc::new(Proposer::new(log_time.clone(), queue_bounds));
+        if parts.is_on_event_loop {
+            store.write_on_loop(proposer.overlap());
+        }
         let last_at_open = log.group_state(id).last;
         let notifier =
             Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
@@ -101,6 +102,7 @@ impl Group {
             shard.clone(),
             health.clone(),
             notifier.clone(),
+            proposer.overlap(),
             snapshots,
             log_users.token(),
         );
@@ -120,7 +122,6 @@ impl Group {
             .map(|raft| GroupRaft::new(raft, parts.timing))
             .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
         tasks::spawn(announce_role_changes(raft.clone(), role_changes.clone()));
-        let proposer = Arc::new(Proposer::new(log_time.clone(), queue_bounds));
         let applied = notifier.watch_applied();
         let sink = RaftEntrySink { raft: raft.clone(), log: log.clone(), group: id, applied };
         let proposer_task = tasks::spawn(proposer.clone().run(sink));
@@ -151,6 +152,7 @@ impl Group {
             was_withdrawn: AtomicBool::new(false),
             role_changes,
             freshness: FollowerFreshness::default(),
+            next_apply_at: Mutex::new(Instant::now()),
             new_replica,
             disk_history: parts.disk_history,
             transport,

@@ -4,12 +4,13 @@ use futures::{FutureExt, future::BoxFuture};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
-use switchboard_engine::LogId;
+use switchboard_engine::{LogId, META_GROUP};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use super::Group;
 use super::new_replica::AppendProgress;
+use crate::limits::FOLLOWER_APPLY_INTERVAL;
 use crate::openraft::convert::to_engine;
 use crate::openraft::snapshot::{SnapshotData, SnapshotFile};
 use crate::openraft::transport::{AppendResponse, PeerRequest, PeerResponse};
@@ -99,6 +100,9 @@ impl Group {
         }
         let committed = rpc.leader_commit.as_ref().map(|at| at.index);
         let progress = AppendProgress::of(&rpc);
+        if self.may_apply_later(&rpc, arrived_at) {
+            rpc.leader_commit = None;
+        }
         // Tokio makes a busy task yield at its next channel operation. Without `unconstrained`, a
         // later append could then reach openraft before this one.
         let result = unconstrained(self.raft().append_entries(rpc)).await;
@@ -108,6 +112,23 @@ impl Group {
             self.admit_if_caught_up(progress).await;
         }
         Ok(response)
+    }
+
+    /// Whether the commit index of an append can wait for a later one. Each new commit index costs
+    /// openraft a round through its tasks, however few entries it covers.
+    fn may_apply_later(&self, rpc: &AppendEntriesRequest<TypeConfig>, now: Instant) -> bool {
+        // The leader will announce the commit of such an entry, and with it all earlier ones.
+        let has_uncommitted_entry =
+            rpc.entries.last().is_some_and(|last| Some(last.log_id) > rpc.leader_commit);
+        if !has_uncommitted_entry || self.id == META_GROUP {
+            return false;
+        }
+        let mut next_apply_at = self.next_apply_at.lock();
+        let is_early = now < *next_apply_at;
+        if !is_early {
+            *next_apply_at = now + FOLLOWER_APPLY_INTERVAL;
+        }
+        is_early
     }
 
     fn check_takes_entries(&self) -> Result<(), ReceiveError> {

@@ -23,6 +23,10 @@ impl EntrySink for RaftEntrySink {
         self.log.group_state(self.group).last > *self.applied.borrow()
     }
 
+    fn has_slow_disk(&self) -> bool {
+        self.log.has_slow_disk()
+    }
+
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
         let (sender, committed) = oneshot::channel();
         let on_result = Box::new(|result| on_outcome(to_outcome(result)));

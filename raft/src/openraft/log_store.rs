@@ -31,6 +31,7 @@ use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
 use super::loop_writer::LoopWriter;
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, DAMAGED_ENTRY_RETRY_PAUSE};
+use crate::overlap::Overlap;
 use crate::{planted_bugs, tasks};
 
 /// One group's part of the node's log.
@@ -56,8 +57,8 @@ impl LogStore {
     }
 
     /// Lets the calling runtime write and sync the entries while it has nothing else to do.
-    pub(crate) fn write_on_loop(&mut self) {
-        self.loop_writer = Some(Arc::new(LoopWriter::new(self.in_use.clone())));
+    pub(crate) fn write_on_loop(&mut self, overlap: Arc<Overlap>) {
+        self.loop_writer = Some(Arc::new(LoopWriter::new(overlap, self.in_use.clone())));
     }
 
     /// Whether this replica ever voted. If so, a promise from before the restart may still bind it:

@@ -11,21 +11,23 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::limits::{BUSY_LOOP_PAUSE, IDLE_TURN_MAX};
+use crate::overlap::Overlap;
 
 pub(crate) struct LoopWriter {
     /// Until this time, the log's own thread writes. The lock is held for one access.
     busy_until: Mutex<Instant>,
+    overlap: Arc<Overlap>,
     _in_use: TaskTrackerToken,
 }
 
 impl LoopWriter {
-    pub(crate) fn new(in_use: TaskTrackerToken) -> Self {
-        Self { busy_until: Mutex::new(Instant::now()), _in_use: in_use }
+    pub(crate) fn new(overlap: Arc<Overlap>, in_use: TaskTrackerToken) -> Self {
+        Self { busy_until: Mutex::new(Instant::now()), overlap, _in_use: in_use }
     }
 
     pub(crate) fn append(self: &Arc<Self>, log: &Log, records: Vec<Record>, done: AppendCallback) {
         let appended_at = Instant::now();
-        if appended_at < *self.busy_until.lock() {
+        if self.overlap.is_active() || appended_at < *self.busy_until.lock() {
             return log.append(records, done);
         }
         let Some(write) = log.append_deferred(records, done) else { return };

@@ -26,6 +26,7 @@ use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::limits::{APPLY_COMMANDS_PER_TURN, DESCRIPTOR_RETRY_PAUSE};
+use crate::overlap::Overlap;
 use crate::planted_bugs;
 use crate::replica_health::ReplicaHealth;
 use crate::tasks;
@@ -35,6 +36,7 @@ pub(crate) struct StateMachine {
     shard: Arc<Shard>,
     health: Arc<ReplicaHealth>,
     notifier: Arc<ApplyNotifier>,
+    overlap: Arc<Overlap>,
     snapshots: SnapshotDir,
     in_use: TaskTrackerToken,
 }
@@ -44,10 +46,21 @@ impl StateMachine {
         shard: Arc<Shard>,
         health: Arc<ReplicaHealth>,
         notifier: Arc<ApplyNotifier>,
+        overlap: Arc<Overlap>,
         snapshots: SnapshotDir,
         in_use: TaskTrackerToken,
     ) -> Self {
-        Self { shard, health, notifier, snapshots, in_use }
+        Self { shard, health, notifier, overlap, snapshots, in_use }
+    }
+
+    /// Lets the next entry go first, because the next commit waits for it.
+    async fn yield_to_next_entry(&self, is_leader: bool) {
+        if !is_leader {
+            // A follower writes that entry in the next turn, and answers its leader.
+            tasks::wait_turns(2).await;
+        } else if self.overlap.is_active() {
+            tasks::wait_turns(1).await;
+        }
     }
 
     fn new_snapshot_builder(&self, take_checkpoint: bool) -> SnapshotBuilder {
@@ -75,8 +88,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         let mut commands = 0;
+        let mut is_first = true;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+            if std::mem::take(&mut is_first) {
+                self.yield_to_next_entry(responder.is_some()).await;
+            }
             let log_id = to_engine(&entry.log_id());
             let mut payload = payload_to_engine(entry.payload);
             if planted_bugs::APPLY_BY_WALL_CLOCK.is_planted() {

@@ -45,7 +45,8 @@ fn build_stores() -> Result<(LogStore, StateMachine), Box<dyn std::error::Error 
     let in_use = tokio_util::task::TaskTracker::new().token();
     let shard = Arc::new(shard);
     let health = Arc::new(ReplicaHealth::new(shard.clone(), HASH_INTERVAL));
-    let machine = StateMachine::new(shard, health, notifier, snapshots, in_use.clone());
+    let machine =
+        StateMachine::new(shard, health, notifier, Arc::default(), snapshots, in_use.clone());
     Ok((LogStore::new(log, 1, in_use)?, machine))
 }
 

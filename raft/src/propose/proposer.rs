@@ -28,12 +28,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::entry_size::EntrySizeLimit;
 use super::queue::{EntryDue, ProposalQueue};
-use super::queue::{FilledEntry, QueuedProposal, fill_entry, report_outcome};
+use super::queue::{FilledEntry, QueuedProposal, fill_entry, report_outcome, split_off_after};
 use super::queue::{QueueBounds, QueueUsage};
 use super::replies::PendingReplies;
 use super::{CommitFuture, EntryOutcome, EntrySink};
 use crate::error::{OverloadReason, Overloaded, ProposeError};
 use crate::limits;
+use crate::overlap::{Overlap, choose_share};
 use crate::time::log_time::LogTime;
 
 #[cfg(test)]
@@ -69,6 +70,7 @@ pub(crate) struct Proposer {
     /// See [`Self::hold_time_before`].
     stamp_limit_ms: AtomicU64,
     entry_size: EntrySizeLimit,
+    overlap: Arc<Overlap>,
     counters: Arc<ProposerCounters>,
 }
 
@@ -100,6 +102,7 @@ impl Proposer {
             log_time,
             stamp_limit_ms: AtomicU64::new(u64::MAX),
             entry_size: EntrySizeLimit::new(),
+            overlap: Arc::default(),
             counters: Arc::default(),
         }
     }
@@ -149,6 +152,17 @@ impl Proposer {
         self.wake.notify_one();
     }
 
+    pub(crate) fn overlap(&self) -> Arc<Overlap> {
+        self.overlap.clone()
+    }
+
+    /// Tells the proposer that the executor has other work while its queued round is committed.
+    pub(crate) fn overlap_round(&self) {
+        if self.queue.lock().has_round() {
+            self.overlap.set_active(true);
+        }
+    }
+
     pub(crate) fn stats(&self) -> ProposerStats {
         let usage = self.queue.lock().usage;
         ProposerStats {
@@ -167,13 +181,18 @@ impl Proposer {
         // Proposals leave the queue before entries are filled, so that the queue is not locked
         // while bodies are copied.
         let mut taken = VecDeque::new();
+        let mut last_commands = 0;
         while self.take_queued(&mut taken).await {
             let can_stamp = self.wait_for_clocks(&sink).await;
-            let bytes_max = self.entry_size.bytes_max();
-            let capacity = ENTRY_HEAD_BYTES + self.queue.lock().usage.bytes;
+            let usage = self.queue.lock().usage;
+            let answered = if self.overlap.is_active() { last_commands } else { 0 };
+            let share = choose_share(usage.commands, answered).filter(|_| !sink.has_slow_disk());
+            let mut later = share.map(|it| split_off_after(&mut taken, it)).unwrap_or_default();
             let stamp_ms = if can_stamp { self.stamp(&mut taken) } else { 0 };
-            let builder = EntryBuilder::with_capacity(stamp_ms, capacity);
-            let (entry, removed) = fill_entry(&mut taken, builder, bytes_max);
+            let builder = EntryBuilder::with_capacity(stamp_ms, ENTRY_HEAD_BYTES + usage.bytes);
+            let (entry, removed) = fill_entry(&mut taken, builder, self.entry_size.bytes_max());
+            taken.append(&mut later);
+            last_commands = removed.commands;
             self.queue.lock().usage.subtract(removed);
             match entry {
                 Some(entry) if can_stamp => {
@@ -210,6 +229,12 @@ impl Proposer {
     /// Moves all queued proposals to the end of `taken`. If `taken` is empty, first waits until an
     /// entry is due. Returns false once the proposer is closed.
     async fn take_queued(&self, taken: &mut VecDeque<QueuedProposal>) -> bool {
+        let is_overlapping = {
+            let queue = self.queue.lock();
+            let is_due = !taken.is_empty() || queue.due() == EntryDue::Now;
+            is_due && queue.usage.commands >= limits::OVERLAP_COMMANDS_MIN
+        };
+        self.overlap.set_active(is_overlapping);
         if taken.is_empty() {
             self.wait_for_proposals().await;
         }
@@ -218,7 +243,7 @@ impl Proposer {
         // commands queue up during the commit. Measured without a disk, with 4 shards and 1,000
         // callers: 108 commands per entry with the yield, 1.5 without it.
         // A round of steps is complete already.
-        if !self.queue.lock().has_round() {
+        if !is_overlapping && !self.queue.lock().has_round() {
             tokio::task::yield_now().await;
         }
         let mut queue = self.queue.lock();

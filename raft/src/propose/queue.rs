@@ -141,6 +141,19 @@ enum FillResult {
     Failed,
 }
 
+/// Takes the proposals that follow the first `commands` out of `queued`. It divides no proposal.
+pub(super) fn split_off_after(
+    queued: &mut VecDeque<QueuedProposal>,
+    commands: usize,
+) -> VecDeque<QueuedProposal> {
+    let mut counted = 0;
+    let last_kept = queued.iter().position(|proposal| {
+        counted += proposal.commands.len();
+        counted >= commands
+    });
+    last_kept.map(|last| queued.split_off(last + 1)).unwrap_or_default()
+}
+
 /// Fills one entry with as many queued commands as fit, in order. No command is added once the
 /// entry has `bytes_max` bytes.
 ///

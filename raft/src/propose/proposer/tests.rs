@@ -30,6 +30,7 @@ struct TestSink {
     /// After this number of entries, all further entries are refused, as by a follower.
     not_leader_after: Arc<AtomicUsize>,
     has_unapplied_entries: Arc<AtomicBool>,
+    has_slow_disk: bool,
 }
 
 impl TestSink {
@@ -41,6 +42,7 @@ impl TestSink {
             lease_refusals: Arc::default(),
             not_leader_after: Arc::new(AtomicUsize::new(usize::MAX)),
             has_unapplied_entries: Arc::default(),
+            has_slow_disk: true,
         }
     }
 
@@ -52,6 +54,10 @@ impl TestSink {
 impl EntrySink for TestSink {
     fn has_unapplied_entries(&self) -> bool {
         self.has_unapplied_entries.load(Ordering::SeqCst)
+    }
+
+    fn has_slow_disk(&self) -> bool {
+        self.has_slow_disk
     }
 
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
@@ -161,6 +167,21 @@ async fn proposals_made_while_an_entry_is_in_flight_share_the_next_one() {
     assert_eq!((proposer.stats().entries, proposer.stats().commands), (2, 101));
     proposer.close();
     run.await.expect("ends");
+}
+
+#[tokio::test]
+async fn on_a_fast_disk_a_large_load_leaves_in_two_halves_between_proposals() {
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink { has_slow_disk: false, ..TestSink::new(2) };
+    let propose =
+        |first: u64| proposer.propose((first..first + 30).map(numbered_command).collect());
+    let proposed = [0, 30, 60, 90, 120].map(|first| propose(first).expect("room"));
+    tokio::spawn(proposer.clone().run(sink.clone()));
+    for replies in proposed {
+        replies.await.expect("applied");
+    }
+    assert_eq!(sink.entry_sizes(), [90, 60]);
+    assert_eq!(sink.entries.lock().concat(), Vec::from_iter(0..150));
 }
 
 #[tokio::test]
