@@ -181,7 +181,7 @@ impl RefusedConnection {
 mod tests {
     use futures::pin_mut;
     use switchboard_transport::{KeepAlive, endpoint};
-    use tokio::io::AsyncReadExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
@@ -196,6 +196,20 @@ mod tests {
         std::fs::write(&certificate, issued.cert.pem()).unwrap();
         std::fs::write(&key, issued.signing_key.serialize_pem()).unwrap();
         Credentials::load(&certificate, &certificate, &key).unwrap()
+    }
+
+    #[tokio::test]
+    async fn an_oversized_handshake_is_refused_without_a_wait_for_its_rest() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        // One record with the header of a ClientHello that claims to have 16 MiB.
+        client.write_all(&[0x16, 3, 1, 0, 4, 1, 0xff, 0xff, 0xff]).await.unwrap();
+        let (tcp, address) = listener.accept().await.unwrap();
+        let accepted = AcceptedCallers { credentials: credentials(), insecure: false };
+        let Err(refused) = accept(tcp, address, &accepted, TIMEOUT).await else {
+            panic!("the connection was accepted");
+        };
+        assert_eq!(refused.reason(), "protocol", "{refused}");
     }
 
     #[tokio::test]

@@ -1,16 +1,12 @@
-//! Servers stop quickly and cleanly, even if the processes that they depend on are gone or their
-//! output is not read.
+//! Servers stop cleanly, even if the processes that they depend on are gone or their output is not
+//! read. A server whose shutdown hangs ends itself with a failure, so the exit code shows that.
 
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 
-use switchboard_harness::{ChildProcess, Signal, dev_args, wait_until};
+use switchboard_harness::{ChildProcess, Signal, TIMEOUT, dev_args, wait_until};
 
 use crate::support::{command, run, spawn, start_process};
-
-/// How long supervisors should wait for a shutdown, according to `docs/operations/restart.md`.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn store_command(data: &Path) -> Command {
     let mut store = command(["store", "--single", "--shards", "1", "--listen", "127.0.0.1:0"]);
@@ -34,11 +30,11 @@ fn wait_for_answer(data: &Path) -> String {
 
 /// Asks a process to stop, and kills it if that takes too long.
 fn terminate(process: &mut ChildProcess) -> ExitStatus {
-    process.terminate(SHUTDOWN_TIMEOUT).expect("the process is a child")
+    process.terminate(TIMEOUT).expect("the process is a child")
 }
 
 #[test]
-fn a_gateway_and_a_chat_stop_quickly_without_their_store() {
+fn a_gateway_and_a_chat_stop_cleanly_without_their_store() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = spawn(store_command(dir.path()));
     let store_address = store.wait_ready().unwrap()["store-grpc"].to_string();
@@ -60,10 +56,8 @@ fn a_gateway_and_a_chat_stop_quickly_without_their_store() {
         "--follow",
     ]);
     store.kill().unwrap();
-    let started = Instant::now();
-    assert!(gateway.terminate().unwrap().success());
-    assert!(chat.terminate().unwrap().success());
-    assert!(started.elapsed() < SHUTDOWN_TIMEOUT, "{:?}", started.elapsed());
+    assert!(gateway.terminate().unwrap().success(), "{}", gateway.stderr());
+    assert!(chat.terminate().unwrap().success(), "{}", chat.stderr());
     device.kill().unwrap();
 }
 
