@@ -16,12 +16,12 @@ mod queued_files;
 mod recovery;
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use switchboard_messenger::{Messenger, MessengerEvent, Update};
+use switchboard_messenger::{MessageKey, Messenger, MessengerEvent, Update};
 use switchboard_output::CommandError;
 use switchboard_process::telemetry;
 use tokio::{sync::mpsc, time::timeout};
@@ -53,6 +53,10 @@ pub(super) struct EncryptedDevice {
     is_joining: bool,
     /// Attachments that were damaged or gone.
     unsaved_files: usize,
+    /// Messages whose file the server has refused. A later attempt may get it.
+    refused_files: BTreeSet<MessageKey>,
+    /// Messages that `recv` has printed, and that stay unread until their file can be saved.
+    kept_unread: BTreeSet<MessageKey>,
     connection_notice: ConnectionNotice,
     last_notice: String,
     /// Lines for the user that are not shown yet.
@@ -79,6 +83,8 @@ impl EncryptedDevice {
             reconnects: false,
             is_joining: false,
             unsaved_files: 0,
+            refused_files: BTreeSet::new(),
+            kept_unread: BTreeSet::new(),
             connection_notice: ConnectionNotice::default(),
             last_notice: String::new(),
             notices: Vec::new(),

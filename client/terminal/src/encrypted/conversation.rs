@@ -175,7 +175,7 @@ impl Conversation for EncryptedConversation {
 
     async fn report_seen(&mut self) -> Result<(), CommandError> {
         for key in std::mem::take(&mut self.unseen) {
-            if self.awaits_connection(&key).await? {
+            if !self.is_online && self.device.has_disappearing_file(&key).await? {
                 self.unseen.push(key);
             } else {
                 self.messenger().show(key.from_user, vec![key.message_id]).await?;
@@ -397,16 +397,6 @@ impl EncryptedConversation {
         if message.state == MessageState::Unread {
             self.unseen.push(message.key.clone());
         }
-    }
-
-    /// The timer of a file must not run while the user cannot save it.
-    async fn awaits_connection(&self, key: &MessageKey) -> Result<bool, CommandError> {
-        if self.is_online {
-            return Ok(false);
-        }
-        Ok(self.messenger().message(key).await?.is_some_and(|(message, annotations)| {
-            message.body.file().is_some() && annotations.expires_at_ms.is_some()
-        }))
     }
 }
 

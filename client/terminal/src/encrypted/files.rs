@@ -6,7 +6,7 @@ use std::{
 };
 
 use indicatif::ProgressBar;
-use switchboard_messenger::{ConversationError, LocalMessage};
+use switchboard_messenger::{ConversationError, FileError, LocalMessage, MessageKey};
 use switchboard_output::{CommandError, ErrorContext as _, progress_style};
 use switchboard_process::telemetry;
 use tokio::{sync::watch, time::timeout};
@@ -66,12 +66,25 @@ impl EncryptedDevice {
             Ok(()) => line.path = Some(path.display().to_string()),
             Err(ConversationError::File(error)) => {
                 self.unsaved_files += 1;
+                if matches!(error, FileError::Refused { .. }) {
+                    self.refused_files.insert(message.key.clone());
+                }
                 line.error = Some(error.to_string());
                 telemetry::print(&format!("  {} was not saved: {error}", file.name));
             }
             Err(error) => return Err(CommandError::from(error).with_help(RESUME_ADVICE)),
         }
         Ok(printed)
+    }
+
+    /// The timer of such a message must not start while the user cannot save its file.
+    pub(super) async fn has_disappearing_file(
+        &self,
+        key: &MessageKey,
+    ) -> Result<bool, CommandError> {
+        Ok(self.messenger.message(key).await?.is_some_and(|(message, annotations)| {
+            message.body.file().is_some() && annotations.expires_at_ms.is_some()
+        }))
     }
 
     pub(super) fn check_saved_files(&self) -> Result<(), CommandError> {

@@ -149,7 +149,12 @@ impl EncryptedDevice {
                 _ = tokio::signal::ctrl_c() => return Ok(()),
             };
             match update {
-                Update::Online => self.reconnects = follow,
+                Update::Online => {
+                    self.reconnects = follow;
+                    if !self.kept_unread.is_empty() {
+                        self.print_unread(save_to).await?;
+                    }
+                }
                 Update::Drained => is_mailbox_read = true,
                 Update::FileFailed(file) if follow => {
                     telemetry::print(&format!("  {}", describe_unsent(&file)));
@@ -186,9 +191,17 @@ impl EncryptedDevice {
 
     async fn print_unread(&mut self, save_to: Option<&Path>) -> Result<(), CommandError> {
         for message in self.messenger.unread().await? {
-            print_json_line(&self.save_attachment(&message, save_to).await?)?;
-            // `recv` on another device of the user prints the message too.
+            if !self.kept_unread.contains(&message.key) {
+                print_json_line(&self.save_attachment(&message, save_to).await?)?;
+            }
             let key = message.key;
+            let has_connected = self.messenger.connection().number() != 0;
+            let can_save = has_connected && !self.refused_files.contains(&key);
+            if !can_save && self.has_disappearing_file(&key).await? {
+                self.kept_unread.insert(key);
+                continue;
+            }
+            // `recv` on another device of the user prints the message too.
             self.messenger.show_on_this_device(key.from_user, vec![key.message_id]).await?;
         }
         Ok(())

@@ -98,6 +98,32 @@ fn a_queued_file_keeps_the_timer_with_which_it_was_sent() {
 }
 
 #[test]
+fn the_timer_of_a_file_does_not_start_while_the_file_cannot_be_saved() {
+    let devices = LinkedDevices::introduced();
+    devices.run("alice", &["timer", "bob", "3600"]);
+    devices.send_file("scan.pdf", b"scan");
+    let storage = devices.server_data.path().join("attachments");
+    let unmounted = devices.path("away");
+    let saved = devices.path("saved");
+    let save = ["recv", "--save-to", saved.as_str()];
+    let read_state = || devices.lines("bob", &["history", "alice"]).pop().unwrap()["state"].clone();
+
+    fs::rename(&storage, &unmounted).unwrap();
+    fs::write(&storage, "not a directory").unwrap();
+    devices.expect_error("bob", &save, "the storage of files has failed");
+    assert_eq!(read_state(), "unread");
+    fs::remove_file(&storage).unwrap();
+    fs::rename(&unmounted, &storage).unwrap();
+
+    let offline = run(devices.offline_args("bob", &["recv"]));
+    assert!(text(&offline.stdout).contains("scan.pdf"), "{offline:?}");
+    assert_eq!(read_state(), "unread");
+
+    assert_eq!(devices.lines("bob", &["recv"]).len(), 1);
+    assert_eq!(read_state(), "read");
+}
+
+#[test]
 fn what_a_command_has_shown_and_removed_does_not_appear_on_another_device() {
     let devices = LinkedDevices::introduced();
     let key = devices.field("bob", &["backup"], "recovery_key");
