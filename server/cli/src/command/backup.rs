@@ -107,6 +107,10 @@ pub(crate) struct BackupVerifyArgs {
 impl BackupVerifyArgs {
     fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let file = self.file.display();
+        if self.file.is_dir() {
+            return Err(CommandError::new(format!("{file} is a directory, not a backup file"))
+                .with_help("`switchboard log scrub` verifies the directory of a store"));
+        }
         let bar = new_progress_bar(Some(0)).with_message("verifying");
         let mut input =
             open_backup(&self.file, &bar).context(format_args!("cannot open {file}"))?;

@@ -268,6 +268,18 @@ async fn commands_verify_and_restore_the_backup_of_a_store() {
 }
 
 #[test]
+fn a_wrong_path_is_not_reported_as_a_damaged_backup_or_a_missing_target() {
+    let root = tempfile::tempdir().unwrap();
+    let missing = root.path().join("missing.sbb");
+    let missing = missing.to_str().unwrap();
+    let advice = format!("cannot open {missing}");
+    check_command_fails(&["backup", "restore", missing], &root.path().join("new"), &advice);
+
+    let output = run(["backup", "verify", root.path().to_str().unwrap()]);
+    assert!(!output.status.success() && text(&output.stderr).contains("log scrub"), "{output:?}");
+}
+
+#[test]
 fn only_the_server_that_has_imported_a_store_founds_its_cluster() {
     let released = unpack(RELEASE_4);
     let root = released.path();

@@ -1,11 +1,11 @@
 //! `backup restore FILE --data DIR`
 
-use std::path::PathBuf;
+use std::{fs::File, path::PathBuf};
 
 use clap::Args;
 use switchboard_engine::{Clock as _, META_GROUP, SystemClock};
 use switchboard_output::format::{format_id, format_time, format_with_causes};
-use switchboard_output::{CommandError, OutputFormat, object};
+use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, object};
 use switchboard_store::RestoreOptions;
 
 use super::{count_messages, describe_groups, new_progress_bar, open_backup};
@@ -52,6 +52,8 @@ pub(crate) struct BackupRestoreArgs {
 
 impl BackupRestoreArgs {
     pub(super) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        // The library does not know this path, and would name the data directory instead.
+        File::open(&self.file).context(format_args!("cannot open {}", self.file.display()))?;
         let bar = new_progress_bar(Some(0));
         let options = RestoreOptions {
             data_dir: self.data.clone(),
