@@ -27,6 +27,9 @@ use crate::openraft::snapshot::SnapshotDir;
 
 /// The id of a cluster that is not founded yet.
 const NO_CLUSTER: [u8; 16] = [0; 16];
+/// What an empty directory can have while its log is created, which ends with the disk id.
+const FILES_BEFORE_DISK_ID: [&str; 5] =
+    ["lost+found", "lock", "spare.tmp", "0000000000000001.log", "disk-id.tmp"];
 
 /// Copies the closed [`Store`] in `source` into the directory of `node`, unless that belongs to a cluster
 /// already. Changes nothing in `source`, and is safe to repeat. Blocks the calling thread.
@@ -96,11 +99,19 @@ pub(super) fn check_empty_or_interrupted(options: &RestoreOptions) -> Result<(),
     let node = node_options(options);
     let is_interrupted = match DirectoryKind::read(&*node.files, &node.data_dir) {
         // The log is created before the mark.
-        Ok(DirectoryKind::Unused) => node.data_dir.join("lock").exists(),
+        Ok(DirectoryKind::Unused) => has_only_new_log(&node),
         Ok(DirectoryKind::NewNode) => ImportMark::read(&node)? == ImportMark::Unfinished,
         _ => false,
     };
     if is_interrupted { Ok(()) } else { Err(refusal) }
+}
+
+/// Other programs have a file named `lock` too.
+fn has_only_new_log(node: &NodeOptions) -> bool {
+    let Ok(names) = node.files.list(&node.data_dir) else { return false };
+    let has_file = |wanted: &str| names.iter().any(|name| name == wanted);
+    let is_known = |name: &String| FILES_BEFORE_DISK_ID.contains(&name.as_str());
+    has_file("disk-id") || names.iter().all(is_known)
 }
 
 fn node_options(options: &RestoreOptions) -> NodeOptions {

@@ -268,6 +268,24 @@ async fn commands_verify_and_restore_the_backup_of_a_store() {
 }
 
 #[test]
+fn a_restore_tells_its_own_lock_file_from_that_of_another_database() {
+    let released = unpack(RELEASE_4);
+    let root = released.path();
+    let dir = root.join("target");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("lock"), "").unwrap();
+    fs::write(dir.join("journal"), "not ours").unwrap();
+    let before = read_tree(&dir);
+    for source in ["cluster.sbb", "store.backup", "store-closed"].map(|name| root.join(name)) {
+        check_command_fails(&["backup", "restore", source.to_str().unwrap()], &dir, "not empty");
+    }
+    assert!(read_tree(&dir) == before);
+
+    fs::remove_file(dir.join("journal")).unwrap();
+    restore(&root.join("store.backup"), &dir);
+}
+
+#[test]
 fn a_wrong_path_is_not_reported_as_a_damaged_backup_or_a_missing_target() {
     let root = tempfile::tempdir().unwrap();
     let missing = root.path().join("missing.sbb");
