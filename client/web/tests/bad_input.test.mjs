@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { networkInterfaces } from "node:os";
 import { after, test } from "node:test";
-import { Chat, launchBrowser, servePackage } from "./browser.mjs";
+import { Chat, launchBrowser, servePackage, testInChromium } from "./browser.mjs";
 import { expectEvent, expectHistory, openDevice } from "./node_device.mjs";
 import { Server } from "./server.mjs";
 
@@ -56,10 +56,10 @@ test("a window that denies storage", async (t) => {
   // A sandbox denies locks and IndexedDB, like a browser that blocks the data of all sites.
   await page.goto(`${origin}/?policy=sandbox allow-scripts`);
   assert.equal(await openMessenger(page, "alice"), "storage");
-  await expectEvent(page, "storageFailed", /denied/);
+  await expectEvent(page, "storageFailed", /denied|not allowed/);
 });
 
-test("a private window, whose data is then deleted", async (t) => {
+testInChromium("a private window, whose data is then deleted", async (t) => {
   const [page, carol] = await Promise.all([openPage(t), openDevice(t, server, "carol")]);
   await openMessenger(page, "bob");
   await expectEvent(page, "storageTemporary", /private window/);
@@ -76,7 +76,7 @@ test("a blocked WebSocket", async (t) => {
   await page.goto(`${origin}/?policy=connect-src 'self'`);
   await openMessenger(page, "dave");
   await page.evaluate(() => messenger.send("erin", "hello"));
-  await expectEvent(page, "connection", /cannot be reached/);
+  await expectEvent(page, "connection", /cannot be reached|was blocked/);
   await page.goto(origin);
   await openMessenger(page, "dave");
   await expectHistory(erin, "dave", ["hello"]);

@@ -1,7 +1,7 @@
 /** Blocks, the policy and reports, in the web chat and in Node.js. */
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import { Chat, launchBrowser, PHONE, problems } from "./browser.mjs";
+import { Chat, IS_FIREFOX, launchBrowser, PHONE, problems } from "./browser.mjs";
 import { expectHistory, openDevice } from "./node_device.mjs";
 import { eventually, Server } from "./server.mjs";
 
@@ -42,7 +42,8 @@ test("the chat reports, blocks and unblocks a user", async (t) => {
   await bob.press("Submit report");
   await bob.page.getByText("You have reported mallory.").waitFor();
   const isSent = (text) => Buffer.concat(frames).includes(text);
-  assert.deepEqual([...texts, "very rude"].map(isSent), [false, true, true]);
+  // Playwright sees no WebSocket of Firefox.
+  if (!IS_FIREFOX) assert.deepEqual([...texts, "very rude"].map(isSent), [false, true, true]);
 
   await bob.press("Options");
   await bob.press("Block");

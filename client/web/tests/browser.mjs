@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { extname, resolve } from "node:path";
+import { test } from "node:test";
 import axe from "axe-core";
 import jsQR from "jsqr";
 import { chromium, firefox } from "playwright-core";
@@ -13,9 +14,13 @@ import { eventually, TIMEOUT_MS } from "./server.mjs";
 export const PACKAGE = resolve("node_modules/switchboard-client");
 export const PHONE = { width: 390, height: 780 };
 const CONTENT_TYPES = { ".js": "text/javascript", ".wasm": "application/wasm" };
-/** While a server is stopped or starts, Chromium reports attempts to connect or to copy the page. */
-const SERVER_IS_AWAY =
-  /WebSocket connection|net::ERR_|status of 503|Cache\.addAll|when fetching the script/;
+const EXPECTED_ERRORS = [
+  // While a server is stopped or starts, browsers report attempts to connect or to copy the page.
+  /WebSocket connection|net::ERR_|status of 503|Cache\.addAll|when fetching the script/,
+  /establish a connection to the server at ws:|The connection to ws:\S+ was interrupted/,
+  // For a screenshot in Firefox, Playwright adds the style `body {}`. The page's policy blocks it.
+  /sha256-YjaKGiklmzC6wjXA513HAMmzus8VE61XCOT/,
+];
 const CHROMIUM_OPTIONS = {
   executablePath: process.env.CHROMIUM,
   args: [
@@ -39,8 +44,11 @@ const FIREFOX_OPTIONS = {
     "network.dns.disabled": true,
   },
 };
-const BROWSER = process.env.FIREFOX ? firefox : chromium;
-const LAUNCH_OPTIONS = process.env.FIREFOX ? FIREFOX_OPTIONS : CHROMIUM_OPTIONS;
+export const IS_FIREFOX = Boolean(process.env.FIREFOX);
+const BROWSER = IS_FIREFOX ? firefox : chromium;
+const LAUNCH_OPTIONS = IS_FIREFOX ? FIREFOX_OPTIONS : CHROMIUM_OPTIONS;
+/** In Firefox, Playwright lacks the DevTools protocol, profiles and the event of a download. */
+export const testInChromium = IS_FIREFOX ? test.skip : test;
 
 /** Errors of all pages of the web chat. @type {string[]} */
 export const problems = [];
@@ -75,15 +83,17 @@ export class Chat {
     page.setDefaultTimeout(TIMEOUT_MS);
     this.field = page.getByRole("textbox", { name: "Message" });
     this.items = page.getByRole("log").getByRole("listitem");
-    page.on("pageerror", (error) => problems.push(String(error)));
-    page.on("console", (message) => {
-      const isExpected = SERVER_IS_AWAY.test(message.text());
-      if (message.type() === "error" && !isExpected) problems.push(message.text());
-    });
+    const note = (error) => {
+      if (!EXPECTED_ERRORS.some((pattern) => pattern.test(error))) problems.push(error);
+    };
+    page.on("pageerror", (error) => note(String(error)));
+    page.on("console", (message) => message.type() === "error" && note(message.text()));
   }
 
   static async open(context, url) {
     const chat = new Chat(await context.newPage());
+    // Playwright lets all pages of Chromium have the focus. In Firefox, only one window has it.
+    if (IS_FIREFOX) await chat.page.addInitScript(() => (document.hasFocus = () => true));
     await chat.page.goto(url);
     return chat;
   }
@@ -133,6 +143,8 @@ export class Chat {
 
   /** @param {{name: string, mimeType: string, buffer: Buffer}[]} files */
   async attach(...files) {
+    // Playwright cannot close the file dialog of Firefox, which then blocks further ones.
+    if (IS_FIREFOX) return this.page.locator("input[type=file]").setInputFiles(files);
     const [chooser] = await Promise.all([
       this.page.waitForEvent("filechooser"),
       this.press("Attach files"),

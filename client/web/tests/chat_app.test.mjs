@@ -1,7 +1,6 @@
 /** The web chat as an installed app, from the login to the sign-out. */
 import assert from "node:assert/strict";
-import { test } from "node:test";
-import { Chat, launchProfile, problems } from "./browser.mjs";
+import { Chat, launchProfile, problems, testInChromium as test } from "./browser.mjs";
 import { expectHistory, openDevice } from "./node_device.mjs";
 import { eventually, newDirectory, run, Server } from "./server.mjs";
 

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { buffer } from "node:stream/consumers";
 import { after, afterEach, test } from "node:test";
 import { PNG } from "pngjs";
-import { Chat, launchBrowser, PHONE, problems } from "./browser.mjs";
+import { Chat, IS_FIREFOX, launchBrowser, PHONE, problems, testInChromium } from "./browser.mjs";
 import { expectHistory, openDevice } from "./node_device.mjs";
 import { eventually, Server } from "./server.mjs";
 
@@ -145,15 +145,17 @@ test("files are chosen, pasted and dropped; one beyond the quota is named", asyn
   const erin = await meet(t, "erin");
   await chat.attach({ name: "chosen.png", mimeType: "image/png", buffer: PICTURE });
   await field.evaluate((field) => {
-    const transfer = (name, ...types) => {
+    const dispatch = (type, name, ...types) => {
       const data = new DataTransfer();
       data.items.add(new File([name], name));
       for (const type of types) data.setData(type, "cells");
-      return { clipboardData: data, dataTransfer: data, bubbles: true };
+      // Firefox ignores the data that a script passes to `new ClipboardEvent`.
+      const event = new Event(type, { bubbles: true });
+      field.dispatchEvent(Object.assign(event, { clipboardData: data, dataTransfer: data }));
     };
-    field.dispatchEvent(new ClipboardEvent("paste", transfer("pasted")));
-    field.dispatchEvent(new ClipboardEvent("paste", transfer("sheet", "text/html", "text/plain")));
-    field.dispatchEvent(new DragEvent("drop", transfer("dropped")));
+    dispatch("paste", "pasted");
+    dispatch("paste", "sheet", "text/html", "text/plain");
+    dispatch("drop", "dropped");
   });
   await chat.write("caption");
   await expectEqual(() => fileNamesOf(erin), ["chosen.png", "pasted", "dropped"]);
@@ -210,7 +212,7 @@ test("an upload is stopped, and files that a reload has interrupted leave by the
   await button("Stop").waitFor({ state: "hidden" });
 });
 
-test("SVG and HTML can only be saved, whichever type they claim", async (t) => {
+testInChromium("SVG and HTML can only be saved, whichever type they claim", async (t) => {
   const frank = await meet(t, "frank");
   await page.evaluate(() => {
     const { createObjectURL } = URL;
@@ -258,7 +260,7 @@ test("a voice note stays in its conversation, and frees the microphone", async (
   assert.equal(await button("Remove Voice note").count(), 0);
   await chat.switchTo("grace");
   await chat.press("Send");
-  await expectEqual(() => fileNamesOf(grace), ["Voice note.webm"]);
+  await expectEqual(() => fileNamesOf(grace), [`Voice note.${IS_FIREFOX ? "ogg" : "webm"}`]);
   await expectEqual(() => items.locator("audio").evaluate((it) => it.readyState > 0), true);
 });
 
@@ -289,7 +291,8 @@ test("after a sign-out, the recovery key restores the conversation on a phone", 
   await phone.press("Restore");
   await keyField.waitFor({ state: "hidden" });
   await phone.expect(["before"]);
-  await phone.items.tap();
+  // Playwright cannot give Firefox a touch screen.
+  await (IS_FIREFOX ? phone.press("Actions") : phone.items.tap());
   await phone.press("Reply");
   await phone.write("after");
   await expectHistory(heidi, "me", ["before", "after"]);

@@ -8,9 +8,8 @@ import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:https";
 import { buffer } from "node:stream/consumers";
-import { test } from "node:test";
 import ece from "http_ece";
-import { Chat, launchProfile, problems } from "./browser.mjs";
+import { Chat, launchProfile, problems, testInChromium as test } from "./browser.mjs";
 import { openDevice } from "./node_device.mjs";
 import { eventually, newDirectory, run, Server } from "./server.mjs";
 

@@ -34,6 +34,31 @@ async function readDatabase(name) {
   return { text: JSON.stringify(rows, decode), exported };
 }
 
+/** In the page: writes a database in a form that only later versions of Playwright can read. */
+async function restoreDatabase({ name, version, stores }) {
+  const decode = (value) => {
+    if (value?.ta) return Uint8Array.from(atob(value.ta.b), (byte) => byte.charCodeAt(0));
+    if (value?.v === "undefined") return undefined;
+    if (!Array.isArray(value)) return value;
+    // After a tag, the names and the values of an object alternate.
+    const object = {};
+    for (let at = 1; at < value.length; at += 2) object[value[at]] = decode(value[at + 1]);
+    return object;
+  };
+  const request = indexedDB.open(name, version);
+  request.onupgradeneeded = () => {
+    for (const { name, indexes, records, ...options } of stores) {
+      const store = request.result.createObjectStore(name, options);
+      for (const { name, keyPath, keyPathArray, ...options } of indexes)
+        store.createIndex(name, keyPathArray ?? keyPath, options);
+      for (const { key, value, valueEncoded } of records)
+        store.add(value ?? decode(valueEncoded), key);
+    }
+  };
+  await new Promise((onsuccess, onerror) => Object.assign(request, { onsuccess, onerror }));
+  request.result.close();
+}
+
 test("databases of release 0.2 open whole, and their sessions continue", async (t) => {
   // That release wrote Alice's LevelDB and Bob's IndexedDB. Each has a message that still waits.
   const file = `${process.env.CHECKOUT}/client/web/tests/devices-0.2.json.gz`;
@@ -42,8 +67,8 @@ test("databases of release 0.2 open whole, and their sessions continue", async (
   for (const [name, bytes] of Object.entries(levelDb)) {
     await writeFile(`${directory}/${name}`, bytes, "base64");
   }
-  const storageState = { cookies: [], origins: [{ origin, localStorage: [], indexedDB }] };
-  const page = await openPage(t, await browser.newContext({ storageState }), origin);
+  const page = await openPage(t, await browser.newContext(), origin);
+  await page.evaluate(restoreDatabase, indexedDB[0]);
   const states = async (device, user) =>
     (await device.history(user)).messages.map(({ text, state }) => `${text}: ${state}`);
 
@@ -71,8 +96,8 @@ test("databases of release 0.3 open whole, and what has waited leaves", async (t
   for (const [name, bytes] of Object.entries(levelDb)) {
     await writeFile(`${directory}/${name}`, bytes, "base64");
   }
-  const storageState = { cookies: [], origins: [{ origin, localStorage: [], indexedDB }] };
-  const page = await openPage(t, await browser.newContext({ storageState }), origin);
+  const page = await openPage(t, await browser.newContext(), origin);
+  await page.evaluate(restoreDatabase, indexedDB[0]);
   await page.evaluate(async () => {
     const algorithm = { name: "HMAC", hash: "SHA-256" };
     const key = await crypto.subtle.importKey("raw", new Uint8Array(64), algorithm, false, [
