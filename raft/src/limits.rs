@@ -85,6 +85,8 @@ pub(crate) const DEFERRED_WAIT_MAX: Duration = Duration::from_secs(1);
 /// With this many commands, an entry leaves before the previous one is answered. For fewer, a further
 /// entry costs more than the overlap gains.
 pub(crate) const OVERLAP_COMMANDS_MIN: usize = 32;
+/// A load is divided only while commits are quicker than this. Otherwise a link takes most of their time.
+pub(crate) const OVERLAP_COMMIT_MAX: Duration = Duration::from_millis(20);
 /// A group applies entries with about this many commands before it lets other tasks run.
 pub(crate) const APPLY_COMMANDS_PER_TURN: usize = 64;
 

@@ -153,7 +153,8 @@ impl Executor {
 
     /// The number of steps after which the open round should leave without the other waiting ones.
     fn choose_round_size(&self) -> usize {
-        if self.commit.is_some() || self.rounds.leader.log.has_slow_disk() {
+        let ShardLeader { log, proposer, .. } = &self.rounds.leader;
+        if self.commit.is_some() || log.has_slow_disk() || !proposer.has_quick_commits() {
             return usize::MAX;
         }
         let waiting: usize = self.waiting.iter().map(|it| it.request.steps.count()).sum();

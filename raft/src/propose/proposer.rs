@@ -163,6 +163,14 @@ impl Proposer {
         }
     }
 
+    pub(crate) fn has_quick_commits(&self) -> bool {
+        self.last_commit_time() < limits::OVERLAP_COMMIT_MAX
+    }
+
+    fn last_commit_time(&self) -> Duration {
+        Duration::from_micros(self.counters.commit_us.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn stats(&self) -> ProposerStats {
         let usage = self.queue.lock().usage;
         ProposerStats {
@@ -186,7 +194,8 @@ impl Proposer {
             let can_stamp = self.wait_for_clocks(&sink).await;
             let usage = self.queue.lock().usage;
             let answered = if self.overlap.is_active() { last_commands } else { 0 };
-            let share = choose_share(usage.commands, answered).filter(|_| !sink.has_slow_disk());
+            let may_divide = self.has_quick_commits() && !sink.has_slow_disk();
+            let share = choose_share(usage.commands, answered).filter(|_| may_divide);
             let mut later = share.map(|it| split_off_after(&mut taken, it)).unwrap_or_default();
             let stamp_ms = if can_stamp { self.stamp(&mut taken) } else { 0 };
             let builder = EntryBuilder::with_capacity(stamp_ms, ENTRY_HEAD_BYTES + usage.bytes);
@@ -349,9 +358,9 @@ impl Proposer {
     /// Returns the error for a full queue. The retry time is an estimate of the time until all
     /// queued commands are committed. It assumes that each entry takes as long as the last entry.
     pub(crate) fn overload_error(&self, usage: QueueUsage) -> Overloaded {
-        let commit = Duration::from_micros(self.counters.commit_us.load(Ordering::Relaxed));
         let entries = 1 + usage.bytes / limits::ENTRY_BYTES_MAX;
-        let retry_after = commit
+        let retry_after = self
+            .last_commit_time()
             .saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX))
             .clamp(limits::OVERLOADED_RETRY_MIN, limits::OVERLOADED_RETRY_MAX);
         let reason = OverloadReason::QueueFull { commands: usage.commands, bytes: usage.bytes };
