@@ -90,7 +90,9 @@ fn resident_memory_follows_the_values_when_their_sizes_shift() {
     let data = tempfile::tempdir().unwrap();
     let config = write_store_config(SETTINGS, data.path());
     let flags = ["--single", "--config", &config];
-    let mut store = server_binary("store").start_store(1, &data.path().join("1"), &flags).unwrap();
+    // The kernel fills the freed parts of huge pages again, at times of its own.
+    let binary = server_binary("store").with_variables([("MIMALLOC_ALLOW_THP", "0")]);
+    let mut store = binary.start_store(1, &data.path().join("1"), &flags).unwrap();
     store.wait_ready().unwrap();
     let mut with_first_round = None;
     for (round, len) in (0..).zip([950, 1_900, 2_800, 3_900]) {
