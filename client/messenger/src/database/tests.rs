@@ -315,7 +315,8 @@ fn a_file_that_cannot_be_used_is_refused_with_the_reason() {
     assert!(matches!(other_file, Err(DatabaseError::Damaged { .. })), "{other_file:?}");
 }
 
-/// Also prints the times in `docs/encryption.md`, with `SWITCHBOARD_TEST_MESSAGES=100000`.
+/// Also prints the times to open and read the database. To measure a large one, set
+/// `SWITCHBOARD_TEST_MESSAGES=100000` and pass `--nocapture`.
 #[test]
 #[cfg(target_os = "linux")]
 fn a_device_starts_without_reading_its_whole_history() {
