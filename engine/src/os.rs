@@ -1,5 +1,4 @@
-//! The system calls that differ between operating systems. `docs/platforms.md` compares them, and
-//! names the manual page of each.
+//! The system calls that differ between operating systems. `docs/platforms.md` compares them.
 //!
 //! Files are synced with [`std::fs::File::sync_data`] everywhere. It calls `fdatasync` on Linux and
 //! Android, `FlushFileBuffers` on Windows, and `F_FULLFSYNC` on Apple's systems, where `fsync`

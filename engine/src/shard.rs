@@ -16,6 +16,9 @@
 //!   directories are durable.
 //! - The log may be purged up to a checkpoint only after [`Shard::checkpoint`] has returned. Until
 //!   then, the state in memory may still read bodies from the log.
+//!
+//! The location of a body in the log is a log index and an offset in that entry. A file offset
+//! would be unknown when a follower applies an entry that is not yet on its own disk.
 
 mod access;
 mod checkpoint;

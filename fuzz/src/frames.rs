@@ -2,7 +2,7 @@
 //! frames form a chain: each frame contains the CRC of the previous frame. That chained CRC is
 //! corrected too.
 //!
-//! This module follows `docs/file-format.md`, "Log bytes", and not the code of the engine. So it
+//! This module follows `docs/file-format.md`, "The log", and not the code of the engine. So it
 //! also tests that document.
 
 /// Every frame begins at a multiple of this offset.

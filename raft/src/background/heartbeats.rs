@@ -11,6 +11,9 @@
 //! reachable again. It repeats this until a majority responds.
 //!
 //! A leader that is too sick to lead sends none at all.
+//!
+//! openraft would pause the heartbeats as soon as the lease ends, which a full link also causes.
+//! The price of waiting longer is that a leader which can send but not receive is replaced later.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -4,6 +4,9 @@
 //! The hashes are compared before the seal, because hashing takes longer than a shard may pause. A
 //! copy that cannot reach the seal is discarded. The node then gets an empty replica from the
 //! placement.
+//!
+//! A node that finishes its copy only after the seal compares no hash. `shard compare` checks it
+//! against the others.
 
 use std::sync::Arc;
 

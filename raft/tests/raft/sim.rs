@@ -12,6 +12,10 @@
 //! | `SWITCHBOARD_SIM_MS=M` | inject faults for M simulated milliseconds |
 //! | `SWITCHBOARD_SIM_STRESS=moves` or `blackouts` | make these faults the most frequent |
 //! | `SWITCHBOARD_SIM_TRACE=1` | print every event |
+//!
+//! The simulation does not use turmoil, which simulates sockets: messages would have to be encoded,
+//! and Tokio's generator would stay unseeded. Seeding that generator needs `--cfg tokio_unstable`,
+//! which changes the build of the whole workspace, and which any `RUSTFLAGS` disables silently.
 #![allow(unreachable_pub, missing_docs)]
 
 mod clients;

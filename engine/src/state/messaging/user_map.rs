@@ -23,6 +23,15 @@
 //! | `bulk_load` | adds the users of a checkpoint |
 //! | `prefetch` | loads the memory of users before they are changed |
 //! | `active_snapshots` | copies users before they change |
+//!
+//! Limits:
+//! - A user gets no slots with more than 32 devices, or if the table is full. A shard's tables hold
+//!   56 million devices.
+//! - The lock of a bucket is exclusive, also for reading mailboxes. A look-up of an absent user
+//!   takes the lock if the bucket has users without a slot.
+//! - The signed list of devices is about half of a user's memory. Moving it to disk would need a
+//!   new format of checkpoints.
+//! - Small shards need more memory for each session: 238 bytes with 100,000 sessions.
 
 mod active_snapshots;
 mod arena;

@@ -1,4 +1,7 @@
 //! Wake-ups through the push services of Apple and Google.
+//!
+//! A token is forgotten only if the body of an answer says so. A status alone may come from a wrong
+//! URL, and would erase all tokens.
 
 mod apns;
 mod fcm;

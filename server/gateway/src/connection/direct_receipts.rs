@@ -9,6 +9,9 @@
 //! Bob's message stays in his mailbox until Alice's device has acknowledged the receipt, or until
 //! the receipt is stored. After a crash, the message is therefore delivered again, and Bob's next
 //! acknowledgement produces the receipt again.
+//!
+//! A direct receipt gets a seq above all positions. A device of an earlier release would take that
+//! number for an `up_to_seq`, so a device has to ask for direct receipts in its `Hello`.
 
 use std::{collections::VecDeque, time::Instant};
 

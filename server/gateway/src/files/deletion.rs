@@ -10,6 +10,8 @@
 //! | the backup note | by the store, during each backup | the last backup |
 //! | an upload note | before the first chunk of a file | the file, for a day |
 //! | a tombstone | by the first sweep that finds the file gone | the last backup at that time |
+//!
+//! With cells, the notes may lie in any cell. While that cell is unreachable, no chunk is deleted.
 
 use std::time::Duration;
 

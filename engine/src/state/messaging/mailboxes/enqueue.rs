@@ -1,4 +1,10 @@
 //! `Enqueue`: appends a message to the mailbox of one device or of all devices of a user.
+//!
+//! With the rule `drop_oldest`:
+//! - Content is dropped in the step that stores the new message, so the mailbox never exceeds its
+//!   limit. Content never displaces receipts, and receipts displace nothing.
+//! - A body that does not fit an empty mailbox is refused, and drops nothing.
+//! - The id of a dropped message stays remembered, so a repeat is not stored again.
 
 use smallvec::SmallVec;
 
