@@ -7,8 +7,7 @@ use super::probe::ProbedNode;
 /// A disk is reported as slow if its median sync time is longer than this. Every write waits for
 /// syncs on a majority of the disks.
 const SYNC_P50_MS_MAX: f64 = 2.0;
-/// Highest acceptable p99 sync time. A slow sync delays a node's heartbeats. Other nodes start an
-/// election after 250 ms without a heartbeat.
+/// Highest acceptable p99 sync time. All writes of a commit wait for its slowest sync.
 const SYNC_P99_MS_MAX: f64 = 50.0;
 /// Highest acceptable median round-trip time. Leaders send heartbeats every 100 ms, so nodes must
 /// be near each other.
