@@ -62,7 +62,7 @@ impl FieldTree {
         let mut nodes = Vec::new();
         match &self.0 {
             Some(root) => root.change(changes, &mut nodes),
-            None => change_leaf(&[], changes, &mut nodes),
+            None => change_leaf(&[], 0, changes, &mut nodes),
         }
         while nodes.len() > 1 {
             push_branches(std::mem::take(&mut nodes), &mut nodes);
@@ -116,7 +116,7 @@ impl TreeNode {
     /// Appends the nodes that replace this one. There may be none.
     fn change(&self, mut changes: &[FieldChange<'_>], out: &mut Vec<Self>) {
         let mut rest = match &self.content {
-            NodeContent::Leaf(leaf) => return change_leaf(leaf, changes, out),
+            NodeContent::Leaf(leaf) => return change_leaf(leaf, self.count, changes, out),
             NodeContent::Branch(children) => &children[..],
         };
         let mut children = Vec::with_capacity(rest.len() + 1);
@@ -161,16 +161,35 @@ fn count_fields(nodes: &[TreeNode]) -> usize {
     nodes.iter().map(|node| node.count).sum()
 }
 
-fn change_leaf(leaf: &[u8], changes: &[FieldChange<'_>], out: &mut Vec<TreeNode>) {
-    let mut old = read_page(leaf).peekable();
-    let mut fields = Vec::with_capacity(leaf.len() / 8 + changes.len());
+/// `leaf` has `count` fields. Those between two changes are copied in one piece.
+fn change_leaf(
+    leaf: &[u8],
+    mut count: usize,
+    changes: &[FieldChange<'_>],
+    out: &mut Vec<TreeNode>,
+) {
+    let mut changed = BytesMut::with_capacity(TREE_LEAF_BYTES);
+    let mut rest = leaf;
     for &(name, value) in changes {
-        fields.extend(iter::from_fn(|| old.next_if(|field| field.0 < name)));
-        old.next_if(|field| field.0 == name);
-        fields.extend(value.map(|value| (name, value)));
+        let lower = read_page(rest).take_while(|field| field.0 < name);
+        let kept;
+        (kept, rest) = rest.split_at(lower.map(encoded_len).sum());
+        changed.extend_from_slice(kept);
+        if let Some(old) = read_page(rest).next().filter(|field| field.0 == name) {
+            rest = &rest[encoded_len(old)..];
+            count -= 1;
+        }
+        if let Some(value) = value {
+            put_field(&mut changed, (name, value));
+            count += 1;
+        }
     }
-    fields.extend(old);
-    push_leaves(&fields, out);
+    changed.extend_from_slice(rest);
+    if changed.len() > TREE_LEAF_BYTES {
+        push_leaves(&Vec::from_iter(read_page(&changed)), out);
+    } else if count > 0 {
+        out.push(TreeNode { count, content: NodeContent::Leaf(changed[..].into()) });
+    }
 }
 
 /// Divides fields evenly among leaves. A field that is longer than a leaf gets one of its own.
