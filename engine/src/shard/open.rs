@@ -157,7 +157,8 @@ impl Shard {
     }
 
     /// Like [`Self::begin_removal`], but lets a running checkpoint fail instead of waiting for it.
-    pub(crate) fn cancel_checkpoints(&self) {
+    /// Call it before a shutdown, because the checkpoint of a large shard takes minutes.
+    pub fn cancel_checkpoints(&self) {
         self.is_being_removed.store(true, Ordering::Release);
     }
 

@@ -101,6 +101,7 @@ impl<'a> SnapshotWriter<'a> {
     ) -> Result<WrittenUsers, CheckpointError> {
         let mut users = BytesMut::new();
         for bucket in 0..USER_BUCKETS {
+            self.shard.check_not_being_removed()?;
             let (section_ends, messages) = encode_bucket(self.snapshot, bucket, &mut users);
             self.update_locations(bucket, &messages, &mut users)?;
             let mut written = 0;

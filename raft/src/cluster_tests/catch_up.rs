@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchboard_engine::{CheckpointError, META_GROUP};
 use tokio::time::sleep;
 
 use super::{LocalCluster, wait_until};
@@ -89,5 +90,15 @@ async fn the_log_is_not_kept_for_a_node_that_goes_down_during_its_snapshot() {
     assert!(!write_and_purge(&cluster, &leader).await, "the transfer may still resume");
     sleep(CATCH_UP_ABSENCE_MAX + Duration::from_secs(1)).await;
     assert!(write_and_purge(&cluster, &leader).await);
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_shutdown_cancels_checkpoints_instead_of_waiting_for_them() {
+    let cluster = LocalCluster::with_meta_group().await;
+    cluster.tick(META_GROUP).await;
+    let shard = cluster.node(1).meta().shard().clone();
+    cluster.node(1).shutdown().await;
+    assert!(matches!(shard.checkpoint(), Err(CheckpointError::Ended)));
     cluster.shutdown().await;
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
-use switchboard_engine::LogId;
 use switchboard_engine::log::Record;
+use switchboard_engine::{CheckpointError, LogId};
 use tokio::time::{Instant, sleep};
 
 use super::Group;
@@ -51,6 +51,7 @@ pub(crate) fn take_checkpoint_and_purge(
         }
         let at = match tasks::run_blocking(move || shard.checkpoint()).await {
             Ok(Ok(at)) => at,
+            Ok(Err(CheckpointError::Ended)) => return None,
             Ok(Err(error)) => {
                 tracing::warn!(group = group.id(), %error, "checkpoint failed and will be retried");
                 return None;
@@ -74,11 +75,14 @@ pub(crate) fn compact_and_purge(group: &Group, last: Option<LogId>) -> BoxFuture
             return false;
         }
         let shard = group.shard().clone();
-        let is_compacted =
-            tasks::run_or_panic(move || shard.compact()).await.unwrap_or_else(|error| {
+        let is_compacted = match tasks::run_or_panic(move || shard.compact()).await {
+            Ok(is_compacted) => is_compacted,
+            Err(CheckpointError::Ended) => return false,
+            Err(error) => {
                 tracing::warn!(group = group.id(), %error, "compaction failed and will be retried");
                 false
-            });
+            }
+        };
         // The files of failed transfers may hold data that was deleted since.
         delete_files(group.catch_ups.take_unsent_files()).await;
         let Some(at) = last_checkpoint(group) else { return is_compacted };

@@ -169,6 +169,8 @@ impl NodeParts {
     /// Stops the tasks, then the groups, and syncs the log.
     pub(super) fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            // The log has all that a cancelled checkpoint would have had.
+            self.groups.all().iter().for_each(|group| group.shard().cancel_checkpoints());
             self.tasks.stop().await;
             let groups = self.groups.all();
             tasks::join_all(groups.iter().map(|group| group.shutdown())).await;
