@@ -173,14 +173,11 @@ fn report_state(replicas: &Replicas) {
 
 fn report_disk(replicas: &Replicas) {
     describe_counter!("switchboard_store_syncs_total", "Syncs of the log that have ended.");
-    describe_counter!(
-        "switchboard_store_sync_microseconds_total",
-        "Time that the disk took for the syncs of the log."
-    );
+    // The exporter's counters are whole numbers, so this sum is a gauge.
+    describe_gauge!("switchboard_store_sync_seconds", "Time that all syncs of the log have taken.");
     let progress = replicas.raft().log().write_progress();
-    let sync_us = u64::try_from(progress.sync_time.as_micros()).unwrap_or(u64::MAX);
     counter!("switchboard_store_syncs_total").absolute(progress.syncs);
-    counter!("switchboard_store_sync_microseconds_total").absolute(sync_us);
+    gauge!("switchboard_store_sync_seconds").set(progress.sync_time.as_secs_f64());
 }
 
 fn report_traffic(values: &Values) {
