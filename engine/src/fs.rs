@@ -204,7 +204,8 @@ pub(crate) fn write_paced(file: &dyn FileHandle, bytes: &[u8], offset: u64) -> i
 
 /// Frees the space of a removed file in parts. A disk that is told of a freed GiB at once stalls the log
 /// for 100 ms or more. No part of the file may be mapped.
-pub(crate) fn free_paced(file: &dyn FileHandle) -> io::Result<()> {
+#[doc(hidden)]
+pub fn free_paced(file: &dyn FileHandle) -> io::Result<()> {
     let parts = if file.is_removed() { file.size()? / FILE_SYNC_BYTES } else { 0 };
     (0..parts).rev().try_for_each(|part| file.set_size(part * FILE_SYNC_BYTES))
 }

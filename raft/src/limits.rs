@@ -146,6 +146,8 @@ pub const SNAPSHOT_BUFFER_BYTES: usize = 256 << 10;
 /// A snapshot file is synced after this many bytes, although it need not be durable. Otherwise the
 /// system would write gigabytes at once, and the log's syncs would wait for them.
 pub(crate) const SNAPSHOT_SYNC_BYTES: u64 = 4 << 20;
+/// A larger snapshot file is freed by a thread of its own, because that may take seconds.
+pub(crate) const SNAPSHOT_FREED_AT_ONCE_BYTES: u64 = 32 << 20;
 /// The pause before a leader looks again whether it is connected to a follower.
 pub(crate) const DISCONNECTED_RETRY_PAUSE: Duration = Duration::from_millis(50);
 

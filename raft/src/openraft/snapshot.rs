@@ -17,12 +17,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use switchboard_engine::fs::{FileHandle, Files, OpenMode};
+use switchboard_engine::fs::{FileHandle, Files, OpenMode, free_paced};
 use switchboard_engine::{ExportError, Shard};
 
 use super::convert::{decode_stored_membership, to_raft};
 use super::types::{SnapshotMeta, TypeConfig};
-use crate::limits::{SNAPSHOT_BUFFER_BYTES, SNAPSHOT_SYNC_BYTES};
+use crate::limits::{SNAPSHOT_BUFFER_BYTES, SNAPSHOT_FREED_AT_ONCE_BYTES, SNAPSHOT_SYNC_BYTES};
 use crate::tasks;
 
 pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -194,7 +194,7 @@ impl SnapshotFile {
     }
 }
 
-/// Drops handles on a thread that may block, because deleting a large file would hold up an event loop.
+/// Drops handles on a thread that may block, because a slow disk would hold up an event loop.
 pub(crate) async fn delete_files(files: impl IntoIterator<Item = SnapshotFile>) {
     let files = Vec::from_iter(files);
     if !files.is_empty() {
@@ -218,8 +218,16 @@ impl std::fmt::Debug for TemporaryFile {
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
+        // This may run on an event loop. The space of a file is not freed while it has an open handle.
+        let is_large = self.progress.written_bytes() > SNAPSHOT_FREED_AT_ONCE_BYTES;
+        let handle = is_large.then(|| self.files.open(&self.path, OpenMode::Write));
         if let Err(error) = self.files.remove(&self.path) {
             tracing::warn!(path = %self.path.display(), %error, "snapshot file not deleted");
+        }
+        if let Some(Ok(handle)) = handle {
+            // Without a thread, the handle is closed here, which frees the space too.
+            let thread = std::thread::Builder::new().name("snapshot-free".into());
+            let _ = thread.spawn(move || free_paced(&*handle));
         }
     }
 }
@@ -273,5 +281,27 @@ impl Write for FileStream {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use switchboard_engine::fs::RealFiles;
+
+    use super::*;
+
+    #[test]
+    fn a_large_file_loses_its_name_at_once_and_its_space_in_the_background() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let dir = SnapshotDir::open(Arc::new(RealFiles), data_dir.path()).unwrap();
+        let mut partial = dir.create_partial().unwrap();
+        partial.write(&vec![0; SNAPSHOT_FREED_AT_ONCE_BYTES as usize + 1]).unwrap();
+        let path = partial.file.0.path.clone();
+        let observer = std::fs::File::open(&path).unwrap();
+        drop(partial);
+        assert!(!path.exists());
+        while observer.metadata().unwrap().len() > 0 {
+            std::thread::yield_now();
+        }
     }
 }
