@@ -103,5 +103,9 @@ fn resident_memory_follows_the_values_when_their_sizes_shift() {
         write_values(&store, keys.filter(|key| key % 10 != 0), 10);
     }
     let bytes_max = with_first_round.unwrap() + ROUND_BYTES / 2;
-    wait_until("the memory is returned", || resident_bytes(&store) < bytes_max);
+    wait_until("the memory is returned", || {
+        // Without writes, the log would keep its last entries in memory, and the allocator its pages.
+        write_values(&store, 1..2, 100_000);
+        resident_bytes(&store) < bytes_max
+    });
 }
