@@ -40,10 +40,7 @@ try {
   const desktop = await Console.open(browser, node(1).url, DESKTOP);
   await switchboard("node", "add", "4", node(4).address, "--zone", "rack-3");
   await desktop.carryOut(desktop.get("button", "Show the plan"));
-  await desktop.page
-    .getByText(/changing voters|handing over|removing the old/)
-    .first()
-    .waitFor();
+  await desktop.get("region", "Moves").waitFor();
   await save(desktop, "rebalance");
   await desktop.get("region", "Moves").waitFor({ state: "hidden", timeout: 0 });
   await desktop.checkAccessibility();
