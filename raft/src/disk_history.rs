@@ -270,7 +270,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_copy_that_starts_beside_its_original_does_not_replace_its_mark() {
-        let (copied_disk, peer) = (disk(1), start(2, disk(2)).await);
+        let copied_disk = disk(1);
+        let peer = start(2, disk(2)).await;
         let marked_run = || peer.state.read().file.marks[&1].run_number;
         let original = start(1, copied_disk.clone()).await;
         tell(&original, &peer, ReportOrigin::Response);

@@ -145,7 +145,7 @@ impl Executor {
         self.commit.is_none() && self.rounds.has_open_steps()
     }
 
-    /// Whether the disks should not stand idle while the replies are written.
+    /// True if the open round should leave first, so that the disks work while replies are written.
     fn should_seal_before_replies(&self) -> bool {
         self.rounds.open_steps() >= limits::OVERLAP_COMMANDS_MIN
             || self.rounds.leader.log.has_slow_disk()

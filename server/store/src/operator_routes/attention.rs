@@ -188,7 +188,7 @@ fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<Att
         items.push(AttentionItem { action: Some(OperatorAction::Rebalance {}), ..item });
     } else if node.reachable
         && view.shards.iter().all(|it| it.replicas.len() >= REPLICAS_PER_SHARD)
-        // Otherwise this node may be a replacement, which needs no split.
+        // If a node has failed or is draining, this one may be its replacement and needs no split.
         && view.nodes.iter().all(|it| it.reachable && it.fault.is_none() && !it.draining)
     {
         let problem = format!("Node {id} has no replicas, because there are too few shards");

@@ -104,7 +104,7 @@ fn resident_memory_follows_the_values_when_their_sizes_shift() {
     }
     let bytes_max = with_first_round.unwrap() + ROUND_BYTES / 2;
     wait_until("the memory is returned", || {
-        // Without writes, the log would keep its last entries in memory, and the allocator its pages.
+        // An idle log keeps its last entries in memory, and an idle allocator returns no pages.
         write_values(&store, 1..2, 100_000);
         resident_bytes(&store) < bytes_max
     });

@@ -96,7 +96,8 @@ impl ClusterPrepareArgs {
                 );
             }
         }
-        let (host, port) = (&self.balancer.host, self.balancer.redis_port());
+        let host = &self.balancer.host;
+        let port = self.balancer.redis_port();
         if sockets.contains(&(self.balancer.machine(), port)) {
             let error =
                 CommandError::usage(format!("HAProxy and a node both need port {port} of {host}"));

@@ -37,7 +37,8 @@ pub(super) enum KeyOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CopyStep {
     Note(NoteState, ValueDigest),
-    /// Notes a copy with this lifetime, which is longer than the one in Redis.
+    /// Writes the import note of a copy that lives longer than its key in Redis. `ttl_ms` is the
+    /// copy's lifetime.
     NoteLongerCopy {
         digest: ValueDigest,
         ttl_ms: u64,
