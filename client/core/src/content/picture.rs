@@ -44,6 +44,14 @@ fn detect_format(file: &[u8]) -> Option<PictureFormat> {
     })
 }
 
+/// True if the file begins like a picture, or like an MP4, MOV, WebM or AVI file.
+fn has_media_signature(start: &[u8]) -> bool {
+    detect_format(start).is_some()
+        || matches!(start.get(4..8), Some(b"ftyp" | b"moov" | b"mdat"))
+        || start.starts_with(b"\x1a\x45\xdf\xa3")
+        || start.get(8..12) == Some(b"AVI ")
+}
+
 /// The media type that the extension of `name` stands for.
 #[must_use]
 pub fn guess_media_type(name: &str) -> &'static str {
@@ -71,6 +79,7 @@ pub fn guess_media_type(name: &str) -> &'static str {
 /// Extensions that [`guess_media_type`] does not know.
 const OTHER_VIDEOS: &str = "3gp 3g2 qt lrv insv 360 mkv avi mts m2ts mpg mpeg wmv flv ogv";
 const OTHER_PICTURES: &str = "jxl jp2 psd dng cr2 cr3 nef arw raf orf rw2 pef srw";
+const OTHER_SOUNDS: &str = "m4b m4r mka weba";
 
 /// How a file loses its metadata. The web client knows the variants by their position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,14 +88,15 @@ pub enum MediaKind {
     Picture,
     /// By a [`VideoCleaner`].
     Video,
-    /// A picture or a video in another format. It keeps its metadata.
+    /// A picture or a video in another format, or under the name of another kind of file. It keeps
+    /// its metadata.
     Unsupported,
     /// Neither a picture nor a video.
     Other,
 }
 
-/// Classifies a file that begins with `start`. Its name or type must say that it is a picture or a
-/// video. The content gives the format, because extensions are often wrong.
+/// Classifies a file that begins with `start`. It is cleaned only if its name or type says that it is
+/// a picture or a video. The content gives the format, because extensions are often wrong.
 ///
 /// # Errors
 /// When it is a picture, and its size `bytes` is too large for the memory.
@@ -108,8 +118,11 @@ pub fn classify(
     // Older MOV files have no `ftyp`.
     let has_boxes =
         matches!(start.get(4..8), Some(b"ftyp" | b"moov" | b"mdat" | b"wide" | b"free" | b"skip"));
+    if !is_named_picture && !is_named_video {
+        let is_media = has_media_signature(start) && !is_named("audio/", OTHER_SOUNDS);
+        return Ok(if is_media { MediaKind::Unsupported } else { MediaKind::Other });
+    }
     Ok(match detect_format(start) {
-        _ if !is_named_picture && !is_named_video => MediaKind::Other,
         // The raw files of cameras begin like a TIFF, and cannot be read without their metadata.
         Some(PictureFormat::Tiff) if guessed != "image/tiff" => MediaKind::Unsupported,
         Some(_) if is_named_picture && bytes > PICTURE_BYTES_MAX => {
