@@ -60,7 +60,7 @@ fn bench_messages(criterion: &mut Criterion) {
     group.bench_function("switchboard", |bencher| {
         bencher.iter(|| {
             let batch = next..next + COMMANDS / 2;
-            let enqueue = |n| Command::Enqueue(message(n, n % USERS, &body));
+            let enqueue = |n| Command::Enqueue(message(n, n % USERS));
             let ack = |n| {
                 let device = device(n % USERS);
                 Command::Ack(Ack { device, epoch: 0, up_to_seq: u64::MAX, seqs: Vec::new() })

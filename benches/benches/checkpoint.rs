@@ -6,7 +6,6 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::embedded_queues::{
@@ -26,9 +25,8 @@ const WRITE_BYTES: usize = 1 << 20;
 fn time_checkpoint() -> Duration {
     let dir = tempfile::tempdir().expect("a directory");
     let mut driver = ShardDriver::new(dir.path(), Rules::default(), true).expect("a shard");
-    let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     driver.apply((0..USERS).map(claim)).expect("claims");
-    let enqueue = |n| Command::Enqueue(message(n, n % USERS, &body));
+    let enqueue = |n| Command::Enqueue(message(n, n % USERS));
     driver.apply((0..MESSAGES).map(enqueue)).expect("messages");
     let started = Instant::now();
     driver.checkpoint().expect("checkpoint");

@@ -6,7 +6,6 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::embedded_queues::{
@@ -31,9 +30,8 @@ fn ttl_ms(n: u64) -> u64 {
 fn time_shard() -> Duration {
     let dir = tempfile::tempdir().expect("a directory");
     let mut driver = ShardDriver::new(dir.path(), Rules::default(), false).expect("a shard");
-    let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     let enqueue = |n| {
-        let mut message = message(n, n % USERS, &body);
+        let mut message = message(n, n % USERS);
         message.ttl_ms = ttl_ms(n);
         Command::Enqueue(message)
     };

@@ -1,7 +1,6 @@
 //! Measures the life cycle of messages in a mailbox, with a single caller: 64 messages of 256 bytes
 //! are enqueued with one sync, fetched with their bodies, and acknowledged with another sync.
 
-use bytes::Bytes;
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::embedded_queues::{
@@ -19,12 +18,11 @@ const USERS: u64 = 10_000;
 fn bench_store(group: &mut BenchmarkGroup<'_, WallTime>) {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open(dir.path(), Options::default()).expect("a store");
-    let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     let mut iteration = 0;
     group.bench_function("switchboard", |bencher| {
         bencher.iter(|| {
             let (first, to) = (iteration * MESSAGES, iteration % USERS);
-            let batch: Vec<_> = (first..first + MESSAGES).map(|n| message(n, to, &body)).collect();
+            let batch: Vec<_> = (first..first + MESSAGES).map(|n| message(n, to)).collect();
             store.enqueue(&batch).expect("enqueue");
             let page = store.fetch(&device(to), 0, MESSAGES as usize).expect("fetch");
             assert_eq!(page.messages.len() as u64, MESSAGES);

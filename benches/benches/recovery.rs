@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::embedded_queues::{
@@ -22,9 +21,8 @@ const BATCH_MESSAGES: u64 = 500;
 
 fn bench_store(group: &mut BenchmarkGroup<'_, WallTime>, dir: &Path) {
     let store = Store::open(dir, Options::default()).expect("a store");
-    let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     for first in (0..MESSAGES).step_by(BATCH_MESSAGES as usize) {
-        let batch = (first..first + BATCH_MESSAGES).map(|n| message(n, n % USERS, &body));
+        let batch = (first..first + BATCH_MESSAGES).map(|n| message(n, n % USERS));
         store.enqueue(&batch.collect::<Vec<_>>()).expect("enqueue");
     }
     drop(store);

@@ -2,7 +2,8 @@
 
 pub mod messenger_users;
 
-use std::{path::Path, sync::Arc};
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -61,8 +62,17 @@ pub fn claim(n: u64) -> Command {
     })
 }
 
+/// The body of message number `n`. Like ciphertext, it does not compress, alone or beside others.
+pub fn body(n: u64) -> Bytes {
+    const POOL_WORDS: u64 = 128 << 10;
+    static POOL: LazyLock<Bytes> =
+        LazyLock::new(|| (0..POOL_WORDS).flat_map(|word| mix(word).to_le_bytes()).collect());
+    let start = mix(n) as usize % (POOL.len() - BODY_BYTES);
+    POOL.slice(start..start + BODY_BYTES)
+}
+
 /// Builds the command that enqueues message number `n` for user `to`.
-pub fn message(n: u64, to: u64, body: &Bytes) -> Enqueue {
+pub fn message(n: u64, to: u64) -> Enqueue {
     let mut message_id = [0; 16];
     message_id[..8].copy_from_slice(&n.to_be_bytes());
     Enqueue {
@@ -72,7 +82,7 @@ pub fn message(n: u64, to: u64, body: &Bytes) -> Enqueue {
         from: device(mix(n) % 1_000_000),
         ttl_ms: 0,
         kind: MessageKind::Content,
-        body: body.clone(),
+        body: body(n),
     }
 }
 
@@ -214,10 +224,9 @@ mod tests {
     fn the_embedded_store_opens_prepared_data() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut driver = ShardDriver::new(dir.path(), Rules::default(), true).expect("driver");
-        let body = Bytes::from_static(b"hello");
         driver.apply((0..100).map(claim)).expect("claims");
         driver.checkpoint().expect("checkpoint");
-        let messages = (0..100).map(|n| Command::Enqueue(message(n, n, &body)));
+        let messages = (0..100).map(|n| Command::Enqueue(message(n, n)));
         driver.apply(messages).expect("messages");
         drop(driver);
         let store = switchboard_engine::Store::open(dir.path(), Default::default()).expect("open");

@@ -16,7 +16,7 @@ use mio::{Events, Interest, Poll, Token};
 use super::alarm::Alarm;
 use super::{ChatPacket, ChatProtocol};
 use crate::measure::Throughput;
-use crate::workload::{BODY_BYTES, mix};
+use crate::workload::{self, BODY_BYTES, mix};
 
 const READ_BYTES: usize = 64 * 1024;
 const EVENTS_PER_TURN: usize = 256;
@@ -234,7 +234,7 @@ impl<P: ChatProtocol> MessageExchange<P> {
 }
 
 fn encode_body(due: Duration, sender: usize) -> Result<[u8; BODY_BYTES]> {
-    let mut body = [b'x'; BODY_BYTES];
+    let mut body: [u8; BODY_BYTES] = workload::body(due.as_nanos() as u64)[..].try_into()?;
     write!(&mut body[..], "{:0NUMBER_DIGITS$x}{sender:0NUMBER_DIGITS$x}", due.as_nanos())?;
     Ok(body)
 }

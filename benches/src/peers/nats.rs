@@ -21,7 +21,7 @@ use super::NotInstalled;
 use super::server::{PeerProcess, free_addresses};
 use crate::measure::Throughput;
 use crate::run::BenchRun;
-use crate::workload::{BODY_BYTES, mix};
+use crate::workload::{self, mix};
 
 /// Environment variable with the path of the server binary. The default is `nats-server`.
 const BINARY_VARIABLE: &str = "NATS_BIN";
@@ -178,7 +178,7 @@ fn publish_for(
     loop {
         while in_flight < in_flight_max && started.elapsed() < duration {
             let user = mix(sent * PUBLISHERS as u64 + publisher) % USERS;
-            client.publish(&format!("q.user{user:012}"), &[b'x'; BODY_BYTES])?;
+            client.publish(&format!("q.user{user:012}"), &workload::body(user ^ sent))?;
             sent += 1;
             in_flight += 1;
         }

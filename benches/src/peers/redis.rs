@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 
 use super::server::{PeerProcess, free_addresses};
 use crate::measure::Throughput;
-use crate::workload::{BODY_BYTES, user};
+use crate::workload::{self, user};
 
 /// Options of a server that syncs every command before it answers.
 pub const DURABLE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
@@ -162,9 +162,9 @@ impl RedisClient {
         Ok(())
     }
 
-    /// Adds a message of [`BODY_BYTES`] to the stream of user `n`.
+    /// Adds a message to the stream of user `n`.
     pub fn push_message(&mut self, n: u64) -> Result<()> {
-        self.push(&[b"XADD", &stream_of(n), b"*", b"m", &[b'x'; BODY_BYTES]])
+        self.push(&[b"XADD", &stream_of(n), b"*", b"m", &workload::body(n)])
     }
 
     /// Calls `push` with each number below `count`. The commands that `push` adds are sent in

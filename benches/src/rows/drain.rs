@@ -15,7 +15,6 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use switchboard_engine::{Ack, CommandStatus, Options, Store};
 
@@ -25,7 +24,7 @@ use crate::peers::PeerOutcome;
 use crate::peers::redis::{DURABLE, RedisClient, RedisServer, RedisValue, stream_of};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
-use crate::workload::{BODY_BYTES, device, message};
+use crate::workload::{device, message};
 
 const RECIPIENTS: u64 = 100_000;
 const MESSAGES_PER_RECIPIENT: u64 = 2;
@@ -96,11 +95,10 @@ pub(super) fn drain_store(arguments: &DrainArguments) -> Result<Throughput> {
 }
 
 fn fill_mailboxes(store: &Store, recipients: u64) -> Result<()> {
-    let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     let messages = recipients * MESSAGES_PER_RECIPIENT;
     for first in (0..messages).step_by(FILL_BATCH as usize) {
         let numbers = first..(first + FILL_BATCH).min(messages);
-        let batch: Vec<_> = numbers.map(|n| message(n, n % recipients, &body)).collect();
+        let batch: Vec<_> = numbers.map(|n| message(n, n % recipients)).collect();
         let results = store.enqueue(&batch)?;
         let is_stored = results.iter().all(|result| result.status == CommandStatus::Ok);
         ensure!(is_stored, "the store refused a message");

@@ -20,7 +20,6 @@
 use std::{ops::Range, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use switchboard_engine::{Ack, Command, Release, Rules, Shard, limits::DEDUP_SLICES};
 
@@ -31,7 +30,7 @@ use crate::peers::redis::{IN_MEMORY, RedisServer};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
 use crate::workload::{
-    BODY_BYTES, ShardDriver, device, message,
+    ShardDriver, device, message,
     messenger_users::{LIST_OF_ONE, sign_up},
     user,
 };
@@ -182,11 +181,10 @@ fn build_release(shard: &Shard, n: u64) -> Option<Command> {
 /// Enqueues messages to the mailboxes round-robin, so that the messages of a mailbox are not
 /// adjacent.
 fn enqueue(driver: &mut ShardDriver, numbers: Range<u64>, messages_per_mailbox: u64) -> Result<()> {
-    let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     let mailboxes = (numbers.end - numbers.start) / messages_per_mailbox;
     for first in numbers.clone().step_by(BATCH_MESSAGES as usize) {
         let batch = first..(first + BATCH_MESSAGES).min(numbers.end);
-        driver.apply(batch.map(|n| Command::Enqueue(message(n, n % mailboxes, &body))))?;
+        driver.apply(batch.map(|n| Command::Enqueue(message(n, n % mailboxes))))?;
     }
     Ok(())
 }

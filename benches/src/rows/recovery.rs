@@ -111,12 +111,11 @@ fn measure_log(run: &BenchRun, bytes: u64) -> Result<f64> {
 fn measure_replay(run: &BenchRun, bytes: u64) -> Result<f64> {
     let scratch = run.scratch_dir()?;
     let mut driver = ShardDriver::new(scratch.path(), Rules::default(), true)?;
-    let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     let mut messages = 0;
     while retained_bytes(&driver) < bytes {
         let batch = messages..messages + BATCH_COMMANDS;
         messages = batch.end;
-        driver.apply(batch.map(|n| enqueue_command(n, &body)))?;
+        driver.apply(batch.map(enqueue_command))?;
     }
     drop(driver);
     measure_median(|| {
@@ -132,8 +131,8 @@ fn retained_bytes(driver: &ShardDriver) -> u64 {
     driver.log().map_or(u64::MAX, |log| log.retained_bytes(GROUP))
 }
 
-fn enqueue_command(n: u64, body: &Bytes) -> Command {
-    Command::Enqueue(message(n, n / MESSAGES_PER_MAILBOX, body))
+fn enqueue_command(n: u64) -> Command {
+    Command::Enqueue(message(n, n / MESSAGES_PER_MAILBOX))
 }
 
 fn measure_checkpoint(run: &BenchRun, sessions: u64) -> Result<f64> {
@@ -178,10 +177,9 @@ fn measure_start(run: &BenchRun, sessions: u64) -> Result<f64> {
 /// Applies claims and messages, and writes checkpoints like the embedded store.
 pub(super) fn prepare_store(data: &PreparedData) -> Result<()> {
     let mut driver = ShardDriver::new(&data.dir, Rules::default(), true)?;
-    let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     for first in (0..data.sessions).step_by(BATCH_COMMANDS as usize) {
         let batch = first..(first + BATCH_COMMANDS).min(data.sessions);
-        let messages = batch.clone().map(|n| enqueue_command(n, &body));
+        let messages = batch.clone().map(enqueue_command);
         driver.apply(batch.map(claim).chain(messages))?;
         if retained_bytes(&driver) >= STORE_CHECKPOINT_BYTES {
             driver.checkpoint()?;

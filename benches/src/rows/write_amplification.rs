@@ -19,7 +19,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use switchboard_engine::{Ack, Command, Reply, Rules, limits::STORE_CHECKPOINT_BYTES};
 
@@ -30,7 +29,7 @@ use crate::peers::PeerOutcome;
 use crate::peers::redis::{DURABLE, RedisClient, RedisServer, RedisValue, stream_of};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
-use crate::workload::{BODY_BYTES, GROUP, ShardDriver, device, message, mix};
+use crate::workload::{BODY_BYTES, GROUP, ShardDriver, device, message};
 
 /// Messages per log entry: enough to make the entry larger than 64 KiB.
 const BATCH_MESSAGES: u64 = 256;
@@ -113,12 +112,6 @@ pub(super) fn measure_store(arguments: &WriteArguments) -> Result<WriteFigures> 
     })
 }
 
-/// Like ciphertext. Checkpoints would compress a body of equal bytes to almost nothing.
-fn incompressible_body(number: u64) -> Bytes {
-    let words = (BODY_BYTES / 8) as u64;
-    (number * words..(number + 1) * words).flat_map(|word| mix(word).to_le_bytes()).collect()
-}
-
 /// Bytes and checkpoints written since the start.
 struct TrafficCounters {
     written: u64,
@@ -171,7 +164,7 @@ impl MessageTraffic {
     fn apply_entry(&mut self) -> Result<()> {
         let batch = self.next_message..self.next_message + BATCH_MESSAGES;
         self.next_message = batch.end;
-        let enqueue = |n| Command::Enqueue(message(n, n % USERS, &incompressible_body(n)));
+        let enqueue = |n| Command::Enqueue(message(n, n % USERS));
         let mut commands: Vec<Command> = batch.clone().map(enqueue).collect();
         let is_late = |n: &u64| n.is_multiple_of(LATE_ACK_INTERVAL);
         let soon = batch.clone().map(|n| n - ACK_DELAY).filter(|n| !is_late(n));

@@ -13,11 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_engine::{CommandStatus, Store};
 
-use crate::workload::{BODY_BYTES, device, message};
+use crate::workload::{body, device, message};
 
 /// Number of callers, each a thread.
 pub(super) const CALLERS: u64 = 8;
@@ -36,7 +35,6 @@ const SHORT_TTL_MS: u64 = 5_000;
 
 pub(super) struct SoakCaller {
     number: u64,
-    body: Bytes,
     /// Latencies of durable calls since the last [`Self::take_latencies`]. Locked to add one
     /// latency, or to take all of them.
     latencies: Mutex<Vec<Duration>>,
@@ -44,8 +42,7 @@ pub(super) struct SoakCaller {
 
 impl SoakCaller {
     pub(super) fn new(number: u64) -> Self {
-        let body = Bytes::from(vec![b'x'; BODY_BYTES]);
-        Self { number, body, latencies: Mutex::new(Vec::new()) }
+        Self { number, latencies: Mutex::new(Vec::new()) }
     }
 
     /// Removes and returns the latencies recorded so far.
@@ -93,8 +90,7 @@ impl SoakCaller {
     fn send(&self, store: &Store, round: u64) -> Result<()> {
         let to = self.user_of_round(round);
         let first = (self.number << 40) + round * MESSAGES;
-        let mut batch: Vec<_> =
-            (first..first + MESSAGES).map(|n| message(n, to, &self.body)).collect();
+        let mut batch: Vec<_> = (first..first + MESSAGES).map(|n| message(n, to)).collect();
         batch[0].ttl_ms = SHORT_TTL_MS;
         let answers = self.measure_call(|| Ok(store.enqueue(&batch)?))?;
         ensure!(
@@ -108,10 +104,10 @@ impl SoakCaller {
         let user = device(self.user_of_round(sent));
         let page = store.fetch(&user, 0, MESSAGES as usize)?;
         ensure!(page.messages.len() as u64 >= MESSAGES - 1, "messages were lost");
-        ensure!(
-            page.messages.iter().all(|message| message.body == self.body),
-            "a body was altered"
-        );
+        for message in &page.messages {
+            let number = u128::from_be_bytes(message.message_id) >> 64;
+            ensure!(message.body == body(number as u64), "a body was altered");
+        }
         self.measure_call(|| Ok(store.ack(&user, page.tail)?))?;
         Ok(())
     }

@@ -17,13 +17,15 @@ pub(crate) use claim::ClaimConnection;
 pub(crate) use enqueue::EnqueueConnection;
 pub(crate) use locate::LocateConnection;
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use clap::Args;
 use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
 use switchboard_sdk::Client;
 use tonic::transport::Channel;
 
-use crate::limits::{LOAD_CONNECTIONS_MAX, LOAD_USERS_MAX};
+use crate::limits::{BODY_POOL_BYTES, LOAD_CONNECTIONS_MAX, LOAD_USERS_MAX};
 use crate::load::{LoadPlan, LoadSettings};
 use crate::options::number;
 
@@ -89,7 +91,14 @@ fn failed_call_status(status: &tonic::Status) -> &'static str {
 /// The status label for failed calls that have no more specific label.
 const FAILED: &str = "FAILED";
 
-/// Generates a random message body, which is incompressible like ciphertext.
+/// Returns a message body that does not compress, like ciphertext. That also holds for many bodies
+/// together, which is how a checkpoint compresses them.
 pub(crate) fn random_body(bytes: usize) -> Bytes {
-    std::iter::repeat_with(rand::random::<u8>).take(bytes).collect()
+    static POOL: LazyLock<Bytes> = LazyLock::new(|| {
+        let mut pool = vec![0; BODY_POOL_BYTES];
+        rand::fill(&mut pool[..]);
+        pool.into()
+    });
+    let start = rand::random_range(0..=BODY_POOL_BYTES - bytes);
+    POOL.slice(start..start + bytes)
 }

@@ -12,7 +12,7 @@ use switchboard_sdk::{Client, Lease};
 
 use crate::LoadError;
 use crate::bench::{
-    ClaimConnection, EnqueueConnection, LocateConnection, StoreConnection, random_body, register,
+    ClaimConnection, EnqueueConnection, LocateConnection, StoreConnection, register,
 };
 use crate::load::users::{UserPool, random_id_prefix};
 use crate::load::{LoadPlan, LoadResult, run_load};
@@ -147,7 +147,7 @@ fn measure<'a>(
             users: users.clone(),
             batch,
             ttl_ms: TTL.as_millis() as u64,
-            body: random_body(BODY_BYTES),
+            body_bytes: BODY_BYTES,
         };
         let claims = run_load(vec![Arc::new(claims)], batch, &plan).await;
         let lookups = run_load(vec![Arc::new(lookups)], batch, &plan).await;

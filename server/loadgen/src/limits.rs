@@ -24,6 +24,9 @@ pub const LOAD_IN_FLIGHT_MAX: usize = 4_096;
 pub const LOAD_DEVICES_MAX: usize = 19_000;
 /// Maximum number of benchmark users: the number in a user name has ten digits.
 pub const LOAD_USERS_MAX: u64 = 1_000_000_000;
+/// Message bodies are cut from this many random bytes.
+pub(crate) const BODY_POOL_BYTES: usize = 4 << 20;
+const _: () = assert!(BODY_POOL_BYTES >= switchboard_api::limits::BODY_BYTES_MAX);
 
 /// Maximum length of a status, an error or a header in a reply of the Redis protocol.
 pub(crate) const REDIS_LINE_BYTES_MAX: u64 = 8_192;

@@ -6,7 +6,7 @@ use super::{FILL_BATCH, MESSAGES_PER_RECIPIENT, measure_batches};
 use crate::measure::Throughput;
 use crate::peers::embedded_queues::{DurableQueue, NewMessage, WaitingMessage};
 use crate::run::BenchRun;
-use crate::workload::{BODY_BYTES, user};
+use crate::workload::{body, user};
 
 pub(super) fn measure_drain<Q: DurableQueue>(
     run: &BenchRun,
@@ -26,13 +26,17 @@ pub(super) fn measure_drain<Q: DurableQueue>(
 }
 
 fn fill_mailboxes<Q: DurableQueue>(queue: &Q, recipients: u64) -> Result<()> {
-    let body = [b'x'; BODY_BYTES];
     let messages = recipients * MESSAGES_PER_RECIPIENT;
     for first in (0..messages).step_by(FILL_BATCH as usize) {
         let numbers = first..(first + FILL_BATCH).min(messages);
-        let message =
-            |n| NewMessage { to: user(n % recipients), seq: n + 1, expires_at_ms: 0, body: &body };
-        queue.enqueue(&numbers.map(message).collect::<Vec<_>>())?;
+        let bodies = Vec::from_iter(numbers.clone().map(body));
+        let messages = numbers.zip(&bodies).map(|(n, body)| NewMessage {
+            to: user(n % recipients),
+            seq: n + 1,
+            expires_at_ms: 0,
+            body,
+        });
+        queue.enqueue(&Vec::from_iter(messages))?;
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ pub fn bench_enqueue(
                 users: UserPool::new(options.users),
                 batch: options.batch,
                 ttl_ms: messages.ttl.as_millis() as u64,
-                body: random_body(messages.size),
+                body_bytes: messages.size,
             })
         });
         let result = run_load(connections.collect(), options.batch, plan).await;
@@ -51,7 +51,7 @@ pub(crate) struct EnqueueConnection {
     pub(crate) users: UserPool,
     pub(crate) batch: usize,
     pub(crate) ttl_ms: u64,
-    pub(crate) body: Bytes,
+    pub(crate) body_bytes: usize,
 }
 
 impl EnqueueConnection {
@@ -63,7 +63,7 @@ impl EnqueueConnection {
             message_id,
             from: Some(DeviceRef { user: Bytes::from_static(b"bench-sender-001"), device: 1 }),
             ttl_ms: self.ttl_ms,
-            body: self.body.clone(),
+            body: random_body(self.body_bytes),
             ..Item::default()
         };
         users.zip(ids).map(item).collect()

@@ -5,7 +5,6 @@ mod tracker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Args;
 use futures::future::LocalBoxFuture;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
@@ -74,7 +73,7 @@ async fn connect_devices(
     tracker: &Arc<MessageTracker>,
 ) -> Result<Vec<Arc<MessageSender>>, LoadError> {
     let id_prefix = random_id_prefix();
-    let body = random_body(options.messages.size);
+    let body_bytes = options.messages.size;
     let ttl_ms = options.messages.ttl.as_millis() as u64;
     let gateways = options.gateways.tcp_addresses()?;
     let connect = |number: usize| {
@@ -82,7 +81,7 @@ async fn connect_devices(
         let user = user_name(number as u64);
         let token = tokens.token(&user);
         let events = Arc::new(DeviceEvents { device: number, tracker: tracker.clone() });
-        let (body, tracker) = (body.clone(), tracker.clone());
+        let tracker = tracker.clone();
         async move {
             let (token, window) = (token?, DELIVERY_WINDOW);
             let hello = Hello {
@@ -100,7 +99,7 @@ async fn connect_devices(
                 source,
             })?;
             tokens.ensure_token_was_checked(&welcome)?;
-            Ok(Arc::new(MessageSender { device, number, id_prefix, ttl_ms, body, tracker }))
+            Ok(Arc::new(MessageSender { device, number, id_prefix, ttl_ms, body_bytes, tracker }))
         }
     };
     iter((0..options.devices).map(connect)).buffered(LOGINS_MAX).try_collect().await
@@ -112,7 +111,7 @@ struct MessageSender {
     number: usize,
     id_prefix: u64,
     ttl_ms: u64,
-    body: Bytes,
+    body_bytes: usize,
     tracker: Arc<MessageTracker>,
 }
 
@@ -122,10 +121,11 @@ impl MessageSender {
     /// report counts the message.
     async fn send(&self, id: MessageId, recipient: usize) -> Result<(), &'static str> {
         const DISCONNECTED: &str = "DISCONNECTED";
+        let body = random_body(self.body_bytes);
         let mut outcome = self.tracker.begin(id, self.number);
         loop {
             let user = user_name(recipient as u64);
-            if self.device.send(id, user, self.ttl_ms, self.body.clone()).is_err() {
+            if self.device.send(id, user, self.ttl_ms, body.clone()).is_err() {
                 self.tracker.forget(&id);
                 return Err(DISCONNECTED);
             }
