@@ -9,25 +9,29 @@
 //! disk. A failed checkpoint, on a full disk for example, is logged and retried later. The group
 //! continues in any case.
 //!
-//! A group is checkpointed when it has written `group_bytes` since its last checkpoint, or the size
-//! of that checkpoint if that is more. So the cost per write does not grow with the group. If the
-//! node's whole log reaches `log_bytes`, a group with entries in the oldest segment is checkpointed
-//! too. Without this rule, a quiet group would keep that segment and all later ones on disk for a
-//! long time. While disk space is short, both bounds are divided by eight, because purges of the
-//! log free space. A group that keeps its log for a follower or for a copy waits.
+//! A group is checkpointed when it has written [enough](CheckpointPolicy::bytes_between) since its
+//! last checkpoint. The replicas of a group take their first checkpoints at different times, and then
+//! keep about that distance. So a majority is rarely busy with one.
+//!
+//! If the node's whole log reaches `log_bytes`, a group with entries in the oldest segment is
+//! checkpointed too. Without this rule, a quiet group would keep that segment and all later ones on
+//! disk for a long time. While disk space is short, both bounds are divided by eight, because purges
+//! of the log free space. A group that keeps its log for a follower or for a copy waits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use switchboard_engine::GroupId;
 use switchboard_engine::log::SpaceLevel;
+use switchboard_engine::{GroupId, META_GROUP};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::compactor::Compactor;
 use crate::group::Group;
-use crate::group::checkpoint::{PurgeExtent, last_checkpoint, take_checkpoint_and_purge};
-use crate::limits::CHECKPOINT_INTERVAL;
+use crate::group::checkpoint::{
+    PurgeExtent, ReplicaRank, last_checkpoint, rank_replica, take_checkpoint_and_purge,
+};
+use crate::limits::{CHECKPOINT_INTERVAL, CHECKPOINT_STRETCH_MAX, LOG_BYTES_PER_CHECKPOINT_BYTE};
 use crate::local_node::GroupTable;
 
 /// While disk space is short, the thresholds in `CheckpointPolicy` are divided by this number.
@@ -53,6 +57,18 @@ impl CheckpointPolicy {
             },
         }
     }
+
+    /// The bytes that one of `shards` groups writes between two checkpoints.
+    ///
+    /// A checkpoint encodes the whole state, so it should follow several times its size in log. But a
+    /// start replays that log, and a replica keeps two such spans. So a large state gets only its own
+    /// size, which still keeps the cost of a write from growing with the state.
+    fn bytes_between(self, last_checkpoint_bytes: u64, shards: usize) -> u64 {
+        let share_of_log = self.log_bytes / 4 / shards.max(1) as u64;
+        let stretched_max = share_of_log.min(CHECKPOINT_STRETCH_MAX * self.group_bytes);
+        let stretched = stretched_max.min(LOG_BYTES_PER_CHECKPOINT_BYTE * last_checkpoint_bytes);
+        self.group_bytes.max(stretched).max(last_checkpoint_bytes)
+    }
 }
 
 /// A group with applied entries in the log.
@@ -61,8 +77,8 @@ struct CheckpointCandidate {
     group: GroupId,
     /// Bytes on disk that the group has written to the log since its last checkpoint.
     written_bytes: u64,
-    /// The size of the last checkpoint, or 0 while disk space is short.
-    last_checkpoint_bytes: u64,
+    /// The group is due for a checkpoint when it has written this much.
+    due_bytes: u64,
     /// Whether the group has an entry in the oldest segment.
     pins_oldest_segment: bool,
 }
@@ -70,7 +86,7 @@ struct CheckpointCandidate {
 /// The group to checkpoint, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CheckpointChoice {
-    /// The group has written at least `group_bytes` since its last checkpoint.
+    /// The group has written its `due_bytes` since its last checkpoint.
     Written(GroupId),
     /// The node's log has at least `log_bytes`, and the group has entries in the oldest segment.
     /// The group's log is purged up to the new checkpoint.
@@ -85,17 +101,15 @@ impl CheckpointChoice {
     }
 }
 
-/// Chooses the group that has written most since its last checkpoint, if that is at least
-/// `group_bytes`. Otherwise, if the whole log has at least `log_bytes`, chooses a group with
+/// Chooses the group that has written most since its last checkpoint, among those that are
+/// due. Otherwise, if the whole log has at least `log_bytes`, chooses a group with
 /// entries in the oldest segment.
 fn choose_candidate(
     policy: CheckpointPolicy,
     log_bytes: u64,
     candidates: &[CheckpointCandidate],
 ) -> Option<CheckpointChoice> {
-    let beyond_bound = candidates
-        .iter()
-        .filter(|group| group.written_bytes >= policy.group_bytes.max(group.last_checkpoint_bytes));
+    let beyond_bound = candidates.iter().filter(|group| group.written_bytes >= group.due_bytes);
     if let Some(most) = beyond_bound.max_by_key(|group| group.written_bytes) {
         return Some(CheckpointChoice::Written(most.group));
     }
@@ -105,11 +119,16 @@ fn choose_candidate(
     Some(CheckpointChoice::HasOldestSegment(most.group))
 }
 
+/// The part of `span` after which a replica takes its first checkpoint.
+fn first_span(span: u64, replica: ReplicaRank) -> u64 {
+    span - span / replica.count * replica.rank
+}
+
 pub(crate) struct Checkpointer {
     policy: CheckpointPolicy,
     groups: Arc<GroupTable>,
-    /// For each group, the log bytes that were kept after its last checkpoint because other
-    /// replicas may need them.
+    /// For each group that this task has checkpointed, the log bytes that were kept afterwards
+    /// because other replicas may need them.
     unpurged_bytes: HashMap<GroupId, u64>,
 }
 
@@ -153,29 +172,35 @@ impl Checkpointer {
         let log = groups.first()?.log().clone();
         let stats = log.stats();
         let oldest = stats.oldest.map_or_else(Vec::new, |oldest| oldest.groups);
+        let policy = self.policy.for_space(stats.space.level);
+        let shards = groups.iter().filter(|group| group.id() != META_GROUP).count();
         let mut candidates = Vec::with_capacity(groups.len());
         for group in &groups {
             let retained = log.retained_bytes(group.id());
             // A later checkpoint or an installed snapshot may have purged these bytes since.
-            let unpurged = self.unpurged_bytes.entry(group.id()).or_default();
-            *unpurged = retained.min(*unpurged);
+            let unpurged = self.unpurged_bytes.get_mut(&group.id()).map(|unpurged| {
+                *unpurged = retained.min(*unpurged);
+                *unpurged
+            });
             // Without newer entries, only a purge of what was kept for other replicas frees space.
             let checkpoint = last_checkpoint(group);
             let can_free = group.shard().applied() > checkpoint
                 || log.group_state(group.id()).purged < checkpoint;
             if can_free && !group.must_keep_log() {
+                let last_checkpoint_bytes = match stats.space.level {
+                    SpaceLevel::Ample => group.shard().checkpoint_file_bytes(),
+                    SpaceLevel::Reserve | SpaceLevel::Full => 0,
+                };
+                let span = policy.bytes_between(last_checkpoint_bytes, shards);
+                let is_first = unpurged.is_none();
                 candidates.push(CheckpointCandidate {
                     group: group.id(),
-                    written_bytes: retained - *unpurged,
-                    last_checkpoint_bytes: match stats.space.level {
-                        SpaceLevel::Ample => group.shard().checkpoint_file_bytes(),
-                        SpaceLevel::Reserve | SpaceLevel::Full => 0,
-                    },
+                    written_bytes: retained - unpurged.unwrap_or(0),
+                    due_bytes: if is_first { first_span(span, rank_replica(group)) } else { span },
                     pins_oldest_segment: oldest.contains(&group.id()),
                 });
             }
         }
-        let policy = self.policy.for_space(stats.space.level);
         let choice = choose_candidate(policy, stats.bytes_total, &candidates)?;
         let chosen = candidates.iter().find(|candidate| candidate.group == choice.group())?;
         let group = groups.into_iter().find(|group| group.id() == choice.group())?;
@@ -194,7 +219,8 @@ mod tests {
         written_bytes: u64,
         pins_oldest_segment: bool,
     ) -> CheckpointCandidate {
-        CheckpointCandidate { group, written_bytes, last_checkpoint_bytes: 0, pins_oldest_segment }
+        let due_bytes = POLICY.group_bytes;
+        CheckpointCandidate { group, written_bytes, due_bytes, pins_oldest_segment }
     }
 
     #[test]
@@ -204,13 +230,24 @@ mod tests {
     }
 
     #[test]
-    fn a_large_group_is_checkpointed_less_often() {
-        let large = |written| {
-            [CheckpointCandidate { last_checkpoint_bytes: 800, ..candidate(0, written, true) }]
-        };
-        assert_eq!(choose_candidate(POLICY, 999, &large(799)), None);
-        assert_eq!(choose_candidate(POLICY, 999, &large(800)), Some(CheckpointChoice::Written(0)));
-        assert!(choose_candidate(POLICY, 1_000, &large(1)).is_some(), "the log's limit holds");
+    fn a_checkpoint_follows_eight_times_its_size_in_log_while_a_start_stays_short() {
+        let policy = CheckpointPolicy { group_bytes: 64, log_bytes: 1_024 };
+        let spans = |shards| [0, 20, 100, 800].map(|last| policy.bytes_between(last, shards));
+        assert_eq!(spans(1), [64, 160, 256, 800]);
+        assert_eq!(spans(16), [64, 64, 100, 800]);
+    }
+
+    #[test]
+    fn the_limit_of_the_log_holds_for_a_large_group() {
+        let large = [CheckpointCandidate { due_bytes: 800, ..candidate(0, 799, true) }];
+        assert_eq!(choose_candidate(POLICY, 999, &large), None);
+        assert!(choose_candidate(POLICY, 1_000, &large).is_some());
+    }
+
+    #[test]
+    fn replicas_take_their_first_checkpoints_at_even_distances() {
+        let spans = [0, 1, 2].map(|rank| first_span(90, ReplicaRank { rank, count: 3 }));
+        assert_eq!(spans, [90, 60, 30]);
     }
 
     #[test]
@@ -225,11 +262,8 @@ mod tests {
 
     #[test]
     fn checkpoints_come_sooner_while_space_is_short() {
-        let candidates = [candidate(0, 13, false), candidate(1, 2, true)];
-        let choice =
-            |level, log_bytes| choose_candidate(POLICY.for_space(level), log_bytes, &candidates);
-        assert_eq!(choice(SpaceLevel::Ample, 900), None);
-        assert_eq!(choice(SpaceLevel::Reserve, 10), Some(CheckpointChoice::Written(0)));
+        let span = |level| POLICY.for_space(level).bytes_between(0, 1);
+        assert_eq!([span(SpaceLevel::Ample), span(SpaceLevel::Reserve)], [100, 12]);
         let small = [candidate(0, 11, false), candidate(1, 2, true)];
         let policy = POLICY.for_space(SpaceLevel::Full);
         assert_eq!(

@@ -62,7 +62,7 @@ pub(crate) fn take_checkpoint_and_purge(
             }
         };
         tracing::info!(group = group.id(), %at, elapsed = ?started.elapsed(), "checkpoint");
-        let purge_all = purge_all || !has_other_replicas(group);
+        let purge_all = purge_all || rank_replica(group).count == 1;
         purge_log(group, at, if purge_all { Some(at) } else { previous }).await?;
         Some(if purge_all { PurgeExtent::ThisCheckpoint } else { PurgeExtent::PreviousCheckpoint })
     })
@@ -118,9 +118,19 @@ impl Group {
     }
 }
 
-fn has_other_replicas(group: &Group) -> bool {
+/// The place of a replica among those of its group, by node id. `rank < count`.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplicaRank {
+    pub(crate) rank: u64,
+    pub(crate) count: u64,
+}
+
+pub(crate) fn rank_replica(group: &Group) -> ReplicaRank {
     let metrics = group.raft().metrics();
-    metrics.borrow_watched().membership_config.membership().nodes().count() > 1
+    let config = metrics.borrow_watched().membership_config.clone();
+    let others = || config.membership().nodes().filter(|(node, _)| **node != group.node_id());
+    let rank = others().filter(|(node, _)| **node < group.node_id()).count() as u64;
+    ReplicaRank { rank, count: 1 + others().count() as u64 }
 }
 
 /// Reports the checkpoint at `at` to openraft as a snapshot, and asks openraft to purge the log.

@@ -95,8 +95,8 @@ settings! {
         /// means up to 10,000 for each core of that node, and fewer while logins delay commits; at
         /// most 1,000,000. Each gateway gets at least 1.
         pub logins_per_second: u32,
-        /// Bytes of log that a shard writes between two checkpoints, or the size of its last
-        /// checkpoint if that is more; 1 MiB to 16 GiB.
+        /// Bytes of log that a shard writes between two checkpoints; 1 MiB to 16 GiB. A large
+        /// shard writes up to four times as much, and at least the size of its last checkpoint.
         pub checkpoint_bytes: u64 = switchboard_raft::limits::CHECKPOINT_BYTES,
         /// If the log grows beyond this size, the shard that still needs the oldest segment writes
         /// a checkpoint; 16 MiB to 1 TiB.
