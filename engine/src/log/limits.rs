@@ -39,13 +39,20 @@ pub const QUEUE_BYTES_MAX: usize = 512 * 1024 * 1024;
 pub const RESERVE_BYTES: u64 = 256 * 1024 * 1024;
 /// Maximum number of retired segments that wait for reuse. Surplus segments are removed.
 pub const SPARES_MAX: usize = 2;
+/// The same while the disk has [`AMPLE_SEGMENTS`] free. A purge retires up to this many at once, and
+/// each that is removed has to be filled with zeros again.
+pub(super) const AMPLE_SPARES_MAX: usize = 5;
+/// Free space for this many segments is ample.
+pub(super) const AMPLE_SEGMENTS: u64 = 64;
 /// While a new segment is filled with zeros, it is synced each time this many bytes are written. A
 /// single sync at the end would stall the log's own syncs until the whole segment is on disk.
 pub const FILL_BYTES: usize = 4 * 1024 * 1024;
-/// The same while the log is in use, and three quarters of its active segment are free.
+/// The same while the log is in use.
 pub(super) const PACED_FILL_BYTES: usize = 256 * 1024;
-/// The pause before each such part.
-pub(super) const PACED_FILL_PAUSE: std::time::Duration = std::time::Duration::from_millis(2);
+/// The parts become large again if the zeros are this many percent of a segment behind.
+pub(super) const PACED_FILL_LAG_PERCENT_MAX: u64 = 25;
+/// The pause before each small part while the zeros are not behind.
+pub(super) const PACED_FILL_PAUSE: std::time::Duration = std::time::Duration::from_millis(8);
 /// The log counts as in use for this many parts after a frame.
 pub(super) const PACED_FILL_PARTS: u8 = 16;
 /// Bytes that recovery reads at once.

@@ -2,23 +2,48 @@
 //!
 //! Later writes then need no change to the file's size or block allocation. This halves the cost of
 //! a sync. Direct writes keep the zeros out of the page cache.
+//!
+//! The zeros share the disk with commits. So while the log is in use, they are written in small parts,
+//! and only a little faster than the active segment fills.
 
 use std::io;
 
 use memmap2::MmapMut;
 
-use super::limits::{FILL_BYTES, PACED_FILL_BYTES};
+use super::limits::{FILL_BYTES, PACED_FILL_BYTES, PACED_FILL_LAG_PERCENT_MAX};
 use super::segment::SegmentFile;
 use super::segment_output::open_direct;
 use crate::fs::Files;
 
-/// The zeros are durable when this returns. It gives up once `is_stopped` returns true. If
-/// `pause_for_commits` returns true, the next part is small, because a commit waits for a whole part.
+/// How the next part of a segment is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FillPace {
+    /// A small part, after a pause.
+    Slow,
+    /// A small part, because a commit waits for a whole part.
+    Steady,
+    Full,
+}
+
+impl FillPace {
+    /// The pace at which the next segment is ready before the active one is full.
+    pub(super) fn for_progress(filled_percent: u64, active_percent: u64) -> Self {
+        let due_percent = active_percent * 3 / 2;
+        match due_percent.saturating_sub(filled_percent) {
+            0 => Self::Slow,
+            1..=PACED_FILL_LAG_PERCENT_MAX => Self::Steady,
+            _ => Self::Full,
+        }
+    }
+}
+
+/// The zeros are durable when this returns. It gives up once `is_stopped` returns true. `take_turn` gets
+/// the percentage that is filled, and makes the pause before the next part.
 pub(super) fn fill_with_zeros(
     files: &dyn Files,
     file: &SegmentFile,
     is_stopped: impl Fn() -> bool,
-    pause_for_commits: impl Fn() -> bool,
+    take_turn: impl Fn(u64) -> FillPace,
 ) -> io::Result<()> {
     let chunk = usize::try_from(file.bytes).unwrap_or(FILL_BYTES).min(FILL_BYTES);
     // Pages that are only read take no memory.
@@ -30,11 +55,24 @@ pub(super) fn fill_with_zeros(
             return Err(io::ErrorKind::Interrupted.into());
         }
         let mut left = usize::try_from(file.bytes - offset).unwrap_or(chunk).min(chunk);
-        if pause_for_commits() {
+        if take_turn(offset * 100 / file.bytes) != FillPace::Full {
             left = left.min(PACED_FILL_BYTES);
         }
         output.write_durable(zeros.get(..left).unwrap_or_default(), offset)?;
         offset += left as u64;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_zeros_hurry_only_when_they_fall_behind_the_active_segment() {
+        use FillPace::{Full, Slow, Steady};
+        let paces = [0, 20, 30, 60].map(|active| FillPace::for_progress(30, active));
+        assert_eq!(paces, [Slow, Slow, Steady, Full]);
+        assert_eq!(FillPace::for_progress(99, 90), Full);
+    }
 }

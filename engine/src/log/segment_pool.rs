@@ -22,10 +22,12 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::error::FileError;
-use super::limits::{FULL_RETRY_MS, PACED_FILL_PARTS, PACED_FILL_PAUSE, SPARES_MAX};
+use super::limits::{
+    AMPLE_SEGMENTS, AMPLE_SPARES_MAX, FULL_RETRY_MS, PACED_FILL_PARTS, PACED_FILL_PAUSE, SPARES_MAX,
+};
 use super::newest_mark::{NewestMark, NewestMarkFile};
 use super::segment::{SegmentFile, UNFINISHED_NAME, file_name};
-use super::segment_fill::fill_with_zeros;
+use super::segment_fill::{FillPace, fill_with_zeros};
 use crate::fs::{Files, OpenMode, free_paced, lacks_descriptors};
 use crate::limits::FILE_FREED_AT_ONCE_BYTES;
 use crate::planted;
@@ -95,6 +97,8 @@ pub(super) struct SegmentPool {
     lacks_descriptors: AtomicBool,
     /// How many further parts of a new segment are filled slowly.
     paced_parts: AtomicU8,
+    /// How full the active segment was after its last frame.
+    active_percent: AtomicU64,
     /// The state that the writer and the pool's thread share. The lock is never held during I/O.
     state: Mutex<PoolState>,
     changed: Condvar,
@@ -117,6 +121,7 @@ impl SegmentPool {
             reserved_bytes,
             lacks_descriptors: AtomicBool::new(false),
             paced_parts: AtomicU8::new(0),
+            active_percent: AtomicU64::new(0),
             state: Mutex::default(),
             changed: Condvar::new(),
         }
@@ -132,9 +137,10 @@ impl SegmentPool {
             .store(bytes.clamp(*self.sizes.start(), *self.sizes.end()), Ordering::Relaxed);
     }
 
-    /// Says after a frame whether the next segment may take its time.
-    pub(super) fn set_paced(&self, is_paced: bool) {
-        self.paced_parts.store(if is_paced { PACED_FILL_PARTS } else { 0 }, Ordering::Relaxed);
+    /// Says after a frame that the log is in use, and how full its active segment is.
+    pub(super) fn note_frame(&self, active_percent: u64) {
+        self.active_percent.store(active_percent, Ordering::Relaxed);
+        self.paced_parts.store(PACED_FILL_PARTS, Ordering::Relaxed);
     }
 
     /// Asks the pool to prepare the file for segment `sequence`.
@@ -370,18 +376,23 @@ impl SegmentPool {
     }
 
     fn fill(&self, file: &SegmentFile) -> Result<(), FileError> {
-        let pause_for_commits = || {
-            let take_part = |parts: u8| parts.checked_sub(1);
-            let parts =
-                self.paced_parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_part);
-            if parts.is_ok() {
-                self.changed.wait_for(&mut self.state.lock(), PACED_FILL_PAUSE);
-            }
-            parts.is_ok()
-        };
-        let filled =
-            fill_with_zeros(&*self.files, file, || self.state.lock().is_stopped, pause_for_commits);
+        let is_stopped = || self.state.lock().is_stopped;
+        let filled = fill_with_zeros(&*self.files, file, is_stopped, |it| self.take_turn(it));
         filled.map_err(|e| FileError::new("fill", &file.path, e))
+    }
+
+    /// Chooses the pace of the next part of zeros, and makes its pause.
+    fn take_turn(&self, filled_percent: u64) -> FillPace {
+        let take_part = |parts: u8| parts.checked_sub(1);
+        if self.paced_parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_part).is_err() {
+            return FillPace::Full;
+        }
+        let active_percent = self.active_percent.load(Ordering::Relaxed);
+        let pace = FillPace::for_progress(filled_percent, active_percent);
+        if pace == FillPace::Slow {
+            self.changed.wait_for(&mut self.state.lock(), PACED_FILL_PAUSE);
+        }
+        pace
     }
 
     fn sync_dir(&self) -> Result<(), FileError> {
@@ -413,7 +424,10 @@ impl SegmentPool {
         };
         // A reader keeps a removed file readable.
         outdated.iter().for_each(|file| self.remove(file));
-        while self.retired_count() > SPARES_MAX {
+        let is_ample = |free| free >= AMPLE_SEGMENTS * self.sizes.end() + self.reserved_bytes;
+        let has_ample_space = self.files.space_free(&self.dir).is_ok_and(is_ample);
+        let spares_max = if has_ample_space { AMPLE_SPARES_MAX } else { SPARES_MAX };
+        while self.retired_count() > spares_max {
             let Some(unused) = self.take_unused() else { return };
             self.remove(&unused);
             // A crash must not bring back the name of a shortened file.

@@ -151,8 +151,9 @@ impl FrameWriter {
         self.apply_to_durable_groups(&records);
         self.set_entry_locations_in_index(shared, &records);
         self.update_queue(shared).frames_written += 1;
-        let has_time = self.end < self.active.file.bytes / 4;
-        shared.segment_pool.set_paced(has_time && shared.options.writer == WriterMode::Thread);
+        if shared.options.writer == WriterMode::Thread {
+            shared.segment_pool.note_frame(self.end * 100 / self.active.file.bytes);
+        }
         if records.iter().any(|(record, _)| record.change.removes_entries()) {
             self.retire_segments(shared);
         }
