@@ -159,6 +159,12 @@ impl Group {
         self.admission.accepts_write(|| command.stores_data()) || self.is_withdrawn()
     }
 
+    /// Whether the entry in flight has waited much longer than usual for its commit.
+    #[must_use]
+    pub fn has_stalled(&self) -> bool {
+        self.proposer.has_stalled()
+    }
+
     /// Runs steps after those of all earlier calls, whether or not the future is polled.
     #[doc(hidden)]
     pub fn run_steps(&self, request: StepRequest) -> BoxFuture<'static, StepAnswer> {

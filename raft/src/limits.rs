@@ -106,6 +106,10 @@ pub const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(2);
 /// `ProposeError::OutcomeUnknown`. This happens only if there is no quorum, or if the disks of the
 /// quorum hang. Callers' own timeouts are longer, so the error reaches them.
 pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A group has stalled if its entry in flight has waited this long.
+pub(crate) const COMMIT_STALL_MIN: Duration = Duration::from_millis(250);
+/// The entry must also have waited this many times as long as the last one, so a slow group works on.
+pub(crate) const COMMIT_STALL_FACTOR: u32 = 4;
 /// A group that stops waits this long for tasks that still use its disk or wait for a peer.
 pub(crate) const GROUP_STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// While the entry in flight has waited longer than [`COMMIT_WAIT_MAX`], the proposer fails all
@@ -168,6 +172,10 @@ pub(crate) const CATCH_UP_REPORTED_ENTRIES_MIN: u64 = 256;
 
 /// Bytes of log that a group writes before it is checkpointed (configurable).
 pub const CHECKPOINT_BYTES: u64 = 64 << 20;
+/// A group waits for this much log for each byte of its last checkpoint, if the log has room.
+pub(crate) const LOG_BYTES_PER_CHECKPOINT_BYTE: u64 = 8;
+/// That stretches [`CHECKPOINT_BYTES`] at most this many times.
+pub(crate) const CHECKPOINT_STRETCH_MAX: u64 = 4;
 /// When the node's whole log reaches this size, a group with entries in the oldest segment is
 /// checkpointed, even if it wrote little (configurable).
 pub const LOG_BYTES_MAX: u64 = 1 << 30;

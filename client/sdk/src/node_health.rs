@@ -1,11 +1,15 @@
 //! Records whether a node was reachable recently.
 
+use std::pin::pin;
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
 };
 
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 
 use crate::limits::NODE_AVOIDED_FOR;
 
@@ -36,6 +40,17 @@ impl NodeHealth {
     pub(crate) fn avoid(&self) {
         let until = self.now_ms() + NODE_AVOIDED_FOR.as_millis() as u64;
         self.avoided_until_ms.store(until, Ordering::Relaxed);
+    }
+
+    /// Avoids the node until `attempt` has ended.
+    pub(crate) async fn avoid_during<T>(&self, attempt: impl Future<Output = T>) -> T {
+        let mut attempt = pin!(attempt);
+        loop {
+            self.avoid();
+            if let Ok(result) = timeout(NODE_AVOIDED_FOR / 2, &mut attempt).await {
+                return result;
+            }
+        }
     }
 
     pub(crate) fn is_avoided(&self) -> bool {
@@ -74,5 +89,15 @@ mod tests {
         health.avoid();
         tokio::time::advance(NODE_AVOIDED_FOR).await;
         assert!(!health.is_avoided());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_stays_avoided_while_an_attempt_to_reach_it_hangs() {
+        let health = NodeHealth::new("127.0.0.1:1".into(), Arc::new(Notify::new()));
+        let attempt = async {
+            tokio::time::sleep(3 * NODE_AVOIDED_FOR).await;
+            health.is_avoided()
+        };
+        assert!(health.avoid_during(attempt).await);
     }
 }

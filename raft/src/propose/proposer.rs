@@ -69,6 +69,8 @@ pub(crate) struct Proposer {
     log_time: Arc<LogTime>,
     /// See [`Self::hold_time_before`].
     stamp_limit_ms: AtomicU64,
+    /// When the entry in flight was submitted. The lock is held for one access.
+    submitted_at: Mutex<Option<Instant>>,
     entry_size: EntrySizeLimit,
     overlap: Arc<Overlap>,
     counters: Arc<ProposerCounters>,
@@ -101,6 +103,7 @@ impl Proposer {
             bounds,
             log_time,
             stamp_limit_ms: AtomicU64::new(u64::MAX),
+            submitted_at: Mutex::default(),
             entry_size: EntrySizeLimit::new(),
             overlap: Arc::default(),
             counters: Arc::default(),
@@ -167,6 +170,12 @@ impl Proposer {
         self.last_commit_time() < limits::OVERLAP_COMMIT_MAX
     }
 
+    pub(crate) fn has_stalled(&self) -> bool {
+        let usual_max = limits::COMMIT_STALL_FACTOR * self.last_commit_time();
+        let wait_max = usual_max.max(limits::COMMIT_STALL_MIN);
+        self.submitted_at.lock().is_some_and(|at| at.elapsed() > wait_max)
+    }
+
     fn last_commit_time(&self) -> Duration {
         Duration::from_micros(self.counters.commit_us.load(Ordering::Relaxed))
     }
@@ -208,6 +217,7 @@ impl Proposer {
                     if let Err(committed) = self.submit(&sink, entry).await {
                         self.fail_queued_until_committed(committed, &mut taken).await;
                     }
+                    *self.submitted_at.lock() = None;
                 }
                 Some(entry) => report_outcome(entry.parts, EntryOutcome::NotLeader(None)),
                 None => {}
@@ -294,6 +304,7 @@ impl Proposer {
     /// this method returns `Err` with the pending `CommitFuture`.
     async fn submit<S: EntrySink>(&self, sink: &S, entry: FilledEntry) -> Result<(), CommitFuture> {
         let started = Instant::now();
+        *self.submitted_at.lock() = Some(started);
         // The first outcome takes the parts: that of `apply`, or a failure seen here.
         let parts = Arc::new(Mutex::new(entry.parts));
         let (counters, commands, bytes) =

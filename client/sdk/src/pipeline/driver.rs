@@ -1,5 +1,9 @@
 //! The task behind a pipeline: opens the stream when there is something to send, passes results to
 //! the callers, and reopens the stream after a failure.
+//!
+//! A node that has left a request unanswered for long is *silent*. The driver tries it again by
+//! itself, and calls avoid it until that succeeds. Otherwise each attempt would hold the items of
+//! callers for seconds, and fill the room that they need for other nodes.
 
 use std::{
     sync::{
@@ -14,13 +18,13 @@ use switchboard_transport::{
     Backoff, InProcessNetwork, RequestSource, StreamService, open_stream, pass_on_responses,
     run_until_ended,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
 use tracing::{debug, warn};
 
 use super::{PipelinedCall, queue::PipelineQueue};
-use crate::node_health::NodeHealth;
+use crate::{limits::NODE_AVOIDED_FOR, node_health::NodeHealth};
 
 /// What a driver needs besides the channel.
 #[derive(Clone)]
@@ -62,10 +66,17 @@ async fn keep_stream_open<C: PipelinedCall>(
     channel: Channel,
     options: &mut DriverOptions,
 ) {
+    let mut is_silent = false;
     loop {
-        source.wait_for_request().await;
+        if !is_silent {
+            source.wait_for_request().await;
+        }
+        let began_at = Instant::now();
         let has_responded = Arc::new(AtomicBool::new(false));
-        match open(source, channel.clone(), options, has_responded.clone()).await {
+        let opening = open(source, channel.clone(), options, has_responded.clone());
+        let opened =
+            if is_silent { options.health.avoid_during(opening).await } else { opening.await };
+        let waiting_since = match opened {
             Ok(stream) => {
                 options.health.mark_reachable();
                 let overdue =
@@ -75,11 +86,14 @@ async fn keep_stream_open<C: PipelinedCall>(
                 if has_responded.load(Ordering::Relaxed) {
                     options.backoff.reset();
                 }
+                source.with_queue(|queue| queue.oldest_in_flight())
             }
             Err(status) => {
                 debug!(call = C::NAME, node = options.health.address(), %status, "no stream");
+                Some(began_at)
             }
-        }
+        };
+        is_silent = waiting_since.is_some_and(|since| since.elapsed() >= NODE_AVOIDED_FOR);
         // The shard map names a failed node as a leader until the store has detected the failure.
         // Meanwhile, the client sends the calls for this node to other nodes, which forward them.
         options.health.avoid_and_refresh_shard_map();

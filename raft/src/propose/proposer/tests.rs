@@ -255,6 +255,21 @@ async fn a_leader_that_gets_no_lease_does_not_count_as_a_leader() {
     assert_eq!(proposed.await, Err(ProposeError::NotLeader { leader: None }));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_group_has_stalled_only_while_an_entry_waits_much_longer_than_the_last_one() {
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(0));
+    tokio::spawn(proposer.clone().run(sink.clone()));
+    for is_unusual in [true, false] {
+        let proposed = proposer.propose(vec![numbered_command(1)]).expect("room");
+        tokio::time::sleep(2 * limits::COMMIT_STALL_MIN).await;
+        assert_eq!(proposer.has_stalled(), is_unusual);
+        sink.commits.add_permits(1);
+        proposed.await.expect("applied");
+    }
+    tokio::time::sleep(limits::COMMIT_WAIT_MAX).await;
+    assert!(!proposer.has_stalled());
+}
+
 #[tokio::test]
 async fn a_proposal_that_spans_entries_gets_all_replies_at_once() {
     let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));

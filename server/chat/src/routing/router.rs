@@ -176,7 +176,11 @@ impl Router {
         if lane != Lane::HOME && results.iter().any(|result| result.status() == ItemStatus::Ok) {
             queue.limit.record_round_trip(started_at, now);
         }
-        queue.limit.complete(items, started_at, is_overloaded, now);
+        if results.iter().all(|result| result.status() == ItemStatus::Unavailable) {
+            queue.limit.release(items);
+        } else {
+            queue.limit.complete(items, started_at, is_overloaded, now);
+        }
         let (limit, in_flight) = (queue.limit.limit(), queue.limit.in_flight());
         drop(queue);
         if lane == Lane::HOME {

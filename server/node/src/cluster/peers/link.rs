@@ -75,12 +75,12 @@ impl PeerLink {
 
     /// Whether the link accepts calls.
     pub(super) fn is_open(&self) -> bool {
-        self.source.with_queue(|queue| queue.is_open())
+        self.source.with_queue(|queue| queue.takes_calls())
     }
 
     /// Whether the peer has accepted the current stream.
     pub(super) fn is_accepted(&self) -> bool {
-        self.source.with_queue(|queue| queue.is_open() && queue.is_accepted)
+        self.source.with_queue(|queue| queue.is_accepted())
     }
 
     /// Queues a call at once, before the future is polled. Returns `None` if the link is closed or
@@ -164,12 +164,11 @@ async fn exchange(
     let mut client = PeerServiceClient::new(channel)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(usize::MAX);
-    // Calls are accepted from here on and sent after the hello.
     source.with_queue(|queue| queue.open(target.hello.clone()));
     let opening = client.exchange(source.begin_stream());
     match open_stream(limits::PEER_CONNECT_TIMEOUT, opening).await {
         Ok(responses) => {
-            source.with_queue(|queue| queue.is_accepted = true);
+            source.with_queue(PeerCallQueue::note_acceptance);
             // No call may follow: two followers send each other no entries.
             refusal.lock().take();
             for_each_response(responses, |answers| complete_calls(source, answers)).await
@@ -190,7 +189,6 @@ fn complete_calls(source: &RequestSource<PeerCallQueue>, message: PeerAnswers) {
 
 /// Ends the stream and tells all callers that no answer will come.
 fn fail_all(source: &RequestSource<PeerCallQueue>) {
-    source.with_queue(|queue| queue.is_accepted = false);
     drop(source.end_stream(PeerCallQueue::close));
 }
 

@@ -19,7 +19,10 @@ pub(super) type PendingAnswers = HashMap<u64, oneshot::Sender<peer_answer::Answe
 #[derive(Default)]
 pub(super) struct PeerCallQueue {
     /// The peer has answered the hello of the current stream.
-    pub(super) is_accepted: bool,
+    is_accepted: bool,
+    /// The peer has accepted an earlier stream, which has broken. It may hang now, so calls fail at
+    /// once until it has answered the next hello.
+    was_accepted: bool,
     is_open: bool,
     /// Sent with the first message of a stream.
     hello: Option<PeerHello>,
@@ -30,7 +33,7 @@ pub(super) struct PeerCallQueue {
 }
 
 impl PeerCallQueue {
-    /// Accepts calls for a new stream, which begins with `hello`.
+    /// Begins a new stream with `hello`.
     pub(super) fn open(&mut self, hello: PeerHello) {
         self.hello = Some(hello);
         self.is_open = true;
@@ -42,11 +45,20 @@ impl PeerCallQueue {
     pub(super) fn close(&mut self) -> PendingAnswers {
         let closed = std::mem::take(self);
         self.next_id = closed.next_id;
+        self.was_accepted = closed.was_accepted || closed.is_accepted;
         closed.pending
     }
 
-    pub(super) fn is_open(&self) -> bool {
-        self.is_open
+    pub(super) fn note_acceptance(&mut self) {
+        self.is_accepted = true;
+    }
+
+    pub(super) fn is_accepted(&self) -> bool {
+        self.is_accepted
+    }
+
+    pub(super) fn takes_calls(&self) -> bool {
+        self.is_open && (self.is_accepted || !self.was_accepted)
     }
 
     /// Appends a call. `None` if the queue is closed or full.
@@ -59,7 +71,7 @@ impl PeerCallQueue {
         let bytes = call.encoded_len();
         let is_full = self.waiting_bytes + bytes > limits::LINK_BYTES_MAX
             || self.pending.len() >= limits::LINK_CALLS_MAX;
-        if !self.is_open || is_full {
+        if !self.takes_calls() || is_full {
             return None;
         }
         self.next_id += 1;
@@ -126,6 +138,17 @@ mod tests {
         let mut queue = PeerCallQueue { next_id: 1, ..PeerCallQueue::default() };
         queue.open(PeerHello::default());
         queue
+    }
+
+    #[test]
+    fn after_a_broken_stream_no_call_waits_for_a_peer_that_may_hang() {
+        let mut queue = open_queue();
+        queue.note_acceptance();
+        drop(queue.close());
+        queue.open(PeerHello::default());
+        assert!(queue.push(call(10)).is_none());
+        queue.note_acceptance();
+        assert!(queue.push(call(10)).is_some());
     }
 
     #[test]

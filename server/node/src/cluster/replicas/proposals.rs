@@ -10,20 +10,25 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
+    pin::Pin,
     sync::Arc,
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
+use futures::{FutureExt as _, future::MaybeDone};
 use switchboard_api::v1::ItemStatus;
 use switchboard_engine::{Command, CommandStatus, GroupId, Reply, ValueKey};
 use switchboard_raft::{
     Group, OverloadReason, Overloaded, PendingReplies, ProposeError, limits::OVERLOADED_RETRY_MAX,
     shard_of,
 };
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Replicas, activity::ActivityHistory};
-use crate::errors;
+use crate::{errors, limits::STALL_CHECK_INTERVAL};
 
 /// Why a command has no reply.
 #[derive(Clone, Copy)]
@@ -82,11 +87,18 @@ impl CommandAdmission {
     }
 }
 
+/// The commands of a batch that are for one shard.
+struct ShardProposal {
+    group: Arc<Group>,
+    /// The positions of the commands in the batch.
+    positions: Vec<usize>,
+    replies: MaybeDone<PendingReplies>,
+}
+
 /// A batch whose commands have been proposed. `E` is the error of one item.
 pub struct BatchProposal<E = ItemStatus> {
     replies: Vec<Result<Reply, E>>,
-    /// One proposal per shard, with the positions of its commands in the batch.
-    proposals: Vec<(Vec<usize>, PendingReplies)>,
+    proposals: Vec<ShardProposal>,
     refusal: Option<Status>,
     /// `None` if the commands may wait, because their time then says nothing about the store.
     started: Option<Instant>,
@@ -118,7 +130,7 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
         let count = u32::try_from(shards.len()).unwrap_or(0);
         let items = items.into_iter();
         let mut replies = Vec::with_capacity(items.size_hint().0);
-        let mut by_group = BTreeMap::<GroupId, (&Group, Vec<usize>, Vec<Command>)>::new();
+        let mut by_group = BTreeMap::<GroupId, (&Arc<Group>, Vec<usize>, Vec<Command>)>::new();
         // Each shard's list gets room for 25 % more items than the average, so that few lists
         // reallocate.
         let capacity = items.size_hint().0 * 5 / 4 / shards.len().max(1) + 1;
@@ -154,7 +166,18 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
         let mut refused = admission.refusal;
         for (group, positions, commands) in by_group.into_values() {
             match group.propose_within(commands, wait_max) {
-                Ok(proposed) => batch.proposals.push((positions, proposed)),
+                Ok(proposed) => {
+                    let replies = MaybeDone::Future(proposed);
+                    batch.proposals.push(ShardProposal {
+                        group: group.clone(),
+                        positions,
+                        replies,
+                    });
+                }
+                // OVERLOADED would make the caller slow down for all shards.
+                Err(_) if group.has_stalled() => {
+                    fail_items(&mut batch.replies, &positions, |_| ProposalFailure::UNAVAILABLE);
+                }
                 Err(overloaded) => {
                     fail_items(&mut batch.replies, &positions, |_| ProposalFailure::OVERLOADED);
                     let longest = refused.map_or(Duration::ZERO, |other| other.retry_after);
@@ -170,10 +193,45 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
 
     /// Waits for the replies to all items.
     pub async fn replies(mut self) -> BatchReplies<E> {
+        for proposal in &mut self.proposals {
+            (&mut proposal.replies).await;
+        }
+        self.collect_replies()
+    }
+
+    /// Like [`Self::replies`], but a shard that has stalled does not hold up the replies of the others.
+    /// The outcome of its commands is unknown then.
+    pub async fn replies_of_working_shards(mut self) -> BatchReplies<E> {
+        if self.proposals.len() <= 1 {
+            return self.replies().await;
+        }
+        loop {
+            let settled = poll_fn(|context| self.poll_working_shards(context));
+            if timeout(STALL_CHECK_INTERVAL, settled).await.is_ok() {
+                return self.collect_replies();
+            }
+        }
+    }
+
+    /// Ready once a shard has answered, and all others have answered or stalled.
+    fn poll_working_shards(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let mut has_answer = false;
+        for proposal in &mut self.proposals {
+            if proposal.replies.poll_unpin(context).is_ready() {
+                has_answer = true;
+            } else if !proposal.group.has_stalled() {
+                return Poll::Pending;
+            }
+        }
+        if has_answer { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    fn collect_replies(mut self) -> BatchReplies<E> {
         let proposed_count = self.proposals.len();
         let mut rejected_count = 0;
-        for (positions, proposed) in self.proposals {
-            match proposed.await {
+        for ShardProposal { positions, mut replies, .. } in self.proposals {
+            let result = Pin::new(&mut replies).take_output();
+            match result.unwrap_or(Err(ProposeError::OutcomeUnknown)) {
                 Ok(replies) => {
                     for (position, reply) in positions.into_iter().zip(replies) {
                         if let Some(slot) = self.replies.get_mut(position) {
