@@ -285,6 +285,8 @@ pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Maximum number of send and receipt batches queued for one Route stream.
 pub(crate) const ROUTE_QUEUE_MAX: usize = 16_384;
+/// The window of a Route stream until its first response has named one.
+pub(crate) const ROUTE_FIRST_WINDOW: usize = 1_024;
 /// Maximum number of sends and receipts of busy connections that are in flight on one `Route` stream. Each
 /// KiB of a body counts as one more.
 pub(crate) const BACKLOG_IN_FLIGHT_MAX: usize = 1_024;

@@ -48,6 +48,8 @@ const SHARED_TO_LIMIT_RATIO: usize = 3;
 pub(super) struct ConcurrencyLimit {
     latency_target: Duration,
     limit: f64,
+    /// Follows `limit` down slowly, because gateways still fill the windows that they got earlier.
+    recent_limit: f64,
     in_flight: usize,
     waiting: usize,
     window: MeasurementWindow,
@@ -96,7 +98,15 @@ impl MeasurementWindow {
 impl ConcurrencyLimit {
     pub(super) fn new(latency_target: Duration, now: Instant) -> Self {
         let (limit, window) = (STORE_ITEMS_INITIAL as f64, MeasurementWindow::new(now));
-        Self { latency_target, limit, in_flight: 0, waiting: 0, window, distance: None }
+        Self {
+            latency_target,
+            limit,
+            recent_limit: limit,
+            in_flight: 0,
+            waiting: 0,
+            window,
+            distance: None,
+        }
     }
 
     /// Decides whether a new call starts, waits or is refused.
@@ -107,7 +117,7 @@ impl ConcurrencyLimit {
             return CallAdmission::Start;
         }
         self.window.in_flight_max = self.window.in_flight_max.max(self.in_flight);
-        if self.waiting >= WAITING_TO_LIMIT_RATIO * limit {
+        if self.waiting >= WAITING_TO_LIMIT_RATIO * self.recent_limit as usize {
             return CallAdmission::Refuse;
         }
         self.waiting += items;
@@ -153,6 +163,11 @@ impl ConcurrencyLimit {
         distance.in_period = distance.in_period.min(now.saturating_duration_since(started_at));
     }
 
+    /// Records a call that has failed, and whose latency says nothing about the load.
+    pub(super) fn release(&mut self, items: usize) {
+        self.in_flight = self.in_flight.saturating_sub(items);
+    }
+
     /// Records the result of a call. `is_overloaded` says that the store refused items because of
     /// its load.
     pub(super) fn complete(
@@ -162,7 +177,7 @@ impl ConcurrencyLimit {
         is_overloaded: bool,
         now: Instant,
     ) {
-        self.in_flight = self.in_flight.saturating_sub(items);
+        self.release(items);
         if started_at < self.window.started_at || items == 0 {
             return;
         }
@@ -208,6 +223,7 @@ impl ConcurrencyLimit {
             self.limit += if is_fast { self.limit * PROPORTIONAL_GROWTH } else { ADDITIVE_GROWTH };
         }
         self.limit = self.limit.clamp(STORE_ITEMS_MIN as f64, STORE_ITEMS_MAX as f64);
+        self.recent_limit = self.limit.max(self.recent_limit * SHRINK_FACTORS.1);
     }
 }
 

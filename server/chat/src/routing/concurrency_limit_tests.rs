@@ -209,3 +209,14 @@ fn the_distance_of_a_cell_is_not_overload_but_a_queue_there_is() {
     assert_eq!(run(ms(900), 200), STORE_ITEMS_MIN, "no cell is that far away");
     assert_eq!(run(ms(300), 200), STORE_ITEMS_MAX, "the route has become longer");
 }
+
+#[test]
+fn sends_within_an_earlier_window_are_not_refused_when_the_limit_shrinks() {
+    let start = Instant::now();
+    let mut limit = ConcurrencyLimit::new(LATENCY_TARGET, start);
+    let window = limit.stream_window(0, 1);
+    assert_eq!(limit.admit(10), CallAdmission::Start);
+    limit.complete(10, start, false, start + 3 * LATENCY_TARGET);
+    assert_eq!(limit.limit(), STORE_ITEMS_INITIAL / 2);
+    assert!((0..window).all(|_| limit.admit(1) != CallAdmission::Refuse));
+}

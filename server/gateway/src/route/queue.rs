@@ -21,7 +21,7 @@ use crate::{
     connection::ChatReply,
     limits::{
         BACKLOG_ALONE_AFTER, BACKLOG_IN_FLIGHT_MAX, BACKLOG_SHARE, RELAYED_QUEUED_MAX,
-        ROUTE_BYTES_MAX, ROUTE_ITEMS_MAX,
+        ROUTE_BYTES_MAX, ROUTE_FIRST_WINDOW, ROUTE_ITEMS_MAX,
     },
 };
 
@@ -72,7 +72,7 @@ impl RouteQueue {
             batches_max,
             is_open: false,
             in_flight: HashMap::default(),
-            in_flight_max: usize::MAX,
+            in_flight_max: ROUTE_FIRST_WINDOW,
             backlog_in_flight: 0,
             last_fresh_id: None,
             waiting: VecDeque::new(),
@@ -356,9 +356,18 @@ mod tests {
     }
 
     #[test]
+    fn a_burst_on_a_new_stream_waits_for_the_first_window_of_the_chat() {
+        let (connection, mut queue) = (connection(), open_queue(10_000));
+        (0..5_000).for_each(|id| queue.push(batch(&connection, id..id + 1, 0)).unwrap());
+        let sends = std::iter::from_fn(|| queue.next_request()).flat_map(|it| it.sends);
+        assert_eq!(sends.count(), ROUTE_FIRST_WINDOW);
+    }
+
+    #[test]
     fn a_fresh_message_passes_a_backlog_and_the_backlog_keeps_a_share() {
         let (busy, calm, mut queue) = (connection(), connection(), open_queue(10_000));
         busy.set_busy(true);
+        queue.complete(&RouteResponse::default());
         let count_sends = |queue: &mut RouteQueue| {
             let sends = std::iter::from_fn(|| queue.next_request()).flat_map(|it| it.sends);
             let (fresh, backlog): (Vec<_>, Vec<_>) = sends.partition(|it| it.body.is_empty());
