@@ -331,6 +331,12 @@ fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<CommandId> {
     session.plan.origin.command = Some(id);
     let command @ &(name, _, _, handler) = &COMMANDS[id];
     if !has_right_count(command, words) {
+        if name == "exec" && session.transaction.take().is_some() {
+            session.watched = None;
+            return Err(RespError::fixed(
+                "EXECABORT Transaction discarded: EXEC takes no arguments",
+            ));
+        }
         return Err(RespError::argument_count(name));
     }
     if !session.is_logged_in() && !matches!(name, "auth" | "hello" | "quit" | "reset") {

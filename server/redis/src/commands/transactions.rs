@@ -70,8 +70,11 @@ async fn add_stamps(
     server: &Arc<RespServer>,
     database: u8,
     mut stamps: BTreeMap<ValueKey, ValueStamp>,
-    keys: Vec<ValueKey>,
+    mut keys: Vec<ValueKey>,
 ) -> RespResult<BTreeMap<ValueKey, ValueStamp>> {
+    keys.sort_unstable();
+    keys.dedup();
+    keys.retain(|key| !stamps.contains_key(key));
     if stamps.len() + keys.len() > RESP_WATCHED_KEYS_MAX {
         return Err(RespError::new(format!(
             "ERR a connection can watch at most {RESP_WATCHED_KEYS_MAX} keys"
@@ -90,7 +93,7 @@ async fn add_stamps(
             if stamp.version == 0 && placement.has_executors {
                 stamp.absence_mark = mark_absence(server, database, key).await;
             }
-            stamps.entry(key.clone()).or_insert(stamp);
+            stamps.insert(key.clone(), stamp);
         }
     }
     Ok(stamps)

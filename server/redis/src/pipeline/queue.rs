@@ -36,8 +36,12 @@ pub(super) struct QueuedStep {
 
 impl QueuedStep {
     pub(super) fn needs_fallback(&self, placement: KeyPlacement) -> bool {
+        // A script without keys may use a key of any shard, so later steps have to wait for it.
+        let has_no_shard =
+            placement.shards > 1 && self.step.may_write() && self.step.keys().next().is_none();
         let fits = || {
             placement.has_executors
+                && !has_no_shard
                 && self.size <= STEP_BYTES_MAX
                 && placement.can_join(self.step.keys())
         };

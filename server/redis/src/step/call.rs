@@ -92,19 +92,17 @@ pub(crate) struct ScriptCall {
 impl ScriptCall {
     fn run(&self, keyspace: &mut Keyspace<'_>) -> RespResult {
         let may_block = keyspace.source.may_block();
-        let mut has_called = false;
         let mut call = |words: Vec<Bytes>| {
-            has_called = true;
             self.run_command(keyspace, &words).unwrap_or_else(|error| {
                 keyspace.note_refusal(&words[0], &error);
                 RespReply::Error(error)
             })
         };
         if may_block {
-            // A script that reaches a limit must leave no effect.
+            // A script that does not compile fails alone. A limit undoes the whole step.
+            self.script.check()?;
             let result = self.script.run(&self.input, &mut call);
-            return result
-                .map_err(|error| if has_called { keyspace.refuse_step(error) } else { error });
+            return result.map_err(|error| keyspace.refuse_step(error));
         }
         self.script.run_briefly(&self.input, &mut call).ok_or_else(|| {
             keyspace.source.ask_for_thread();

@@ -83,6 +83,43 @@ async fn in_the_order_of_keys_shards_share_commits_and_each_key_keeps_its_order(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn in_the_order_of_keys_nothing_overtakes_a_script_that_declares_no_key() {
+    let (_dir, store) = start_with(|config| {
+        config.shards = 4;
+        config.resp_order = RespOrder::Key;
+    })
+    .await;
+    let count = |n| format!(r#"EVAL "return redis.call('incr', 'k{n}')" 0"#);
+    let lines = (0..20).flat_map(|n| [count(n), format!("GET k{n}")]);
+    assert_eq!(RespClient::connect(&store).await.pipeline(lines).await, ["1"; 40]);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_is_undone_by_a_limit_of_its_script_and_by_a_wrong_exec() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let steps = r#"
+        MULTI => OK
+        SET a 1 => QUEUED
+        EVAL "return string.rep('x', 1e9)" 0 => QUEUED
+        EXEC => -ERR
+        MULTI => OK
+        SET a 1 => QUEUED
+        EXEC now => -EXECABORT
+        GET a => nil"#;
+    RespClient::connect(&store).await.expect(steps).await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_is_watched_again_counts_once() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let watch = format!("WATCH{} => OK", " k".repeat(20_000));
+    RespClient::connect(&store).await.expect(&watch).await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn on_one_shard_any_keys_are_atomic_and_a_refused_step_harms_no_other() {
     let (_dir, store) = start_with(|_| {}).await;
     let steps = r#"
