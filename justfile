@@ -119,7 +119,8 @@ faults *args:
 
 # Measure the rows of the design beside their peers: just report [--only C1,C2] [--quick] [--json FILE] [--plots DIR].
 report *args:
-    cargo run --profile dist -p switchboard-benches --features peers -- report {{args}}
+    cargo build --profile dist -p switchboard -p switchboard-benches --features switchboard-benches/peers
+    "${CARGO_TARGET_DIR:-target}/dist/switchboard-benches" report {{args}}
 
 # Mixed traffic for some minutes, and whether anything grows: just soak [--minutes 10] [--plot FILE].
 soak *args:

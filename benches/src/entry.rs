@@ -110,9 +110,7 @@ impl ReportEntry {
             peer_error: None,
             ratio: None,
             limit: None,
-            command: format!(
-                "cargo run --profile dist -p switchboard-benches --features peers -- report --only {row}"
-            ),
+            command: format!("just report --only {row}"),
             is_higher_better,
         }
     }

@@ -15,6 +15,13 @@ pub fn run<A: Serialize, F: DeserializeOwned>(name: &str, arguments: &A) -> Resu
     read_figures(name, &mut command(name, arguments)?)
 }
 
+/// Like [`run`], in a program that has the system's allocator instead of that of the servers.
+pub fn run_embedded<A: Serialize, F: DeserializeOwned>(name: &str, arguments: &A) -> Result<F> {
+    let program = std::env::current_exe()?.with_file_name("switchboard-embedder");
+    ensure!(program.exists(), "{} is missing: build all of the package", program.display());
+    read_figures(name, Command::new(program).args(command(name, arguments)?.get_args()))
+}
+
 /// Runs the [`command`] of a probe and returns its figures.
 pub fn read_figures<F: DeserializeOwned>(name: &str, command: &mut Command) -> Result<F> {
     let output = command.stdin(Stdio::null()).stdout(Stdio::piped()).output()?;

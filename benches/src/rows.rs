@@ -89,6 +89,7 @@ pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
         "store-start" => print_figures(arguments, recovery::start_store),
         "sessions-fill" => print_figures(arguments, values_size::fill),
         "sessions-open" => print_figures(arguments, values_size::open),
+        "values-embedded" => print_figures(arguments, values_embedded::run_probe),
         "mailbox-memory" => print_figures(arguments, mailbox_memory::measure_shard),
         "key-memory" => print_figures(arguments, mailbox_memory::measure_keys),
         compare::PROBE => print_figures(arguments, compare::run_load),

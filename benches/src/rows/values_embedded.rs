@@ -6,10 +6,12 @@
 //! of the keys. Last, all keys expire within one second, while a thread puts and gets another key. Its
 //! puts free the expired values.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use serde::{Deserialize, Serialize};
 use switchboard_engine::{Durability, Expiry, ManualClock, Options, Store};
 
 use super::log::{BareWriter, WRITES_PER_TURN};
@@ -18,6 +20,7 @@ use crate::entry::{ReportEntry, cost, load};
 use crate::measure::{Throughput, percentile};
 use crate::peers::PeerOutcome;
 use crate::peers::value_store::{ExpiringStore, VALUE};
+use crate::probe;
 use crate::run::BenchRun;
 use crate::workload::{STAMP_MS, user};
 
@@ -43,7 +46,33 @@ const LOADS: [(&str, &str, Option<f64>); 4] = [
 /// In the order of [`LOADS`].
 type LoadFigures = [Throughput; LOADS.len()];
 
+/// Arguments of the probe.
+#[derive(Serialize, Deserialize)]
+pub(super) struct EmbeddedRun {
+    dir: PathBuf,
+    is_quick: bool,
+    has_many_keys: bool,
+}
+
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
+    start_probe(run, false)
+}
+
+pub(super) fn measure_many(run: &BenchRun) -> Result<Vec<ReportEntry>> {
+    start_probe(run, true)
+}
+
+fn start_probe(run: &BenchRun, has_many_keys: bool) -> Result<Vec<ReportEntry>> {
+    let arguments = EmbeddedRun { dir: run.dir().into(), is_quick: run.is_quick(), has_many_keys };
+    probe::run_embedded("values-embedded", &arguments)
+}
+
+pub(super) fn run_probe(arguments: &EmbeddedRun) -> Result<Vec<ReportEntry>> {
+    let run = BenchRun::new(arguments.dir.clone(), arguments.is_quick)?;
+    if arguments.has_many_keys { measure_ten_million(&run) } else { measure_million(&run) }
+}
+
+fn measure_million(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let keys = run.scaled(KEYS);
     let (few, own) = (measure_store::<Store>(run, keys / 10)?, measure_store::<Store>(run, keys)?);
     let growth = vec![
@@ -56,7 +85,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     Ok([compare_with_peers(run, "C19", keys, &own), growth, expiry].concat())
 }
 
-pub(super) fn measure_many(run: &BenchRun) -> Result<Vec<ReportEntry>> {
+fn measure_ten_million(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let keys = run.scaled(10 * KEYS);
     Ok(compare_with_peers(run, "C19x10", keys, &measure_store::<Store>(run, keys)?))
 }
@@ -104,7 +133,6 @@ fn compare_with_bare_sync(run: &BenchRun) -> Result<ReportEntry> {
 #[cfg(feature = "peers")]
 fn measure_peers(run: &BenchRun, keys: u64) -> [Result<LoadFigures>; 2] {
     use crate::peers::embedded_values::{FjallValues, RedbValues};
-    run.print_progress("C19: fjall and redb");
     [measure_store::<FjallValues>(run, keys), measure_store::<RedbValues>(run, keys)]
 }
 
@@ -114,7 +142,6 @@ fn measure_peers(_: &BenchRun, _: u64) -> [Result<LoadFigures>; 2] {
 }
 
 fn measure_store<S: ExpiringStore>(run: &BenchRun, keys: u64) -> Result<LoadFigures> {
-    run.print_progress(format_args!("C19: {keys} keys"));
     let [short, long] =
         [SECONDS, MAPPED_SECONDS].map(|it| Duration::from_secs(run.scaled_seconds(it)));
     let put = |store: &S, number: u64| store.put_values(number % keys..number % keys + 1);

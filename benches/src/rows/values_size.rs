@@ -52,9 +52,9 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         run.print_progress(format_args!("C22: {keys} sessions"));
         let scratch = run.scratch_dir()?;
         let store = SessionStore { dir: scratch.path().to_owned(), keys };
-        let filled: FillFigures = probe::run("sessions-fill", &store)?;
-        let with_log: f64 = probe::run("sessions-open", &store)?;
-        let without_log: f64 = probe::run("sessions-open", &store)?;
+        let filled: FillFigures = probe::run_embedded("sessions-fill", &store)?;
+        let with_log: f64 = probe::run_embedded("sessions-open", &store)?;
+        let without_log: f64 = probe::run_embedded("sessions-open", &store)?;
         drop(scratch);
         let redis = PeerOutcome::new("Redis", measure_redis(run, keys));
         let figure = |name, what, value, unit| {
