@@ -46,10 +46,11 @@ fn detect_format(file: &[u8]) -> Option<PictureFormat> {
 
 /// True if the file begins like a picture, or like an MP4, MOV, WebM or AVI file.
 fn has_media_signature(start: &[u8]) -> bool {
-    detect_format(start).is_some()
-        || matches!(start.get(4..8), Some(b"ftyp" | b"moov" | b"mdat"))
-        || start.starts_with(b"\x1a\x45\xdf\xa3")
-        || start.get(8..12) == Some(b"AVI ")
+    // The length of the first box begins with a zero, which no text does.
+    let has_box = matches!(start, [0, _, _, _, b'f', b't', b'y', b'p', ..]);
+    let is_avi = start.starts_with(b"RIFF") && start.get(8..12) == Some(b"AVI ");
+    let is_webm = start.starts_with(b"\x1a\x45\xdf\xa3");
+    detect_format(start).is_some() || has_box || is_avi || is_webm
 }
 
 /// The media type that the extension of `name` stands for.
@@ -95,8 +96,8 @@ pub enum MediaKind {
     Other,
 }
 
-/// Classifies a file that begins with `start`. It is cleaned only if its name or type says that it is
-/// a picture or a video. The content gives the format, because extensions are often wrong.
+/// Classifies a file that begins with `start`. It is cleaned only if its name or type says that it
+/// is a picture or a video. The content gives the format, because extensions are often wrong.
 ///
 /// # Errors
 /// When it is a picture, and its size `bytes` is too large for the memory.

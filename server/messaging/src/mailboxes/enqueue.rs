@@ -62,8 +62,7 @@ impl Mailboxes {
         request: v1::EnqueueRequest,
     ) -> Result<v1::EnqueueResponse, Status> {
         let pending = PendingResponse::new(&request, &self.replicas);
-        let replies =
-            self.propose_enqueues(request).replies_of_working_shards().await.into_call_replies()?;
+        let replies = self.propose_enqueues(request).replies().await.into_call_replies()?;
         Ok(self.enqueue_response(replies, pending))
     }
 
@@ -88,7 +87,7 @@ impl Mailboxes {
             .collect();
         async move {
             if forwarded.is_empty() {
-                let replies = batch.replies_of_working_shards().await;
+                let replies = batch.replies().await;
                 let replies = if is_on_stream {
                     replies.into_stream_replies()
                 } else {
@@ -97,10 +96,7 @@ impl Mailboxes {
                 return Ok(self.enqueue_response(replies, pending));
             }
             let respond = async {
-                self.enqueue_response(
-                    batch.replies_of_working_shards().await.into_stream_replies(),
-                    pending,
-                )
+                self.enqueue_response(batch.replies().await.into_stream_replies(), pending)
             };
             let (local_response, responses) = tokio::join!(respond, join_all(forwarded));
             results.insert(&local.positions, local_response.results);

@@ -164,7 +164,7 @@ fn the_name_or_the_type_makes_a_picture_or_a_video_and_the_content_gives_its_for
         ("IMG_3", unknown, jpeg(b"", b""), Unsupported),
         ("clip.bin", unknown, b"\0\0\0\x18ftypmp42".to_vec(), Unsupported),
         ("song.m4a", unknown, b"\0\0\0\x18ftypM4A ".to_vec(), Other),
-        ("notes", unknown, b"The free text".to_vec(), Other),
+        ("notes", unknown, b"Convert AVI files".to_vec(), Other),
         ("text.jpg", "image/jpeg", b"text".to_vec(), Unsupported),
         ("IMG_2.MOV", unknown, b"\0\0\0\x08wide".to_vec(), Video),
         ("shared", "video/mp4", b"\0\0\0\x18ftypmp42".to_vec(), Video),
