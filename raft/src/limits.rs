@@ -108,7 +108,7 @@ pub const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(2);
 pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// A group has stalled if its entry in flight has waited this long.
 pub(crate) const COMMIT_STALL_MIN: Duration = Duration::from_millis(250);
-/// The entry must also have waited this many times as long as the last one, so a slow group works on.
+/// A stall also requires a wait of this many times the last commit, so a slow group has not stalled.
 pub(crate) const COMMIT_STALL_FACTOR: u32 = 4;
 /// A group that stops waits this long for tasks that still use its disk or wait for a peer.
 pub(crate) const GROUP_STOP_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -174,7 +174,8 @@ pub(crate) const CATCH_UP_REPORTED_ENTRIES_MIN: u64 = 256;
 pub const CHECKPOINT_BYTES: u64 = 64 << 20;
 /// A group waits for this much log for each byte of its last checkpoint, if the log has room.
 pub(crate) const LOG_BYTES_PER_CHECKPOINT_BYTE: u64 = 8;
-/// That stretches [`CHECKPOINT_BYTES`] at most this many times.
+/// The log between two checkpoints grows to at most this many times [`CHECKPOINT_BYTES`], unless
+/// the checkpoint itself is larger.
 pub(crate) const CHECKPOINT_STRETCH_MAX: u64 = 4;
 /// When the node's whole log reaches this size, a group with entries in the oldest segment is
 /// checkpointed, even if it wrote little (configurable).

@@ -10,13 +10,13 @@
 //! continues in any case.
 //!
 //! A group is checkpointed when it has written [enough](CheckpointPolicy::bytes_between) since its
-//! last checkpoint. The replicas of a group take their first checkpoints at different times, and then
-//! keep about that distance. So a majority is rarely busy with one.
+//! last checkpoint. That amount differs between the replicas of a group, so a majority is rarely
+//! busy with checkpoints at the same time.
 //!
 //! If the node's whole log reaches `log_bytes`, a group with entries in the oldest segment is
 //! checkpointed too. Without this rule, a quiet group would keep that segment and all later ones on
-//! disk for a long time. While disk space is short, both bounds are divided by eight, because purges
-//! of the log free space. A group that keeps its log for a follower or for a copy waits.
+//! disk for a long time. While disk space is short, both bounds are divided by eight, because
+//! purges of the log free space. A group that keeps its log for a follower or for a copy waits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -60,12 +60,13 @@ impl CheckpointPolicy {
 
     /// The bytes that one of `shards` groups writes between two checkpoints.
     ///
-    /// A checkpoint encodes the whole state, so it should follow several times its size in log. But a
-    /// start replays that log, and a replica keeps two such spans. So a large state gets only its own
-    /// size, which still keeps the cost of a write from growing with the state.
+    /// A checkpoint encodes the whole state, so the log between two should be several times its
+    /// size. A start replays that log, and a replica keeps two such spans, so it is capped. It is
+    /// never less than the last checkpoint, so the cost of a write does not grow with the state.
     fn bytes_between(self, last_checkpoint_bytes: u64, shards: usize) -> u64 {
         let share_of_log = self.log_bytes / 4 / shards.max(1) as u64;
-        let stretched_max = share_of_log.min(CHECKPOINT_STRETCH_MAX * self.group_bytes);
+        let stretched_max =
+            share_of_log.min(self.group_bytes.saturating_mul(CHECKPOINT_STRETCH_MAX));
         let stretched = stretched_max.min(LOG_BYTES_PER_CHECKPOINT_BYTE * last_checkpoint_bytes);
         self.group_bytes.max(stretched).max(last_checkpoint_bytes)
     }
@@ -119,16 +120,17 @@ fn choose_candidate(
     Some(CheckpointChoice::HasOldestSegment(most.group))
 }
 
-/// The part of `span` after which a replica takes its first checkpoint.
-fn first_span(span: u64, replica: ReplicaRank) -> u64 {
-    span - span / replica.count * replica.rank
+/// The part of `span` after which a replica is due. Of three, each has a seventh less than the one
+/// before it.
+fn shorten_span(span: u64, replica: ReplicaRank) -> u64 {
+    span - span / (7 * replica.count) * 3 * replica.rank
 }
 
 pub(crate) struct Checkpointer {
     policy: CheckpointPolicy,
     groups: Arc<GroupTable>,
-    /// For each group that this task has checkpointed, the log bytes that were kept afterwards
-    /// because other replicas may need them.
+    /// For each group, the log bytes that were kept after its last checkpoint because other
+    /// replicas may need them.
     unpurged_bytes: HashMap<GroupId, u64>,
 }
 
@@ -178,10 +180,8 @@ impl Checkpointer {
         for group in &groups {
             let retained = log.retained_bytes(group.id());
             // A later checkpoint or an installed snapshot may have purged these bytes since.
-            let unpurged = self.unpurged_bytes.get_mut(&group.id()).map(|unpurged| {
-                *unpurged = retained.min(*unpurged);
-                *unpurged
-            });
+            let unpurged = self.unpurged_bytes.entry(group.id()).or_default();
+            *unpurged = retained.min(*unpurged);
             // Without newer entries, only a purge of what was kept for other replicas frees space.
             let checkpoint = last_checkpoint(group);
             let can_free = group.shard().applied() > checkpoint
@@ -192,11 +192,10 @@ impl Checkpointer {
                     SpaceLevel::Reserve | SpaceLevel::Full => 0,
                 };
                 let span = policy.bytes_between(last_checkpoint_bytes, shards);
-                let is_first = unpurged.is_none();
                 candidates.push(CheckpointCandidate {
                     group: group.id(),
-                    written_bytes: retained - unpurged.unwrap_or(0),
-                    due_bytes: if is_first { first_span(span, rank_replica(group)) } else { span },
+                    written_bytes: retained - *unpurged,
+                    due_bytes: shorten_span(span, rank_replica(group)),
                     pins_oldest_segment: oldest.contains(&group.id()),
                 });
             }
@@ -245,9 +244,9 @@ mod tests {
     }
 
     #[test]
-    fn replicas_take_their_first_checkpoints_at_even_distances() {
-        let spans = [0, 1, 2].map(|rank| first_span(90, ReplicaRank { rank, count: 3 }));
-        assert_eq!(spans, [90, 60, 30]);
+    fn replicas_that_begin_together_take_their_checkpoints_at_different_times() {
+        let spans = [0, 1, 2].map(|rank| shorten_span(210, ReplicaRank { rank, count: 3 }));
+        assert_eq!(spans, [210, 180, 150]);
     }
 
     #[test]
