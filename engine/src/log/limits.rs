@@ -37,17 +37,18 @@ pub const QUEUE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// this reserve is for logging acknowledgements, votes and headers. The other half is for a
 /// checkpoint.
 pub const RESERVE_BYTES: u64 = 256 * 1024 * 1024;
-/// Maximum number of retired segments that wait for reuse. Surplus segments are removed.
+/// Maximum number of retired segments that wait for reuse, or five while disk space is ample.
+/// Surplus segments are removed.
 pub const SPARES_MAX: usize = 2;
-/// The same while the disk has [`AMPLE_SEGMENTS`] free. A purge retires up to this many at once, and
-/// each that is removed has to be filled with zeros again.
+/// Maximum number of spare segments while [`AMPLE_SEGMENTS`] are free. A purge retires up to this
+/// many at once, and each that is removed has to be filled with zeros again.
 pub(super) const AMPLE_SPARES_MAX: usize = 5;
 /// Free space for this many segments is ample.
 pub(super) const AMPLE_SEGMENTS: u64 = 64;
 /// While a new segment is filled with zeros, it is synced each time this many bytes are written. A
 /// single sync at the end would stall the log's own syncs until the whole segment is on disk.
 pub const FILL_BYTES: usize = 4 * 1024 * 1024;
-/// The same while the log is in use.
+/// Bytes of zeros for each sync while the log is in use.
 pub(super) const PACED_FILL_BYTES: usize = 256 * 1024;
 /// The parts become large again if the zeros are this many percent of a segment behind.
 pub(super) const PACED_FILL_LAG_PERCENT_MAX: u64 = 25;

@@ -3,8 +3,8 @@
 //! Later writes then need no change to the file's size or block allocation. This halves the cost of
 //! a sync. Direct writes keep the zeros out of the page cache.
 //!
-//! The zeros share the disk with commits. So while the log is in use, they are written in small parts,
-//! and only a little faster than the active segment fills.
+//! The zeros share the disk with commits. So while the log is in use, they are written in small
+//! parts, and only a little faster than the active segment fills.
 
 use std::io;
 
@@ -20,8 +20,9 @@ use crate::fs::Files;
 pub(super) enum FillPace {
     /// A small part, after a pause.
     Slow,
-    /// A small part, because a commit waits for a whole part.
+    /// A small part, without a pause.
     Steady,
+    /// A large part. A commit may have to wait for all of it.
     Full,
 }
 
@@ -37,8 +38,8 @@ impl FillPace {
     }
 }
 
-/// The zeros are durable when this returns. It gives up once `is_stopped` returns true. `take_turn` gets
-/// the percentage that is filled, and makes the pause before the next part.
+/// The zeros are durable when this returns. It gives up once `is_stopped` returns true.
+/// `take_turn` gets the percentage that is filled, and makes the pause before the next part.
 pub(super) fn fill_with_zeros(
     files: &dyn Files,
     file: &SegmentFile,

@@ -47,6 +47,8 @@ struct PoolState {
     is_running: bool,
     /// Whether [`SegmentPool::wipe_ready`] has taken the prepared segment.
     is_wiping: bool,
+    /// Whether a thread waits in [`SegmentPool::wait_until_idle`].
+    is_awaited: bool,
     /// Whether segments were retired since the last [`SegmentPool::run_once`].
     has_new_retired: bool,
     /// Whether the last attempt to prepare a segment found too little space.
@@ -159,11 +161,15 @@ impl SegmentPool {
         self.changed.notify_all();
     }
 
-    /// Takes the requested segment if it is ready.
+    /// Takes the requested segment if it is ready. Otherwise its zeros are no longer paced.
     pub(super) fn take_next(&self) -> NextSegment {
         let mut state = self.state.lock();
         if let Some(error) = &state.error {
             return NextSegment::Failed(error.clone());
+        }
+        self.active_percent.store(0, Ordering::Relaxed);
+        if state.ready.is_none() {
+            self.paced_parts.store(0, Ordering::Relaxed);
         }
         state.ready.take().map_or(NextSegment::Pending, NextSegment::Ready)
     }
@@ -238,11 +244,14 @@ impl SegmentPool {
 
     /// Waits until the pool's thread has done all that it can do now.
     pub(super) fn wait_until_idle(&self) {
-        self.changed.wait_while(&mut self.state.lock(), |state| {
+        let mut state = self.state.lock();
+        state.is_awaited = true;
+        self.changed.wait_while(&mut state, |state| {
             let is_blocked = state.is_disk_full || self.lacks_descriptors();
             let has_work = state.has_new_retired || (state.has_work() && !is_blocked);
             !state.is_stopped && (state.is_running || has_work)
         });
+        state.is_awaited = false;
     }
 
     /// Adds a prepared segment that recovery found.
@@ -389,8 +398,9 @@ impl SegmentPool {
         }
         let active_percent = self.active_percent.load(Ordering::Relaxed);
         let pace = FillPace::for_progress(filled_percent, active_percent);
-        if pace == FillPace::Slow {
-            self.changed.wait_for(&mut self.state.lock(), PACED_FILL_PAUSE);
+        let mut state = self.state.lock();
+        if pace == FillPace::Slow && !state.is_wiping && !state.is_awaited {
+            self.changed.wait_for(&mut state, PACED_FILL_PAUSE);
         }
         pace
     }
