@@ -13,7 +13,7 @@ pub const STREAM_RESPONSES_MAX: usize = 64;
 pub const WATCHES_MAX: usize = 4_096;
 /// The retry delay suggested with a temporary error.
 pub const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// How often a request that waits for several shards checks whether one has stalled.
+/// How often a request of messages checks whether the shards that it waits for have stalled.
 pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of concurrent streams on one HTTP/2 connection.
 pub const HTTP2_STREAMS_MAX: u32 = 4_096;

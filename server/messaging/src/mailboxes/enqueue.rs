@@ -144,7 +144,7 @@ impl Mailboxes {
                 }
             })
         });
-        BatchProposal::propose(&self.replicas, commands)
+        BatchProposal::propose_to_working_shards(&self.replicas, commands)
     }
 
     fn enqueue_response(

@@ -61,7 +61,7 @@ impl PeerCallQueue {
         self.is_open && (self.is_accepted || !self.was_accepted)
     }
 
-    /// Appends a call. `None` if the queue is closed or full.
+    /// Appends a call. `None` unless the queue [takes calls](Self::takes_calls) and has room.
     pub(super) fn push(
         &mut self,
         call: peer_call::Call,

@@ -10,10 +10,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::poll_fn,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -87,6 +85,19 @@ impl CommandAdmission {
     }
 }
 
+type ShardTable = Arc<[Option<Arc<Group>>]>;
+
+/// True if `group` has stalled, unless all shards that this node leads have. That would be a pause of
+/// the node or its disk, which is better waited out.
+fn stalls_alone(group: &Group, shards: &ShardTable) -> bool {
+    if !group.has_stalled() {
+        return false;
+    }
+    let is_other = |other: &&Arc<Group>| other.id() != group.id() && other.is_leader();
+    let mut others = shards.iter().flatten().filter(is_other).peekable();
+    others.peek().is_none() || others.any(|other| !other.has_stalled())
+}
+
 /// The commands of a batch that are for one shard.
 struct ShardProposal {
     group: Arc<Group>,
@@ -99,6 +110,8 @@ struct ShardProposal {
 pub struct BatchProposal<E = ItemStatus> {
     replies: Vec<Result<Reply, E>>,
     proposals: Vec<ShardProposal>,
+    /// All shards, if the batch does not wait for one that has stalled.
+    watched_shards: Option<ShardTable>,
     refusal: Option<Status>,
     /// `None` if the commands may wait, because their time then says nothing about the store.
     started: Option<Instant>,
@@ -126,6 +139,25 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
     where
         I: IntoIterator<Item = Result<Command, E>>,
     {
+        Self::propose_to_shards(replicas, items, wait_max, None)
+    }
+
+    /// Like [`Self::propose`], but the commands for a shard that has stalled soon fail as unavailable.
+    /// So they hold up no commands for other shards, neither here nor in the queues of the caller.
+    pub fn propose_to_working_shards<I>(replicas: &Replicas, items: I) -> Self
+    where
+        I: IntoIterator<Item = Result<Command, E>>,
+    {
+        let watched_shards = Some(replicas.shard_table()).filter(|shards| shards.len() > 1);
+        Self::propose_to_shards(replicas, items, Duration::ZERO, watched_shards)
+    }
+
+    fn propose_to_shards(
+        replicas: &Replicas,
+        items: impl IntoIterator<Item = Result<Command, E>>,
+        wait_max: Duration,
+        watched_shards: Option<ShardTable>,
+    ) -> Self {
         let shards = replicas.shard_table();
         let count = u32::try_from(shards.len()).unwrap_or(0);
         let items = items.into_iter();
@@ -159,12 +191,17 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
         let mut batch = Self {
             replies,
             proposals: Vec::new(),
+            watched_shards,
             refusal: None,
             started: wait_max.is_zero().then(Instant::now),
             activity: replicas.activity.clone(),
         };
         let mut refused = admission.refusal;
         for (group, positions, commands) in by_group.into_values() {
+            if batch.gives_up_on(group) {
+                fail_items(&mut batch.replies, &positions, |_| ProposalFailure::UNAVAILABLE);
+                continue;
+            }
             match group.propose_within(commands, wait_max) {
                 Ok(proposed) => {
                     let replies = MaybeDone::Future(proposed);
@@ -173,10 +210,6 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
                         positions,
                         replies,
                     });
-                }
-                // OVERLOADED would make the caller slow down for all shards.
-                Err(_) if group.has_stalled() => {
-                    fail_items(&mut batch.replies, &positions, |_| ProposalFailure::UNAVAILABLE);
                 }
                 Err(overloaded) => {
                     fail_items(&mut batch.replies, &positions, |_| ProposalFailure::OVERLOADED);
@@ -191,39 +224,42 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
         batch
     }
 
+    fn gives_up_on(&self, group: &Group) -> bool {
+        self.watched_shards.as_ref().is_some_and(|shards| stalls_alone(group, shards))
+    }
+
     /// Waits for the replies to all items.
     pub async fn replies(mut self) -> BatchReplies<E> {
-        for proposal in &mut self.proposals {
-            (&mut proposal.replies).await;
+        if self.watched_shards.is_some() {
+            self.wait_for_working_shards().await;
+        } else {
+            self.wait_for_all_shards().await;
         }
         self.collect_replies()
     }
 
-    /// Like [`Self::replies`], but a shard that has stalled does not hold up the replies of the others.
-    /// The outcome of its commands is unknown then.
-    pub async fn replies_of_working_shards(mut self) -> BatchReplies<E> {
-        if self.proposals.len() <= 1 {
-            return self.replies().await;
-        }
-        loop {
-            let settled = poll_fn(|context| self.poll_working_shards(context));
-            if timeout(STALL_CHECK_INTERVAL, settled).await.is_ok() {
-                return self.collect_replies();
-            }
+    async fn wait_for_all_shards(&mut self) {
+        for proposal in &mut self.proposals {
+            (&mut proposal.replies).await;
         }
     }
 
-    /// Ready once a shard has answered, and all others have answered or stalled.
-    fn poll_working_shards(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let mut has_answer = false;
-        for proposal in &mut self.proposals {
-            if proposal.replies.poll_unpin(context).is_ready() {
-                has_answer = true;
-            } else if !proposal.group.has_stalled() {
-                return Poll::Pending;
+    /// A shard has to fail two checks in a row, because shards recover from a pause one by one.
+    async fn wait_for_working_shards(&mut self) {
+        let mut had_stalled = false;
+        while timeout(STALL_CHECK_INTERVAL, self.wait_for_all_shards()).await.is_err() {
+            // Takes the replies that have arrived behind the first shard without one.
+            for proposal in &mut self.proposals {
+                (&mut proposal.replies).now_or_never();
             }
+            let has_stalled = self.proposals.iter().all(|proposal| {
+                matches!(proposal.replies, MaybeDone::Done(_)) || self.gives_up_on(&proposal.group)
+            });
+            if had_stalled && has_stalled {
+                return;
+            }
+            had_stalled = has_stalled;
         }
-        if has_answer { Poll::Ready(()) } else { Poll::Pending }
     }
 
     fn collect_replies(mut self) -> BatchReplies<E> {
