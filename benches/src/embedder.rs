@@ -1,5 +1,5 @@
-//! `switchboard-embedder probe NAME ARGUMENTS` runs a probe as a program that embeds the store would:
-//! with the system's allocator.
+//! `switchboard-embedder probe NAME ARGUMENTS` runs a probe as a program that embeds the store
+//! would: with the system's allocator.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
-// A library for LD_PRELOAD that prints each turn of an event loop that is longer than all before it.
+// A library for LD_PRELOAD that prints each turn of an event loop that is the longest so far.
 //
-// A turn lasts from one wait for events to the next. Time beyond its CPU time went to the disk, to a
-// lock, or to other threads on the same core.
+// A turn lasts from one wait for events to the next. Time beyond its CPU time went to the disk, to
+// a lock, or to other threads on the same core.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <pthread.h>

@@ -25,7 +25,7 @@ use crate::workload::{mix, user};
 const VALUE: [u8; 100] = [b'v'; 100];
 const SESSION_BYTES: f64 = 132.0;
 const SCANS: u64 = 20_000;
-/// The allocator returns unused pages after about a second.
+/// Lets the background work of the store end.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Serialize, Deserialize)]

@@ -12,7 +12,7 @@
 //!
 //! When the limit is reached, calls wait in this process. A short wait costs less than a refusal,
 //! because gateways send refused items again. The number of waiting items is bounded by a multiple
-//! of the limit, so the waiting time is bounded too. Further calls are answered OVERLOADED.
+//! of the recent limit, so the waiting time is bounded too. Further calls are answered OVERLOADED.
 //! Receipts and copies belong to messages that were already accepted. So they take turns with the waiting
 //! calls, and this limit never refuses them.
 //!
@@ -38,7 +38,7 @@ const ADDITIVE_GROWTH: f64 = 32.0;
 const PROPORTIONAL_GROWTH: f64 = 1.0 / 8.0;
 /// An adjustment that lowers the limit multiplies it by a factor between these two values.
 const SHRINK_FACTORS: (f64, f64) = (0.5, 0.9);
-/// How many items may wait, as a multiple of the limit.
+/// How many items may wait, as a multiple of the recent limit.
 const WAITING_TO_LIMIT_RATIO: usize = 4;
 /// How many items all streams share, as a multiple of the limit.
 const SHARED_TO_LIMIT_RATIO: usize = 3;

@@ -65,8 +65,8 @@ fn refuse_second_key(placement: KeyPlacement, step: &RespStep, second: &ValueKey
         return refuse_several_keys(placement);
     }
     RespError::fixed(
-        "ERR a step on several keys can change 1.5 MiB, read 64 MiB and return 12 MiB, and no \
-         leader inside a program runs one: nothing was written",
+        "ERR the step on several keys is too large, or its leader is embedded in a program: it can \
+         change 1.5 MiB, read 64 MiB and return 12 MiB. Nothing was written",
     )
 }
 

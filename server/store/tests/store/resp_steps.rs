@@ -178,7 +178,7 @@ async fn a_step_on_several_keys_that_reads_more_than_64_mib_is_refused_without_e
                 for i = 1, ARGV[1] do redis.call('getrange', KEYS[2], 0, 0) end\" 2 n large";
     let steps = format!(
         "{read} 63 => nil
-         {read} 65 => -ERR a step on several keys can
+         {read} 65 => -ERR the step on several keys is too large
          GET n => 1"
     );
     client.expect(&steps).await;
