@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use rand::RngExt as _;
 use rand::distr::{Alphanumeric, SampleString as _};
-use switchboard_api::v1::list_nodes_response::Node;
+use switchboard_api::v1::{NodeState, list_nodes_response::Node};
 use switchboard_harness::ChildProcess;
 
 use self::probe::{KEPT_KEY, ProbeResult, probe};
@@ -243,9 +243,10 @@ impl ServerFaultInjector<'_> {
 }
 
 fn shows_sickness(node: &Node) -> bool {
-    let is_sickness =
-        |text: &String| ["disk", "damaged", "link", "majority"].iter().any(|it| text.contains(it));
-    node.status.as_ref().is_none_or(|it| it.disk_almost_full || it.alarms.iter().any(is_sickness))
+    const ALARMS: [&str; 6] =
+        ["disk_stalled", "damaged", "diverged", "replicas_differ", "link_cut", "cut_off"];
+    let Some(status) = &node.status else { return node.state() != NodeState::NodeRemoved };
+    status.disk_almost_full || status.alarm_names.iter().any(|name| ALARMS.contains(&name.as_str()))
 }
 
 fn find_in_body_files(host: TestHost, value: &[u8]) -> Result<Option<(String, u64)>> {
