@@ -100,6 +100,7 @@ impl Group {
         }
         let committed = rpc.leader_commit.as_ref().map(|at| at.index);
         let progress = AppendProgress::of(&rpc);
+        self.limit_commit_to_own_entries(&mut rpc);
         if self.may_apply_later(&rpc, arrived_at) {
             rpc.leader_commit = None;
         }
@@ -112,6 +113,19 @@ impl Group {
             self.admit_if_caught_up(progress).await;
         }
         Ok(response)
+    }
+
+    /// openraft remembers a commit beyond its log. If a majority then loses those entries, it takes
+    /// the next leader's entries under the same indexes for applied, and skips them.
+    fn limit_commit_to_own_entries(&self, rpc: &mut AppendEntriesRequest<TypeConfig>) {
+        let last_sent = rpc.entries.last().map(|entry| entry.log_id);
+        let is_beyond = rpc.leader_commit.is_some_and(|commit| {
+            last_sent.is_none_or(|last| last.index < commit.index)
+                && commit.index > self.last_index()
+        });
+        if is_beyond {
+            rpc.leader_commit = last_sent;
+        }
     }
 
     /// Whether the commit index of an append can wait for a later one. Each new commit index costs

@@ -273,6 +273,11 @@ fn one_sick_node_of_three_harms_nobody() {
 }
 
 #[test]
+fn a_replica_that_has_heard_of_a_lost_commit_skips_no_entry() {
+    assert_harmless(SickRun::of_seed(314));
+}
+
+#[test]
 fn two_nodes_serve_after_a_restart_beside_a_leader_whose_disk_hangs() {
     assert_harmless(SickRun { has_restart: true, ..SickRun::on_leader(HungDisk) });
 }
