@@ -141,7 +141,7 @@ async fn on_one_shard_any_keys_are_atomic_and_a_refused_step_harms_no_other() {
         DEL a => 1
         MULTI => OK
         EXEC => nil
-        EVAL "for _, k in ipairs(KEYS) do redis.call('set', k, ('x'):rep(1e6)) end" 2 a b => -ERR a step
+        EVAL "for _, k in ipairs(KEYS) do redis.call('set', k, ('x'):rep(1e6)) end" 2 a b => -ERR the step
         MULTI => OK
         INCR b => QUEUED
         EVAL "redis.call('set', 'a', 1) return ('x'):rep(1e9)" 0 => QUEUED
