@@ -106,9 +106,10 @@ pub const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(2);
 /// `ProposeError::OutcomeUnknown`. This happens only if there is no quorum, or if the disks of the
 /// quorum hang. Callers' own timeouts are longer, so the error reaches them.
 pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(5);
-/// A group has stalled if its entry in flight has waited this long.
+/// The shortest wait for a commit that can count as a stall.
 pub(crate) const COMMIT_STALL_MIN: Duration = Duration::from_millis(250);
-/// A stall also requires a wait of this many times the last commit, so a slow group has not stalled.
+/// To count as a stall, the wait must also be this many times as long as the last commit took.
+/// This keeps a group that is always slow from counting as stalled.
 pub(crate) const COMMIT_STALL_FACTOR: u32 = 4;
 /// A group that stops waits this long for tasks that still use its disk or wait for a peer.
 pub(crate) const GROUP_STOP_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -40,8 +40,8 @@ pub const RESERVE_BYTES: u64 = 256 * 1024 * 1024;
 /// Maximum number of retired segments that wait for reuse, or five while disk space is ample.
 /// Surplus segments are removed.
 pub const SPARES_MAX: usize = 2;
-/// Maximum number of spare segments while [`AMPLE_SEGMENTS`] are free. A purge retires up to this
-/// many at once, and each that is removed has to be filled with zeros again.
+/// Maximum number of spare segments if the disk has room for [`AMPLE_SEGMENTS`] more.
+/// A purge frees several segments at once. Reusing them saves filling new ones with zeros.
 pub(super) const AMPLE_SPARES_MAX: usize = 5;
 /// Free space for this many segments is ample.
 pub(super) const AMPLE_SEGMENTS: u64 = 64;

@@ -15,7 +15,7 @@ use super::segment::SegmentFile;
 use super::segment_output::open_direct;
 use crate::fs::Files;
 
-/// How the next part of a segment is written.
+/// How fast a new segment is filled with zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FillPace {
     /// A small part, after a pause.

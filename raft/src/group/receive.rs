@@ -115,8 +115,10 @@ impl Group {
         Ok(response)
     }
 
-    /// openraft remembers a commit beyond its log. If a majority then loses those entries, it takes
-    /// the next leader's entries under the same indexes for applied, and skips them.
+    /// Lowers a commit index that points past the entries that this replica has or is receiving.
+    ///
+    /// openraft would remember that index. If a majority then lost those entries, the next leader
+    /// would reuse their indexes, and this replica would skip the new entries as already applied.
     fn limit_commit_to_own_entries(&self, rpc: &mut AppendEntriesRequest<TypeConfig>) {
         let last_sent = rpc.entries.last().map(|entry| entry.log_id);
         let is_beyond = rpc.leader_commit.is_some_and(|commit| {

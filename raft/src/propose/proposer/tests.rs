@@ -257,7 +257,8 @@ async fn a_leader_that_gets_no_lease_does_not_count_as_a_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn a_group_has_stalled_only_while_an_entry_waits_much_longer_than_the_last_one() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(0));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(0);
     tokio::spawn(proposer.clone().run(sink.clone()));
     for is_unusual in [true, false] {
         let proposed = proposer.propose(vec![numbered_command(1)]).expect("room");

@@ -48,7 +48,8 @@ const SHARED_TO_LIMIT_RATIO: usize = 3;
 pub(super) struct ConcurrencyLimit {
     latency_target: Duration,
     limit: f64,
-    /// Follows `limit` down slowly, because gateways still fill the windows that they got earlier.
+    /// A copy of `limit` that shrinks slowly. After `limit` drops, gateways still send as much as
+    /// their earlier windows allow, and those sends must not be refused.
     recent_limit: f64,
     in_flight: usize,
     waiting: usize,

@@ -357,7 +357,8 @@ mod tests {
 
     #[test]
     fn a_burst_on_a_new_stream_waits_for_the_first_window_of_the_chat() {
-        let (connection, mut queue) = (connection(), open_queue(10_000));
+        let connection = connection();
+        let mut queue = open_queue(10_000);
         (0..5_000).for_each(|id| queue.push(batch(&connection, id..id + 1, 0)).unwrap());
         let sends = std::iter::from_fn(|| queue.next_request()).flat_map(|it| it.sends);
         assert_eq!(sends.count(), ROUTE_FIRST_WINDOW);

@@ -87,8 +87,8 @@ impl CommandAdmission {
 
 type ShardTable = Arc<[Option<Arc<Group>>]>;
 
-/// True if `group` has stalled, unless all shards that this node leads have. That would be a pause of
-/// the node or its disk, which is better waited out.
+/// True if `group` has stalled, and this node leads no other shard or one that still works.
+/// If several shards all stall, the node or its disk has paused, and callers should keep waiting.
 fn stalls_alone(group: &Group, shards: &ShardTable) -> bool {
     if !group.has_stalled() {
         return false;
@@ -244,7 +244,8 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
         }
     }
 
-    /// A shard has to fail two checks in a row, because shards recover from a pause one by one.
+    /// Waits for the replies of all shards that have not stalled. It gives up only if two checks in a
+    /// row find a stall, because after a pause of the disk some shards resume later than others.
     async fn wait_for_working_shards(&mut self) {
         let mut had_stalled = false;
         while timeout(STALL_CHECK_INTERVAL, self.wait_for_all_shards()).await.is_err() {
