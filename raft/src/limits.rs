@@ -32,7 +32,7 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
 pub const ELECTION_TIMEOUT_LONGEST: Duration = Duration::from_secs(2);
 /// How long a sync may take before the peers are told that the disk is slow.
 pub(crate) const DISK_SLOW_AFTER: Duration = Duration::from_secs(1);
-/// How long they are told so afterwards.
+/// How long they are told so afterwards. The alarm of a stall outlasts the stall by as much.
 pub(crate) const DISK_SLOW_MEMORY: Duration = Duration::from_secs(5);
 /// How long a sync may take before the disk counts as stalled.
 pub(crate) const DISK_STALLED_AFTER: Duration = Duration::from_secs(2);

@@ -13,6 +13,7 @@ pub(super) struct DiskWatch {
     /// When the log was last seen idle, or had finished a sync.
     advanced_at: Duration,
     slow_at: Option<Duration>,
+    stalled_at: Option<Duration>,
 }
 
 impl DiskWatch {
@@ -24,10 +25,18 @@ impl DiskWatch {
         if now - self.advanced_at >= DISK_SLOW_AFTER {
             self.slow_at = Some(now);
         }
+        if self.is_stalled(now) {
+            self.stalled_at = Some(now);
+        }
     }
 
     pub(super) fn is_stalled(&self, now: Duration) -> bool {
         now - self.advanced_at >= DISK_STALLED_AFTER
+    }
+
+    /// Stays true between the syncs of a disk that stalls in each, so that its alarm does not flap.
+    pub(super) fn has_stalled_recently(&self, now: Duration) -> bool {
+        self.stalled_at.is_some_and(|at| now - at < DISK_SLOW_MEMORY)
     }
 
     /// Whether a sync has recently taken long. Peers learn this before their own disks count as

@@ -94,9 +94,14 @@ impl HealthMonitor {
         for group in &groups {
             found.extend(judge_replica(group, &view, disk));
         }
-        if view.is_stalled {
+        if self.disk.has_stalled_recently(now) {
             let is_alone = groups.iter().any(|group| group.health().is_stalled_alone());
-            found.push(Sickness::DiskStalled { is_alone });
+            let sickness = Sickness::DiskStalled { is_alone };
+            // Its duration is that of the present stall, because a long one ends the service.
+            if let Some(found_at) = self.found_at.get_mut(&sickness).filter(|_| !view.is_stalled) {
+                *found_at = now;
+            }
+            found.push(sickness);
         }
         found.extend(view.own.lacks_room.then_some(Sickness::DiskFull));
         let log_damage = self.local.log().damage();

@@ -11,7 +11,7 @@ use crate::NodeId;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Sickness {
-    /// A write to the log has not ended for seconds.
+    /// A write to the log has not ended for seconds, now or a moment ago.
     DiskStalled {
         /// Other nodes have sound disks, and go on without this one.
         is_alone: bool,

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use switchboard_engine::fs::sim::Random;
 use switchboard_engine::{Command, Expiry, FORMAT_VALUES, GroupId, RaiseFormat};
-use switchboard_raft::NodeId;
 use switchboard_raft::planted_bugs::{self, PlantedBug};
+use switchboard_raft::{NodeId, Sickness};
 
 use self::probes::{LARGE_BYTES, ServiceProbes, can_read_kept_value, key, put};
 use super::disk_accidents::Shortage;
@@ -305,7 +305,7 @@ fn a_replica_never_keeps_a_history_of_its_own() {
 }
 
 #[test]
-fn nobody_steps_back_while_all_disks_are_slow_alike() {
+fn nobody_steps_back_and_no_alarm_flaps_while_all_disks_are_slow_alike() {
     let run = |it: &mut Simulation| {
         it.create_cluster()?;
         for time_ms in 0..8_000 {
@@ -318,6 +318,11 @@ fn nobody_steps_back_while_all_disks_are_slow_alike() {
             it.step(true)?;
             let mut replicas = (0..NODES).filter_map(|node| it.replica(node, SHARD));
             assert!(!replicas.any(|it| it.is_withdrawn()), "after {time_ms} ms");
+            for process in it.processes.iter().filter(|_| time_ms > 5_000) {
+                let findings = process.call_node(|node| node.health()).unwrap();
+                let stall = Sickness::DiskStalled { is_alone: false };
+                assert!(findings.iter().any(|it| it.sickness == stall), "after {time_ms} ms");
+            }
         }
         Ok(())
     };
