@@ -31,6 +31,10 @@ pub const RESEND_IDS_MAX: usize = 16;
 /// store keeps messages for the same time.
 pub const MISSING_MESSAGE_AGE_MAX_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
+/// After a loss, how long disappearing messages stay hidden while another device of the user has
+/// not answered. That device may be switched off.
+pub(crate) const OWN_ANSWERS_WAIT_MS: u64 = 5_000;
+
 /// The pauses between the requests for a missing message. After the last one, the gap stays.
 pub(crate) const REQUEST_PAUSES_MS: [u64; 7] =
     [HOUR_MS, HOUR_MS, 4 * HOUR_MS, 24 * HOUR_MS, 72 * HOUR_MS, 168 * HOUR_MS, 336 * HOUR_MS];

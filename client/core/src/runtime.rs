@@ -144,8 +144,9 @@ impl Runtime {
     /// The time until a transaction is due even without inputs and calls.
     #[must_use]
     pub fn wake_after(&self, now_ms: u64) -> Duration {
-        let signals_ms = self.messenger.signals_wake_at_ms().map(|at| at.saturating_sub(now_ms));
-        let pause_ms = self.ticks.due_after_ms(now_ms).min(signals_ms.unwrap_or(u64::MAX));
+        let times_ms = [self.messenger.signals_wake_at_ms(), self.messenger.withheld_until_ms()];
+        let wake_at_ms = times_ms.into_iter().flatten().min().unwrap_or(u64::MAX);
+        let pause_ms = self.ticks.due_after_ms(now_ms).min(wake_at_ms.saturating_sub(now_ms));
         let expiry_ms = self.messenger.expiry_due_after_ms(now_ms);
         let pause_ms = pause_ms.min(expiry_ms.unwrap_or(u64::MAX));
         match &self.undo {
@@ -208,7 +209,11 @@ impl Runtime {
         self.report_shown_messages(store).await?;
         self.check_mutes(store).await?;
         self.follow_row_changes(store).await?;
-        if self.is_draining && !self.messenger.is_receiving() && !self.messenger.is_sending() {
+        if self.is_draining
+            && !self.messenger.is_receiving()
+            && !self.messenger.is_sending()
+            && self.messenger.withheld_until_ms().is_none()
+        {
             self.is_draining = false;
             self.effects.events.push(RuntimeEvent::Drained);
         }

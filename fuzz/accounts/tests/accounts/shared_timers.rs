@@ -78,6 +78,45 @@ fn a_device_that_has_lost_the_notice_learns_of_the_timer_when_it_catches_up() {
     assert!(!world.stores(laptop, "a secret"));
 }
 
+/// Bob has read a message on his phone, and his laptop has lost it with the notice of its timer.
+/// Alice lacks the receipt, so she repeats the message when he gets a new device. Returns the phone
+/// and the laptop.
+fn repeat_a_read_message_to_a_purged_laptop() -> (World, DeviceIndex, DeviceIndex) {
+    let (mut world, alice, phone) = friends_with_timer();
+    let laptop = world.link(phone);
+    world.disconnect(laptop);
+    world.disconnect(phone);
+    world.send(alice, "bob", "a secret");
+    world.disconnect(alice);
+    world.connect(phone);
+    world.read(phone, "alice");
+    world.link(phone);
+    world.purge(laptop);
+    world.purge(alice);
+    world.connect(alice);
+    (world, phone, laptop)
+}
+
+#[test]
+fn a_repeat_of_what_has_run_out_does_not_appear_on_a_device_that_has_lost_the_notice() {
+    let (mut world, _, laptop) = repeat_a_read_message_to_a_purged_laptop();
+    world.wait(DAY_MS);
+    world.connect(laptop);
+    world.wait(MINUTE_MS);
+    assert!(!announced_texts(&world, laptop).contains(&"a secret"));
+    assert!(!world.stores(laptop, "a secret"));
+}
+
+#[test]
+fn after_a_loss_a_message_waits_only_seconds_for_a_device_that_is_switched_off() {
+    let (mut world, phone, laptop) = repeat_a_read_message_to_a_purged_laptop();
+    world.disconnect(phone);
+    world.connect(laptop);
+    assert!(!announced_texts(&world, laptop).contains(&"a secret"));
+    world.wait(5_000);
+    assert!(announced_texts(&world, laptop).contains(&"a secret"));
+}
+
 #[test]
 fn a_device_that_never_got_the_text_does_not_end_it_on_the_others() {
     let (mut world, alice, phone) = friends_with_timer();

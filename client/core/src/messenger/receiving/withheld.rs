@@ -63,6 +63,10 @@ impl WithheldMessages {
         Some(())
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
     pub(crate) fn contains(&self, key: &MessageKey) -> bool {
         self.messages.iter().rev().any(|message| message.key == *key)
     }

@@ -10,14 +10,15 @@
 //! | the store was restored | new keys; undelivered messages are repeated |
 
 mod heads;
+mod own_answers;
 
 use std::collections::HashMap;
 
 use prost::Message as _;
 use switchboard_api::v1::MailboxHistory;
 
-use self::heads::HeadsRequest;
 pub(crate) use self::heads::{accept_heads, select_heads};
+use self::{heads::HeadsRequest, own_answers::AwaitedAnswers};
 use crate::{
     encryption::{Notice, StoredRecord},
     limits::PASSED_MESSAGES_MAX,
@@ -64,6 +65,8 @@ struct MailboxMemory {
     /// The messages that are not handled, although later ones may be.
     #[prost(fixed64, repeated, tag = "10")]
     passed_seqs: Vec<u64>,
+    #[prost(message, optional, tag = "11")]
+    awaited_answers: Option<AwaitedAnswers>,
 }
 
 /// How far this process has come with asking a user for heads, or with an answer.
@@ -184,6 +187,10 @@ impl CatchUp {
                 self.begin_after_loss(contacts, io);
                 io.emit(MessengerEvent::CatchingUp { reason: (*reason).to_owned() });
             }
+        }
+        if self.memory.to_ask.iter().any(|user| user == io.user()) {
+            let devices = account.other_devices(io.user(), contacts);
+            self.memory.awaited_answers = Some(AwaitedAnswers::new(&devices, io));
         }
         self.store(io);
         is_restored

@@ -59,7 +59,12 @@ impl MessengerState {
                     &mut self.io,
                 );
             }
-            Some(Notice::Heads(heads)) => accept_heads(asker, heads.heads, contacts, io),
+            Some(Notice::Heads(heads)) => {
+                if is_own {
+                    self.catch_up.record_own_answer(sender.device, io);
+                }
+                accept_heads(asker, heads.heads, contacts, io);
+            }
             Some(Notice::SessionLost(_)) if is_own || contacts.allow_repair(user, io) => {
                 // What the device could not decrypt may have been a request for heads, or an
                 // answer.

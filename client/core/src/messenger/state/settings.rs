@@ -50,7 +50,16 @@ impl MessengerState {
 
     /// Whether this device has read all that may tell it of timers on other devices.
     fn knows_timers(&self) -> bool {
-        self.io.is_mailbox_drained() && !self.is_receiving() && !self.backup.is_restoring()
+        self.io.is_mailbox_drained()
+            && !self.is_receiving()
+            && !self.backup.is_restoring()
+            && self.catch_up.own_answers_wait_ms(&self.io).is_none()
+    }
+
+    /// When the withheld messages stop waiting for the user's other devices, by this device's clock.
+    pub(crate) fn withheld_until_ms(&self) -> Option<u64> {
+        let wait_ms = self.catch_up.own_answers_wait_ms(&self.io)?;
+        (!self.withheld.is_empty()).then(|| self.io.now_ms().saturating_add(wait_ms))
     }
 
     /// Returns true if a new message has to stay hidden until [`Self::release_withheld`] names it.
