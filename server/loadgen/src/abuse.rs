@@ -88,12 +88,14 @@ pub fn run_abuse<'a>(
             sleep_until(loud_at.into()).await;
             let before = StoreContents::read(store).await?;
             let totals = accounts::run(population, activities, end).await?;
-            Ok::<_, LoadError>((totals, StoreContents::read(store).await?.growth_since(before)))
+            let elapsed = loud_at.elapsed();
+            let growth = StoreContents::read(store).await?.growth_since(before);
+            Ok::<_, LoadError>((totals, growth, elapsed))
         };
         let (loud_result, ()) = tokio::join!(loud_phase, friends.converse(options.rate, end));
-        let (totals, growth) = loud_result?;
+        let (totals, growth, elapsed) = loud_result?;
         let friends = friends.finish(loud_at).await?;
-        Ok(AbuseReport::new(options.accounts, options.loud, budgets, friends, totals, growth))
+        Ok(AbuseReport::new(options, elapsed, budgets, friends, totals, growth))
     })
 }
 

@@ -9,6 +9,7 @@ use switchboard_api::limits::BUDGET_REFILL_NS;
 use switchboard_api::v1::Budget;
 use switchboard_sdk::Client;
 
+use super::AbuseOptions;
 use super::accounts::{ACCEPTED, ActivityTotals};
 use super::friends::{FRIEND_BODY_BYTES, FriendLatencies, FriendSummary};
 use crate::usage::processes::usage;
@@ -67,17 +68,21 @@ pub struct AbuseReport {
 }
 
 impl AbuseReport {
+    /// `elapsed` lasts from the start of the loud phase to its last answer. A slow server gives that
+    /// answer well after the end of the phase.
     pub(super) fn new(
-        accounts: usize,
-        loud: Duration,
+        options: &AbuseOptions,
+        elapsed: Duration,
         budgets: &BTreeMap<String, u64>,
         friends: FriendSummary,
         activities: ActivityTotals,
         growth: StoreContents,
     ) -> Self {
+        let accounts = options.accounts;
         let name = |budget: Budget| budget.as_str_name().to_lowercase();
         // A budget is full at the start, and refills during the run.
-        let fillings = accounts as f64 * (1.0 + loud.as_nanos() as f64 / BUDGET_REFILL_NS as f64);
+        let fillings =
+            accounts as f64 * (1.0 + elapsed.as_nanos() as f64 / BUDGET_REFILL_NS as f64);
         let allowed =
             |budget| budgets.get(&name(budget)).map_or(0, |it| (*it as f64 * fillings) as u64);
         let accepted = (0..).map_while(|index| Budget::try_from(index).ok()).map(|budget| {
@@ -98,7 +103,7 @@ impl AbuseReport {
         ];
         Self {
             accounts,
-            seconds: loud.as_secs_f64(),
+            seconds: options.loud.as_secs_f64(),
             accepted: accepted.collect(),
             store_growth: store_growth
                 .map(|(name, amount, allowed)| (name.to_owned(), BoundedAmount { amount, allowed }))
