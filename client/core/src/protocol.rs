@@ -18,6 +18,7 @@ mod key_requests;
 mod outbox;
 mod read_receipts;
 mod retry;
+mod seq_set;
 #[cfg(test)]
 mod tests;
 

@@ -10,7 +10,7 @@
 //!
 //! Invariant: `up_to_seq` is below the seq of every received message that is not settled.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use switchboard_api::{
@@ -18,19 +18,20 @@ use switchboard_api::{
     direct_receipt::is_direct,
 };
 
+use super::seq_set::SeqSet;
 use crate::limits::ACK_SEQS_MAX;
 
 /// The received messages that are not settled, and the acknowledgements to send.
 #[derive(Debug, Default)]
 pub(super) struct AckTracker {
     /// The seqs of messages that were received on any connection and are not settled.
-    unsettled: BTreeSet<u64>,
+    unsettled: SeqSet,
     /// The highest seq of the mailbox that was received on this connection.
     last_received: u64,
     /// The highest `up_to_seq` sent on this connection.
     last_sent: u64,
     /// Settled messages above `last_sent` that are acknowledged one by one.
-    single_seqs: BTreeSet<u64>,
+    single_seqs: SeqSet,
     /// Settled messages of this connection that must cause no receipt.
     unreadable_seqs: Vec<u64>,
     /// Whether an acknowledgement has to be sent.
@@ -42,10 +43,10 @@ impl AckTracker {
     pub(super) fn restart(&mut self) {
         self.last_received = 0;
         self.last_sent = 0;
-        self.single_seqs.clear();
+        self.single_seqs = SeqSet::default();
         self.unreadable_seqs.clear();
         // Only the connection that has delivered a direct receipt knows its seq.
-        self.unsettled.retain(|seq| !is_direct(*seq));
+        self.unsettled.retain(|seq| !is_direct(seq));
         self.is_due = false;
     }
 
@@ -65,12 +66,12 @@ impl AckTracker {
         } else {
             self.last_received = self.last_received.max(seq);
         }
-        self.is_due |= !self.unsettled.contains(&seq);
+        self.is_due |= !self.unsettled.contains(seq);
     }
 
     /// Records that the application has the message.
     pub(super) fn settle(&mut self, seq: u64) {
-        if self.unsettled.remove(&seq) {
+        if self.unsettled.remove(seq) {
             self.is_due = true;
             if seq > self.settled_up_to() {
                 self.single_seqs.insert(seq);
@@ -81,7 +82,7 @@ impl AckTracker {
     /// Records that the application cannot show the message. Only the connection that has delivered
     /// the message can be told so. A later one delivers it again.
     pub(super) fn settle_unreadable(&mut self, seq: u64) {
-        if self.unsettled.remove(&seq) && seq <= self.last_received {
+        if self.unsettled.remove(seq) && seq <= self.last_received {
             self.unreadable_seqs.push(seq);
             self.is_due = true;
         }
@@ -100,11 +101,8 @@ impl AckTracker {
         }
         self.last_sent = self.last_sent.max(self.settled_up_to());
         let up_to_seq = self.last_sent;
-        self.single_seqs.retain(|seq| *seq > up_to_seq);
-        let seqs: Vec<u64> = self.single_seqs.iter().copied().take(ACK_SEQS_MAX).collect();
-        for seq in &seqs {
-            self.single_seqs.remove(seq);
-        }
+        self.single_seqs.retain(|seq| seq > up_to_seq);
+        let seqs = self.single_seqs.take_first(ACK_SEQS_MAX);
         self.is_due = !self.single_seqs.is_empty();
         Some(Ack { up_to_seq, seqs, ..<_>::default() })
     }

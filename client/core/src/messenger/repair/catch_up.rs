@@ -17,8 +17,8 @@ use std::collections::HashMap;
 use prost::Message as _;
 use switchboard_api::v1::MailboxHistory;
 
+use self::heads::HeadsRequest;
 pub(crate) use self::heads::{accept_heads, select_heads};
-use self::{heads::HeadsRequest, own_answers::AwaitedAnswers};
 use crate::{
     encryption::{Notice, StoredRecord},
     limits::PASSED_MESSAGES_MAX,
@@ -65,8 +65,12 @@ struct MailboxMemory {
     /// The messages that are not handled, although later ones may be.
     #[prost(fixed64, repeated, tag = "10")]
     passed_seqs: Vec<u64>,
-    #[prost(message, optional, tag = "11")]
-    awaited_answers: Option<AwaitedAnswers>,
+    /// The user's other devices that have not answered since the last loss.
+    #[prost(fixed64, repeated, tag = "11")]
+    awaited_devices: Vec<u64>,
+    /// When this device stops waiting for them, by the servers' clock.
+    #[prost(uint64, tag = "12")]
+    awaited_until_ms: u64,
 }
 
 /// How far this process has come with asking a user for heads, or with an answer.
@@ -189,8 +193,7 @@ impl CatchUp {
             }
         }
         if self.memory.to_ask.iter().any(|user| user == io.user()) {
-            let devices = account.other_devices(io.user(), contacts);
-            self.memory.awaited_answers = Some(AwaitedAnswers::new(&devices, io));
+            self.await_own_answers(&account.other_devices(io.user(), contacts), io);
         }
         self.store(io);
         is_restored

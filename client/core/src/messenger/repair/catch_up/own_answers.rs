@@ -6,36 +6,26 @@
 use super::CatchUp;
 use crate::{limits::OWN_ANSWERS_WAIT_MS, messenger::io::MessengerIo};
 
-/// It is also the stored form.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct AwaitedAnswers {
-    #[prost(uint32, repeated, tag = "1")]
-    devices: Vec<u32>,
-    /// By the servers' clock.
-    #[prost(uint64, tag = "2")]
-    until_ms: u64,
-}
-
-impl AwaitedAnswers {
-    pub(super) fn new(devices: &[u16], io: &MessengerIo) -> Self {
-        let devices = devices.iter().copied().map(u32::from).collect();
-        Self { devices, until_ms: io.server_time_ms().saturating_add(OWN_ANSWERS_WAIT_MS) }
-    }
-}
-
 impl CatchUp {
+    pub(super) fn await_own_answers(&mut self, devices: &[u16], io: &MessengerIo) {
+        self.memory.awaited_devices = devices.iter().copied().map(u64::from).collect();
+        self.memory.awaited_until_ms = io.server_time_ms().saturating_add(OWN_ANSWERS_WAIT_MS);
+    }
+
     /// Call it when another device of this user has sent heads. Its timers come before them.
     pub(crate) fn record_own_answer(&mut self, device: u16, io: &mut MessengerIo) {
-        let Some(awaited) = &mut self.memory.awaited_answers else { return };
-        awaited.devices.retain(|other| *other != u32::from(device));
-        self.store(io);
+        let awaited = &mut self.memory.awaited_devices;
+        if let Some(position) = awaited.iter().position(|other| *other == u64::from(device)) {
+            awaited.remove(position);
+            self.store(io);
+        }
     }
 
     /// How much longer this device waits for the answers. `None` if it does not wait.
     pub(crate) fn own_answers_wait_ms(&self, io: &MessengerIo) -> Option<u64> {
-        let awaited = self.memory.awaited_answers.as_ref().filter(|it| !it.devices.is_empty())?;
-        let left_ms = awaited.until_ms.saturating_sub(io.server_time_ms());
+        let left_ms = self.memory.awaited_until_ms.saturating_sub(io.server_time_ms());
         // A longer wait means that the clock was set back.
-        (1..=OWN_ANSWERS_WAIT_MS).contains(&left_ms).then_some(left_ms)
+        let is_running = (1..=OWN_ANSWERS_WAIT_MS).contains(&left_ms);
+        (is_running && !self.memory.awaited_devices.is_empty()).then_some(left_ms)
     }
 }
