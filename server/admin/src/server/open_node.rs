@@ -59,8 +59,11 @@ pub(super) async fn open_single_node_cluster(
     config: &ServerOptions,
 ) -> Result<(), StoreStartError> {
     if is_new(node) && !config.single {
-        let awaited =
-            if config.founders.is_empty() { "`switchboard cluster init`" } else { "the peers" };
+        let awaited = if config.founders.is_empty() {
+            "`switchboard cluster init` or `node add`"
+        } else {
+            "the peers"
+        };
         tracing::info!("no cluster yet: waiting for {awaited}");
         return Ok(());
     }

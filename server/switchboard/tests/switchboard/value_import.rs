@@ -192,8 +192,13 @@ fn a_dry_run_needs_no_store_and_names_the_keys_and_commands_that_would_not_work(
     let address = start_fixed_server(|command| match command {
         "INFO" => "$0\r\n".to_owned(),
         "INFO commandstats" => {
-            let calls =
-                ["zadd:calls=9", "lpush:calls=7", "config|get:calls=1", "client|kill:calls=2"];
+            let calls = [
+                "zadd:calls=9",
+                "lpush:calls=7",
+                "config|get:calls=1",
+                "client|kill:calls=2",
+                "command|docs:calls=1",
+            ];
             let text = calls.map(|line| format!("cmdstat_{line},usec=1\r\n")).concat();
             format!("${}\r\n{text}", text.len())
         }
