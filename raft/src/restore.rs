@@ -99,6 +99,12 @@ pub enum RestoreError {
     /// The data of the embedded store cannot be written to the data directory.
     #[error(transparent)]
     Import(Box<ImportError>),
+    /// The data directory lies inside the embedded store, which its user will remove.
+    #[error("{} lies inside the `Store`: choose a directory beside it", path.display())]
+    InsideSource {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// The embedded store was used after an interrupted attempt to found a cluster from it.
     #[error(
         "{} has changed since an unfinished cluster took its data: start all nodes on empty \

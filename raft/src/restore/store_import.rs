@@ -120,9 +120,20 @@ fn node_options(options: &RestoreOptions) -> NodeOptions {
 
 fn open_store(source: &Path, node: &NodeOptions) -> Result<Store, RestoreError> {
     DirectoryKind::read(&*node.files, source)?.require(source, &[DirectoryKind::Store])?;
+    if lies_inside(&node.data_dir, source) {
+        return Err(RestoreError::InsideSource { path: node.data_dir.clone() });
+    }
     let options =
         Options { clock: node.clock.clone(), files: node.files.clone(), ..Options::default() };
     Store::open_read_only(source, options).map_err(|error| RestoreError::Store(error.into()))
+}
+
+/// Follows links. `dir` need not exist.
+fn lies_inside(dir: &Path, outer: &Path) -> bool {
+    let Ok(dir) = std::path::absolute(dir) else { return false };
+    let Ok(outer) = outer.canonicalize() else { return false };
+    let existing = dir.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
+    existing.is_some_and(|existing| existing.starts_with(outer))
 }
 
 fn copy_store(

@@ -31,6 +31,9 @@ pub(crate) async fn import_store(
             if may_be_at_peer { Ok(None) } else { Err(wrong.into()) }
         }
         Err(RestoreError::Log(LogOpenError::InUse { dir })) => Err(ClusterError::InUse { dir }),
+        Err(error @ RestoreError::InsideSource { .. }) => {
+            Err(ClusterError::InvalidOption { option: "dir", reason: error.to_string() })
+        }
         Err(error) => Err(ClusterError::Open(Arc::new(error))),
     }
 }

@@ -25,7 +25,8 @@ impl ReplicatedStore {
     /// waits for all peers, a later one for a majority.
     ///
     /// # Errors
-    /// See [`ClusterError`]. The port and the directory are free again.
+    /// See [`ClusterError`]. The port and the directory are free again. If the future is dropped
+    /// instead, they become free a moment later.
     ///
     /// # Panics
     /// Outside a Tokio runtime with I/O and time.

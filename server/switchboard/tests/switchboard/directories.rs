@@ -285,6 +285,21 @@ fn a_restore_tells_its_own_lock_file_from_that_of_another_database() {
     restore(&root.join("store.backup"), &dir);
 }
 
+#[tokio::test]
+async fn no_node_grows_inside_the_store_that_its_user_will_remove() {
+    let released = unpack(RELEASE_4);
+    let source = released.path().join("store-closed");
+    let link = released.path().join("link");
+    std::os::unix::fs::symlink(&source, &link).unwrap();
+    let before = read_tree(&source);
+    for dir in [source.join("cluster"), link.join("nodes/1")] {
+        check_command_fails(&["backup", "restore", source.to_str().unwrap()], &dir, "lies inside");
+        let error = ReplicatedStore::start(alone(&dir).grow_from(&source)).await.unwrap_err();
+        assert!(matches!(error, ClusterError::InvalidOption { option: "dir", .. }), "{error}");
+    }
+    assert!(read_tree(&source) == before);
+}
+
 #[test]
 fn a_wrong_path_is_not_reported_as_a_damaged_backup_or_a_missing_target() {
     let root = tempfile::tempdir().unwrap();
