@@ -40,6 +40,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 
 pub use async_store::AsyncStore;
 pub use async_values::AsyncValues;
@@ -165,6 +166,9 @@ pub struct Store {
     for_watches: WatchedCommitter,
     value_memory_bytes_max: AtomicU64,
     update_turns: UpdateTurns,
+    /// Each read of an [`AsyncStore`] on a thread of the pool shares this lock while it owns the
+    /// store. Such a read goes on if its future is dropped.
+    pooled_reads: Arc<RwLock<()>>,
     files: Arc<dyn Files>,
     dir: PathBuf,
 }

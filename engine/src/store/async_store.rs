@@ -121,7 +121,12 @@ impl AsyncStore {
         let Self { store, values } = self;
         drop(values);
         store.committer.dropped_writes.wait(None).await;
-        blocking::unblock(|| Arc::try_unwrap(store).map_or_else(|it| it.sync(), Store::close)).await
+        let pooled_reads = store.pooled_reads.clone();
+        let close = move || {
+            let _no_read_runs = pooled_reads.write();
+            Arc::try_unwrap(store).map_or_else(|shared| shared.sync(), Store::close)
+        };
+        blocking::unblock(close).await
     }
 }
 
@@ -134,8 +139,11 @@ impl EmbeddedBackend {
         name: ValueKey,
         call: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
     ) -> BackendFuture<'_, T> {
-        let store = Arc::clone(&self.0);
+        let store = Arc::downgrade(&self.0);
+        let pooled_reads = self.0.pooled_reads.clone();
         Box::pin(blocking::unblock(move || {
+            let _running = pooled_reads.read();
+            let store = store.upgrade().ok_or(StoreError::Closed)?;
             let (user, namespace, key) = name.parts();
             let scope = ValueScope { user: Some(user).filter(|it| !it.is_empty()), namespace };
             call(Values { store: &store, scope }, key)

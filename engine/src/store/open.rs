@@ -86,6 +86,7 @@ impl Store {
             committer: committer.clone(),
             value_memory_bytes_max: VALUE_MEMORY_BYTES_MAX.into(),
             update_turns: Default::default(),
+            pooled_reads: Arc::default(),
             files: options.files.clone(),
             dir: dir.to_owned(),
         };

@@ -10,7 +10,8 @@ use std::{
 
 use futures::{FutureExt as _, executor::block_on};
 use switchboard_engine::{
-    AsyncStore, Batch, Expiry, ManualClock, UpdateExpiry, fs::sim::SimFiles, parse_integer,
+    AsyncStore, Batch, Expiry, ManualClock, Options, Store, UpdateExpiry, fs::sim::SimFiles,
+    parse_integer,
 };
 
 use super::{
@@ -148,6 +149,20 @@ fn a_blocking_call_does_not_overtake_a_dropped_write() {
     for _ in 0..100 {
         let _ = store.put("k", [1; 5_000], None).now_or_never();
         assert!(block_on(store.run(|store| store.delete("k"))).unwrap());
+    }
+}
+
+#[test]
+fn a_close_frees_the_directory_although_a_dropped_read_still_runs() {
+    let (store, dir) = open_mapped();
+    for key in 0..20_000_u32 {
+        store.put(key.to_be_bytes(), "v", None).unwrap();
+    }
+    let mut store = AsyncStore::from(store);
+    for _ in 0..5 {
+        let _ = store.scan("", None, usize::MAX).now_or_never();
+        block_on(store.close()).unwrap();
+        store = Store::open(&dir, Options::default()).unwrap().into();
     }
 }
 
