@@ -320,7 +320,8 @@ impl AsyncValues {
         Ok(namespaces)
     }
 
-    /// Follows all later changes of the values whose keys have `prefix`.
+    /// Follows all later changes of the values whose keys have `prefix`. In a cluster, the first
+    /// events can be of writes shortly before the call.
     pub async fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<AsyncValueWatch, ValueError> {
         let prefix = self.fence_prefix(prefix.as_ref()).await?;
         self.backend.watch(prefix).await

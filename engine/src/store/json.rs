@@ -61,7 +61,9 @@ impl Values<'_> {
         self.get(key)?.as_ref().map(Value::json).transpose()
     }
 
-    /// Like [`Self::put`], and encodes the value as JSON. Floats are read back exactly.
+    /// Like [`Self::put`], and encodes the value as JSON. Floats are read back exactly,
+    /// but serde can round an `f32` twice below `#[serde(flatten)]`. Only [`Self::update_json`] can
+    /// check that a type reads its own JSON.
     ///
     /// # Errors
     /// Also [`ValueError::NotEncodable`].

@@ -5,6 +5,9 @@
 //! valid again, whatever a slower request saves. `clear` and `remove` only change the data of a session,
 //! and of two requests that change it, the later one wins.
 //!
+//! Call `cycle_id` only where a request proves its user again, as in a login. It copies what the request
+//! has loaded to a new id, and does not tell the store which session that was. So it can undo a logout.
+//!
 //! ```
 //! use switchboard_engine::{Options, Store};
 //! use switchboard_tower_sessions::EmbeddedSessions;
