@@ -308,6 +308,7 @@ fn a_replica_never_keeps_a_history_of_its_own() {
 fn nobody_steps_back_and_no_alarm_flaps_while_all_disks_are_slow_alike() {
     let run = |it: &mut Simulation| {
         it.create_cluster()?;
+        let mut has_alarm = [false; NODES];
         for time_ms in 0..8_000 {
             // Each sync takes 2.5 s, and the disks end theirs at different moments.
             for (process, offset_ms) in it.processes.iter().zip([0, 700, 1_400]) {
@@ -318,12 +319,15 @@ fn nobody_steps_back_and_no_alarm_flaps_while_all_disks_are_slow_alike() {
             it.step(true)?;
             let mut replicas = (0..NODES).filter_map(|node| it.replica(node, SHARD));
             assert!(!replicas.any(|it| it.is_withdrawn()), "after {time_ms} ms");
-            for process in it.processes.iter().filter(|_| time_ms > 5_000) {
+            for (process, had_alarm) in it.processes.iter().zip(&mut has_alarm) {
                 let findings = process.call_node(|node| node.health()).unwrap();
                 let stall = Sickness::DiskStalled { is_alone: false };
-                assert!(findings.iter().any(|it| it.sickness == stall), "after {time_ms} ms");
+                let is_raised = findings.iter().any(|it| it.sickness == stall);
+                assert!(is_raised || !*had_alarm, "the alarm ends after {time_ms} ms");
+                *had_alarm = is_raised;
             }
         }
+        assert!(has_alarm.contains(&true));
         Ok(())
     };
     assert_eq!(run_on_three_nodes(SickRun::of_seed(1).config(), run), Ok(()));
