@@ -26,6 +26,7 @@ use crate::{device::DeviceIndex, world::World};
 
 const EVENTS: usize = 70;
 const USERS: [&str; 2] = ["alice", "bob"];
+const LINGER_MS: u64 = 6_000;
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const TIMERS_SECONDS: [u32; 4] = [0, 0, 600, 5 * 3_600];
@@ -86,8 +87,16 @@ impl ConversationHistory {
         self.screens.observe(&self.world, &self.model, has_logged_in)
     }
 
-    fn wait(&mut self, ms: u64) -> Result<(), String> {
+    /// Call it before the time jumps. Devices hide some messages for a few seconds, and would
+    /// otherwise hide them for the whole jump.
+    fn linger(&mut self) -> Result<(), String> {
         self.observe(false)?;
+        self.world.pause(LINGER_MS);
+        self.observe(false)
+    }
+
+    fn wait(&mut self, ms: u64) -> Result<(), String> {
+        self.linger()?;
         self.world.wait(ms);
         self.observe(true)
     }
@@ -172,6 +181,7 @@ impl ConversationHistory {
             }
             52..56 => {
                 self.describe(side, device, &format!("sleeps {} min", pause_ms / MINUTE_MS));
+                self.linger()?;
                 self.world.sleep(device, pause_ms);
                 return self.screens.check_after_sleep(&self.world, side, device);
             }

@@ -16,6 +16,12 @@ impl World {
         self.run();
     }
 
+    /// Lets a few seconds pass. Devices keep their connections.
+    pub fn pause(&mut self, ms: u64) {
+        self.server.now_ms += ms;
+        self.run();
+    }
+
     /// Lets time pass while a device sleeps. It notices only afterwards that its connection is gone.
     pub fn sleep(&mut self, index: DeviceIndex, ms: u64) {
         self.devices[index].drop_connection(&mut self.server);

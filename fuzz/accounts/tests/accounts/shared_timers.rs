@@ -113,7 +113,7 @@ fn after_a_loss_a_message_waits_only_seconds_for_a_device_that_is_switched_off()
     world.disconnect(phone);
     world.connect(laptop);
     assert!(!announced_texts(&world, laptop).contains(&"a secret"));
-    world.wait(5_000);
+    world.pause(5_000);
     assert!(announced_texts(&world, laptop).contains(&"a secret"));
 }
 
