@@ -166,8 +166,8 @@ pub struct Store {
     for_watches: WatchedCommitter,
     value_memory_bytes_max: AtomicU64,
     update_turns: UpdateTurns,
-    /// Each read of an [`AsyncStore`] on a thread of the pool shares this lock while it owns the
-    /// store. Such a read goes on if its future is dropped.
+    /// Lets [`AsyncStore::close`] wait for reads on the thread pool, which go on if their futures
+    /// are dropped. Each such read holds a read lock while it has a reference to the store.
     pooled_reads: Arc<RwLock<()>>,
     files: Arc<dyn Files>,
     dir: PathBuf,

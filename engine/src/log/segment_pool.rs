@@ -390,7 +390,8 @@ impl SegmentPool {
         filled.map_err(|e| FileError::new("fill", &file.path, e))
     }
 
-    /// Decides how fast to write the next zeros into a new segment. Sleeps first if that pace needs a pause.
+    /// Decides how fast to write the next zeros into a new segment.
+    /// Sleeps first if that pace needs a pause.
     fn take_turn(&self, filled_percent: u64) -> FillPace {
         let take_part = |parts: u8| parts.checked_sub(1);
         if self.paced_parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_part).is_err() {

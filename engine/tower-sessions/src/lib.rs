@@ -5,8 +5,8 @@
 //! valid again, whatever a slower request saves. `clear` and `remove` only change the data of a session,
 //! and of two requests that change it, the later one wins.
 //!
-//! Call `cycle_id` only where a request proves its user again, as in a login. It copies what the request
-//! has loaded to a new id, and does not tell the store which session that was. So it can undo a logout.
+//! Call `cycle_id` only in a request that authenticates the user, such as a login. `cycle_id` saves the
+//! request's copy of the session under a new id, even if the user has logged out meanwhile.
 //!
 //! ```
 //! use switchboard_engine::{Options, Store};

@@ -1,6 +1,7 @@
-//! A sorted set of seqs.
+//! The set in which the acknowledgement tracker keeps its seqs.
 
-/// Holds about one window of messages. A B-tree would make the web package larger.
+/// A sorted vector is fast enough, because the delivery window bounds the number of seqs. A B-tree
+/// would make the web package larger.
 #[derive(Debug, Default)]
 pub(super) struct SeqSet {
     /// Ascending.

@@ -79,8 +79,8 @@ fn a_device_that_has_lost_the_notice_learns_of_the_timer_when_it_catches_up() {
 }
 
 /// Bob has read a message on his phone, and his laptop has lost it with the notice of its timer.
-/// Alice lacks the receipt, so she repeats the message when he gets a new device. Returns the phone
-/// and the laptop.
+/// Alice has lost the receipt. She repeats the message when Bob links a third device.
+/// Returns the world, Bob's phone and Bob's laptop.
 fn repeat_a_read_message_to_a_purged_laptop() -> (World, DeviceIndex, DeviceIndex) {
     let (mut world, alice, phone) = friends_with_timer();
     let laptop = world.link(phone);

@@ -68,7 +68,7 @@ struct MailboxMemory {
     /// The user's other devices that have not answered since the last loss.
     #[prost(fixed64, repeated, tag = "11")]
     awaited_devices: Vec<u64>,
-    /// When this device stops waiting for them, by the servers' clock.
+    /// The end of the wait for `awaited_devices`, by the servers' clock.
     #[prost(uint64, tag = "12")]
     awaited_until_ms: u64,
 }

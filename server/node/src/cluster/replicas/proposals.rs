@@ -88,7 +88,7 @@ impl CommandAdmission {
 type ShardTable = Arc<[Option<Arc<Group>>]>;
 
 /// True if `group` has stalled, and this node leads no other shard or one that still works.
-/// If several shards all stall, the node or its disk has paused, and callers should keep waiting.
+/// If all of its shards stall together, the node or its disk has only paused. Callers then wait.
 fn stalls_alone(group: &Group, shards: &ShardTable) -> bool {
     if !group.has_stalled() {
         return false;

@@ -1,7 +1,7 @@
 //! Waits briefly for the answers of the user's other devices after a loss.
 //!
-//! The lost messages may include the notice that a timer has started, while a sender repeats the
-//! message itself. Only the answers tell that such a message has run out.
+//! A device can lose both a disappearing message and the notice that its timer has started. If the
+//! sender then repeats the message, only the user's other devices know that it has run out.
 
 use super::CatchUp;
 use crate::{limits::OWN_ANSWERS_WAIT_MS, messenger::io::MessengerIo};
@@ -12,7 +12,7 @@ impl CatchUp {
         self.memory.awaited_until_ms = io.server_time_ms().saturating_add(OWN_ANSWERS_WAIT_MS);
     }
 
-    /// Call it when another device of this user has sent heads. Its timers come before them.
+    /// Call it when another device of this user has sent heads. That device sends its timers first.
     pub(crate) fn record_own_answer(&mut self, device: u16, io: &mut MessengerIo) {
         let awaited = &mut self.memory.awaited_devices;
         if let Some(position) = awaited.iter().position(|other| *other == u64::from(device)) {
