@@ -117,7 +117,7 @@ faults *args:
     cargo build --release -p switchboard -p switchboard-benches
     "${CARGO_TARGET_DIR:-target}/release/switchboard-benches" faults {{args}}
 
-# Measure the rows of the design beside their peers: just report [--only C1,C2] [--quick] [--json FILE] [--plots DIR].
+# Measure Switchboard beside its peers: just report [--only web-traffic,failover] [--quick] [--json FILE] [--plots DIR].
 report *args:
     cargo build --profile dist -p switchboard -p switchboard-benches --features switchboard-benches/peers
     "${CARGO_TARGET_DIR:-target}/dist/switchboard-benches" report {{args}}

@@ -49,9 +49,11 @@ enum BenchesCommand {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: switchboard-benches report --only C1,C2 --json report.json")]
+#[command(
+    after_help = "Example: switchboard-benches report --only web-traffic,failover --json report.json"
+)]
 struct ReportArgs {
-    /// Rows to measure, such as C1,C2 [default: all]
+    /// Rows to measure, such as web-traffic,failover [default: all]
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     #[command(flatten)]

@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::entry::{ReportEntry, format_number};
 use crate::measure::Throughput;
-use crate::rows::{ROWS, ReportRow};
+use crate::rows::{ROWS, ReportRow, find_row};
 use crate::run::{BenchRun, read_file, write_file};
 use crate::{deployment, plot};
 
@@ -29,10 +29,10 @@ pub struct ReportFiles {
     plots: Option<PathBuf>,
 }
 
-/// Measures the rows with these ids. Without ids, it measures all rows. Prints and writes what
+/// Measures the rows with these names, or all rows if none is named. Prints and writes what
 /// could be measured, even if some rows failed.
-pub fn run_report(run: &BenchRun, ids: &[String], files: &ReportFiles) -> Result<()> {
-    let rows = find_rows(ids)?;
+pub fn run_report(run: &BenchRun, names: &[String], files: &ReportFiles) -> Result<()> {
+    let rows = find_rows(names)?;
     // Rows that need no binary can run without one.
     if let Ok(binary) = deployment::binary() {
         deployment::warn_if_unoptimized(&binary);
@@ -54,7 +54,7 @@ fn measure_rows(run: &BenchRun, rows: &[&ReportRow], files: &ReportFiles) -> Res
     let mut entries = Vec::new();
     let mut failures = Vec::new();
     for row in rows {
-        run.print_progress(format_args!("{}: {}", row.id, row.title));
+        run.print_progress(format_args!("{}: {}", row.id, row.name));
         match (row.measure)(run) {
             Ok(measured) => entries.extend(measured),
             Err(error) => {
@@ -82,27 +82,23 @@ impl ReportFiles {
         }
         let mut entries: Vec<&ReportEntry> = entries.iter().collect();
         if let Some(path) = &self.markdown {
-            write_file(path, &markdown::format_tables(&entries))?;
+            write_file(path, &markdown::format_sections(&entries)?)?;
         }
         entries.retain(|entry| entry.row() == row.id);
         if let Some(dir) = self.plots.as_ref().filter(|_| !entries.is_empty()) {
             std::fs::create_dir_all(dir)?;
-            let svg = plot::plot_entries(&format!("{} {}", row.id, row.title), &entries);
+            let svg = plot::plot_entries(&format!("{} {}", row.id, row.name), &entries);
             write_file(&dir.join(format!("{}.svg", row.id.to_lowercase())), &svg)?;
         }
         Ok(())
     }
 }
 
-fn find_rows(ids: &[String]) -> Result<Vec<&'static ReportRow>> {
-    let find = |id: &String| {
-        let row = ROWS.iter().find(|row| row.id.eq_ignore_ascii_case(id));
-        row.with_context(|| {
-            let known: Vec<&str> = ROWS.iter().map(|row| row.id).collect();
-            format!("unknown row `{id}`: must be one of {}", known.join(", "))
-        })
-    };
-    if ids.is_empty() { Ok(ROWS.iter().collect()) } else { ids.iter().map(find).collect() }
+fn find_rows(names: &[String]) -> Result<Vec<&'static ReportRow>> {
+    if names.is_empty() {
+        return Ok(ROWS.iter().collect());
+    }
+    names.iter().map(|name| find_row(name)).collect()
 }
 
 fn format_table(entries: &[ReportEntry]) -> String {
@@ -155,6 +151,15 @@ mod tests {
     use crate::entry::cost;
 
     #[test]
+    fn each_row_is_found_by_its_name_and_by_its_id() {
+        for row in ROWS {
+            assert_eq!(find_row(row.name).unwrap().id, row.id);
+            assert_eq!(find_row(&row.id.to_lowercase()).unwrap().name, row.name);
+        }
+        assert!(find_row("web").unwrap_err().to_string().contains("web-traffic"));
+    }
+
+    #[test]
     fn a_row_is_saved_before_the_next_one_starts() {
         let dir = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
         let json = dir.path().join("report.json");
@@ -163,8 +168,8 @@ mod tests {
             let saved = read_file(&run.dir().join("report.json"))?;
             bail!("saved: {}", serde_json::from_str::<Vec<ReportEntry>>(&saved)?[0].id)
         };
-        let first = ReportRow { id: "C1", title: "", measure };
-        let second = ReportRow { id: "C2", title: "", measure: read_saved };
+        let first = ReportRow { id: "C1", name: "", measure };
+        let second = ReportRow { id: "C2", name: "", measure: read_saved };
         let run = BenchRun::new(dir.path().to_owned(), true).unwrap();
         let files = ReportFiles { json: Some(json), ..ReportFiles::default() };
         let error = measure_rows(&run, &[&first, &second], &files).unwrap_err();

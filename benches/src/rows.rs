@@ -26,7 +26,7 @@ mod values_three;
 mod web_traffic;
 mod write_amplification;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -40,43 +40,48 @@ use crate::run::BenchRun;
 pub struct ReportRow {
     /// The id of the row, such as `C1`. The ids of its entries have this id as their prefix.
     pub id: &'static str,
-    /// What is measured.
-    pub title: &'static str,
+    /// What the manual and `--only` call the row, such as `session-map`.
+    pub name: &'static str,
     /// Returns the entries of the row.
     pub measure: fn(&BenchRun) -> Result<Vec<ReportEntry>>,
 }
 
 /// All rows, in the order of the report.
 pub const ROWS: &[ReportRow] = &[
-    ReportRow { id: "C1", title: "session map", measure: session_map::measure },
-    ReportRow { id: "C2", title: "append log", measure: log::measure },
-    ReportRow { id: "C3", title: "recovery", measure: recovery::measure },
-    ReportRow { id: "C4", title: "memory of queued messages", measure: mailbox_memory::measure },
-    ReportRow { id: "C5", title: "locate", measure: locate::measure },
-    ReportRow { id: "C6", title: "enqueue, one node", measure: enqueue_one::measure },
-    ReportRow { id: "C7", title: "enqueue, three nodes", measure: enqueue_three::measure },
-    ReportRow { id: "C8", title: "claim, three nodes", measure: claim_three::measure },
-    ReportRow { id: "C9", title: "drain", measure: drain::measure },
-    ReportRow { id: "C10", title: "write amplification", measure: write_amplification::measure },
-    ReportRow { id: "C11", title: "end to end", measure: end_to_end::measure },
-    ReportRow {
-        id: "C11tls",
-        title: "end to end, three nodes",
-        measure: encrypted_messages::measure,
-    },
-    ReportRow { id: "C12", title: "connections", measure: connections::measure },
-    ReportRow { id: "C13", title: "logins and storms", measure: logins::measure },
-    ReportRow { id: "C14", title: "failover", measure: failover::measure },
-    ReportRow { id: "C15", title: "a dead gateway", measure: dead_gateway::measure },
-    ReportRow { id: "C16", title: "rebalance", measure: rebalance::measure },
-    ReportRow { id: "C19", title: "values, embedded", measure: values_embedded::measure },
-    ReportRow { id: "C19x10", title: "ten million values", measure: values_embedded::measure_many },
-    ReportRow { id: "C20", title: "values, Redis protocol", measure: values_redis::measure },
-    ReportRow { id: "C20lib", title: "hashes and scripts", measure: values_libraries::measure },
-    ReportRow { id: "C21", title: "values, three nodes", measure: values_three::measure },
-    ReportRow { id: "C22", title: "size of an embedded store", measure: values_size::measure },
-    ReportRow { id: "C23", title: "traffic of web servers", measure: web_traffic::measure },
+    ReportRow { id: "C1", name: "session-map", measure: session_map::measure },
+    ReportRow { id: "C2", name: "append-log", measure: log::measure },
+    ReportRow { id: "C3", name: "recovery", measure: recovery::measure },
+    ReportRow { id: "C4", name: "mailbox-memory", measure: mailbox_memory::measure },
+    ReportRow { id: "C5", name: "look-ups", measure: locate::measure },
+    ReportRow { id: "C6", name: "enqueue-one-node", measure: enqueue_one::measure },
+    ReportRow { id: "C7", name: "enqueue-three-nodes", measure: enqueue_three::measure },
+    ReportRow { id: "C8", name: "claims", measure: claim_three::measure },
+    ReportRow { id: "C9", name: "drain", measure: drain::measure },
+    ReportRow { id: "C10", name: "written-bytes", measure: write_amplification::measure },
+    ReportRow { id: "C11", name: "messages", measure: end_to_end::measure },
+    ReportRow { id: "C11tls", name: "messages-tls", measure: encrypted_messages::measure },
+    ReportRow { id: "C12", name: "connections", measure: connections::measure },
+    ReportRow { id: "C13", name: "logins", measure: logins::measure },
+    ReportRow { id: "C14", name: "failover", measure: failover::measure },
+    ReportRow { id: "C15", name: "dead-gateway", measure: dead_gateway::measure },
+    ReportRow { id: "C16", name: "shard-move", measure: rebalance::measure },
+    ReportRow { id: "C19", name: "embedded", measure: values_embedded::measure },
+    ReportRow { id: "C19x10", name: "embedded-large", measure: values_embedded::measure_many },
+    ReportRow { id: "C20", name: "redis-benchmark", measure: values_redis::measure },
+    ReportRow { id: "C20lib", name: "hashes-and-scripts", measure: values_libraries::measure },
+    ReportRow { id: "C21", name: "grpc-values", measure: values_three::measure },
+    ReportRow { id: "C22", name: "embedded-size", measure: values_size::measure },
+    ReportRow { id: "C23", name: "web-traffic", measure: web_traffic::measure },
 ];
+
+/// Finds a row by its name or by its id.
+pub fn find_row(name: &str) -> Result<&'static ReportRow> {
+    let row = ROWS.iter().find(|row| row.name == name || row.id.eq_ignore_ascii_case(name));
+    row.with_context(|| {
+        let known: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
+        format!("unknown row `{name}`: must be one of {}", known.join(", "))
+    })
+}
 
 /// Runs the probe with this name in this process and prints its figures. `arguments` are JSON.
 pub fn run_probe(name: &str, arguments: &str) -> Result<()> {

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::entry::{ReportEntry, format_number};
 use crate::measure::Throughput;
+use crate::rows::find_row;
 
 /// Starts the tables in a page. The ids of their entries follow, and then `-->`.
 const TABLES_START: &str = "<!-- figures:";
@@ -16,8 +17,18 @@ const TIE: f64 = 1.03;
 /// A system's name with its figures, or with the reason why it has none.
 type Competitor<'a, T> = (&'a str, Result<T, &'a str>);
 
+/// Returns the tables of each row under the row's name.
+pub(super) fn format_sections(entries: &[&ReportEntry]) -> Result<String> {
+    let mut sections = Vec::new();
+    for row_entries in entries.chunk_by(|one, next| one.row() == next.row()) {
+        let row = find_row(row_entries[0].row())?;
+        sections.push(format!("## {}\n\n{}", row.name, format_tables(row_entries)));
+    }
+    Ok(sections.join("\n"))
+}
+
 /// Returns a table of the entries that are loads, and a table of the others.
-pub(super) fn format_tables(entries: &[&ReportEntry]) -> String {
+fn format_tables(entries: &[&ReportEntry]) -> String {
     let (loads, others): (Vec<&ReportEntry>, Vec<_>) =
         entries.iter().partition(|entry| entry.load.is_some());
     let tables = [
@@ -96,7 +107,7 @@ fn list_competitors<'a, T>(
 fn format_loads(entries: &[&ReportEntry]) -> String {
     let competitors = list_competitors(entries, |entry| entry.load, |entry| entry.peer_load);
     let measured: Vec<Throughput> = competitors.iter().filter_map(|(_, load)| load.ok()).collect();
-    let mut label = format_label(entries[0]);
+    let mut label = entries[0].description.clone();
     let mut lines = String::new();
     for (name, load) in &competitors {
         let cells = load.map(|load| {
@@ -124,11 +135,7 @@ fn format_values(entries: &[&ReportEntry]) -> String {
     let peers =
         peers.map(|(name, value)| format!("{name}: {}", value.map_or_else(format_error, cell)));
     let peers = peers.collect::<Vec<_>>().join("; ");
-    format!("| {} | {} | {peers} |\n", format_label(first), cell(first.value))
-}
-
-fn format_label(entry: &ReportEntry) -> String {
-    format!("{} ({})", entry.description, entry.row())
+    format!("| {} | {} | {peers} |\n", first.description, cell(first.value))
 }
 
 /// Makes `value` bold if no value of `all` is better and one is worse.
@@ -181,13 +188,13 @@ mod tests {
         let expected = "\
 | load | system | per second | p50, ms | p99, ms | CPU each, us |
 |---|---|--:|--:|--:|--:|
-| writes (C0) | Switchboard | **123,000** | 8 | 20 | 5 |
+| writes | Switchboard | **123,000** | 8 | 20 | 5 |
 |  | quick | 900 | **0.25** | **1** | 5.1 |
 |  | slow | *no answer in 20s* | | | |
 
 | figure | Switchboard | beside |
 |---|--:|---|
-| memory (C0) | 60 B | small: **40 B**; missing: *not installed* |
+| memory | 60 B | small: **40 B**; missing: *not installed* |
 ";
         assert_eq!(format_tables(&create_entries().iter().collect::<Vec<_>>()), expected);
     }
