@@ -42,6 +42,4 @@ jobs:
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
-      - if: matrix.script == 'full'
-        run: rustup toolchain install nightly --profile minimal --component miri,rust-src
       - run: .ci/${{ matrix.script }}
