@@ -248,3 +248,29 @@ async fn the_alarm_of_a_refusal_ends_when_the_node_is_accepted() {
     nodes.stores.push(new);
     nodes.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_id_at_the_address_of_a_dead_node_replaces_that_node() {
+    let mut nodes = TestStores::start().await;
+    send(&mut nodes.stores[0], "bob", 1).await;
+    let listen = stop(&mut nodes, 2).await.listen;
+    nodes.dirs[2] = tempfile::tempdir().unwrap();
+    let config = StoreConfig { listen, ..member_config(nodes.dirs[2].path(), 4) };
+    nodes.stores.push(start_configured(config).await.unwrap());
+
+    let mut cluster = nodes.stores[0].cluster.clone();
+    let node = Some(v1::NodeInfo { node_id: 4, address: listen.to_string() });
+    let add = v1::AddNodeRequest { node, ..Default::default() };
+    retry_unavailable(async || cluster.add_node(add.clone()).await).await;
+    let listed = cluster.list_nodes(v1::ListNodesRequest {}).await.unwrap().into_inner();
+    let dead = listed.nodes.iter().find(|it| it.node.as_ref().unwrap().node_id == 3);
+    assert_eq!(dead.unwrap().status, None);
+
+    let drain = v1::DrainNodeRequest { node_id: 3, undo: false };
+    wait_until("the drain begins", async || cluster.drain_node(drain).await.is_ok()).await;
+    let remove = v1::RemoveNodeRequest { node_id: 3 };
+    wait_until("the node is removed", async || cluster.remove_node(remove).await.is_ok()).await;
+    nodes.assert_equal_replicas().await;
+    assert_eq!(fetch_message_ids(&mut nodes.stores[2], "bob").await, [1]);
+    nodes.shutdown().await;
+}
