@@ -49,7 +49,7 @@ pub(super) struct ConcurrencyLimit {
     latency_target: Duration,
     limit: f64,
     /// A copy of `limit` that shrinks slowly. After `limit` drops, gateways still send as much as
-    /// their earlier windows allow, and those sends must not be refused.
+    /// their earlier windows allow. This copy sizes the queue, so that fewer sends are refused.
     recent_limit: f64,
     in_flight: usize,
     waiting: usize,
