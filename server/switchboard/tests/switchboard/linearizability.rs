@@ -20,7 +20,7 @@ mod network;
 mod round;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use switchboard_api::v1::register_request::Kind;
 use switchboard_harness::{TIMEOUT, TestProcess, store_addresses};
@@ -172,8 +172,8 @@ async fn histories_are_linearizable_while_nodes_fail() {
 /// as a linearizable one. The test repeats rounds until a follower has answered with an old state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_reads_are_found() {
+    const OPERATIONS_MAX: usize = 30_000;
     let (_dir, mut system) = TestSystem::start().await;
-    let started = Instant::now();
     let mut operations = 0;
     for number in 1.. {
         let history = system.run_round(number, ReadMode::Local, None).await;
@@ -182,7 +182,6 @@ async fn stale_reads_are_found() {
             eprintln!("round {number}, {operations} operations: {violation}");
             return;
         }
-        let is_late = started.elapsed() > TIMEOUT;
-        assert!(!is_late, "no stale read in {operations} operations");
+        assert!(operations < OPERATIONS_MAX, "no stale read in {operations} operations");
     }
 }
