@@ -194,9 +194,14 @@ impl UserLimits {
         });
     }
 
-    /// Updates the user's account with the debts and the budget factor from the store.
+    /// Updates the user's account with the debts and the budget factor from a login or a notice.
     pub(crate) fn update(&self, user: &[u8], budgets: &charge_response::Result, now: Instant) {
-        self.with_account(user, now, |account| account.update(budgets, &self.prices, now));
+        self.with_account(user, now, |account| {
+            account.merge_debts(budgets, &self.prices, now);
+            if account.doubts_debts {
+                self.mark_urgent(user, account);
+            }
+        });
     }
 
     /// Charges the user without waiting for the next round, because a device may reconnect to

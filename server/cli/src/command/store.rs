@@ -89,8 +89,8 @@ pub(super) async fn start_store(
                  directory with --data",
             ),
             StoreStartError::Open(_) => command_error.with_help(format!(
-                "check that {data} is writable and has free space. \
-                 `switchboard log inspect {data}` shows what it contains"
+                "check that {data} is writable and has free space, or choose another directory \
+                 with --data. `switchboard log inspect {data}` shows what it contains"
             )),
             _ => command_error,
         }

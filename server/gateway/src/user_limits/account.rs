@@ -67,6 +67,8 @@ pub(super) struct UserAccount {
     /// The limit that last delayed the user. Each round reports and clears this field.
     pub(super) limited_by: Option<&'static str>,
     is_charging: bool,
+    /// The store has reported much lower debts. The next charge asks it again, even without costs.
+    pub(super) doubts_debts: bool,
 }
 
 impl UserAccount {
@@ -84,6 +86,7 @@ impl UserAccount {
             is_urgent: false,
             limited_by: None,
             is_charging: false,
+            doubts_debts: false,
         }
     }
 
@@ -152,8 +155,8 @@ impl UserAccount {
         costs.any(|(amount, unit_ns)| unit_ns.saturating_mul(*amount) >= UNCHARGED_NS_MAX)
     }
 
-    /// Moves the uncharged amounts into a request. Returns `None` if there are none, or if the
-    /// previous charge is still in flight.
+    /// Moves the uncharged amounts into a request. Returns `None` if there is nothing to tell or
+    /// ask, or if the previous charge is still in flight.
     pub(super) fn begin_charge(
         &mut self,
         user: &[u8],
@@ -161,10 +164,12 @@ impl UserAccount {
     ) -> Option<charge_request::Item> {
         // While a charge is in flight, keep the flag: its completion starts the urgent charge.
         self.is_urgent &= self.is_charging;
-        if self.is_charging || self.uncharged == [0; BUDGETS] {
+        let is_needed = self.doubts_debts || self.uncharged != [0; BUDGETS];
+        if self.is_charging || !is_needed {
             return None;
         }
         self.is_charging = true;
+        self.doubts_debts = false;
         let mut amounts = std::mem::take(&mut self.uncharged);
         let mut recipients = std::mem::take(&mut self.uncharged_recipients);
         self.keep_recipients(recipients.split_off(recipients.len().min(CHARGE_RECIPIENTS_MAX)));
@@ -186,17 +191,32 @@ impl UserAccount {
         self.uncharged[NEW_RECIPIENTS] = self.uncharged_recipients.len() as u64;
     }
 
-    pub(super) fn update(
+    /// Takes debts that came with a login or a notice. They may be older than the last charge, so
+    /// they lower no debt. Only a new factor, which refills the budgets, is believed at once.
+    pub(super) fn merge_debts(
         &mut self,
         budgets: &charge_response::Result,
         prices: &BudgetPrices,
         now: Instant,
     ) {
-        // The reported debts may not include the charge in flight. Wait for the reply to that
-        // charge.
-        if self.is_charging && self.factor == budgets.budget_factor {
+        let (known_paid_at, known_factor) = (self.paid_at, self.factor);
+        self.replace_debts(budgets, prices, now);
+        if self.factor != known_factor {
             return;
         }
+        for (paid_at, known) in self.paid_at.iter_mut().zip(known_paid_at) {
+            self.doubts_debts |= *paid_at + Duration::from_nanos(UNCHARGED_NS_MAX) < known;
+            *paid_at = known.max(*paid_at);
+        }
+    }
+
+    /// Takes debts that include all charges of this gateway.
+    pub(super) fn replace_debts(
+        &mut self,
+        budgets: &charge_response::Result,
+        prices: &BudgetPrices,
+        now: Instant,
+    ) {
         if budgets.budget_factor > self.factor {
             self.workload = Workload::new(now);
         }

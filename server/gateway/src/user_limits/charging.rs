@@ -81,7 +81,7 @@ async fn send_in_lane(limits: &UserLimits, client: &Client, mut items: Vec<Item>
             limits.with_account(&user, now, |account| match result {
                 Some(budgets) if budgets.status() == ItemStatus::Ok => {
                     account.end_charge(Vec::new());
-                    account.update(&budgets, &limits.prices, now);
+                    account.replace_debts(&budgets, &limits.prices, now);
                     if std::mem::take(&mut account.is_urgent) {
                         limits.mark_urgent(&user, account);
                     }

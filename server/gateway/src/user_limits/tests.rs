@@ -19,6 +19,10 @@ fn message(to: &str, bytes: usize) -> Demand {
     Demand::of_frame(&Frame::Send(Send { to_user, body, ..Send::default() })).unwrap()
 }
 
+fn budgets(debt_ns: u64, budget_factor: u32) -> charge_response::Result {
+    charge_response::Result { status: 0, debts_ns: vec![debt_ns; BUDGETS], budget_factor }
+}
+
 /// Tries each demand from another device number.
 fn count_admitted(limits: &UserLimits, now: Instant, demand: impl Fn(u32) -> Demand) -> usize {
     (1..=200).filter(|n| limits.admit((EVE, *n), &demand(*n), now).is_none()).count()
@@ -57,17 +61,25 @@ fn a_user_without_room_for_new_recipients_still_writes_to_recent_ones() {
 #[test]
 fn debts_and_factor_come_from_the_store() {
     let (limits, now) = limits_with(|it| it.budgets.messages = 10);
-    let budgets = |debt_ns, budget_factor| charge_response::Result {
-        status: 0,
-        debts_ns: vec![debt_ns; BUDGETS],
-        budget_factor,
-    };
     limits.update(EVE, &budgets(2 * BUDGET_REFILL_NS, 1), now);
     let later = now + ACCOUNT_IDLE_MAX;
     limits.begin_round(later);
     assert_eq!(limits.admit((EVE, 1), &message("bob", 1), later), Some(BUDGET_PAUSE_MAX));
     limits.update(EVE, &budgets(0, 5), later);
     assert_eq!(count_admitted(&limits, later, |_| message("bob", 1)), 50);
+}
+
+#[test]
+fn a_login_that_is_older_than_the_last_charge_refills_no_budget() {
+    let (limits, now) = limits_with(|it| it.budgets.messages = 10);
+    assert_eq!(count_admitted(&limits, now, |_| message("bob", 1)), 10);
+    assert_eq!(limits.begin_round(now).len(), 1);
+    limits.with_account(EVE, now, |account| account.end_charge(Vec::new()));
+    assert_eq!(limits.begin_round(now).len(), 0);
+
+    limits.update(EVE, &budgets(BUDGET_REFILL_NS / 2, 1), now);
+    assert_eq!(count_admitted(&limits, now, |_| message("bob", 1)), 0);
+    assert_eq!(limits.begin_round(now).len(), 1, "the store is asked again");
 }
 
 #[test]

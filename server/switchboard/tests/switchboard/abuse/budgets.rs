@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use switchboard_api::device::v1::error::Code::RateLimited;
 use switchboard_api::v1::Report;
+use switchboard_harness::wait_until;
 
 use super::frame_device::{count_until, message, new_id};
 use super::system::{SystemSettings, TestSystem};
@@ -42,6 +43,17 @@ fn a_budget_outlives_connections_and_gateways_until_the_back_end_raises_it() {
     system.call("POST /v1/users/bot/access", r#"{"budget_factor": 3}"#);
     assert!(!bot.send(&refused).unwrap().duplicate);
     assert_eq!(1 + count_until(RateLimited, |_| bot.greet("bob")), 12);
+}
+
+#[test]
+fn setting_the_same_factor_again_refills_the_budgets_of_a_connected_user() {
+    let system = start_with_gateway("budgets.messages = 4");
+    let (mut bot, refused) = (system.log_in("bot"), message("bob", "hello"));
+    assert!((0..4).all(|_| bot.greet("bob").is_ok()));
+    assert_eq!(bot.send(&refused), Err(RateLimited));
+    system.wait_until_charged("bot", "messages", 76);
+    system.call("POST /v1/users/bot/access", r#"{"budget_factor": 1}"#);
+    wait_until("the message is accepted", || bot.send(&refused).is_ok());
 }
 
 #[test]
