@@ -28,6 +28,19 @@ struct HeldPack {
     changed_at: Instant,
 }
 
+impl HeldPack {
+    /// Whether the upload has gone on to `head` without completing this pack. That happens when a
+    /// device repeats its unanswered chunks at a gateway that lacks the answered ones.
+    fn is_left_behind(&self, name: &FileName, head: u32) -> bool {
+        !self.is_complete && self.name == *name && self.head + PACK_CHUNKS < head
+    }
+}
+
+fn has_room(packs: &[HeldPack], name: &FileName) -> bool {
+    let own = packs.iter().filter(|it| it.name.owner == name.owner);
+    packs.len() < HELD_PACKS_MAX && own.count() < HELD_PACKS_PER_USER_MAX
+}
+
 enum HoldOutcome {
     Held,
     Complete(BTreeMap<u32, Bytes>),
@@ -54,11 +67,14 @@ impl HeldPacks {
     ) -> Result<HoldOutcome, FileRequestError> {
         let (mut packs, head) = (self.packs.lock(), head_of(index));
         let position = packs.iter().position(|it| it.head == head && it.name == *name);
+        if position.is_none() && !has_room(&packs, name) {
+            packs.retain(|it| !it.is_left_behind(name, head));
+        }
         let position = position.unwrap_or(packs.len());
         if position == packs.len() {
-            let own = || packs.iter().filter(|it| it.name.owner == name.owner);
-            if packs.len() >= HELD_PACKS_MAX || own().count() >= HELD_PACKS_PER_USER_MAX {
-                let is_writing = own().any(|it| it.is_complete);
+            if !has_room(&packs, name) {
+                let is_writing =
+                    packs.iter().any(|it| it.is_complete && it.name.owner == name.owner);
                 return Ok(if is_writing { HoldOutcome::Wait } else { HoldOutcome::NoRoom });
             }
             let (name, chunks, changed_at) = (name.clone(), BTreeMap::new(), Instant::now());
@@ -164,6 +180,20 @@ impl FileService {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn chunks_that_are_repeated_after_a_restart_leave_room_for_the_next_packs() {
+        let held = HeldPacks::default();
+        let name = FileName::new("alice".into(), &[1; 16], false).unwrap();
+        let hold = |index| held.hold(&name, index, 1_000, b"x").unwrap();
+        let next = HELD_PACKS_PER_USER_MAX as u32 * PACK_CHUNKS;
+        let repeated = (PACK_CHUNKS - 1..next).step_by(PACK_CHUNKS as usize);
+        let last = next + PACK_CHUNKS - 1;
+        for index in repeated.chain(next..last) {
+            assert!(matches!(hold(index), HoldOutcome::Held), "{index}");
+        }
+        assert!(matches!(hold(last), HoldOutcome::Complete(_)));
+    }
 
     #[test]
     fn the_chunks_of_a_joined_pack_take_no_memory_of_their_own() {
