@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use switchboard_engine::{DeviceId, EntryPayload, LogId, fs::sim::SimFiles};
+use switchboard_engine::{DeviceId, EntryPayload, LogId, ShardOpenError, fs::sim::SimFiles};
 
 use crate::{
     SeedInput,
@@ -42,10 +42,7 @@ pub fn seeds() -> Vec<SeedInput> {
 }
 
 /// Loads `data` as a checkpoint, with the body and id files of the seed checkpoint.
-///
-/// # Panics
-/// If a check fails.
-pub fn run(data: &[u8]) {
+fn load(data: &[u8]) -> Result<FuzzReplica, ShardOpenError> {
     thread_local! {
         static OTHER_FILES: Vec<(PathBuf, Vec<u8>)> = create_checkpoint_files()
             .into_iter()
@@ -62,7 +59,15 @@ pub fn run(data: &[u8]) {
             create_file(&files, path, bytes);
         }
     });
-    let Ok(replica) = FuzzReplica::open(files) else { return };
+    FuzzReplica::open(files)
+}
+
+/// Checks one checkpoint.
+///
+/// # Panics
+/// If a check fails.
+pub fn run(data: &[u8]) {
+    let Ok(replica) = load(data) else { return };
 
     call_read_methods(&replica);
     let (at, hash) = replica.shard.state_hash();
@@ -93,4 +98,23 @@ fn call_read_methods(replica: &FuzzReplica) {
         let _ = (replica.shard.stat(&device), replica.shard.push_token(&device));
     }
     let _ = replica.shard.locate(b"ann");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_copy_of_a_message_must_end_within_its_body_file() {
+        let (_, valid) = seeds().remove(0);
+        let crc_and_body_len = [0xcd, 0x3c, 0x71, 0x9d, 14, 0];
+        let is_copy = |at: &usize| valid[*at..].starts_with(&crc_and_body_len);
+        let copies: Vec<_> = (0..valid.len()).filter(is_copy).collect();
+        assert_eq!(copies.len(), 2, "both devices have the message \"to all devices\"");
+        for at in copies {
+            let mut too_long = valid.clone();
+            too_long[at + 5] = 0xff;
+            assert!(matches!(load(&too_long), Err(ShardOpenError::Bodies(_))));
+        }
+    }
 }

@@ -54,10 +54,12 @@ impl BodyFileUsage {
     /// Adds the messages of a user that have not expired by `now_ms`. Several devices may share one
     /// message record, whose bytes are added only once.
     pub(crate) fn add_user(&mut self, user: &UserRecord, now_ms: u64) {
-        let mut seen = HashSet::<MessageLocation, FixedState>::default();
+        let mut seen = HashSet::<(MessageLocation, usize), FixedState>::default();
         let may_share = user.devices().len() > 1;
         for message in user.devices().iter().flat_map(|device| device.stored_records()) {
-            if !message.is_expired(now_ms) && (!may_share || seen.insert(message.location())) {
+            // A damaged copy with another length must not hide behind an intact one.
+            let record = (message.location(), message.record_len());
+            if !message.is_expired(now_ms) && (!may_share || seen.insert(record)) {
                 self.add_message(message.location(), message);
             }
         }
