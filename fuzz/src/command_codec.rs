@@ -17,6 +17,9 @@ use crate::{
     fuzz_replica::{ack, claim, enqueue, put_large_value, sample_value_writes},
 };
 
+/// The first byte of a paced entry. [`EntryBuilder`] writes it only within the engine.
+const PACED_VERSION: u8 = 2;
+
 /// Returns the seed corpus: entries with all commands of a shard and of the meta group.
 pub fn seeds() -> Vec<SeedInput> {
     vec![
@@ -25,6 +28,7 @@ pub fn seeds() -> Vec<SeedInput> {
         ("values", build_entry(&sample_value_writes())),
         ("large", build_entry(&[put_large_value()])),
         ("batch", build_batch_entry()),
+        ("paced", build_paced_entry()),
     ]
 }
 
@@ -58,7 +62,10 @@ pub fn run(data: &[u8]) {
         }
     }
     assert_eq!(builder.bytes(), encoded_len, "`encoded_len` is correct");
-    let again = builder.finish();
+    let mut again = builder.finish().to_vec();
+    if data[0] == PACED_VERSION {
+        again[0] = PACED_VERSION;
+    }
     assert_eq!(again, payload, "an entry has only one encoding");
 }
 
@@ -92,6 +99,12 @@ fn check_record(payload: &Bytes, item: &DecodedCommand) {
     let (found_head, found_body) = RecordHead::split(record).expect("a valid record");
     assert_eq!(&found_body, body);
     assert!(head.is_none_or(|head| head == found_head));
+}
+
+fn build_paced_entry() -> Vec<u8> {
+    let mut entry = build_entry(&sample_value_writes());
+    entry[0] = PACED_VERSION;
+    entry
 }
 
 fn build_batch_entry() -> Vec<u8> {
