@@ -222,7 +222,7 @@ async fn a_connection_that_falls_silent_is_given_up_long_before_its_answers_are_
     let mut options = ClientOptions::default().with_deadline(Duration::from_secs(600));
     options.stall_timeout = Duration::from_secs(600);
     options.keep_alive = Duration::from_millis(50);
-    // With less, a busy machine also gives up healthy connections, and sends messages again.
+    // On a busy machine, a shorter timeout also closes healthy connections.
     options.keep_alive_timeout = Duration::from_secs(5);
     let client = Client::connect(&store.addresses(), options).unwrap();
     client.ready(Duration::from_secs(60)).await.unwrap();

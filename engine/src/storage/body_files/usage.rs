@@ -57,7 +57,7 @@ impl BodyFileUsage {
         let mut seen = HashSet::<(MessageLocation, usize), FixedState>::default();
         let may_share = user.devices().len() > 1;
         for message in user.devices().iter().flat_map(|device| device.stored_records()) {
-            // A damaged copy with another length must not hide behind an intact one.
+            // The key includes the length, so that a copy with a damaged length is checked too.
             let record = (message.location(), message.record_len());
             if !message.is_expired(now_ms) && (!may_share || seen.insert(record)) {
                 self.add_message(message.location(), message);

@@ -199,7 +199,8 @@ impl UserAccount {
         prices: &BudgetPrices,
         now: Instant,
     ) {
-        let (known_paid_at, known_factor) = (self.paid_at, self.factor);
+        let known_paid_at = self.paid_at;
+        let known_factor = self.factor;
         self.replace_debts(budgets, prices, now);
         if self.factor != known_factor {
             return;

@@ -35,7 +35,8 @@ fn a_budget_outlives_connections_and_gateways_until_the_back_end_raises_it() {
     system.wait_until_charged("bot", "messages", 76);
     system.gateways[0].kill().unwrap();
     system.add_gateway();
-    let (mut bot, refused) = (system.log_in("bot"), message("bob", "hello"));
+    let mut bot = system.log_in("bot");
+    let refused = message("bob", "hello");
     assert_eq!(bot.send(&refused), Err(RateLimited));
     assert_eq!(system.count_waiting("bob"), 4, "a refused message is not stored");
     system.log_in("alice").greet("bob").unwrap();
@@ -48,7 +49,8 @@ fn a_budget_outlives_connections_and_gateways_until_the_back_end_raises_it() {
 #[test]
 fn setting_the_same_factor_again_refills_the_budgets_of_a_connected_user() {
     let system = start_with_gateway("budgets.messages = 4");
-    let (mut bot, refused) = (system.log_in("bot"), message("bob", "hello"));
+    let mut bot = system.log_in("bot");
+    let refused = message("bob", "hello");
     assert!((0..4).all(|_| bot.greet("bob").is_ok()));
     assert_eq!(bot.send(&refused), Err(RateLimited));
     system.wait_until_charged("bot", "messages", 76);
