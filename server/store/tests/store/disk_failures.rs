@@ -24,13 +24,25 @@ pub(crate) struct GatedFiles {
 }
 
 impl GatedFiles {
-    pub(crate) fn block_syncs(&self, is_blocked: bool) {
-        *self.gate.0.lock() = is_blocked;
-        self.gate.1.notify_all();
+    pub(crate) fn block_syncs(&self) -> BlockedSyncs<'_> {
+        *self.gate.0.lock() = true;
+        BlockedSyncs(self)
     }
 
     pub(crate) fn set_free_bytes(&self, bytes: Option<u64>) {
         *self.free_bytes.lock() = bytes;
+    }
+}
+
+/// Lets syncs go on when it is dropped. Otherwise a test that fails would wait for its store for ever.
+#[must_use]
+pub(crate) struct BlockedSyncs<'a>(&'a GatedFiles);
+
+impl Drop for BlockedSyncs<'_> {
+    fn drop(&mut self) {
+        let (is_blocked, unblocked) = &*self.0.gate;
+        *is_blocked.lock() = false;
+        unblocked.notify_all();
     }
 }
 
@@ -112,12 +124,14 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
     let dir = tempfile::tempdir().unwrap();
     let files = GatedFiles::default();
     let mut configured = config(dir.path());
+    // Beside working shards, a stalled one is unavailable before its queue is full.
+    configured.shards = 1;
     configured.limits.waiting_items_max = 1_024;
     let mut store = start_on(Arc::new(files.clone()), configured).await.unwrap();
     let batch = |batch: u64| v1::EnqueueRequest {
         items: (0..1_024).map(|n| message("alice", "bob", batch * 1_024 + n, b"")).collect(),
     };
-    files.block_syncs(true);
+    let blocked = files.block_syncs();
     let mut calls: FuturesUnordered<_> = (0..BATCHES)
         .map(|n| {
             let mut mailboxes = store.mailboxes.clone();
@@ -141,7 +155,7 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
     let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
     let mut answers = store.mailboxes.enqueue_stream(stream).await.unwrap().into_inner();
     requests.send(request).await.unwrap();
-    files.block_syncs(false);
+    drop(blocked);
     while let Some((n, answer)) = calls.next().await {
         match answer {
             Ok(response) => response
@@ -161,6 +175,7 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
     assert_eq!(statuses.len(), 1_024);
     let expected = [ItemStatus::Overloaded, ItemStatus::Unavailable, ItemStatus::Ok];
     assert!(statuses.iter().all(|status| expected.contains(status)), "{statuses:?}");
+    assert!(!refused.is_empty());
     // Retries succeed, and are not duplicates.
     for n in refused {
         let response = store.mailboxes.enqueue(batch(n)).await.unwrap().into_inner();

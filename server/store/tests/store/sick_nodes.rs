@@ -110,7 +110,7 @@ async fn two_sound_disks_take_writes_and_the_full_one_does_not_get_the_lead_back
 async fn a_node_whose_disk_hangs_raises_an_alarm_and_lets_go_of_its_clients() {
     let cluster = SickCluster::start().await;
     let client = RespClient::connect(cluster.store(0)).await;
-    cluster.disks[0].block_syncs(true);
+    let blocked = cluster.disks[0].block_syncs();
     cluster.expect_reply(1, &[b"SET", b"session", b"alice"], "OK").await;
     wait_until_closed(client).await;
     assert!(cluster.has_alarm(0, "disk_stalled"));
@@ -118,7 +118,7 @@ async fn a_node_whose_disk_hangs_raises_an_alarm_and_lets_go_of_its_clients() {
     cluster.expect_reply(0, &[b"PING"], "-LOADING").await;
     cluster.expect_reply(2, &[b"SET", b"session", b"bob"], "OK").await;
 
-    cluster.disks[0].block_syncs(false);
+    drop(blocked);
     cluster.expect_reply(0, &[b"GET", b"session"], "bob").await;
     cluster.nodes.shutdown().await;
 }
