@@ -21,21 +21,28 @@ use switchboard_harness::store_addresses;
 
 use crate::support::{self, env_or, spawn, start_cluster, start_server, text, write_conversations};
 
-fn prepare_corpus_file(dir: &Path, kills: usize) -> PathBuf {
+fn prepare_corpus_file(dir: &Path, length: usize) -> PathBuf {
     if let Some(path) = std::env::var_os("SWITCHBOARD_TEST_REPLAY_FILE") {
         return path.into();
     }
     let path = dir.join("conversations.jsonl");
-    // A message takes 0.7 to 1.1 s: a pause of half a second, and the time until its users are
-    // online. A kill with its restart takes about 6 s.
-    write_conversations(&path, 40, 80, 24 + 8 * kills);
+    write_conversations(&path, 40, 80, length);
     path
 }
 
 #[test]
 fn no_message_is_lost_while_store_nodes_are_killed() {
+    let kills: usize = env_or("SWITCHBOARD_TEST_KILLS", 3);
+    // A message takes 0.7 to 1.1 s: a pause of half a second, and the time until its users are
+    // online. A kill with its restart takes about 6 s. A busy machine needs longer conversations.
+    let lengths = [1, 4, 16].map(|factor| factor * (24 + 8 * kills));
+    let had_all_kills = lengths.into_iter().any(|length| replay_and_check(length, kills) == kills);
+    assert!(had_all_kills, "the conversations were too short");
+}
+
+/// Returns how many kills happened before the conversations ended.
+fn replay_and_check(conversation_length: usize, kills_wanted: usize) -> usize {
     let seed = env_or("SWITCHBOARD_TEST_SEED", u64::from(std::process::id()));
-    let kills_wanted: usize = env_or("SWITCHBOARD_TEST_KILLS", 3);
     let every_ms: u64 = env_or("SWITCHBOARD_TEST_KILL_EVERY_MS", 4_000);
     let restarts: usize = env_or("SWITCHBOARD_TEST_RESTARTS", 0);
     eprintln!("seed {seed} (SWITCHBOARD_TEST_SEED)");
@@ -53,7 +60,7 @@ fn no_message_is_lost_while_store_nodes_are_killed() {
 
     let report_path = dir.path().join("report.json");
     let mut replay = support::command(["bench", "replay"]);
-    replay.arg(prepare_corpus_file(dir.path(), kills_wanted));
+    replay.arg(prepare_corpus_file(dir.path(), conversation_length));
     replay.args(["--gateway", &gateway.arg("--listen-tcp"), "--offline-mean", "2"]);
     replay.args(["--drain-timeout", "120", "--seed", &seed.to_string()]);
     replay.arg("--json").arg(&report_path);
@@ -88,7 +95,6 @@ fn no_message_is_lost_while_store_nodes_are_killed() {
     let report = std::fs::read(&report_path).map(|bytes| text(&bytes)).unwrap_or_default();
     eprintln!("{errors}\n{report}");
     assert!(status.success(), "seed {seed}: {errors}");
-    assert_eq!(kills, kills_wanted, "the conversations were too short");
     let report: serde_json::Value = serde_json::from_str(&report).unwrap();
     for field in ["lost", "out_of_order", "shown_twice", "body_mismatches", "unaccepted"] {
         assert_eq!(report[field], 0, "{field}");
@@ -98,4 +104,5 @@ fn no_message_is_lost_while_store_nodes_are_killed() {
     for server in [&mut gateway, &mut chat].into_iter().chain(&mut stores) {
         assert!(server.terminate().unwrap().success(), "{server} stops cleanly");
     }
+    kills
 }
