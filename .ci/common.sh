@@ -13,6 +13,9 @@ PATH=$conda_tools/bin:$PATH
 # The test command that the README documents.
 test_command=$(sed -n '/<!-- test command -->/,/```$/p' README.md | grep '^cargo ')
 
+# With huge pages in its allocator, rustc needs about a tenth less time.
+with_huge_pages() { MALLOC_CONF=thp:always,metadata_thp:always "$@"; }
+
 logs=$(mktemp -d)
 declare -A background=()
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$logs"' EXIT
@@ -59,7 +62,7 @@ campaign_packages="iproute2 nftables strace e2fsprogs xfsprogs libfaketime vde-s
 prepare() {
   beside "tools" install_tools "$campaign_packages $1" "$2" "$3"
   step "build of the tests"
-  bash -c "$test_command --no-run --quiet"
+  with_huge_pages bash -c "$test_command --no-run --quiet"
   finish "tools"
 }
 
