@@ -3,7 +3,7 @@
 //! An operation continues even if its command and the leader are killed.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde_json::Value;
 use switchboard_api::device::v1::error::Code;
@@ -424,19 +424,6 @@ fn a_chat_process_warns_that_events_are_lost() {
     chat.wait_for_message("events lost");
 }
 
-/// Repeats a request only if the node has waited for a leader as long as it must.
-fn request_during_election(address: &str, key: &str, request: &str) -> String {
-    const API_REPEAT_MAX: Duration = Duration::from_secs(9);
-    let mut response = String::new();
-    wait_until("the election ends", || {
-        let sent = Instant::now();
-        response = request_api(address, key, request, "");
-        let has_timed_out = response.contains(" 503 ") && sent.elapsed() >= API_REPEAT_MAX;
-        !has_timed_out
-    });
-    response
-}
-
 #[test]
 fn a_back_end_revokes_and_erases_users_while_the_leader_is_dead() {
     let dir = tempfile::tempdir().unwrap();
@@ -456,7 +443,7 @@ fn a_back_end_revokes_and_erases_users_while_the_leader_is_dead() {
         // Nodes have the ids 1 to 3, so this is the index of another node.
         let other = stores[leader % stores.len()].arg("--http");
         stores[leader - 1].kill().unwrap();
-        let answer = read_api_response(&request_during_election(&other, &key, request));
+        let answer = read_api_response(&request_api(&other, &key, request, ""));
         assert!(answer[count].is_u64(), "{answer}");
         stores[leader - 1].restart().unwrap();
     }
