@@ -34,7 +34,7 @@ impl GatedFiles {
     }
 }
 
-/// Lets syncs go on when it is dropped. Otherwise a test that fails would wait for its store for ever.
+/// Unblocks the syncs when dropped, so that the store can stop even if the test panics.
 #[must_use]
 pub(crate) struct BlockedSyncs<'a>(&'a GatedFiles);
 
@@ -124,7 +124,8 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
     let dir = tempfile::tempdir().unwrap();
     let files = GatedFiles::default();
     let mut configured = config(dir.path());
-    // Beside working shards, a stalled one is unavailable before its queue is full.
+    // With several shards, the store may answer UNAVAILABLE for the blocked shard before its queue
+    // is full.
     configured.shards = 1;
     configured.limits.waiting_items_max = 1_024;
     let mut store = start_on(Arc::new(files.clone()), configured).await.unwrap();
