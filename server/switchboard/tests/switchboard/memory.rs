@@ -4,15 +4,26 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use switchboard_harness::{TIMEOUT, TestProcess, wait_until};
 
-use crate::support::{server_binary, start_cluster_with_settings, write_store_config};
+use crate::support::{binary, server_binary, write_store_config};
 
 const MIB: u64 = 1 << 20;
 const SETTINGS: &str = "listen_resp = \"127.0.0.1:0\"\nsegment_bytes = 4194304\n\
                         checkpoint_bytes = 8388608\nlog_bytes_max = 16777216";
+/// The unused parts of huge pages add tens of MiB, and the kernel fills them at times of its own.
+const NO_HUGE_PAGES: (&str, &str) = ("MIMALLOC_ALLOW_THP", "0");
+/// By default, freed pages stay resident for a second, so a peak depends on timing.
+const NO_PURGE_DELAY: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "0");
+
+fn start_store(node: u64, data: &Path, flags: &[&str], variables: &[(&str, &str)]) -> TestProcess {
+    let name = format!("store-{node}");
+    let binary = server_binary(&name).with_variables(variables.iter().copied());
+    binary.start_store(node, &data.join(name), flags).unwrap()
+}
 
 /// The memory that the system cannot take back.
 fn resident_bytes(process: &TestProcess) -> u64 {
@@ -63,7 +74,14 @@ fn a_returning_node_needs_no_second_copy_of_its_sessions() {
     const SESSIONS: u64 = 16_000;
     const SESSION_BYTES: u64 = 4_000;
     let data = tempfile::tempdir().unwrap();
-    let mut stores = start_cluster_with_settings(SETTINGS, data.path(), 1);
+    let config = write_store_config(SETTINGS, data.path());
+    let flags = ["--config", &config];
+    let mut stores = vec![
+        start_store(1, data.path(), &flags, &[]),
+        start_store(2, data.path(), &flags, &[]),
+        start_store(3, data.path(), &flags, &[NO_HUGE_PAGES, NO_PURGE_DELAY]),
+    ];
+    binary().init_cluster(&mut stores, 1, &[]).unwrap();
     let mut returning = stores.pop().unwrap();
     write_values(&stores[0], 0..SESSIONS, SESSION_BYTES);
     let read_index = |store| read_metric(store, "applied_index");
@@ -81,7 +99,7 @@ fn a_returning_node_needs_no_second_copy_of_its_sessions() {
     }
     let peak = peak_of_restart(&mut returning, read_index(&stores[0]));
     returning.wait_for_message("snapshot installed");
-    assert!(peak < usual + SESSIONS * SESSION_BYTES / 2, "{} and {} MiB", usual / MIB, peak / MIB);
+    assert!(peak < usual + SESSIONS * SESSION_BYTES / 3, "{} and {} MiB", usual / MIB, peak / MIB);
 }
 
 #[test]
@@ -90,9 +108,7 @@ fn resident_memory_follows_the_values_when_their_sizes_shift() {
     let data = tempfile::tempdir().unwrap();
     let config = write_store_config(SETTINGS, data.path());
     let flags = ["--single", "--config", &config];
-    // The kernel fills the freed parts of huge pages again, at times of its own.
-    let binary = server_binary("store").with_variables([("MIMALLOC_ALLOW_THP", "0")]);
-    let mut store = binary.start_store(1, &data.path().join("1"), &flags).unwrap();
+    let mut store = start_store(1, data.path(), &flags, &[NO_HUGE_PAGES]);
     store.wait_ready().unwrap();
     let mut with_first_round = None;
     for (round, len) in (0..).zip([950, 1_900, 2_800, 3_900]) {
