@@ -110,6 +110,15 @@ fn a_rebalance_fails_and_names_a_dead_node_that_has_replicas() {
 }
 
 #[test]
+fn adding_a_node_names_the_next_step_for_growth_and_for_a_replacement() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = GrownStore::start(dir.path(), &[], 1);
+    let second = server_binary("store").start_store(2, &dir.path().join("2"), &[]).unwrap();
+    let added = store.must(&format!("node add 2 {}", second.arg("--listen")));
+    assert!(added.contains("shard rebalance") && added.contains("node drain"), "{added}");
+}
+
+#[test]
 fn the_status_comes_from_the_majority_if_a_replaced_node_returns() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = GrownStore::start(dir.path(), &[], 4);

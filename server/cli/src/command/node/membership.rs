@@ -62,7 +62,8 @@ impl NodeAddArgs {
             "\nthe node copies its replicas from other nodes; `switchboard shard list` shows the \
              progress"
         } else if count_replicas(self.id, &map.placement) == 0 {
-            "\nthe node has no replicas yet; `switchboard shard rebalance` gives it its share"
+            "\nthe node has no replicas yet; `switchboard shard rebalance` gives it its share\n\
+             if it replaces a failed node, run `switchboard node drain FAILED_ID --wait` instead"
         } else {
             ""
         };
