@@ -209,9 +209,14 @@ impl NodeStatuses {
             let copies = (0..meta.shards()).filter_map(|shard| placement.replicas(shard));
             let fewest =
                 copies.map(<[_]>::len).filter(|count| (1..wanted).contains(count)).min()?;
+            let is_adding = placement.moves().any(|it| it.replica.from == 0 && !it.aborting);
+            let remedy = if is_adding {
+                "replicas are being added, and `switchboard shard list` shows the progress"
+            } else {
+                "`switchboard shard rebalance` makes the missing replicas"
+            };
             Some(format!(
-                "data has only {fewest} of the {wanted} copies that the nodes allow: `switchboard \
-                 shard rebalance` makes the missing replicas"
+                "data has only {fewest} of the {wanted} copies that the nodes allow: {remedy}"
             ))
         })
     }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use switchboard_harness::{TestProcess, store_addresses, wait_until};
 
 use crate::dev::parse_json;
-use crate::support::{run, run_successfully, server_binary, text};
+use crate::support::{run, run_successfully, server_binary, start_process, text};
 
 /// Larger than what a node keeps in memory.
 const VALUE_BYTES: usize = 100_000;
@@ -66,6 +66,18 @@ fn missing_copies_are_an_alarm_and_never_called_balanced() {
     store.nodes[2].kill().unwrap();
     let plan = text(&run(store.args("shard plan")).stdout);
     assert!(!plan.contains("balanced"), "{plan}");
+}
+
+#[test]
+fn the_alarm_of_missing_copies_advises_no_rebalance_while_a_copy_is_being_made() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = GrownStore::start(dir.path(), &["--shards", "1"], 3);
+    wait_until("a rebalance is advised", || store.status().contains("rebalance` makes"));
+
+    // A move to a dead node does not end.
+    store.nodes[2].kill().unwrap();
+    let _move_command = start_process(store.args("shard move 0 --to 3"));
+    wait_until("the move is named", || store.status().contains("replicas are being added"));
 }
 
 #[test]
