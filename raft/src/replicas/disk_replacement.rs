@@ -85,7 +85,7 @@ impl DiskReplacement {
             Ok(()) => {
                 tracing::info!(group = group.id(), nodes = ?lost, "removed nodes with lost disks");
             }
-            Err(MembershipError::InProgress) => {}
+            Err(MembershipError::InProgress | MembershipError::NotLeader { .. }) => {}
             Err(error) => tracing::warn!(
                 group = group.id(), nodes = ?lost, %error,
                 "nodes with lost disks could not be removed"
@@ -144,7 +144,7 @@ async fn finish_abandoned_voter_change(group: &Group) {
     }
     match group.finish_voter_change().await {
         Ok(()) => tracing::info!(group = group.id(), "completed an unfinished change of voters"),
-        Err(MembershipError::InProgress) => {}
+        Err(MembershipError::InProgress | MembershipError::NotLeader { .. }) => {}
         Err(error) => {
             tracing::warn!(
                 group = group.id(), %error, "unfinished change of voters could not be completed"

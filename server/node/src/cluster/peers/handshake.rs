@@ -34,7 +34,7 @@ pub enum HandshakeError {
     #[error(
         "node {node} has a different disk than when it joined: it has lost its votes and data, so \
          it must not vote. Start it on its old data directory. If that is permanently lost, run \
-         `switchboard node add {node} ADDRESS --lost-disk`"
+         `switchboard node add {node} ADDRESS --lost-disk` once, and wait for its readmission"
     )]
     OtherDisk { node: NodeId },
 }
