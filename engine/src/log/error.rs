@@ -40,7 +40,7 @@ pub enum LogOpenError {
         why: String,
     },
     /// Another process, or another log of this process, has the directory open.
-    #[error("{} is in use by another process", .dir.display())]
+    #[error("{} is in use by another process, or is still open in this one", .dir.display())]
     InUse {
         /// The directory.
         dir: PathBuf,

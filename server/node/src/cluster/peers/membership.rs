@@ -49,6 +49,13 @@ pub enum MembershipFileError {
     Task(#[source] tokio::task::JoinError),
 }
 
+impl MembershipFileError {
+    /// Adds the path, because an operator may not know the default directory.
+    fn in_directory(dir: &Path, error: &io::Error) -> Self {
+        Self::Io(io::Error::new(error.kind(), format!("{}: {error}", dir.display())))
+    }
+}
+
 /// A cluster and its members.
 #[derive(Clone, Debug)]
 pub struct Membership {
@@ -113,14 +120,14 @@ impl Membership {
         match fs::read(data_dir.join(FILE_NAME)) {
             Ok(bytes) => Self::parse(&bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(MembershipFileError::Io(error)),
+            Err(error) => Err(MembershipFileError::in_directory(data_dir, &error)),
         }
     }
 
     /// Saves the membership durably.
     pub(crate) fn save(&self, files: &dyn Files, dir: &Path) -> Result<(), MembershipFileError> {
         let written = self.to_json().and_then(|json| write_atomic(files, dir, FILE_NAME, &json));
-        written.map_err(MembershipFileError::Io)
+        written.map_err(|error| MembershipFileError::in_directory(dir, &error))
     }
 
     fn to_json(&self) -> io::Result<Vec<u8>> {
@@ -183,6 +190,16 @@ mod tests {
         let loaded = Membership::load(dir.path()).unwrap().expect("the file exists");
         assert!(loaded.has_same_members(&membership()) && loaded.as_of == 7);
         assert_eq!(membership().member(3).map(|member| member.node_id), Some(3));
+    }
+
+    #[test]
+    fn the_error_for_an_unreadable_file_names_the_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join(FILE_NAME)).unwrap();
+        let Err(MembershipFileError::Io(cause)) = Membership::load(dir.path()) else {
+            panic!("a directory cannot be read as a file");
+        };
+        assert!(cause.to_string().contains(dir.path().to_str().unwrap()), "{cause}");
     }
 
     #[test]
