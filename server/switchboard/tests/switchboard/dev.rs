@@ -49,6 +49,14 @@ pub(crate) fn parse_json(line: &str) -> serde_json::Value {
 }
 
 #[test]
+fn a_printed_command_quotes_a_data_directory_with_a_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let dev = DevServer::start_with(&dir.path().join("my data"), &[]);
+    let expected = format!("'{}/my data/tls/ca.pem'", dir.path().display());
+    assert_eq!(dev.process.wait_for_message(" --ca "), expected);
+}
+
+#[test]
 fn two_users_chat_and_see_marks() {
     let data = tempfile::tempdir().unwrap();
     let dev = DevServer::start(data.path());

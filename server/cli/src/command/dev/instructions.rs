@@ -31,7 +31,10 @@ pub(super) fn print_instructions(
     let store = store_flags(config, listeners);
     let ca = match config.servers.gateway.tls_cert {
         Some(_) => String::new(),
-        None => format!(" --ca {}", data.join(TLS_DIR).join("ca.pem").display()),
+        None => {
+            let path = data.join(TLS_DIR).join("ca.pem");
+            format!(" --ca {}", quote_argument(&path.display().to_string()))
+        }
     };
     let removed = if config.ephemeral { " (temporary)" } else { "" };
     telemetry::print(&format!(
