@@ -5,7 +5,7 @@ use switchboard_api::{SYSTEM_USER, v1::DeviceRef};
 
 use super::{
     channels::{ChannelSenders, NotifierStartError},
-    http_sender::RequestOutcome,
+    http_sender::{RequestOutcome, unix_time_s},
     push_answer::PushAnswer,
     push_token::PushToken,
     schedule::DueDevice,
@@ -14,7 +14,7 @@ use super::{
     web_push::WebPushRequest,
     webhook::encode_wake_ups,
 };
-use crate::config::PushConfig;
+use crate::{config::PushConfig, limits::PUSH_TTL_DEFAULT_S};
 
 /// What became of a single wake-up.
 #[derive(Clone, Debug, Serialize)]
@@ -39,7 +39,8 @@ pub async fn try_wake_up(
     let config = &PushConfig { attempts_max: 1, ..config.clone() };
     let senders = ChannelSenders::open(config, &SharedSchedule::new(config))?;
     let due = DueDevice { device: DeviceRef { user: SYSTEM_USER.into(), device: 1 }, failures: 0 };
-    let wake_up = WakeUp { due, push_token: push_token.to_owned(), messages: 1, expires_at_ms: 0 };
+    let expires_at_ms = (unix_time_s() + PUSH_TTL_DEFAULT_S) * 1_000;
+    let wake_up = WakeUp { due, push_token: push_token.to_owned(), messages: 1, expires_at_ms };
     let not_sent = |text: &str| ("none", PushAnswer::new(RequestOutcome::Refused, text));
     let native = senders.native.iter().find(|sender| sender.device_token(push_token).is_some());
     let (channel, answer) = match (PushToken::parse(push_token, &config.web_push_hosts), native) {

@@ -83,6 +83,19 @@ fn dev_sends_events_and_accepts_the_tokens_that_it_tells_how_to_mint() {
 }
 
 #[test]
+fn the_wake_up_of_push_test_expires_like_a_real_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let (secret, config) = (dir.path().join("secret"), dir.path().join("chat.toml"));
+    fs::write(&secret, "x".repeat(32)).unwrap();
+    let (url, requests) = serve(StatusCode::OK, "");
+    let settings = format!("[push]\nwebhook = '{url}'\nwebhook_secret_file = {secret:?}");
+    fs::write(&config, settings).unwrap();
+    run_successfully(["push", "test", "token", "--config", config.to_str().unwrap()]);
+    let (_, body) = requests.recv_timeout(TIMEOUT).unwrap();
+    assert!(parse_json(&body)["wake_ups"][0]["expires_at_ms"].is_u64(), "{body}");
+}
+
+#[test]
 fn push_test_explains_the_answer() {
     let dir = tempfile::tempdir().unwrap();
     let (key, config) = (dir.path().join("key.p8"), dir.path().join("chat.toml"));
