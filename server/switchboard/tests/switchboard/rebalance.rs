@@ -72,9 +72,10 @@ fn missing_copies_are_an_alarm_and_never_called_balanced() {
 fn the_alarm_of_missing_copies_advises_no_rebalance_while_a_copy_is_being_made() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = GrownStore::start(dir.path(), &["--shards", "1"], 3);
+    wait_until("node 2 has a copy", || run(store.args("shard move 0 --to 2")).status.success());
     wait_until("a rebalance is advised", || store.status().contains("rebalance` makes"));
 
-    // A move to a dead node does not end.
+    // A move to a dead node does not end. It may begin, because the other two are a majority.
     store.nodes[2].kill().unwrap();
     let _move_command = start_process(store.args("shard move 0 --to 3"));
     wait_until("the move is named", || store.status().contains("replicas are being added"));
