@@ -171,9 +171,9 @@ fn set_node_command(number: u64) -> Command {
     Command::SetNode(SetNode { node_id: number, address, disk_id: [7; 16] })
 }
 
-/// The last index of the meta group that a node has applied.
+/// The last index of the meta group that a node has applied; 0 before its first entry.
 fn applied_index(node: &Node) -> u64 {
-    node.meta().shard().applied().expect("entries").index
+    node.meta().shard().applied().map_or(0, |at| at.index)
 }
 
 /// Waits until a condition holds.
