@@ -14,7 +14,7 @@ use crate::support::{binary, server_binary, write_store_config};
 const MIB: u64 = 1 << 20;
 const SETTINGS: &str = "listen_resp = \"127.0.0.1:0\"\nsegment_bytes = 4194304\n\
                         checkpoint_bytes = 8388608\nlog_bytes_max = 16777216";
-/// The unused parts of huge pages add tens of MiB, and the kernel fills them at times of its own.
+/// Huge pages add tens of MiB of unused resident memory, at moments that the kernel chooses.
 const NO_HUGE_PAGES: (&str, &str) = ("MIMALLOC_ALLOW_THP", "0");
 /// By default, freed pages stay resident for a second, so a peak depends on timing.
 const NO_PURGE_DELAY: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "0");

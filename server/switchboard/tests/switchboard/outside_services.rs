@@ -85,7 +85,8 @@ fn dev_sends_events_and_accepts_the_tokens_that_it_tells_how_to_mint() {
 #[test]
 fn the_wake_up_of_push_test_expires_like_a_real_one() {
     let dir = tempfile::tempdir().unwrap();
-    let (secret, config) = (dir.path().join("secret"), dir.path().join("chat.toml"));
+    let secret = dir.path().join("secret");
+    let config = dir.path().join("chat.toml");
     fs::write(&secret, "x".repeat(32)).unwrap();
     let (url, requests) = serve(StatusCode::OK, "");
     let settings = format!("[push]\nwebhook = '{url}'\nwebhook_secret_file = {secret:?}");

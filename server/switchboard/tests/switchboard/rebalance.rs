@@ -75,7 +75,8 @@ fn the_alarm_of_missing_copies_advises_no_rebalance_while_a_copy_is_being_made()
     wait_until("node 2 has a copy", || run(store.args("shard move 0 --to 2")).status.success());
     wait_until("a rebalance is advised", || store.status().contains("rebalance` makes"));
 
-    // A move to a dead node does not end. It may begin, because the other two are a majority.
+    // A move to a dead node stays in progress. The store accepts the move, because nodes 1 and 2
+    // are a majority.
     store.nodes[2].kill().unwrap();
     let _move_command = start_process(store.args("shard move 0 --to 3"));
     wait_until("the move is named", || store.status().contains("replicas are being added"));

@@ -50,8 +50,8 @@ pub enum MembershipFileError {
 }
 
 impl MembershipFileError {
-    /// Adds the path, because an operator may not know the default directory.
-    fn in_directory(dir: &Path, error: &io::Error) -> Self {
+    /// Names the data directory in the error, because an operator may not know its default path.
+    fn from_io_error(dir: &Path, error: &io::Error) -> Self {
         Self::Io(io::Error::new(error.kind(), format!("{}: {error}", dir.display())))
     }
 }
@@ -120,14 +120,14 @@ impl Membership {
         match fs::read(data_dir.join(FILE_NAME)) {
             Ok(bytes) => Self::parse(&bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(MembershipFileError::in_directory(data_dir, &error)),
+            Err(error) => Err(MembershipFileError::from_io_error(data_dir, &error)),
         }
     }
 
     /// Saves the membership durably.
     pub(crate) fn save(&self, files: &dyn Files, dir: &Path) -> Result<(), MembershipFileError> {
         let written = self.to_json().and_then(|json| write_atomic(files, dir, FILE_NAME, &json));
-        written.map_err(|error| MembershipFileError::in_directory(dir, &error))
+        written.map_err(|error| MembershipFileError::from_io_error(dir, &error))
     }
 
     fn to_json(&self) -> io::Result<Vec<u8>> {
