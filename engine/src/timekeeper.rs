@@ -240,9 +240,12 @@ impl Timekeeper {
         let earlier = self.unconfirmed.filter(|it| it.keeps_pace(stamp_ms, now));
         let has_kept_pace = earlier.is_some_and(|it| it.elapsed_ms(now) >= STAMP_PACE_MIN_MS);
         self.unconfirmed = earlier.or(Some(ObservedLogTime { ms: stamp_ms, at: now }));
-        if (has_kept_pace && !self.is_settled())
-            || clock_ms().is_some_and(|it| it.abs_diff(stamp_ms) <= CLOCK_JUMP_MAX_MS)
-        {
+        let near_clock_ms = clock_ms().filter(|it| it.abs_diff(stamp_ms) <= CLOCK_JUMP_MAX_MS);
+        if let Some(clock_ms) = near_clock_ms {
+            // The first stamp that comes near is almost too old. If the pace began there, a right
+            // clock would soon seem to have stepped ahead.
+            self.set_pace(stamp_ms.max(clock_ms), now);
+        } else if has_kept_pace && !self.is_settled() {
             self.set_pace(stamp_ms, now);
         }
     }

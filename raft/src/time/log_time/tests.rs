@@ -35,6 +35,17 @@ fn a_stamp_of_yesterday_is_a_lower_bound_only() {
 }
 
 #[test]
+fn a_replica_that_has_caught_up_takes_no_jitter_of_the_clock_for_a_step() {
+    let now_ms = 1_000_000;
+    let (clock, log_time) = log_time_of_one_node(now_ms);
+    for stamp_ms in now_ms - 2_000..now_ms {
+        log_time.observe(stamp_ms);
+    }
+    clock.set_unix_ms(now_ms + 3);
+    assert_eq!((log_time.stamp(), log_time.alarm_count()), (now_ms + 3, 0));
+}
+
+#[test]
 fn stamps_that_keep_pace_are_trusted_over_the_clock() {
     let (clock, log_time) = log_time_of_one_node(HOUR_MS + 1_000_000);
     for entry in 0..=60 {
