@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
+use switchboard_engine::fs::lacks_descriptors;
 use switchboard_output::CommandError;
 use switchboard_output::format::format_with_causes;
 use switchboard_process::addresses;
@@ -88,6 +89,10 @@ pub(super) async fn start_store(
                 "use --node-id to pass the id of the node that owns the data, or choose another \
                  directory with --data",
             ),
+            error if lacks_descriptors(&error) => command_error.with_help(
+                "raise the hard limit of open files, with `ulimit -n` or with `LimitNOFILE` of the \
+                 service",
+            ),
             StoreStartError::Open(_) => command_error.with_help(format!(
                 "check that {data} is writable and has free space, or choose another directory \
                  with --data. `switchboard log inspect {data}` shows what it contains"
@@ -101,5 +106,32 @@ pub(super) async fn start_store(
 pub(super) fn write_addresses(data: &Path, bound: &[(&'static str, SocketAddr)]) {
     if let Err(error) = addresses::write(data, bound) {
         tracing::warn!(%error, "cannot write {}", addresses::FILE_NAME);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use switchboard_engine::fs::sim::SimFiles;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_start_without_file_descriptors_advises_a_higher_limit() {
+        let disk = SimFiles::new(1);
+        disk.set_out_of_descriptors(true);
+        let mut environment = Environment::default();
+        environment.files = Arc::new(disk);
+        let data = tempfile::tempdir().unwrap();
+        let any_port = "127.0.0.1:0".parse().unwrap();
+        let config = StoreConfig {
+            data: data.path().to_owned(),
+            listen: any_port,
+            http: any_port,
+            ..StoreConfig::default()
+        };
+        let error = start_store(config, environment, ServerLayout::Separate).await.err();
+        assert!(format!("{error:?}").contains("ulimit -n"), "{error:?}");
     }
 }
