@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchboard_engine::command::SetNode;
-use switchboard_engine::{Command, CommandStatus, GroupId, NodeInfo, Reply};
+use switchboard_engine::{Command, CommandStatus, GroupId, META_GROUP, NodeInfo, Reply};
 use tokio::time::{sleep, timeout};
 
 use self::network::TestNetwork;
@@ -138,6 +138,22 @@ impl LocalCluster {
         }
     }
 
+    /// Waits until all nodes are in one term, and have applied all entries of its leader.
+    async fn wait_for_followed_meta_leader(&self) -> Node {
+        loop {
+            let leader = self.wait_for_meta_leader().await;
+            let last = leader.log().group_state(META_GROUP).last;
+            let has_followed = |node: &Node| {
+                let is_in_term = last.is_some_and(|at| at.term == node.meta().status().term);
+                is_in_term && node.meta().shard().applied() == last
+            };
+            if self.nodes.iter().all(has_followed) {
+                return leader;
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+
     /// Applies commands in the meta group, and returns the node that led it.
     async fn write_to_meta(&self, commands: Vec<Command>) -> Node {
         loop {
@@ -163,6 +179,19 @@ impl LocalCluster {
             applied.unwrap_or_else(|error| panic!("node {}: {error}", node.node_id()));
         }
     }
+}
+
+/// Waits until the replicas on `nodes` are at the same entry, and compares their states there. An
+/// election can append an entry at any time.
+async fn assert_replicas_agree(nodes: &[Node], group: GroupId) {
+    let read_hash = |node: &Node| node.group(group).expect("a replica").shard().state_hash();
+    let mut hashes = Vec::new();
+    wait_until("the replicas are at the same entry", || {
+        hashes = nodes.iter().map(read_hash).collect();
+        hashes.iter().all(|(at, _)| *at == hashes[0].0)
+    })
+    .await;
+    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
 }
 
 /// A command that records node `number` in the meta group.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use switchboard_engine::{CheckpointError, META_GROUP};
 use tokio::time::sleep;
 
-use super::{LocalCluster, wait_until};
+use super::{LocalCluster, assert_replicas_agree, wait_until};
 use crate::NodeId;
 use crate::group::Group;
 use crate::group::checkpoint::{compact_and_purge, take_checkpoint_and_purge};
@@ -59,9 +59,7 @@ async fn one_snapshot_is_enough_however_many_checkpoints_are_due_meanwhile() {
 
     cluster.network.hold_snapshots(false);
     wait_until("the log is released", || !leader.must_keep_log()).await;
-    let follower = cluster.node(absent).group(GROUP).expect("a replica");
-    wait_until("caught up", || follower.shard().applied() == leader.shard().applied()).await;
-    assert_eq!(follower.shard().state_hash(), leader.shard().state_hash());
+    assert_replicas_agree(&cluster.nodes, GROUP).await;
     assert_eq!(cluster.network.snapshots_sent().len(), 1);
     sleep(Duration::from_secs(2)).await;
     assert!(leader.catch_ups().is_empty() && write_and_purge(&cluster, &leader).await);

@@ -13,7 +13,7 @@ use switchboard_engine::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{LocalCluster, wait_until};
+use super::{LocalCluster, assert_replicas_agree, wait_until};
 use crate::NodeId;
 use crate::group::Group;
 use crate::group::checkpoint::take_checkpoint_and_purge;
@@ -80,14 +80,7 @@ impl LocalCluster {
             .await;
             let replica = self.replica(node, id);
             wait_until("the replica may vote", || !replica.is_new()).await;
-            let last = self.wait_for_leader(id).await.shard().applied();
-            wait_until("the replica has applied all", || replica.shard().applied() >= last).await;
-            wait_until("the replicas are equal", || {
-                let hashes: BTreeSet<_> =
-                    (1..=3).map(|node| self.replica(node, id).shard().state_hash()).collect();
-                hashes.len() == 1
-            })
-            .await;
+            assert_replicas_agree(&self.nodes, id).await;
         }
     }
 }

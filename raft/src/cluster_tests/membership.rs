@@ -11,9 +11,10 @@ use switchboard_engine::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{LocalCluster, wait_until};
+use super::{LocalCluster, assert_replicas_agree, wait_until};
 use crate::NodeId;
 use crate::error::MembershipError;
+use crate::group::Group;
 use crate::node::Node;
 
 const SHARD: u32 = 1;
@@ -26,35 +27,47 @@ async fn start_cluster_with_spare_node() -> LocalCluster {
     let spare = cluster.node(4).node_info();
     let (node_id, address, disk_id) = (spare.node_id, spare.address, spare.disk_id);
     cluster.propose_to_meta(Command::SetNode(SetNode { node_id, address, disk_id })).await;
-    let added = cluster.wait_for_leader(META_GROUP).await.add_learner(4).await;
-    added.expect("a learner of the meta group");
+    add_learner(&cluster, META_GROUP, 4).await;
     cluster
 }
 
-/// Adds a learner if `voters` is `None`, or else changes the voters. Retries while another change
-/// is in progress.
+async fn add_learner(cluster: &LocalCluster, group: GroupId, learner: NodeId) {
+    change_members(cluster, group, async |leader| leader.add_learner(learner).await).await;
+}
+
+async fn change_voters(cluster: &LocalCluster, voters: &BTreeSet<NodeId>) {
+    change_members(cluster, GROUP, async |leader| leader.change_voters(voters).await).await;
+}
+
+/// Repeats a change while the leader changes, or another change is in progress.
 async fn change_members(
     cluster: &LocalCluster,
-    voters: Option<&BTreeSet<NodeId>>,
-    learner: NodeId,
+    group: GroupId,
+    change: impl AsyncFn(&Group) -> Result<(), MembershipError>,
 ) {
     loop {
-        let group = cluster.wait_for_leader(GROUP).await;
-        let changed = match voters {
-            None => group.add_learner(learner).await,
-            Some(voters) => group.change_voters(voters).await,
-        };
-        match changed {
+        let leader = cluster.wait_for_leader(group).await;
+        match change(&leader).await {
             Ok(()) => return,
             Err(
                 MembershipError::InProgress
                 | MembershipError::NotLeader { .. }
+                | MembershipError::NoQuorum
                 | MembershipError::TooNew { .. }
                 | MembershipError::Silent { .. },
             ) => sleep(Duration::from_millis(5)).await,
             Err(error) => panic!("{error}"),
         }
     }
+}
+
+async fn wait_until_caught_up(cluster: &LocalCluster, group: GroupId, learner: NodeId) {
+    wait_until("the learner has caught up", || {
+        let leader = cluster.current_leader(group);
+        let progress = leader.and_then(|leader| leader.replication_progress(learner));
+        progress.is_some_and(|progress| progress.behind() == 0)
+    })
+    .await;
 }
 
 /// Moves a replica in the same steps as a store process.
@@ -68,13 +81,8 @@ async fn move_replica(cluster: &LocalCluster, from: NodeId, to: NodeId) {
         .await;
     let target = &cluster.nodes[to as usize - 1];
     wait_until("the target has an empty replica", || target.group(GROUP).is_some()).await;
-    change_members(cluster, None, to).await;
-    wait_until("the target has caught up", || {
-        let progress =
-            cluster.current_leader(GROUP).and_then(|group| group.replication_progress(to));
-        progress.is_some_and(|progress| progress.behind() == 0)
-    })
-    .await;
+    add_learner(cluster, GROUP, to).await;
+    wait_until_caught_up(cluster, GROUP, to).await;
     let id = move_id(cluster);
     let note = NoteMove { shard: SHARD, id, step: MoveStep::Changing, stalled: String::new() };
     cluster.propose_to_meta(Command::NoteMove(note)).await;
@@ -82,7 +90,7 @@ async fn move_replica(cluster: &LocalCluster, from: NodeId, to: NodeId) {
     let mut voters: BTreeSet<NodeId> = leader.status().voters.into_iter().collect();
     voters.remove(&from);
     voters.insert(to);
-    change_members(cluster, Some(&voters), to).await;
+    change_voters(cluster, &voters).await;
     wait_until("all voters have the new membership", || {
         cluster
             .current_leader(GROUP)
@@ -118,15 +126,7 @@ async fn a_replica_moves_away_and_returns_in_a_new_life() {
     cluster.tick(GROUP).await;
     move_replica(&cluster, 4, 1).await;
     cluster.tick(GROUP).await;
-    let last = cluster.wait_for_leader(GROUP).await.shard().applied();
-    for node in &cluster.nodes[..3] {
-        let group = node.group(GROUP).expect("a replica");
-        wait_until("applied", || group.shard().applied() >= last).await;
-        assert_eq!(
-            group.shard().state_hash(),
-            cluster.wait_for_leader(GROUP).await.shard().state_hash()
-        );
-    }
+    assert_replicas_agree(&cluster.nodes[..3], GROUP).await;
     cluster.shutdown().await;
 }
 
@@ -179,7 +179,7 @@ async fn the_replica_of_a_member_is_not_dropped() {
         }))
         .await;
     wait_until("a replica", || cluster.nodes[3].group(GROUP).is_some()).await;
-    change_members(&cluster, None, 4).await;
+    add_learner(&cluster, GROUP, 4).await;
     assert!(!cluster.nodes[3].placement().drop_replica_if_unneeded(GROUP).await);
     cluster.tick(GROUP).await;
     cluster.shutdown().await;
@@ -189,7 +189,7 @@ async fn the_replica_of_a_member_is_not_dropped() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_is_not_dropped_while_no_leader_can_confirm_it() {
     let cluster = start_cluster_with_spare_node().await;
-    change_members(&cluster, Some(&[2, 3].into()), 1).await;
+    change_voters(&cluster, &[2, 3].into()).await;
     wait_until("a remaining voter leads", || {
         cluster.nodes[1..3].iter().filter_map(|node| node.group(GROUP)).any(|g| g.is_leader())
     })
@@ -265,7 +265,7 @@ async fn a_replica_that_moves_to_an_idle_shard_stamps_with_the_current_time() {
 async fn a_replica_that_has_not_caught_up_cannot_become_a_voter() {
     let cluster = start_cluster_with_spare_node().await;
     // Node 4 becomes a learner. It has no replica of this group yet, so it has not caught up.
-    change_members(&cluster, None, 4).await;
+    add_learner(&cluster, GROUP, 4).await;
     let group = cluster.wait_for_leader(GROUP).await;
     let refused = group.change_voters(&[1, 2, 3, 4].into()).await;
     assert!(
@@ -301,7 +301,7 @@ async fn voters_without_a_responding_majority_are_refused() {
     let mut others = BTreeSet::from([1, 2, 3]);
     others.remove(&silent_node);
     assert_eq!(group.status().voters, [1, 2, 3]);
-    change_members(&cluster, Some(&others), 4).await;
+    change_voters(&cluster, &others).await;
     let voters = cluster.wait_for_leader(GROUP).await.status().voters;
     assert_eq!(voters, others.into_iter().collect::<Vec<_>>());
     cluster.network.reconnect_all();
@@ -347,11 +347,8 @@ async fn concurrent_changes_of_members_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_completes_an_unfinished_change_of_voters() {
     let cluster = start_cluster_with_spare_node().await;
+    wait_until_caught_up(&cluster, META_GROUP, 4).await;
     let leader = cluster.wait_for_leader(META_GROUP).await;
-    wait_until("the spare node has caught up", || {
-        leader.replication_progress(4).is_some_and(|progress| progress.behind() == 0)
-    })
-    .await;
     let removed = [1, 2, 3].into_iter().find(|node| *node != leader.node_id());
     let mut voters = BTreeSet::from([1, 2, 3, 4]);
     voters.remove(&removed.unwrap());

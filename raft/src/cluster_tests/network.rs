@@ -29,6 +29,13 @@ type QueuedRequest = (PeerRequest, ResponseSender);
 #[derive(Clone, Default)]
 pub(super) struct TestNetwork(Arc<Mutex<TestNetworkState>>);
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SentSnapshot {
+    pub(super) vote: RaftVote,
+    /// The number of the file on the sender's disk.
+    pub(super) file: u64,
+}
+
 /// The system's clock plus an offset in milliseconds.
 #[derive(Debug, Default)]
 struct OffsetClock(AtomicU64);
@@ -55,8 +62,7 @@ struct TestNetworkState {
     delayed: Option<NodeId>,
     /// The highest `prev_log_id` index among the empty appends sent to the `delayed` node.
     empty_append_index: u64,
-    /// The numbers of the snapshot files that were sent.
-    snapshots_sent: Vec<u64>,
+    snapshots_sent: Vec<SentSnapshot>,
     /// How many of the next snapshots are lost.
     snapshots_to_lose: usize,
     /// While this is set, snapshots stay in flight.
@@ -137,8 +143,8 @@ impl TestNetwork {
         self.0.lock().wasted_appends
     }
 
-    /// The numbers of the snapshot files that were sent, including lost ones.
-    pub(super) fn snapshots_sent(&self) -> Vec<u64> {
+    /// Lost snapshots count too.
+    pub(super) fn snapshots_sent(&self) -> Vec<SentSnapshot> {
         self.0.lock().snapshots_sent.clone()
     }
 
@@ -271,7 +277,7 @@ impl Transport for LocalTransport {
         let (network, from) = (self.network.clone(), self.from);
         {
             let mut state = network.0.lock();
-            state.snapshots_sent.push(snapshot.number());
+            state.snapshots_sent.push(SentSnapshot { vote, file: snapshot.number() });
             if state.snapshots_to_lose > 0 {
                 state.snapshots_to_lose -= 1;
                 return Box::pin(async move { Err(TransportError::Broken(to)) });

@@ -10,7 +10,8 @@ use switchboard_engine::{LogId, META_GROUP, NodeInfo};
 use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::{sleep, timeout};
 
-use super::{LocalCluster, applied_index, set_node_command};
+use super::network::SentSnapshot;
+use super::{LocalCluster, applied_index, assert_replicas_agree, set_node_command, wait_until};
 use crate::error::ProposeError;
 use crate::group::checkpoint::{PurgeExtent, take_checkpoint_and_purge};
 use crate::group::receive::ReceiveError;
@@ -28,12 +29,9 @@ async fn three_replicas_agree_and_survive_their_leader() {
     for number in 10..20 {
         cluster.write_to_meta(vec![set_node_command(number)]).await;
     }
-    let first = cluster.wait_for_meta_leader().await;
-    cluster.wait_until_applied(applied_index(&first), &cluster.nodes).await;
-    let hashes: Vec<_> =
-        cluster.nodes.iter().map(|node| node.meta().shard().state_hash()).collect();
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
+    assert_replicas_agree(&cluster.nodes, META_GROUP).await;
 
+    let first = cluster.wait_for_meta_leader().await;
     cluster.network.cut_off(first.node_id());
     let second = cluster.write_to_meta(vec![set_node_command(20)]).await;
     assert_ne!(second.node_id(), first.node_id());
@@ -50,28 +48,29 @@ async fn three_replicas_agree_and_survive_their_leader() {
 async fn a_replica_behind_the_purged_log_gets_a_snapshot() {
     let cluster = LocalCluster::with_meta_group().await;
     cluster.write_to_meta(vec![set_node_command(10)]).await;
-    let leader = cluster.wait_for_meta_leader().await;
-    let lagging = cluster.nodes.iter().find(|node| !node.meta().is_leader()).expect("a follower");
+    let (lagging, others) = cluster.nodes.split_first().expect("three nodes");
     cluster.network.cut_off(lagging.node_id());
+    let mut at = 0;
     for number in 20..40 {
-        cluster.write_to_meta(vec![set_node_command(number)]).await;
+        at = applied_index(&cluster.write_to_meta(vec![set_node_command(number)]).await);
     }
-    let leader =
-        if leader.meta().is_leader() { leader } else { cluster.wait_for_meta_leader().await };
-    let (meta, at) = (leader.meta(), applied_index(&leader));
-    assert_eq!(take_checkpoint_and_purge(meta, true).await, Some(PurgeExtent::ThisCheckpoint));
-    assert!(meta.status().purged.is_some_and(|purged| purged.index >= at));
+    cluster.wait_until_applied(at, others).await;
+    // Either of them may lead when the node returns.
+    for meta in others.iter().map(Node::meta) {
+        assert_eq!(take_checkpoint_and_purge(meta, true).await, Some(PurgeExtent::ThisCheckpoint));
+        assert!(meta.status().purged.is_some_and(|purged| purged.index >= at));
+    }
 
     cluster.network.lose_snapshots(2);
     cluster.network.reconnect_all();
     cluster.write_to_meta(vec![set_node_command(40)]).await;
-    let leader = cluster.wait_for_meta_leader().await;
-    cluster.wait_until_applied(applied_index(&leader), &cluster.nodes).await;
-    assert_eq!(lagging.meta().shard().state_hash(), leader.meta().shard().state_hash());
+    assert_replicas_agree(&cluster.nodes, META_GROUP).await;
     assert!(lagging.meta().status().checkpoint.is_some_and(|checkpoint| checkpoint.index >= at));
-    // After a failed transfer, the same file is sent again.
+    // After a failed transfer, a leader sends the same file again.
     let sent = cluster.network.snapshots_sent();
-    assert!(sent.len() >= 3 && sent.iter().all(|number| *number == sent[0]), "{sent:?}");
+    let keeps_file =
+        |pair: &[SentSnapshot]| pair[0].vote != pair[1].vote || pair[0].file == pair[1].file;
+    assert!(sent.len() >= 3 && sent.windows(2).all(keeps_file), "{sent:?}");
     cluster.shutdown().await;
 }
 
@@ -81,31 +80,28 @@ async fn a_follower_with_a_full_disk_refuses_entries_until_there_is_room() {
     let cluster = LocalCluster::with_meta_group().await;
     cluster.write_to_meta(vec![set_node_command(10)]).await;
     let full = cluster.nodes.iter().find(|node| !node.meta().is_leader()).expect("a follower");
+    let healthy = cluster.node(full.node_id() % 3 + 1);
     let disk = cluster.network.disk(full.node_id());
     disk.set_capacity(Some(disk.used()));
     let many_commands = vec![set_node_command(20); 2_000];
-    let leader = loop {
-        let leader = cluster.write_to_meta(many_commands.clone()).await;
+    let is_full = || full.log().space().level == SpaceLevel::Full;
+    while !is_full() {
+        let written = applied_index(&cluster.write_to_meta(many_commands.clone()).await);
         // A follower that fell behind would need a snapshot, refuse it, and never fill up.
-        let is_full = || full.log().space().level == SpaceLevel::Full;
-        let has_followed = || is_full() || applied_index(full) >= applied_index(&leader);
-        super::wait_until("the follower has the entries, or is full", has_followed).await;
-        if is_full() {
-            break leader;
-        }
-    };
-    // Write more than fits into the segment that the follower still has.
-    let upto = leader.log().stats().frame_bytes + 2 * SEGMENT_BYTES_MIN;
-    while leader.log().stats().frame_bytes < upto {
-        cluster.write_to_meta(many_commands.clone()).await;
+        let has_followed = || is_full() || applied_index(full) >= written;
+        wait_until("the follower has the entries, or is full", has_followed).await;
     }
-    let is_behind = applied_index(full) < applied_index(&leader);
-    assert!(is_behind && full.wait_for_failure().now_or_never().is_none());
+    // Write more than fits into the segment that the follower still has.
+    let upto = healthy.log().stats().frame_bytes + 2 * SEGMENT_BYTES_MIN;
+    let mut written = 0;
+    while healthy.log().stats().frame_bytes < upto {
+        written = applied_index(&cluster.write_to_meta(many_commands.clone()).await);
+    }
+    assert!(applied_index(full) < written);
+    assert!(full.wait_for_failure().now_or_never().is_none());
 
     disk.set_capacity(None);
-    let leader = cluster.wait_for_meta_leader().await;
-    cluster.wait_until_applied(applied_index(&leader), &cluster.nodes).await;
-    assert_eq!(full.meta().shard().state_hash(), leader.meta().shard().state_hash());
+    assert_replicas_agree(&cluster.nodes, META_GROUP).await;
     cluster.shutdown().await;
 }
 
@@ -131,16 +127,19 @@ async fn a_snapshot_is_refused_if_the_disk_has_no_room_for_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_refuses_a_proposal_and_names_the_leader() {
     let cluster = LocalCluster::with_meta_group().await;
-    cluster.write_to_meta(vec![set_node_command(10)]).await;
-    let leader = cluster.wait_for_meta_leader().await;
-    let follower = cluster.nodes.iter().find(|node| !node.meta().is_leader()).expect("a follower");
-    cluster.wait_until_applied(applied_index(&leader), std::slice::from_ref(follower)).await;
-    let refused = follower.meta().propose(vec![set_node_command(11)]).expect("room").await;
-    assert_eq!(refused, Err(ProposeError::NotLeader { leader: Some(leader.node_id()) }));
-    assert_eq!(
-        follower.group(META_GROUP).expect("a replica on this node").leader(),
-        Some(leader.node_id())
-    );
+    loop {
+        let leader = cluster.wait_for_followed_meta_leader().await;
+        let term = leader.meta().status().term;
+        let follower = cluster.node(leader.node_id() % 3 + 1).meta();
+        let refused = follower.propose(vec![set_node_command(11)]).expect("room").await;
+        let named = follower.leader();
+        let has_had_election = !leader.meta().is_leader() || follower.status().term != term;
+        if !has_had_election {
+            assert_eq!(refused, Err(ProposeError::NotLeader { leader: Some(leader.node_id()) }));
+            assert_eq!(named, Some(leader.node_id()));
+            break;
+        }
+    }
     cluster.shutdown().await;
 }
 

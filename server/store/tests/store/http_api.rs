@@ -18,7 +18,7 @@ use crate::{
     cluster::TestStores,
     harness::{TestStore, address, assert_error, device, start},
     json_schema,
-    retries::wait_until,
+    retries::{wait_for, wait_until},
 };
 
 const UUID: &str = "0198c5a0-7c1e-7000-8000-0123456789ab";
@@ -63,9 +63,17 @@ pub(crate) struct BackEnd {
 }
 
 impl BackEnd {
+    /// Repeats the request while a leader is missing.
     pub(crate) async fn request(&self, method: &str, path: &str, body: &str) -> ApiResponse {
         let headers = format!("Host: store\r\nAuthorization: Bearer {}", self.key);
-        let response = send_request(self.store, (method, path), &headers, body).await;
+        let response = wait_for("the store is available", async || {
+            let response = send_request(self.store, (method, path), &headers, body).await;
+            let ApiResponse { status, head, .. } = &response;
+            let is_temporary = matches!(status, 429 | 503);
+            assert_eq!(head.contains("retry-after: "), is_temporary, "{head}");
+            (response.status != 503).then_some(response)
+        })
+        .await;
         assert!(!response.json.is_null(), "not JSON: {}", response.text);
         response
     }
@@ -86,8 +94,6 @@ impl BackEnd {
         assert!(head.contains("content-type: application/problem+json"), "{head}");
         assert_valid("Problem", &json);
         assert_eq!(json["status"], status);
-        let is_temporary = matches!(status, 429 | 503);
-        assert_eq!(head.contains("retry-after: "), is_temporary, "{head}");
         (status, json["reason"].as_str().unwrap().to_owned())
     }
 }
