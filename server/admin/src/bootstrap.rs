@@ -15,7 +15,8 @@ use switchboard_node::{
     HandshakeError, Membership, PeerNodes, Replicas, hex, reported_formats, set_rules,
 };
 use switchboard_raft::NodeId;
-use tonic::Status;
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
 
 use crate::{
     cluster::{
@@ -23,7 +24,7 @@ use crate::{
         members::{Members, identified_member},
         upgrade::Upgrades,
     },
-    errors,
+    errors, limits,
     placement::{Placement, PlacementLock, default_shards::note_default_shards},
 };
 
@@ -124,9 +125,8 @@ impl Bootstrap {
             .map_err(|error| errors::from_bootstrap_error(&error))?;
         // A new cluster never has to roll back to an older release, so it starts with the newest
         // format that all its nodes read.
-        if let Err(status) = self.upgrades.upgrade(v1::UpgradeRequest::default()).await {
-            tracing::info!(reason = status.message(), "the cluster begins in an older format");
-        }
+        let upgrade = || self.upgrades.upgrade(v1::UpgradeRequest::default());
+        raise_first_format(upgrade, Instant::now() + limits::FIRST_FORMAT_TIMEOUT).await?;
         if named.is_none() && shards == 1 && self.replicas.meta().is_leader() {
             note_default_shards(self.replicas.raft()).await;
         }
@@ -196,5 +196,43 @@ impl Bootstrap {
             return Err(errors::invalid_members(own_id));
         }
         Ok((members, invited))
+    }
+}
+
+/// Repeats `upgrade` through an election. Only a node of an older release may keep a new cluster in
+/// the oldest format, which has no values.
+async fn raise_first_format<F: Future<Output = Result<v1::UpgradeResponse, Status>>>(
+    mut upgrade: impl FnMut() -> F,
+    deadline: Instant,
+) -> Result<(), Status> {
+    while let Err(status) = upgrade().await {
+        if status.code() != Code::Unavailable {
+            tracing::info!(reason = status.message(), "the cluster begins in an older format");
+            break;
+        }
+        if Instant::now() >= deadline {
+            return Err(errors::first_format_not_raised(&status));
+        }
+        sleep(limits::READ_POINT_PAUSE).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::ready, time::Duration};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_election_does_not_leave_a_new_cluster_in_the_oldest_format() {
+        let no_leader = || Err(Status::unavailable("no leader"));
+        let mut answers = [no_leader(), no_leader(), Ok(Default::default())].into_iter();
+        let deadline = Instant::now() + Duration::from_secs(3_600);
+        raise_first_format(|| ready(answers.next().unwrap()), deadline).await.unwrap();
+        assert!(answers.next().is_none());
+
+        let error = raise_first_format(|| ready(no_leader()), Instant::now()).await.unwrap_err();
+        assert!(error.message().contains("repeat the command"), "{error}");
     }
 }

@@ -118,6 +118,15 @@ pub(crate) fn from_bootstrap_error(error: &ClusterBootstrapError) -> Status {
     status(Code::FailedPrecondition, "NOT_FOUNDED", message, None)
 }
 
+pub(crate) fn first_format_not_raised(cause: &Status) -> Status {
+    let message = format!(
+        "the new cluster still has the oldest storage format ({}): repeat the command, which \
+         continues where it stopped",
+        cause.message()
+    );
+    status(Code::FailedPrecondition, "NOT_FOUNDED", message, None)
+}
+
 /// Another node has begun to bootstrap the cluster.
 pub(crate) fn bootstrapped_elsewhere(node_id: u64) -> Status {
     let message = format!(
