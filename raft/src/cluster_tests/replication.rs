@@ -160,10 +160,16 @@ async fn a_node_creates_a_cluster_and_hands_leadership_over() {
             sleep(Duration::from_millis(1)).await;
         }
     }
-    first.hand_over_leadership().await;
+    // A transfer can time out. The balancer alone would always leave this node a group.
+    let handed_over = async {
+        while first.groups().iter().any(|group| group.leader() == Some(1)) {
+            first.hand_over_leadership().await;
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), handed_over).await.expect("the node leads no group");
     for group in first.groups() {
         assert_eq!(group.status().voters, [1, 2, 3]);
-        assert_ne!(group.leader(), Some(1), "group {}", group.id());
     }
     cluster.shutdown().await;
 }
