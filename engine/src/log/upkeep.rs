@@ -14,8 +14,11 @@ use std::sync::atomic::Ordering;
 
 use super::Log;
 use super::error::FileError;
+use super::frame::frame_bytes;
+use super::limits::BLOCK_BYTES;
 use super::options::WriterMode;
 use super::segment::{file_name, list_sequences};
+use super::segment_pool::NextSegmentStatus;
 
 impl Log {
     /// From now on keeps a file that names the newest segment, so that opening notices if that
@@ -84,6 +87,21 @@ impl Log {
         let queue = shared.queue.lock();
         let left = queue.active_bytes_left.saturating_sub(queue.queued_bytes());
         left < queue.active_bytes / 2 && shared.segment_pool.waits_for_descriptor()
+    }
+
+    /// Whether an append of `bytes` needs a segment for which the process has no file descriptor. If
+    /// the pool has not tried to make that segment yet, this waits for it, as the append would.
+    pub(crate) fn lacks_descriptor_for(&self, bytes: usize) -> bool {
+        let shared = self.shared();
+        let queue = shared.queue.lock();
+        // One more block covers the headers of the records, and another a confirming frame.
+        let needed = frame_bytes(queue.queued_bytes() + bytes as u64) + 2 * BLOCK_BYTES;
+        if needed <= queue.active_bytes_left || queue.next_segment == NextSegmentStatus::Ready {
+            return false;
+        }
+        drop(queue);
+        self.wait_for_pool();
+        shared.segment_pool.waits_for_descriptor()
     }
 
     /// Continues the log in a segment without old bytes. Each older segment is removed as soon as

@@ -261,6 +261,9 @@ impl Committer {
     }
 
     fn append_and_apply(&self, payload: Bytes) -> CallResult {
+        if self.mode != CommitMode::ReadOnly && self.log.lacks_descriptor_for(payload.len()) {
+            return Err(StoreError::Refused { status: CommandStatus::Overloaded });
+        }
         let apply_after = |append: &dyn Fn(Vec<Record>) -> Result<(), AppendError>| {
             let log_id = self.shard.next_log_id();
             let entry = Shard::build_entry(GROUP, log_id.index, payload.clone());
@@ -386,6 +389,7 @@ fn is_read_later(command: &Command) -> bool {
 fn share(error: &StoreError) -> StoreError {
     match error {
         StoreError::Append(error) => error.clone().into(),
+        StoreError::Refused { status } => StoreError::Refused { status: *status },
         _ => StoreError::Closed,
     }
 }

@@ -180,6 +180,30 @@ fn a_store_works_again_when_descriptors_are_free() {
     }
 }
 
+/// The caller may hold the descriptors itself, and would then wait permanently.
+#[test]
+fn a_write_that_needs_a_new_segment_does_not_wait_for_a_descriptor() {
+    let files = SimFiles::new(1);
+    let mut options = options(&files, &Arc::new(ManualClock::at_unix_ms(START_MS)));
+    options.log.segment_bytes = 2 << 20;
+    let store = Store::open("/store", options).unwrap();
+    // The log then has its next segment.
+    store.compact().unwrap();
+    files.set_out_of_descriptors(true);
+    let put = |kib: usize| store.put("key", vec![7; kib << 10], None);
+    put(1_400).unwrap();
+    put(800).unwrap();
+
+    // More than half of the last segment is free, but not enough.
+    let refused = put(1_400);
+    let Err(ValueError::Store(StoreError::Refused { status })) = refused else {
+        panic!("{refused:?}")
+    };
+    assert_eq!(status, CommandStatus::Overloaded);
+    files.set_out_of_descriptors(false);
+    wait_until(|| put(1_400).is_ok());
+}
+
 /// The working directory belongs to the process, so the test runs again in a process of its own.
 #[test]
 fn a_store_stays_in_its_directory() {
