@@ -185,9 +185,9 @@ fn a_store_works_again_when_descriptors_are_free() {
 fn a_write_that_needs_a_new_segment_does_not_wait_for_a_descriptor() {
     let files = SimFiles::new(1);
     let mut options = options(&files, &Arc::new(ManualClock::at_unix_ms(START_MS)));
-    options.log.segment_bytes = 2 << 20;
+    options.log.segment_bytes = Options::default().log.segment_bytes;
     let store = Store::open("/store", options).unwrap();
-    // The log then has its next segment.
+    // The log then has two segments of 2 MiB.
     store.compact().unwrap();
     files.set_out_of_descriptors(true);
     let put = |kib: usize| store.put("key", vec![7; kib << 10], None);
