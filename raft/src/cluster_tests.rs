@@ -139,7 +139,7 @@ impl LocalCluster {
     }
 
     /// Waits until all nodes are in one term, and have applied all entries of its leader.
-    async fn wait_for_followed_meta_leader(&self) -> Node {
+    async fn wait_for_stable_meta_leader(&self) -> Node {
         loop {
             let leader = self.wait_for_meta_leader().await;
             let last = leader.log().group_state(META_GROUP).last;

@@ -96,7 +96,7 @@ async fn a_snapshot_that_ends_inside_the_log_keeps_the_later_entries() {
 async fn a_new_leader_changes_no_members_before_it_has_committed_an_entry() {
     let cluster = LocalCluster::with_meta_group().await;
     cluster.write_to_meta(vec![set_node_command(10)]).await;
-    let old = cluster.wait_for_followed_meta_leader().await;
+    let old = cluster.wait_for_stable_meta_leader().await;
     let new = cluster.node(old.node_id() % 3 + 1);
     // The new leader gets the vote and the lease of the old one, but cannot send it entries.
     cluster.network.cut_off(new.node_id() % 3 + 1);

@@ -39,7 +39,7 @@ async fn change_voters(cluster: &LocalCluster, voters: &BTreeSet<NodeId>) {
     change_members(cluster, GROUP, async |leader| leader.change_voters(voters).await).await;
 }
 
-/// Repeats a change while the leader changes, or another change is in progress.
+/// Runs `change` on the leader. Retries after temporary errors, such as an election.
 async fn change_members(
     cluster: &LocalCluster,
     group: GroupId,

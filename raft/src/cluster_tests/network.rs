@@ -143,7 +143,7 @@ impl TestNetwork {
         self.0.lock().wasted_appends
     }
 
-    /// Lost snapshots count too.
+    /// The snapshots that were sent, including those that the network lost.
     pub(super) fn snapshots_sent(&self) -> Vec<SentSnapshot> {
         self.0.lock().snapshots_sent.clone()
     }

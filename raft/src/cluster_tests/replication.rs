@@ -55,7 +55,7 @@ async fn a_replica_behind_the_purged_log_gets_a_snapshot() {
         at = applied_index(&cluster.write_to_meta(vec![set_node_command(number)]).await);
     }
     cluster.wait_until_applied(at, others).await;
-    // Either of them may lead when the node returns.
+    // Both nodes purge their logs, because either may lead when the lagging node returns.
     for meta in others.iter().map(Node::meta) {
         assert_eq!(take_checkpoint_and_purge(meta, true).await, Some(PurgeExtent::ThisCheckpoint));
         assert!(meta.status().purged.is_some_and(|purged| purged.index >= at));
@@ -128,7 +128,7 @@ async fn a_snapshot_is_refused_if_the_disk_has_no_room_for_it() {
 async fn a_follower_refuses_a_proposal_and_names_the_leader() {
     let cluster = LocalCluster::with_meta_group().await;
     loop {
-        let leader = cluster.wait_for_followed_meta_leader().await;
+        let leader = cluster.wait_for_stable_meta_leader().await;
         let term = leader.meta().status().term;
         let follower = cluster.node(leader.node_id() % 3 + 1).meta();
         let refused = follower.propose(vec![set_node_command(11)]).expect("room").await;
@@ -160,16 +160,16 @@ async fn a_node_creates_a_cluster_and_hands_leadership_over() {
             sleep(Duration::from_millis(1)).await;
         }
     }
-    // A transfer can time out. The balancer alone would always leave this node a group.
-    let handed_over = async {
-        while first.groups().iter().any(|group| group.leader() == Some(1)) {
-            first.hand_over_leadership().await;
-            sleep(Duration::from_millis(1)).await;
+    // A transfer can time out on a busy machine, so the node gets three attempts.
+    for _ in 0..3 {
+        first.hand_over_leadership().await;
+        if first.groups().iter().all(|group| group.leader() != Some(1)) {
+            break;
         }
-    };
-    timeout(Duration::from_secs(60), handed_over).await.expect("the node leads no group");
+    }
     for group in first.groups() {
         assert_eq!(group.status().voters, [1, 2, 3]);
+        assert_ne!(group.leader(), Some(1), "group {}", group.id());
     }
     cluster.shutdown().await;
 }

@@ -126,7 +126,7 @@ impl Bootstrap {
         // A new cluster never has to roll back to an older release, so it starts with the newest
         // format that all its nodes read.
         let upgrade = || self.upgrades.upgrade(v1::UpgradeRequest::default());
-        raise_first_format(upgrade, Instant::now() + limits::FIRST_FORMAT_TIMEOUT).await?;
+        upgrade_new_cluster(upgrade, Instant::now() + limits::NEW_CLUSTER_UPGRADE_TIMEOUT).await?;
         if named.is_none() && shards == 1 && self.replicas.meta().is_leader() {
             note_default_shards(self.replicas.raft()).await;
         }
@@ -199,9 +199,9 @@ impl Bootstrap {
     }
 }
 
-/// Repeats `upgrade` through an election. Only a node of an older release may keep a new cluster in
-/// the oldest format, which has no values.
-async fn raise_first_format<F: Future<Output = Result<v1::UpgradeResponse, Status>>>(
+/// Raises the format of a new cluster, because the oldest format has no values. Retries while a
+/// leader or a node is unavailable. If a node runs an older release, the format stays as it is.
+async fn upgrade_new_cluster<F: Future<Output = Result<v1::UpgradeResponse, Status>>>(
     mut upgrade: impl FnMut() -> F,
     deadline: Instant,
 ) -> Result<(), Status> {
@@ -211,7 +211,7 @@ async fn raise_first_format<F: Future<Output = Result<v1::UpgradeResponse, Statu
             break;
         }
         if Instant::now() >= deadline {
-            return Err(errors::first_format_not_raised(&status));
+            return Err(errors::new_cluster_not_upgraded(&status));
         }
         sleep(limits::READ_POINT_PAUSE).await;
     }
@@ -229,10 +229,10 @@ mod tests {
         let no_leader = || Err(Status::unavailable("no leader"));
         let mut answers = [no_leader(), no_leader(), Ok(Default::default())].into_iter();
         let deadline = Instant::now() + Duration::from_secs(3_600);
-        raise_first_format(|| ready(answers.next().unwrap()), deadline).await.unwrap();
+        upgrade_new_cluster(|| ready(answers.next().unwrap()), deadline).await.unwrap();
         assert!(answers.next().is_none());
 
-        let error = raise_first_format(|| ready(no_leader()), Instant::now()).await.unwrap_err();
+        let error = upgrade_new_cluster(|| ready(no_leader()), Instant::now()).await.unwrap_err();
         assert!(error.message().contains("repeat the command"), "{error}");
     }
 }

@@ -118,7 +118,7 @@ pub(crate) fn from_bootstrap_error(error: &ClusterBootstrapError) -> Status {
     status(Code::FailedPrecondition, "NOT_FOUNDED", message, None)
 }
 
-pub(crate) fn first_format_not_raised(cause: &Status) -> Status {
+pub(crate) fn new_cluster_not_upgraded(cause: &Status) -> Status {
     let message = format!(
         "the new cluster still has the oldest storage format ({}): repeat the command, which \
          continues where it stopped",

@@ -66,8 +66,8 @@ pub const FOUNDING_SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 /// How often such a node logs what it waits for.
 pub const FOUNDING_WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a new cluster may lack a leader or a node when its format is to be raised.
-pub(crate) const FIRST_FORMAT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long `cluster init` retries raising the format while a leader or a node is unavailable.
+pub(crate) const NEW_CLUSTER_UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Pause between two requests to other nodes for a newer membership.
 pub const MEMBERSHIP_REFRESH_PAUSE: Duration = Duration::from_secs(1);

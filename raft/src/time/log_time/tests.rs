@@ -35,7 +35,7 @@ fn a_stamp_of_yesterday_is_a_lower_bound_only() {
 }
 
 #[test]
-fn a_replica_that_has_caught_up_takes_no_jitter_of_the_clock_for_a_step() {
+fn clock_jitter_raises_no_alarm_after_a_replica_has_caught_up() {
     let now_ms = 1_000_000;
     let (clock, log_time) = log_time_of_one_node(now_ms);
     for stamp_ms in now_ms - 2_000..now_ms {
