@@ -128,7 +128,7 @@ pub trait FileHandle: Send + Sync + 'static {
     fn set_size(&self, size: u64) -> io::Result<()>;
 
     /// Maps the whole file into memory, read-only. The file stays mapped while any part of the
-    /// returned bytes is alive.
+    /// returned bytes is alive. The bytes change if the file does, so hand out only copies.
     fn map(&self) -> io::Result<Bytes>;
 
     /// True if the file is known to have no name any more, not even in another directory.

@@ -320,9 +320,6 @@ impl Log {
 
     /// Reads the entries of a group in a range of indexes. Stops before their payloads exceed
     /// `bytes_max`, but returns at least one entry. Indexes without an entry are skipped.
-    ///
-    /// The payloads may refer to the memory map of a segment. The segment cannot be reused while
-    /// they exist, so drop them soon.
     pub fn read(
         &self,
         group: GroupId,

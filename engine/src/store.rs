@@ -153,7 +153,7 @@ impl std::fmt::Debug for Options {
 ///
 /// let page = store.fetch(&bob, 0, 100)?;
 /// assert_eq!(&page.messages[0].body[..], b"hello");
-/// store.ack(&bob, page.tail)?;
+/// store.ack(&bob, page.messages[0].seq)?;
 /// assert_eq!(store.stat(&bob)?.messages, 0);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

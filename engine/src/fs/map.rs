@@ -3,6 +3,9 @@
 //! The first access to a part of a map reads it from the disk. If the disk cannot read a sector,
 //! that access ends the process with SIGBUS. So the pages are first loaded with
 //! [`read_pages`], which returns an error instead of raising the signal where the system allows it.
+//!
+//! No part of a map leaves the engine: readers get copies. A caller can keep bytes after the store is
+//! closed, and the next owner of the directory reuses and truncates its files.
 
 use std::fs::File;
 use std::io;
@@ -60,9 +63,8 @@ impl FileMap {
         self.bytes.len()
     }
 
-    /// Loads and returns the bytes in `range`. Returns `None` if `range` extends past the end of
-    /// the file.
-    pub(crate) fn slice(&self, range: Range<usize>) -> io::Result<Option<Bytes>> {
+    /// Copies the bytes in `range`. Returns `None` if `range` extends past the end of the file.
+    pub(crate) fn read(&self, range: Range<usize>) -> io::Result<Option<Bytes>> {
         let Some(bytes) = self.bytes.get(range.clone()) else { return Ok(None) };
         let part_bytes = self.bytes.len().div_ceil(PARTS).max(1);
         for part in range.start / part_bytes..range.end.div_ceil(part_bytes) {
@@ -79,7 +81,7 @@ impl FileMap {
             }
             self.parts_read.fetch_or(bit, Ordering::Relaxed);
         }
-        Ok(Some(self.bytes.slice(range)))
+        Ok(Some(Bytes::copy_from_slice(bytes)))
     }
 }
 
@@ -110,12 +112,12 @@ mod tests {
         file.write_all(&vec![7; 4 * PARTS * page]).unwrap();
         let map = FileMap::new(map_read_only(&file).unwrap());
         file.set_len(2 * page as u64).unwrap();
-        assert_eq!(map.slice(page..page + 5).unwrap().unwrap(), [7; 5][..]);
+        assert_eq!(map.read(page..page + 5).unwrap().unwrap(), [7; 5][..]);
         for unreadable in [2 * page..2 * page + 1, page..3 * page, 9 * page..10 * page] {
-            let error = map.slice(unreadable).unwrap_err();
+            let error = map.read(unreadable).unwrap_err();
             assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
         }
-        assert!(map.slice(0..4 * PARTS * page + 1).unwrap().is_none(), "after the end");
+        assert!(map.read(0..4 * PARTS * page + 1).unwrap().is_none(), "after the end");
     }
 
     #[test]

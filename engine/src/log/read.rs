@@ -2,14 +2,13 @@
 //! bytes are read.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 
 use super::error::ReadError;
 use super::index::{EntryRef, PayloadSource};
 use super::record::split_payload;
-use super::segment::{EntryLocation, Segment};
 use super::shared::LogShared;
 use crate::{EntryPayload, GroupId, LogId};
 
@@ -29,7 +28,7 @@ pub(super) fn pin_entries(
         if bytes > bytes_max && !entries.is_empty() {
             break;
         }
-        entries.push(PinnedEntry { entry, is_crc_checked: AtomicBool::new(false) });
+        entries.push(PinnedEntry { entry, checked_payload: OnceLock::new() });
     }
     Ok(entries)
 }
@@ -41,7 +40,7 @@ pub(super) fn pin_entry(
 ) -> Result<PinnedEntry, ReadError> {
     let entry = shared.index.read().entry(group, index);
     let entry = entry.ok_or(ReadError::NoEntry { group, index })?;
-    Ok(PinnedEntry { entry, is_crc_checked: AtomicBool::new(false) })
+    Ok(PinnedEntry { entry, checked_payload: OnceLock::new() })
 }
 
 /// An entry whose payload stays readable, even if it is purged from the log meanwhile.
@@ -49,8 +48,8 @@ pub(super) fn pin_entry(
 /// A pinned entry can prevent the reuse of a whole segment, so drop it soon.
 pub struct PinnedEntry {
     entry: EntryRef,
-    /// Whether an earlier read through this pin has already verified the record's CRC.
-    is_crc_checked: AtomicBool,
+    /// The payload that [`Self::payload_at`] has read and verified.
+    checked_payload: OnceLock<EntryPayload>,
 }
 
 impl PinnedEntry {
@@ -81,18 +80,11 @@ impl PinnedEntry {
     /// know the CRC of the part, use [`PinnedEntry::part`], which reads only the part.
     pub fn payload_at(&self, offset: usize, len: usize) -> Result<Bytes, ReadError> {
         self.check_bounds(offset, len)?;
-        match &self.entry.source {
-            PayloadSource::Segment(segment, location)
-                if self.is_crc_checked.load(Ordering::Relaxed) =>
-            {
-                read_part(segment, location, offset, len)
-            }
-            source => {
-                let payload = source.read()?;
-                self.is_crc_checked.store(true, Ordering::Relaxed);
-                Ok(slice_payload(&payload, offset, len))
-            }
+        if let Some(payload) = self.checked_payload.get() {
+            return Ok(slice_payload(payload, offset, len));
         }
+        let payload = self.entry.source.read()?;
+        Ok(slice_payload(self.checked_payload.get_or_init(|| payload), offset, len))
     }
 
     /// Reads a part of the payload. `crc` is the expected CRC-32 (IEEE) of the part. It is checked
@@ -102,7 +94,7 @@ impl PinnedEntry {
         match &self.entry.source {
             PayloadSource::Memory(payload) => Ok(slice_payload(payload, offset, len)),
             PayloadSource::Segment(segment, location) => {
-                let bytes = read_part(segment, location, offset, len)?;
+                let bytes = segment.read(location.payload_offset(offset), len)?;
                 if crc32fast::hash(&bytes) != crc {
                     let what = "part of an entry has a wrong CRC";
                     return Err(segment.corrupt_error(location.payload_offset(offset), what));
@@ -129,13 +121,4 @@ impl std::fmt::Debug for PinnedEntry {
 
 fn slice_payload(payload: &EntryPayload, offset: usize, len: usize) -> Bytes {
     split_payload(payload).1.slice(offset..offset.saturating_add(len))
-}
-
-fn read_part(
-    segment: &Segment,
-    location: &EntryLocation,
-    offset: usize,
-    len: usize,
-) -> Result<Bytes, ReadError> {
-    segment.read(location.payload_offset(offset), len)
 }

@@ -7,8 +7,7 @@
 //! ```
 //!
 //! References to a [`SegmentFile`] are counted. The index, running reads, pinned entries and the
-//! file's memory map each hold a reference. Callers can keep the map alive, because the `Bytes`
-//! that they read may be parts of it. A retired file is written again only after all other
+//! file's memory map each hold a reference. A retired file is written again only after all other
 //! references are dropped, which [`Arc::try_unwrap`] checks.
 
 use std::path::{Path, PathBuf};
@@ -116,14 +115,13 @@ impl Segment {
         self.is_sealed.store(true, Ordering::Release);
     }
 
-    /// Reads bytes of the file. For a sealed segment, the result refers to the memory map and is
-    /// not a copy.
+    /// Copies bytes of the file. A sealed segment is read through its memory map.
     pub(super) fn read(&self, offset: u64, len: usize) -> Result<Bytes, ReadError> {
         let corrupt = |what| self.corrupt_error(offset, what);
         let start = usize::try_from(offset).map_err(|_| corrupt("offset exceeds the memory"))?;
         let end = start.checked_add(len).ok_or_else(|| corrupt("offset exceeds the memory"))?;
         if self.is_sealed.load(Ordering::Acquire) {
-            let read = self.get_or_create_map()?.slice(start..end);
+            let read = self.get_or_create_map()?.read(start..end);
             let read = read.map_err(|e| FileError::new("read", &self.file.path, e))?;
             return read.ok_or_else(|| corrupt("file is truncated"));
         }

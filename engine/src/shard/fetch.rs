@@ -32,7 +32,7 @@ pub struct StoredMessage {
     pub expires_at_ms: u64,
     /// Content or receipt.
     pub kind: MessageKind,
-    /// The opaque body. It may be part of a memory map that keeps a whole file allocated, so copy
+    /// The opaque body. It may share its allocation with the other messages of its log entry, so copy
     /// it before storing it for long.
     pub body: Bytes,
 }
@@ -44,7 +44,8 @@ pub struct Page {
     pub messages: Vec<StoredMessage>,
     /// Whether the mailbox has more messages after this page.
     pub more: bool,
-    /// The highest seq in the mailbox. 0 if the mailbox is empty.
+    /// The highest seq in the mailbox, which may lie beyond this page: acknowledging it would remove
+    /// messages that were not read. 0 if the mailbox is empty.
     pub tail: u64,
 }
 

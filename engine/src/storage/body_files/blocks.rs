@@ -151,7 +151,7 @@ impl BlockIndex {
     /// Reads the index at the end of a file. Returns `None` if the file does not end with one.
     pub(super) fn read(map: &FileMap) -> io::Result<Option<Self>> {
         let end = map.len();
-        let last = map.slice(end.saturating_sub(INDEX_ENTRY_BYTES)..end)?;
+        let last = map.read(end.saturating_sub(INDEX_ENTRY_BYTES)..end)?;
         let Some(last) = last.and_then(|bytes| bytes.first_chunk().copied()) else {
             return Ok(None);
         };
@@ -161,7 +161,7 @@ impl BlockIndex {
         if !end.checked_sub(start).is_some_and(is_plausible) {
             return Ok(None);
         }
-        Ok(map.slice(start..end)?.map(|bytes| {
+        Ok(map.read(start..end)?.map(|bytes| {
             Self(bytes.as_chunks().0.iter().copied().map(IndexEntry::decode).collect())
         }))
     }

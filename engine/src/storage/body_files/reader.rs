@@ -38,7 +38,7 @@ pub(super) struct LastBlock(Mutex<Option<((u32, usize), Bytes)>>);
 
 impl MappedBodyFile {
     pub(super) fn new(number: u32, map: FileMap, group: GroupId) -> Result<Self, BodyReadError> {
-        let header = map.slice(0..HEADER_BYTES).map_err(BodyReadError::Io)?;
+        let header = map.read(0..HEADER_BYTES).map_err(BodyReadError::Io)?;
         let index = match header.and_then(|header| BodyFileVersion::of_file(&header, group)) {
             None => return Err(BodyReadError::Damaged(format::WRONG_HEADER)),
             Some(BodyFileVersion::Plain) => None,
@@ -77,7 +77,7 @@ impl MappedBodyFile {
     }
 
     fn read(&self, range: Range<usize>) -> Result<Bytes, BodyReadError> {
-        let bytes = self.map.slice(range).map_err(BodyReadError::Io)?;
+        let bytes = self.map.read(range).map_err(BodyReadError::Io)?;
         bytes.ok_or(BodyReadError::Damaged("the file is too short"))
     }
 

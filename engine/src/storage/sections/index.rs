@@ -50,16 +50,16 @@ impl SectionIndex {
         }
     }
 
-    /// Verifies the CRC of a section and returns its payload.
+    /// Verifies the CRC of a section and returns a copy of its payload.
     pub(crate) fn payload(&self, head: &SectionHead) -> Result<Bytes, SectionError> {
         let SectionHead { offset, kind, len, crc } = *head;
         let start = offset + HEAD_BYTES;
-        let payload = self.bytes.slice(start..start + len as usize);
-        read_part(&payload, start)?;
-        if section_crc(kind, len, &payload) != crc {
+        let payload = &self.bytes[start..start + len as usize];
+        read_part(payload, start)?;
+        if section_crc(kind, len, payload) != crc {
             return Err(damage_error(offset, CRC_MISMATCH));
         }
-        Ok(payload)
+        Ok(Bytes::copy_from_slice(payload))
     }
 }
 

@@ -78,16 +78,13 @@ fn a_pinned_entry_and_read_bytes_outlive_purge_and_recycling() {
     assert_eq!(pinned.part(7, 993, crc32fast::hash(&part)).unwrap(), part);
     assert!(pinned.part(7, 993, 0).is_err(), "a wrong CRC");
     assert!(pinned.payload_at(2_999, 2).is_err(), "after the end");
-    assert_eq!(read, [(id(2), payload(2, 3_000))]);
     drop(pinned);
-    let is_kept = disk.paths().contains(&segment_path(1));
-    assert!(is_kept, "the payload that was read still refers to it");
-    drop(read);
     for _ in 0..4 {
         fill_segments(&log, &mut next, 1);
         log.append_wait(vec![purge(1, next - 1)]).unwrap();
     }
     assert!(!disk.paths().contains(&segment_path(1)), "{:?}", disk.paths());
+    assert_eq!(read, [(id(2), payload(2, 3_000))]);
 }
 
 #[test]
