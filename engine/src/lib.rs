@@ -34,6 +34,7 @@ pub mod fs;
 pub mod limits;
 pub mod log;
 mod log_id;
+mod machine_memory;
 mod os;
 #[doc(hidden)]
 pub mod planted;
@@ -55,6 +56,8 @@ mod value;
 #[doc(inline)]
 pub use command::{Enqueue, MessageKind};
 pub use device::DeviceId;
+#[doc(hidden)]
+pub use machine_memory::MachineMemory;
 #[doc(hidden)]
 pub use state::BareUserMap;
 #[doc(hidden)]

@@ -183,8 +183,14 @@ pub(crate) const TREE_LEAF_BYTES: usize = 1_024;
 pub(crate) const TREE_CHILDREN_MAX: usize = 16;
 /// A replica notices writes to this many watched keys without a value. Then all these watches end.
 pub(crate) const ABSENCE_MARKS_MAX: usize = 100_000;
-/// Default limit for the memory of all values.
+/// Default limit for the memory of all values, if the system does not say how much memory it has.
 pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
+/// The memory that the default limit leaves to the buffers and caches of a busy process.
+pub(crate) const MEMORY_RESERVE_BYTES: u64 = 128 << 20;
+/// The default limit is this part of the other memory. The rest is for holes, checkpoints, snapshots
+/// and connections.
+#[doc(hidden)]
+pub const MEMORY_FOR_VALUES_PERCENT: u64 = 66;
 /// Maximum number of values that a scan collects at once.
 pub const VALUE_PAGE_MAX: usize = 1_024;
 /// Clearing a namespace lists and deletes this many values in one step.

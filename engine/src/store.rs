@@ -25,6 +25,7 @@ mod fences;
 #[cfg(feature = "serde")]
 mod json;
 mod maintenance;
+mod memory_limit;
 mod open;
 mod scope;
 mod threads;
@@ -34,10 +35,7 @@ mod upkeep;
 mod values;
 mod watch;
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, atomic::AtomicU64},
-};
+use std::{path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -164,7 +162,6 @@ pub struct Store {
     shard: Arc<Shard>,
     committer: Arc<Committer>,
     for_watches: WatchedCommitter,
-    value_memory_bytes_max: AtomicU64,
     update_turns: UpdateTurns,
     /// Lets [`AsyncStore::close`] wait for reads on the thread pool, which go on if their futures
     /// are dropped. Each such read holds a read lock while it has a reference to the store.

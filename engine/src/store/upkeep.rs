@@ -1,17 +1,18 @@
 //! What an embedded store does without being called. Once a second it frees expired data, checks
 //! its files, and compacts if that is due.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 
-use super::{Options, committer::Committer};
-use crate::{CheckpointError, CompactionSchedule, Shard};
+use super::{Options, committer::Committer, memory_limit::ValueMemoryLimit};
+use crate::{CheckpointError, CompactionSchedule, MachineMemory, Shard};
 
 #[derive(Debug)]
 pub(super) struct StoreUpkeep {
     shard: Arc<Shard>,
     committer: Arc<Committer>,
+    pub(super) memory_limit: ValueMemoryLimit,
     /// Held during a round and during a compaction.
     schedule: Mutex<CompactionSchedule>,
 }
@@ -19,11 +20,13 @@ pub(super) struct StoreUpkeep {
 impl StoreUpkeep {
     pub(super) fn new(shard: Arc<Shard>, committer: Arc<Committer>, options: &Options) -> Self {
         let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
-        Self { shard, committer, schedule: Mutex::new(schedule) }
+        let memory_limit = ValueMemoryLimit::new(MachineMemory::find(Path::new("/")));
+        Self { shard, committer, memory_limit, schedule: Mutex::new(schedule) }
     }
 
     pub(super) fn run_round(&self, is_stopping: impl Fn() -> bool) {
         let (mut schedule, committer) = (self.schedule.lock(), &self.committer);
+        self.memory_limit.follow_machine();
         committer.log.check_files();
         self.free_expired(is_stopping);
         committer.checkpointer.update_reserve();

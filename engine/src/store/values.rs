@@ -2,7 +2,7 @@
 
 mod iter;
 
-use std::{ops::RangeBounds, sync::atomic::Ordering, time::Duration};
+use std::{ops::RangeBounds, time::Duration};
 
 pub use self::iter::ValueIter;
 use super::{
@@ -41,9 +41,18 @@ impl Store {
         self.values().delete(key)
     }
 
-    /// Sets how much memory all values may take, until the store is closed. The default is 4 GiB.
+    /// Sets how much memory all values may take, until the store is closed.
     pub fn set_value_memory_limit(&self, bytes: u64) {
-        self.value_memory_bytes_max.store(bytes, Ordering::Relaxed);
+        self.upkeep.memory_limit.set(bytes);
+    }
+
+    /// How much memory all values may take, in bytes.
+    ///
+    /// The default is two thirds of the memory beyond 128 MiB that the machine or the container has.
+    /// It follows a container that is resized. Outside of Linux it is 4 GiB.
+    #[must_use]
+    pub fn value_memory_limit(&self) -> u64 {
+        self.upkeep.memory_limit.bytes()
     }
 
     /// The number of values and the memory that they take.
@@ -72,7 +81,7 @@ impl Store {
         if self.committer.mode == CommitMode::ReadOnly {
             return Err(ValueError::ReadOnly);
         }
-        let bytes_max = self.value_memory_bytes_max.load(Ordering::Relaxed);
+        let bytes_max = self.value_memory_limit();
         command.value_writes_mut().iter_mut().for_each(|it| it.memory_bytes_max = bytes_max);
         Ok((command, bytes_max))
     }

@@ -69,7 +69,7 @@ async fn launch(
     let defers = founding_wait.is_some();
     let (node, has_founded_alone) = open_node::open_node(&config, &peers, address, defers).await?;
 
-    let machine = switchboard_node::MachineMemory::find(&config.system_root);
+    let machine = switchboard_engine::MachineMemory::find(&config.system_root);
     let store = StoreNode::start(node, peers, machine, config.value_memory_bytes_max);
     let messaging = Messaging::start(&store, config.messaging);
     let founders = config.founders.clone();

@@ -27,7 +27,6 @@ mod grpc;
 mod health;
 mod latencies;
 pub mod limits;
-mod machine_memory;
 mod responses;
 mod store_node;
 mod values;
@@ -66,7 +65,6 @@ pub use self::{
         values::serve_writes,
     },
     health::{NodeHealth, describe_alarm},
-    machine_memory::MachineMemory,
     responses::{
         ResponseStream, StreamSender, end_with_error, end_with_shutdown_error, fit_nodes,
         fit_processes, spawn_stream,

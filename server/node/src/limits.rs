@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use switchboard_api::limits;
+use switchboard_engine::limits::MEMORY_FOR_VALUES_PERCENT;
 
 // Calls
 
@@ -97,11 +98,6 @@ pub(crate) const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a node asks the others for their memory, and how long it waits for them.
 pub(crate) const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The memory that the default limit leaves to the buffers and caches of a busy node.
-pub(crate) const MEMORY_RESERVE_BYTES: u64 = 128 << 20;
-/// The default limit is this part of the other memory. The rest is for holes, checkpoints, snapshots
-/// and connections.
-pub(crate) const MEMORY_FOR_VALUES_PERCENT: u64 = 66;
 /// A node that uses more of its memory raises an alarm, and values stop growing.
 pub(crate) const MEMORY_FULL_PERCENT: u64 = 90;
 /// Values that take less than this part of the memory are not the cause of a shortage.

@@ -6,6 +6,7 @@ use std::{
 };
 
 use switchboard_api::v1::forwarded_call::Call;
+use switchboard_engine::MachineMemory;
 use switchboard_raft::Node;
 use switchboard_service::Shutdown;
 
@@ -22,7 +23,6 @@ use crate::{
         watches::Watches,
     },
     health::NodeHealth,
-    machine_memory::MachineMemory,
     values::Values,
 };
 

@@ -3,8 +3,8 @@
 use std::{io::Cursor, sync::Arc, time::Duration};
 
 use switchboard_engine::{
-    DeviceId, ManualClock, Options, Store, StoreRestoreError, ValueChange, ValueError,
-    fs::sim::SimFiles, limits::VALUE_BYTES_MAX,
+    DeviceId, MachineMemory, ManualClock, Options, Store, StoreRestoreError, ValueChange,
+    ValueError, fs::sim::SimFiles, limits::VALUE_BYTES_MAX,
 };
 
 use super::{START_MS, fetch_bodies, message, open, options};
@@ -147,4 +147,15 @@ fn versions_rise_in_any_order_of_restored_backups() {
         store = Store::restore("/store", options, Cursor::new(&backups[next_backup])).unwrap();
         assert_eq!(*store.get("large").unwrap().unwrap(), [next_backup as u8; 9_000]);
     }
+}
+
+#[test]
+fn the_default_memory_limit_is_that_of_a_node() {
+    let (store, _) = start();
+    let total_bytes = MachineMemory::find("/".as_ref()).total_bytes();
+    let default = total_bytes.map_or(4 << 30, MachineMemory::share_for_values);
+    assert_eq!(store.value_memory_limit(), default);
+    store.set_value_memory_limit(7);
+    store.step_upkeep();
+    assert_eq!(store.value_memory_limit(), 7);
 }

@@ -9,12 +9,12 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use switchboard_api::v1::{self, memory_response::Machine};
-use switchboard_engine::{MetaState, limits::VALUE_MEMORY_BYTES_MAX};
+use switchboard_engine::{MachineMemory, MetaState, limits::VALUE_MEMORY_BYTES_MAX};
 use switchboard_raft::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{peers::PeerNodes, replicas::Replicas};
-use crate::{limits, machine_memory::MachineMemory};
+use crate::limits;
 
 /// The memory of this node at one moment.
 #[derive(Clone, Copy, Default)]
@@ -239,8 +239,7 @@ fn count_replicas(meta: &MetaState) -> BTreeMap<NodeId, u32> {
 
 /// The limit for all `shards` with which a machine holds its `replicas` of them.
 fn default_limit(machine_bytes: u64, replicas: u32, shards: u32) -> u64 {
-    let reserve_bytes = limits::MEMORY_RESERVE_BYTES.min(machine_bytes / 2);
-    let value_bytes = (machine_bytes - reserve_bytes) / 100 * limits::MEMORY_FOR_VALUES_PERCENT;
+    let value_bytes = MachineMemory::share_for_values(machine_bytes);
     (value_bytes / u64::from(replicas)).saturating_mul(shards.into())
 }
 

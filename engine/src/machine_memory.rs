@@ -5,6 +5,8 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use crate::limits::{MEMORY_FOR_VALUES_PERCENT, MEMORY_RESERVE_BYTES};
+
 /// The files in which the system describes the memory of this process.
 #[derive(Clone, Debug)]
 pub struct MachineMemory {
@@ -17,6 +19,7 @@ pub struct MachineMemory {
 
 impl MachineMemory {
     /// `root` has the folders `proc` and `sys`. It is `/`, except in tests.
+    #[must_use]
     pub fn find(root: &Path) -> Self {
         let proc_dir = root.join("proc");
         let (groups, mounts) = (read(&proc_dir, "self/cgroup"), read(&proc_dir, "self/mountinfo"));
@@ -32,7 +35,8 @@ impl MachineMemory {
 
     /// The memory of the machine, or the lowest limit of a container around the process. A limit can
     /// change at any time.
-    pub(crate) fn total_bytes(&self) -> Option<u64> {
+    #[must_use]
+    pub fn total_bytes(&self) -> Option<u64> {
         let limits = self.cgroup_dirs.iter().flat_map(|dir| {
             // Above `memory.high`, the system slows a process down almost to a halt.
             let files = ["memory.max", "memory.high", "memory.limit_in_bytes"];
@@ -43,8 +47,16 @@ impl MachineMemory {
     }
 
     /// The memory of the process that the system cannot take back. Pages of files do not count.
-    pub(crate) fn resident_bytes(&self) -> Option<u64> {
+    #[must_use]
+    pub fn resident_bytes(&self) -> Option<u64> {
         find_kib(&read(&self.proc_dir, "self/status"), "RssAnon:")
+    }
+
+    /// The part of `total_bytes` that values may take by default.
+    #[must_use]
+    pub fn share_for_values(total_bytes: u64) -> u64 {
+        let reserve_bytes = MEMORY_RESERVE_BYTES.min(total_bytes / 2);
+        (total_bytes - reserve_bytes) / 100 * MEMORY_FOR_VALUES_PERCENT
     }
 }
 
