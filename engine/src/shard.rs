@@ -284,7 +284,17 @@ impl Shard {
     /// The number and size of the messages in a device's mailbox.
     #[must_use]
     pub fn stat(&self, device: &DeviceId) -> MailboxStat {
-        self.state().mailbox_stat(device)
+        self.stat_at(device, 0)
+    }
+
+    /// Like [`Self::stat`], without the messages that have expired by the log time `now_ms`.
+    pub(crate) fn stat_at(&self, device: &DeviceId, now_ms: u64) -> MailboxStat {
+        self.state().mailbox_stat(device, now_ms)
+    }
+
+    /// True if a message of `device` expires after the last entry, and not after `now_ms`.
+    pub(crate) fn has_newly_expired_message(&self, device: &DeviceId, now_ms: u64) -> bool {
+        self.state.load().has_newly_expired_message(device, now_ms)
     }
 
     /// Up to `count` mailboxes with the most messages, the deepest first. May read every user, so

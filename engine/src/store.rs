@@ -290,15 +290,16 @@ impl Store {
     }
 
     /// Reads messages with a seq above `after_seq`, in order. Stops at `messages_max` messages,
-    /// 1,024 messages or 4 MiB of bodies, but returns at least one message if there is any.
+    /// 1,024 messages or 4 MiB of bodies, but returns at least one message if there is any. It
+    /// returns no expired message.
     pub fn fetch(
         &self,
         device: &DeviceId,
         after_seq: u64,
         messages_max: usize,
     ) -> Result<Page, StoreError> {
-        self.committer.tick_if_due()?;
-        Ok(self.shard.fetch(device, after_seq, messages_max, usize::MAX)?)
+        let now_ms = self.committer.prepare_mailbox_read(device)?;
+        Ok(self.shard.fetch_at(device, after_seq, messages_max, usize::MAX, now_ms)?)
     }
 
     /// The sessions and devices of a user.
@@ -324,8 +325,8 @@ impl Store {
 
     /// The number and size of the messages in a device's mailbox.
     pub fn stat(&self, device: &DeviceId) -> Result<MailboxStat, StoreError> {
-        self.committer.tick_if_due()?;
-        Ok(self.shard.stat(device))
+        let now_ms = self.committer.prepare_mailbox_read(device)?;
+        Ok(self.shard.stat_at(device, now_ms))
     }
 
     /// Totals of users, sessions and messages.

@@ -79,12 +79,26 @@ impl Shard {
         messages_max: usize,
         bytes_max: usize,
     ) -> Result<Page, FetchError> {
+        self.fetch_at(device, after_seq, messages_max, bytes_max, 0)
+    }
+
+    /// Like [`Self::fetch`], without the messages that have expired by the log time `now_ms`. The
+    /// shard's own log time stands still between entries.
+    #[doc(hidden)]
+    pub fn fetch_at(
+        &self,
+        device: &DeviceId,
+        after_seq: u64,
+        messages_max: usize,
+        bytes_max: usize,
+        now_ms: u64,
+    ) -> Result<Page, FetchError> {
         let messages_max = messages_max.min(FETCH_MESSAGES_MAX);
         let bytes_max = bytes_max.min(FETCH_BYTES_MAX);
         let slice = loop {
             let state = self.state();
             let pin = |message: &QueuedMessage| self.pin_body(message);
-            match state.read_mailbox_page(device, after_seq, messages_max, bytes_max, pin) {
+            match state.read_mailbox_page(device, after_seq, messages_max, bytes_max, now_ms, pin) {
                 Ok(slice) => break slice,
                 // An import has replaced the state meanwhile and may have removed the files of the
                 // old state. The loop repeats only after another import, and imports are rare.

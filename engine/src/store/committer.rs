@@ -29,7 +29,7 @@ use super::{
     time::StoreTime,
 };
 use crate::{
-    Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard,
+    Clock, Command, CommandStatus, DeviceId, EntryBuilder, EntryPayload, Reply, Shard,
     limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
     log::{AppendError, Log, Record},
 };
@@ -299,6 +299,16 @@ impl Committer {
         if self.commit(vec![Command::Tick]).is_err() {
             self.time.hold(self.time.read().log_time_ms);
         }
+    }
+
+    /// Returns the log time for a read of a mailbox. First lets the log pass the expiries in it.
+    pub(super) fn prepare_mailbox_read(&self, device: &DeviceId) -> Result<u64, StoreError> {
+        self.tick_if_due()?;
+        let now_ms = self.time.read().log_time_ms;
+        if self.shard.has_newly_expired_message(device, now_ms) {
+            self.record_time();
+        }
+        Ok(now_ms)
     }
 
     /// Whether to look at the length of the log and at the free space. Beside a sync that costs little.

@@ -384,3 +384,24 @@ fn wait_until(mut is_met: impl FnMut() -> bool) {
     }
     panic!("the condition was never met");
 }
+
+#[test]
+fn an_expired_message_is_not_fetched_and_does_not_return() {
+    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let store = open(&files, &clock);
+    let bob = DeviceId::new("bob", 1);
+    let ring = |id| Enqueue { ttl_ms: 200, ..message(id, &bob, b"ring") };
+    store.enqueue(&[ring(1), message(2, &bob, b"text"), ring(3)]).unwrap();
+    clock.advance(Duration::from_millis(199));
+    assert_eq!(fetch_bodies(&store, &bob).len(), 3);
+
+    clock.advance(Duration::from_millis(1));
+    let page = store.fetch(&bob, 0, 1).unwrap();
+    assert_eq!(page.messages[0].body, "text");
+    assert_eq!((page.more, page.tail), (false, page.messages[0].seq));
+    assert_eq!(store.stat(&bob).unwrap().messages, 1);
+
+    drop(store);
+    clock.set_unix_ms(START_MS);
+    assert_eq!(fetch_bodies(&open(&files, &clock), &bob), ["text"]);
+}

@@ -72,9 +72,11 @@ impl Mailboxes {
         let messages_max = validate::page_messages(request.messages_max) as usize;
         let bytes_max = validate::page_bytes(request.bytes_max) as usize;
         let (shard, user) = (group.shard().clone(), device.user.clone());
+        // Applied log time stands still in an idle shard, while messages expire.
+        let now_ms = group.known_time_ms().unwrap_or(0);
         // Old bodies are read from the disk, which blocks.
         let read = tokio::task::spawn_blocking(move || {
-            shard.fetch(&device, request.after_seq, messages_max, bytes_max)
+            shard.fetch_at(&device, request.after_seq, messages_max, bytes_max, now_ms)
         });
         let page = match read.await {
             Ok(Ok(page)) => page,

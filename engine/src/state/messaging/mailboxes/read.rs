@@ -1,8 +1,8 @@
 //! Mailbox reads: totals, and pages of messages. Any thread may call them while entries are
 //! applied.
 //!
-//! Like commands, reads use log time to decide which messages have expired. So reads and commands
-//! agree on which messages exist.
+//! Like commands, reads use log time to decide which messages have expired. Log time stands still
+//! in an idle shard, so a caller can pass a later time.
 
 use std::cmp::Reverse;
 
@@ -39,8 +39,19 @@ pub(crate) struct MailboxPage<P> {
 }
 
 impl ReplicatedState {
-    pub(crate) fn mailbox_stat(&self, device: &DeviceId) -> MailboxStat {
-        let now_ms = self.log_time_ms();
+    /// True if a message of `device` expires after the last entry, and not after `now_ms`.
+    pub(crate) fn has_newly_expired_message(&self, device: &DeviceId, now_ms: u64) -> bool {
+        let logged_ms = self.log_time_ms();
+        let is_newly_expired =
+            |it: &QueuedMessage| it.is_expired(now_ms) && !it.is_expired(logged_ms);
+        self.users.read(&device.user, |user| {
+            let Some(device) = user.and_then(|u| u.device(device.device)) else { return false };
+            device.mailbox.next_expiry_ms() <= now_ms && device.mailbox.iter().any(is_newly_expired)
+        })
+    }
+
+    pub(crate) fn mailbox_stat(&self, device: &DeviceId, now_ms: u64) -> MailboxStat {
+        let now_ms = now_ms.max(self.log_time_ms());
         let stat = self.users.read(&device.user, |user| {
             let mut stat = MailboxStat::default();
             let Some(device) = user.and_then(|u| u.device(device.device)) else { return stat };
@@ -94,7 +105,7 @@ impl ReplicatedState {
         }
         // The search has counted messages that have expired but are not dropped yet.
         let stats = deepest.into_iter().map(|(_, device)| {
-            let stat = self.mailbox_stat(&device);
+            let stat = self.mailbox_stat(&device, 0);
             (device, stat)
         });
         let mut stats: Vec<_> = stats.filter(|(_, stat)| stat.messages > 0).collect();
@@ -123,9 +134,10 @@ impl ReplicatedState {
         after_seq: u64,
         messages_max: usize,
         bytes_max: usize,
+        now_ms: u64,
         mut pin: impl FnMut(&QueuedMessage) -> Result<P, E>,
     ) -> Result<MailboxPage<P>, E> {
-        let now_ms = self.log_time_ms();
+        let now_ms = now_ms.max(self.log_time_ms());
         self.users.read(&device.user, |user| {
             let mut page = MailboxPage { messages: Vec::new(), more: false, tail: 0 };
             let Some(device) = user.and_then(|u| u.device(device.device)) else {
