@@ -82,7 +82,8 @@ pub enum Durability {
     Synced,
     /// A killed process: the call copies the write into a mapped file, and a sync follows within
     /// milliseconds. A power cut can lose the last writes, but never an earlier one without all
-    /// later ones. Needs the system's files.
+    /// later ones. Needs the system's files. A store that is opened on a disk without room for the
+    /// mapped file is `Synced` instead.
     Mapped,
 }
 

@@ -37,6 +37,8 @@ pub const QUEUE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// this reserve is for logging acknowledgements, votes and headers. The other half is for a
 /// checkpoint.
 pub const RESERVE_BYTES: u64 = 256 * 1024 * 1024;
+/// On a full disk, entries that free no space may use this part of the last segment.
+pub(super) const LAST_SEGMENT_OPEN_DIVISOR: u64 = 32;
 /// Maximum number of retired segments that wait for reuse, or five while disk space is ample.
 /// Surplus segments are removed.
 pub const SPARES_MAX: usize = 2;

@@ -13,9 +13,9 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use super::Log;
-use super::error::FileError;
+use super::error::{AppendError, FileError};
 use super::frame::frame_bytes;
-use super::limits::BLOCK_BYTES;
+use super::limits::{BLOCK_BYTES, LAST_SEGMENT_OPEN_DIVISOR};
 use super::options::WriterMode;
 use super::segment::{file_name, list_sequences};
 use super::segment_pool::NextSegmentStatus;
@@ -75,6 +75,28 @@ impl Log {
         let index = shared.index.read();
         let sealed = index.segments.values().rev().skip(1).map(|segment| segment.file.bytes);
         sealed.sum::<u64>() + shared.segment_pool.retired_bytes()
+    }
+
+    /// Fails if the log is in the last segment for which the disk has space. The owner keeps the
+    /// rest of that segment for removals.
+    ///
+    /// The start of the segment is open to all entries. So they can move the log into it, and a
+    /// compaction can then free the segment before it.
+    pub(crate) fn check_spare_room(&self) -> Result<(), AppendError> {
+        let shared = self.shared();
+        let queue = shared.queue.lock();
+        let left = queue.active_bytes_left.saturating_sub(queue.queued_bytes());
+        let is_at_start =
+            left > queue.active_bytes - queue.active_bytes / LAST_SEGMENT_OPEN_DIVISOR;
+        if is_at_start || queue.next_segment == NextSegmentStatus::Ready {
+            return Ok(());
+        }
+        drop(queue);
+        let checked = shared.segment_pool.check_space();
+        checked.map_err(|(needed_bytes, free_bytes)| AppendError::DiskFull {
+            needed_bytes,
+            free_bytes,
+        })
     }
 
     /// Whether an append could have to wait until the process has a file descriptor again.

@@ -30,6 +30,7 @@ use super::{
 };
 use crate::{
     Clock, Command, CommandStatus, DeviceId, EntryBuilder, EntryPayload, Reply, Shard,
+    ValueOperation,
     limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
     log::{AppendError, Log, Record},
 };
@@ -137,6 +138,7 @@ impl Committer {
             Ok(reply) => return Ok(reply),
             Err(command) => command,
         };
+        self.check_room_for_touch(&command)?;
         let needs_space = command.stores_data();
         if needs_space || self.mode == CommitMode::Mapped {
             self.check_space().or_else(|error| if needs_space { Err(error) } else { Ok(()) })?;
@@ -150,10 +152,18 @@ impl Committer {
             Ok(reply) => return Ok(reply),
             Err(command) => command,
         };
+        self.check_room_for_touch(&command)?;
         let needs_space = command.stores_data();
         let enqueue =
             |command| self.enqueue(QueuedCall { needs_space, ..QueuedCall::new(vec![command]) });
         self.dropped_writes.track(command, enqueue).await?.pop().ok_or(StoreError::Closed)
+    }
+
+    /// On a full disk, new lifetimes must not use up the room that is left for removals.
+    fn check_room_for_touch(&self, command: &Command) -> Result<(), AppendError> {
+        let is_touch =
+            command.value_writes().iter().all(|it| it.operation == ValueOperation::Touch);
+        if is_touch { self.log.check_spare_room() } else { Ok(()) }
     }
 
     /// Returns the command if it needs an entry of its own, or if a check or a dropped write comes
@@ -285,18 +295,18 @@ impl Committer {
         })
     }
 
-    /// Commits a correction of the date if one is due. Returns the current log time.
-    pub(super) fn correct_date(&self) -> Result<u64, StoreError> {
-        if self.time.read().correction.is_some() {
-            self.commit(vec![Command::Tick])?;
+    /// Commits a `Tick`, unless that would use the room that a full disk has left for removals.
+    fn tick_if_room(&self) -> CallResult {
+        if self.mode != CommitMode::ReadOnly {
+            self.log.check_spare_room()?;
         }
-        Ok(self.time.read().log_time_ms)
+        self.commit(vec![Command::Tick])
     }
 
     /// Lets the log pass an expiry before a read reports it, so that no restart and no clock brings
     /// the value back. Reads go on while the store refuses writes, so an error is not returned.
     pub(super) fn record_time(&self) {
-        if self.commit(vec![Command::Tick]).is_err() {
+        if self.tick_if_room().is_err() {
             self.time.hold(self.time.read().log_time_ms);
         }
     }
@@ -351,14 +361,29 @@ impl Committer {
 
     /// Commits a `Tick` if something is due to expire, because only new entries advance log time. That
     /// happens at most once a second, unless many values wait to be freed.
+    ///
+    /// Reads call it, so a shortage of space or descriptors is no error.
     pub(super) fn tick_if_due(&self) -> Result<(), StoreError> {
-        let now_ms = self.correct_date()?;
+        match self.try_tick_if_due() {
+            Err(error) if error.is_shortage() => Ok(()),
+            result => result,
+        }
+    }
+
+    fn try_tick_if_due(&self) -> Result<(), StoreError> {
+        if self.time.read().correction.is_some() {
+            self.commit(vec![Command::Tick])?;
+        }
+        let now_ms = self.time.read().log_time_ms;
         let since_last_entry =
             Duration::from_millis(now_ms.saturating_sub(self.shard.log_time_ms()));
         let is_due = since_last_entry >= Duration::from_secs(1)
             && self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms);
-        if is_due || self.shard.has_expiry_backlog(now_ms) {
+        if self.shard.has_expiry_backlog(now_ms) {
+            // This tick removes hundreds of values, so it may use the room for removals.
             self.commit(vec![Command::Tick])?;
+        } else if is_due {
+            self.tick_if_room()?;
         }
         Ok(())
     }

@@ -186,6 +186,17 @@ impl ValueError {
     }
 }
 
+impl StoreError {
+    /// True if the store lacks disk space or file descriptors for now. Nothing has changed.
+    pub(super) fn is_shortage(&self) -> bool {
+        matches!(
+            self,
+            Self::Append(AppendError::DiskFull { .. } | AppendError::QueueFull { .. })
+                | Self::Refused { status: CommandStatus::Overloaded }
+        )
+    }
+}
+
 /// Whether it is certain that a failed append has written nothing.
 pub(super) fn has_left_log_unchanged(error: &AppendError) -> bool {
     match error {

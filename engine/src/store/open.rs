@@ -1,6 +1,6 @@
 //! Opens and closes an embedded store.
 
-use std::{path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -71,6 +71,10 @@ impl Store {
         if mode != CommitMode::ReadOnly {
             log.mark_newest_segment().map_err(LogOpenError::from)?;
         }
+        let tail =
+            if mode == CommitMode::Mapped { create_tail(&*options.files, dir)? } else { None };
+        let mode =
+            if mode == CommitMode::Mapped && tail.is_none() { CommitMode::Synced } else { mode };
         let has_threads = options.log.writer == WriterMode::Thread;
         let commits = has_threads.then(wake_channel);
         let checkpointer = StoreCheckpointer::new(log.clone(), shard.clone(), options, mode);
@@ -89,8 +93,7 @@ impl Store {
             dir: dir.to_owned(),
         };
         let no_thread = |e| LogOpenError::from(FileError::new("start a thread for", dir, e));
-        if mode == CommitMode::Mapped {
-            let tail = MappedTail::create(&*options.files, dir).map_err(LogOpenError::from)?;
+        if let Some(tail) = tail {
             let on_open = has_threads.then(|| store.threads.start_closing_entries(shard.clone()));
             shard.start_mapped_writes(tail, on_open.transpose().map_err(no_thread)?);
         }
@@ -139,6 +142,18 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         self.stop_writing();
+    }
+}
+
+/// Returns `None` if the disk is full. The store then syncs each write.
+fn create_tail(files: &dyn Files, dir: &Path) -> Result<Option<MappedTail>, LogOpenError> {
+    match MappedTail::create(files, dir) {
+        Err(fault) if fault.error.kind() == io::ErrorKind::StorageFull => {
+            // The next opening removes an incomplete file too.
+            let _ = MappedTail::remove(files, dir);
+            Ok(None)
+        }
+        created => Ok(Some(created?)),
     }
 }
 

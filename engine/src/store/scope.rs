@@ -131,6 +131,11 @@ impl SlidingRead {
         self.renewals += 1;
         self.renewed_version = match result {
             Ok(ValueReply { version, .. }) | Err(ValueError::Conflict { version }) => Some(version),
+            // Reads go on while the disk is full. The value keeps its lifetime.
+            Err(ValueError::Store(error)) if error.is_shortage() => {
+                self.renewals = SLIDING_RENEWALS_MAX;
+                None
+            }
             Err(error) => return Err(error),
         };
         Ok(())

@@ -134,7 +134,8 @@ impl<'a> Values<'a> {
     /// Reads a value, and lets it live for `ttl` from now on: a lifetime that slides with each read.
     ///
     /// It never shortens a lifetime. It writes only if that adds more than a hundredth of `ttl`, so
-    /// most reads need no sync.
+    /// most reads need no sync. If a full disk refuses that write, the value is returned and keeps its
+    /// lifetime.
     pub fn get_sliding(
         self,
         key: impl AsRef<[u8]>,

@@ -4,6 +4,7 @@ mod accidents;
 mod calls;
 mod clocks;
 mod disk_use;
+mod full_disk;
 mod held_bytes;
 mod mapped;
 mod meeting_calls;
