@@ -165,7 +165,8 @@ impl Log {
         self.shared().segment_pool.is_renewed(oldest.unwrap_or(0))
     }
 
-    fn wait_for_pool(&self) {
+    /// Waits until the next segment is prepared and surplus ones are removed, as far as possible.
+    pub(crate) fn wait_for_pool(&self) {
         if self.shared().options.writer == WriterMode::Thread {
             self.shared().segment_pool.wait_until_idle();
         }

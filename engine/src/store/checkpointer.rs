@@ -105,10 +105,25 @@ impl StoreCheckpointer {
     /// Keeps a large checkpoint from delaying the end of the store. An overdue one is finished, so that
     /// the log of a program that only runs briefly does not grow without end.
     pub(super) fn cancel_unless_overdue(&self) {
-        let is_large = self.job.shard.live_bytes() >= CANCELLED_BYTES_MIN;
-        if is_large && self.log.retained_bytes(GROUP) / 2 < self.due_bytes() {
+        if self.may_postpone() {
             self.job.shard.cancel_checkpoints();
         }
+    }
+
+    /// Takes the checkpoint that earlier processes have left undone, on the calling thread. A
+    /// process that exits without closing the store ends a checkpoint in the background.
+    pub(super) fn catch_up(&self) {
+        if self.log.retained_bytes(GROUP) >= self.due_bytes() && !self.may_postpone() {
+            self.job.run();
+            // The purged segments must be gone before this process exits too.
+            self.log.wait_for_pool();
+        }
+    }
+
+    /// True if a checkpoint is large, and the log has less than twice the length for it.
+    fn may_postpone(&self) -> bool {
+        let is_large = self.job.shard.live_bytes() >= CANCELLED_BYTES_MIN;
+        is_large && self.log.retained_bytes(GROUP) / 2 < self.due_bytes()
     }
 
     pub(super) fn update_reserve(&self) {

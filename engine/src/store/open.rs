@@ -100,6 +100,7 @@ impl Store {
         if !shard.is_initialized() {
             store.initialize(&*options.files, options.rules)?;
         }
+        committer.checkpointer.catch_up();
         if let Some(channel) = commits {
             store.threads.start_commits(committer, channel).map_err(no_thread)?;
             store.threads.start_upkeep(store.upkeep.clone()).map_err(no_thread)?;

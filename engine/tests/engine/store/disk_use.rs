@@ -206,3 +206,20 @@ fn a_compaction_loses_nothing_whichever_operation_fails() {
         }
     }
 }
+
+#[test]
+fn short_runs_that_never_finish_a_checkpoint_keep_a_bounded_log() {
+    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    for run in 0..100_u8 {
+        let store = Store::open("/store", stepped_options(&files, &clock)).unwrap();
+        // The process ends as soon as its write has begun a checkpoint.
+        files.watch(|operation| operation.path.starts_with("/store/checkpoints"));
+        store.put("cached file", [run; 12_000], None).unwrap();
+        files.kill();
+        drop(store);
+        files.watch(|_| false);
+        assert!(files.used() < 8 * SEGMENT_BYTES, "run {run}: {:?}", files.paths());
+    }
+    let store = Store::open("/store", stepped_options(&files, &clock)).unwrap();
+    assert_eq!(*store.get("cached file").unwrap().unwrap(), [99; 12_000]);
+}
