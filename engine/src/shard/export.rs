@@ -14,20 +14,21 @@
 //!   kind 4   meta state                                             at most once
 //! ```
 
-use std::io::Write;
+use std::{collections::BTreeMap, io::Write};
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{ExportError, Shard};
+use super::{ExportError, FetchError, Shard, fetch::PinnedBody};
 use crate::{
+    Position,
     limits::{FILE_WRITE_BYTES, USER_BUCKETS, USERS_SECTION_BYTES},
-    state::{QueuedMessage, StateSnapshot, encode_user},
+    state::{MessageLocation, QueuedMessage, StateSnapshot, encode_user},
     storage::{
         sections::{FileKind, SectionWriter},
         state_sections::{ACCESS, USERS, write_dedup, write_header, write_meta, write_revocations},
         value_sections::write_values,
     },
-    value::FileLocation,
+    value::{FileLocation, ValueRecord},
 };
 
 pub(super) const RECORDS: u8 = 5;
@@ -48,21 +49,61 @@ impl Shard {
         // The lock excludes checkpoints. A checkpoint could purge log entries with message bodies
         // that the snapshot still needs.
         let _guard = self.checkpoint_lock.lock();
-        self.write_export(out).inspect_err(|error| {
+        self.export_snapshot(&self.snapshot(), &PinnedBodies::default(), out)
+    }
+
+    /// Like [`Self::export`], but checkpoints go on while `out` is slow. The files that they
+    /// replace keep their disk space until the export ends.
+    pub(crate) fn export_beside_checkpoints(&self, out: &mut dyn Write) -> Result<(), ExportError> {
+        let guard = self.checkpoint_lock.lock();
+        // The snapshot keeps the present locations of its bodies, also after a checkpoint moves them.
+        let snapshot = self.snapshot();
+        let pinned = self.pin_all_bodies()?;
+        drop(guard);
+        self.export_snapshot(&snapshot, &pinned, out)
+    }
+
+    /// The caller must hold `checkpoint_lock`.
+    fn pin_all_bodies(&self) -> Result<PinnedBodies, FetchError> {
+        let mut pinned = PinnedBodies::default();
+        for entry in self.log.pin_entries(self.group, 0..u64::MAX, usize::MAX)? {
+            pinned.entries.insert(entry.log_id().index, PinnedBody::InLog(entry));
+        }
+        let numbers: Vec<u32> = self.body_file_usage.lock().files().collect();
+        for number in numbers {
+            // An unreadable file fails the export only if one of its bodies is still needed.
+            if let Ok(file) = self.body_files.map_file(number) {
+                pinned.files.insert(number, PinnedBody::InBodyFile(file));
+            }
+        }
+        Ok(pinned)
+    }
+
+    fn export_snapshot(
+        &self,
+        snapshot: &StateSnapshot,
+        pinned: &PinnedBodies,
+        out: &mut dyn Write,
+    ) -> Result<(), ExportError> {
+        self.write_export(snapshot, pinned, out).inspect_err(|error| {
             if let ExportError::Message(error) = error {
                 self.note_failed_read(error);
             }
         })
     }
 
-    fn write_export(&self, out: &mut dyn Write) -> Result<(), ExportError> {
-        let snapshot = self.snapshot();
+    fn write_export(
+        &self,
+        snapshot: &StateSnapshot,
+        pinned: &PinnedBodies,
+        out: &mut dyn Write,
+    ) -> Result<(), ExportError> {
         let mut sections = SectionWriter::new(out, FILE_KIND)?;
         write_header(&mut sections, &snapshot.header)?;
         for bucket in 0..USER_BUCKETS {
-            for UserSection { users, messages } in encode_bucket(&snapshot, bucket) {
+            for UserSection { users, messages } in encode_bucket(snapshot, bucket) {
                 sections.write(USERS, &users)?;
-                self.write_records(&mut sections, &messages)?;
+                self.write_records(&mut sections, pinned, &messages)?;
             }
         }
         write_values(
@@ -72,7 +113,7 @@ impl Shard {
             |record, location, out| {
                 let nowhere = FileLocation { file: 0, offset: 0, ..location };
                 record.with_location(nowhere).encode(out);
-                out.put_slice(&self.read_large_value(record)?.unwrap_or_default());
+                out.put_slice(&self.read_exported_value(record, location, pinned)?);
                 Ok::<_, ExportError>(())
             },
         )?;
@@ -83,15 +124,39 @@ impl Shard {
         Ok(sections.finish()?)
     }
 
+    fn read_exported_value(
+        &self,
+        record: &ValueRecord,
+        FileLocation { crc, file, offset }: FileLocation,
+        pinned: &PinnedBodies,
+    ) -> Result<Bytes, FetchError> {
+        let body = if file == 0 {
+            pinned.entries.get(&Position::clamped(record.version()).index())
+        } else {
+            pinned.files.get(&file)
+        };
+        let len = record.data_len();
+        Ok(match body {
+            Some(PinnedBody::InLog(entry)) => entry.part(offset as usize, len, crc)?,
+            Some(PinnedBody::InBodyFile(file)) => {
+                self.body_files.read_record(file, offset, len, crc)?
+            }
+            None => self.read_large_value(record)?.unwrap_or_default(),
+        })
+    }
+
     fn write_records(
         &self,
         sections: &mut SectionWriter<'_>,
+        pinned: &PinnedBodies,
         messages: &[QueuedMessage],
     ) -> Result<(), ExportError> {
         let mut records = BytesMut::new();
         for message in messages {
-            let pinned = self.pin_body(message)?;
-            let record = self.read_record(message, &pinned)?;
+            let record = match pinned.find(message.location()) {
+                Some(body) => self.read_record(message, body)?,
+                None => self.read_record(message, &self.pin_body(message)?)?,
+            };
             records.put_u32_le(u32::try_from(record.len()).unwrap_or(u32::MAX));
             records.put_slice(&record);
             if records.len() >= FILE_WRITE_BYTES {
@@ -102,6 +167,25 @@ impl Shard {
             sections.write(RECORDS, &records)?;
         }
         Ok(())
+    }
+}
+
+/// The log entries and body files that stay readable for an export.
+#[derive(Default)]
+struct PinnedBodies {
+    /// By log index.
+    entries: BTreeMap<u64, PinnedBody>,
+    /// By file number.
+    files: BTreeMap<u32, PinnedBody>,
+}
+
+impl PinnedBodies {
+    fn find(&self, location: MessageLocation) -> Option<&PinnedBody> {
+        match location {
+            MessageLocation::InLog { index, .. } => self.entries.get(&index),
+            MessageLocation::InBodyFile { file, .. } => self.files.get(&file),
+            MessageLocation::Expired => None,
+        }
     }
 }
 

@@ -110,8 +110,11 @@ impl Store {
 
     /// Writes the whole store as of one moment, while other threads continue to use it.
     /// [`Self::restore`] makes a store of the backup, and `switchboard backup restore` a cluster.
+    ///
+    /// No other call waits for `out`. The data of that moment keeps its memory and its disk space
+    /// until the call returns.
     pub fn back_up(&self, mut out: impl Write) -> Result<(), ExportError> {
-        self.shard.export(&mut out)
+        self.shard.export_beside_checkpoints(&mut out)
     }
 
     /// Creates a store from a backup, in a directory that has none. New versions, epochs and seqs are

@@ -1,0 +1,79 @@
+//! A caller that stalls holds up no other one.
+
+use std::{
+    io::{self, Cursor, Write},
+    sync::{Arc, mpsc},
+    thread,
+    time::Duration,
+};
+
+use switchboard_engine::{DeviceId, ManualClock, Store, fs::sim::SimFiles};
+
+use super::{
+    START_MS,
+    disk_use::{SEGMENT_BYTES, is_on_disk, stepped_options},
+    fetch_bodies, message,
+};
+
+/// Runs `call` on another thread, and fails if it hangs.
+fn finish<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    let (sender, result) = mpsc::channel();
+    thread::spawn(move || sender.send(call()));
+    result.recv_timeout(Duration::from_secs(60)).expect("the call has failed or hangs")
+}
+
+/// Calls `stall` before it takes its first bytes.
+struct StalledLink<F> {
+    stall: Option<F>,
+    bytes: Vec<u8>,
+}
+
+impl<F: FnOnce()> Write for StalledLink<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(stall) = self.stall.take() {
+            stall();
+        }
+        self.bytes.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn writes_and_checkpoints_go_on_beside_a_stalled_backup() {
+    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let store = Arc::new(Store::open("/store", stepped_options(&files, &clock)).unwrap());
+    let bob = DeviceId::new("bob", 1);
+    store.put("in a file", "secret".repeat(1_000), None).unwrap();
+    store.enqueue(&[message(1, &bob, b"in a file")]).unwrap();
+    store.checkpoint().unwrap();
+    store.put("in the log", [2; 9_000], None).unwrap();
+    store.enqueue(&[message(2, &bob, b"in the log")]).unwrap();
+
+    let other = store.clone();
+    let replace_everything = move || {
+        other.compact().unwrap();
+        other.purge(&DeviceId::new("bob", 1), "test").unwrap();
+        other.delete("in a file").unwrap();
+        for round in 0..100 {
+            other.put("in the log", [round; 9_000], None).unwrap();
+        }
+        other.back_up(io::sink()).unwrap();
+        other.compact().unwrap();
+    };
+    let stall = || {
+        finish(replace_everything);
+        assert!(files.used() < 8 * SEGMENT_BYTES, "{:?}", files.paths());
+        assert!(!is_on_disk(&files, "secret"));
+    };
+    let mut link = StalledLink { stall: Some(stall), bytes: Vec::new() };
+    store.back_up(&mut link).unwrap();
+
+    let options = stepped_options(&SimFiles::new(2), &clock);
+    let restored = Store::restore("/store", options, Cursor::new(link.bytes)).unwrap();
+    assert_eq!(*restored.get("in a file").unwrap().unwrap(), *"secret".repeat(1_000).as_bytes());
+    assert_eq!(*restored.get("in the log").unwrap().unwrap(), [2; 9_000]);
+    assert_eq!(fetch_bodies(&restored, &bob), ["in a file", "in the log"]);
+}
