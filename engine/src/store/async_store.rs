@@ -119,10 +119,16 @@ impl AsyncStore {
     /// store.
     pub async fn close(self) -> Result<(), StoreError> {
         let Self { store, values } = self;
+        let backend = values.downgrade_backend();
         drop(values);
         store.committer.dropped_writes.wait(None).await;
         let pooled_reads = store.pooled_reads.clone();
         let close = move || {
+            // Only the last handle waits for reads, because that wait holds up all further reads.
+            if backend.strong_count() > 0 {
+                let synced = store.sync();
+                return Arc::into_inner(store).map_or(synced, Store::close);
+            }
             let _no_read_runs = pooled_reads.write();
             Arc::try_unwrap(store).map_or_else(|shared| shared.sync(), Store::close)
         };

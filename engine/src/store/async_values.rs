@@ -1,6 +1,11 @@
 //! The calls on values as futures, for an embedded, a replicated and a remote store.
 
-use std::{fmt, ops::RangeBounds, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    ops::RangeBounds,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use super::{
     AsyncValueWatch, BackendFuture, Batch, UpdateTurns, ValueBackend, ValueError,
@@ -65,6 +70,11 @@ impl AsyncValues {
     #[must_use]
     pub fn of_user(&self, user: impl AsRef<[u8]>) -> Self {
         Self { user: Some(user.as_ref().into()), ..self.clone() }
+    }
+
+    /// A reference that counts the handles of the store.
+    pub(super) fn downgrade_backend(&self) -> Weak<dyn ValueBackend> {
+        Arc::downgrade(&self.backend)
     }
 
     pub(super) fn scope(&self) -> ValueScope<'_> {

@@ -2,12 +2,21 @@
 
 use std::{
     io::{self, Cursor, Write},
-    sync::{Arc, mpsc},
+    path::Path,
+    sync::{
+        Arc, Barrier,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     thread,
     time::Duration,
 };
 
-use switchboard_engine::{DeviceId, ManualClock, Store, fs::sim::SimFiles};
+use futures::executor::block_on;
+use switchboard_engine::{
+    AsyncStore, DeviceId, ManualClock, Options, Store,
+    fs::{FileHandle, FileLock, Files, OpenMode, sim::SimFiles},
+};
 
 use super::{
     START_MS,
@@ -76,4 +85,68 @@ fn writes_and_checkpoints_go_on_beside_a_stalled_backup() {
     assert_eq!(*restored.get("in a file").unwrap().unwrap(), *"secret".repeat(1_000).as_bytes());
     assert_eq!(*restored.get("in the log").unwrap().unwrap(), [2; 9_000]);
     assert_eq!(fetch_bodies(&restored, &bob), ["in a file", "in the log"]);
+}
+
+/// Once it is armed, the next opening of a body file meets `gate` twice.
+struct SlowDisk {
+    files: SimFiles,
+    is_armed: AtomicBool,
+    gate: Barrier,
+}
+
+impl Files for SlowDisk {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn FileHandle>> {
+        if path.starts_with("/store/bodies") && self.is_armed.swap(false, Ordering::Relaxed) {
+            self.gate.wait();
+            self.gate.wait();
+        }
+        self.files.open(path, mode)
+    }
+    fn space_free(&self, dir: &Path) -> io::Result<u64> {
+        self.files.space_free(dir)
+    }
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.files.create_dir_all(dir)
+    }
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.files.list(dir)
+    }
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.files.rename(from, to)
+    }
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.files.remove(path)
+    }
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.files.sync_dir(dir)
+    }
+    fn lock(&self, path: &Path) -> io::Result<FileLock> {
+        self.files.lock(path)
+    }
+    fn fill_random(&self, bytes: &mut [u8]) -> io::Result<()> {
+        self.files.fill_random(bytes)
+    }
+}
+
+#[test]
+fn a_clone_closes_and_reads_go_on_beside_a_stalled_read() {
+    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let options = stepped_options(&files, &clock);
+    let disk = Arc::new(SlowDisk { files, is_armed: false.into(), gate: Barrier::new(2) });
+    let store = Store::open("/store", Options { files: disk.clone(), ..options }).unwrap();
+    store.put("picture", [1; 9_000], None).unwrap();
+    store.checkpoint().unwrap();
+    store.put("session", [2; 9_000], None).unwrap();
+    let store = AsyncStore::from(store);
+
+    disk.is_armed.store(true, Ordering::Relaxed);
+    let reader = store.clone();
+    let stalled = thread::spawn(move || block_on(reader.get("picture")));
+    disk.gate.wait();
+    let [closed, other] = [store.clone(), store.clone()];
+    finish(move || block_on(closed.close())).unwrap();
+    assert!(finish(move || block_on(other.get("session"))).unwrap().is_some());
+    disk.gate.wait();
+    assert!(stalled.join().unwrap().unwrap().is_some());
+    block_on(store.close()).unwrap();
 }
