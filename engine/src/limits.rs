@@ -198,6 +198,8 @@ pub(crate) const CLEARED_AT_ONCE: usize = 192;
 const _: () = assert!(CLEARED_AT_ONCE * VALUE_KEY_BYTES_MAX <= BATCH_BYTES_MAX);
 /// An update loses its turn after holding it for one or two of these intervals while others wait.
 pub(crate) const UPDATE_STALL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+/// After this many conflicts, an update makes the other writes of its key wait.
+pub(crate) const UPDATE_CONFLICTS_MAX: u32 = 2;
 /// A sliding read renews at most this often while other writes keep shortening the lifetime.
 pub(crate) const SLIDING_RENEWALS_MAX: usize = 8;
 /// A client of a cluster remembers its abandoned writes for this many keys and users, or up to twice as

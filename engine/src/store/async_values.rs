@@ -85,7 +85,20 @@ impl AsyncValues {
         self.commit(Command::WriteValue(write))
     }
 
+    /// Waits for the updates that have reserved a key of `command`, and then commits it.
     fn commit(&self, command: Command) -> BackendFuture<'_, ValueReply> {
+        if !self.turns.has_reservations() {
+            return self.commit_now(command);
+        }
+        Box::pin(async move {
+            for end in self.turns.list_reservations(&command) {
+                let _closed = end.recv().await;
+            }
+            self.commit_now(command).await
+        })
+    }
+
+    fn commit_now(&self, command: Command) -> BackendFuture<'_, ValueReply> {
         match &self.fences {
             Some(fences) => Box::pin(fences.write(&*self.backend, command)),
             None => self.backend.write(command),
@@ -195,12 +208,13 @@ impl AsyncValues {
         let mut turn = self.turns.take(&name).await;
         let mut conflicts = 0_u32;
         loop {
+            turn.reserve_if_starved(conflicts);
             // The write commits the fences, and fails if an abandoned write has come first.
             let old = self.backend.get_for_update(name.clone(), conflicts).await?;
             let new = change(old.as_ref())?;
             let write =
                 self.scope().replace(key, old.as_ref(), new.as_ref().map(V::as_ref), expiry)?;
-            if allow_conflict(self.write(write).await)?.is_some() {
+            if allow_conflict(self.commit_now(Command::WriteValue(write)).await)?.is_some() {
                 return Ok(new);
             }
             conflicts = conflicts.saturating_add(1);

@@ -3,22 +3,35 @@
 //! A turn only saves work: the condition on the version keeps each update correct. So a turn can be
 //! revoked. That happens if its holder stalls, for example in a future that is no longer polled, or in
 //! a closure that waits for another update.
+//!
+//! Other writes take no turn. If they keep coming between the read and the write of an update, that
+//! update *reserves* its key. They then wait until its turn ends.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread,
 };
 
 use async_channel::{Receiver, Sender};
 use parking_lot::Mutex;
 
-use crate::{ValueKey, limits::UPDATE_STALL_INTERVAL};
+use crate::{
+    Command, ValueKey, ValueOperation,
+    limits::{UPDATE_CONFLICTS_MAX, UPDATE_STALL_INTERVAL},
+};
 
 /// The queues of the keys that are being updated. Clones share them.
 #[doc(hidden)]
 #[derive(Clone, Default)]
-pub struct UpdateTurns(Arc<Mutex<TurnQueues>>);
+pub struct UpdateTurns {
+    queues: Arc<Mutex<TurnQueues>>,
+    /// The number of reserved keys. It saves most writes the lock.
+    reservations: Arc<AtomicUsize>,
+}
 
 #[derive(Default)]
 struct TurnQueues {
@@ -34,13 +47,36 @@ struct TurnQueue {
     watched_holder: Option<u64>,
     /// By ticket. Dropping a sender wakes its update, and is done without the lock.
     waiters: BTreeMap<u64, Sender<()>>,
+    reservation: Option<KeyReservation>,
+}
+
+/// Dropping it wakes the writes that wait for the key, and is done without the lock.
+struct KeyReservation {
+    _sender: Sender<()>,
+    /// Closes when the reservation ends.
+    end: Receiver<()>,
+    count: Arc<AtomicUsize>,
+}
+
+impl KeyReservation {
+    fn new(count: &Arc<AtomicUsize>) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        let (_sender, end) = async_channel::bounded(1);
+        Self { _sender, end, count: Arc::clone(count) }
+    }
+}
+
+impl Drop for KeyReservation {
+    fn drop(&mut self) {
+        self.count.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl UpdateTurns {
     /// True if an update has the turn of `key`.
     #[must_use]
     pub fn is_taken(&self, key: &ValueKey) -> bool {
-        self.0.lock().by_key.contains_key(key)
+        self.queues.lock().by_key.contains_key(key)
     }
 
     /// Waits for the turn of `key`.
@@ -60,15 +96,41 @@ impl UpdateTurns {
         turn
     }
 
+    #[inline]
+    pub(super) fn has_reservations(&self) -> bool {
+        self.reservations.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns a channel for each reservation that `command` has to wait for. It closes when the
+    /// reservation ends.
+    #[cold]
+    pub(super) fn list_reservations(&self, command: &Command) -> Vec<Receiver<()>> {
+        let mut queues = self.queues.lock();
+        // A touch keeps the version, so it causes no conflict.
+        let writes =
+            command.value_writes().iter().filter(|it| it.operation != ValueOperation::Touch);
+        let reservations = writes.filter_map(|it| queues.by_key.get(&it.key)?.reservation.as_ref());
+        let ends: Vec<_> = reservations.map(|it| it.end.clone()).collect();
+        if !ends.is_empty() {
+            queues.has_watchdog = queues.has_watchdog || self.start_watchdog();
+        }
+        if queues.has_watchdog { ends } else { Vec::new() }
+    }
+
     /// If the caller has to wait, also returns a channel that closes when the turn begins.
     fn join_queue(&self, key: &ValueKey) -> (UpdateTurn, Option<Receiver<()>>) {
-        let mut queues = self.0.lock();
+        let mut queues = self.queues.lock();
         queues.last_ticket += 1;
         let ticket = queues.last_ticket;
         let signal = match queues.by_key.entry(key.clone()) {
             Entry::Vacant(entry) => {
                 let waiters = BTreeMap::new();
-                entry.insert(TurnQueue { holder: ticket, watched_holder: None, waiters });
+                entry.insert(TurnQueue {
+                    holder: ticket,
+                    watched_holder: None,
+                    waiters,
+                    reservation: None,
+                });
                 None
             }
             Entry::Occupied(entry) => {
@@ -101,7 +163,7 @@ impl UpdateTurns {
         let is_stalled = |_: &ValueKey, queue: &mut TurnQueue| {
             queue.watched_holder.replace(queue.holder) == Some(queue.holder)
         };
-        let mut queues = self.0.lock();
+        let mut queues = self.queues.lock();
         let stalled: Vec<_> = queues.by_key.extract_if(.., is_stalled).collect();
         let is_needed = !queues.by_key.is_empty();
         queues.has_watchdog = is_needed;
@@ -110,19 +172,24 @@ impl UpdateTurns {
         is_needed
     }
 
-    /// Returns the sender of the update whose wait ends.
-    fn leave_queue(&self, key: &ValueKey, ticket: u64) -> Option<Sender<()>> {
-        let mut queues = self.0.lock();
-        let queue = queues.by_key.get_mut(key)?;
+    /// Returns the sender of the update whose wait ends, and the reservation that ends.
+    fn leave_queue(
+        &self,
+        key: &ValueKey,
+        ticket: u64,
+    ) -> (Option<Sender<()>>, Option<KeyReservation>) {
+        let mut queues = self.queues.lock();
+        let Some(queue) = queues.by_key.get_mut(key) else { return (None, None) };
         if queue.holder != ticket {
-            return queue.waiters.remove(&ticket);
+            return (queue.waiters.remove(&ticket), None);
         }
+        let reservation = queue.reservation.take();
         let Some((next, sender)) = queue.waiters.pop_first() else {
             queues.by_key.remove(key);
-            return None;
+            return (None, reservation);
         };
         queue.holder = next;
-        Some(sender)
+        (Some(sender), reservation)
     }
 }
 
@@ -136,7 +203,20 @@ pub struct UpdateTurn {
 
 impl UpdateTurn {
     pub(super) fn is_revoked(&self) -> bool {
-        self.turns.0.lock().by_key.get(&self.key).is_none_or(|queue| queue.holder != self.ticket)
+        let queues = self.turns.queues.lock();
+        queues.by_key.get(&self.key).is_none_or(|queue| queue.holder != self.ticket)
+    }
+
+    /// Reserves the key for the rest of the turn, if the update has had too many `conflicts`.
+    pub(super) fn reserve_if_starved(&self, conflicts: u32) {
+        if conflicts < UPDATE_CONFLICTS_MAX {
+            return;
+        }
+        let mut queues = self.turns.queues.lock();
+        if let Some(queue) = queues.by_key.get_mut(&self.key).filter(|it| it.holder == self.ticket)
+        {
+            queue.reservation.get_or_insert_with(|| KeyReservation::new(&self.turns.reservations));
+        }
     }
 }
 

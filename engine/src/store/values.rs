@@ -187,7 +187,8 @@ impl<'a> Values<'a> {
     /// Replaces a value by what `change` makes of it, and returns that. `None` stands for no value.
     ///
     /// The updates of one key take turns. If another write comes between, `change` is called again with
-    /// the newer value. `change` may use the store: a turn that lasts two seconds is given up.
+    /// the newer value. If that happens twice, further writes of the key wait for the update.
+    /// `change` may use the store: a turn that lasts two seconds is given up.
     ///
     /// [`UpdateExpiry::if_new`] gives a new value a lifetime, and leaves that of an existing one.
     pub fn update<V: AsRef<[u8]>>(
@@ -207,14 +208,17 @@ impl<'a> Values<'a> {
     ) -> Result<Option<V>, ValueError> {
         let name = self.scope.key(key)?;
         let mut turn = self.store.update_turns.take_blocking(&name);
+        let mut conflicts = 0_u32;
         loop {
+            turn.reserve_if_starved(conflicts);
             let old = self.read(key)?;
             let new = change(old.as_ref())?;
             let write =
                 self.scope.replace(key, old.as_ref(), new.as_ref().map(V::as_ref), expiry)?;
-            if allow_conflict(self.write(write))?.is_some() {
+            if allow_conflict(self.commit_now(Command::WriteValue(write)))?.is_some() {
                 return Ok(new);
             }
+            conflicts = conflicts.saturating_add(1);
             if turn.is_revoked() {
                 turn = self.store.update_turns.take_blocking(&name);
             }
@@ -368,7 +372,17 @@ impl<'a> Values<'a> {
         self.commit(Command::WriteValue(write))
     }
 
+    /// Waits for the updates that have reserved a key of `command`, and then commits it.
     fn commit(self, command: Command) -> Result<ValueReply, ValueError> {
+        if self.store.update_turns.has_reservations() {
+            for end in self.store.update_turns.list_reservations(&command) {
+                let _closed = end.recv_blocking();
+            }
+        }
+        self.commit_now(command)
+    }
+
+    fn commit_now(self, command: Command) -> Result<ValueReply, ValueError> {
         let (command, memory_bytes_max) = self.store.prepare_write(command)?;
         check_reply(&self.store.committer.write(command)?, memory_bytes_max)
     }

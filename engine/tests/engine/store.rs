@@ -13,6 +13,7 @@ mod opening;
 mod released;
 mod slow_callers;
 mod small_disk;
+mod updates;
 mod values;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
