@@ -68,7 +68,7 @@ pub use store::{
 };
 #[doc(hidden)]
 pub use store::{BackendFuture, UpdateTurn, UpdateTurns, ValueBackend};
-pub use value::{Expiry, UpdateExpiry, Value};
+pub use value::{Expiry, UpdateAction, UpdateExpiry, Value};
 
 #[doc(no_inline)]
 pub use self::{replication::*, types::*};

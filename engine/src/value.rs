@@ -249,6 +249,42 @@ impl<E: Into<Expiry>> From<E> for UpdateExpiry {
     }
 }
 
+/// What [`Values::modify`](crate::Values::modify) does with a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UpdateAction<V> {
+    /// Creates or replaces the value.
+    Put(V),
+    /// Removes the value.
+    Delete,
+    /// Writes nothing. The value keeps its version and its expiry, and a missing one stays missing.
+    Keep,
+}
+
+impl<V> UpdateAction<V> {
+    pub(crate) fn put_or_delete(value: Option<V>) -> Self {
+        value.map_or(Self::Delete, Self::Put)
+    }
+
+    pub(crate) fn into_value(self) -> Option<V> {
+        match self {
+            Self::Put(value) => Some(value),
+            Self::Delete | Self::Keep => None,
+        }
+    }
+}
+
+/// Does not print the value, which is often a secret.
+impl<V> std::fmt::Debug for UpdateAction<V> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Put(_) => "Put(..)",
+            Self::Delete => "Delete",
+            Self::Keep => "Keep",
+        })
+    }
+}
+
 /// What has happened to a watched value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

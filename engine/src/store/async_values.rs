@@ -13,7 +13,8 @@ use super::{
     scope::{SlidingRead, ValueScope, allow_conflict},
 };
 use crate::{
-    Command, Expiry, UpdateExpiry, Value, ValueKey, ValueOperation, ValueReply, WriteValue,
+    Command, Expiry, UpdateAction, UpdateExpiry, Value, ValueKey, ValueOperation, ValueReply,
+    WriteValue,
     limits::{CLEARED_AT_ONCE, RANGE_FIRST_PAGE, VALUE_PAGE_MAX},
 };
 
@@ -194,6 +195,17 @@ impl AsyncValues {
         expiry: impl Into<UpdateExpiry>,
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<V>, ValueError> {
+        let change = |old: Option<&[u8]>| UpdateAction::put_or_delete(change(old));
+        Ok(self.modify(key, expiry, change).await?.into_value())
+    }
+
+    /// See [`Values::modify`](crate::Values::modify).
+    pub async fn modify<V: AsRef<[u8]>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        expiry: impl Into<UpdateExpiry>,
+        mut change: impl FnMut(Option<&[u8]>) -> UpdateAction<V>,
+    ) -> Result<UpdateAction<V>, ValueError> {
         let change = |old: Option<&Value>| Ok(change(old.map(|it| &**it)));
         self.try_update(key.as_ref(), expiry.into(), change).await
     }
@@ -202,20 +214,24 @@ impl AsyncValues {
         &self,
         key: &[u8],
         expiry: UpdateExpiry,
-        mut change: impl FnMut(Option<&Value>) -> Result<Option<V>, ValueError>,
-    ) -> Result<Option<V>, ValueError> {
+        mut change: impl FnMut(Option<&Value>) -> Result<UpdateAction<V>, ValueError>,
+    ) -> Result<UpdateAction<V>, ValueError> {
         let name = self.scope().key(key)?;
+        // An abandoned write must not take effect after a decision to keep the value.
+        if let Some(fences) = self.fences.as_ref().filter(|fences| fences.is_due(&name)) {
+            fences.commit_for_key(&*self.backend, &name).await?;
+        }
         let mut turn = self.turns.take(&name).await;
         let mut conflicts = 0_u32;
         loop {
             turn.reserve_if_starved(conflicts);
-            // The write commits the fences, and fails if an abandoned write has come first.
             let old = self.backend.get_for_update(name.clone(), conflicts).await?;
-            let new = change(old.as_ref())?;
-            let write =
-                self.scope().replace(key, old.as_ref(), new.as_ref().map(V::as_ref), expiry)?;
+            let action = change(old.as_ref())?;
+            let Some(write) = self.scope().replace(key, old.as_ref(), &action, expiry)? else {
+                return Ok(action);
+            };
             if allow_conflict(self.commit_now(Command::WriteValue(write)).await)?.is_some() {
-                return Ok(new);
+                return Ok(action);
             }
             conflicts = conflicts.saturating_add(1);
             if turn.is_revoked() {

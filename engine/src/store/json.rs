@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::encoder::encode;
 use super::{AsyncValues, Batch, ValueError, Values};
-use crate::{Expiry, UpdateExpiry, Value};
+use crate::{Expiry, UpdateAction, UpdateExpiry, Value};
 
 impl Value {
     /// Decodes the value from JSON.
@@ -27,17 +27,21 @@ impl Value {
 /// Turns a change of a typed value into one of its bytes. `result` gets what the last call returned.
 fn change_json<T: Serialize + DeserializeOwned>(
     old: Option<&Value>,
-    change: &mut impl FnMut(Option<T>) -> Option<T>,
-    result: &mut Option<T>,
-) -> Result<Option<Vec<u8>>, ValueError> {
+    change: &mut impl FnMut(Option<T>) -> UpdateAction<T>,
+    result: &mut UpdateAction<T>,
+) -> Result<UpdateAction<Vec<u8>>, ValueError> {
     *result = change(old.map(Value::json).transpose()?);
-    let Some(new) = result else { return Ok(None) };
+    let new = match result {
+        UpdateAction::Put(new) => new,
+        UpdateAction::Delete => return Ok(UpdateAction::Delete),
+        UpdateAction::Keep => return Ok(UpdateAction::Keep),
+    };
     let json = encode(new)?;
     if serde_json::from_slice::<T>(&json).is_err() {
         let reason = format!("a `{}` does not read its own JSON", std::any::type_name::<T>());
         return Err(ValueError::NotEncodable { reason });
     }
-    Ok(Some(json))
+    Ok(UpdateAction::Put(json))
 }
 
 impl Values<'_> {
@@ -83,7 +87,19 @@ impl Values<'_> {
         expiry: impl Into<UpdateExpiry>,
         mut change: impl FnMut(Option<T>) -> Option<T>,
     ) -> Result<Option<T>, ValueError> {
-        let mut result = None;
+        let action =
+            self.modify_json(key, expiry, |old| UpdateAction::put_or_delete(change(old)))?;
+        Ok(action.into_value())
+    }
+
+    /// Like [`Self::modify`], for JSON. A value of another type stays as it is.
+    pub fn modify_json<T: Serialize + DeserializeOwned>(
+        self,
+        key: impl AsRef<[u8]>,
+        expiry: impl Into<UpdateExpiry>,
+        mut change: impl FnMut(Option<T>) -> UpdateAction<T>,
+    ) -> Result<UpdateAction<T>, ValueError> {
+        let mut result = UpdateAction::Keep;
         self.try_update(key.as_ref(), expiry.into(), |old| {
             change_json(old, &mut change, &mut result)
         })?;
@@ -117,7 +133,18 @@ impl AsyncValues {
         expiry: impl Into<UpdateExpiry>,
         mut change: impl FnMut(Option<T>) -> Option<T>,
     ) -> Result<Option<T>, ValueError> {
-        let mut result = None;
+        let change = |old| UpdateAction::put_or_delete(change(old));
+        Ok(self.modify_json(key, expiry, change).await?.into_value())
+    }
+
+    /// See [`Values::modify_json`].
+    pub async fn modify_json<T: Serialize + DeserializeOwned>(
+        &self,
+        key: impl AsRef<[u8]>,
+        expiry: impl Into<UpdateExpiry>,
+        mut change: impl FnMut(Option<T>) -> UpdateAction<T>,
+    ) -> Result<UpdateAction<T>, ValueError> {
+        let mut result = UpdateAction::Keep;
         let change = |old: Option<&Value>| change_json(old, &mut change, &mut result);
         self.try_update(key.as_ref(), expiry.into(), change).await?;
         Ok(result)

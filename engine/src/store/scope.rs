@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::ValueError;
 use crate::{
-    Expiry, UpdateExpiry, Value, ValueCondition, ValueKey, ValueLimitError, ValueOperation,
-    ValueOutcome, ValueReply, WriteValue, limits::SLIDING_RENEWALS_MAX, value::NameRange,
+    Expiry, UpdateAction, UpdateExpiry, Value, ValueCondition, ValueKey, ValueLimitError,
+    ValueOperation, ValueOutcome, ValueReply, WriteValue, limits::SLIDING_RENEWALS_MAX,
+    value::NameRange,
 };
 
 /// A user, if any, and a namespace.
@@ -61,19 +62,20 @@ impl ValueScope<'_> {
         self.write(&[], ValueOperation::DeleteAll, Expiry::Keep, None)
     }
 
-    /// The write that replaces `old` by the result of an update.
+    /// The write that replaces `old` by the result of an update. `None` if the value is kept.
     pub(super) fn replace(
         self,
         key: &[u8],
         old: Option<&Value>,
-        new: Option<&[u8]>,
+        action: &UpdateAction<impl AsRef<[u8]>>,
         expiry: UpdateExpiry,
-    ) -> Result<WriteValue, ValueError> {
+    ) -> Result<Option<WriteValue>, ValueError> {
         let if_version = Some(old.map_or(0, Value::version));
         let expiry = if old.is_some() { expiry.of_existing } else { expiry.of_new };
-        match new {
-            Some(new) => self.put(key, new, expiry, if_version),
-            None => self.delete(key, if_version),
+        match action {
+            UpdateAction::Put(new) => self.put(key, new.as_ref(), expiry, if_version).map(Some),
+            UpdateAction::Delete => self.delete(key, if_version).map(Some),
+            UpdateAction::Keep => Ok(None),
         }
     }
 

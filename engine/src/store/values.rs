@@ -10,8 +10,9 @@ use super::{
     scope::{SlidingRead, ValueScope, allow_conflict},
 };
 use crate::{
-    Command, Expiry, Reply, StoreError, UpdateExpiry, Value, ValueInfo, ValueOperation, ValueReply,
-    ValueStats, WriteValue, limits::CLEARED_AT_ONCE, state::ScanDirection, value::NameRange,
+    Command, Expiry, Reply, StoreError, UpdateAction, UpdateExpiry, Value, ValueInfo,
+    ValueOperation, ValueReply, ValueStats, WriteValue, limits::CLEARED_AT_ONCE,
+    state::ScanDirection, value::NameRange,
 };
 
 impl Store {
@@ -184,7 +185,8 @@ impl<'a> Values<'a> {
         Ok(self.write(put)?.version)
     }
 
-    /// Replaces a value by what `change` makes of it, and returns that. `None` stands for no value.
+    /// Replaces a value by what `change` makes of it, and returns that. `None` stands for no value,
+    /// so returning it deletes. To leave a value as it is, use [`Self::modify`].
     ///
     /// The updates of one key take turns. If another write comes between, `change` is called again with
     /// the newer value. If that happens twice, further writes of the key wait for the update.
@@ -197,6 +199,32 @@ impl<'a> Values<'a> {
         expiry: impl Into<UpdateExpiry>,
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<V>, ValueError> {
+        let action = self.modify(key, expiry, |old| UpdateAction::put_or_delete(change(old)))?;
+        Ok(action.into_value())
+    }
+
+    /// Like [`Self::update`], but `change` can also leave the value as it is. Returns the action that
+    /// has taken effect.
+    ///
+    /// ```
+    /// use switchboard_engine::{Options, Store, UpdateAction};
+    ///
+    /// let dir = tempfile::tempdir()?;
+    /// let store = Store::open(&dir, Options::default())?;
+    /// store.put("order", "shipped", None)?;
+    /// let action = store.values().modify("order", None, |state| match state {
+    ///     Some(b"open") => UpdateAction::Put("cancelled"),
+    ///     _ => UpdateAction::Keep,
+    /// })?;
+    /// assert_eq!(action, UpdateAction::Keep);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn modify<V: AsRef<[u8]>>(
+        self,
+        key: impl AsRef<[u8]>,
+        expiry: impl Into<UpdateExpiry>,
+        mut change: impl FnMut(Option<&[u8]>) -> UpdateAction<V>,
+    ) -> Result<UpdateAction<V>, ValueError> {
         self.try_update(key.as_ref(), expiry.into(), |old| Ok(change(old.map(|it| &**it))))
     }
 
@@ -204,19 +232,20 @@ impl<'a> Values<'a> {
         self,
         key: &[u8],
         expiry: UpdateExpiry,
-        mut change: impl FnMut(Option<&Value>) -> Result<Option<V>, ValueError>,
-    ) -> Result<Option<V>, ValueError> {
+        mut change: impl FnMut(Option<&Value>) -> Result<UpdateAction<V>, ValueError>,
+    ) -> Result<UpdateAction<V>, ValueError> {
         let name = self.scope.key(key)?;
         let mut turn = self.store.update_turns.take_blocking(&name);
         let mut conflicts = 0_u32;
         loop {
             turn.reserve_if_starved(conflicts);
             let old = self.read(key)?;
-            let new = change(old.as_ref())?;
-            let write =
-                self.scope.replace(key, old.as_ref(), new.as_ref().map(V::as_ref), expiry)?;
+            let action = change(old.as_ref())?;
+            let Some(write) = self.scope.replace(key, old.as_ref(), &action, expiry)? else {
+                return Ok(action);
+            };
             if allow_conflict(self.commit_now(Command::WriteValue(write)))?.is_some() {
-                return Ok(new);
+                return Ok(action);
             }
             conflicts = conflicts.saturating_add(1);
             if turn.is_revoked() {

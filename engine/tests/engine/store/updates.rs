@@ -1,4 +1,4 @@
-//! Updates beside other writes of their key.
+//! Updates: beside other writes of their key, and those that write nothing.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, Ordering},
@@ -6,9 +6,9 @@ use std::{
 };
 
 use futures::{FutureExt as _, executor::block_on};
-use switchboard_engine::{AsyncStore, Batch, parse_integer};
+use switchboard_engine::{AsyncStore, Batch, UpdateAction, parse_integer};
 
-use super::values::start;
+use super::values::{SECOND, start};
 
 #[test]
 fn an_update_gets_its_turn_beside_increments_and_loses_none() {
@@ -87,4 +87,42 @@ fn an_update_that_waits_for_a_write_of_its_key_loses_its_reservation() {
         Some([old.unwrap_or_default(), b"0"].concat())
     };
     assert_eq!(store.values().update("k", None, change).unwrap().unwrap(), b"30");
+}
+
+#[test]
+fn a_kept_value_is_not_written_and_none_still_deletes() {
+    let (store, _) = start();
+    let values = store.values();
+    let keep = |_: Option<&[u8]>| UpdateAction::<&str>::Keep;
+    store.put("k", "v", SECOND).unwrap();
+    let before = store.state_hash();
+    assert_eq!(values.modify("k", None, keep).unwrap(), UpdateAction::Keep);
+    assert_eq!(values.modify("missing", None, keep).unwrap(), UpdateAction::Keep);
+    assert_eq!(store.state_hash(), before);
+
+    let put = UpdateAction::Put("w");
+    assert_eq!(values.modify("k", None, |_| put).unwrap(), put);
+    assert_eq!(values.update("k", None, |_| None::<&str>).unwrap(), None);
+    assert!(store.get("k").unwrap().is_none());
+
+    let store = AsyncStore::from(store);
+    block_on(store.modify("k", None, |_| put)).unwrap();
+    block_on(store.modify("k", None, keep)).unwrap();
+    assert_eq!(*block_on(store.get("k")).unwrap().unwrap(), *b"w");
+    block_on(store.modify("k", None, |_| UpdateAction::<&str>::Delete)).unwrap();
+    assert!(block_on(store.get("k")).unwrap().is_none());
+}
+
+#[test]
+#[cfg(feature = "serde")]
+fn a_typed_value_can_be_kept() {
+    let (store, _) = start();
+    let raise_to = |new: u32| {
+        move |old| if old < Some(new) { UpdateAction::Put(new) } else { UpdateAction::Keep }
+    };
+    assert_eq!(store.values().modify_json("k", None, raise_to(5)).unwrap(), UpdateAction::Put(5));
+    assert_eq!(store.values().modify_json("k", None, raise_to(4)).unwrap(), UpdateAction::Keep);
+    let store = AsyncStore::from(store);
+    assert_eq!(block_on(store.modify_json("k", None, raise_to(3))).unwrap(), UpdateAction::Keep);
+    assert_eq!(block_on(store.get_json("k")).unwrap(), Some(5));
 }
