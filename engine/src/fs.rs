@@ -97,6 +97,13 @@ pub trait Files: Send + Sync + 'static {
     fn hold_dir(&self, _dir: &Path) -> io::Result<Option<(Arc<dyn Files>, PathBuf)>> {
         Ok(None)
     }
+
+    /// If `dir` is missing, creates it with the empty file `name`. No crash leaves the directory
+    /// without the file. The default does nothing, so the caller creates one after the other.
+    #[doc(hidden)]
+    fn create_marked_dir(&self, _dir: &Path, _name: &str) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// An open file, which closes when it is dropped.

@@ -83,7 +83,9 @@ pub use stats::{LogStats, OldestSegment, Space, SpaceLevel};
 pub use writer::LogStep;
 
 pub(crate) use options::LogUse;
-pub(crate) use recovery::{GroupStates, missing_disk_id, read_disk_id, read_group_states};
+pub(crate) use recovery::{
+    GroupStates, create_and_lock, missing_disk_id, read_disk_id, read_group_states, remove_log,
+};
 
 use self::append_queue::QueuedAppend;
 use self::index::GroupIndex;

@@ -27,6 +27,7 @@ mod json;
 mod maintenance;
 mod memory_limit;
 mod open;
+mod restore;
 mod scope;
 mod threads;
 mod time;

@@ -97,6 +97,25 @@ impl Files for RealFiles {
         Ok(())
     }
 
+    fn create_marked_dir(&self, dir: &Path, name: &str) -> io::Result<()> {
+        let dir = std::path::absolute(Path::new(".").join(dir))?;
+        let (Some(parent), Some(dir_name)) = (dir.parent(), dir.file_name()) else { return Ok(()) };
+        if dir.symlink_metadata().is_ok() {
+            return Ok(());
+        }
+        let temporary = parent.join(format!(".{}.{name}", dir_name.display()));
+        // An interrupted call may have left both.
+        let _ = fs::remove_file(temporary.join(name));
+        let _ = fs::remove_dir(&temporary);
+        let missing_parents = parent.ancestors().take_while(|it| !it.is_dir()).count();
+        fs::create_dir_all(parent)?;
+        create_private_dir(&temporary)?;
+        self.open(&temporary.join(name), OpenMode::CreateNew)?;
+        self.sync_dir(&temporary)?;
+        fs::rename(&temporary, &dir)?;
+        parent.ancestors().take(missing_parents + 1).try_for_each(|it| self.sync_dir(it))
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {

@@ -26,8 +26,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(crate) use directory::read_disk_id;
 pub(super) use directory::{LogDirectory, is_unlocked, lock_for_reading};
+pub(crate) use directory::{create_and_lock, read_disk_id, remove_log};
 pub(crate) use new_log::missing_disk_id;
 
 use self::parallel_check::check_in_order;

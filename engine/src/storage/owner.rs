@@ -24,6 +24,8 @@ use crate::{
 pub const STORE_GROUP: GroupId = group_of_shard(0);
 /// An empty file that exists while a backup is restored into the directory of a node.
 pub const RESTORING_FILE: &str = "restoring";
+/// An empty file that exists while a backup is restored into the directory of an embedded store.
+pub(crate) const STORE_RESTORING_FILE: &str = "store-restoring";
 /// A file that exists while a node has the only copy of a shard that it took from an embedded store.
 pub const IMPORT_FILE: &str = "store-import";
 /// The folder in which a node marks its new replicas, beginning at its first start.
@@ -46,6 +48,8 @@ pub enum DirectoryKind {
     Node,
     /// The restore of a node is running or was interrupted.
     UnfinishedRestore,
+    /// A [`Store::restore`](crate::Store::restore) is running, has failed or was interrupted.
+    UnfinishedStoreRestore,
 }
 
 /// A directory holds something else than the call needs. Nothing in it was changed.
@@ -66,6 +70,15 @@ impl DirectoryKind {
     /// If the log is damaged, or open for writing.
     pub fn read(files: &dyn Files, dir: &Path) -> Result<Self, LogOpenError> {
         let _lock = Log::lock_for_reading(files, dir)?;
+        Self::read_locked(files, dir)
+    }
+
+    /// Like [`Self::read`], for a caller that has locked the directory.
+    pub(crate) fn read_locked(files: &dyn Files, dir: &Path) -> Result<Self, LogOpenError> {
+        // A repeated restore first removes the old files, so the log may be incomplete.
+        if list_if_present(files, dir)?.iter().any(|name| name == STORE_RESTORING_FILE) {
+            return Ok(Self::UnfinishedStoreRestore);
+        }
         Self::from_log(files, dir, &log::read_group_states(files, dir)?)
     }
 
@@ -87,6 +100,8 @@ impl DirectoryKind {
 
         Ok(if has_file(RESTORING_FILE) {
             Self::UnfinishedRestore
+        } else if has_file(STORE_RESTORING_FILE) {
+            Self::UnfinishedStoreRestore
         } else if has_commands && shard.vote.is_none() {
             // A node of release 0.4.0 may have left its own files beside those of the store.
             Self::Store
@@ -121,6 +136,9 @@ impl DirectoryKind {
             Self::UnfinishedRestore => {
                 "holds the unfinished restore of a node: wait for it, or empty the directory and \
                  repeat `switchboard backup restore`"
+            }
+            Self::UnfinishedStoreRestore => {
+                "holds the unfinished restore of an embedded store: call `Store::restore` again"
             }
         }
     }

@@ -1,24 +1,15 @@
 //! What operators do with the servers, for an embedded store.
 
-use std::{
-    io::{self, Read, Seek, Write},
-    path::Path,
-};
+use std::io::{self, Write};
 
 use bytes::Bytes;
 
-use super::{
-    CommitMode, GROUP, Options, Store, StoreError, StoreOpenError, StoreRestoreError,
-    open::open_shard, refused_error,
-};
+use super::{GROUP, Store, StoreError, refused_error};
 use crate::{
-    Command, CommandStatus, Erase, EraseReply, ExportError, ExportHeader, ImportError, Position,
-    Reply, Restoration, Shard, Sweep,
+    Command, CommandStatus, Erase, EraseReply, ExportError, Reply, Sweep,
     fs::OpenMode,
-    hold_data_dir,
     limits::SWEEP_SESSIONS_MAX,
     log::{AppendError, Space},
-    storage::{backup::BackupReader, owner::DirectoryKind},
 };
 
 /// What a store holds and takes.
@@ -115,41 +106,5 @@ impl Store {
     /// until the call returns.
     pub fn back_up(&self, mut out: impl Write) -> Result<(), ExportError> {
         self.shard.export_beside_checkpoints(&mut out)
-    }
-
-    /// Creates a store from a backup, in a directory that has none. New versions, epochs and seqs are
-    /// higher than all of the store that was backed up, and of the stores that were restored before.
-    /// [`Position::after_restore`] has the conditions.
-    pub fn restore(
-        dir: impl AsRef<Path>,
-        options: Options,
-        mut backup: impl Read + Seek,
-    ) -> Result<Self, StoreRestoreError> {
-        let start = backup.stream_position()?;
-        if BackupReader::new(&mut backup).is_ok() {
-            return Err(StoreRestoreError::ClusterBackup);
-        }
-        backup.seek(io::SeekFrom::Start(start))?;
-        let ExportHeader { generation, at, .. } = Shard::read_export_header(&mut backup)?;
-        let last = Position::new(generation, at.map_or(0, |it| it.index), u16::MAX);
-        let next = last.and_then(|it| Position::after_restore(it, options.clock.unix_ms()));
-        let asked = generation.saturating_add(1);
-        let next = next.ok_or(ImportError::Generation { found: generation, asked })?;
-        backup.seek(std::io::SeekFrom::Start(start))?;
-        let held = hold_data_dir(&options.files, dir.as_ref());
-        let (files, dir) = held.map_err(StoreOpenError::from)?;
-        let options = Options { files, ..options };
-        let opened = open_shard(&dir, &options, CommitMode::Synced, &[DirectoryKind::Unused]);
-        let (log, shard) = opened.map_err(|error| match error.wrong_directory() {
-            Some(wrong) if wrong.found == DirectoryKind::Store => {
-                StoreRestoreError::NotEmpty(dir.clone())
-            }
-            _ => error.into(),
-        })?;
-        let generation = next.generation();
-        let restoration = Restoration { generation, membership: Bytes::new(), cluster_id: [0; 16] };
-        shard.restore_at(&mut backup, &restoration, next.index())?;
-        drop((log, shard));
-        Ok(Self::open(dir, options)?)
     }
 }

@@ -11,6 +11,7 @@ mod meeting_calls;
 mod model;
 mod opening;
 mod released;
+mod restores;
 mod slow_callers;
 mod small_disk;
 mod updates;

@@ -7,7 +7,7 @@ use super::super::error::{FileError, LogOpenError};
 use super::super::frame::{FRAME_VERSION, crc_seed};
 use super::super::limits::{RECOVERY_THREADS_MAX, SEGMENT_BYTES_MAX};
 use super::super::newest_mark::NewestMark;
-use super::super::segment::{SegmentFile, file_name};
+use super::super::segment::{SegmentFile, file_name, list_sequences};
 use crate::fs::{FileLock, Files, OpenMode, read_whole, write_atomic};
 
 const LOCK_NAME: &str = "lock";
@@ -16,7 +16,7 @@ const DISK_ID_TITLE: &str = "switchboard disk id v1";
 const DISK_ID_BYTES_MAX: usize = 256;
 
 /// Creates a directory if it is missing, and locks it.
-pub(super) fn create_and_lock(files: &dyn Files, dir: &Path) -> Result<FileLock, LogOpenError> {
+pub(crate) fn create_and_lock(files: &dyn Files, dir: &Path) -> Result<FileLock, LogOpenError> {
     files.create_dir_all(dir).map_err(|e| FileError::new("create", dir, e))?;
     files.lock(&dir.join(LOCK_NAME)).map_err(|error| lock_error(dir, error))
 }
@@ -41,6 +41,16 @@ pub(super) fn lacks_lock_file(files: &dyn Files, dir: &Path) -> bool {
 
 pub(crate) fn is_unlocked(files: &dyn Files, dir: &Path) -> bool {
     files.lock(&dir.join(LOCK_NAME)).is_ok()
+}
+
+/// Durably removes the log in `dir`. The caller has locked the directory.
+pub(crate) fn remove_log(files: &dyn Files, dir: &Path) -> Result<(), LogOpenError> {
+    let mut names: Vec<String> = list_sequences(files, dir)?.into_iter().map(file_name).collect();
+    names.extend(NewestMark::read(files, dir)?.map(NewestMark::file_name));
+    names.extend(read_disk_id(files, dir)?.map(|_| DISK_ID_NAME.to_owned()));
+    let removed = names.iter().try_for_each(|name| files.remove(&dir.join(name)));
+    let removed = removed.and_then(|()| files.sync_dir(dir));
+    Ok(removed.map_err(|e| FileError::new("remove the log in", dir, e))?)
 }
 
 /// Reads the disk id of a directory. A new directory has none.
