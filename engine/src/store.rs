@@ -22,6 +22,7 @@ mod checkpointer;
 mod committer;
 mod error;
 mod fences;
+mod file_watch;
 #[cfg(feature = "serde")]
 mod json;
 mod maintenance;
@@ -358,13 +359,17 @@ impl Store {
     /// and the store tries again after a pause. [`Store::checkpoint_error`] returns the reason.
     pub fn checkpoint(&self) -> Result<(), StoreError> {
         self.check_writable()?;
-        Ok(self.committer.checkpointer.checkpoint()?)
+        let repaired = self.upkeep.file_watch.repair();
+        self.committer.checkpointer.checkpoint()?;
+        Ok(repaired?)
     }
 
     /// The error of the last automatic checkpoint. `None` if that checkpoint succeeded, or if a
     /// call to [`Store::checkpoint`] has succeeded since.
+    ///
+    /// It is also set while a file is lost that the store cannot write again.
     pub fn checkpoint_error(&self) -> Option<Arc<CheckpointError>> {
-        self.committer.checkpointer.last_error()
+        self.upkeep.file_watch.last_error().or_else(|| self.committer.checkpointer.last_error())
     }
 
     fn commit_one(&self, command: Command) -> Result<Reply, StoreError> {

@@ -26,7 +26,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(super) use directory::{LogDirectory, is_unlocked, lock_for_reading};
+pub(super) use directory::{
+    DISK_ID_NAME, LOCK_NAME, LogDirectory, is_unlocked, lock_for_reading, write_disk_id,
+};
 pub(crate) use directory::{create_and_lock, read_disk_id, remove_log};
 pub(crate) use new_log::missing_disk_id;
 

@@ -261,6 +261,16 @@ impl SegmentPool {
         state.ready = Some(file);
     }
 
+    /// The sequence number of the prepared segment.
+    pub(super) fn ready_sequence(&self) -> Option<u64> {
+        self.state.lock().ready.as_ref().map(|file| file.sequence)
+    }
+
+    /// Gives up the prepared segment `sequence`. Returns false if the writer has taken it.
+    pub(super) fn discard_ready(&self, sequence: u64) -> bool {
+        self.state.lock().ready.take_if(|file| file.sequence == sequence).is_some()
+    }
+
     pub(super) fn stop(&self) {
         self.state.lock().is_stopped = true;
         self.changed.notify_all();
@@ -346,7 +356,7 @@ impl SegmentPool {
 
     fn rename_or_create(&self, sequence: u64, reserved: u64) -> Result<RenamedFile, FileError> {
         let path = self.dir.join(file_name(sequence));
-        let rename = |old: SegmentFile, previous| {
+        let rename = |old: SegmentFile, previous| -> Result<RenamedFile, FileError> {
             let renamed = self.files.rename(&old.path, &path);
             renamed.map_err(|e| FileError::new("rename", &old.path, e))?;
             let file = SegmentFile::new(&self.dir, sequence, old.handle, old.bytes);
@@ -361,7 +371,11 @@ impl SegmentPool {
         while let Some(unused) = self.take_unused() {
             if unused.bytes == bytes || (self.sizes.contains(&unused.bytes) && !has_room()?) {
                 let previous = Some(unused.sequence);
-                return rename(unused, previous);
+                match rename(unused, previous) {
+                    // Another program has removed the file, which held nothing.
+                    Err(fault) if fault.error.kind() == io::ErrorKind::NotFound => continue,
+                    renamed => return renamed,
+                }
             }
             self.remove(&unused);
         }

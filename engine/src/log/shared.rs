@@ -43,7 +43,8 @@ pub(super) struct LogShared {
     pub(super) position_at_open: u64,
     /// The directory lock. It is kept here so that it is held until the writer's thread ends, even
     /// if a callback drops the last `Log` handle.
-    pub(super) _lock: FileLock,
+    /// The mutex is held to replace it.
+    pub(super) lock: Mutex<Option<FileLock>>,
 }
 
 #[derive(Default)]

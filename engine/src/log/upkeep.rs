@@ -17,6 +17,7 @@ use super::error::{AppendError, FileError};
 use super::frame::frame_bytes;
 use super::limits::{BLOCK_BYTES, LAST_SEGMENT_OPEN_DIVISOR};
 use super::options::WriterMode;
+use super::recovery::{DISK_ID_NAME, LOCK_NAME, write_disk_id};
 use super::segment::{file_name, list_sequences};
 use super::segment_pool::NextSegmentStatus;
 
@@ -44,8 +45,12 @@ impl Log {
             let files = index.segments.values().map(|segment| &segment.file);
             files.map(|file| (file.sequence, file.handle.clone(), file.bytes)).collect()
         };
-        // An error proves nothing about the files. The next call tries again.
-        let Ok(found) = list_sequences(&*shared.files, &shared.dir) else { return };
+        let found = match list_sequences(&*shared.files, &shared.dir) {
+            Ok(found) => found,
+            Err(fault) if fault.error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            // Another error proves nothing about the files. The next call tries again.
+            Err(_) => return,
+        };
         for (sequence, handle, bytes) in expected {
             let (kind, what) = if found.binary_search(&sequence).is_err() {
                 (io::ErrorKind::NotFound, "another program has removed the file")
@@ -61,6 +66,48 @@ impl Log {
                 return shared.poison(error, Vec::new());
             }
         }
+    }
+
+    /// True if the log refuses all appends until it is opened again.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.shared().queue.lock().closed.is_some()
+    }
+
+    /// Creates the lock file, the disk id and the prepared segment again, if another program has
+    /// removed them.
+    pub(crate) fn replace_lost_files(&self) -> Result<(), FileError> {
+        let shared = self.shared();
+        let ready = shared.segment_pool.ready_sequence();
+        let Ok(names) = shared.files.list(&shared.dir) else { return Ok(()) };
+        let is_lost = |name: &str| !names.iter().any(|found| found == name);
+        if let Some(sequence) = ready
+            && is_lost(&file_name(sequence))
+            && shared.segment_pool.discard_ready(sequence)
+        {
+            shared.request_segment(sequence);
+        }
+        if is_lost(LOCK_NAME) {
+            self.lock_again()?;
+        }
+        if is_lost(DISK_ID_NAME) {
+            write_disk_id(&*shared.files, &shared.dir, shared.disk_id)?;
+        }
+        Ok(())
+    }
+
+    /// The lock of a removed file keeps no other process out.
+    fn lock_again(&self) -> Result<(), FileError> {
+        let shared = self.shared();
+        let path = shared.dir.join(LOCK_NAME);
+        let mut lock = shared.lock.lock();
+        *lock = None;
+        let locked = shared.files.lock(&path).map_err(|e| FileError::new("lock", path, e));
+        *lock = Some(locked.inspect_err(|fault| {
+            if fault.error.kind() == io::ErrorKind::WouldBlock {
+                shared.poison(fault.clone(), Vec::new());
+            }
+        })?);
+        Ok(())
     }
 
     /// Says how many bytes the next checkpoint needs. If that is more than half of

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::{CheckpointError, FetchError, Shard};
 use crate::{
     BodyError,
-    fs::Files,
+    fs::{Files, OpenMode},
     storage::{body_files, checkpoint, id_files, scrub},
 };
 
@@ -76,6 +76,58 @@ impl Shard {
             verifier.verify(path, |it| body_files::find_damage(it, self.group));
         }
         self.rewrite_files(verifier.faults)
+    }
+
+    /// Writes the files of the newest checkpoint again, if another program has removed or shortened
+    /// them. It reads only names and sizes, so it can run every second.
+    ///
+    /// # Errors
+    /// If a file cannot be written again. A body file is lost unless a read has mapped it.
+    pub(crate) fn rewrite_lost_files(&self) -> Result<(), CheckpointError> {
+        let files = self.body_files.files();
+        for dir in [self.checkpoint_files.dir(), self.id_files.dir(), self.body_files.dir()] {
+            if files.list(dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+                files.create_dir_all(dir)?;
+            }
+        }
+        let faults = self.list_lost_files().into_iter().map(|path| (path, String::new()));
+        self.rewrite_files(faults.collect()).map(drop)
+    }
+
+    /// Errors other than a missing file prove nothing, and are ignored.
+    fn list_lost_files(&self) -> Vec<PathBuf> {
+        let is_lost = |path: &Path, bytes| match self
+            .body_files
+            .files()
+            .open(path, OpenMode::Read)
+            .and_then(|file| file.size())
+        {
+            Ok(size) => size < bytes,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        let mut expected = self.id_files.list_sizes_in_use();
+        // A running checkpoint changes the name and the size one after the other.
+        let size = if self.checkpoint_lock.is_locked() { 0 } else { self.checkpoint_file_bytes() };
+        expected.extend(
+            self.checkpoint_meta().map(|it| (self.checkpoint_files.path(it.at.index), size)),
+        );
+        expected.retain(|(path, bytes)| is_lost(path, *bytes));
+        let mut lost: Vec<PathBuf> = expected.into_iter().map(|(path, _)| path).collect();
+
+        let in_use: Vec<u32> = self.body_file_usage.lock().files().collect();
+        if let Ok(found) = self.body_files.list_file_numbers() {
+            let missing = in_use.into_iter().filter(|number| found.binary_search(number).is_err());
+            lost.extend(missing.map(|number| self.body_files.path(number)));
+        }
+        lost
+    }
+
+    /// Fails if a body file in use is missing or cut short. Opens each of them.
+    pub(crate) fn check_body_files(&self) -> Result<(), CheckpointError> {
+        match self.body_files.check_complete(&self.body_file_usage.lock()) {
+            Err(error @ BodyError::Damaged { .. }) => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     fn rewrite_files(

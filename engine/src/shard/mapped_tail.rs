@@ -55,7 +55,9 @@ impl MappedTail {
                 TailOutput::File(handle, Vec::new())
             })
         };
-        Ok(Self { output: create().map_err(|e| FileError::new("map", &path, e))?, offset: 0 })
+        // An incomplete file would only occupy space.
+        let created = create().inspect_err(|_| _ = files.remove(&path));
+        Ok(Self { output: created.map_err(|e| FileError::new("map", &path, e))?, offset: 0 })
     }
 
     pub(super) fn has_room_for(&self, payload: &[u8]) -> bool {

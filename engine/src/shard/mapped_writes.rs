@@ -193,6 +193,18 @@ impl Shard {
         Ok(self.state.load().apply(at, &EntryPayload::Commands(payload))?)
     }
 
+    /// Continues in the tail that `create` returns, once the log has made all earlier writes durable.
+    pub(crate) fn replace_mapped_tail<E: From<AppendError>>(
+        &self,
+        create: impl FnOnce() -> Result<MappedTail, E>,
+    ) -> Result<(), E> {
+        if let Some(writer) = self.lock_between_entries().as_mut() {
+            self.log.flush()?;
+            writer.tail = create()?;
+        }
+        Ok(())
+    }
+
     /// Overwrites the tail with zeros. Returns whether that has succeeded.
     pub(crate) fn wipe_mapped_tail(&self) -> bool {
         self.lock_between_entries().as_mut().is_none_or(|writer| {

@@ -118,13 +118,17 @@ impl BodyFiles {
     }
 
     /// The numbers of all files, ascending.
-    fn list_file_numbers(&self) -> Result<Vec<u32>, BodyError> {
+    pub(crate) fn list_file_numbers(&self) -> Result<Vec<u32>, BodyError> {
         let listed = list_numbers(&*self.files, &self.dir, SUFFIX);
         listed.map_err(BodyError::io("list", &self.dir))
     }
 
     pub(crate) fn files(&self) -> &dyn Files {
         &*self.files
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     pub(crate) fn path(&self, number: u32) -> PathBuf {

@@ -96,6 +96,10 @@ impl CheckpointFiles {
         Ok(Self { files, dir, group, has_unadopted: AtomicBool::new(false), maps: Arc::default() })
     }
 
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// The path of the checkpoint at a log index.
     pub(crate) fn path(&self, index: u64) -> PathBuf {
         self.dir.join(format!("{}-{index:016x}{SUFFIX}", self.group))

@@ -52,6 +52,8 @@ pub(crate) struct IdFile {
     pub(crate) number: u64,
     first: u64,
     end: u64,
+    /// The size of the file.
+    bytes: u64,
 }
 
 /// The id files of one group.
@@ -59,7 +61,7 @@ pub(crate) struct IdFiles {
     files: Arc<dyn Files>,
     dir: PathBuf,
     group: GroupId,
-    /// This lock is taken only to write, load or scrub a checkpoint.
+    /// This lock is taken only to write, load or check a checkpoint.
     catalog: Mutex<IdFileCatalog>,
 }
 
@@ -97,6 +99,15 @@ impl IdFiles {
         self.catalog.lock().in_use.iter().map(|file| self.path(file.number)).collect()
     }
 
+    /// The files in use, each with its size.
+    pub(crate) fn list_sizes_in_use(&self) -> Vec<(PathBuf, u64)> {
+        self.catalog.lock().in_use.iter().map(|file| (self.path(file.number), file.bytes)).collect()
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// Makes the next checkpoint write all ids from memory.
     pub(crate) fn rewrite_all_next_time(&self) {
         self.catalog.lock().may_reuse = false;
@@ -130,6 +141,7 @@ impl IdFiles {
     fn load_file(&self, number: u64, ids: &mut Vec<DedupEntry>) -> Result<IdFile, StateLoadError> {
         let opened = self.files.open(&self.path(number), OpenMode::Read);
         let handle = opened.map_err(|source| SectionError::Io { at: 0, source })?;
+        let bytes = handle.size().map_err(|source| SectionError::Io { at: 0, source })?;
         let mut input = BufReader::with_capacity(FILE_WRITE_BYTES, FileCursor::new(handle));
         let mut sections = SectionReader::new(&mut input, FILE_KIND)?;
         let inconsistent = |at, reason| StateLoadError::Inconsistent { at, reason };
@@ -160,7 +172,7 @@ impl IdFiles {
         if (ids.len() - ids_before) as u64 != count {
             return Err(inconsistent(end, "the number of ids differs from the header"));
         }
-        Ok(file)
+        Ok(IdFile { bytes, ..file })
     }
 
     /// Writes the ids that are not yet in any id file, and makes them durable. Returns the files
@@ -178,15 +190,16 @@ impl IdFiles {
             files.clear();
         }
         let first = files.last().map_or(dedup.first_ordinal, |file| file.end);
-        let new_file = IdFile { number, first, end: dedup.ids.next_ordinal() };
+        let new_file = IdFile { number, first, end: dedup.ids.next_ordinal(), bytes: 0 };
         if new_file.first < new_file.end {
-            self.write_file(new_file, dedup)?;
-            files.push(new_file);
+            let bytes = self.write_file(new_file, dedup)?;
+            files.push(IdFile { bytes, ..new_file });
         }
         Ok(files)
     }
 
-    fn write_file(&self, file: IdFile, dedup: &DedupWindow) -> io::Result<()> {
+    /// Returns the size of the file.
+    fn write_file(&self, file: IdFile, dedup: &DedupWindow) -> io::Result<u64> {
         let handle = self.files.open(&self.path(file.number), OpenMode::CreateNew)?;
         let mut out = BufWriter::with_capacity(FILE_WRITE_BYTES, FileCursor::new(handle.clone()));
         let mut sections = SectionWriter::new(&mut out, FILE_KIND)?;
@@ -202,16 +215,17 @@ impl IdFiles {
             sections.write(IDS, &bytes)?;
         }
         sections.finish()?;
-        if planted::ID_FILES_NOT_SYNCED.is_planted() {
-            return Ok(());
+        if !planted::ID_FILES_NOT_SYNCED.is_planted() {
+            handle.sync_data()?;
+            self.files.sync_dir(&self.dir)?;
         }
-        handle.sync_data()?;
-        self.files.sync_dir(&self.dir)
+        handle.size()
     }
 
     /// Records which files the newest durable checkpoint refers to.
     pub(crate) fn set_in_use(&self, files: Vec<IdFile>) {
-        self.catalog.lock().in_use = files;
+        let mut catalog = self.catalog.lock();
+        (catalog.in_use, catalog.may_reuse) = (files, true);
     }
 
     /// Removes the files that the newest checkpoint does not refer to.
@@ -233,5 +247,5 @@ fn decode_header(number: u64, payload: Bytes) -> Result<(GroupId, IdFile, u64), 
     reader.expect_end()?;
     let out_of_range = DecodeError::Range { what: "ordinals of ids", at: reader.offset() };
     let end = first.checked_add(count).ok_or(out_of_range)?;
-    Ok((group, IdFile { number, first, end }, count))
+    Ok((group, IdFile { number, first, end, bytes: 0 }, count))
 }

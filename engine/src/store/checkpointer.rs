@@ -24,7 +24,7 @@ const BACKGROUND_LOG_BYTES_MIN: u64 = 16 << 20;
 /// A smaller checkpoint takes a fraction of a second.
 const CANCELLED_BYTES_MIN: u64 = 64 << 20;
 /// Pause after a failed checkpoint. The cause may be temporary.
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct StoreCheckpointer {
     log: Log,

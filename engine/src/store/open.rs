@@ -12,7 +12,7 @@ use super::{
     upkeep::StoreUpkeep,
 };
 use crate::{
-    Command, CommandStatus, Init, Reply, Rules, Shard, ShardOptions,
+    CheckpointError, Command, CommandStatus, Init, Reply, Rules, Shard, ShardOptions,
     fs::{Files, ReadOnlyFiles},
     hold_data_dir,
     log::{FileError, Log, LogOpenError, LogUse, Record, WriterMode, read_disk_id},
@@ -83,7 +83,7 @@ impl Store {
         let committer = Arc::new(committer);
         let mut store = Self {
             threads: StoreThreads::default(),
-            upkeep: StoreUpkeep::new(shard.clone(), committer.clone(), options).into(),
+            upkeep: StoreUpkeep::new(shard.clone(), committer.clone(), dir, options).into(),
             shard: shard.clone(),
             for_watches: Arc::new(Mutex::new(Some(committer.clone()))),
             committer: committer.clone(),
@@ -124,36 +124,40 @@ impl Store {
     ///
     /// # Errors
     /// If a write or a sync has failed, also earlier in the background. With [`Durability::Mapped`],
-    /// the last writes may then not survive a power cut.
+    /// the last writes may then not survive a power cut. Also if another program has removed or
+    /// shortened a file that cannot be written again.
     pub fn close(mut self) -> Result<(), StoreError> {
-        self.stop_writing();
-        self.sync()
+        let repaired = self.stop_writing();
+        self.sync()?;
+        repaired?;
+        Ok(self.shard.check_body_files()?)
     }
 
-    fn stop_writing(&mut self) {
-        self.for_watches.lock().take();
+    /// Fails if a lost file cannot be written again. A second call does nothing.
+    fn stop_writing(&mut self) -> Result<(), CheckpointError> {
+        if self.for_watches.lock().take().is_none() {
+            return Ok(());
+        }
+        let repaired = self.upkeep.file_watch.repair();
         self.committer.checkpointer.cancel_unless_overdue();
         self.threads.stop();
         // The futures of these calls were dropped.
         self.committer.commit_queued();
         self.shard.end_mapped_writes();
+        repaired
     }
 }
 
 impl Drop for Store {
     fn drop(&mut self) {
-        self.stop_writing();
+        let _ = self.stop_writing();
     }
 }
 
 /// Returns `None` if the disk is full. The store then syncs each write.
 fn create_tail(files: &dyn Files, dir: &Path) -> Result<Option<MappedTail>, LogOpenError> {
     match MappedTail::create(files, dir) {
-        Err(fault) if fault.error.kind() == io::ErrorKind::StorageFull => {
-            // The next opening removes an incomplete file too.
-            let _ = MappedTail::remove(files, dir);
-            Ok(None)
-        }
+        Err(fault) if fault.error.kind() == io::ErrorKind::StorageFull => Ok(None),
         created => Ok(Some(created?)),
     }
 }

@@ -5,29 +5,37 @@ use std::{path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 
-use super::{Options, committer::Committer, memory_limit::ValueMemoryLimit};
+use super::{Options, committer::Committer, file_watch::FileWatch, memory_limit::ValueMemoryLimit};
 use crate::{CheckpointError, CompactionSchedule, MachineMemory, Shard};
 
 #[derive(Debug)]
 pub(super) struct StoreUpkeep {
     shard: Arc<Shard>,
     committer: Arc<Committer>,
+    pub(super) file_watch: FileWatch,
     pub(super) memory_limit: ValueMemoryLimit,
     /// Held during a round and during a compaction.
     schedule: Mutex<CompactionSchedule>,
 }
 
 impl StoreUpkeep {
-    pub(super) fn new(shard: Arc<Shard>, committer: Arc<Committer>, options: &Options) -> Self {
+    pub(super) fn new(
+        shard: Arc<Shard>,
+        committer: Arc<Committer>,
+        dir: &Path,
+        options: &Options,
+    ) -> Self {
         let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
         let memory_limit = ValueMemoryLimit::new(MachineMemory::find(Path::new("/")));
-        Self { shard, committer, memory_limit, schedule: Mutex::new(schedule) }
+        let file_watch =
+            FileWatch::new(committer.log.clone(), shard.clone(), committer.mode, dir, options);
+        Self { shard, committer, file_watch, memory_limit, schedule: Mutex::new(schedule) }
     }
 
     pub(super) fn run_round(&self, is_stopping: impl Fn() -> bool) {
         let (mut schedule, committer) = (self.schedule.lock(), &self.committer);
         self.memory_limit.follow_machine();
-        committer.log.check_files();
+        self.file_watch.run_round();
         self.free_expired(is_stopping);
         committer.checkpointer.update_reserve();
         if schedule.is_due(&committer.log, std::slice::from_ref(&self.shard)) {
@@ -41,10 +49,12 @@ impl StoreUpkeep {
     /// Returns whether the compaction is complete.
     pub(super) fn compact(&self) -> Result<bool, CheckpointError> {
         let _guard = self.schedule.lock();
+        let repaired = self.file_watch.repair();
         self.free_expired(|| false);
         // On a full disk, the log can be renewed only after its entries are purged.
         let is_complete = self.compact_once()? || self.compact_once()?;
         self.committer.checkpointer.note_result(None);
+        repaired.or_else(|_| self.file_watch.repair())?;
         Ok(is_complete)
     }
 

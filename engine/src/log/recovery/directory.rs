@@ -10,8 +10,8 @@ use super::super::newest_mark::NewestMark;
 use super::super::segment::{SegmentFile, file_name, list_sequences};
 use crate::fs::{FileLock, Files, OpenMode, read_whole, write_atomic};
 
-const LOCK_NAME: &str = "lock";
-pub(super) const DISK_ID_NAME: &str = "disk-id";
+pub(in crate::log) const LOCK_NAME: &str = "lock";
+pub(in crate::log) const DISK_ID_NAME: &str = "disk-id";
 const DISK_ID_TITLE: &str = "switchboard disk id v1";
 const DISK_ID_BYTES_MAX: usize = 256;
 
@@ -82,7 +82,7 @@ fn parse_disk_id(bytes: &[u8]) -> Option<[u8; 16]> {
     Some(u128::from_str_radix(hex, 16).ok()?.to_be_bytes())
 }
 
-pub(super) fn write_disk_id(
+pub(in crate::log) fn write_disk_id(
     files: &dyn Files,
     dir: &Path,
     disk_id: [u8; 16],

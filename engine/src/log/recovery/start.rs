@@ -80,7 +80,7 @@ pub(super) fn start(
         damage: Mutex::default(),
         position_at_open: position(writer.sequence(), end.offset),
         options,
-        _lock: lock,
+        lock: Mutex::new(Some(lock)),
     };
     if writes {
         continue_log(&shared, &mut writer, end.is_torn, prepared)?;

@@ -247,3 +247,100 @@ fn a_directory_opens_right_after_a_drop_while_other_threads_start_processes() {
         }
     });
 }
+
+#[test]
+fn a_file_that_is_lost_under_an_open_store_is_reported_or_written_again() {
+    let paths = create_closed_store().0.paths();
+    for (path, is_removed) in paths.iter().flat_map(|path| [(path, true), (path, false)]) {
+        let is_segment = path.extension().is_some_and(|it| it == "log");
+        let is_in_folder = path.parent() != Some(Path::new("/store"));
+        for runs_upkeep in [true, false] {
+            let (files, options, _) = create_closed_store();
+            let store = Store::open("/store", options.clone()).unwrap();
+            if is_removed {
+                files.remove(path).unwrap();
+            } else if is_in_folder {
+                shorten(&files, path, |it| it / 2);
+            }
+            if runs_upkeep {
+                store.step_upkeep();
+            }
+            let written = (0..40).try_for_each(|n| store.put([n], "new", None).map(drop));
+            let hash = store.state_hash().1;
+            match store.close() {
+                Ok(()) => {
+                    written.unwrap();
+                    let store = Store::open("/store", options).unwrap();
+                    assert_eq!(store.state_hash().1, hash, "{path:?}");
+                    store.back_up(std::io::sink()).expect("all bodies are there");
+                }
+                Err(error) => {
+                    assert!(is_segment || path.starts_with("/store/bodies"), "{path:?}: {error}");
+                    let name = path.file_name().unwrap().to_str().unwrap();
+                    assert!(error.to_string().contains(name), "{path:?}: {error}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_removed_checkpoint_is_written_again_before_a_crash() {
+    let (files, options, hash) = create_closed_store();
+    let store = Store::open("/store", options.clone()).unwrap();
+    store.checkpoint().unwrap();
+    // This maps the body files.
+    store.back_up(std::io::sink()).unwrap();
+    for path in files.paths().iter().filter(|path| path.parent() != Some(Path::new("/store"))) {
+        files.remove(path).unwrap();
+    }
+    store.step_upkeep();
+    assert!(store.checkpoint_error().is_none());
+    files.power_cut();
+    drop(store);
+    let store = Store::open("/store", options).unwrap();
+    assert_eq!(store.state_hash().1, hash);
+    assert_eq!(*store.get("large").unwrap().unwrap(), [7; 9_000]);
+}
+
+#[test]
+fn a_lost_body_file_is_reported_until_its_data_is_deleted() {
+    let (files, options, _) = create_closed_store();
+    let store = Store::open("/store", options.clone()).unwrap();
+    for path in files.paths().iter().filter(|path| path.starts_with("/store/bodies")) {
+        files.remove(path).unwrap();
+    }
+    store.step_upkeep();
+    assert!(store.checkpoint_error().unwrap().to_string().contains("bodies"));
+    assert!(store.checkpoint().is_err() && store.checkpoint_error().is_some());
+    store.delete("large").unwrap();
+    store.erase("bob").unwrap();
+    store.checkpoint().unwrap();
+    assert!(store.checkpoint_error().is_none());
+    store.close().unwrap();
+    assert_eq!(Store::open("/store", options).unwrap().values().count().unwrap(), 30);
+}
+
+#[test]
+#[cfg(unix)]
+fn a_store_replaces_its_folders_its_lock_its_spare_segment_and_its_mapped_tail() {
+    let (dir, mut options) = (tempfile::tempdir().unwrap(), Options::default());
+    (options.log.segment_bytes, options.log.writer) = (SEGMENT_BYTES, WriterMode::Stepped);
+    let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
+    store.put("before", "v", None).unwrap();
+    store.checkpoint().unwrap();
+    for folder in ["checkpoints", "bodies", "ids"] {
+        std::fs::remove_dir_all(dir.path().join(folder)).unwrap();
+    }
+    for name in ["lock", "disk-id", "mapped.tail", "0000000000000002.log"] {
+        std::fs::remove_file(dir.path().join(name)).unwrap();
+    }
+    store.step_upkeep();
+    assert!(Store::open(&dir, options.clone()).unwrap_err().to_string().contains("in use"));
+    (0..20).for_each(|n| _ = store.put([n], [n; 9_000], None).unwrap());
+    store.checkpoint().unwrap();
+    // A stepped log writes nothing at the end, so only the tail has this value.
+    store.put("after", "v", None).unwrap();
+    drop(store);
+    assert_eq!(Store::open(&dir, options).unwrap().values().count().unwrap(), 22);
+}
