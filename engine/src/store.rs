@@ -28,6 +28,7 @@ mod json;
 mod maintenance;
 mod memory_limit;
 mod open;
+mod process;
 mod restore;
 mod scope;
 mod threads;
@@ -130,6 +131,10 @@ impl std::fmt::Debug for Options {
 
 /// Values, sessions and mailboxes in a directory. All methods can be called from any thread.
 ///
+/// A forked child cannot use the store of its parent. Its calls fail with [`ValueError::Forked`] or
+/// [`StoreError::Closed`], and those that cannot fail find nothing. Dropping the store there changes
+/// no file.
+///
 /// ```
 /// use bytes::Bytes;
 /// use switchboard_engine::{DeviceId, Enqueue, MessageKind, Options, CommandStatus, Store};
@@ -180,7 +185,19 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
+    #[inline]
+    fn is_forked(&self) -> bool {
+        self.committer.owner.is_forked()
+    }
+
+    /// Reads the shard for a call that cannot fail. `None` in a forked child.
+    #[inline]
+    fn read_shard<T>(&self, read: impl FnOnce(&Shard) -> T) -> Option<T> {
+        (!self.is_forked()).then(|| read(&self.shard))
+    }
+
     fn check_writable(&self) -> Result<(), StoreError> {
+        self.committer.check_process()?;
         let refusal = StoreError::Refused { status: CommandStatus::Invalid };
         if self.committer.mode == CommitMode::ReadOnly { Err(refusal) } else { Ok(()) }
     }
@@ -188,6 +205,7 @@ impl Store {
     /// Fails if the free disk space is less than the log's reserve. Methods that need disk space
     /// call this first.
     fn check_space(&self) -> Result<(), StoreError> {
+        self.committer.check_process()?;
         Ok(self.committer.check_space()?)
     }
 
@@ -307,23 +325,26 @@ impl Store {
 
     /// The sessions and devices of a user.
     pub fn locate(&self, user: &[u8]) -> UserPresence {
-        self.shard.locate(user)
+        self.read_shard(|shard| shard.locate(user)).unwrap_or_else(unknown_presence)
     }
 
     /// The sessions and devices of several users, in the same order. Faster than one call per user.
     pub fn locate_batch(&self, users: &[&[u8]]) -> Vec<UserPresence> {
-        self.shard.locate_batch(users)
+        let found = self.read_shard(|shard| shard.locate_batch(users));
+        found.unwrap_or_else(|| vec![unknown_presence(); users.len()])
     }
 
     /// The session of a device.
     pub fn session(&self, user: &[u8], device: u16) -> Option<SessionRecord> {
-        self.shard.session(user, device)
+        self.read_shard(|shard| shard.session(user, device))?
     }
 
     /// Appends the session of each user's primary device to `out`, in the order of `users`. Faster
     /// than one call per user.
     pub fn sessions_batch(&self, users: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
-        self.shard.sessions_batch(users, out);
+        if self.read_shard(|shard| shard.sessions_batch(users, out)).is_none() {
+            out.extend(users.iter().map(|_| None));
+        }
     }
 
     /// The number and size of the messages in a device's mailbox.
@@ -334,7 +355,7 @@ impl Store {
 
     /// Totals of users, sessions and messages.
     pub fn stats(&self) -> ShardStats {
-        self.shard.stats()
+        self.read_shard(Shard::stats).unwrap_or_default()
     }
 
     /// How often the store has followed a step of its clock since it was opened. Raise an alarm if
@@ -346,12 +367,12 @@ impl Store {
     /// The last applied log entry, and a hash of the state at that entry. Every store that has
     /// applied the same log has the same hash. Takes about as long as a checkpoint.
     pub fn state_hash(&self) -> (LogId, u128) {
-        self.shard.state_hash()
+        self.read_shard(Shard::state_hash).unwrap_or_default()
     }
 
     /// Waits until all earlier writes survive a power cut. Only [`Durability::Mapped`] needs it.
     pub fn sync(&self) -> Result<(), StoreError> {
-        Ok(self.committer.sync()?)
+        self.committer.sync()
     }
 
     /// Makes the state durable outside the log and purges the log. The store also takes checkpoints
@@ -369,6 +390,9 @@ impl Store {
     ///
     /// It is also set while a file is lost that the store cannot write again.
     pub fn checkpoint_error(&self) -> Option<Arc<CheckpointError>> {
+        if self.is_forked() {
+            return None;
+        }
         self.upkeep.file_watch.last_error().or_else(|| self.committer.checkpointer.last_error())
     }
 
@@ -402,6 +426,10 @@ impl Store {
         self.check_writable()?;
         self.committer.commit(commands)
     }
+}
+
+fn unknown_presence() -> UserPresence {
+    UserPresence { sessions: Default::default(), devices: Default::default() }
 }
 
 /// Converts a reply that does not have the expected form or status into an error.

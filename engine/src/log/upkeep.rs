@@ -110,6 +110,13 @@ impl Log {
         Ok(())
     }
 
+    /// In a forked child, closes the copy of the directory's lock. The parent keeps the lock.
+    pub(crate) fn close_inherited_lock(&self) {
+        if let Some(mut lock) = self.shared().lock.try_lock() {
+            *lock = None;
+        }
+    }
+
     /// Says how many bytes the next checkpoint needs. If that is more than half of
     /// [`LogOptions::reserve_bytes`](super::LogOptions), the reserve grows by the difference.
     pub fn reserve_for_checkpoint(&self, bytes: u64) {

@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use memmap2::{MmapMut, UncheckedAdvice};
@@ -21,6 +22,38 @@ fn uses_linux_calls() -> bool {
         std::env::var_os("SWITCHBOARD_PORTABLE").is_some_and(|value| value == "1")
     });
     !*IS_PORTABLE
+}
+
+static FORKS: AtomicU32 = AtomicU32::new(0);
+
+/// Makes [`fork_count`] count from now on.
+pub(crate) fn start_counting_forks() -> io::Result<()> {
+    type ForkHandler = Option<extern "C" fn()>;
+    unsafe extern "C" {
+        fn pthread_atfork(prepare: ForkHandler, parent: ForkHandler, child: ForkHandler) -> i32;
+    }
+    extern "C" fn count_fork() {
+        FORKS.fetch_add(1, Ordering::Relaxed);
+    }
+    // A `Once` could stay locked in a child. If two threads add the handler, a fork counts twice.
+    static IS_COUNTING: AtomicBool = AtomicBool::new(false);
+    if !IS_COUNTING.load(Ordering::Acquire) {
+        // SAFETY: the declaration is that of POSIX. The handler only changes an atomic number, which
+        // is allowed in the child of a process with threads.
+        let code = unsafe { pthread_atfork(None, None, Some(count_fork)) };
+        if code != 0 {
+            return Err(io::Error::from_raw_os_error(code));
+        }
+        IS_COUNTING.store(true, Ordering::Release);
+    }
+    Ok(())
+}
+
+/// A number that is higher in a forked child than in its parent. Unlike the process id, it costs no
+/// system call.
+#[inline]
+pub(crate) fn fork_count() -> u32 {
+    FORKS.load(Ordering::Relaxed)
 }
 
 /// The error of a process without a free file descriptor.

@@ -19,6 +19,16 @@ use windows_sys::Win32::System::Memory::{MEM_RESET, PAGE_READWRITE, VirtualAlloc
 /// because [`sync_dir`] also runs on the parent of a new data directory.
 const REMOVED_EXTENSION: &str = "switchboard-removed";
 
+pub(crate) fn start_counting_forks() -> io::Result<()> {
+    Ok(())
+}
+
+/// Windows has no `fork`.
+#[inline]
+pub(crate) fn fork_count() -> u32 {
+    0
+}
+
 /// `ERROR_TOO_MANY_OPEN_FILES`
 pub(crate) const NO_DESCRIPTOR: i32 = 4;
 

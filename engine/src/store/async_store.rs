@@ -4,7 +4,7 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use super::{
     AsyncValueWatch, AsyncValues, BackendFuture, Store, StoreError, ValueBackend, ValueError,
-    Values, scope::ValueScope, values::check_reply,
+    Values, process::unblock, scope::ValueScope, values::check_reply,
 };
 use crate::{Command, Expiry, Value, ValueKey, ValueReply};
 
@@ -72,9 +72,12 @@ impl AsyncStore {
         &self,
         call: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> T {
-        self.store.committer.dropped_writes.wait(None).await;
+        // In a forked child, `call` gets the refusals of the store.
+        if !self.store.is_forked() {
+            self.store.committer.dropped_writes.wait(None).await;
+        }
         let store = Arc::clone(&self.store);
-        blocking::unblock(move || call(&store)).await
+        unblock(move || call(&store)).await
     }
 
     /// Makes any calls of [`Values`], such as those of its iterators. See [`Self::run`].
@@ -119,6 +122,7 @@ impl AsyncStore {
     /// store.
     pub async fn close(self) -> Result<(), StoreError> {
         let Self { store, values } = self;
+        store.committer.check_process()?;
         let backend = values.downgrade_backend();
         drop(values);
         store.committer.dropped_writes.wait(None).await;
@@ -132,7 +136,7 @@ impl AsyncStore {
             let _no_read_runs = pooled_reads.write();
             Arc::try_unwrap(store).map_or_else(|shared| shared.sync(), Store::close)
         };
-        blocking::unblock(close).await
+        unblock(close).await
     }
 }
 
@@ -147,7 +151,7 @@ impl EmbeddedBackend {
     ) -> BackendFuture<'_, T> {
         let store = Arc::downgrade(&self.0);
         let pooled_reads = self.0.pooled_reads.clone();
-        Box::pin(blocking::unblock(move || {
+        Box::pin(unblock(move || {
             let _running = pooled_reads.read();
             let store = store.upgrade().ok_or(StoreError::Closed)?;
             let (user, namespace, key) = name.parts();
@@ -163,6 +167,7 @@ impl EmbeddedBackend {
         call: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
     ) -> BackendFuture<'_, T> {
         Box::pin(async move {
+            self.0.check_process()?;
             self.0.committer.dropped_writes.wait(None).await;
             self.unblock(name, call).await
         })
@@ -170,8 +175,12 @@ impl EmbeddedBackend {
 }
 
 impl ValueBackend for EmbeddedBackend {
+    fn check_process(&self) -> Result<(), ValueError> {
+        self.0.check_process()
+    }
+
     fn get_now(&self, key: &ValueKey) -> Option<Option<Value>> {
-        if self.0.committer.dropped_writes.may_change(key) {
+        if self.0.is_forked() || self.0.committer.dropped_writes.may_change(key) {
             return None;
         }
         let Some(info) = self.0.shard.find_value(key) else { return Some(None) };
@@ -180,6 +189,7 @@ impl ValueBackend for EmbeddedBackend {
 
     fn get(&self, key: ValueKey) -> BackendFuture<'_, Option<Value>> {
         Box::pin(async move {
+            self.0.check_process()?;
             self.0.committer.dropped_writes.wait(Some(&key)).await;
             match self.get_now(&key) {
                 Some(found) => Ok(found),
@@ -226,8 +236,9 @@ impl ValueBackend for EmbeddedBackend {
 
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {
         Box::pin(async move {
+            self.0.check_process()?;
             self.0.committer.dropped_writes.wait(None).await;
-            Ok(AsyncValueWatch::of_shard(&self.0.shard, prefix))
+            Ok(AsyncValueWatch::of_store(&self.0, prefix))
         })
     }
 }

@@ -13,6 +13,10 @@ pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ValueError
 /// change.
 #[doc(hidden)]
 pub trait ValueBackend: Send + Sync {
+    /// Fails if this process must not use the store, or any lock that belongs to it.
+    fn check_process(&self) -> Result<(), ValueError> {
+        Ok(())
+    }
     /// Reads from memory. `None` if the read has to wait.
     fn get_now(&self, key: &ValueKey) -> Option<Option<Value>>;
     /// Called if [`Self::get_now`] has no answer.

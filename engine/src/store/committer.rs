@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use self::dropped_writes::{CallResult, DroppedWrites};
 use super::{
     CommitMode, GROUP, StoreError, checkpointer::StoreCheckpointer, error::has_left_log_unchanged,
-    time::StoreTime,
+    process::OwnerProcess, time::StoreTime,
 };
 use crate::{
     Clock, Command, CommandStatus, DeviceId, EntryBuilder, EntryPayload, Reply, Shard,
@@ -37,6 +37,7 @@ use crate::{
 
 pub(super) struct Committer {
     pub(super) mode: CommitMode,
+    pub(super) owner: OwnerProcess,
     /// Bytes in the mapped tail since the disk last had enough space.
     unchecked_bytes: AtomicUsize,
     pub(super) checkpointer: StoreCheckpointer,
@@ -93,12 +94,14 @@ impl Committer {
     pub(super) fn new(
         (log, shard): (Log, Arc<Shard>),
         mode: CommitMode,
+        owner: OwnerProcess,
         clock: Arc<dyn Clock>,
         checkpointer: StoreCheckpointer,
         on_queued: Option<SyncSender<()>>,
     ) -> Self {
         Self {
             mode,
+            owner,
             unchecked_bytes: AtomicUsize::new(SPACE_CHECK_BYTES),
             checkpointer,
             log,
@@ -112,12 +115,19 @@ impl Committer {
         }
     }
 
+    /// Fails in a forked child. Each call makes this check before it takes a lock.
+    #[inline]
+    pub(super) fn check_process(&self) -> Result<(), StoreError> {
+        if self.owner.is_forked() { Err(StoreError::Closed) } else { Ok(()) }
+    }
+
     /// Makes commands durable, applies them in order and returns one reply for each. Every command
     /// must have passed [`Command::check`].
     ///
     /// If the commands span several entries, it can happen that only a prefix is committed, for
     /// example if the disk becomes full. Only the replies for that prefix are then returned.
     pub(super) fn commit(&self, commands: Vec<Command>) -> CallResult {
+        self.check_process()?;
         if commands.is_empty() {
             return Ok(Vec::new());
         }
@@ -134,6 +144,7 @@ impl Committer {
 
     /// Commits a write of values.
     pub(super) fn write(&self, command: Command) -> Result<Reply, StoreError> {
+        self.check_process()?;
         let command = match self.try_write_mapped(command, true) {
             Ok(reply) => return Ok(reply),
             Err(command) => command,
@@ -148,6 +159,7 @@ impl Committer {
 
     /// Like [`Self::write`], but never blocks its thread while the store has a commit thread.
     pub(super) async fn write_async(&self, command: Command) -> Result<Reply, StoreError> {
+        self.check_process()?;
         let command = match self.try_write_mapped(command, false) {
             Ok(reply) => return Ok(reply),
             Err(command) => command,
@@ -345,9 +357,10 @@ impl Committer {
     }
 
     /// Waits until all earlier writes survive a power cut.
-    pub(super) fn sync(&self) -> Result<(), AppendError> {
+    pub(super) fn sync(&self) -> Result<(), StoreError> {
+        self.check_process()?;
         self.shard.close_open_entry();
-        if self.mode == CommitMode::ReadOnly { Ok(()) } else { self.log.flush() }
+        if self.mode == CommitMode::ReadOnly { Ok(()) } else { Ok(self.log.flush()?) }
     }
 
     /// Like [`Self::tick_if_due`], but frees a backlog in steps so small that mapped writes hardly wait.
@@ -364,6 +377,7 @@ impl Committer {
     ///
     /// Reads call it, so a shortage of space or descriptors is no error.
     pub(super) fn tick_if_due(&self) -> Result<(), StoreError> {
+        self.check_process()?;
         match self.try_tick_if_due() {
             Err(error) if error.is_shortage() => Ok(()),
             result => result,

@@ -78,8 +78,9 @@ pub enum StoreError {
     /// A checkpoint has failed. The newest durable checkpoint remains valid.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// An earlier failure has closed the store.
-    #[error("the store is closed because of an earlier failure: open it again")]
+    /// An earlier failure has closed the store, or the caller is a forked child of the process that
+    /// has opened it. In a child, nothing has changed.
+    #[error("the store is closed because of an earlier failure or a fork: open it again")]
     Closed,
 }
 
@@ -157,6 +158,9 @@ pub enum ValueError {
     /// The disk is full or has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The caller is a forked child of the process that has opened the store.
+    #[error("the store was opened before this process was forked: open it after the fork")]
+    Forked,
 }
 
 /// In [`ValueError::Cluster`], marks a write that the cluster may have applied.

@@ -27,6 +27,7 @@ pub struct StoreUsage {
 impl Store {
     /// Counts keys, memory and disk space. It reads the sizes of the files.
     pub fn usage(&self) -> io::Result<StoreUsage> {
+        self.committer.check_process().map_err(io::Error::other)?;
         let folders = ["checkpoints".to_owned(), format!("bodies/{GROUP}"), format!("ids/{GROUP}")];
         let mut disk_bytes = 0;
         for dir in folders.iter().map(|it| self.dir.join(it)).chain([self.dir.clone()]) {
@@ -105,6 +106,7 @@ impl Store {
     /// No other call waits for `out`. The data of that moment keeps its memory and its disk space
     /// until the call returns.
     pub fn back_up(&self, mut out: impl Write) -> Result<(), ExportError> {
+        self.committer.check_process().map_err(io::Error::other)?;
         self.shard.export_beside_checkpoints(&mut out)
     }
 }

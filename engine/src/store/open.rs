@@ -1,6 +1,6 @@
 //! Opens and closes an embedded store.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, mem, path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -8,6 +8,7 @@ use super::{
     CommitMode, Durability, GROUP, Options, Store, StoreError, StoreOpenError,
     checkpointer::StoreCheckpointer,
     committer::Committer,
+    process::OwnerProcess,
     threads::{StoreThreads, wake_channel},
     upkeep::StoreUpkeep,
 };
@@ -22,7 +23,7 @@ use crate::{
 
 impl Store {
     /// Opens the store in a directory, or creates a new store if there is none. Only one process
-    /// can have a store open.
+    /// can have a store open, and its forked children cannot use it.
     ///
     /// # Errors
     /// See [`StoreOpenError`]. If a file is damaged, the error names the file and the offset.
@@ -66,6 +67,9 @@ impl Store {
     }
 
     fn open_held(dir: &Path, options: &Options, mode: CommitMode) -> Result<Self, StoreOpenError> {
+        let owner = OwnerProcess::current();
+        let owner =
+            owner.map_err(|e| LogOpenError::from(FileError::new("watch forks for", dir, e)))?;
         let accepted = [DirectoryKind::Unused, DirectoryKind::Store];
         let (log, shard) = open_shard(dir, options, mode, &accepted)?;
         if mode != CommitMode::ReadOnly {
@@ -79,7 +83,8 @@ impl Store {
         let commits = has_threads.then(wake_channel);
         let checkpointer = StoreCheckpointer::new(log.clone(), shard.clone(), options, mode);
         let (clock, on_queued) = (options.clock.clone(), commits.as_ref().map(|it| it.0.clone()));
-        let committer = Committer::new((log, shard.clone()), mode, clock, checkpointer, on_queued);
+        let committer =
+            Committer::new((log, shard.clone()), mode, owner, clock, checkpointer, on_queued);
         let committer = Arc::new(committer);
         let mut store = Self {
             threads: StoreThreads::default(),
@@ -127,10 +132,19 @@ impl Store {
     /// the last writes may then not survive a power cut. Also if another program has removed or
     /// shortened a file that cannot be written again.
     pub fn close(mut self) -> Result<(), StoreError> {
+        self.committer.check_process()?;
         let repaired = self.stop_writing();
         self.sync()?;
         repaired?;
         Ok(self.shard.check_body_files()?)
+    }
+
+    /// In a forked child, keeps the parts of the store from being dropped. They would wait for
+    /// threads that the child does not have, and write to the files of the parent.
+    fn abandon(&mut self) {
+        mem::forget(mem::take(&mut self.threads));
+        mem::forget(Arc::clone(&self.upkeep));
+        self.committer.log.close_inherited_lock();
     }
 
     /// Fails if a lost file cannot be written again. A second call does nothing.
@@ -150,6 +164,9 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
+        if self.is_forked() {
+            return self.abandon();
+        }
         let _ = self.stop_writing();
     }
 }

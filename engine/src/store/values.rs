@@ -10,7 +10,7 @@ use super::{
     scope::{SlidingRead, ValueScope, allow_conflict},
 };
 use crate::{
-    Command, Expiry, Reply, StoreError, UpdateAction, UpdateExpiry, Value, ValueInfo,
+    Command, Expiry, Reply, Shard, StoreError, UpdateAction, UpdateExpiry, Value, ValueInfo,
     ValueOperation, ValueReply, ValueStats, WriteValue, limits::CLEARED_AT_ONCE,
     state::ScanDirection, value::NameRange,
 };
@@ -44,7 +44,9 @@ impl Store {
 
     /// Sets how much memory all values may take, until the store is closed.
     pub fn set_value_memory_limit(&self, bytes: u64) {
-        self.upkeep.memory_limit.set(bytes);
+        if !self.is_forked() {
+            self.upkeep.memory_limit.set(bytes);
+        }
     }
 
     /// How much memory all values may take, in bytes.
@@ -59,7 +61,13 @@ impl Store {
     /// The number of values and the memory that they take.
     #[must_use]
     pub fn value_stats(&self) -> ValueStats {
-        self.shard.value_stats()
+        self.read_shard(Shard::value_stats).unwrap_or_default()
+    }
+
+    /// Fails in a forked child. Each call on values makes this check before it takes a lock.
+    #[inline]
+    pub(super) fn check_process(&self) -> Result<(), ValueError> {
+        if self.is_forked() { Err(ValueError::Forked) } else { Ok(()) }
     }
 
     /// False if the value has expired, or if the date has to be corrected first.
@@ -79,6 +87,7 @@ impl Store {
 
     /// Puts a command under the memory limit, and returns that limit too.
     pub(super) fn prepare_write(&self, mut command: Command) -> Result<(Command, u64), ValueError> {
+        self.check_process()?;
         if self.committer.mode == CommitMode::ReadOnly {
             return Err(ValueError::ReadOnly);
         }
@@ -234,6 +243,7 @@ impl<'a> Values<'a> {
         expiry: UpdateExpiry,
         mut change: impl FnMut(Option<&Value>) -> Result<UpdateAction<V>, ValueError>,
     ) -> Result<UpdateAction<V>, ValueError> {
+        self.store.check_process()?;
         let name = self.scope.key(key)?;
         let mut turn = self.store.update_turns.take_blocking(&name);
         let mut conflicts = 0_u32;
@@ -323,12 +333,14 @@ impl<'a> Values<'a> {
 
     /// The number of values. An expired value counts until its memory is freed, for a second or two.
     pub fn count(self) -> Result<u64, ValueError> {
+        self.store.check_process()?;
         Ok(self.store.shard.count_values(&self.scope.key(&[])?))
     }
 
     /// The namespaces in which the selected user has values, in byte order. Without a user, those that
     /// have values of no user. The selected namespace does not matter.
     pub fn namespaces(self) -> Result<Vec<Vec<u8>>, ValueError> {
+        self.store.check_process()?;
         let now_ms = self.store.committer.time.read().log_time_ms;
         let scope = self.scope.key(&[])?;
         let mut namespaces: Vec<_> =
@@ -370,10 +382,12 @@ impl<'a> Values<'a> {
 
     /// Follows all later changes of the values whose keys have `prefix`.
     pub fn watch(self, prefix: impl AsRef<[u8]>) -> Result<ValueWatch, ValueError> {
+        self.store.check_process()?;
         Ok(ValueWatch::start(self.store, self.scope.key(prefix.as_ref())?))
     }
 
     fn read(self, key: &[u8]) -> Result<Option<Value>, ValueError> {
+        self.store.check_process()?;
         let found = self.store.shard.find_value(&self.scope.key(key)?);
         found.map_or(Ok(None), |info| self.load_if_live(info))
     }
@@ -404,6 +418,7 @@ impl<'a> Values<'a> {
     /// Waits for the updates that have reserved a key of `command`, and then commits it.
     fn commit(self, command: Command) -> Result<ValueReply, ValueError> {
         if self.store.update_turns.has_reservations() {
+            self.store.check_process()?;
             for end in self.store.update_turns.list_reservations(&command) {
                 let _closed = end.recv_blocking();
             }

@@ -11,12 +11,12 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _, stream};
 use parking_lot::Mutex;
 
-use super::{Store, ValueError, committer::Committer};
+use super::{Store, ValueError, committer::Committer, process::OwnerProcess};
 use crate::{
-    Shard, ValueChange, ValueInfo, ValueKey, ValueSubscription,
+    ValueChange, ValueInfo, ValueKey, ValueSubscription,
     limits::{WATCH_CHANGES_MAX, WATCH_EXPIRY_INTERVAL},
 };
 
@@ -28,6 +28,7 @@ pub(super) type WatchedCommitter = Arc<Mutex<Option<Arc<Committer>>>>;
 pub struct ValueWatch {
     changes: Receiver<(ValueChange, ValueInfo)>,
     committer: WatchedCommitter,
+    owner: OwnerProcess,
     _subscription: ValueSubscription,
 }
 
@@ -36,7 +37,12 @@ impl ValueWatch {
         let (sender, changes) = mpsc::sync_channel(WATCH_CHANGES_MAX);
         let send = move |change, info| sender.try_send((change, info)).is_ok();
         let _subscription = store.shard.watch_values(prefix, send);
-        Self { changes, committer: Arc::clone(&store.for_watches), _subscription }
+        Self {
+            changes,
+            committer: Arc::clone(&store.for_watches),
+            owner: store.committer.owner,
+            _subscription,
+        }
     }
 
     /// Waits for the next change. Returns `None` after `timeout`.
@@ -47,6 +53,9 @@ impl ValueWatch {
         &self,
         mut timeout: Duration,
     ) -> Result<Option<(ValueChange, ValueInfo)>, ValueError> {
+        if self.owner.is_forked() {
+            return Err(ValueError::Forked);
+        }
         loop {
             if let Ok(change) = self.changes.try_recv() {
                 return Ok(Some(change));
@@ -111,10 +120,15 @@ impl AsyncValueWatch {
         Self(Box::pin(events.fuse()))
     }
 
-    pub(super) fn of_shard(shard: &Shard, prefix: ValueKey) -> Self {
+    pub(super) fn of_store(store: &Store, prefix: ValueKey) -> Self {
         let (sender, changes) = async_channel::unbounded();
-        let subscription = shard.watch_values(prefix, move |change, info| {
+        let subscription = store.shard.watch_values(prefix, move |change, info| {
             sender.len() < WATCH_CHANGES_MAX && sender.try_send((change, info)).is_ok()
+        });
+        let owner = store.committer.owner;
+        let mut changes = Box::pin(changes);
+        let changes = stream::poll_fn(move |context| {
+            if owner.is_forked() { Poll::Ready(None) } else { changes.poll_next_unpin(context) }
         });
         Self::new(changes.map(move |(change, info): (_, ValueInfo)| {
             let _lasts_as_long_as_the_stream = &subscription;

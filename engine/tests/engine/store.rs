@@ -4,6 +4,8 @@ mod accidents;
 mod calls;
 mod clocks;
 mod disk_use;
+#[cfg(unix)]
+mod forks;
 mod full_disk;
 mod held_bytes;
 mod mapped;

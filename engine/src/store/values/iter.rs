@@ -44,6 +44,10 @@ impl<'a> ValueIter<'a> {
 
     /// The next record, which may have expired.
     pub(super) fn next_info(&mut self, to: ScanDirection) -> Result<Option<ValueInfo>, ValueError> {
+        if self.values.store.is_forked() {
+            let rest = mem::replace(&mut self.rest, Ok(None))?;
+            return rest.map_or(Ok(None), |_| Err(ValueError::Forked));
+        }
         let batch_version = self.values.store.shard.value_batch_version();
         // Pages grow, so that the first value is quick to get.
         let mut page_max = 1;

@@ -1,0 +1,54 @@
+//! Keeps a forked child from using the store of its parent.
+//!
+//! The child has a copy of the state that no longer changes, and none of the store's threads. Each
+//! lock may be held permanently. Its writes would overwrite those of the parent. So a call checks the
+//! process before it takes a lock, and the child never frees the store.
+
+use std::{
+    io,
+    panic::{self, AssertUnwindSafe},
+    sync::Arc,
+    thread,
+};
+
+use parking_lot::Mutex;
+
+use crate::os;
+
+/// The process that has opened a store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnerProcess {
+    fork_count: u32,
+}
+
+impl OwnerProcess {
+    pub(super) fn current() -> io::Result<Self> {
+        os::start_counting_forks()?;
+        Ok(Self { fork_count: os::fork_count() })
+    }
+
+    /// True if the caller runs in a forked child of the owner.
+    #[inline]
+    pub(super) fn is_forked(self) -> bool {
+        os::fork_count() != self.fork_count
+    }
+}
+
+/// Runs `call` on a thread that may block. It goes on if the future is dropped.
+pub(super) async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    if os::fork_count() == 0 {
+        return blocking::unblock(call).await;
+    }
+    // In a forked child, the pool would wait for the idle threads of the parent.
+    let (sender, result) = async_channel::bounded(1);
+    let job = move || drop(sender.try_send(panic::catch_unwind(AssertUnwindSafe(call))));
+    let job = Arc::new(Mutex::new(Some(job)));
+    let run_once = move || job.lock().take().into_iter().for_each(|job| job());
+    if thread::Builder::new().name("store-call".into()).spawn(run_once.clone()).is_err() {
+        run_once();
+    }
+    match result.recv().await {
+        Ok(outcome) => outcome.unwrap_or_else(|payload| panic::resume_unwind(payload)),
+        Err(_) => unreachable!("the job sends its outcome, also after a panic"),
+    }
+}

@@ -1,0 +1,179 @@
+//! A process forks while it has a store open.
+
+use std::{
+    io::{self, Read as _, Write as _},
+    panic::{self, AssertUnwindSafe},
+    process::Command,
+    time::Duration,
+};
+
+use futures::executor::block_on;
+use switchboard_engine::{
+    AsyncStore, DeviceId, Durability, Options, Store, StoreError, ValueError,
+};
+
+use super::{message, values::SECOND};
+
+unsafe extern "C" {
+    safe fn alarm(seconds: u32) -> u32;
+    safe fn _exit(code: i32) -> !;
+    fn fork() -> i32;
+    fn waitpid(process: i32, status: *mut i32, options: i32) -> i32;
+}
+
+/// A fork copies the locks that other tests hold, so each test runs again in a process of its own.
+fn run_alone(name: &str, test: impl FnOnce()) {
+    const IS_ALONE: &str = "SWITCHBOARD_TEST_CHILD";
+    if std::env::var_os(IS_ALONE).is_some() {
+        return test();
+    }
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    let output = command.args([name, "--nocapture"]).env(IS_ALONE, "1").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"));
+}
+
+/// Calls `work` in a forked child, with its copy of `inherited`. Returns `inherited` and the child.
+fn fork_with<T>(inherited: T, work: impl FnOnce(T)) -> (T, i32) {
+    // SAFETY: the child runs only `work`, and never returns to the test harness.
+    let child = unsafe { fork() };
+    assert!(child >= 0);
+    if child == 0 {
+        // Ends a child that hangs.
+        alarm(60);
+        let outcome = panic::catch_unwind(AssertUnwindSafe(|| work(inherited)));
+        _exit(outcome.is_err().into());
+    }
+    (inherited, child)
+}
+
+fn expect_success(child: i32) {
+    let mut status = -1;
+    // SAFETY: `status` is valid for the call.
+    assert_eq!(unsafe { waitpid(child, &raw mut status, 0) }, child);
+    assert_eq!(status, 0, "the child has failed or hangs");
+}
+
+#[track_caller]
+fn expect_forked<T>(result: Result<T, ValueError>) {
+    assert!(matches!(result, Err(error @ ValueError::Forked) if !error.may_have_taken_effect()));
+}
+
+#[track_caller]
+fn expect_closed<T>(result: Result<T, StoreError>) {
+    assert!(matches!(result, Err(StoreError::Closed)));
+}
+
+fn try_all_calls(store: &Store) {
+    let (values, bob) = (store.values(), DeviceId::new("bob", 1));
+    expect_forked(store.get("bob"));
+    expect_forked(store.put("bob", "v", None));
+    expect_forked(store.delete("bob"));
+    expect_forked(values.get_sliding("bob", SECOND));
+    expect_forked(values.update("bob", None, |_| Some("v")));
+    expect_forked(values.scan("", None, 10));
+    expect_forked(values.clear());
+    expect_forked(values.count());
+    expect_forked(values.namespaces());
+    expect_forked(values.watch(""));
+    assert_eq!(values.iter().count(), 1, "one error");
+    expect_closed(store.claim(&bob, 1, 1));
+    expect_closed(store.release(&bob, 0));
+    expect_closed(store.enqueue(&[message(1, &bob, b"hello")]));
+    expect_closed(store.fetch(&bob, 0, 10));
+    expect_closed(store.stat(&bob));
+    expect_closed(store.erase("bob"));
+    expect_closed(store.sync());
+    expect_closed(store.checkpoint());
+    expect_closed(store.compact());
+    assert!(store.back_up(io::sink()).is_err() && store.usage().is_err());
+    assert!(store.session(b"bob", 1).is_none() && store.locate(b"bob").sessions.is_empty());
+    store.step_upkeep();
+}
+
+#[test]
+fn a_forked_child_is_refused_and_changes_no_file() {
+    run_alone("a_forked_child_is_refused_and_changes_no_file", || {
+        for durability in [Durability::Synced, Durability::Mapped] {
+            let dir = tempfile::tempdir().unwrap();
+            let store = Store::open_with(&dir, Options::default(), durability).unwrap();
+            store.put("bob", "logged in", None).unwrap();
+            store.claim(&DeviceId::new("bob", 1), 1, 1).unwrap();
+            let watch = store.values().watch("").unwrap();
+            let (store, dropping) = fork_with(store, |store| {
+                try_all_calls(&store);
+                expect_forked(watch.wait(Duration::MAX));
+            });
+            let (store, closing) = fork_with(store, |store| expect_closed(store.close()));
+            store.put("alice", "logged in", None).unwrap();
+            expect_success(dropping);
+            expect_success(closing);
+
+            assert!(Store::open(&dir, Options::default()).is_err(), "the parent keeps its lock");
+            store.put("carol", "logged in", None).unwrap();
+            store.close().unwrap();
+            assert_eq!(Store::open(&dir, Options::default()).unwrap().values().count().unwrap(), 3);
+        }
+    });
+}
+
+#[test]
+fn a_forked_child_is_refused_by_an_async_store_and_can_open_its_own() {
+    run_alone("a_forked_child_is_refused_by_an_async_store_and_can_open_its_own", || {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AsyncStore::from(Store::open(&dir, Options::default()).unwrap());
+        // The pool of threads then has an idle one.
+        block_on(store.count()).unwrap();
+        let mut watch = block_on(store.watch("")).unwrap();
+        let (mut parent_has_closed, mut on_close) = io::pipe().unwrap();
+        let (store, child) = fork_with(store, |store| {
+            block_on(async {
+                expect_forked(store.get("k").await);
+                expect_forked(store.put("k", "v", None).await);
+                expect_forked(store.update("k", None, |_| Some("v")).await);
+                expect_forked(store.count().await);
+                expect_forked(store.watch("").await);
+                assert!(watch.wait().await.is_err());
+                store.run(try_all_calls).await;
+                expect_closed(store.close().await);
+
+                parent_has_closed.read_exact(&mut [0]).unwrap();
+                let own = AsyncStore::from(Store::open(&dir, Options::default()).unwrap());
+                own.put("k", "of the child", None).await.unwrap();
+                assert_eq!(own.count().await.unwrap(), 1);
+                own.close().await.unwrap();
+            });
+        });
+        block_on(store.close()).unwrap();
+        on_close.write_all(&[0]).unwrap();
+        expect_success(child);
+        let store = Store::open(&dir, Options::default()).unwrap();
+        assert_eq!(*store.get("k").unwrap().unwrap(), *b"of the child");
+    });
+}
+
+#[test]
+fn a_daemon_opens_the_store_that_its_parent_has_left_open() {
+    run_alone("a_daemon_opens_the_store_that_its_parent_has_left_open", || {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut result, mut on_success) = io::pipe().unwrap();
+        let (mut parent_has_ended, mut on_end) = io::pipe().unwrap();
+        let ((), parent) = fork_with((), |()| {
+            let store = Store::open(&dir, Options::default()).unwrap();
+            store.put("k", "v", None).unwrap();
+            let (store, _daemon) = fork_with(store, |store| {
+                drop(store);
+                parent_has_ended.read_exact(&mut [0]).unwrap();
+                let store = Store::open(&dir, Options::default()).unwrap();
+                on_success.write_all(&store.get("k").unwrap().unwrap()).unwrap();
+            });
+            std::mem::forget(store);
+        });
+        expect_success(parent);
+        drop(on_success);
+        on_end.write_all(&[0]).unwrap();
+        let mut found = String::new();
+        result.read_to_string(&mut found).unwrap();
+        assert_eq!(found, "v");
+    });
+}
