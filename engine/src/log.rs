@@ -58,6 +58,7 @@ mod segment_header;
 mod segment_output;
 mod segment_pool;
 mod shared;
+mod signal;
 mod stats;
 mod upkeep;
 mod writer;

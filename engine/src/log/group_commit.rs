@@ -137,7 +137,7 @@ fn wait_or_confirm(shared: &LogShared, writer: &Mutex<FrameWriter>) -> Result<()
         return Ok(());
     }
     let frames_written = queue.frames_written;
-    let timed_out = shared.queue_changed.wait_for(&mut queue, shared.options.silence).timed_out();
+    let timed_out = shared.queue_changed.wait_for(&mut queue, shared.options.silence);
     // Callers may have written frames without waking this thread. In that case, the log was not
     // idle.
     let was_idle = timed_out && queue.is_empty() && queue.frames_written == frames_written;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use super::error::FileError;
 use super::limits::{
@@ -28,6 +28,7 @@ use super::limits::{
 use super::newest_mark::{NewestMark, NewestMarkFile};
 use super::segment::{SegmentFile, UNFINISHED_NAME, file_name};
 use super::segment_fill::{FillPace, fill_with_zeros};
+use super::signal::ChangeSignal;
 use crate::fs::{Files, OpenMode, free_paced, lacks_descriptors};
 use crate::limits::FILE_FREED_AT_ONCE_BYTES;
 use crate::planted;
@@ -103,7 +104,7 @@ pub(super) struct SegmentPool {
     active_percent: AtomicU64,
     /// The state that the writer and the pool's thread share. The lock is never held during I/O.
     state: Mutex<PoolState>,
-    changed: Condvar,
+    changed: ChangeSignal,
 }
 
 impl SegmentPool {
@@ -125,7 +126,7 @@ impl SegmentPool {
             paced_parts: AtomicU8::new(0),
             active_percent: AtomicU64::new(0),
             state: Mutex::default(),
-            changed: Condvar::new(),
+            changed: ChangeSignal::default(),
         }
     }
 

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 
 use super::append_queue::{AppendQueue, QueuedAppend};
 use super::error::{AppendError, FileError};
 use super::index::LogIndex;
 use super::options::{LogOptions, WriterMode};
 use super::segment_pool::SegmentPool;
+use super::signal::ChangeSignal;
 use crate::fs::{FileLock, Files};
 
 pub(super) struct LogShared {
@@ -26,7 +27,7 @@ pub(super) struct LogShared {
     /// Never locked during I/O.
     pub(super) queue: Mutex<AppendQueue>,
     /// Wakes the writer's thread after a change of the queue.
-    pub(super) queue_changed: Condvar,
+    pub(super) queue_changed: ChangeSignal,
     pub(super) segment_pool: SegmentPool,
     /// Size of the newest segment file, if recovery found it truncated.
     pub(super) truncated_bytes: Option<u64>,

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 
 use super::super::append_queue::AppendQueue;
 use super::super::error::{FileError, LogOpenError};
@@ -12,6 +12,7 @@ use super::super::segment::{Segment, SegmentFile};
 use super::super::segment_output::{SegmentOutput, should_write_directly};
 use super::super::segment_pool::SegmentPool;
 use super::super::shared::{LogCounters, LogShared, position};
+use super::super::signal::ChangeSignal;
 use super::super::writer::FrameWriter;
 use super::RecoveredLog;
 use super::torn_tail::LogEnd;
@@ -70,7 +71,7 @@ pub(super) fn start(
         disk_id,
         index: RwLock::new(index),
         queue: Mutex::new(AppendQueue::default()),
-        queue_changed: Condvar::new(),
+        queue_changed: ChangeSignal::default(),
         segment_pool,
         truncated_bytes,
         checkpoint_reserve_bytes: 0.into(),

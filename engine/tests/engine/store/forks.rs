@@ -4,12 +4,13 @@ use std::{
     io::{self, Read as _, Write as _},
     panic::{self, AssertUnwindSafe},
     process::Command,
+    thread,
     time::Duration,
 };
 
 use futures::executor::block_on;
 use switchboard_engine::{
-    AsyncStore, DeviceId, Durability, Options, Store, StoreError, ValueError,
+    AsyncStore, DeviceId, Durability, Options, Store, StoreError, ValueError, log::WriteMethod,
 };
 
 use super::{message, values::SECOND};
@@ -175,5 +176,33 @@ fn a_daemon_opens_the_store_that_its_parent_has_left_open() {
         let mut found = String::new();
         result.read_to_string(&mut found).unwrap();
         assert_eq!(found, "v");
+    });
+}
+
+fn small_options() -> Options {
+    let mut options = Options::default();
+    options.log.segment_bytes = 64 << 10;
+    options.log.method = WriteMethod::Buffered;
+    options
+}
+
+#[test]
+fn the_sleeping_threads_of_a_parent_do_not_disturb_the_store_of_a_child() {
+    run_alone("the_sleeping_threads_of_a_parent_do_not_disturb_the_store_of_a_child", || {
+        let root = tempfile::tempdir().unwrap();
+        let open = |name: String| Store::open(root.path().join(name), small_options()).unwrap();
+        let inherited: Vec<Store> = (0..4).map(|n| open(format!("parent {n}"))).collect();
+        inherited.iter().for_each(|store| store.compact().unwrap());
+        for worker in 0..8 {
+            let ((), child) = fork_with((), |()| {
+                let store = open(format!("child {worker}"));
+                let count =
+                    || (0..20).for_each(|_| _ = store.values().increment("n", 1, None).unwrap());
+                thread::scope(|scope| (0..4).for_each(|_| _ = scope.spawn(count)));
+                assert_eq!(*store.get("n").unwrap().unwrap(), *b"80");
+                store.close().unwrap();
+            });
+            expect_success(child);
+        }
     });
 }
