@@ -173,8 +173,9 @@ impl Committer {
 
     /// On a full disk, new lifetimes must not use up the room that is left for removals.
     fn check_room_for_touch(&self, command: &Command) -> Result<(), AppendError> {
+        let writes = command.value_writes();
         let is_touch =
-            command.value_writes().iter().all(|it| it.operation == ValueOperation::Touch);
+            !writes.is_empty() && writes.iter().all(|it| it.operation == ValueOperation::Touch);
         if is_touch { self.log.check_spare_room() } else { Ok(()) }
     }
 
