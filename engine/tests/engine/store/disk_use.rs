@@ -223,3 +223,18 @@ fn short_runs_that_never_finish_a_checkpoint_keep_a_bounded_log() {
     let store = Store::open("/store", stepped_options(&files, &clock)).unwrap();
     assert_eq!(*store.get("cached file").unwrap().unwrap(), [99; 12_000]);
 }
+
+#[test]
+fn runs_that_write_nothing_or_clear_their_writes_leave_a_small_store() {
+    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    for run in 0..200 {
+        let store = Store::open("/store", stepped_options(&files, &clock)).unwrap();
+        if run >= 150 {
+            store.values().in_namespace("jobs").put("job", [7; 9_000], None).unwrap();
+            store.values().in_namespace("jobs").clear().unwrap();
+        }
+        files.kill();
+        drop(store);
+        assert!(files.used() < 6 * SEGMENT_BYTES, "run {run}: {:?}", files.paths());
+    }
+}

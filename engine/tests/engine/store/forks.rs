@@ -206,3 +206,24 @@ fn the_sleeping_threads_of_a_parent_do_not_disturb_the_store_of_a_child() {
         }
     });
 }
+
+#[test]
+fn children_come_and_go_while_the_parent_writes() {
+    run_alone("children_come_and_go_while_the_parent_writes", || {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open_with(&dir, small_options(), Durability::Mapped).unwrap();
+        let increment = || store.values().increment("n", 1, None).unwrap();
+        let counted = thread::scope(|scope| {
+            let forker = scope.spawn(|| {
+                (0..20).for_each(|_| expect_success(fork_with(&store, try_all_calls).1));
+            });
+            while !forker.is_finished() {
+                increment();
+            }
+            increment()
+        });
+        store.close().unwrap();
+        let store = Store::open(&dir, small_options()).unwrap();
+        assert_eq!(store.values().increment("n", 0, None).unwrap(), counted);
+    });
+}

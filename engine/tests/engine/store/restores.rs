@@ -68,3 +68,23 @@ fn a_failed_restore_is_named_until_it_is_repeated() {
     assert_eq!(Store::open(&dir, Options::default()).unwrap().values().count().unwrap(), 3);
     assert_eq!(root.path().join("new").read_dir().unwrap().count(), 1);
 }
+
+#[test]
+#[cfg(unix)]
+fn a_backup_has_the_data_of_its_store_after_another_one_has_taken_the_path() {
+    let root = tempfile::tempdir().unwrap();
+    let open_with_value = |byte| {
+        let store = Store::open(root.path().join("data"), Options::default()).unwrap();
+        store.put("large", [byte; 9_000], None).unwrap();
+        store.checkpoint().unwrap();
+        store
+    };
+    let store = open_with_value(1);
+    std::fs::rename(root.path().join("data"), root.path().join("old")).unwrap();
+    let _other = open_with_value(2);
+    let mut backup = Vec::new();
+    store.back_up(&mut backup).unwrap();
+    store.close().unwrap();
+    let restored = Store::restore(root.path().join("new"), Options::default(), Cursor::new(backup));
+    assert_eq!(*restored.unwrap().get("large").unwrap().unwrap(), [1; 9_000]);
+}
