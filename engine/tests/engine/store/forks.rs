@@ -62,7 +62,7 @@ fn expect_forked<T>(result: Result<T, ValueError>) {
 
 #[track_caller]
 fn expect_closed<T>(result: Result<T, StoreError>) {
-    assert!(matches!(result, Err(StoreError::Closed)));
+    assert!(matches!(result.err(), Some(StoreError::Closed)));
 }
 
 fn try_all_calls(store: &Store) {
