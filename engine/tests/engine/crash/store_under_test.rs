@@ -154,13 +154,23 @@ impl StoreUnderTest {
             }
             // Before it reads, the store commits a tick if a message may have expired.
             let now_ms = self.clock.unix_ms();
-            if now_ms.saturating_sub(self.reference.shard.log_time_ms()) >= 1_000 {
+            let logged = self.reference.shard.fetch(&device, 0, 1_024, usize::MAX);
+            let logged = logged.expect("the reference shard is readable").messages;
+            let has_expired = logged.iter().any(|message| message.expires_at_ms <= now_ms);
+            if has_expired || now_ms.saturating_sub(self.reference.shard.log_time_ms()) >= 1_000 {
                 self.in_flight_call = Some((now_ms, vec![Command::Tick]));
             }
             let page = match self.store().fetch(&device, 0, 1_024) {
                 Ok(page) => page,
                 Err(error) => return self.fail_unless_down(&error),
             };
+            if page.messages.iter().any(|message| message.expires_at_ms <= now_ms) {
+                return Err(RunFailure::wrong_data(format!("{device:?} gets an expired message")));
+            }
+            // A read succeeds even if the machine goes down during its tick.
+            if self.disk.is_down() {
+                return Err(RunFailure::Crashed);
+            }
             if self.in_flight_call.is_some() && self.store().state_hash().0.index > self.applied {
                 self.apply_unreturned_call();
             }
