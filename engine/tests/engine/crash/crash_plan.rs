@@ -69,6 +69,10 @@ const NEW_SEGMENT: &[CrashPoint] = &[
     (Work, "new segment", "sync"),
 ];
 
+/// A crash at these points leaves an unfinished checkpoint.
+const NEW_CHECKPOINT: &[CrashPoint] =
+    &[(Work, "checkpoint", "create"), (Work, "checkpoint", "write"), (Work, "checkpoint", "sync")];
+
 /// Returns what must happen before a process can reach a point. `None` if normal work reaches it.
 fn setup_for(point: CrashPoint) -> Option<CrashPointSetup> {
     let after_crash_at =
@@ -106,17 +110,21 @@ fn setup_for(point: CrashPoint) -> Option<CrashPointSetup> {
             (Work, "checkpoint", "rename"),
             (Work, "checkpoint", "sync directory"),
         ]),
-        (Work, "checkpoint", "remove") => after_crash_at(&[
-            (Work, "checkpoint", "create"),
-            (Work, "checkpoint", "write"),
-            (Work, "checkpoint", "sync"),
+        (Work, "checkpoint", "remove") => after_crash_at(NEW_CHECKPOINT),
+        // Opening takes the checkpoint that the process before it has not finished.
+        (Open, "checkpoint" | "frame with a checkpoint mark" | "frame with a purge", _) => {
+            after_crash_at(NEW_CHECKPOINT)
+        }
+        (Open, "body file, rewriting", _) => after_crash_at(&[
+            (Work, "body file, rewriting", "write"),
+            (Work, "body file, rewriting", "sync"),
         ]),
         (Open, "id file", _) => after_crash_at(&[
             (Work, "id file", "write"),
             (Work, "id file", "sync"),
             (Work, "checkpoint", "write"),
         ]),
-        (Open, "body file", _) => after_crash_at(&[
+        (Open, "body file" | "body file, copying", _) => after_crash_at(&[
             (Work, "body file, copying", "write"),
             (Work, "body file, copying", "sync"),
         ]),
