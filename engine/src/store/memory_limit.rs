@@ -67,9 +67,9 @@ mod tests {
         let limit = start();
         assert_eq!(limit.bytes(), 660 * MIB);
 
-        resize(228);
+        resize(328);
         limit.follow_machine();
-        assert_eq!(limit.bytes(), 66 * MIB);
+        assert_eq!(limit.bytes(), 132 * MIB);
 
         limit.set(7);
         limit.follow_machine();
