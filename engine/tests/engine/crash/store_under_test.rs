@@ -69,10 +69,12 @@ impl SystemUnderTest for StoreUnderTest {
     }
 
     fn open(&mut self) -> Result<(), RunFailure> {
+        // With the higher threshold, opening leaves an unfinished checkpoint to later work.
+        let checkpoint_kib = if self.random.one_in(4) { 48 } else { 24 };
         let options = Options {
             rules: Rules::default(),
             log: any_log_options(&mut self.random),
-            checkpoint_bytes: 24 * 1024,
+            checkpoint_bytes: checkpoint_kib * 1024,
             clock: self.clock.clone(),
             files: Arc::new(self.disk.clone()),
         };
