@@ -67,19 +67,6 @@ pub(crate) struct CheckpointFiles {
     dir: PathBuf,
     group: GroupId,
     has_unadopted: AtomicBool,
-    /// Each map of a checkpoint has a clone.
-    maps: Arc<()>,
-}
-
-struct MappedCheckpoint {
-    bytes: Bytes,
-    _counted: Arc<()>,
-}
-
-impl AsRef<[u8]> for MappedCheckpoint {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
 }
 
 impl std::fmt::Debug for CheckpointFiles {
@@ -93,7 +80,7 @@ impl CheckpointFiles {
     pub(crate) fn open(files: Arc<dyn Files>, data_dir: &Path, group: GroupId) -> io::Result<Self> {
         let dir = data_dir.join("checkpoints");
         files.create_dir_all(&dir)?;
-        Ok(Self { files, dir, group, has_unadopted: AtomicBool::new(false), maps: Arc::default() })
+        Ok(Self { files, dir, group, has_unadopted: AtomicBool::new(false) })
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -168,8 +155,7 @@ impl CheckpointFiles {
     ) -> Result<(ReplicatedState, BodyFileUsage), StateLoadError> {
         let opened = self.files.open(&self.path(index), OpenMode::Read);
         let map = opened.and_then(|file| file.map());
-        let bytes = map.map_err(|source| SectionError::Io { at: 0, source })?;
-        let map = Bytes::from_owner(MappedCheckpoint { bytes, _counted: self.maps.clone() });
+        let map = map.map_err(|source| SectionError::Io { at: 0, source })?;
         load::load(&SectionIndex::new(map, FILE_KIND)?, self.group, id_files)
     }
 
@@ -193,8 +179,7 @@ impl CheckpointFiles {
         for older in self.list_log_indexes()?.into_iter().filter(|found| *found < index) {
             let path = self.path(older);
             let is_large = self.size(older).is_ok_and(|size| size > FILE_FREED_AT_ONCE_BYTES);
-            let is_paced = is_large && Arc::strong_count(&self.maps) == 1;
-            let file = is_paced.then(|| self.files.open(&path, OpenMode::Write).ok()).flatten();
+            let file = is_large.then(|| self.files.open(&path, OpenMode::Write).ok()).flatten();
             self.files.remove(&path)?;
             if let Some(file) = file {
                 // A crash must not bring back the name of a shortened file. After an error, closing
