@@ -40,6 +40,13 @@ impl DeviceId {
     }
 }
 
+/// A user's name and the number of a device, such as `("alice", 1)`.
+impl<U: AsRef<[u8]>> From<(U, u16)> for DeviceId {
+    fn from((user, device): (U, u16)) -> Self {
+        Self::new(Bytes::copy_from_slice(user.as_ref()), device)
+    }
+}
+
 /// Whether a user id has 1 to 64 bytes.
 pub fn is_valid_user(user: &[u8]) -> bool {
     !user.is_empty() && user.len() <= USER_BYTES_MAX

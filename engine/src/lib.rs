@@ -53,6 +53,8 @@ mod store;
 pub mod timekeeper;
 mod value;
 
+#[doc(no_inline)]
+pub use self::directory::{Directory, DirectoryError};
 #[doc(inline)]
 pub use command::{Enqueue, MessageKind};
 pub use device::DeviceId;
@@ -62,6 +64,8 @@ pub use machine_memory::MachineMemory;
 pub use state::BareUserMap;
 #[doc(hidden)]
 pub use storage::owner;
+#[doc(inline)]
+pub use store::directory;
 pub use store::{
     AsyncStore, AsyncValues, Batch, Durability, Options, Store, StoreError, StoreOpenError,
     ValueError, Values,

@@ -263,6 +263,22 @@ pub const FETCH_MESSAGES_MAX: usize = 1_024;
 /// Maximum total body bytes that one fetch returns.
 pub const FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// A connection of the directory reads ahead by at most this many messages, and this many bytes of
+/// bodies.
+#[doc(hidden)]
+pub const DIRECTORY_PAGE_MESSAGES: usize = 256;
+#[doc(hidden)]
+pub const DIRECTORY_PAGE_BYTES: usize = 256 * 1024;
+/// Maximum number of users in a watch of the directory.
+#[doc(hidden)]
+pub const WATCHED_USERS_MAX: usize = 1_024;
+/// For each kind of rule, the senders to whom one user of the directory can give it.
+#[doc(hidden)]
+pub const SENDER_RULES_MAX: u32 = 1_000_000;
+/// The gateway in the sessions of an embedded store's directory. No cluster has it.
+#[doc(hidden)]
+pub const EMBEDDED_GATEWAY_ID: u32 = u32::MAX;
+
 /// The embedded store writes a checkpoint after this many bytes of log, by default.
 pub const STORE_CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 

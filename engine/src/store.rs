@@ -20,6 +20,8 @@ mod backend;
 mod batch;
 mod checkpointer;
 mod committer;
+pub mod directory;
+mod embedded_directory;
 mod error;
 mod fences;
 mod file_watch;
@@ -31,6 +33,7 @@ mod open;
 mod process;
 mod restore;
 mod scope;
+mod session_listeners;
 mod threads;
 mod time;
 mod turns;
@@ -54,7 +57,8 @@ pub use values::{ValueIter, Values};
 pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
 
 use self::{
-    committer::Committer, threads::StoreThreads, upkeep::StoreUpkeep, watch::WatchedCommitter,
+    committer::Committer, embedded_directory::EmbeddedDirectory, threads::StoreThreads,
+    upkeep::StoreUpkeep, watch::WatchedCommitter,
 };
 
 use crate::{
@@ -136,31 +140,20 @@ impl std::fmt::Debug for Options {
 /// no file.
 ///
 /// ```
-/// use bytes::Bytes;
-/// use switchboard_engine::{DeviceId, Enqueue, MessageKind, Options, CommandStatus, Store};
+/// use std::time::{Duration, SystemTime};
+/// use switchboard_engine::{Options, Store};
 ///
 /// let dir = tempfile::tempdir()?;
 /// let store = Store::open(dir.path(), Options::default())?;
-/// let (alice, bob) = (DeviceId::new("alice", 1), DeviceId::new("bob", 1));
+/// store.put("cart", "tea", Duration::from_secs(3600))?;
 ///
-/// let claim = store.claim(&bob, 7, 1)?;
-/// let message = Enqueue {
-///     to_user: bob.user.clone(),
-///     to_device: bob.device,
-///     message_id: [1; 16],
-///     from: alice,
-///     ttl_ms: 0,
-///     kind: MessageKind::Content,
-///     body: Bytes::from_static(b"hello"),
-/// };
-/// let replies = store.enqueue(&[message])?;
-/// assert_eq!(replies[0].status, CommandStatus::Ok);
-/// assert_eq!(replies[0].sessions[0].epoch, claim.epoch);
-///
-/// let page = store.fetch(&bob, 0, 100)?;
-/// assert_eq!(&page.messages[0].body[..], b"hello");
-/// store.ack(&bob, page.messages[0].seq)?;
-/// assert_eq!(store.stat(&bob)?.messages, 0);
+/// let directory = store.directory();
+/// directory.send(("alice", 1), 0x5f0c_93a1, "bob", "hello")?;
+/// let login_issued_at = SystemTime::now();
+/// let bob = directory.gateway("edge-1")?.connect(("bob", 1), login_issued_at)?;
+/// let message = bob.next()?.expect("the connection is open");
+/// assert_eq!(message.body(), "hello");
+/// bob.ack(&message)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Store {
@@ -170,6 +163,7 @@ pub struct Store {
     shard: Arc<Shard>,
     committer: Arc<Committer>,
     for_watches: WatchedCommitter,
+    directory: Arc<EmbeddedDirectory>,
     update_turns: UpdateTurns,
     /// Lets [`AsyncStore::close`] wait for reads on the thread pool, which go on if their futures
     /// are dropped. Each such read holds a read lock while it has a reference to the store.
@@ -207,6 +201,13 @@ impl Store {
     fn check_space(&self) -> Result<(), StoreError> {
         self.committer.check_process()?;
         Ok(self.committer.check_space()?)
+    }
+
+    /// The session directory and the offline queue: connections, messages and presence. The calls on
+    /// sessions and mailboxes below are its parts, and leave epochs, paging and waiting to the caller.
+    #[must_use]
+    pub fn directory(&self) -> directory::blocking::Directory {
+        directory::blocking::Directory(directory::Directory::new(self.directory.clone()))
     }
 
     /// Records that a device is connected, through connection `connection` of gateway `gateway`.
@@ -319,8 +320,7 @@ impl Store {
         after_seq: u64,
         messages_max: usize,
     ) -> Result<Page, StoreError> {
-        let now_ms = self.committer.prepare_mailbox_read(device)?;
-        Ok(self.shard.fetch_at(device, after_seq, messages_max, usize::MAX, now_ms)?)
+        self.committer.fetch(device, after_seq, messages_max, usize::MAX)
     }
 
     /// The sessions and devices of a user.

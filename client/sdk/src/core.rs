@@ -6,15 +6,19 @@ mod shard_map;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::v1::ShardMapResponse;
+use switchboard_engine::directory::backend::DirectoryBackend;
 use switchboard_transport::{Backoff, RequestIdPool};
-use tokio::sync::{Notify, watch};
-use tokio_util::sync::CancellationToken;
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, watch},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::{
     calls::{AnyResponse, CallTarget, OutgoingCall, UnaryMethod},
@@ -31,6 +35,12 @@ pub(crate) struct ClientCore {
     pub(crate) stop: CancellationToken,
     /// Cancelled when the runtime drops the tasks of the client, and with them its connections.
     runtime_end: CancellationToken,
+    pub(crate) runtime: Handle,
+    /// What all clones of the client return as their directory, while it is in use. The lock is held to
+    /// start it.
+    pub(crate) directory: Mutex<Option<Weak<dyn DirectoryBackend>>>,
+    /// The task of each gateway of the directory, until it has deregistered.
+    pub(crate) gateway_tasks: TaskTracker,
     pub(crate) retry_budgets: PerLane<RetryBudget>,
     /// Saves a single cluster the lock of `routes`.
     pub(crate) has_other_cells: AtomicBool,
@@ -50,7 +60,9 @@ pub(crate) struct ClientCore {
 impl ClientCore {
     /// Creates the clients of the seed nodes, and starts to watch the shard map.
     pub(crate) fn start(addresses: &[String], options: ClientOptions) -> Result<Arc<Self>, Error> {
-        let (stop, refresh) = (CancellationToken::new(), Arc::new(Notify::new()));
+        let node_stop = options.own_node.as_ref().map(|node| node.stop.child_token());
+        let stop = node_stop.unwrap_or_default();
+        let refresh = Arc::new(Notify::new());
         let mut nodes = HashMap::new();
         let mut seeds: Vec<Arc<NodeClient>> = Vec::new();
         for address in addresses {
@@ -73,6 +85,9 @@ impl ClientCore {
             options,
             stop: stop.clone(),
             runtime_end: CancellationToken::new(),
+            runtime: Handle::current(),
+            directory: Mutex::default(),
+            gateway_tasks: TaskTracker::new(),
             retry_budgets: PerLane::new(|_| RetryBudget::new()),
             has_other_cells: AtomicBool::new(false),
             alarms: Alarms::default(),
@@ -94,6 +109,15 @@ impl ClientCore {
 
     pub(crate) fn check_runtime(&self) -> Result<(), Error> {
         if self.runtime_end.is_cancelled() { Err(error::runtime_ended()) } else { Ok(()) }
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.stop.is_cancelled() || self.runtime_end.is_cancelled()
+    }
+
+    /// Returns when the client, its node or its runtime has ended.
+    pub(crate) async fn stopped(&self) {
+        self.stop.run_until_cancelled(self.runtime_end.cancelled()).await;
     }
 
     pub(crate) fn seeds(&self) -> &[Arc<NodeClient>] {

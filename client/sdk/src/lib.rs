@@ -8,7 +8,8 @@
 //!            └─ Registration: Register, KeepAlive, fencing
 //! ```
 //!
-//! For keys and values, start at [`Client::values`].
+//! For keys and values, start at [`Client::values`]. For sessions and mailboxes, start at
+//! [`Client::directory`].
 //!
 //! Devices do not use this crate: `switchboard-device` is the client of the gateway. The SDK stores
 //! no messages. The caller sends a message again, with the same message id, until the store has
@@ -34,6 +35,12 @@ mod nodes;
 mod options;
 mod pipeline;
 mod registration;
+mod remote_directory;
+#[allow(missing_docs, reason = "only for the crates of this workspace")]
+mod request_batcher;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "only for the crates of this workspace")]
+pub mod session_calls;
 mod value_backend;
 mod watch;
 
@@ -45,8 +52,8 @@ pub use options::ClientOptions;
 pub use registration::{Lease, LeaseState, Load, Registration};
 #[doc(no_inline)]
 pub use switchboard_engine::{
-    AsyncValueWatch, AsyncValues, Batch, Expiry, UpdateExpiry, Value, ValueChange, ValueError,
-    ValueEvent,
+    AccessPolicy, AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError, Expiry,
+    MessageKind, UpdateExpiry, Value, ValueChange, ValueError, ValueEvent, directory,
 };
 pub use switchboard_transport::{Backoff, CertificateFileError, Credentials};
 pub use watch::SessionWatch;

@@ -52,6 +52,45 @@ pub(crate) const CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;
 /// after the start.
 pub(crate) const SEED_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Maximum number of items in a batch of claims, look-ups, releases, acks, or groups of messages.
+pub(crate) const BATCH_ITEMS_MAX: usize = 512;
+/// How long a batch waits for an earlier one, and so for further items.
+pub(crate) const BATCH_WAIT: Duration = Duration::from_millis(2);
+/// Maximum number of items queued for batching.
+pub(crate) const BATCH_QUEUE_MAX: usize = 16_384;
+/// Maximum number of batches in flight, for each kind of request.
+pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 16;
+/// Maximum number of attempts for one batch of releases.
+pub(crate) const RELEASE_ATTEMPTS_MAX: u32 = 4;
+/// Pause between two attempts to release a session.
+pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Maximum number of fetches in flight, over all connections of a lane.
+pub(crate) const FETCHES_IN_FLIGHT_MAX: usize = 256;
+
+/// Bytes of the directory's messages that wait behind earlier ones of their conversation. Further
+/// sends fail.
+pub(crate) const UNSENT_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Maximum number of messages that one conversation has in flight.
+pub(crate) const GROUP_MESSAGES_MAX: usize = 256;
+/// A group of messages with this many bytes gets no further one.
+pub(crate) const GROUP_BYTES_MAX: usize = 1024 * 1024;
+/// Sessions that a gateway of the directory looks up at a time, after a gap in its events.
+pub(crate) const SESSION_CHECKS_IN_FLIGHT_MAX: usize = 1_024;
+/// How often a watch of the directory locates all its users. The stream of a node that is cut off
+/// stays open, and is silent.
+pub(crate) const PRESENCE_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// A watch locates its users again this long after the end of a gateway. The leader of a shard may
+/// have learned of the end later than the node of the stream.
+pub(crate) const EXPIRY_RECHECK_DELAY: Duration = Duration::from_millis(500);
+
+const _: () = assert!(BATCH_ITEMS_MAX <= limits::ITEMS_PER_BATCH_MAX);
+// A batch of claims with the longest push tokens fits into a request.
+const _: () = assert!(
+    BATCH_ITEMS_MAX * (limits::PUSH_TOKEN_BYTES_MAX + limits::ENVELOPE_BYTES_MAX)
+        <= limits::REQUEST_BYTES_MAX
+);
+const _: () = assert!(GROUP_MESSAGES_MAX <= limits::ITEMS_PER_BATCH_MAX);
+const _: () = assert!(2 * GROUP_BYTES_MAX <= limits::REQUEST_BYTES_MAX);
 // Several calls of the largest size fit into a pipeline.
 const _: () = assert!(PIPELINE_ITEMS_MAX >= 4 * limits::ITEMS_PER_BATCH_MAX);
 const _: () = assert!(PIPELINE_BYTES_MAX >= 4 * limits::REQUEST_BYTES_MAX);

@@ -36,6 +36,9 @@ const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// HTTP/2 flow control window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
+/// What the requests in a pipe have in place of an address.
+const PIPE_AUTHORITY: &str = "own-node:1";
+
 /// A store node, as one lane uses it.
 ///
 /// It has two connections, one for the pipelines and one for all other calls, so that
@@ -143,6 +146,8 @@ impl NodeClient {
 }
 
 fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Error> {
+    let pipe = options.own_node.as_ref().map(|node| node.pipe.clone());
+    let address = if pipe.is_some() { PIPE_AUTHORITY } else { address };
     let invalid =
         || Error::rejected("ADDRESS", format!("invalid address `{address}`: expected host:port"));
     // The port is required: HTTP's default port is never right here.
@@ -155,7 +160,7 @@ fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Er
     let (timeout, credentials) = (options.connect_timeout, &options.credentials);
     let endpoint = switchboard_transport::endpoint(address, timeout, keep_alive, credentials)
         .map_err(|_| invalid())?;
-    Ok(endpoint.windows(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES))
+    Ok(endpoint.through_pipe(pipe).windows(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES))
 }
 
 #[cfg(test)]

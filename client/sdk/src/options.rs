@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use switchboard_transport::{Credentials, InProcessNetwork};
+use switchboard_transport::{Credentials, InProcessNetwork, PipeConnector};
+use tokio_util::sync::CancellationToken;
 
 /// Settings of a [`Client`](crate::Client).
 #[derive(Debug, Clone)]
@@ -28,6 +29,14 @@ pub struct ClientOptions {
     pub(crate) credentials: Credentials,
     pub(crate) local: InProcessNetwork,
     pub(crate) has_stream_per_runtime: bool,
+    pub(crate) own_node: Option<OwnNode>,
+}
+
+/// A store node in the client's own process.
+#[derive(Debug, Clone)]
+pub(crate) struct OwnNode {
+    pub(crate) pipe: PipeConnector,
+    pub(crate) stop: CancellationToken,
 }
 
 // The trait objects inside rustls's settings hide these traits. A panic cannot leave the options half
@@ -48,6 +57,7 @@ impl Default for ClientOptions {
             credentials: Credentials::default(),
             local: InProcessNetwork::default(),
             has_stream_per_runtime: false,
+            own_node: None,
         }
     }
 }
@@ -64,6 +74,15 @@ impl ClientOptions {
     #[must_use]
     pub fn with_in_process_network(mut self, local: InProcessNetwork) -> Self {
         self.local = local;
+        self
+    }
+
+    /// Sends all calls through `pipe` to a node in this process, which forwards them. The client stops
+    /// with `stop`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_own_node(mut self, pipe: PipeConnector, stop: CancellationToken) -> Self {
+        self.own_node = Some(OwnNode { pipe, stop });
         self
     }
 

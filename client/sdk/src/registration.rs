@@ -115,6 +115,7 @@ impl Lease {
 #[derive(Debug)]
 pub struct Registration {
     lease: watch::Receiver<Lease>,
+    failure: watch::Receiver<Option<Error>>,
     client: Client,
     stop: CancellationToken,
     task: JoinHandle<()>,
@@ -147,8 +148,9 @@ impl Registration {
         validate::register(&request)?;
         let (sender, lease) = watch::channel(Lease::NONE);
         let stop = CancellationToken::new();
-        let registration =
-            RegistrationTask { core: client.core().clone(), request, load, lease: sender };
+        let (last_failure, failure) = watch::channel(None);
+        let core = client.core().clone();
+        let registration = RegistrationTask { core, request, load, lease: sender, last_failure };
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
             let client_stop = registration.core.stop.clone();
@@ -160,13 +162,18 @@ impl Registration {
             }
             registration.publish_lost_lease();
         });
-        Ok(Self { lease, client, stop, task })
+        Ok(Self { lease, failure, client, stop, task })
     }
 
     /// Subscribes to the lease. Receivers also see each new incarnation.
     #[must_use]
     pub fn lease(&self) -> watch::Receiver<Lease> {
         self.lease.clone()
+    }
+
+    /// Why the last failed attempt to register has failed.
+    pub(crate) fn watch_failure(&self) -> watch::Receiver<Option<Error>> {
+        self.failure.clone()
     }
 
     /// Stops renewing and ends the incarnation at the store. If the store does not answer within

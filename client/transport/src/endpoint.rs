@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tonic::transport::{Channel, Error};
 
-use crate::Credentials;
+use crate::{Credentials, PipeConnector};
 
 /// HTTP/2 pings on a connection that receives no data. A process that has lost its power or its
 /// network does not close its connections, so only an unanswered ping shows that the process is
@@ -23,6 +23,7 @@ pub struct KeepAlive {
 pub struct Endpoint {
     endpoint: tonic::transport::Endpoint,
     credentials: Credentials,
+    pipe: Option<PipeConnector>,
 }
 
 /// The endpoint of the process at `address`, which is `host:port`.
@@ -41,7 +42,7 @@ pub fn endpoint(
         .http2_keep_alive_interval(keep_alive.interval)
         .keep_alive_timeout(keep_alive.timeout)
         .keep_alive_while_idle(true);
-    Ok(Endpoint { endpoint, credentials: credentials.clone() })
+    Ok(Endpoint { endpoint, credentials: credentials.clone(), pipe: None })
 }
 
 impl Endpoint {
@@ -53,6 +54,13 @@ impl Endpoint {
             .initial_stream_window_size(stream_bytes)
             .initial_connection_window_size(connection_bytes);
         self
+    }
+
+    /// Makes [`Self::connect_lazy`] open a pipe instead of a socket.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn through_pipe(self, pipe: Option<PipeConnector>) -> Self {
+        Self { pipe, ..self }
     }
 
     /// Sets how long a call may take. Default: no limit.
@@ -83,6 +91,9 @@ impl Endpoint {
     /// Returns a channel that connects at its first use, and again after a failure.
     #[must_use]
     pub fn connect_lazy(&self) -> Channel {
+        if let Some(pipe) = &self.pipe {
+            return self.endpoint.connect_with_connector_lazy(pipe.clone());
+        }
         match self.credentials.connector() {
             Some(connector) => self.endpoint.connect_with_connector_lazy(connector),
             None => self.endpoint.connect_lazy(),

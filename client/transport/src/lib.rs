@@ -21,6 +21,7 @@ mod credentials;
 mod endpoint;
 mod in_process_network;
 mod inbound_streams;
+mod pipe;
 mod retries;
 mod streams;
 mod text_file;
@@ -31,6 +32,8 @@ pub use in_process_network::{
     InProcessNetwork, IncomingMessages, LocalFunction, LocalStream, Responder,
 };
 pub use inbound_streams::{InboundStream, InboundStreams};
+#[doc(hidden)]
+pub use pipe::PipeConnector;
 pub use retries::{Backoff, PooledRequestId, RequestIdPool};
 pub use streams::{
     RequestQueue, RequestSource, RequestStream, StreamService, for_each_response, open_stream,

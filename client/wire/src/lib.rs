@@ -1,9 +1,10 @@
-//! The engine's values as messages of the protocol, and back. The node and the SDK use this at their
+//! The engine's values and sessions as messages of the protocol, and back. The node and the SDK use this at their
 //! borders: each `encode_*` returns a message, and each `decode_*` a type of the engine.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "no stable API, and most names say all")]
 
+mod sessions;
 mod values;
 mod writes;
 
@@ -11,6 +12,10 @@ use switchboard_api::limits as contract;
 use switchboard_engine::limits as engine_limits;
 
 pub use self::{
+    sessions::{
+        decode_device, decode_message, decode_message_kind, decode_session, encode_device,
+        encode_policy,
+    },
     values::{
         decode_change, decode_key, decode_kind, decode_value, encode_change, encode_key,
         encode_kind,
@@ -23,4 +28,6 @@ const _: () = {
     assert!(contract::FIELDS_BYTES_MAX == engine_limits::FIELDS_BYTES_MAX);
     assert!(contract::VALUE_KEY_BYTES_MAX == engine_limits::VALUE_KEY_BYTES_MAX);
     assert!(contract::NAMESPACE_BYTES_MAX == engine_limits::NAMESPACE_BYTES_MAX);
+    assert!(contract::WATCH_USERS_MAX == engine_limits::WATCHED_USERS_MAX);
+    assert!(contract::ACCESS_USERS_OF_BACK_END_MAX == engine_limits::SENDER_RULES_MAX);
 };

@@ -4,7 +4,7 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use super::{
     AsyncValueWatch, AsyncValues, BackendFuture, Store, StoreError, ValueBackend, ValueError,
-    Values, process::unblock, scope::ValueScope, values::check_reply,
+    Values, directory::Directory, process::unblock, scope::ValueScope, values::check_reply,
 };
 use crate::{Command, Expiry, Value, ValueKey, ValueReply};
 
@@ -45,6 +45,18 @@ impl From<Store> for AsyncValues {
     }
 }
 
+impl From<AsyncStore> for Directory {
+    fn from(store: AsyncStore) -> Self {
+        store.directory()
+    }
+}
+
+impl From<Store> for Directory {
+    fn from(store: Store) -> Self {
+        AsyncStore::from(store).into()
+    }
+}
+
 impl Deref for AsyncStore {
     type Target = AsyncValues;
 
@@ -54,6 +66,12 @@ impl Deref for AsyncStore {
 }
 
 impl AsyncStore {
+    /// The session directory and the offline queue. Like a clone, it keeps the store open.
+    #[must_use]
+    pub fn directory(&self) -> Directory {
+        Directory::new(self.store.directory.clone()).keep_alive(self.store.clone())
+    }
+
     /// Selects the namespace for all methods but [`Self::run`].
     #[must_use]
     pub fn in_namespace(&self, namespace: impl AsRef<[u8]>) -> Self {

@@ -26,10 +26,10 @@ use parking_lot::Mutex;
 use self::dropped_writes::{CallResult, DroppedWrites};
 use super::{
     CommitMode, GROUP, StoreError, checkpointer::StoreCheckpointer, error::has_left_log_unchanged,
-    process::OwnerProcess, time::StoreTime,
+    process::OwnerProcess, session_listeners::SessionListeners, time::StoreTime,
 };
 use crate::{
-    Clock, Command, CommandStatus, DeviceId, EntryBuilder, EntryPayload, Reply, Shard,
+    Clock, Command, CommandStatus, DeviceId, EntryBuilder, EntryPayload, Page, Reply, Shard,
     ValueOperation,
     limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
     log::{AppendError, Log, Record},
@@ -42,7 +42,8 @@ pub(super) struct Committer {
     unchecked_bytes: AtomicUsize,
     pub(super) checkpointer: StoreCheckpointer,
     pub(super) log: Log,
-    shard: Arc<Shard>,
+    pub(super) shard: Arc<Shard>,
+    pub(super) listeners: Arc<SessionListeners>,
     pub(super) time: StoreTime,
     queue: SegQueue<QueuedCall>,
     pub(super) dropped_writes: DroppedWrites,
@@ -107,6 +108,7 @@ impl Committer {
             log,
             time: StoreTime::new(clock, shard.clone()),
             shard,
+            listeners: Arc::default(),
             queue: SegQueue::new(),
             dropped_writes: DroppedWrites::default(),
             commit_lock: Mutex::new(()),
@@ -198,6 +200,19 @@ impl Committer {
         self.shard.try_apply_mapped(reading.log_time_ms, command, may_wait)
     }
 
+    /// Queues commands, which are committed even if the receiver is dropped. Never blocks its thread
+    /// while the store has a commit thread.
+    pub(super) fn submit(&self, commands: Vec<Command>) -> async_channel::Receiver<CallResult> {
+        let needs_space = commands.iter().any(|it| it.stores_data() && !self.may_use_reserve(it));
+        self.enqueue(QueuedCall { needs_space, ..QueuedCall::new(commands) })
+    }
+
+    /// A device has to connect before it can acknowledge its messages, which frees space.
+    fn may_use_reserve(&self, command: &Command) -> bool {
+        let Command::ClaimWithToken(login) = command else { return false };
+        self.shard.stat(&login.claim.device).messages > 0 && self.log.check_spare_room().is_ok()
+    }
+
     fn enqueue(&self, call: QueuedCall) -> async_channel::Receiver<CallResult> {
         let (caller, result) = async_channel::bounded(1);
         self.queue.push(QueuedCall { caller: Some(caller), ..call });
@@ -276,14 +291,14 @@ impl Committer {
             let mut builder = EntryBuilder::new(reading.log_time_ms);
             let pushed = builder.push(&Command::CorrectDate(correction));
             debug_assert!(pushed.is_ok(), "every correction is valid");
-            self.append_and_apply(builder.finish())?;
+            self.append_and_apply(&builder.finish())?;
             self.time.alarms.fetch_add(1, Ordering::Relaxed);
             reading = self.time.read();
         }
-        self.append_and_apply(build(reading.log_time_ms))
+        self.append_and_apply(&build(reading.log_time_ms))
     }
 
-    fn append_and_apply(&self, payload: Bytes) -> CallResult {
+    fn append_and_apply(&self, payload: &Bytes) -> CallResult {
         if self.mode != CommitMode::ReadOnly && self.log.lacks_descriptor_for(payload.len()) {
             return Err(StoreError::Refused { status: CommandStatus::Overloaded });
         }
@@ -298,9 +313,12 @@ impl Committer {
             CommitMode::ReadOnly => apply_after(&|_| Ok(())),
             CommitMode::Mapped => {
                 self.unchecked_bytes.fetch_add(payload.len(), Ordering::Relaxed);
-                self.shard.apply_mapped_entry(payload)
+                self.shard.apply_mapped_entry(payload.clone())
             }
         };
+        if let Ok(replies) = &applied {
+            self.listeners.note_entry(payload, replies);
+        }
         applied.inspect_err(|error| {
             if !matches!(error, StoreError::Append(error) if has_left_log_unchanged(error)) {
                 self.is_closed.store(true, Ordering::Relaxed);
@@ -322,6 +340,17 @@ impl Committer {
         if self.tick_if_room().is_err() {
             self.time.hold(self.time.read().log_time_ms);
         }
+    }
+
+    pub(super) fn fetch(
+        &self,
+        device: &DeviceId,
+        after_seq: u64,
+        messages_max: usize,
+        bytes_max: usize,
+    ) -> Result<Page, StoreError> {
+        let now_ms = self.prepare_mailbox_read(device)?;
+        Ok(self.shard.fetch_at(device, after_seq, messages_max, bytes_max, now_ms)?)
     }
 
     /// Returns the log time for a read of a mailbox. First lets the log pass the expiries in it.
@@ -431,7 +460,7 @@ fn take_entry(
 
 /// True for a message and for a large value, which are read from the log.
 fn is_read_later(command: &Command) -> bool {
-    matches!(command, Command::Enqueue(_))
+    matches!(command, Command::Enqueue(_) | Command::EnqueueFromUser(_))
         || command.value_writes().iter().any(|write| write.large_value().is_some())
 }
 

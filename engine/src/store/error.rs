@@ -84,6 +84,16 @@ pub enum StoreError {
     Closed,
 }
 
+impl StoreError {
+    pub(super) fn may_have_taken_effect(&self) -> bool {
+        match self {
+            Self::Append(error) => !has_left_log_unchanged(error),
+            Self::Apply(_) | Self::Closed => true,
+            _ => false,
+        }
+    }
+}
+
 /// Why a call on values has failed. Nothing has changed, unless [`Self::may_have_taken_effect`].
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -176,8 +186,7 @@ impl ValueError {
     pub fn may_have_taken_effect(&self) -> bool {
         match self {
             Self::Cluster(cause) => cause.is::<UnknownOutcomeError>(),
-            Self::Store(StoreError::Append(error)) => !has_left_log_unchanged(error),
-            Self::Store(StoreError::Apply(_) | StoreError::Closed) => true,
+            Self::Store(error) => error.may_have_taken_effect(),
             _ => false,
         }
     }

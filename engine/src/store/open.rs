@@ -8,6 +8,7 @@ use super::{
     CommitMode, Durability, GROUP, Options, Store, StoreError, StoreOpenError,
     checkpointer::StoreCheckpointer,
     committer::Committer,
+    embedded_directory::EmbeddedDirectory,
     process::OwnerProcess,
     threads::{StoreThreads, wake_channel},
     upkeep::StoreUpkeep,
@@ -91,6 +92,7 @@ impl Store {
             upkeep: StoreUpkeep::new(shard.clone(), committer.clone(), dir, options).into(),
             shard: shard.clone(),
             for_watches: Arc::new(Mutex::new(Some(committer.clone()))),
+            directory: EmbeddedDirectory::new(committer.clone(), options.clock.clone()),
             committer: committer.clone(),
             update_turns: Default::default(),
             pooled_reads: Arc::default(),
@@ -152,6 +154,7 @@ impl Store {
         if self.for_watches.lock().take().is_none() {
             return Ok(());
         }
+        self.directory.close();
         let repaired = self.upkeep.file_watch.repair();
         self.committer.checkpointer.cancel_unless_overdue();
         self.threads.stop();

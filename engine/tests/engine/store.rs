@@ -3,6 +3,7 @@
 mod accidents;
 mod calls;
 mod clocks;
+mod directory;
 mod disk_use;
 #[cfg(unix)]
 mod forks;

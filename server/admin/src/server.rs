@@ -14,6 +14,7 @@ use switchboard_messaging::{Messaging, messaging_rpcs, offer_calls};
 use switchboard_node::{PeerNodes, StoreNode, build_grpc_server};
 use switchboard_raft::Node;
 use switchboard_service::Readiness;
+use switchboard_transport::PipeConnector;
 use tokio::{net::TcpListener, task::JoinHandle};
 
 use crate::{admin::Admin, limits, rpcs::admin_rpcs};
@@ -37,6 +38,7 @@ pub struct StoreServer {
     yields_to_claims: bool,
     has_founded_alone: bool,
     grpc: JoinHandle<Result<(), tonic::transport::Error>>,
+    pipe_connector: PipeConnector,
 }
 
 impl std::fmt::Debug for StoreServer {
@@ -88,6 +90,7 @@ async fn launch(
     let mut rpcs = messaging_rpcs(&messaging);
     rpcs.extend(admin_rpcs(&admin));
     let grpc = build_grpc_server(&store, rpcs, &readiness, config.accepted.clone());
+    let pipe_connector = grpc.pipe_connector();
     let grpc = match (config.extend_grpc)(grpc) {
         Ok(grpc) => tokio::spawn(grpc.serve(listener, store.shutdown.token())),
         Err(error) => {
@@ -107,6 +110,7 @@ async fn launch(
         yields_to_claims: defers,
         has_founded_alone,
         grpc,
+        pipe_connector,
     };
     match founding_wait.filter(|_| open_node::is_new(server.store.replicas.raft())) {
         Some(wait) => found_unless_claimed(server, &config, wait).await,
@@ -161,6 +165,12 @@ impl StoreServer {
     #[must_use]
     pub fn node(&self) -> &Arc<StoreNode> {
         &self.store
+    }
+
+    /// Lets a program that contains the node make any rpc, without a socket or a certificate.
+    #[must_use]
+    pub fn pipe_connector(&self) -> &PipeConnector {
+        &self.pipe_connector
     }
 
     /// The parts that serve operators.

@@ -234,7 +234,7 @@ pub(crate) mod tests {
     use switchboard_store::{StoreConfig, StoreServer};
 
     use super::*;
-    use crate::{connection::CloseReason, limits::BATCH_QUEUE_MAX, tokens::TokenVerifier};
+    use crate::{connection::CloseReason, tokens::TokenVerifier};
 
     /// Starts a real store with two shards.
     pub(crate) async fn start_store(data: &std::path::Path) -> (StoreServer, Client) {
@@ -305,7 +305,7 @@ pub(crate) mod tests {
         let (missed, read) = (register(), register());
         let ids = [&missed, &read].map(|connection| connection.handle.connection_id);
         // The queue fills up, because the batcher cannot run until this test yields.
-        for _ in 0..BATCH_QUEUE_MAX {
+        for _ in 0..switchboard_sdk::session_calls::SessionCalls::QUEUED_MAX {
             gateway.store.try_release(missed.handle.release_item(), |_| {});
         }
         missed.release(true);

@@ -192,8 +192,6 @@ pub(crate) const KEY_REQUESTS_PER_USER_MAX: u32 = 32;
 pub(crate) const KEY_REQUESTS_PER_USER_WHEN_BUSY: u32 = 2;
 /// The retry delay for a device when no slot for a key request is free.
 pub(crate) const KEY_REQUEST_RETRY_AFTER: Duration = Duration::from_millis(250);
-/// Maximum number of fetches in flight, over all connections.
-pub(crate) const FETCHES_IN_FLIGHT_MAX: usize = 256;
 /// Maximum number of remembered early acks: seqs that the device acknowledged individually before
 /// this connection delivered them.
 pub(crate) const EARLY_ACK_SEQS_MAX: usize = wire::ACK_SEQS_MAX;
@@ -266,20 +264,8 @@ pub(crate) const DIRECT_RECEIPTS_RECEIVED_MAX: usize = 128;
 /// Maximum number of direct receipts and answers queued for one Route stream.
 pub(crate) const RELAYED_QUEUED_MAX: usize = 16_384;
 
-// Batched requests to the store: claims, releases and acks of all connections.
-
-/// Maximum number of items in a batch.
-pub(crate) const BATCH_ITEMS_MAX: usize = 512;
-/// How long a batch waits for an earlier one, and so for further items.
-pub(crate) const BATCH_WAIT: Duration = Duration::from_millis(2);
-/// Maximum number of items queued for batching.
-pub(crate) const BATCH_QUEUE_MAX: usize = 16_384;
-/// Maximum number of batches in flight, for each kind of request.
-pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 16;
-/// Maximum number of attempts to release a session.
-pub(crate) const RELEASE_ATTEMPTS_MAX: u32 = 4;
-/// Pause between two attempts to release a session.
-pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Maximum number of mailboxes in one request of the reconciliation.
+pub(crate) const RECONCILE_BATCH_MAX: usize = 512;
 
 // Route streams to chats.
 
@@ -490,12 +476,7 @@ const _: () = {
         SEND_BYTES_PENDING_MAX + 2 * ROUTE_ITEMS_MAX * wire::ENVELOPE_BYTES_MAX
             <= wire::REQUEST_BYTES_MAX
     );
-    assert!(BATCH_ITEMS_MAX <= wire::ITEMS_PER_BATCH_MAX);
-    // A batch of claims with the longest push tokens fits into a request.
-    assert!(
-        BATCH_ITEMS_MAX * (wire::PUSH_TOKEN_BYTES_MAX + wire::ENVELOPE_BYTES_MAX)
-            <= wire::REQUEST_BYTES_MAX
-    );
+    assert!(RECONCILE_BATCH_MAX <= wire::ITEMS_PER_BATCH_MAX);
     assert!(NOTICES_BATCH_MAX <= wire::ITEMS_PER_BATCH_MAX);
     assert!(SIGNALS_BATCH_MAX <= wire::ITEMS_PER_BATCH_MAX);
     // Signals leave room for the largest message.

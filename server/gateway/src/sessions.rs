@@ -25,6 +25,5 @@ pub(crate) mod receipt_relay;
 pub(crate) mod reconciliation;
 pub(crate) mod replacement_notices;
 pub(crate) mod reports;
-mod request_batcher;
 pub(crate) mod signal_relay;
 pub(crate) mod store_requests;

@@ -17,6 +17,7 @@ use switchboard_engine::{
     FORMAT_MUTES, SenderAccess, Shard, limits as engine_limits,
 };
 use switchboard_node::Replicas;
+use switchboard_wire::encode_policy;
 use tonic::Status;
 
 use crate::{
@@ -90,8 +91,8 @@ impl AccessLists {
         Ok(v1::GetAccessResponse {
             entries: entries.take(ACCESS_PAGE_ENTRIES_MAX).collect(),
             more,
-            policy: policy_message(status.policy).into(),
-            default_policy: policy_message(self.default_policy).into(),
+            policy: encode_policy(status.policy).into(),
+            default_policy: encode_policy(self.default_policy).into(),
             version: status.version,
             budget_factor: status.budget_factor,
             debts_ns: status.debts_ns.into(),
@@ -179,14 +180,6 @@ fn build_command(user: Bytes, command: AccessCommand) -> Result<Command, ItemSta
     let command = Command::Access(user, command);
     command.check().map_err(errors::item_status)?;
     Ok(command)
-}
-
-fn policy_message(policy: AccessPolicy) -> v1::AccessPolicy {
-    match policy {
-        AccessPolicy::Everybody => v1::AccessPolicy::Everybody,
-        AccessPolicy::AllowedOnly => v1::AccessPolicy::AllowedOnly,
-        _ => v1::AccessPolicy::ClusterDefault,
-    }
 }
 
 const _: () = {

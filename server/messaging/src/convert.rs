@@ -2,38 +2,17 @@
 
 use bytes::Bytes;
 use switchboard_api::v1::{self, DeviceRef, SessionInfo, message, register_request};
-use switchboard_engine::{
-    AccessStatus, DeviceId, GatewayKind, MessageKind, Session, StoredMessage,
-};
-
-/// Converts a device that was validated before. Without validation, a missing device or an invalid
-/// number would become device 0, which the engine refuses.
-pub(crate) fn device_id(device: Option<DeviceRef>) -> DeviceId {
-    let DeviceRef { user, device } = device.unwrap_or_default();
-    DeviceId { user, device: u16::try_from(device).unwrap_or(0) }
-}
-
-/// Converts the engine's id of a device to its message.
-pub fn device_ref(device: DeviceId) -> DeviceRef {
-    DeviceRef { user: device.user, device: u32::from(device.device) }
-}
+use switchboard_engine::{AccessStatus, GatewayKind, MessageKind, Session, StoredMessage};
+use switchboard_wire::encode_device;
 
 pub(crate) fn session_info(session: Session) -> SessionInfo {
     SessionInfo {
-        device: Some(device_ref(session.device)),
+        device: Some(encode_device(session.device)),
         gateway_id: session.gateway_id,
         incarnation: session.incarnation,
         connection_id: session.connection_id,
         epoch: session.epoch,
         connected_at_ms: session.connected_at_ms,
-    }
-}
-
-/// Converts a kind of message that was validated before.
-pub(crate) fn message_kind(kind: i32) -> MessageKind {
-    match message::Kind::try_from(kind) {
-        Ok(message::Kind::Receipt) => MessageKind::Receipt,
-        Ok(message::Kind::Content) | Err(_) => MessageKind::Content,
     }
 }
 
@@ -44,7 +23,7 @@ pub(crate) fn message(stored: StoredMessage, franking_tag: Bytes, is_muted: bool
     };
     v1::Message {
         message_id: Bytes::copy_from_slice(&stored.message_id),
-        from: Some(device_ref(stored.from)),
+        from: Some(encode_device(stored.from)),
         seq: stored.seq,
         enqueued_at_ms: stored.enqueued_at_ms,
         expires_at_ms: stored.expires_at_ms,

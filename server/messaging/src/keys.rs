@@ -16,6 +16,7 @@ use switchboard_engine::{
     ClaimKey, ClaimedKey, Command, DeviceId, KeyClaimReply, PublishKeys, Reply,
 };
 use switchboard_node::{Replicas, check_owner};
+use switchboard_wire::decode_device;
 use tonic::Status;
 
 use crate::{
@@ -54,7 +55,7 @@ impl KeyDirectory {
         &self,
         request: v1::PublishKeysRequest,
     ) -> Result<v1::PublishKeysResponse, Status> {
-        let device = convert::device_id(request.device);
+        let device = decode_device(request.device);
         let user = device.user.clone();
         let mut status = ItemStatus::Ok;
         if let Some(keys) = request.keys {
@@ -74,11 +75,11 @@ impl KeyDirectory {
         &self,
         request: v1::ClaimKeysRequest,
     ) -> Result<v1::ClaimKeysResponse, Status> {
-        let claimer = convert::device_id(request.claimer);
+        let claimer = decode_device(request.claimer);
         let request_id = validate::message_id(&request.request_id).unwrap_or_default();
         let device = |number: u32| {
             let user = request.user.clone();
-            convert::device_id(Some(DeviceRef { user, device: number }))
+            decode_device(Some(DeviceRef { user, device: number }))
         };
         let mut results = BTreeMap::new();
         let mut devices = request.devices;

@@ -36,7 +36,6 @@ mod sessions;
 
 pub use self::{
     batches::BatchRequest,
-    convert::device_ref,
     leases::Leases,
     local_calls::offer_calls,
     messaging::{Messaging, MessagingOptions},

@@ -20,6 +20,7 @@ use switchboard_engine::{AccessPolicy, Ack, Command, Position, Purge, Reply, Sha
 use switchboard_node::{BatchProposal, Leaders, PeerNodes, Replicas, check_owner, propose};
 use switchboard_raft::Consistency;
 use switchboard_service::Shutdown;
+use switchboard_wire::decode_device;
 use tonic::Status;
 
 use crate::{batches::BatchRequest as _, convert, errors, proposals::status_of};
@@ -56,7 +57,7 @@ impl Mailboxes {
         &self,
         request: v1::FetchRequest,
     ) -> Result<v1::FetchResponse, Status> {
-        let device = convert::device_id(request.device);
+        let device = decode_device(request.device);
         let group = self.replicas.replica_for_user(&device.user)?;
         group
             .barrier(Consistency::Lease)
@@ -113,7 +114,7 @@ impl Mailboxes {
         if let Err(fault) = validate::device("device", item.device.as_ref()) {
             return v1::StatRequest::status_only_result(fault.status());
         }
-        let device = convert::device_id(item.device);
+        let device = decode_device(item.device);
         // A learner does not have every mailbox yet.
         let group = self.replicas.shard_for(&device.user).filter(|group| !group.is_learner());
         let Some(group) = group else {
@@ -159,7 +160,7 @@ impl Mailboxes {
         let command = |item: v1::ack_request::Item| {
             validate::ack_item(&item).map_err(|fault| fault.status())?;
             let v1::ack_request::Item { device, epoch, up_to_seq, seqs } = item;
-            Ok(Command::Ack(Ack { device: convert::device_id(device), epoch, up_to_seq, seqs }))
+            Ok(Command::Ack(Ack { device: decode_device(device), epoch, up_to_seq, seqs }))
         };
         let wait_max = Duration::from_millis(request.wait_ms_max.into());
         let commands = request.items.into_iter().map(command);
@@ -181,7 +182,7 @@ impl Mailboxes {
         request: v1::PurgeRequest,
     ) -> Result<v1::PurgeResponse, Status> {
         let v1::PurgeRequest { device, reason } = request;
-        let device = convert::device_id(device);
+        let device = decode_device(device);
         let group = self.replicas.replica_for_user(&device.user)?;
         let command = Command::Purge(Purge { device, reason: reason.clone().into() });
         let Reply::Purged(purged) = propose(&group, command).await? else {

@@ -7,6 +7,7 @@ mod error;
 mod formation;
 mod growth;
 mod limits;
+mod node_client;
 mod options;
 mod peers;
 mod store;
@@ -15,8 +16,9 @@ mod supervisor;
 pub use switchboard_admin::backup_file::BackupFileError;
 #[doc(no_inline)]
 pub use switchboard_engine::{
-    AsyncValueWatch, AsyncValues, Batch, DirectoryKind, Expiry, UpdateExpiry, Value, ValueChange,
-    ValueError, ValueEvent, WrongDirectory,
+    AccessPolicy, AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError,
+    DirectoryKind, Expiry, MessageKind, UpdateExpiry, Value, ValueChange, ValueError, ValueEvent,
+    WrongDirectory, directory,
 };
 
 pub use self::{

@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr, ops::Deref, path::Path, sync::Arc, time::Duration};
 
-use switchboard_engine::AsyncValues;
+use switchboard_engine::{AsyncValues, Directory};
 
 use crate::{
     BackupFileError, ClusterError, ClusterOptions, backend::NodeBackend, backup,
@@ -34,6 +34,13 @@ impl ReplicatedStore {
         let running = Arc::new(RunningNode::start(options).await?);
         let backend = NodeBackend { running: running.clone(), age_max: None };
         Ok(Self { running, values: AsyncValues::new(Arc::new(backend)) })
+    }
+
+    /// The session directory and the offline queue. Like a clone, it shares the node. The program has
+    /// every role, so it can revoke and erase too.
+    #[must_use]
+    pub fn directory(&self) -> Directory {
+        self.running.client.get().directory().keep_alive(self.running.clone())
     }
 
     /// The same values, but `get` answers from this node's replica while that is at most `age_max`
@@ -86,8 +93,8 @@ impl ReplicatedStore {
         self.running.stopped().await
     }
 
-    /// Hands the leadership of its shards to other nodes, finishes the calls in flight, and frees the
-    /// port and the directory. Later calls on clones fail.
+    /// Closes its gateways, hands the leadership of its shards to other nodes, finishes the calls on values
+    /// in flight, and frees the port and the directory. Later calls on clones fail.
     ///
     /// # Errors
     /// If the node has failed before, if its log cannot be synced, or if calls were cut off after 10 s.
@@ -117,6 +124,12 @@ impl Deref for ReplicatedStore {
 impl From<ReplicatedStore> for AsyncValues {
     fn from(store: ReplicatedStore) -> Self {
         store.values
+    }
+}
+
+impl From<ReplicatedStore> for Directory {
+    fn from(store: ReplicatedStore) -> Self {
+        store.directory()
     }
 }
 

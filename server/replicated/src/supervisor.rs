@@ -13,7 +13,9 @@ use switchboard_service::{Readiness, bind};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{ClusterError, ClusterOptions, formation::Formation, growth};
+use crate::{
+    ClusterError, ClusterOptions, formation::Formation, growth, node_client::NodeClientSlot,
+};
 
 /// Weak, so that a handle which outlives `close` does not keep the directory.
 struct NodeParts {
@@ -21,6 +23,7 @@ struct NodeParts {
     admin: Weak<Admin>,
     readiness: Readiness,
     address: SocketAddr,
+    client: Arc<NodeClientSlot>,
 }
 
 /// A node that serves. Dropping it begins the shutdown.
@@ -29,6 +32,7 @@ pub(crate) struct RunningNode {
     pub(crate) admin: Weak<Admin>,
     readiness: Readiness,
     pub(crate) address: SocketAddr,
+    pub(crate) client: Arc<NodeClientSlot>,
     stop: CancellationToken,
     /// Set when the port and the directory are free.
     end: watch::Receiver<Option<Result<(), ClusterError>>>,
@@ -46,8 +50,8 @@ impl RunningNode {
             report_end.send_replace(Some(Box::pin(run(&options, &token, report_start)).await));
         });
         match started.await {
-            Ok(NodeParts { node, admin, readiness, address }) => {
-                Ok(Self { node, admin, readiness, address, stop, end, _stops_on_drop })
+            Ok(NodeParts { node, admin, readiness, address, client }) => {
+                Ok(Self { node, admin, readiness, address, client, stop, end, _stops_on_drop })
             }
             Err(_) => Err(wait_for_end(end).await.err().unwrap_or(ClusterError::Closed)),
         }
@@ -89,12 +93,17 @@ async fn run(
     let source_lock = growth::import_store(options).await?;
     let listener =
         bind("listen", config.listen).map_err(|error| ClusterError::Open(Arc::new(error)))?;
+    let local = config.local.clone();
     let started = start_node(config, listener).await;
     let mut server = started.map_err(|error| explain_start_error(error, options))?;
     // If the runtime ends, this task is dropped, and later calls must be refused.
     let _refuses_calls_on_drop = server.node().shutdown.token().drop_guard();
-    let served =
-        stop.run_until_cancelled(serve(&mut server, options, source_lock, report_start)).await;
+    let client = Arc::new(NodeClientSlot::new(&server, local));
+    let serving = serve(&mut server, options, source_lock, client.clone(), report_start);
+    let served = stop.run_until_cancelled(serving).await;
+    if served.is_none() {
+        client.close_gateways().await;
+    }
     let closed = server.close().await;
     served.map_or(closed.map_err(|it| ClusterError::Failed { reason: it.reason }), Err)
 }
@@ -104,6 +113,7 @@ async fn serve(
     server: &mut StoreServer,
     options: &ClusterOptions,
     source_lock: Option<FileLock>,
+    client: Arc<NodeClientSlot>,
     report_start: oneshot::Sender<NodeParts>,
 ) -> ClusterError {
     let formation = Formation::new(server, options);
@@ -120,6 +130,7 @@ async fn serve(
         admin: Arc::downgrade(server.admin()),
         readiness: server.readiness().clone(),
         address: server.addresses()[0].1,
+        client,
     };
     // Sending fails if the caller has left, which also stops the node.
     let _ = report_start.send(parts);

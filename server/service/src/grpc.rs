@@ -17,7 +17,8 @@ mod rpc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::net::TcpListener;
+use switchboard_transport::PipeConnector;
+use tokio::{io::DuplexStream, net::TcpListener, sync::mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Error, Server};
 use tonic_health::{ServingStatus, server::HealthReporter};
@@ -61,6 +62,8 @@ pub struct GrpcServer {
     readiness: Readiness,
     /// Ends the streams of health checks and reflection, which clients may keep open for days.
     end_streams: CancellationToken,
+    pipe_connector: PipeConnector,
+    pipes: mpsc::Receiver<DuplexStream>,
 }
 
 impl GrpcServer {
@@ -88,7 +91,24 @@ impl GrpcServer {
             .http2_keepalive_timeout(Some(options.ping_interval));
         let health_names = options.health_names.to_vec();
         let readiness = readiness.clone();
-        Self { server, accepted, dispatcher, health, health_names, readiness, end_streams }
+        let (pipe_connector, pipes) = PipeConnector::with_listener();
+        Self {
+            server,
+            accepted,
+            dispatcher,
+            health,
+            health_names,
+            readiness,
+            end_streams,
+            pipe_connector,
+            pipes,
+        }
+    }
+
+    /// Lets code in this process call the server, with every role.
+    #[must_use]
+    pub fn pipe_connector(&self) -> PipeConnector {
+        self.pipe_connector.clone()
     }
 
     /// Adds a service whose rpcs are in [`STANDARD_PERMISSIONS`].
@@ -116,7 +136,8 @@ impl GrpcServer {
         shutdown: CancellationToken,
     ) -> Result<(), Error> {
         let watch_certificate = certificate_expiry::watch(self.accepted.credentials.clone());
-        let incoming = incoming::accept_connections(listener, self.accepted);
+        let sockets = incoming::accept_connections(listener, self.accepted);
+        let incoming = futures::stream::select(sockets, incoming::accept_pipes(self.pipes));
         let serving = loop_servers::serve(self.server, self.dispatcher, incoming, shutdown.clone());
         let report = |is_ready| report_health(&self.health, &self.health_names, is_ready);
         // Every report is sent to the clients that watch the health status, so report only changes.

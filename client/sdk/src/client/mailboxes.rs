@@ -65,15 +65,22 @@ impl Client {
         enqueue_with_retries(items, &self.core.options, &budget, shard_map, send).await
     }
 
+    /// Makes single calls, because the store tells no chat process about the messages of a stream.
+    pub(crate) async fn enqueue_and_announce(
+        &self,
+        items: Vec<enqueue_request::Item>,
+    ) -> Result<Vec<enqueue_response::Result>, Error> {
+        let (method, request) = (MailboxService::Enqueue, |items| v1::EnqueueRequest { items });
+        let user: fn(&enqueue_request::Item) -> &[u8] = |item| user_of(item.to.as_ref());
+        self.core.call_by_node(method, AfterFailure, items, user, request).await
+    }
+
     async fn enqueue_once(
         &self,
         items: Vec<enqueue_request::Item>,
     ) -> Result<Vec<enqueue_response::Result>, Error> {
-        // The store announces only the messages of single calls.
         if items.iter().any(|item| item.is_from_user) {
-            let (method, request) = (MailboxService::Enqueue, |items| v1::EnqueueRequest { items });
-            let user: fn(&enqueue_request::Item) -> &[u8] = |item| user_of(item.to.as_ref());
-            return self.core.call_by_node(method, AfterFailure, items, user, request).await;
+            return self.enqueue_and_announce(items).await;
         }
         let (sender, receiver) = oneshot::channel();
         self.enqueue_then(items, |results| {

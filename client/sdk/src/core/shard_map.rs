@@ -89,6 +89,9 @@ impl ClientCore {
             if let Some(node) = nodes.get(address) {
                 return Some(node.clone());
             }
+            if self.options.own_node.is_some() {
+                return None;
+            }
             match NodeClient::new(
                 address,
                 Lane::HOME,

@@ -23,6 +23,7 @@ use tracing::{debug, info, warn};
 
 use super::{Lease, LeaseState, Load, lease_clock::LeaseClock, process_name::ProcessName};
 use crate::{
+    Error,
     core::{ClientCore, RetryPolicy},
     error,
     limits::{CLOCK_DIFFERENCE_MS_MAX, KEEP_ALIVES_IN_FLIGHT_MAX, REGISTER_QUIET_MAX},
@@ -34,6 +35,7 @@ pub(super) struct RegistrationTask {
     pub(super) request: RegisterRequest,
     pub(super) load: Box<dyn Fn() -> Load + Send + Sync>,
     pub(super) lease: watch::Sender<Lease>,
+    pub(super) last_failure: watch::Sender<Option<Error>>,
 }
 
 impl RegistrationTask {
@@ -114,7 +116,9 @@ impl RegistrationTask {
                 }
                 Ok(Err(status)) => {
                     debug!(node = node.health.address(), %status, "registration failed");
-                    is_rejected = error::from_status(&status).is_rejected();
+                    let error = error::from_status(&status);
+                    is_rejected = error.is_rejected();
+                    self.last_failure.send_replace(Some(error));
                     status.message().to_owned()
                 }
                 Err(_) => {

@@ -8,7 +8,7 @@ use super::MetaState;
 use crate::{
     command::{EndIncarnation, GatewayKind, RegisterGateway},
     format::FORMAT_REMOVED_GATEWAYS,
-    limits::GATEWAYS_MAX,
+    limits::{EMBEDDED_GATEWAY_ID, GATEWAYS_MAX},
     reply::{CommandStatus, RegisterReply},
 };
 
@@ -36,6 +36,10 @@ impl MetaState {
     /// Whether an incarnation is known to have ended. An incarnation that is newer than the latest
     /// known one has not ended.
     pub fn has_ended(&self, gateway_id: u32, incarnation: u64) -> bool {
+        // The program that held these connections ended before its store grew into a cluster.
+        if gateway_id == EMBEDDED_GATEWAY_ID {
+            return true;
+        }
         if let Some(cell) = self.other_cell_of(gateway_id) {
             return self.other_gateways.get(&cell).is_some_and(|it| incarnation <= it.version)
                 && self.gateway_address(gateway_id, incarnation).is_none();

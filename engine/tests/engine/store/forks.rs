@@ -5,12 +5,13 @@ use std::{
     panic::{self, AssertUnwindSafe},
     process::Command,
     thread,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use futures::executor::block_on;
 use switchboard_engine::{
-    AsyncStore, DeviceId, Durability, Options, Store, StoreError, ValueError, log::WriteMethod,
+    AsyncStore, Clock as _, DeviceId, DirectoryError, Durability, Options, Store, StoreError,
+    SystemClock, ValueError, directory::ConnectionEnd, log::WriteMethod,
 };
 
 use super::{message, values::SECOND};
@@ -225,5 +226,37 @@ fn children_come_and_go_while_the_parent_writes() {
         store.close().unwrap();
         let store = Store::open(&dir, small_options()).unwrap();
         assert_eq!(store.values().increment("n", 0, None).unwrap(), counted);
+    });
+}
+
+#[test]
+fn a_forked_child_cannot_use_the_directory_and_ends_no_session() {
+    run_alone("a_forked_child_cannot_use_the_directory_and_ends_no_session", || {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(&dir, Options::default()).unwrap();
+        let directory = store.directory();
+        let issued_at =
+            SystemTime::UNIX_EPOCH + Duration::from_millis(SystemClock::new().unix_ms());
+        let gateway = directory.gateway("edge").unwrap();
+        let bob = gateway.connect(("bob", 1), issued_at).unwrap();
+        let watch = directory.watch(["bob"]).unwrap();
+        let ((_gateway, bob, _watch), child) =
+            fork_with((gateway, bob, watch), |(gateway, bob, mut watch)| {
+                let errors = [
+                    bob.next().err(),
+                    bob.send(1, "bob", "").err(),
+                    watch.next().err(),
+                    directory.locate("bob").err(),
+                    directory.revoke("bob").err(),
+                    directory.gateway("other").err(),
+                    gateway.connect(("ann", 1), issued_at).err(),
+                    gateway.close().err(),
+                ];
+                assert!(errors.iter().all(|it| matches!(it, Some(DirectoryError::Forked))));
+                assert_eq!(bob.ended(), ConnectionEnd::Closed);
+            });
+        expect_success(child);
+        bob.send(1, "bob", "hello").unwrap();
+        assert_eq!(bob.next().unwrap().unwrap().body(), "hello");
     });
 }

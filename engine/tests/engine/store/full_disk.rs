@@ -1,10 +1,16 @@
 //! Another program has filled the disk to the last byte.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use futures::executor::block_on;
 use switchboard_engine::{
-    AsyncStore, Batch, DeviceId, Durability, Enqueue, ManualClock, Options, Store, ValueError,
+    AsyncStore, Batch, DeviceId, DirectoryError, Durability, Enqueue, ManualClock, Options, Store,
+    ValueError,
     fs::{FileHandle, FileLock, Files, OpenMode, RealFiles, sim::SimFiles},
     log::WriterMode,
 };
@@ -173,4 +179,27 @@ fn a_mapped_store_opens_on_a_full_disk() {
     assert!(store.delete("session").unwrap());
     store.close().unwrap();
     assert!(open(Options::default()).get("session").unwrap().is_none());
+}
+
+#[test]
+fn the_directory_lets_recipients_empty_their_mailboxes_and_revokes_logins() {
+    let issued_at = SystemTime::UNIX_EPOCH + Duration::from_millis(START_MS);
+    let (_full, store) = FullStore::start(|store| {
+        store.enqueue(&[message(1, &DeviceId::new("bob", 1), b"hello")]).unwrap();
+    });
+    let directory = store.directory();
+    let gateway = directory.gateway("edge").unwrap();
+    let refusals = [
+        directory.send(("ann", 1), 2, "bob", "more").err(),
+        gateway.connect(("ann", 1), issued_at).err(),
+    ];
+    assert!(
+        refusals.iter().all(|it| matches!(it, Some(DirectoryError::Store(e)) if is_disk_full(e)))
+    );
+
+    let bob = gateway.connect(("bob", 1), issued_at).unwrap();
+    bob.ack(&bob.next().unwrap().unwrap()).unwrap();
+    directory.revoke("bob").unwrap();
+    assert!(bob.next().unwrap().is_none());
+    directory.erase("bob").unwrap();
 }

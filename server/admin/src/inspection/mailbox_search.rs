@@ -4,9 +4,9 @@ use std::{cmp::Reverse, sync::Arc, time::Instant};
 
 use serde_json::Value;
 use switchboard_api::v1::{self, deepest_mailboxes_response::Mailbox};
-use switchboard_messaging::device_ref;
 use switchboard_node::Replicas;
 use switchboard_raft::shard_of;
+use switchboard_wire::encode_device;
 use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
 
@@ -63,7 +63,7 @@ impl MailboxSearch {
                 let found = replica.deepest_mailboxes(DEEPEST_MAILBOXES_MAX).into_iter();
                 let found = found.filter(|(device, _)| shard_of(&device.user, count) == shard);
                 let found = found.map(|(device, stat)| Mailbox {
-                    device: Some(device_ref(device)),
+                    device: Some(encode_device(device)),
                     shard,
                     messages: stat.messages,
                     bytes: stat.bytes,

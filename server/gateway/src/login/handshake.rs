@@ -15,6 +15,7 @@ use switchboard_api::{
     validate,
 };
 use switchboard_sdk::Lease;
+use switchboard_sdk::session_calls::SessionClaim;
 use tokio::time::{Instant, timeout_at};
 
 use super::{LoginService, arrival::LoginArrival};
@@ -27,7 +28,7 @@ use crate::{
         CLAIM_RETRY_AFTER, CUT_OFF_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX, NEW_DEVICE_NUMBERS,
     },
     metrics::GatewayMetrics,
-    sessions::{home_redirects::find_redirect, store_requests::SessionClaim},
+    sessions::home_redirects::find_redirect,
     tokens::{TokenGrant, TokenRefusal, device_in_token},
     transport::{DeviceSocket, SocketError, SocketEvent},
 };

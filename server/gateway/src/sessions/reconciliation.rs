@@ -30,7 +30,7 @@ use tracing::debug;
 
 use crate::{
     connection::{ConnectionHandle, ConnectionTable},
-    limits::{BATCH_ITEMS_MAX, RECONCILE_FIRST_DELAY, RECONCILE_SECOND_DELAY},
+    limits::{RECONCILE_BATCH_MAX, RECONCILE_FIRST_DELAY, RECONCILE_SECOND_DELAY},
     metrics::GatewayMetrics,
 };
 
@@ -153,13 +153,13 @@ impl Reconciler {
                 mailboxes += guests.len();
                 let tails = self.tails.clone();
                 AbortOnDropHandle::new(spawn(async move {
-                    for batch in guests.chunks(BATCH_ITEMS_MAX) {
+                    for batch in guests.chunks(RECONCILE_BATCH_MAX) {
                         tails.read(batch, false).await;
                     }
                 }))
             });
         }
-        for batch in home.chunks(BATCH_ITEMS_MAX) {
+        for batch in home.chunks(RECONCILE_BATCH_MAX) {
             let mut results = self.tails.read(batch, true).await.into_iter();
             for connection in batch {
                 let result = results.next().filter(|it| it.status() == ItemStatus::Ok);

@@ -10,10 +10,11 @@ use switchboard_engine::{
     Clock as _, Command, FORMAT_LISTED_DEVICES, SetDeviceList, SetListedDevices, Shard,
     SystemClock, Unregister,
 };
+use switchboard_wire::decode_device;
 use tonic::Status;
 
 use super::KeyDirectory;
-use crate::{convert, errors, limits, proposals::propose_for_status};
+use crate::{errors, limits, proposals::propose_for_status};
 
 impl KeyDirectory {
     pub(crate) async fn read_device_list(
@@ -96,7 +97,7 @@ impl KeyDirectory {
             status = results.first().map_or(ItemStatus::Unavailable, |result| result.status());
         }
         if status == ItemStatus::Ok {
-            let device = convert::device_id(request.device);
+            let device = decode_device(request.device);
             status = propose_for_status(&self.replicas, Command::Unregister(Unregister { device }))
                 .await?;
         }

@@ -9,7 +9,9 @@ use std::{
     sync::Arc,
 };
 
-use switchboard_engine::{Command, GatewayKind, GroupId, Reply, Sweep};
+use switchboard_engine::{
+    Command, GatewayKind, GroupId, Reply, Sweep, limits::EMBEDDED_GATEWAY_ID,
+};
 use switchboard_raft::Group;
 use tokio::time::MissedTickBehavior;
 
@@ -43,7 +45,10 @@ impl Leases {
 
     async fn sweep_led_shards(&self, ended: Vec<(u32, u64)>, swept: &mut SweptIncarnations) {
         for group in self.replicas.shard_replicas().iter().filter(|group| group.is_leader()) {
-            for &(gateway_id, up_to) in &ended {
+            // Only a restore or an import can have brought the sessions of an embedded store.
+            let is_restored = group.shard().last_position().generation() > 0;
+            let embedded = is_restored.then_some((EMBEDDED_GATEWAY_ID, u64::MAX));
+            for (gateway_id, up_to) in ended.iter().copied().chain(embedded) {
                 let swept_up_to = swept.entry((group.id(), gateway_id)).or_default();
                 if *swept_up_to < up_to && sweep_shard(group, gateway_id, up_to).await {
                     *swept_up_to = up_to;

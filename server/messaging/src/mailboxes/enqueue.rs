@@ -14,6 +14,7 @@ use switchboard_engine::{
 use switchboard_node::{BatchProposal, Replicas};
 use switchboard_raft::shard_of;
 use switchboard_service::traces::{BatchSpans, TraceStep, TracedItem};
+use switchboard_wire::{decode_device, decode_message_kind};
 use tonic::Status;
 
 use super::{FrankedMessage, Mailboxes};
@@ -123,14 +124,14 @@ impl Mailboxes {
             validate::enqueue_item(&item).map_err(|fault| fault.status())?;
             let v1::enqueue_request::Item { to, message_id, from, ttl_ms, kind, body, .. } = item;
             let message_id = validate::message_id(&message_id).map_err(|fault| fault.status())?;
-            let to = convert::device_id(to);
+            let to = decode_device(to);
             let enqueue = Enqueue {
                 to_user: to.user,
                 to_device: to.device,
                 message_id,
-                from: convert::device_id(from),
+                from: decode_device(from),
                 ttl_ms: validate::ttl_ms(ttl_ms),
-                kind: convert::message_kind(kind),
+                kind: decode_message_kind(kind),
                 body,
             };
             Ok(match item.device_list_version.filter(|_| can_check_devices) {

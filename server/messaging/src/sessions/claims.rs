@@ -15,6 +15,7 @@ use switchboard_engine::{
     limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
 };
 use switchboard_node::Replicas;
+use switchboard_wire::decode_device;
 use tonic::Status;
 
 use super::notices::GatewayNotices;
@@ -43,7 +44,7 @@ impl Sessions {
         let token_errors: Vec<String> =
             items.iter_mut().map(|item| self.drop_invalid_push_token(item)).collect();
         let devices: Vec<DeviceId> =
-            items.iter().map(|item| convert::device_id(item.device.clone())).collect();
+            items.iter().map(|item| decode_device(item.device.clone())).collect();
         self.wait_for_registration(gateway_id, incarnation).await;
         // If the incarnation ends after this check, the new sessions are hidden like its other
         // sessions.
@@ -56,7 +57,7 @@ impl Sessions {
                 return Err(ItemStatus::UnknownGateway);
             }
             let claim = Claim {
-                device: convert::device_id(item.device),
+                device: decode_device(item.device),
                 gateway_id,
                 incarnation,
                 connection_id: item.connection_id,
@@ -134,7 +135,7 @@ impl Sessions {
             if !is_possible {
                 return Err(ItemStatus::Unavailable);
             }
-            let device = convert::device_id(item.device);
+            let device = decode_device(item.device);
             let push_token = item.push_token.into();
             Ok(Command::ForgetPushToken(ForgetPushToken { device, push_token }))
         };
@@ -150,7 +151,7 @@ impl Sessions {
     ) -> Result<v1::ReleaseResponse, Status> {
         let command = |item: v1::release_request::Item| {
             validate::release_item(&item).map_err(|fault| fault.status())?;
-            let device = convert::device_id(item.device);
+            let device = decode_device(item.device);
             Ok(Command::Release(Release { device, epoch: item.epoch }))
         };
         let results = propose_items(&self.replicas, request.items, command, |reply| {
@@ -168,7 +169,7 @@ impl Sessions {
     ) -> Result<v1::UnregisterResponse, Status> {
         let command = |item: v1::unregister_request::Item| {
             validate::device("device", item.device.as_ref()).map_err(|fault| fault.status())?;
-            Ok(Command::Unregister(Unregister { device: convert::device_id(item.device) }))
+            Ok(Command::Unregister(Unregister { device: decode_device(item.device) }))
         };
         let results = propose_items(&self.replicas, request.items, command, |reply| {
             v1::UnregisterRequest::status_only_result(match reply {

@@ -16,6 +16,7 @@ use switchboard_engine::DeviceId;
 use switchboard_node::Replicas;
 use switchboard_service::Shutdown;
 use switchboard_transport::{Credentials, KeepAlive, endpoint};
+use switchboard_wire::encode_device;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -132,7 +133,7 @@ impl GatewayNotices {
                     self.replicas.gateway_address(session.gateway_id, session.incarnation)
                 {
                     by_gateway.entry(address).or_default().push(AccessChanged {
-                        device: Some(convert::device_ref(session.device)),
+                        device: Some(encode_device(session.device)),
                         connection_id: session.connection_id,
                         access_version: status.version,
                         refuses_direct_receipts: status.excludes_users,

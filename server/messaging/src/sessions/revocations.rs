@@ -12,6 +12,7 @@ use switchboard_engine::{
     Command, Erase, EraseReply, FORMAT_REVOCATIONS, Reply, Revoke, RevokeReply, Session,
 };
 use switchboard_node::Replicas;
+use switchboard_wire::decode_device;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -57,7 +58,7 @@ impl Revocations {
     ) -> Result<v1::RevokeResponse, Status> {
         let command = |device: DeviceRef| {
             validate::destination("devices", Some(&device)).map_err(|fault| fault.status())?;
-            Ok(Command::Revoke(Revoke { device: convert::device_id(Some(device)) }))
+            Ok(Command::Revoke(Revoke { device: decode_device(Some(device)) }))
         };
         let replies = propose_items(&self.replicas, request.devices, command, identity).await?;
         let results = replies.into_iter().map(|reply| match reply {

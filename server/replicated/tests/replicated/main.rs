@@ -2,6 +2,7 @@
 
 mod backup;
 mod copies;
+mod directory;
 mod failover;
 mod formation;
 mod growth;

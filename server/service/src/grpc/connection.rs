@@ -15,7 +15,7 @@ use tonic::transport::server::Connected;
 
 use super::{
     Caller,
-    incoming::{AcceptedConnection, PlainOrTlsStream},
+    incoming::{AcceptedConnection, SocketOrPipe},
 };
 
 pub(super) struct ServedConnection {
@@ -33,7 +33,7 @@ impl ServedConnection {
     fn poll_stream<T>(
         &mut self,
         context: &mut Context<'_>,
-        poll_io: impl FnOnce(Pin<&mut PlainOrTlsStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+        poll_io: impl FnOnce(Pin<&mut SocketOrPipe>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         match poll_io(Pin::new(&mut self.accepted.stream), context) {
             Poll::Pending => {

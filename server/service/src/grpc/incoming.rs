@@ -9,9 +9,10 @@ use futures::{Stream, StreamExt as _, stream};
 use rustls::ServerConfig;
 use switchboard_transport::{Credentials, TLS_READ_BUFFER_BYTES};
 use tokio::{
-    io::BufReader,
+    io::{BufReader, DuplexStream},
     net::{TcpListener, TcpStream},
     runtime,
+    sync::mpsc,
     time::timeout,
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -41,10 +42,11 @@ struct HandshakeLimits {
     duration: Duration,
 }
 
-pub(super) type PlainOrTlsStream = Either<TcpStream, TlsStream<BufReader<TcpStream>>>;
+type PlainOrTlsStream = Either<TcpStream, TlsStream<BufReader<TcpStream>>>;
+pub(super) type SocketOrPipe = Either<PlainOrTlsStream, DuplexStream>;
 
 pub(super) struct AcceptedConnection {
-    pub(super) stream: PlainOrTlsStream,
+    pub(super) stream: SocketOrPipe,
     pub(super) caller: Caller,
 }
 
@@ -68,6 +70,16 @@ pub(super) fn accept_connections(
 ) -> impl Stream<Item = (runtime::Id, AcceptedConnection)> + Send {
     let limits = HandshakeLimits { at_once: HANDSHAKES_MAX, duration: HANDSHAKE_MAX };
     accept_with_limits(listener, accepted, limits)
+}
+
+/// Returns the pipes of this process, which is trusted because it has the data anyway.
+pub(super) fn accept_pipes(
+    mut pipes: mpsc::Receiver<DuplexStream>,
+) -> impl Stream<Item = (runtime::Id, AcceptedConnection)> + Send {
+    stream::poll_fn(move |context| pipes.poll_recv(context)).map(|pipe| {
+        let accepted = AcceptedConnection { stream: Either::Right(pipe), caller: Caller::Trusted };
+        (event_loops::pick().id(), accepted)
+    })
 }
 
 fn accept_with_limits(
@@ -121,7 +133,8 @@ async fn accept(
         if !accepted.insecure && !address.ip().to_canonical().is_loopback() {
             return Err(RefusedConnection::PlainText);
         }
-        return Ok(AcceptedConnection { stream: Either::Left(tcp), caller: Caller::Trusted });
+        let stream = Either::Left(Either::Left(tcp));
+        return Ok(AcceptedConnection { stream, caller: Caller::Trusted });
     };
     // Each handshake runs in its own task, so that handshakes use all cores.
     let handshake = timeout(handshake_max, handshake(tcp, config));
@@ -141,7 +154,7 @@ async fn handshake(
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let caller = certificates.first().and_then(|certificate| ProcessCertificate::read(certificate));
     let caller = Caller::Certified(Arc::new(caller.ok_or(RefusedConnection::Certificate)?));
-    Ok(AcceptedConnection { stream: Either::Right(stream), caller })
+    Ok(AcceptedConnection { stream: Either::Left(Either::Right(stream)), caller })
 }
 
 impl RefusedConnection {

@@ -13,6 +13,7 @@ use switchboard_engine::{
 };
 use switchboard_node::ResponseStream;
 use switchboard_raft::{AppliedEntry, Group};
+use switchboard_wire::encode_device;
 use tokio::sync::{
     broadcast::{Receiver, error::RecvError},
     mpsc,
@@ -184,7 +185,7 @@ fn events_of(entry: &AppliedEntry) -> Vec<WatchResponse> {
             ) if claimed.epoch > 0 => {
                 events.extend(claimed.replaced.clone().map(released));
                 let session = SessionInfo {
-                    device: Some(convert::device_ref(claim.device)),
+                    device: Some(encode_device(claim.device)),
                     gateway_id: claim.gateway_id,
                     incarnation: claim.incarnation,
                     connection_id: claim.connection_id,

@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use switchboard_api::v1::{gateway_event::Kind, session_changes_response::Connection};
-use switchboard_engine::{CommandStatus, Reply, Session, ShardRange};
+use switchboard_engine::{Reply, Session, ShardRange, directory::backend::SessionChange};
 use switchboard_raft::{AppliedEntry, Group};
 use tokio::{
     sync::broadcast::{Receiver, error::TryRecvError},
@@ -108,18 +108,11 @@ impl ChangeJournal {
 /// Returns the kind of change that a reply reports, the affected sessions, and the seq of a new
 /// message.
 pub(crate) fn find_change(reply: &Reply) -> (Kind, &[Session], u64) {
-    let mut seq = 0;
-    let (kind, sessions): (Kind, &[Session]) = match reply {
-        Reply::Enqueued(reply) if reply.status == CommandStatus::Ok => {
-            seq = reply.stored.iter().map(|it| it.seq).max().unwrap_or(0);
-            (Kind::Message, &reply.sessions)
-        }
-        Reply::Claimed(reply) => (Kind::Replaced, reply.replaced.as_slice()),
-        Reply::Revoked(reply) => (Kind::Revoked, &reply.sessions),
-        Reply::Erased(reply) => (Kind::Revoked, &reply.sessions),
-        Reply::Unregistered(reply) => (Kind::Revoked, reply.session.as_slice()),
-        Reply::Released(reply) => (Kind::Released, reply.session.as_slice()),
-        _ => (Kind::Started, &[]),
-    };
-    (kind, sessions, seq)
+    match SessionChange::find(reply) {
+        Some((SessionChange::Message { seq }, sessions)) => (Kind::Message, sessions, seq),
+        Some((SessionChange::Replaced, sessions)) => (Kind::Replaced, sessions, 0),
+        Some((SessionChange::Revoked, sessions)) => (Kind::Revoked, sessions, 0),
+        Some((SessionChange::Released, sessions)) => (Kind::Released, sessions, 0),
+        None => (Kind::Started, &[], 0),
+    }
 }

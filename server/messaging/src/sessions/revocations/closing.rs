@@ -20,11 +20,12 @@ use switchboard_api::v1::{
 };
 use switchboard_engine::{Command, GroupId, Release, Session};
 use switchboard_node::BatchProposal;
+use switchboard_wire::encode_device;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::Status;
 
 use super::Revocations;
-use crate::{convert, leases::table::Incarnation, limits};
+use crate::{leases::table::Incarnation, limits};
 
 impl Revocations {
     /// Closes the revoked sessions of all shards that this node leads.
@@ -136,7 +137,7 @@ impl Revocations {
 fn build_notice((sessions, id): (&[Session], u64)) -> DeliverRequest {
     let (mut revoked, mut replaced) = (Vec::new(), Vec::new());
     for Session { device, connection_id, epoch, .. } in sessions {
-        let (device, connection_id) = (Some(convert::device_ref(device.clone())), *connection_id);
+        let (device, connection_id) = (Some(encode_device(device.clone())), *connection_id);
         revoked.push(Revoked { device: device.clone(), connection_id, epoch: *epoch });
         // Older gateways ignore `revoked`. The session is also listed in `replaced`, so that they
         // close the connection too.

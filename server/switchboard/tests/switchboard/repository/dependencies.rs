@@ -23,7 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-process", &["api", "service", "transport"]),
     ("switchboard-node", &["api", "engine", "raft", "service", "transport", "wire"]),
     ("switchboard-redis", &["api", "engine", "node", "process", "raft", "transport"]),
-    ("switchboard-messaging", &["api", "engine", "node", "raft", "service", "transport"]),
+    ("switchboard-messaging", &["api", "engine", "node", "raft", "service", "transport", "wire"]),
     ("switchboard-http", &["api", "engine", "messaging", "node", "process", "transport", "wire"]),
     (
         "switchboard-admin",
@@ -45,7 +45,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "wire",
         ],
     ),
-    ("switchboard-replicated", &["admin", "api", "engine", "node", "raft", "service", "transport"]),
+    (
+        "switchboard-replicated",
+        &["admin", "api", "engine", "node", "raft", "sdk", "service", "transport"],
+    ),
     ("switchboard-gateway", &["api", "transport", "sdk", "process"]),
     ("switchboard-chat", &["api", "transport", "sdk", "process"]),
     ("switchboard-loadgen", &["api", "transport", "sdk", "device"]),

@@ -4,20 +4,31 @@
 //! for that one, but only for a short time. Each item gets exactly one result.
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use switchboard_process::tasks::spawn_until;
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::{BATCH_ITEMS_MAX, BATCH_QUEUE_MAX, BATCH_WAIT, BATCHES_IN_FLIGHT_MAX};
+use crate::{
+    Error, error,
+    limits::{BATCH_ITEMS_MAX, BATCH_QUEUE_MAX, BATCH_WAIT, BATCHES_IN_FLIGHT_MAX},
+};
 
-type OnResult<R> = Box<dyn FnOnce(R) + Send>;
+type OnResult<R> = Box<dyn FnOnce(Result<R, Error>) + Send>;
 
 /// The item was not taken: the queue is full, or the process is shutting down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct BatchQueueFull;
+pub struct BatchQueueFull;
 
-pub(super) struct RequestBatcher<I, R> {
+pub struct RequestBatcher<I, R> {
     queue: mpsc::Sender<(I, OnResult<R>)>,
+}
+
+impl<I, R> std::fmt::Debug for RequestBatcher<I, R> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RequestBatcher")
+    }
 }
 
 impl<I, R> RequestBatcher<I, R>
@@ -25,43 +36,52 @@ where
     I: Send + 'static,
     R: Send + 'static,
 {
-    /// Starts the task that passes batches to `send`. `send` must return one result for each item,
-    /// in order. Items without a result get `missing_result`.
-    pub(super) fn start<C, F>(send: C, missing_result: fn() -> R, stop: &CancellationToken) -> Self
+    /// Starts the task that passes batches to `send`, each with a clone of `client`. `send` returns one
+    /// result for each item, in order.
+    pub(crate) fn start<C, F>(
+        client: C,
+        send: impl Fn(C, Vec<I>) -> F + Send + Sync + 'static,
+        stop: &CancellationToken,
+    ) -> Self
     where
-        C: Fn(Vec<I>) -> F + Send + Sync + 'static,
-        F: Future<Output = Vec<R>> + Send + 'static,
+        C: Clone + Send + Sync + 'static,
+        F: Future<Output = Result<Vec<R>, Error>> + Send + 'static,
     {
         let (queue, items) = mpsc::channel(BATCH_QUEUE_MAX);
-        spawn_until(stop, send_batches(items, send, missing_result));
+        let batches = send_batches(items, move |batch| send(client.clone(), batch));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(batches));
         Self { queue }
     }
 
     /// Adds an item. `on_result` must not block.
-    pub(super) fn try_submit(
+    pub fn try_submit(
         &self,
         item: I,
-        on_result: impl FnOnce(R) + Send + 'static,
+        on_result: impl FnOnce(Result<R, Error>) + Send + 'static,
     ) -> Result<(), BatchQueueFull> {
         self.queue.try_send((item, Box::new(on_result))).map_err(|_| BatchQueueFull)
     }
 
     /// Like [`Self::try_submit`], but waits while the queue is full. Drops the item if the process
     /// is shutting down.
-    pub(super) async fn submit(&self, item: I, on_result: impl FnOnce(R) + Send + 'static) {
+    pub async fn submit(&self, item: I, on_result: impl FnOnce(Result<R, Error>) + Send + 'static) {
         let _ = self.queue.send((item, Box::new(on_result))).await;
+    }
+
+    /// Like [`Self::submit`], but returns the result.
+    pub async fn call(&self, item: I) -> Result<R, Error> {
+        let (caller, result) = oneshot::channel();
+        self.submit(item, |result| drop(caller.send(result))).await;
+        result.await.unwrap_or_else(|_| Err(error::runtime_ended()))
     }
 }
 
-async fn send_batches<I, R, C, F>(
-    mut items: mpsc::Receiver<(I, OnResult<R>)>,
-    send: C,
-    missing_result: fn() -> R,
-) where
+async fn send_batches<I, R, C, F>(mut items: mpsc::Receiver<(I, OnResult<R>)>, send: C)
+where
     I: Send + 'static,
     R: Send + 'static,
     C: Fn(Vec<I>) -> F + Send + Sync + 'static,
-    F: Future<Output = Vec<R>> + Send + 'static,
+    F: Future<Output = Result<Vec<R>, Error>> + Send + 'static,
 {
     let mut in_flight = FuturesUnordered::new();
     loop {
@@ -80,9 +100,16 @@ async fn send_batches<I, R, C, F>(
         let (batch, callbacks): (Vec<I>, Vec<_>) = std::iter::once(first).chain(others).unzip();
         let results = send(batch);
         in_flight.push(async move {
-            let mut results = results.await.into_iter();
+            let (mut results, error) = match results.await {
+                Ok(results) => (results.into_iter(), None),
+                Err(error) => {
+                    tracing::debug!(%error, "batch failed");
+                    (Vec::new().into_iter(), Some(error))
+                }
+            };
+            let missing = || Error::OutcomeUnknown { message: "the item has no result".into() };
             for on_result in callbacks {
-                on_result(results.next().unwrap_or_else(missing_result));
+                on_result(results.next().ok_or_else(|| error.clone().unwrap_or_else(missing)));
             }
         });
     }
@@ -95,21 +122,18 @@ mod tests {
         atomic::{AtomicUsize, Ordering},
     };
 
-    use tokio::sync::oneshot;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn simultaneous_items_share_a_batch_and_each_gets_its_result() {
         let requests = Arc::new(AtomicUsize::new(0));
-        let counter = requests.clone();
         let batcher = RequestBatcher::start(
-            move |items: Vec<u32>| {
+            requests.clone(),
+            |counter: Arc<AtomicUsize>, items: Vec<u32>| {
                 counter.fetch_add(1, Ordering::Relaxed);
                 // Returns no result for the last item.
-                async move { items.iter().take(items.len() - 1).map(|item| item * 2).collect() }
+                async move { Ok(items.iter().take(items.len() - 1).map(|item| item * 2).collect()) }
             },
-            || 0,
             &CancellationToken::new(),
         );
         let mut results = Vec::new();
@@ -119,7 +143,7 @@ mod tests {
             results.push((item, receiver));
         }
         for (item, result) in results {
-            assert_eq!(result.await.unwrap(), if item == 100 { 0 } else { item * 2 });
+            assert_eq!(result.await.unwrap().ok(), (item != 100).then_some(item * 2));
         }
         assert_eq!(requests.load(Ordering::Relaxed), 1);
     }

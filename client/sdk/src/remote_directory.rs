@@ -1,0 +1,267 @@
+//! The directory of a cluster: [`Client::directory`].
+//!
+//! | module | job |
+//! |---|---|
+//! | `connector` | makes single calls, in batches, and repeats them |
+//! | `conversations` | keeps the messages of one device to one user in order |
+//! | `gateway` | the lease and the events of a gateway; its claims and releases |
+//! | `gateway_names` | the names that look-ups return |
+//! | `presence` | the stream behind a watch |
+
+mod connector;
+mod conversations;
+mod gateway;
+mod gateway_names;
+mod presence;
+
+use std::{
+    sync::{Arc, Weak},
+    time::SystemTime,
+};
+
+use bytes::Bytes;
+use switchboard_api::v1::{
+    self, FetchRequest, ItemStatus, ack_request, change_access_request, enqueue_request,
+};
+use switchboard_engine::{
+    AccessPolicy, DeviceId, Directory, DirectoryError, Enqueue, Page,
+    directory::{
+        DeviceSession, SenderRule,
+        backend::{
+            ChangedUsers, ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult,
+            GatewayBackend, LocalGateways, WatchGuard,
+        },
+    },
+    limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
+};
+use switchboard_wire::{decode_message, encode_device};
+use tokio_util::task::AbortOnDropHandle;
+
+use self::{
+    connector::{StoreConnector, check_answered, take_only_result, unexpected_status},
+    conversations::ConversationQueues,
+    gateway::RemoteGateway,
+    gateway_names::GatewayNames,
+};
+use crate::Client;
+
+impl Client {
+    /// The session directory and the offline queue, with the calls that an embedded and a replicated
+    /// store have too.
+    ///
+    /// With certificates, a gateway and its connections need the roles `gateway` and `chat`. Sends
+    /// without a connection, look-ups and watches need `chat`.
+    #[must_use]
+    pub fn directory(&self) -> Directory {
+        let mut shared = self.core().directory.lock();
+        let backend = shared.as_ref().and_then(Weak::upgrade);
+        let backend = backend.unwrap_or_else(|| Arc::new(RemoteDirectory::start(self)));
+        *shared = Some(Arc::downgrade(&backend));
+        Directory::new(backend)
+    }
+
+    /// Closes the gateways of [`Self::directory`], and waits until they have deregistered.
+    #[doc(hidden)]
+    pub async fn close_gateways(&self) {
+        let core = self.core();
+        let backend = core.directory.lock().as_ref().and_then(Weak::upgrade);
+        if let Some(backend) = backend {
+            backend.gateways().close_all();
+        }
+        core.gateway_tasks.close();
+        core.gateway_tasks.wait().await;
+    }
+}
+
+impl From<Client> for Directory {
+    fn from(client: Client) -> Self {
+        client.directory()
+    }
+}
+
+struct RemoteDirectory {
+    store: Arc<StoreConnector>,
+    conversations: Arc<ConversationQueues>,
+    gateways: LocalGateways,
+    names: GatewayNames,
+}
+
+impl RemoteDirectory {
+    fn start(client: &Client) -> Self {
+        let store = StoreConnector::start(client);
+        Self {
+            conversations: ConversationQueues::start(store.clone()),
+            store,
+            gateways: LocalGateways::default(),
+            names: GatewayNames::default(),
+        }
+    }
+
+    fn change_access(&self, change: change_access_request::Item) -> DirectoryFuture<'_, ()> {
+        Box::pin(async move {
+            let attempt = || async {
+                let results = self.store.client.change_access(vec![change.clone()]).await?;
+                check_answered(take_only_result(results)?.status())
+            };
+            match self.store.repeat(attempt).await? {
+                ItemStatus::Ok => Ok(()),
+                ItemStatus::TooLarge => {
+                    Err(DirectoryError::TooManyRules { user: change.user.into() })
+                }
+                status => Err(unexpected_status(status)),
+            }
+        })
+    }
+}
+
+impl DirectoryBackend for RemoteDirectory {
+    fn now_ms(&self) -> u64 {
+        let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn gateways(&self) -> &LocalGateways {
+        &self.gateways
+    }
+
+    fn register(
+        self: Arc<Self>,
+        table: Arc<ConnectionTable>,
+    ) -> DirectoryFuture<'static, Box<dyn GatewayBackend>> {
+        Box::pin(async move {
+            let gateway = RemoteGateway::register(self.store.clone(), table).await?;
+            Ok(Box::new(gateway) as Box<dyn GatewayBackend>)
+        })
+    }
+
+    fn enqueue(&self, message: Enqueue, is_from_user: bool) -> DirectoryFuture<'_, EnqueueResult> {
+        let Enqueue { to_user, to_device, message_id, from, ttl_ms, body, .. } = message;
+        let conversation = (from.clone(), to_user.clone());
+        let item = enqueue_request::Item {
+            to: Some(encode_device(DeviceId::new(to_user, to_device))),
+            message_id: Bytes::copy_from_slice(&message_id),
+            from: Some(encode_device(from)),
+            ttl_ms,
+            body,
+            is_from_user,
+            ..enqueue_request::Item::default()
+        };
+        Box::pin(async move {
+            let result = self.conversations.send(conversation, item).await?;
+            let full = result.stored.iter().filter(|it| it.status() == ItemStatus::MailboxFull);
+            let full_mailboxes = full.filter_map(|it| u16::try_from(it.device).ok()).collect();
+            match result.status() {
+                ItemStatus::Ok => Ok(EnqueueResult::Stored { full_mailboxes }),
+                ItemStatus::Duplicate => Ok(EnqueueResult::Repeat),
+                ItemStatus::MailboxFull => Ok(EnqueueResult::MailboxFull),
+                ItemStatus::NotAllowed => Ok(EnqueueResult::NotAllowed),
+                ItemStatus::Invalid => Ok(EnqueueResult::UnknownDevice),
+                status => Err(unexpected_status(status)),
+            }
+        })
+    }
+
+    fn fetch(
+        self: Arc<Self>,
+        device: DeviceId,
+        after_seq: u64,
+        position: u64,
+    ) -> DirectoryFuture<'static, Page> {
+        let store = self.store.clone();
+        let calls = store.calls_for(&device.user);
+        let request = FetchRequest {
+            device: Some(encode_device(device)),
+            after_seq,
+            messages_max: DIRECTORY_PAGE_MESSAGES as u32,
+            bytes_max: DIRECTORY_PAGE_BYTES as u32,
+            min_position: position,
+        };
+        // In a task, because a fetch that is not polled would keep its place among those in flight.
+        let fetch = AbortOnDropHandle::new(self.store.spawn(async move {
+            store.repeat(|| calls.fetch(&store.client, request.clone())).await
+        }));
+        Box::pin(async move {
+            let page = fetch.await.map_err(|_| DirectoryError::Closed)??;
+            let messages = page.messages.into_iter().map(decode_message).collect();
+            Ok(Page { messages, more: page.more, tail: page.tail })
+        })
+    }
+
+    fn ack(&self, device: DeviceId, epoch: u64, seq: u64) -> DirectoryFuture<'_, bool> {
+        let calls = self.store.calls_for(&device.user);
+        let device = Some(encode_device(device));
+        let ack = ack_request::Item { device, epoch, up_to_seq: 0, seqs: vec![seq] };
+        Box::pin(async move {
+            let attempt = || async { check_answered(calls.acks.call(ack.clone()).await?) };
+            match self.store.repeat(attempt).await? {
+                ItemStatus::Ok => Ok(true),
+                ItemStatus::Fenced => Ok(false),
+                status => Err(unexpected_status(status)),
+            }
+        })
+    }
+
+    fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>> {
+        Box::pin(async move {
+            let mut located = Vec::new();
+            for session in self.store.locate(&user).await? {
+                let gateway = self.names.find(&self.store, session.gateway_id).await?;
+                located.push(DeviceSession::new(session, gateway));
+            }
+            Ok(located)
+        })
+    }
+
+    fn watch(&self, changes: Arc<ChangedUsers>) -> DirectoryFuture<'_, WatchGuard> {
+        Box::pin(presence::start_watch(&self.store, changes))
+    }
+
+    fn revoke(&self, devices: DeviceId) -> DirectoryFuture<'_, u64> {
+        let devices = encode_device(devices);
+        Box::pin(async move {
+            let attempt = || async {
+                let results = self.store.client.revoke(vec![devices.clone()]).await?;
+                let result = take_only_result(results)?;
+                Ok((check_answered(result.status())?, result.revoked_at_ms))
+            };
+            match self.store.repeat(attempt).await? {
+                (ItemStatus::Ok, revoked_at_ms) => Ok(revoked_at_ms),
+                (status, _) => Err(unexpected_status(status)),
+            }
+        })
+    }
+
+    fn erase(&self, user: Bytes) -> DirectoryFuture<'_, ()> {
+        Box::pin(async move {
+            let attempt = || async {
+                let results = self.store.client.erase(vec![user.clone()]).await?;
+                check_answered(take_only_result(results)?.status())
+            };
+            match self.store.repeat(attempt).await? {
+                ItemStatus::Ok => Ok(()),
+                status => Err(unexpected_status(status)),
+            }
+        })
+    }
+
+    fn set_policy(&self, user: Bytes, policy: AccessPolicy) -> DirectoryFuture<'_, ()> {
+        let policy = Some(switchboard_wire::encode_policy(policy).into());
+        self.change_access(change_access_request::Item { user, policy, ..Default::default() })
+    }
+
+    fn set_sender_rule(
+        &self,
+        user: Bytes,
+        sender: Bytes,
+        rule: SenderRule,
+    ) -> DirectoryFuture<'_, ()> {
+        let entries = vec![v1::AccessEntry {
+            user: sender,
+            allowed: Some(rule == SenderRule::Allowed),
+            blocked: Some(rule == SenderRule::Blocked),
+            forbidden: Some(rule == SenderRule::Forbidden),
+            muted: None,
+        }];
+        self.change_access(change_access_request::Item { user, entries, ..Default::default() })
+    }
+}

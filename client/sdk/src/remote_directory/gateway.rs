@@ -1,0 +1,224 @@
+//! A gateway of the directory: its claims and releases. `registration_task` keeps it registered.
+
+mod registration_task;
+
+use std::sync::Arc;
+
+use switchboard_api::{
+    NO_ADDRESS,
+    v1::{ItemStatus, claim_request, claim_response, register_request::Kind, release_request},
+};
+use switchboard_engine::{
+    DeviceId, DirectoryError, Session,
+    directory::backend::{ClaimResult, ConnectionTable, DirectoryFuture, GatewayBackend},
+};
+use switchboard_wire::encode_device;
+use tokio::sync::{oneshot, watch};
+use tokio_util::task::TaskTracker;
+
+use super::connector::{StoreConnector, check_answered, unexpected_status};
+use crate::{Error, Load, Registration, error, session_calls::SessionClaim};
+
+/// A gateway's id and incarnation.
+type Incarnation = (u32, u64);
+
+#[derive(Clone)]
+pub(super) struct RemoteGateway {
+    store: Arc<StoreConnector>,
+    table: Arc<ConnectionTable>,
+    /// `None` without a lease. It closes when the gateway has deregistered.
+    incarnation: watch::Receiver<Option<Incarnation>>,
+}
+
+impl RemoteGateway {
+    /// Returns when the gateway holds its first lease.
+    pub(super) async fn register(
+        store: Arc<StoreConnector>,
+        table: Arc<ConnectionTable>,
+    ) -> Result<Self, DirectoryError> {
+        let (publisher, incarnation) = watch::channel(None);
+        let gateway = Self { store, table, incarnation };
+        let registered = async {
+            let registration = gateway.start_registration()?;
+            let mut failure = registration.watch_failure();
+            let task = registration_task::run(gateway.clone(), registration, publisher);
+            let core = gateway.store.client.core();
+            gateway.store.spawn(core.gateway_tasks.track_future(task));
+            let is_rejection = |it: &Option<Error>| it.as_ref().is_some_and(Error::is_rejected);
+            tokio::select! {
+                held = gateway.wait_for_lease() => return held.map(drop),
+                Ok(_) = failure.wait_for(is_rejection) => {}
+                () = tokio::time::sleep(core.options.deadline) => {}
+            }
+            Err(failure.borrow().clone().unwrap_or_else(no_lease))
+        };
+        gateway.store.finish_call(registered).await?;
+        Ok(gateway)
+    }
+
+    fn start_registration(&self) -> Result<Registration, Error> {
+        let (client, table) = (&self.store.client, self.table.clone());
+        let load = move || Load { connections: table.count() as u64, load: 0.0 };
+        let _entered = client.core().runtime.enter();
+        Registration::start(client.clone(), self.table.name(), NO_ADDRESS, Kind::Gateway, load)
+    }
+
+    async fn wait_for_lease(&self) -> Result<Incarnation, Error> {
+        let mut incarnation = self.incarnation.clone();
+        let held = incarnation.wait_for(Option::is_some).await.ok().and_then(|held| *held);
+        held.ok_or_else(error::runtime_ended)
+    }
+
+    /// True while a session of this incarnation would show its device as online.
+    fn holds(&self, incarnation: Incarnation) -> bool {
+        *self.incarnation.borrow() == Some(incarnation)
+    }
+
+    /// `attempts` tracks the claim until it is answered, even if the future is dropped.
+    async fn claim_once(
+        &self,
+        user: &[u8],
+        item: claim_request::Item,
+        attempts: &TaskTracker,
+    ) -> Result<(Incarnation, claim_response::Result), Error> {
+        let (gateway_id, incarnation) = self.wait_for_lease().await?;
+        let (caller, result) = oneshot::channel();
+        let in_flight = attempts.token();
+        let on_result = move |result| {
+            let _ = caller.send(result);
+            drop(in_flight);
+        };
+        let claim = SessionClaim { gateway_id, incarnation, item };
+        self.store.calls_for(user).claims.submit(claim, on_result).await;
+        let claimed = result.await.map_err(|_| error::runtime_ended())??;
+        // The leader has not heard of the registration yet, or the gateway not of its end.
+        if check_answered(claimed.status())? == ItemStatus::UnknownGateway {
+            return Err(no_lease());
+        }
+        Ok(((gateway_id, incarnation), claimed))
+    }
+
+    /// Goes on through any outage. After the end of the incarnation, the store hides the session.
+    async fn release_session(self, session: Session) -> Result<(), DirectoryError> {
+        let calls = self.store.calls_for(&session.device.user);
+        let item = release_request::Item {
+            device: Some(encode_device(session.device)),
+            epoch: session.epoch,
+        };
+        let attempt = || async { check_answered(calls.releases.call(item.clone()).await?) };
+        while self.holds((session.gateway_id, session.incarnation)) {
+            match self.store.repeat(attempt).await {
+                Err(DirectoryError::Unavailable { .. }) => {}
+                result => return result.map(drop),
+            }
+        }
+        Ok(())
+    }
+
+    /// Releases the session of a claim whose answer no connection has got, if there is one.
+    async fn release_unknown_session(self, device: DeviceId, connection_id: u64) {
+        loop {
+            let Some(incarnation) = *self.incarnation.borrow() else { return };
+            let sessions = match self.store.locate(&device.user).await {
+                Ok(sessions) => sessions,
+                Err(DirectoryError::Unavailable { .. }) => continue,
+                Err(_) => return,
+            };
+            let is_own = |it: &Session| {
+                (it.gateway_id, it.incarnation) == incarnation && it.connection_id == connection_id
+            };
+            if let Some(session) = sessions.into_iter().find(is_own) {
+                let _ = self.release_session(session).await;
+            }
+            return;
+        }
+    }
+}
+
+fn no_lease() -> Error {
+    error::retryable("UNKNOWN_GATEWAY", "the gateway has no lease".to_owned())
+}
+
+/// Undoes a claim that has failed or was dropped.
+struct PendingClaim<'a> {
+    gateway: &'a RemoteGateway,
+    device: &'a DeviceId,
+    connection_id: u64,
+    attempts: TaskTracker,
+    is_answered: bool,
+}
+
+impl Drop for PendingClaim<'_> {
+    fn drop(&mut self) {
+        if self.is_answered {
+            return;
+        }
+        let attempts = self.attempts.clone();
+        let release =
+            self.gateway.clone().release_unknown_session(self.device.clone(), self.connection_id);
+        self.gateway.store.spawn(async move {
+            attempts.close();
+            attempts.wait().await;
+            release.await;
+        });
+    }
+}
+
+impl GatewayBackend for RemoteGateway {
+    fn has_lease(&self) -> bool {
+        self.incarnation.borrow().is_some()
+    }
+
+    fn claim(
+        &self,
+        device: DeviceId,
+        connection_id: u64,
+        issued_at_ms: u64,
+    ) -> DirectoryFuture<'_, ClaimResult> {
+        let item = claim_request::Item {
+            device: Some(encode_device(device.clone())),
+            connection_id,
+            token_issued_at_ms: issued_at_ms,
+            ..claim_request::Item::default()
+        };
+        Box::pin(async move {
+            let mut pending = PendingClaim {
+                gateway: self,
+                device: &device,
+                connection_id,
+                attempts: TaskTracker::new(),
+                is_answered: false,
+            };
+            let attempt = || self.claim_once(&device.user, item.clone(), &pending.attempts);
+            let ((gateway_id, incarnation), claimed) = self.store.repeat(attempt).await?;
+            pending.is_answered = true;
+            match claimed.status() {
+                ItemStatus::Ok => Ok(ClaimResult::Claimed(Session {
+                    device: device.clone(),
+                    gateway_id,
+                    incarnation,
+                    connection_id,
+                    epoch: claimed.epoch,
+                    // The answer lacks the time, and a connection does not show it.
+                    connected_at_ms: 0,
+                })),
+                ItemStatus::Fenced => Ok(ClaimResult::Revoked),
+                ItemStatus::Invalid => Ok(ClaimResult::TooManyDevices),
+                status => Err(unexpected_status(status)),
+            }
+        })
+    }
+
+    fn release(&self, session: Session) -> DirectoryFuture<'static, ()> {
+        let release = self.store.spawn(self.clone().release_session(session));
+        Box::pin(async move { release.await.map_err(|_| DirectoryError::Closed)? })
+    }
+
+    fn deregister(&self) -> DirectoryFuture<'_, ()> {
+        let mut incarnation = self.incarnation.clone();
+        Box::pin(async move {
+            while incarnation.changed().await.is_ok() {}
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,141 @@
+//! Follows the lease of a gateway, and passes the events of its sessions on to its connections.
+
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream};
+use switchboard_api::v1::{GatewayEvent, WatchGatewayEventsRequest, gateway_event::Kind};
+use switchboard_engine::{
+    DirectoryError,
+    directory::{
+        ConnectionEnd,
+        backend::{ConnectionSignal, ConnectionTable, GatewayBackend as _, SessionChange},
+    },
+};
+use switchboard_transport::{for_each_response, open_stream};
+use switchboard_wire::decode_session;
+use tokio::{sync::watch, time::sleep};
+use tonic::{Status, Streaming};
+
+use super::{Incarnation, RemoteGateway};
+use crate::{Lease, Registration, limits::SESSION_CHECKS_IN_FLIGHT_MAX};
+
+/// Closes the gateway when the task ends, also with its runtime.
+struct GatewayCloser {
+    table: Arc<ConnectionTable>,
+    incarnation: watch::Sender<Option<Incarnation>>,
+}
+
+impl Drop for GatewayCloser {
+    fn drop(&mut self) {
+        self.incarnation.send_replace(None);
+        self.table.close();
+    }
+}
+
+/// Returns when the gateway is closed and has deregistered, or when the client stops.
+pub(super) fn run(
+    gateway: RemoteGateway,
+    registration: Registration,
+    incarnation: watch::Sender<Option<Incarnation>>,
+) -> impl Future<Output = ()> + Send + 'static {
+    // Made here, so that it also closes a gateway whose task is never polled.
+    let closer = GatewayCloser { table: gateway.table.clone(), incarnation };
+    async move {
+        tokio::select! {
+            biased;
+            () = gateway.store.client.core().stopped() => return,
+            () = gateway.table.wait_until_closed() => {}
+            () = follow_lease(&gateway, registration.lease(), &closer.incarnation) => return,
+        }
+        closer.incarnation.send_replace(None);
+        registration.deregister().await;
+        drop(closer);
+    }
+}
+
+async fn follow_lease(
+    gateway: &RemoteGateway,
+    mut lease: watch::Receiver<Lease>,
+    published: &watch::Sender<Option<Incarnation>>,
+) {
+    while let Ok(held) = lease.wait_for(Lease::is_held).await.map(|held| *held) {
+        let incarnation = (held.gateway_id, held.incarnation);
+        published.send_replace(Some(incarnation));
+        tokio::select! {
+            _ = lease.wait_for(|it| !it.is_held() || it.incarnation != held.incarnation) => {}
+            () = keep_following_events(gateway, incarnation) => {}
+        }
+        // In this order, no claim of the old incarnation belongs to a connection that stays open.
+        published.send_replace(None);
+        gateway.table.end_all(ConnectionEnd::LeaseLost);
+    }
+}
+
+/// Does not return.
+async fn keep_following_events(gateway: &RemoteGateway, (gateway_id, incarnation): Incarnation) {
+    let core = gateway.store.client.core();
+    let mut backoff = core.backoff();
+    let mut failures = 0;
+    loop {
+        let node = core.routes().any_member(failures).clone();
+        let request = WatchGatewayEventsRequest { gateway_id, incarnation, shards: Vec::new() };
+        let mut service = node.gateway_events();
+        let status = match open_stream(core.attempt_timeout(), service.watch(request)).await {
+            Ok(events) => {
+                failures = 0;
+                backoff.reset();
+                follow_events(gateway, events).await
+            }
+            Err(status) => {
+                failures += 1;
+                status
+            }
+        };
+        tracing::debug!(node = node.health.address(), %status, "watch of gateway events ended");
+        sleep(backoff.next()).await;
+    }
+}
+
+/// The node has subscribed before it answers, and skips no event. So only earlier events are missing.
+async fn follow_events(gateway: &RemoteGateway, events: Streaming<GatewayEvent>) -> Status {
+    let close_gap = async {
+        let checks = stream::iter(gateway.table.note_gap());
+        let check = |signal| check_session(gateway, signal);
+        checks.for_each_concurrent(SESSION_CHECKS_IN_FLIGHT_MAX, check).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        status = for_each_response(events, |event| pass_on(gateway, event)) => status,
+        never = close_gap => never,
+    }
+}
+
+async fn check_session(gateway: &RemoteGateway, signal: Arc<ConnectionSignal>) {
+    let Some(own) = signal.session() else { return };
+    loop {
+        match gateway.store.locate(&own.device.user).await {
+            Ok(current) => return signal.compare(current.iter().map(|it| (&it.device, it.epoch))),
+            Err(DirectoryError::Unavailable { .. }) => {}
+            Err(error) => return tracing::debug!(%error, "session not checked"),
+        }
+    }
+}
+
+fn pass_on(gateway: &RemoteGateway, event: GatewayEvent) {
+    let change = match event.kind() {
+        Kind::Started => return,
+        Kind::Message => SessionChange::Message { seq: event.seq },
+        Kind::Replaced => SessionChange::Replaced,
+        Kind::Revoked => SessionChange::Revoked,
+        Kind::Released => SessionChange::Released,
+    };
+    let Some(session) = event.session else { return };
+    if let Some(signal) = gateway.table.get(session.connection_id) {
+        signal.note(session.epoch, change);
+    }
+    // The caller of the revocation waits for the release, which confirms the end of the connection.
+    if change == SessionChange::Revoked {
+        drop(gateway.release(decode_session(session)));
+    }
+}

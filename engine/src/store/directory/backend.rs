@@ -1,0 +1,95 @@
+//! What a [`Directory`](super::Directory) needs of a store: embedded, replicated or remote. It is for the
+//! crates of this project, and may change.
+//!
+//! The arguments have been checked. A backend repeats a call as long as that is useful.
+
+use std::{any::Any, pin::Pin, sync::Arc};
+
+use bytes::Bytes;
+
+pub use super::{
+    changed_users::ChangedUsers,
+    connection_table::{ConnectionSignal, ConnectionTable, LocalGateways, SessionChange},
+};
+use super::{devices::DeviceSession, error::DirectoryError, message::SenderRule};
+use crate::{AccessPolicy, DeviceId, Enqueue, Page, Session};
+
+pub type DirectoryFuture<'a, T> =
+    Pin<Box<dyn Future<Output = Result<T, DirectoryError>> + Send + 'a>>;
+
+/// Dropping it ends a watch.
+pub type WatchGuard = Box<dyn Any + Send + Sync>;
+
+#[derive(Debug)]
+pub enum EnqueueResult {
+    Stored { full_mailboxes: Vec<u16> },
+    Repeat,
+    MailboxFull,
+    NotAllowed,
+    UnknownDevice,
+}
+
+#[derive(Debug)]
+pub enum ClaimResult {
+    Claimed(Session),
+    Revoked,
+    TooManyDevices,
+}
+
+pub trait DirectoryBackend: Send + Sync {
+    /// The time in Unix milliseconds, as far as this process knows it.
+    fn now_ms(&self) -> u64;
+    /// True in a forked child of an embedded store's process, where any lock may be held permanently.
+    fn is_forked(&self) -> bool {
+        false
+    }
+    fn gateways(&self) -> &LocalGateways;
+    /// Registers a gateway, and tells `table` about its sessions until that is closed.
+    fn register(
+        self: Arc<Self>,
+        table: Arc<ConnectionTable>,
+    ) -> DirectoryFuture<'static, Box<dyn GatewayBackend>>;
+    /// The messages of one device to one user are stored in the order in which their futures are first
+    /// polled, even if a future is dropped later.
+    fn enqueue(&self, message: Enqueue, is_from_user: bool) -> DirectoryFuture<'_, EnqueueResult>;
+    /// Reads a page that includes all changes up to `position`. The future may stay unpolled for long,
+    /// and must not hold up other calls meanwhile.
+    fn fetch(
+        self: Arc<Self>,
+        device: DeviceId,
+        after_seq: u64,
+        position: u64,
+    ) -> DirectoryFuture<'static, Page>;
+    /// Removes one message. Returns false if the device has no session with `epoch`.
+    fn ack(&self, device: DeviceId, epoch: u64, seq: u64) -> DirectoryFuture<'_, bool>;
+    fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>>;
+    /// Marks users in `changes` whenever their sessions may have changed after the return.
+    fn watch(&self, changes: Arc<ChangedUsers>) -> DirectoryFuture<'_, WatchGuard>;
+    /// Returns the Unix time of the revocation, once the revoked sessions have ended.
+    fn revoke(&self, devices: DeviceId) -> DirectoryFuture<'_, u64>;
+    fn erase(&self, user: Bytes) -> DirectoryFuture<'_, ()>;
+    fn set_policy(&self, user: Bytes, policy: AccessPolicy) -> DirectoryFuture<'_, ()>;
+    fn set_sender_rule(
+        &self,
+        user: Bytes,
+        sender: Bytes,
+        rule: SenderRule,
+    ) -> DirectoryFuture<'_, ()>;
+}
+
+pub trait GatewayBackend: Send + Sync {
+    fn has_lease(&self) -> bool;
+    /// If the future fails or is dropped, no look-up finds its session for long.
+    fn claim(
+        &self,
+        device: DeviceId,
+        connection_id: u64,
+        issued_at_ms: u64,
+    ) -> DirectoryFuture<'_, ClaimResult>;
+    /// Begins at once, and goes on if the future is dropped.
+    fn release(&self, session: Session) -> DirectoryFuture<'static, ()>;
+    /// Called when a connection has left the table, even if its claim was never answered.
+    fn note_disconnect(&self, _user: &[u8]) {}
+    /// Ends all sessions, after the gateway's table was closed.
+    fn deregister(&self) -> DirectoryFuture<'_, ()>;
+}

@@ -1,0 +1,259 @@
+//! The connection of one device.
+
+use std::{
+    fmt,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use bytes::Bytes;
+use futures_util::{
+    future::{Either, select},
+    lock::Mutex,
+};
+
+use super::{
+    Directory,
+    backend::{ClaimResult, GatewayBackend},
+    checks,
+    connection_table::{ConnectionSignal, ConnectionTable},
+    devices::Devices,
+    error::{ConnectionEnd, DirectoryError},
+    mailbox_reader::MailboxReader,
+    message::{Message, SendOutcome},
+};
+use crate::{DeviceId, Session};
+
+/// A gateway's table in its directory. Dropping it closes the table.
+pub(super) struct OpenTable {
+    pub(super) table: Arc<ConnectionTable>,
+    pub(super) directory: Directory,
+}
+
+impl Drop for OpenTable {
+    fn drop(&mut self) {
+        if self.directory.check_process().is_ok() {
+            self.table.close();
+        }
+    }
+}
+
+/// What the clones of a gateway and its connections share.
+pub(super) struct RegisteredGateway {
+    pub(super) backend: Box<dyn GatewayBackend>,
+    pub(super) open: OpenTable,
+}
+
+/// A place in the gateway's table. Dropping it releases its session.
+struct TableEntry {
+    gateway: Arc<RegisteredGateway>,
+    signal: Arc<ConnectionSignal>,
+    user: Bytes,
+    /// False once the session is being released.
+    needs_release: bool,
+}
+
+impl Drop for TableEntry {
+    fn drop(&mut self) {
+        if self.gateway.open.directory.check_process().is_err() {
+            return;
+        }
+        self.gateway.open.table.remove(self.signal.id());
+        self.gateway.backend.note_disconnect(&self.user);
+        let is_replaced = self.signal.end_reason() == Some(ConnectionEnd::Replaced);
+        if let Some(session) = self.signal.session().filter(|_| self.needs_release && !is_replaced)
+        {
+            drop(self.gateway.backend.release(session));
+        }
+    }
+}
+
+/// The session of a device at a [`Gateway`](super::Gateway). Dropping it releases the session in the
+/// background. Several tasks can use it at once, for example through an `Arc`.
+pub struct Connection {
+    entry: TableEntry,
+    session: Session,
+    /// Held while a call of `next` waits for its message.
+    reader: Mutex<MailboxReader>,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Connection({:?}, epoch {})", self.session.device, self.session.epoch)
+    }
+}
+
+impl Connection {
+    pub(super) async fn open(
+        gateway: &Arc<RegisteredGateway>,
+        device: DeviceId,
+        issued_at: SystemTime,
+    ) -> Result<Self, DirectoryError> {
+        gateway.open.directory.check_process()?;
+        checks::check_user(&device.user)?;
+        checks::check_sender(&device)?;
+        let now_ms = gateway.open.directory.backend.now_ms();
+        let issued_at_ms = checks::convert_login_time(issued_at, now_ms)?;
+        loop {
+            let connection = Self::claim(gateway, device.clone(), issued_at_ms).await?;
+            // The lease was lost during the claim, and the gateway registers again.
+            if connection.end_reason() != Some(ConnectionEnd::LeaseLost) {
+                return Ok(connection);
+            }
+        }
+    }
+
+    async fn claim(
+        gateway: &Arc<RegisteredGateway>,
+        device: DeviceId,
+        issued_at_ms: u64,
+    ) -> Result<Self, DirectoryError> {
+        let signal = gateway.open.table.add()?;
+        let user = device.user.clone();
+        let entry = TableEntry { gateway: gateway.clone(), signal, user, needs_release: true };
+        let claim = gateway.backend.claim(device.clone(), entry.signal.id(), issued_at_ms);
+        let session = match claim.await? {
+            ClaimResult::Claimed(session) => session,
+            ClaimResult::Revoked => return Err(DirectoryError::LoginRevoked { device }),
+            ClaimResult::TooManyDevices => return Err(DirectoryError::TooManyDevices { device }),
+        };
+        let has_gap = entry.signal.establish(session.clone());
+        let connection = Self { entry, session, reader: Mutex::default() };
+        if has_gap {
+            connection.check_session().await?;
+        }
+        Ok(connection)
+    }
+
+    fn directory(&self) -> &Directory {
+        &self.entry.gateway.open.directory
+    }
+
+    /// Ends this connection unless the store still has its session.
+    async fn check_session(&self) -> Result<(), DirectoryError> {
+        let current = self.directory().backend.locate(self.device().user.clone()).await?;
+        self.entry.signal.compare(current.iter().map(|session| (&session.device, session.epoch)));
+        Ok(())
+    }
+
+    fn check_open(&self) -> Result<(), DirectoryError> {
+        self.directory().check_process()?;
+        let Some(reason) = self.end_reason() else { return Ok(()) };
+        Err(DirectoryError::ConnectionEnded { device: self.device().clone(), reason })
+    }
+
+    /// The connected device.
+    #[must_use]
+    pub fn device(&self) -> &DeviceId {
+        &self.session.device
+    }
+
+    /// The fencing token of the session: each later session of the device has a higher one.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.session.epoch
+    }
+
+    /// The incarnation of the gateway in which the device has connected.
+    #[must_use]
+    pub fn incarnation(&self) -> u64 {
+        self.session.incarnation
+    }
+
+    /// Stores a message for up to 30 days, if the recipient's policy allows it. Returns when the
+    /// message is durable.
+    ///
+    /// The device chooses `id`, such as a UUID. Within ten minutes, the store keeps one message for
+    /// each sender, recipient and id, so a device that has got no answer sends again with the same id.
+    ///
+    /// Messages to one user arrive in the order in which the calls began, also if they are in flight
+    /// together. A call that is dropped stores its message whole or not at all.
+    pub async fn send(
+        &self,
+        id: u128,
+        to: impl Into<Devices>,
+        body: impl AsRef<[u8]>,
+    ) -> Result<SendOutcome, DirectoryError> {
+        self.send_with_ttl(id, to, body, Duration::MAX).await
+    }
+
+    /// Like [`Self::send`], for a message that expires after `ttl`.
+    pub async fn send_with_ttl(
+        &self,
+        id: u128,
+        to: impl Into<Devices>,
+        body: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<SendOutcome, DirectoryError> {
+        self.check_open()?;
+        self.directory().send_with_ttl(self.device().clone(), id, to, body, ttl).await
+    }
+
+    /// Waits for the next message, beginning with all that no earlier connection has acknowledged.
+    /// Returns `None` once the connection has ended. Nothing is lost if the future is dropped.
+    pub async fn next(&self) -> Result<Option<Message>, DirectoryError> {
+        self.directory().check_process()?;
+        let signal = &self.entry.signal;
+        let read = async {
+            let mut reader = self.reader.lock().await;
+            reader.read(&self.directory().backend, self.device(), signal).await
+        };
+        if self.end_reason().is_some() {
+            return Ok(None);
+        }
+        let stored = match select(pin!(read), pin!(self.ended())).await {
+            Either::Left((stored, _)) => stored,
+            Either::Right(_) => return Ok(None),
+        };
+        // A fetch that was in flight at a revocation can have later messages.
+        if self.end_reason().is_some() {
+            return Ok(None);
+        }
+        Ok(Some(Message { stored: stored?, connection_id: signal.id() }))
+    }
+
+    /// Removes this message alone from the mailbox. Call it when the device has confirmed the message:
+    /// the socket of a sleeping phone only buffers it.
+    ///
+    /// # Errors
+    /// [`DirectoryError::ConnectionEnded`] if the message is left to the device's next connection.
+    pub async fn ack(&self, message: &Message) -> Result<(), DirectoryError> {
+        let (device, seq) = (self.device().clone(), message.seq());
+        if message.connection_id != self.entry.signal.id() {
+            return Err(DirectoryError::NotHandedOut { device, seq });
+        }
+        self.check_open()?;
+        if self.directory().backend.ack(device, self.session.epoch, seq).await? {
+            return Ok(());
+        }
+        // The news of the end is still on its way. A look-up finds the reason, or else it is unknown.
+        if self.check_session().await.is_err() || self.end_reason().is_none() {
+            self.entry.signal.end(self.session.epoch, ConnectionEnd::Released);
+        }
+        self.check_open()
+    }
+
+    /// Why the connection has ended. `None` while it holds the device's session.
+    #[must_use]
+    pub fn end_reason(&self) -> Option<ConnectionEnd> {
+        if self.directory().check_process().is_err() {
+            return Some(ConnectionEnd::Closed);
+        }
+        self.entry.signal.end_reason()
+    }
+
+    /// Waits until the connection has ended, without reading a message.
+    pub async fn ended(&self) -> ConnectionEnd {
+        match self.end_reason() {
+            Some(reason) => reason,
+            None => self.entry.signal.wait_for_end().await,
+        }
+    }
+
+    /// Like dropping the connection, but returns when the store has released the session.
+    pub async fn close(mut self) -> Result<(), DirectoryError> {
+        self.entry.needs_release = false;
+        self.entry.gateway.backend.release(self.session.clone()).await
+    }
+}

@@ -1,0 +1,145 @@
+//! Tells the connections and the watches of an embedded store what each entry has changed.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::directory::backend::{
+    ChangedUsers, ConnectionSignal, ConnectionTable, LocalGateways, SessionChange, WatchGuard,
+};
+use super::process::OwnerProcess;
+use crate::{Command, EntryReader, Reply, Session, limits::EMBEDDED_GATEWAY_ID};
+
+#[derive(Default)]
+pub(super) struct SessionListeners {
+    pub(super) gateways: LocalGateways,
+    /// The watches of each user. The lock is not held while a watch is notified.
+    watches: Mutex<BTreeMap<Bytes, Vec<Arc<ChangedUsers>>>>,
+    /// False until the first gateway or watch. It saves other programs all work here.
+    is_used: AtomicBool,
+}
+
+impl SessionListeners {
+    pub(super) fn start_listening(&self) {
+        self.is_used.store(true, Ordering::SeqCst);
+    }
+
+    /// Called after an entry is applied, and before its callers get their replies.
+    pub(super) fn note_entry(&self, payload: &Bytes, replies: &[Reply]) {
+        if !self.is_used.load(Ordering::SeqCst) {
+            return;
+        }
+        let mut tables = None;
+        for (change, sessions) in replies.iter().filter_map(SessionChange::find) {
+            for session in sessions {
+                let tables = tables.get_or_insert_with(|| self.gateways.list());
+                if let Some((_, signal)) = find_connection(tables, session) {
+                    signal.note(session.epoch, change);
+                }
+                if !matches!(change, SessionChange::Message { .. }) {
+                    self.mark_user(&session.device.user);
+                }
+            }
+        }
+        if replies.iter().any(|reply| matches!(reply, Reply::Claimed(_) | Reply::Swept(_))) {
+            self.mark_users_of_commands(payload);
+        }
+    }
+
+    /// The replies to claims and sweeps name no user.
+    fn mark_users_of_commands(&self, payload: &Bytes) {
+        if self.watches.lock().is_empty() {
+            return;
+        }
+        for decoded in EntryReader::new(payload.clone()).into_iter().flatten().flatten() {
+            match decoded.command {
+                Command::Claim(claim) => self.mark_user(&claim.device.user),
+                Command::ClaimWithToken(login) => self.mark_user(&login.claim.device.user),
+                Command::Sweep(_) => self.mark_all_users(),
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn mark_user(&self, user: &[u8]) {
+        let watches = self.watches.lock().get(user).cloned();
+        for watch in watches.into_iter().flatten() {
+            watch.mark(user);
+        }
+    }
+
+    pub(super) fn mark_all_users(&self) {
+        let users: Vec<Bytes> = self.watches.lock().keys().cloned().collect();
+        for user in users {
+            self.mark_user(&user);
+        }
+    }
+
+    pub(super) fn add_watch(
+        self: &Arc<Self>,
+        changes: Arc<ChangedUsers>,
+        owner: OwnerProcess,
+    ) -> WatchGuard {
+        self.start_listening();
+        let mut watches = self.watches.lock();
+        for user in changes.watched() {
+            watches.entry(user.clone()).or_default().push(changes.clone());
+        }
+        Box::new(AddedWatch { listeners: self.clone(), changes, owner })
+    }
+
+    /// The name of a session's gateway. `None` if its connection has ended, or belongs to an earlier
+    /// run of the program.
+    pub(super) fn find_gateway_name(&self, session: &Session) -> Option<Arc<str>> {
+        if !is_of_directory(session) {
+            return Some(session.gateway_id.to_string().into());
+        }
+        let tables = self.gateways.list();
+        let (table, signal) = find_connection(&tables, session)?;
+        signal.end_reason().is_none().then(|| table.name().clone())
+    }
+}
+
+/// False for a session of [`Store::claim`](super::Store::claim), whose incarnation is 0.
+fn is_of_directory(session: &Session) -> bool {
+    session.gateway_id == EMBEDDED_GATEWAY_ID && session.incarnation != 0
+}
+
+fn find_connection<'a>(
+    tables: &'a [Arc<ConnectionTable>],
+    session: &Session,
+) -> Option<(&'a ConnectionTable, Arc<ConnectionSignal>)> {
+    if !is_of_directory(session) {
+        return None;
+    }
+    tables.iter().find_map(|table| Some((&**table, table.get(session.connection_id)?)))
+}
+
+struct AddedWatch {
+    listeners: Arc<SessionListeners>,
+    changes: Arc<ChangedUsers>,
+    owner: OwnerProcess,
+}
+
+impl Drop for AddedWatch {
+    fn drop(&mut self) {
+        if self.owner.is_forked() {
+            return;
+        }
+        let mut watches = self.listeners.watches.lock();
+        for user in self.changes.watched() {
+            let Some(of_user) = watches.get_mut(user) else { continue };
+            of_user.retain(|watch| !Arc::ptr_eq(watch, &self.changes));
+            if of_user.is_empty() {
+                watches.remove(user);
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! What only the blocking directory of an embedded store has. The crate `switchboard-replicated` has the
+//! suite for all stores.
+
+use std::{
+    path::Path,
+    sync::Arc,
+    thread,
+    time::{Duration, SystemTime},
+};
+
+use switchboard_engine::{
+    DeviceId, DirectoryError, ManualClock, Store,
+    directory::{ConnectionEnd, blocking::Connection},
+    fs::sim::SimFiles,
+};
+
+use super::{START_MS, message, open, options};
+
+fn start() -> (SimFiles, Arc<ManualClock>, Store) {
+    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let store = open(&files, &clock);
+    (files, clock, store)
+}
+
+fn login_time() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(START_MS)
+}
+
+fn connect(store: &Store, user: &str) -> Connection {
+    store.directory().gateway(user).unwrap().connect((user, 1), login_time()).unwrap()
+}
+
+#[test]
+fn a_thread_waits_for_messages_until_the_store_closes() {
+    let (_files, _clock, store) = start();
+    let bob = connect(&store, "bob");
+    let mut watch = store.directory().watch(["bob"]).unwrap();
+    assert!(watch.next().unwrap().is_online());
+    assert!(matches!(watch.next_timeout(Duration::ZERO), Err(DirectoryError::TimedOut)));
+    assert!(matches!(bob.next_timeout(Duration::from_millis(1)), Err(DirectoryError::TimedOut)));
+
+    let (ids, received) = std::sync::mpsc::channel();
+    let reader = thread::spawn(move || {
+        while let Some(message) = bob.next().unwrap() {
+            bob.ack(&message).unwrap();
+            ids.send(message.id()).unwrap();
+        }
+        bob.ended()
+    });
+    let directory = store.directory();
+    for id in 0..300 {
+        directory.send(("alice", 1), id, "bob", "hello").unwrap();
+    }
+    assert!(received.iter().take(300).eq(0..300));
+    store.close().unwrap();
+    assert_eq!(reader.join().unwrap(), ConnectionEnd::Closed);
+    assert!(matches!(watch.next(), Err(DirectoryError::Closed)));
+    assert!(matches!(directory.locate("bob"), Err(DirectoryError::Closed)));
+}
+
+#[test]
+fn after_a_power_cut_nobody_is_online_and_unconfirmed_messages_come_again() {
+    let (files, clock, store) = start();
+    let bob = connect(&store, "bob");
+    store.claim(&DeviceId::new("carol", 1), u32::MAX - 1, 1).unwrap();
+    for id in 1..=2 {
+        store.directory().send(("alice", 1), id, "bob", "").unwrap();
+    }
+    bob.ack(&bob.next().unwrap().unwrap()).unwrap();
+    bob.next().unwrap().unwrap();
+    drop(store);
+    files.power_cut();
+
+    let store = open(&files, &clock);
+    assert_eq!(store.directory().locate("bob").unwrap(), []);
+    assert!(store.directory().send(("alice", 1), 1, "bob", "").unwrap().is_repeat);
+    let gateway = store.directory().gateway("edge").unwrap();
+    assert_eq!(store.stats().sessions, 1, "only the session of `claim` is left");
+    let bob = gateway.connect(("bob", 1), login_time()).unwrap();
+    assert_eq!(bob.next().unwrap().unwrap().id(), 2);
+}
+
+#[test]
+fn connections_and_watches_notice_the_calls_on_sessions_and_mailboxes() {
+    let (_files, _clock, store) = start();
+    let device = DeviceId::new("bob", 1);
+    store.enqueue(&[message(1, &device, b"before")]).unwrap();
+    let bob = connect(&store, "bob");
+    let mut watch = store.directory().watch(["bob"]).unwrap();
+    assert_eq!(&*watch.next().unwrap().sessions[0].gateway, "bob");
+    assert_eq!(bob.next().unwrap().unwrap().body(), "before");
+
+    // The first call of the directory has raised the format, in which ids have another hash.
+    let replies = store.enqueue(&[message(1, &device, b"before"), message(2, &device, b"after")]);
+    assert_eq!(replies.unwrap()[0].status, switchboard_engine::CommandStatus::Duplicate);
+    assert_eq!(bob.next().unwrap().unwrap().body(), "after");
+
+    store.claim(&device, 7, 1).unwrap();
+    assert_eq!(bob.end_reason(), Some(ConnectionEnd::Replaced));
+    assert_eq!(&*watch.next().unwrap().sessions[0].gateway, "7");
+    store.end_gateway_sessions(7).unwrap();
+    assert!(!watch.next().unwrap().is_online());
+}
+
+#[test]
+fn a_read_only_store_locates_and_refuses_changes() {
+    let (files, clock, store) = start();
+    drop(store);
+    let store = Store::open_read_only(Path::new("/store"), options(&files, &clock)).unwrap();
+    let directory = store.directory();
+    assert_eq!(directory.locate("bob").unwrap(), []);
+    assert!(matches!(directory.gateway("edge"), Err(DirectoryError::ReadOnly)));
+    assert!(matches!(directory.send(("ann", 1), 1, "bob", ""), Err(DirectoryError::ReadOnly)));
+}

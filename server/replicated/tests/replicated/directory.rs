@@ -1,0 +1,141 @@
+//! One suite for the calls of `Directory`, on an embedded, a replicated and a remote store.
+
+mod faults;
+mod messages;
+mod refusals;
+mod sessions;
+
+use std::time::SystemTime;
+
+use futures::FutureExt as _;
+use switchboard_engine::{Durability, Options, Store};
+use switchboard_harness::TIMEOUT;
+use switchboard_replicated::{
+    Directory,
+    directory::{Connection, Gateway, Message, PresenceWatch},
+};
+
+use crate::copies::{Copies, close_all};
+
+/// Three ways into the same store, with a gateway on each of the first two.
+struct Setup {
+    directories: [Directory; 3],
+    east: Gateway,
+    west: Gateway,
+}
+
+impl Setup {
+    async fn new(directories: [Directory; 3]) -> Self {
+        let east = directories[0].gateway("east").await.unwrap();
+        let west = directories[1].gateway("west").await.unwrap();
+        Self { directories, east, west }
+    }
+
+    fn back_end(&self) -> &Directory {
+        &self.directories[2]
+    }
+}
+
+async fn connect(gateway: &Gateway, user: &str) -> Connection {
+    gateway.connect((user, 1), SystemTime::now()).await.unwrap()
+}
+
+async fn in_time<T>(call: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, call).await.expect("no result in time")
+}
+
+async fn receive(connection: &Connection) -> Message {
+    in_time(connection.next()).await.unwrap().expect("the connection is open")
+}
+
+async fn receive_text(connection: &Connection) -> String {
+    String::from_utf8(receive(connection).await.body().to_vec()).unwrap()
+}
+
+/// Shows that nothing else waits, by a message that has to be the next one.
+async fn assert_nothing_waits(directory: &Directory, connection: &Connection) {
+    let id = uuid::Uuid::new_v4().as_u128();
+    let from = (switchboard_replicated::directory::SYSTEM_USER, 1);
+    directory.send(from, id, connection.device().clone(), "last").await.unwrap();
+    let last = receive(connection).await;
+    assert_eq!(last.id(), id, "{:?}", last.body());
+    connection.ack(&last).await.unwrap();
+}
+
+/// The user of the next report, and the gateways of the user's devices.
+async fn next_presence(watch: &mut PresenceWatch) -> (String, Vec<String>) {
+    let presence = in_time(watch.next()).await.unwrap();
+    assert_eq!(presence.is_online(), !presence.sessions.is_empty());
+    let gateways = presence.sessions.iter().map(|session| session.gateway.to_string()).collect();
+    (String::from_utf8(presence.user.to_vec()).unwrap(), gateways)
+}
+
+async fn run_suite(directories: [Directory; 3]) {
+    let setup = Setup::new(directories).await;
+    let checks = [
+        messages::check_backlog_of_several_pages(&setup).boxed(),
+        messages::check_only_acknowledged_messages_go(&setup).boxed(),
+        messages::check_repeats(&setup).boxed(),
+        messages::check_dropped_reads(&setup).boxed(),
+        messages::check_dropped_sends(&setup).boxed(),
+        messages::check_largest_bodies(&setup).boxed(),
+        messages::check_several_devices(&setup).boxed(),
+        messages::check_expiry_in_a_fetched_page(&setup).boxed(),
+        messages::check_sends_beside_reconnects(&setup).boxed(),
+        sessions::check_newest_connection_wins(&setup).boxed(),
+        sessions::check_presence(&setup).boxed(),
+        sessions::check_dropped_connect(&setup).boxed(),
+        sessions::check_revocation(&setup).boxed(),
+        sessions::check_erasure(&setup).boxed(),
+        sessions::check_end_of_gateway(&setup).boxed(),
+        refusals::check_bad_input(&setup).boxed(),
+        refusals::check_foreign_acknowledgement(&setup).boxed(),
+        refusals::check_policies(&setup).boxed(),
+        refusals::check_device_limit(&setup).boxed(),
+        refusals::check_full_mailbox(&setup).boxed(),
+    ];
+    for check in checks {
+        check.await;
+    }
+}
+
+async fn run_embedded(durability: Durability) {
+    let dir = tempfile::tempdir().unwrap();
+    let directory =
+        Directory::from(Store::open_with(&dir, Options::default(), durability).unwrap());
+    run_suite([directory.clone(), directory.clone(), directory]).await;
+}
+
+#[tokio::test]
+async fn embedded() {
+    run_embedded(Durability::Synced).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn embedded_and_mapped() {
+    run_embedded(Durability::Mapped).await;
+}
+
+#[tokio::test]
+async fn replicated_on_one_node_and_one_thread() {
+    let copies = Copies::new(1);
+    let [store] = copies.start([1]).await;
+    run_suite([(); 3].map(|()| store.clone().into())).await;
+    store.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicated_on_three_nodes() {
+    let copies = Copies::new(3);
+    let stores = copies.start([1, 2, 3]).await;
+    run_suite(stores.clone().map(Directory::from)).await;
+    close_all(stores).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn remote_on_three_nodes() {
+    let copies = Copies::new(3);
+    let stores = copies.start([1, 2, 3]).await;
+    run_suite([1, 2, 3].map(|id| copies.operator(id).into())).await;
+    close_all(stores).await;
+}

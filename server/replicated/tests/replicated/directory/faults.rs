@@ -1,0 +1,156 @@
+//! The directory while nodes, runtimes and programs end, and while a store grows.
+
+use std::{sync::Arc, time::SystemTime};
+
+use futures::future::try_join_all;
+use switchboard_engine::{AsyncStore, Options, Store};
+use switchboard_replicated::{DirectoryError, ReplicatedStore, directory::ConnectionEnd};
+use tokio::runtime::Runtime;
+
+use super::{assert_nothing_waits, connect, in_time, next_presence, receive, receive_text};
+use crate::copies::{Copies, close_all, wait_until};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conversation_keeps_its_order_and_its_connections_while_each_node_restarts() {
+    const PER_ROUND: u128 = 300;
+    let copies = Copies::new(3);
+    let mut stores = copies.start([1, 2, 3]).await.map(Some);
+    let directory = copies.operator(1).directory();
+    let gateway = directory.gateway("edge").await.unwrap();
+    let (alice, bob) = (connect(&gateway, "alice").await, connect(&gateway, "bob").await);
+    let mut watch = directory.watch(["carol"]).await.unwrap();
+    assert!(next_presence(&mut watch).await.1.is_empty());
+
+    for (round, store) in (0..).zip(&mut stores) {
+        let ids = round * PER_ROUND..(round + 1) * PER_ROUND;
+        let send = async {
+            for part in Vec::from_iter(ids.clone()).chunks(10) {
+                try_join_all(part.iter().map(|id| alice.send(*id, "bob", ""))).await.unwrap();
+            }
+        };
+        let read = async {
+            let mut messages = Vec::new();
+            for id in ids.clone() {
+                messages.push(receive(&bob).await);
+                assert_eq!(messages.last().unwrap().id(), id);
+            }
+            try_join_all(messages.iter().map(|message| bob.ack(message))).await.unwrap();
+        };
+        let (closed, (), ()) = tokio::join!(store.take().unwrap().close(), send, read);
+        closed.unwrap();
+        let carol = connect(&gateway, "carol").await;
+        assert_eq!(next_presence(&mut watch).await.1, ["edge"]);
+        drop(carol);
+        assert!(next_presence(&mut watch).await.1.is_empty());
+        *store = Some(ReplicatedStore::start(copies.options(round as u64 + 1)).await.unwrap());
+    }
+    assert_nothing_waits(&directory, &connect(&gateway, "bob").await).await;
+    gateway.close().await.unwrap();
+    close_all(stores.into_iter().flatten()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_has_lost_its_lease_ends_its_connections_and_serves_again() {
+    let copies = Copies::new(1);
+    let [store] = copies.start([1]).await;
+    let directory = copies.operator(1).directory();
+    let gateway = directory.gateway("edge").await.unwrap();
+    let old = connect(&gateway, "bob").await;
+    directory.send(("alice", 1), 1, "bob", "waited").await.unwrap();
+
+    store.close().await.unwrap();
+    assert_eq!(in_time(old.ended()).await, ConnectionEnd::LeaseLost);
+    assert!(old.next().await.unwrap().is_none());
+    assert!(!gateway.has_lease());
+
+    let [store] = copies.start([1]).await;
+    wait_until("the gateway has registered again", async || gateway.has_lease()).await;
+    let new = connect(&gateway, "bob").await;
+    assert!(new.incarnation() > old.incarnation());
+    assert_eq!(receive_text(&new).await, "waited");
+    store.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closing_a_copy_takes_its_devices_offline_and_fails_its_calls() {
+    let copies = Copies::new(3);
+    let [one, two, three] = copies.start([1, 2, 3]).await;
+    let directory = one.directory();
+    let bob = connect(&directory.gateway("edge").await.unwrap(), "bob").await;
+    let mut own_watch = directory.watch(["ann"]).await.unwrap();
+    next_presence(&mut own_watch).await;
+    let mut watch = two.directory().watch(["bob"]).await.unwrap();
+    assert_eq!(next_presence(&mut watch).await.1, ["edge"]);
+
+    one.close().await.unwrap();
+    assert_eq!(bob.end_reason(), Some(ConnectionEnd::Closed));
+    assert!(next_presence(&mut watch).await.1.is_empty());
+    assert!(matches!(in_time(own_watch.next()).await, Err(DirectoryError::Closed)));
+    assert!(matches!(directory.send(("ann", 1), 1, "bob", "").await, Err(DirectoryError::Closed)));
+    assert!(matches!(directory.gateway("late").await, Err(DirectoryError::Closed)));
+    let [one] = copies.start([1]).await;
+    close_all([one, two, three]).await;
+}
+
+#[test]
+fn the_end_of_a_clients_runtime_ends_its_connections_and_fails_its_calls() {
+    let (lasting, brief) = (Runtime::new().unwrap(), Runtime::new().unwrap());
+    let copies = Copies::new(1);
+    let [store] = lasting.block_on(copies.start([1]));
+    let client = brief.block_on(async { copies.operator(1) });
+    let directory = client.directory();
+    let bob =
+        lasting.block_on(async { connect(&directory.gateway("edge").await.unwrap(), "bob").await });
+    drop(brief);
+    lasting.block_on(async {
+        assert!(in_time(bob.next()).await.unwrap().is_none());
+        let sent = in_time(directory.send(("ann", 1), 1, "bob", "")).await;
+        assert!(matches!(sent, Err(DirectoryError::Closed)), "{sent:?}");
+        store.close().await.unwrap();
+    });
+    drop(bob);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grown_store_keeps_messages_and_revocations_and_shows_no_old_session() {
+    let copies = Copies::new(1);
+    let source = copies.root.path().join("store");
+    let store = Store::open(&source, Options::default()).unwrap();
+    let directory = store.directory();
+    let bob = directory.gateway("edge").unwrap().connect(("bob", 1), SystemTime::now()).unwrap();
+    directory.send(("alice", 1), 1, "bob", "waited").unwrap();
+    let revoked_at = directory.revoke("thief").unwrap();
+    store.close().unwrap();
+    drop(bob);
+
+    let options = copies.options(1).shards(1).grow_from(&source);
+    let store = ReplicatedStore::start(options).await.unwrap();
+    let directory = store.directory();
+    assert_eq!(directory.locate("bob").await.unwrap(), []);
+    assert!(directory.send(("alice", 1), 1, "bob", "waited").await.unwrap().is_repeat);
+    let gateway = directory.gateway("edge").await.unwrap();
+    let bob = connect(&gateway, "bob").await;
+    assert_eq!(receive_text(&bob).await, "waited");
+    assert_nothing_waits(&directory, &bob).await;
+    let refused = gateway.connect(("thief", 1), revoked_at).await;
+    assert!(matches!(refused, Err(DirectoryError::LoginRevoked { .. })));
+    store.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tasks_share_a_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = AsyncStore::from(Store::open(&dir, Options::default()).unwrap()).directory();
+    let bob = Arc::new(connect(&directory.gateway("edge").await.unwrap(), "bob").await);
+    let readers = [bob.clone(), bob.clone()].map(|bob| {
+        tokio::spawn(async move {
+            let message = bob.next().await.unwrap().unwrap();
+            bob.ack(&message).await.unwrap();
+            message.id()
+        })
+    });
+    tokio::spawn(async move { try_join_all([1, 2].map(|id| bob.send(id, "bob", ""))).await });
+    let mut ids = in_time(try_join_all(readers)).await.unwrap();
+    ids.sort_unstable();
+    assert_eq!(ids, [1, 2]);
+}

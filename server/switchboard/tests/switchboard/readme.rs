@@ -1,0 +1,177 @@
+//! Runs the examples of the main README and of the replicated store's README. Those of the engine are
+//! doc tests, and `client/web/tests` runs that of the web client.
+
+use std::{
+    error::Error,
+    io::{BufRead as _, BufReader, Write as _},
+    net::{SocketAddr, TcpStream},
+    path::Path,
+    process::Command,
+    time::Duration,
+};
+
+use switchboard_engine::{Options, Store};
+use switchboard_harness::{Signal, free_address, free_addresses};
+use switchboard_replicated::{ClusterOptions, ReplicatedStore};
+
+use crate::support::{binary, spawn};
+
+const MAIN_README: &str = include_str!("../../../../README.md");
+const REPLICATED_README: &str = include_str!("../../../replicated/README.md");
+
+/// The lines of each code block in `language`.
+fn find_blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = Vec<&'a str>> {
+    let blocks = page.split("```").skip(1).step_by(2);
+    blocks.filter(move |block| block.starts_with(language)).map(|it| it.lines().skip(1).collect())
+}
+
+#[test]
+fn this_file_has_each_rust_example_word_for_word() {
+    let source: Vec<&str> = include_str!("readme.rs").lines().map(str::trim).collect();
+    for page in [MAIN_README, REPLICATED_README] {
+        let blocks = Vec::from_iter(find_blocks(page, "rust"));
+        assert!(!blocks.is_empty());
+        for block in blocks {
+            let lines: Vec<&str> = block.iter().map(|line| line.trim()).collect();
+            assert!(source.windows(lines.len()).any(|it| it == lines), "not tested: {block:#?}");
+        }
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn the_store_in_one_process_keeps_a_value_and_a_message() -> Result<(), Box<dyn Error>> {
+    let dir = tempfile::tempdir()?;
+    let (dir, id, issued_at) = (dir.path(), 1_000, std::time::SystemTime::now());
+    let earlier_run = Store::open(dir, Options::default())?;
+    for earlier_id in 0..300 {
+        earlier_run.directory().send(("carol", 1), earlier_id, "bob", "earlier")?;
+    }
+    earlier_run.close()?;
+
+    let store = Store::open(dir, Options::default())?;
+    store.put("greeting", "hello", Duration::from_secs(3600))?; // on disk when it returns
+    let greeting = store.get("greeting")?; // `None` after an hour
+
+    let directory = store.directory();
+    directory.send(("alice", 1), id, "bob", "hello")?; // waits up to 30 days, once for each id
+    let bob = directory.gateway("edge-1")?.connect(("bob", 1), issued_at)?; // bob is online
+    if let Some(message) = bob.next()? {
+        bob.ack(&message)?; // removes this message alone
+    }
+
+    assert_eq!(greeting.as_deref(), Some(&b"hello"[..]));
+    assert_eq!(store.stat(bob.device())?.messages, 300);
+    Ok(())
+}
+
+#[rustfmt::skip]
+async fn put_in_a_copy(
+    id: u64,
+    dir: &Path,
+    peers: Vec<(u64, SocketAddr)>,
+) -> Result<ReplicatedStore, Box<dyn Error>> {
+    // `peers` is a list such as [(1, "127.0.0.1:7400"), (2, "127.0.0.1:7500"), (3, "127.0.0.1:7600")].
+    let store = ReplicatedStore::start(ClusterOptions::new(id, dir, peers)).await?;
+    store.put("greeting", "hello", Duration::from_secs(3600)).await?; // on two disks when it returns
+    Ok(store)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_copies_share_a_value() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let peers: Vec<_> = (1..).zip(free_addresses(3).unwrap()).collect();
+    let copies = (1..).zip(&dirs).map(|(id, dir)| put_in_a_copy(id, dir.path(), peers.clone()));
+    let stores = futures::future::try_join_all(copies).await.unwrap();
+    assert_eq!(&*stores[0].get("greeting").await.unwrap().unwrap(), b"hello");
+    futures::future::try_join_all(stores.into_iter().map(ReplicatedStore::close)).await.unwrap();
+}
+
+#[rustfmt::skip]
+mod replicated_program {
+    use std::{env, time::Duration};
+    use switchboard_replicated::{ClusterOptions, ReplicatedStore};
+
+    #[tokio::main]
+    async fn main() -> Result<(), Box<dyn std::error::Error>> {
+        let id: u64 = env::var("NODE")?.parse()?;
+        let addresses = env::var("PEERS")?;
+        let options = ClusterOptions::new(id, format!("data-{id}"), (1..).zip(addresses.split(',')));
+        let store = ReplicatedStore::start(options).await?;
+
+        store.put("k", "v", Duration::from_secs(3600)).await?;
+        assert_eq!(store.get("k").await?.as_deref(), Some(&b"v"[..]));
+
+        // The other copies need this one for their majority, so it stays until it is stopped.
+        let mut stop = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+        println!("copy {id} serves");
+        stop.recv().await;
+        Ok(store.close().await?)
+    }
+
+    pub(super) fn run() {
+        main().unwrap();
+    }
+}
+
+/// Each copy is this test in another process.
+#[test]
+fn the_program_of_the_replicated_store_succeeds_in_all_three_copies() {
+    const IS_COPY: &str = "SWITCHBOARD_TEST_IS_COPY";
+    if std::env::var_os(IS_COPY).is_some() {
+        return replicated_program::run();
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let addresses = free_addresses(3).unwrap().iter().map(ToString::to_string).collect::<Vec<_>>();
+    let mut copies = ["1", "2", "3"].map(|id| {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["readme::the_program_of_the_replicated_store", "--nocapture"]);
+        command.envs([(IS_COPY, "1"), ("NODE", id), ("PEERS", &addresses.join(","))]);
+        command.current_dir(&dir);
+        spawn(command)
+    });
+    for copy in &mut copies {
+        copy.wait_for_line(" serves");
+    }
+    for copy in &copies {
+        copy.signal(Signal::TERM).unwrap();
+    }
+    for copy in &mut copies {
+        assert!(copy.wait().unwrap().success());
+    }
+}
+
+/// The words after `program` in each command of the main README that begins with it.
+fn find_commands(program: &str) -> Vec<Vec<&'static str>> {
+    let lines = find_blocks(MAIN_README, "sh").flatten();
+    let arguments = lines.filter_map(|line| line.split('#').next()?.strip_prefix(program));
+    arguments.map(|words| words.split_whitespace().collect()).collect()
+}
+
+/// Free ports and a temporary directory take the place of the defaults.
+#[test]
+fn the_commands_of_the_main_readme_store_and_read_a_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let [dev] = &find_commands("cargo run --release -p switchboard --")[..] else { panic!() };
+    let [put, get, store] = &find_commands("target/release/switchboard")[..] else { panic!() };
+    let [set] = &find_commands("redis-cli")[..] else { panic!() };
+
+    let with_data = binary().with_variables([("XDG_DATA_HOME", dir.path())]);
+    let dev = with_data.start_ready(dev.iter().chain(&["--free-ports"])).unwrap();
+    let address = dev.address("store-grpc").unwrap().to_string();
+    let client = binary().with_variables([("SWITCHBOARD_STORE", address)]);
+    client.run(put).unwrap();
+    assert_eq!(client.run(get).unwrap().trim(), "hello");
+    drop(dev);
+
+    let redis_port = free_address().to_string();
+    let ports = [("SWITCHBOARD_LISTEN", "127.0.0.1:0"), ("SWITCHBOARD_HTTP", "127.0.0.1:0")];
+    let store = store.iter().map(|word| word.replace("127.0.0.1:6379", &redis_port));
+    let mut command = binary().with_variables(ports).command(store);
+    command.current_dir(&dir);
+    let mut store = spawn(command);
+    store.wait_ready().unwrap();
+    let mut redis = TcpStream::connect(redis_port).unwrap();
+    write!(redis, "{}\r\n", set.join(" ")).unwrap();
+    assert_eq!(BufReader::new(redis).lines().next().unwrap().unwrap(), "+OK");
+}
