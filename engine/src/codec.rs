@@ -8,6 +8,8 @@ use std::ops::Range;
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 
+use crate::redacted::redacted_debug;
+
 /// Why bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
@@ -59,11 +61,13 @@ pub enum DecodeError {
 pub const VARINT_BYTES_MAX: usize = 10;
 
 /// Reads fields one after another. The [`Bytes`] that it returns share memory with the input.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ByteReader {
     bytes: Bytes,
     offset: usize,
 }
+
+redacted_debug!(ByteReader { offset } redacted { bytes });
 
 impl ByteReader {
     /// Creates a reader positioned at the start of `bytes`.

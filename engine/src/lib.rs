@@ -39,6 +39,7 @@ mod os;
 #[doc(hidden)]
 pub mod planted;
 mod position;
+mod redacted;
 mod reply;
 mod shard;
 mod shard_range;

@@ -4,6 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::redacted::Redacted;
+
 /// The id of a replication group. Group 0 is the meta group, and `n` shards have the groups 1 to `n`.
 pub type GroupId = u32;
 
@@ -50,7 +52,7 @@ pub const fn group_of_shard(shard: u32) -> GroupId {
 }
 
 /// The content of a log entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum EntryPayload {
     /// No content: the first entry of a new leader.
     Blank,
@@ -58,4 +60,14 @@ pub enum EntryPayload {
     Commands(Bytes),
     /// A membership of the group, encoded by the replication layer. The engine does not decode it.
     Membership(Bytes),
+}
+
+impl std::fmt::Debug for EntryPayload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Blank => f.write_str("Blank"),
+            Self::Commands(bytes) => write!(f, "Commands({:?})", Redacted(bytes)),
+            Self::Membership(bytes) => f.debug_tuple("Membership").field(bytes).finish(),
+        }
+    }
 }

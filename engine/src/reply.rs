@@ -285,7 +285,7 @@ pub struct RegisterReply {
 }
 
 /// The reply to `WriteValue`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ValueReply {
     /// Only `Applied` has changed anything.
@@ -294,6 +294,16 @@ pub struct ValueReply {
     pub version: u64,
     /// The sum of an increment, or the number of values that `DeleteAll` has removed.
     pub number: i64,
+}
+
+/// Leaves out the number, which can be the value of a counter.
+impl std::fmt::Debug for ValueReply {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ValueReply")
+            .field("outcome", &self.outcome)
+            .field("version", &self.version)
+            .finish_non_exhaustive()
+    }
 }
 
 impl ValueReply {

@@ -77,7 +77,6 @@ pub struct ShardOptions {
 }
 
 /// The state, message bodies and checkpoints of one group. Share it in an `Arc`.
-#[derive(Debug)]
 pub struct Shard {
     group: GroupId,
     log: Log,
@@ -109,9 +108,20 @@ pub struct Shard {
     lost_bodies: LostBodies,
 }
 
+impl std::fmt::Debug for Shard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shard").field("group", &self.group).finish_non_exhaustive()
+    }
+}
+
 /// The state of a shard as of one entry, from [`Shard::begin_state_hash`].
-#[derive(Debug)]
 pub struct PendingStateHash(StateSnapshot);
+
+impl std::fmt::Debug for PendingStateHash {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PendingStateHash")
+    }
+}
 
 impl PendingStateHash {
     /// Returns what [`Shard::state_hash`] would have returned. Blocks the calling thread.

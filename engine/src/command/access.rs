@@ -8,6 +8,7 @@ use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_count, put_varint},
     is_valid_user,
     limits::{ACCESS_COMMAND_USERS_MAX, BUDGETS, REPORT_BYTES_MAX},
+    redacted::Redacted,
 };
 
 /// Who may write to a user.
@@ -42,7 +43,7 @@ pub enum AccessMark {
 byte_tag!(AccessMark, "access mark", Blocked = 1, Allowed = 2, Forbidden = 4, Muted = 8);
 
 /// Changes the access list, the budgets or the reports of one user.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AccessCommand {
     /// Refused as a whole with `TooLarge` if the list would grow beyond its limit.
@@ -54,6 +55,19 @@ pub enum AccessCommand {
     AddReport([u8; 16], Bytes),
     /// Removes the report with this id, if there is one.
     RemoveReport([u8; 16]),
+}
+
+impl std::fmt::Debug for AccessCommand {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Change(change) => f.debug_tuple("Change").field(change).finish(),
+            Self::Charge(charge) => f.debug_tuple("Charge").field(charge).finish(),
+            Self::AddReport(id, content) => {
+                f.debug_tuple("AddReport").field(id).field(&Redacted(content)).finish()
+            }
+            Self::RemoveReport(id) => f.debug_tuple("RemoveReport").field(id).finish(),
+        }
+    }
 }
 
 /// A change of a user's access list and settings.

@@ -5,13 +5,14 @@ use bytes::{BufMut, BytesMut};
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len},
     limits::NAME_BYTES_MAX,
+    redacted::redacted_debug,
 };
 
 /// The public id of a key: the first bytes of its hash.
 pub type ApiKeyId = [u8; 8];
 
 /// Adds a key. Only its hash is stored. Adding it again changes nothing.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct AddApiKey {
     /// The SHA-256 hash of the key.
     pub sha256: [u8; 32],
@@ -20,6 +21,8 @@ pub struct AddApiKey {
     /// A name for the key, chosen by the operator.
     pub name: String,
 }
+
+redacted_debug!(AddApiKey { scopes, name } redacted { sha256 });
 
 /// Removes a key. Removing an unknown key changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,10 +12,11 @@ use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_bytes_with_u16_len, put_varint},
     device::DeviceId,
     limits::{DEVICE_LIST_BYTES_MAX, DEVICES_MAX, MESSAGE_ID_BYTES},
+    redacted::redacted_debug,
 };
 
 /// Replaces the keys that a device has published.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct PublishKeys {
     /// The device.
     pub device: DeviceId,
@@ -24,6 +25,8 @@ pub struct PublishKeys {
     /// The one-time keys, and the fallback key.
     pub keys: Bytes,
 }
+
+redacted_debug!(PublishKeys { device, one_time_keys } redacted { keys });
 
 /// Assigns a one-time key of a device to the device that asks for it. Each key is assigned once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +40,7 @@ pub struct ClaimKey {
 }
 
 /// Replaces a user's device list. The list is signed with the user's key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct SetDeviceList {
     /// The user.
     pub user: Bytes,
@@ -48,6 +51,8 @@ pub struct SetDeviceList {
     /// The signed list.
     pub list: Bytes,
 }
+
+redacted_debug!(SetDeviceList { user, previous_version, version } redacted { list });
 
 /// Tells the shard which devices a user's signed list contains, because it cannot read the list.
 /// Needs [`FORMAT_LISTED_DEVICES`](crate::FORMAT_LISTED_DEVICES).

@@ -16,6 +16,7 @@ use super::{Command, RecordRef};
 use crate::{
     codec::{ByteReader, DecodeError},
     limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, ENTRY_HEAD_BYTES, LONG_ENTRY_BYTES_MAX},
+    redacted::redacted_debug,
     reply::CommandStatus,
 };
 
@@ -48,11 +49,12 @@ pub enum PushError {
 /// assert_eq!(reader.next().transpose()?.map(|c| c.command), Some(Command::Tick));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Debug)]
 pub struct EntryBuilder {
     bytes: BytesMut,
     count: u16,
 }
+
+redacted_debug!(EntryBuilder { count } redacted { bytes });
 
 impl EntryBuilder {
     /// Begins an entry. `stamp_ms` is its timestamp, which `apply` uses as the current time.

@@ -27,6 +27,7 @@ use crate::{
     },
     device::DeviceId,
     limits::{ACK_SEQS_MAX, MESSAGE_ID_BYTES, REASON_BYTES_MAX, RECORD_BYTES_MAX},
+    redacted::redacted_debug,
 };
 
 /// The kind of a message.
@@ -41,7 +42,7 @@ pub enum MessageKind {
 byte_tag!(MessageKind, "message kind", Content = 0, Receipt = 1);
 
 /// Stores a message for one device or for all devices of a user.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Enqueue {
     /// The recipient.
     pub to_user: Bytes,
@@ -58,6 +59,8 @@ pub struct Enqueue {
     /// Opaque bytes, at most 64 KiB.
     pub body: Bytes,
 }
+
+redacted_debug!(Enqueue { to_user, to_device, message_id, from, ttl_ms, kind } redacted { body });
 
 /// Removes messages from a device's mailbox after the device has received them.
 #[derive(Clone, Debug, PartialEq, Eq)]

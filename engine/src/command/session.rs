@@ -6,6 +6,7 @@ use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_bytes_with_u16_len, put_varint},
     device::DeviceId,
     limits::{PUSH_TOKEN_BYTES_MAX, USER_BYTES_MAX},
+    redacted::redacted_debug,
 };
 
 /// Starts a session for a device that has connected to a gateway, and ends the device's previous
@@ -13,7 +14,7 @@ use crate::{
 ///
 /// The epoch of the new session is the position of this command. The first claim of a device
 /// registers the device.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Claim {
     /// The connected device.
     pub device: DeviceId,
@@ -28,13 +29,15 @@ pub struct Claim {
     pub push_token: Bytes,
 }
 
+redacted_debug!(Claim { device, gateway_id, incarnation, connection_id } redacted { push_token });
+
 /// The push token in a [`Claim`] of a device that wants no wake-ups. It is stored like any other
 /// token, so that replicas that run different software versions have the same state.
 pub const NO_PUSH_TOKEN: &[u8] = &[0];
 
 /// Removes a device's push token because the push service no longer accepts it. See
 /// [`FORMAT_PUSH_TOKENS`](crate::FORMAT_PUSH_TOKENS).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct ForgetPushToken {
     /// The device that registered the token.
     pub device: DeviceId,
@@ -42,6 +45,8 @@ pub struct ForgetPushToken {
     /// remains.
     pub push_token: Bytes,
 }
+
+redacted_debug!(ForgetPushToken { device } redacted { push_token });
 
 /// Ends the session of a device that has disconnected, provided that the session still has the
 /// given epoch.

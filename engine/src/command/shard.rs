@@ -5,6 +5,7 @@ use bytes::{BufMut, BytesMut};
 use crate::{
     codec::{ByteReader, DecodeError},
     limits,
+    redacted::redacted_debug,
 };
 
 /// The limits of a shard. They are replicated by the log, because all replicas must apply the same
@@ -94,7 +95,7 @@ impl Rules {
 }
 
 /// Initializes a shard. A second `Init` with the same or a lower generation changes nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Init {
     /// The generation of all later positions, 0 to 127.
     pub generation: u8,
@@ -103,6 +104,8 @@ pub struct Init {
     /// The initial limits.
     pub rules: Rules,
 }
+
+redacted_debug!(Init { generation, rules } redacted { dedup_key });
 
 impl Init {
     pub(super) fn encode(&self, out: &mut BytesMut) {

@@ -9,6 +9,7 @@ use super::{
 use crate::{
     codec::{ByteReader, DecodeError, put_count},
     limits::{ENTRY_HEAD_BYTES, LONG_ENTRY_BYTES_MAX},
+    redacted::redacted_debug,
     reply::CommandStatus,
     value::ValueKey,
 };
@@ -37,7 +38,7 @@ pub(crate) struct ReadCheck {
 pub type OriginId = [u8; 16];
 
 /// Adds to what a shard remembers of the steps of one origin.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct NewReceipts {
     /// The sender of the steps.
     pub origin: OriginId,
@@ -50,6 +51,8 @@ pub struct NewReceipts {
     /// The shard does not interpret these bytes. They may be empty.
     pub data: Bytes,
 }
+
+redacted_debug!(NewReceipts { origin, if_version, answered_below, last_ticket } redacted { data });
 
 impl StepEffects {
     /// The keys that were read or written.

@@ -99,7 +99,7 @@ impl fmt::Debug for ValueOperation {
             Self::Put(data) => write!(f, "Put({} bytes)", data.len()),
             Self::Delete => f.write_str("Delete"),
             Self::Touch => f.write_str("Touch"),
-            Self::Increment(by) => write!(f, "Increment({by})"),
+            Self::Increment(_) => f.write_str("Increment"),
             Self::DeleteAll => f.write_str("DeleteAll"),
             Self::Fields(kind, action, fields) => write!(f, "{action:?}({kind:?}, {fields:?})"),
             Self::Flush => f.write_str("Flush"),

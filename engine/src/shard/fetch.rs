@@ -10,12 +10,13 @@ use crate::{
     command::RecordHead,
     limits::{FETCH_BYTES_MAX, FETCH_MESSAGES_MAX},
     log::PinnedEntry,
+    redacted::redacted_debug,
     state::{MessageLocation, QueuedMessage},
     storage::body_files::MappedBodyFile,
 };
 
 /// A message in a mailbox.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct StoredMessage {
     /// The id chosen by the sending device.
     pub message_id: [u8; 16],
@@ -37,6 +38,11 @@ pub struct StoredMessage {
     pub body: Bytes,
 }
 
+redacted_debug!(
+    StoredMessage { message_id, from, seq, prev_seq, enqueued_at_ms, expires_at_ms, kind }
+    redacted { body }
+);
+
 /// A page of a mailbox, in order of seq.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
@@ -50,13 +56,15 @@ pub struct Page {
 }
 
 /// The keys that a device has published.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct PublishedKeys {
     /// The position at which they were published, as in [`ClaimedKey`](crate::ClaimedKey).
     pub published_at: u64,
     /// The bytes of the [`PublishKeys`](crate::PublishKeys) command.
     pub keys: Bytes,
 }
+
+redacted_debug!(PublishedKeys { published_at } redacted { keys });
 
 /// The bytes that contain a message record. They stay readable while this value exists.
 pub(super) enum PinnedBody {

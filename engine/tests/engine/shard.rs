@@ -6,6 +6,7 @@ mod bad_input;
 mod checkpoints;
 mod command_kinds;
 mod compression;
+mod debug_output;
 mod deepest_mailboxes;
 mod determinism;
 mod device_keys;

@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{Random, inode::SimInode};
-use crate::fs::OpenMode;
+use crate::{fs::OpenMode, redacted::redacted_debug};
 
 pub(super) type Names = BTreeMap<PathBuf, Arc<Mutex<SimInode>>>;
 
@@ -286,7 +286,7 @@ pub enum DiskOperationKind {
 }
 
 /// An operation that changes the disk.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct DiskOperation<'a> {
     /// What the operation does.
     pub kind: DiskOperationKind,
@@ -299,6 +299,8 @@ pub struct DiskOperation<'a> {
     /// The data of a write.
     pub bytes: &'a [u8],
 }
+
+redacted_debug!(DiskOperation<'_> { kind, path, to, offset } redacted { bytes });
 
 impl<'a> DiskOperation<'a> {
     pub(super) fn new(kind: DiskOperationKind, path: &'a Path) -> Self {

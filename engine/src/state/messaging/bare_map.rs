@@ -7,8 +7,13 @@ use super::{
 use crate::{Position, command::RecordRef};
 
 /// Not part of the API.
-#[derive(Debug)]
 pub struct BareUserMap(UserMap);
+
+impl std::fmt::Debug for BareUserMap {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("BareUserMap")
+    }
+}
 
 impl Default for BareUserMap {
     fn default() -> Self {

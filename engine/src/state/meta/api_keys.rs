@@ -4,11 +4,12 @@ use super::MetaState;
 use crate::{
     command::{AddApiKey, ApiKeyId},
     limits::API_KEYS_MAX,
+    redacted::redacted_debug,
     reply::CommandStatus,
 };
 
 /// An API key. The key itself is not stored, only its hash.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct ApiKeyInfo {
     /// The SHA-256 hash of the key.
     pub sha256: [u8; 32],
@@ -19,6 +20,8 @@ pub struct ApiKeyInfo {
     /// A name for the key, chosen by the operator.
     pub name: String,
 }
+
+redacted_debug!(ApiKeyInfo { scopes, created_at_ms, name } redacted { sha256 });
 
 impl ApiKeyInfo {
     /// The id of the key with this hash.

@@ -8,13 +8,14 @@ use super::AccessTable;
 use crate::{
     CommandStatus, ShardRange,
     limits::{USER_REPORT_BYTES_MAX, USER_REPORTS_MAX},
+    redacted::redacted_debug,
 };
 
 /// By reporter and id.
 pub(super) type ReportsByKey = BTreeMap<(Bytes, [u8; 16]), StoredReport>;
 
 /// A report that waits for the back end.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredReport {
     /// Log time, Unix milliseconds.
@@ -22,6 +23,8 @@ pub struct StoredReport {
     /// The bytes of [`AccessCommand::AddReport`](crate::AccessCommand::AddReport).
     pub content: Bytes,
 }
+
+redacted_debug!(StoredReport { received_at_ms } redacted { content });
 
 impl AccessTable {
     pub(super) fn add_report(
