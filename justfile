@@ -23,6 +23,7 @@ lint:
 
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
+    scripts/documented-items
 
 test:
     cargo test --workspace

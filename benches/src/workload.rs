@@ -103,7 +103,7 @@ impl ShardDriver {
         Self::with_files(Arc::new(RealFiles), dir, rules, is_logged)
     }
 
-    /// Like [`Self::new`], with another implementation of [`Files`].
+    /// Like [`Self::new`], with another implementation of `Files`.
     pub fn with_files(
         files: Arc<dyn Files>,
         dir: &Path,

@@ -1,22 +1,33 @@
 #![doc = include_str!("../README.md")]
-//! # Architecture
+//! # Where to start
 //!
-//! The engine applies a log of [`Command`]s and returns a [`Reply`] to each command. Applying an
-//! entry is deterministic: it reads no clock and no randomness, and time comes from the timestamp
-//! of the entry. So replicas that apply the same log have the same state. The engine is synchronous
-//! and independent of networks and of Raft.
-//!
-//! | module | content |
+//! | to | see |
 //! |---|---|
-//! | `command` | the commands, and how they are encoded in a log entry |
-//! | `state` | the state in memory, changed only by `apply` |
-//! | `log` | the append log, which all groups of a process share |
-//! | `storage` | the files beside the log: checkpoints, message bodies, message ids, backups |
-//! | `shard` | one group: its state with its part of the log and its files |
-//! | `compaction` | when the space of deleted data is given back |
-//! | `store` | the embedded library: one shard, with group commit for calling threads |
-//! | `fs` | the file system, real or simulated |
-//! | `os` | the system calls that differ between operating systems |
+//! | open a store | [`Store`], with [`Options::default`] or some changed [`Options`] |
+//! | read and write values | [`Values`], [`Batch`], [`Expiry`] |
+//! | do the same in an async program | [`AsyncStore`], [`AsyncValues`] |
+//! | handle a failure | [`ValueError`], [`StoreError`], [`StoreOpenError`] |
+//! | look up another argument or result | [`types`] |
+
+// The engine applies a log of `Command`s and returns a `Reply` to each command. Applying an
+// entry is deterministic: it reads no clock and no randomness, and time comes from the timestamp
+// of the entry. So replicas that apply the same log have the same state. The engine is synchronous
+// and independent of networks and of Raft.
+//
+// | module | content |
+// |---|---|
+// | `command` | the commands, and how they are encoded in a log entry |
+// | `state` | the state in memory, changed only by `apply` |
+// | `log` | the append log, which all groups of a process share |
+// | `storage` | the files beside the log: checkpoints, message bodies, message ids, backups |
+// | `shard` | one group: its state with its part of the log and its files |
+// | `compaction` | when the space of deleted data is given back |
+// | `store` | the embedded library: one shard, with group commit for calling threads |
+// | `fs` | the file system, real or simulated |
+// | `os` | the system calls that differ between operating systems |
+//
+// The documentation shows only what a user of a store needs. Other public items are hidden: they
+// serve the other crates of this workspace, or programs that replicate the state themselves.
 
 #![deny(unsafe_code)]
 
@@ -24,14 +35,18 @@ mod cell_map;
 mod clock;
 #[doc(hidden)]
 pub mod codec;
+#[doc(hidden)]
 pub mod command;
 mod compaction;
 mod dates;
 mod deprecated;
 mod device;
 mod format;
+#[doc(hidden)]
 pub mod fs;
+#[doc(hidden)]
 pub mod limits;
+#[doc(hidden)]
 pub mod log;
 mod log_id;
 mod machine_memory;
@@ -75,32 +90,47 @@ pub use store::{
 pub use store::{BackendFuture, UpdateTurn, UpdateTurns, ValueBackend};
 pub use value::{Expiry, UpdateAction, UpdateExpiry, Value};
 
+#[doc(hidden)]
+pub use self::replication::*;
 #[doc(no_inline)]
-pub use self::{replication::*, types::*};
+pub use self::types::*;
 
-/// Further arguments and results of the calls of [`Store`].
+/// Further arguments, results and errors of the calls of [`Store`]. Each can also be imported from
+/// the root of the crate.
 pub mod types {
     #[doc(inline)]
-    pub use crate::command::{Ack, Rules};
     pub use crate::{
         clock::{Clock, ManualClock, SystemClock},
+        codec::DecodeError,
+        command::{Ack, Rules},
         device::{ALL_DEVICES, PRIMARY_DEVICE, Session, is_valid_user},
+        log::{AppendError, FileError, LogOpenError, LogOptions, ReadError, WriteMethod},
+        log_id::{GroupId, LogId},
         reply::{
             AckReply, ClaimReply, CommandStatus, DeviceEnqueueReply, EnqueueReply, EraseReply,
             PurgeReply, UnregisterReply,
         },
-        shard::{CheckpointError, ExportError, FetchError, Page, StoredMessage},
-        state::{MailboxStat, SessionRecord, ShardStats, UserPresence},
-        storage::owner::{DirectoryKind, WrongDirectory},
+        shard::{
+            CheckpointError, CheckpointLoadError, ExportError, FetchError, ImportError, Page,
+            ShardOpenError, StoredMessage,
+        },
+        state::{ApplyError, MailboxStat, SessionRecord, ShardStats, UserPresence},
+        storage::{
+            body_files::BodyError,
+            owner::{DirectoryKind, WrongDirectory},
+        },
         store::{
             AsyncValueWatch, StoreRestoreError, StoreUsage, ValueEvent, ValueIter, ValueWatch,
         },
-        value::{ValueChange, ValueInfo, ValueKind, ValueLimitError, ValueStats},
+        value::{
+            Fields, SortedSet, ValueChange, ValueInfo, ValueKind, ValueLimitError, ValueStats,
+        },
     };
 }
 
 /// For programs that replicate the state themselves: a [`Shard`] applies the [`Command`]s of a
 /// [`Log`](crate::log::Log).
+#[doc(hidden)]
 pub mod replication {
     #[allow(deprecated)]
     pub use crate::deprecated::{

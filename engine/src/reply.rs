@@ -145,7 +145,8 @@ impl RevokeReply {
 /// The reply to `Erase`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EraseReply {
-    /// `Ok`, even if the user had no data. `Overloaded` for the same reason as in [`RevokeReply`].
+    /// `Ok`, even if the user had no data. `Overloaded` if the shard already has as many
+    /// revocations as `limits::REVOCATIONS_MAX` allows.
     pub status: CommandStatus,
     /// Number of devices that were removed.
     pub devices: u32,

@@ -108,6 +108,7 @@ pub struct Options {
     /// The clock that timestamps log entries. Default: the system's clock.
     pub clock: Arc<dyn Clock>,
     /// The file system. Default: the system's.
+    #[doc(hidden)]
     pub files: Arc<dyn Files>,
 }
 

@@ -297,8 +297,8 @@ pub enum ValueChange {
     Deleted,
     /// Its time has passed.
     Expired,
-    /// A Redis client has renamed it, or has flushed its namespace. Only a [`Shard`](crate::Shard) tells
-    /// this apart from `Deleted`.
+    /// A Redis client has renamed it, or has flushed its namespace. A watch reports this as
+    /// `Deleted`.
     Dropped,
 }
 

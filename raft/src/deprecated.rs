@@ -23,7 +23,7 @@ pub type Applied = crate::AppliedEntry;
 /// Former name of [`ReplicationProgress`].
 #[deprecated(note = "renamed to `ReplicationProgress`")]
 pub type CatchUp = ReplicationProgress;
-/// Former name of [`switchboard_engine::NodeInfo`].
+/// Former name of `switchboard_engine::NodeInfo`.
 #[deprecated(note = "renamed to `NodeInfo`")]
 pub type Member = switchboard_engine::NodeInfo;
 /// Former name of [`crate::PendingReplies`].

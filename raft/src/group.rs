@@ -175,7 +175,7 @@ impl Group {
         self.shard.hand_over().map(|it| it.phase)
     }
 
-    /// Moves all values to new allocations; see [`Shard::defragment_values`].
+    /// Moves all values to new allocations; see `Shard::defragment_values`.
     ///
     /// It runs on the replica's event loop in short steps, because an allocator frees a page sooner
     /// for the thread that has filled it.

@@ -124,7 +124,7 @@ pub struct RestoreOptions {
     /// The node that will be started on the data directory.
     pub node_id: NodeId,
     /// The generation of all new positions, above the highest one in the backup. Default: that of
-    /// [`Position::after_restore`].
+    /// `Position::after_restore`.
     pub generation: Option<u8>,
 }
 

@@ -13,8 +13,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
     /// Maximum number of content messages in a mailbox. Receipts are counted separately, against
-    /// the same limit. Before [`FORMAT_FULL_RECEIPT_LIMITS`](crate::FORMAT_FULL_RECEIPT_LIMITS),
-    /// the limit for receipts is a tenth of this value.
+    /// the same limit. In store format 1, the limit for receipts is a tenth of this value.
     pub mailbox_messages_max: u32,
     /// Limit for a mailbox's content messages, in total body bytes. Receipts have a separate limit,
     /// derived in the same way as for `mailbox_messages_max`.

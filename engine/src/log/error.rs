@@ -151,8 +151,8 @@ pub enum AppendError {
         /// Bytes that were free.
         free_bytes: u64,
     },
-    /// A log with [`WriterMode::Stepped`](super::WriterMode) has no space for another segment. The
-    /// records stay queued.
+    /// A simulated log (`WriterMode::Stepped`) has no space for another segment. The records stay
+    /// queued.
     #[error("disk is full: the records stay queued until there is space for another segment")]
     Stalled,
     /// The write queue has reached its byte limit. Nothing was appended.

@@ -34,7 +34,7 @@ pub(crate) enum LogUse {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WriteMethod {
     /// The faster method on this disk. Opening the log measures both methods, which takes some
-    /// milliseconds. With [`WriterMode::Stepped`], the log uses direct writes if the file system
+    /// milliseconds. With `WriterMode::Stepped`, the log uses direct writes if the file system
     /// supports them.
     #[default]
     Auto,
@@ -45,8 +45,7 @@ pub enum WriteMethod {
     Buffered,
 }
 
-/// Options of [`Log::open`](super::Log::open). All except `disk_id` may change when the log is
-/// reopened.
+/// Options of the append log. All except `disk_id` may change when the log is reopened.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
     /// Size of new segments in bytes: 32 KiB to 1 GiB, a multiple of 4 KiB. Default: 64 MiB. An embedded
@@ -59,14 +58,14 @@ pub struct LogOptions {
     pub recent_bytes_max: usize,
     /// Size limit of the write queue, in bytes. Default: 512 MiB.
     pub queue_bytes_max: usize,
-    /// Free disk space in bytes below which [`Space`](super::Space) reports
-    /// [`SpaceLevel::Reserve`](super::SpaceLevel). A new segment is created only if half of this
-    /// space stays free. Default: 256 MiB.
+    /// Free disk space in bytes below which a store refuses puts, messages and claims. A new segment
+    /// is created only if half of this space stays free. Default: 256 MiB.
     pub reserve_bytes: u64,
     /// The expected disk id. A new directory gets this id, and an existing directory must have it.
     /// Default: a random id for a new directory, and any id for an existing one.
     pub disk_id: Option<[u8; 16]>,
     /// Which thread writes frames. Default: a dedicated writer thread.
+    #[doc(hidden)]
     pub writer: WriterMode,
     /// How frames are written. Default: the faster method on this disk.
     pub method: WriteMethod,

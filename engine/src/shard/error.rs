@@ -134,8 +134,7 @@ pub enum CheckpointError {
     /// No entry has been applied, so there is no state to save.
     #[error("cannot take a checkpoint before an entry has been applied")]
     Empty,
-    /// [`Shard::begin_removal`](crate::Shard::begin_removal) or
-    /// [`Shard::cancel_checkpoints`](crate::Shard::cancel_checkpoints) has been called.
+    /// The shard is being closed or removed, so it takes no further checkpoint.
     #[error("the replica is being closed, or removed from this node")]
     Ended,
     /// A message body cannot be read.

@@ -68,6 +68,7 @@ impl DirectoryKind {
     ///
     /// # Errors
     /// If the log is damaged, or open for writing.
+    #[doc(hidden)]
     pub fn read(files: &dyn Files, dir: &Path) -> Result<Self, LogOpenError> {
         let _lock = Log::lock_for_reading(files, dir)?;
         Self::read_locked(files, dir)

@@ -28,7 +28,7 @@ use crate::{
 impl Store {
     /// Creates a store from a backup, in a directory that has none. New versions, epochs and seqs are
     /// higher than all of the store that was backed up, and of the stores that were restored before.
-    /// [`Position::after_restore`] has the conditions.
+    /// This assumes correct clocks, and an average of less than 32,000 log entries a second.
     ///
     /// If the restore fails or is interrupted, [`Self::open`] refuses the directory. Call this
     /// function again.

@@ -7,7 +7,7 @@ use crate::time::log_time::LogTime;
 
 impl Group {
     /// The timestamp that this node would write on an entry now.
-    /// [`Shard::calendar`](switchboard_engine::Shard::calendar) gives its date.
+    /// `Shard::calendar` gives its date.
     #[must_use]
     pub fn log_time_now_ms(&self) -> u64 {
         self.log_time().now_ms()
