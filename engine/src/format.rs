@@ -94,6 +94,7 @@ const _: () = assert!(FORMAT_DEVICE_KEYS <= FORMAT_NEWEST);
 
 /// The range of formats that a node can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Formats {
     /// The oldest format.
     pub oldest: u32,

@@ -28,6 +28,8 @@
 //
 // The documentation shows only what a user of a store needs. Other public items are hidden: they
 // serve the other crates of this workspace, or programs that replicate the state themselves.
+// A type in a signature of another library is also hidden where it is defined. Otherwise that
+// library's documentation links to a missing page.
 
 #![deny(unsafe_code)]
 

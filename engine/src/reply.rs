@@ -36,6 +36,7 @@ pub enum CommandStatus {
 
 /// The reply to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Reply {
     /// The reply to every command that has no reply type of its own, such as `Init` and `Tick`.
     Done(CommandStatus),

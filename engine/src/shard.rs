@@ -69,6 +69,7 @@ pub(crate) use mapped_tail::MappedTail;
 
 /// Options of [`Shard::open`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct ShardOptions {
     /// Whether each checkpoint purges the log entries that it covers. With Raft, leave this off:
     /// the replication layer purges the log, because a slow follower may still need the entries.
@@ -77,6 +78,7 @@ pub struct ShardOptions {
 }
 
 /// The state, message bodies and checkpoints of one group. Share it in an `Arc`.
+#[doc(hidden)]
 pub struct Shard {
     group: GroupId,
     log: Log,

@@ -98,6 +98,7 @@ fn find_hash_tag(key: &[u8]) -> Option<&[u8]> {
 
 /// Names a value, or all values whose keys have a prefix.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
 pub struct ValueKey(SmallVec<[u8; INLINE_BYTES]>);
 
 /// A derived one would copy byte by byte.
