@@ -6,6 +6,7 @@
 //! | open a store | [`Store`], with [`Options::default`] or some changed [`Options`] |
 //! | read and write values | [`Values`], [`Batch`], [`Expiry`] |
 //! | do the same in an async program | [`AsyncStore`], [`AsyncValues`] |
+//! | connect devices, and queue messages for them | [`directory`] |
 //! | handle a failure | [`ValueError`], [`StoreError`], [`StoreOpenError`] |
 //! | look up another argument or result | [`types`] |
 

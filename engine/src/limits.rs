@@ -267,6 +267,7 @@ pub const FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// bodies.
 #[doc(hidden)]
 pub const DIRECTORY_PAGE_MESSAGES: usize = 256;
+/// See [`DIRECTORY_PAGE_MESSAGES`].
 #[doc(hidden)]
 pub const DIRECTORY_PAGE_BYTES: usize = 256 * 1024;
 /// Maximum number of users in a watch of the directory.

@@ -55,7 +55,9 @@ pub use self::{
     message::{Message, SendOutcome, SenderRule},
     presence::{Presence, PresenceWatch},
 };
-use crate::{AccessPolicy, DeviceId, Enqueue, MessageKind};
+#[doc(inline)]
+pub use crate::command::AccessPolicy;
+use crate::{DeviceId, Enqueue, MessageKind};
 
 /// The sender that stands for the back end itself. No policy keeps its messages out, and it has no
 /// mailbox.

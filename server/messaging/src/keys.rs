@@ -21,7 +21,6 @@ use tonic::Status;
 
 use crate::{
     access::AccessLists,
-    convert,
     errors::{self, fail_if_retryable},
     limits,
     proposals::{ItemReply, propose_for_status, propose_items, status_of},

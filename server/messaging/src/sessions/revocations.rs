@@ -22,7 +22,7 @@ use tonic::Status;
 use super::notices::GatewayNotices;
 use crate::{
     batches::BatchRequest as _,
-    convert, errors, limits,
+    errors, limits,
     proposals::{propose_items, status_of},
 };
 
