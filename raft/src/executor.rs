@@ -10,6 +10,7 @@
 //! The shard keeps a *receipt* with the reply to each ticket, so that a step can be repeated.
 
 mod active_request;
+mod clock;
 mod held_keys;
 mod leader;
 mod receipts;
@@ -18,5 +19,8 @@ mod rounds;
 mod slow;
 mod task;
 
-pub use self::request::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets};
+pub use self::{
+    clock::StepTime,
+    request::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets},
+};
 pub(crate) use self::{leader::ShardLeader, task::ExecutorHandle};

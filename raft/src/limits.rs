@@ -340,6 +340,8 @@ pub(crate) const ROUND_RECEIPT_BYTES_MAX: usize = 48 << 10;
 pub(crate) const ROUND_REPLY_BYTES_MAX: usize = 32 << 20;
 /// Pending steps keep log time back by at most this time, so that no value expires under them.
 pub(crate) const TIME_HOLD_MS_MAX: u64 = 250;
+/// `TIME` goes on rising while log time is behind it by at most this time. Beyond that, it goes back.
+pub(crate) const MICRO_CLOCK_LEAD_MS_MAX: u64 = 10_000;
 /// A longer reply to a write is not kept for a repeat.
 pub(crate) const RECEIPT_REPLY_BYTES_MAX: usize = 64 << 10;
 /// Of a longer reply to a read, a busy shard keeps only the hash.
@@ -351,6 +353,7 @@ pub(crate) const RECEIPT_RUN_OVERHEAD_BYTES: usize = 80;
 /// With more origins, an executor loads their receipts again when it needs them.
 pub(crate) const RECEIPT_ORIGINS_MAX: usize = 1_024;
 
+const _: () = assert!(MICRO_CLOCK_LEAD_MS_MAX > TIME_HOLD_MS_MAX + 2 * CLOCK_JUMP_MAX_MS);
 const _: () = assert!(
     STEP_BYTES_MAX + 2 * ROUND_RECEIPT_BYTES_MAX + RECEIPT_REPLY_BYTES_MAX < LONG_ENTRY_BYTES_MAX
 );

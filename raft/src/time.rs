@@ -2,6 +2,7 @@
 
 pub(crate) mod clocks;
 pub(crate) mod log_time;
+pub(crate) mod micro_clock;
 
 use std::time::Duration;
 

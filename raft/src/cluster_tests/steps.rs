@@ -2,20 +2,22 @@
 //!
 //! The steps themselves move the clock and start other writers. That fixes the order of events.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use switchboard_engine::steps::{StepHalt, StepValues};
 use switchboard_engine::{Command, Expiry, ValueKey, ValueOperation, WriteValue};
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::LocalCluster;
 use crate::NodeId;
-use crate::executor::{StepBatch, StepRefusal, StepRequest, StepStop, StepTickets};
+use crate::executor::{StepBatch, StepRefusal, StepRequest, StepStop, StepTickets, StepTime};
 use crate::group::Group;
 use crate::limits::{EXECUTOR_TURN, STEP_ANSWER_TIME};
 
@@ -27,7 +29,9 @@ struct FunctionBatch<F> {
     function: F,
 }
 
-impl<F: Fn(&mut StepValues<'_>) -> i64 + Send + Sync> StepBatch for FunctionBatch<F> {
+impl<F: Fn(&mut StepValues<'_>, &mut StepTime) -> i64 + Send + Sync> StepBatch
+    for FunctionBatch<F>
+{
     fn count(&self) -> usize {
         self.count
     }
@@ -36,8 +40,14 @@ impl<F: Fn(&mut StepValues<'_>) -> i64 + Send + Sync> StepBatch for FunctionBatc
         Vec::new()
     }
 
-    fn run(&self, _: usize, values: &mut StepValues<'_>, reply: &mut BytesMut) {
-        let number = (self.function)(values);
+    fn run(
+        &self,
+        _: usize,
+        values: &mut StepValues<'_>,
+        time: &mut StepTime,
+        reply: &mut BytesMut,
+    ) {
+        let number = (self.function)(values, time);
         reply.extend_from_slice(number.to_string().as_bytes());
     }
 
@@ -50,6 +60,13 @@ impl<F: Fn(&mut StepValues<'_>) -> i64 + Send + Sync> StepBatch for FunctionBatc
 fn build_request(
     tickets: &[u64],
     function: impl Fn(&mut StepValues<'_>) -> i64 + Send + Sync + 'static,
+) -> StepRequest {
+    build_timed_request(tickets, move |values, _| function(values))
+}
+
+fn build_timed_request(
+    tickets: &[u64],
+    function: impl Fn(&mut StepValues<'_>, &mut StepTime) -> i64 + Send + Sync + 'static,
 ) -> StepRequest {
     StepRequest {
         steps: Arc::new(FunctionBatch { count: tickets.len(), function }),
@@ -92,12 +109,17 @@ async fn start_one_shard() -> (LocalCluster, Arc<Group>) {
 
 /// Makes `node` the leader, and repeats an increment there until it gets a reply.
 async fn increment_at(cluster: &LocalCluster, node: NodeId, ticket: u64) -> Bytes {
+    run_at(cluster, node, || build_request(&[ticket], increment)).await
+}
+
+/// Makes `node` the leader, and repeats a request there until it gets a reply.
+async fn run_at(cluster: &LocalCluster, node: NodeId, build: impl Fn() -> StepRequest) -> Bytes {
     let group = cluster.node(1).shard_for(COUNTER).expect("a replica on this node").id();
     let attempts = async {
         loop {
             let leader = cluster.wait_for_leader(group).await;
             if leader.node_id() == node {
-                let mut request = build_request(&[ticket], increment);
+                let mut request = build();
                 request.tickets.is_repeat = true;
                 if let Some(reply) = leader.run_steps(request).await.replies.pop() {
                     return reply;
@@ -204,5 +226,38 @@ async fn a_returning_leader_finds_the_receipts_that_another_leader_has_logged() 
     assert_eq!(increment_at(&cluster, 2, 2).await, "2");
     assert_eq!(increment_at(&cluster, 1, 2).await, "2");
     assert_eq!(increment_at(&cluster, 1, 3).await, "3");
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_slow_step_gets_a_new_time_if_another_leader_has_given_out_times_meanwhile() {
+    let cluster = LocalCluster::with_two_shards().await;
+    let parse = |reply: &Bytes| -> u64 { String::from_utf8_lossy(reply).parse().expect("a time") };
+    let read_time_at = async |node, ticket| {
+        let build = || build_timed_request(&[ticket], |_, time| time.read_unix_us().cast_signed());
+        parse(&run_at(&cluster, node, build).await)
+    };
+    read_time_at(1, 1).await;
+    let has_started = Arc::new(Notify::new());
+    let started = has_started.clone();
+    let (release, released) = mpsc::channel::<()>();
+    let released = Mutex::new(released);
+    let slow = build_timed_request(&[2], move |values, time| {
+        if values.context().may_block {
+            started.notify_one();
+            // This returns once the sender is dropped.
+            let _ = released.lock().recv();
+        } else {
+            values.halt(StepHalt::NeedsThread);
+        }
+        time.read_unix_us().cast_signed()
+    });
+    let answer = cluster.node(1).shard_for(COUNTER).expect("a replica").run_steps(slow);
+    has_started.notified().await;
+    let at_other_leader = read_time_at(2, 3).await;
+    read_time_at(1, 4).await;
+    drop(release);
+    // A failed round ends all waiting requests. Then the step has no reply, and no time.
+    assert!(answer.await.replies.iter().all(|reply| parse(reply) > at_other_leader));
     cluster.shutdown().await;
 }

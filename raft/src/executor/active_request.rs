@@ -217,7 +217,12 @@ impl ActiveRequest {
         let Rounds { leader, effects: pending, .. } = &*turn.rounds;
         let context = turn.rounds.build_context(&self.request, turn.sample);
         let values = StepValues::new(&leader.shard, pending, &mut output.effects, context, loaded);
-        let halt = run_step(&*self.request.steps, self.replies.len(), values, &mut output.reply);
+        output.time = turn.rounds.clock.offer();
+        let steps = &*self.request.steps;
+        let halt = run_step(steps, self.replies.len(), values, &mut output.time, &mut output.reply);
+        if output.time.is_read {
+            turn.rounds.clock.tick();
+        }
         turn.now = Instant::now();
         if let Some(key) = turn.slow_lane.reserved.find(output.effects.written_keys()) {
             self.detour = Some(StepDetour::Reserved(key.clone()));
@@ -226,15 +231,16 @@ impl ActiveRequest {
         Ok(halt)
     }
 
-    /// Asks for another run if a value has changed while the thread ran.
+    /// Asks for another run if a value or the leader has changed while the thread ran.
     fn check_slow_output(
         &mut self,
         turn: &ExecutorTurn<'_, '_>,
         output: &mut StepOutput,
     ) -> Option<StepHalt> {
-        let Rounds { leader, effects: pending, .. } = &*turn.rounds;
+        let Rounds { leader, effects: pending, clock, .. } = &*turn.rounds;
         let effects = &mut output.effects;
         let is_current = effects.is_current(&leader.shard)
+            && !clock.is_outdated(output.time)
             && !effects.read_keys().any(|key| pending.has_written(key));
         let was_split = || effects.keys().any(|key| !leader.shard.owns_value(key));
         if is_current || was_split() {
@@ -315,7 +321,8 @@ fn take_slow_output(
     output: &mut StepOutput,
 ) -> Result<Option<StepHalt>, StepDelay> {
     let context = turn.rounds.build_context(request, turn.sample);
-    let polled = slow.poll(turn.slow_lane, &turn.rounds.effects, context, turn.task);
+    let Rounds { effects, clock, .. } = &mut *turn.rounds;
+    let polled = slow.poll(turn.slow_lane, effects, context, clock, turn.task);
     let Poll::Ready((result, halt)) = polled else { return Err(StepDelay::Waiting) };
     if !turn.rounds.has_room_for(&result.effects) {
         return Err(StepDelay::RoundIsFull);

@@ -8,6 +8,8 @@ use switchboard_engine::{
     steps::{OriginId, StepValues},
 };
 
+use super::clock::StepTime;
+
 /// Steps of one client, in their order.
 pub trait StepBatch: Send + Sync {
     fn count(&self) -> usize;
@@ -16,7 +18,13 @@ pub trait StepBatch: Send + Sync {
     fn list_keys(&self, index: usize) -> Vec<ValueKey>;
 
     /// A step may run several times, and only its last run counts.
-    fn run(&self, index: usize, values: &mut StepValues<'_>, reply: &mut BytesMut);
+    fn run(
+        &self,
+        index: usize,
+        values: &mut StepValues<'_>,
+        time: &mut StepTime,
+        reply: &mut BytesMut,
+    );
 
     /// Writes the reply to a step that the executor refuses.
     fn refuse(&self, refusal: &StepRefusal, reply: &mut BytesMut);

@@ -10,6 +10,7 @@ use switchboard_engine::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
+    clock::StepClock,
     leader::{PendingCommit, ShardLeader},
     receipts::{OriginReceipts, Receipt, RoundNumber},
     request::{StepRefusal, StepRequest, StepStop, StepTickets},
@@ -58,6 +59,7 @@ struct OpenRound {
 pub(super) struct Rounds {
     pub(super) leader: ShardLeader,
     pub(super) effects: PendingRounds,
+    pub(super) clock: StepClock,
     receipts: BTreeMap<OriginId, OriginReceipts>,
     open: OpenRound,
     sealed_origins: BTreeSet<OriginId>,
@@ -70,6 +72,7 @@ impl Rounds {
         Self {
             leader,
             effects: PendingRounds::default(),
+            clock: StepClock::default(),
             receipts: BTreeMap::new(),
             open: OpenRound::default(),
             sealed_origins: BTreeSet::new(),
@@ -91,11 +94,17 @@ impl Rounds {
     }
 
     /// `None` while the time is unknown.
-    pub(super) fn sample_shard(&self) -> Option<ShardSample> {
+    pub(super) fn sample_shard(&mut self) -> Option<ShardSample> {
         let ShardLeader { shard, log_time, .. } = &self.leader;
-        log_time.can_stamp().then(|| ShardSample {
-            has_lease: self.leader.has_lease(),
-            now_ms: log_time.now_ms(),
+        if !log_time.can_stamp() {
+            return None;
+        }
+        let has_lease = self.leader.has_lease();
+        let now_ms = log_time.now_ms();
+        self.clock.advance(shard, now_ms, log_time.monotonic());
+        Some(ShardSample {
+            has_lease,
+            now_ms,
             date_offset_ms: shard.calendar().offset_ms(),
             memory_bytes: shard.value_stats().memory_bytes,
         })
@@ -139,10 +148,11 @@ impl Rounds {
     ) -> Result<(Bytes, RoundNumber), StepDelay> {
         let FinishedStep { request, ticket, after_round, output } = step;
         self.check_limits(request, output, sample)?;
-        let StepOutput { effects, reply } = output;
+        let StepOutput { effects, time, reply } = output;
         let can_reply_now = sample.has_lease
             && self.is_committed(after_round)
             && !request.tickets.is_repeat
+            && !time.is_read
             && self.is_read_of_applied_state(effects);
         if !can_reply_now && !self.has_room_for(effects) {
             return Err(StepDelay::RoundIsFull);
@@ -154,6 +164,9 @@ impl Rounds {
             self.open.receipt_bytes += receipt_bytes;
             self.open.reply_bytes += reply.len();
             self.effects.add_step(effects);
+        }
+        if time.is_read {
+            self.clock.note_read();
         }
         Ok((reply.split().freeze(), round))
     }
@@ -182,6 +195,8 @@ impl Rounds {
                 output.refuse(&*request.steps, &StepRefusal::DiskFull);
             }
             output.effects.discard_writes();
+            // Reads go on while the disk takes no entry, so their times cannot be logged.
+            output.time.is_read = false;
         }
         Ok(())
     }
@@ -225,8 +240,9 @@ impl Rounds {
         let round = self.open_number;
         self.open_number += 1;
         self.effects.seal();
+        let time_bound = self.clock.seal();
         // The commit of a repeat makes that of an earlier attempt fail, if it is still on its way.
-        if !self.effects.sealed().has_writes() && !has_repeats {
+        if !self.effects.sealed().has_writes() && !has_repeats && time_bound.is_none() {
             return self.leader.confirm();
         }
         if !needs_receipts {
@@ -236,7 +252,7 @@ impl Rounds {
         let receipts = origins.iter().filter_map(|origin| {
             Some(self.receipts.get_mut(origin)?.take_unlogged(*origin, round, &mut room_for_reads))
         });
-        let command = self.effects.take_command(receipts.collect());
+        let command = self.effects.take_command(receipts.chain(time_bound).collect());
         self.sealed_origins = origins;
         self.leader.commit(command)
     }
@@ -245,6 +261,7 @@ impl Rounds {
     pub(super) fn finish_sealed(&mut self, version: u64) {
         self.committed_number = self.open_number - 1;
         self.effects.finish_sealed(version);
+        self.clock.finish_sealed(version);
         for origin in std::mem::take(&mut self.sealed_origins) {
             self.receipts.entry(origin).and_modify(|receipts| receipts.version = version);
         }
@@ -268,6 +285,7 @@ impl Rounds {
         for (origin, receipts) in &mut self.receipts {
             receipts.reload(&self.leader.shard, origin, self.committed_number);
         }
+        self.clock.roll_back();
         self.open = OpenRound::default();
         self.sealed_origins.clear();
         self.committed_number = self.open_number - 1;

@@ -22,6 +22,7 @@ use switchboard_engine::{
 use tokio::sync::Semaphore;
 
 use super::{
+    clock::{StepClock, StepTime},
     held_keys::{HeldKeys, KeyHold},
     request::{StepBatch, StepRefusal},
 };
@@ -34,12 +35,14 @@ use crate::{
 #[derive(Default)]
 pub(super) struct StepOutput {
     pub(super) effects: PendingEffects,
+    pub(super) time: StepTime,
     pub(super) reply: BytesMut,
 }
 
 impl StepOutput {
     pub(super) fn refuse(&mut self, steps: &dyn StepBatch, refusal: &StepRefusal) {
         self.effects.discard_writes();
+        self.time.is_read = false;
         self.reply.clear();
         steps.refuse(refusal, &mut self.reply);
     }
@@ -50,13 +53,14 @@ pub(super) fn run_step(
     steps: &dyn StepBatch,
     index: usize,
     mut values: StepValues<'_>,
+    time: &mut StepTime,
     reply: &mut BytesMut,
 ) -> Option<StepHalt> {
     reply.clear();
     if reply.capacity() < REPLY_BUFFER_BYTES / 4 {
         *reply = BytesMut::with_capacity(REPLY_BUFFER_BYTES);
     }
-    if catch_unwind(AssertUnwindSafe(|| steps.run(index, &mut values, reply))).is_err() {
+    if catch_unwind(AssertUnwindSafe(|| steps.run(index, &mut values, time, reply))).is_err() {
         values.effects().discard_writes();
         reply.clear();
         steps.refuse(&StepRefusal::Panicked, reply);
@@ -115,6 +119,7 @@ impl SlowStep {
         lane: &SlowLane,
         rounds: &PendingRounds,
         context: StepContext,
+        clock: &mut StepClock,
         task: &mut Context<'_>,
     ) -> Poll<&mut SlowResult> {
         if self.reservation.is_none() && lane.reserved.find(&self.keys).is_none() {
@@ -125,7 +130,7 @@ impl SlowStep {
             && self.reservation.is_some()
             && !self.keys.iter().any(|key| rounds.has_written(key))
         {
-            self.run = self.start(lane, context).map(maybe_done);
+            self.run = self.start(lane, context, clock).map(maybe_done);
         }
         let Some(run) = &mut self.run else { return Poll::Pending };
         ready!(run.poll_unpin(task));
@@ -137,17 +142,20 @@ impl SlowStep {
         &self,
         lane: &SlowLane,
         context: StepContext,
+        clock: &mut StepClock,
     ) -> Option<BoxFuture<'static, SlowResult>> {
         let permit = lane.threads.clone().try_acquire_owned().ok()?;
         let shard = lane.shard.clone();
         let steps = self.steps.clone();
         let index = self.index;
         let context = StepContext { may_block: true, ..context };
+        let time = clock.offer();
+        clock.tick();
         let run = move || {
-            let mut output = StepOutput::default();
+            let mut output = StepOutput { time, ..StepOutput::default() };
             let no_rounds = PendingRounds::default();
             let values = StepValues::new(&shard, &no_rounds, &mut output.effects, context, None);
-            let halt = run_step(&*steps, index, values, &mut output.reply);
+            let halt = run_step(&*steps, index, values, &mut output.time, &mut output.reply);
             (output, halt)
         };
         Some(Box::pin(tasks::run_or_panic(run).inspect(|_| drop(permit))))

@@ -4,6 +4,7 @@ use switchboard_engine::{Command, FORMAT_DATES, MetaState};
 
 use super::Group;
 use crate::time::log_time::LogTime;
+use crate::time::micro_clock::to_unix_us;
 
 impl Group {
     /// The timestamp that this node would write on an entry now.
@@ -17,6 +18,13 @@ impl Group {
     #[must_use]
     pub fn date_now_ms(&self) -> u64 {
         self.shard.calendar().to_unix_ms(self.log_time_now_ms())
+    }
+
+    /// The group's current date, in Unix microseconds. No two calls on this replica get the same one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_date_us(&self) -> u64 {
+        to_unix_us(self.log_time().take_now_us(), self.shard.calendar().offset_ms())
     }
 
     /// Like [`Self::log_time_now_ms`], but `None` after a restart, until a majority's clocks are

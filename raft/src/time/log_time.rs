@@ -12,12 +12,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchboard_engine::timekeeper::{ClockSample, TimeReading, Timekeeper};
 use switchboard_engine::{Calendar, Command};
 
 use super::clocks::{ClockReading, ClusterClocks, MedianClock};
+use super::micro_clock::MicroClock;
 use crate::limits::CLOCK_STEADY_MIN;
 use crate::{NodeId, planted_bugs};
 
@@ -33,6 +35,8 @@ pub(crate) struct LogTime {
     state: Mutex<LogTimeState>,
     /// How far the date needs to be corrected, in a format that cannot log a correction.
     unlogged_offset_ms: AtomicI64,
+    /// The lock is held to take one time.
+    micros: Mutex<MicroClock>,
 }
 
 struct LogTimeState {
@@ -48,8 +52,13 @@ impl LogTime {
     pub(crate) fn new(clocks: Arc<ClusterClocks>, floor_ms: u64) -> Self {
         let (keeper, calendar) = (Timekeeper::new(floor_ms), Calendar::default());
         let state = LogTimeState { keeper, calendar, is_doubtful: false, alarms: 0 };
-        let unlogged_offset_ms = AtomicI64::new(0);
-        Self { clocks, members: Mutex::default(), state: Mutex::new(state), unlogged_offset_ms }
+        Self {
+            clocks,
+            members: Mutex::default(),
+            state: Mutex::new(state),
+            unlogged_offset_ms: AtomicI64::new(0),
+            micros: Mutex::default(),
+        }
     }
 
     /// Continues the log time that a shard had in the cell from which it comes.
@@ -112,6 +121,19 @@ impl LogTime {
     /// The stamp that an entry would get now.
     pub(crate) fn now_ms(&self) -> u64 {
         self.read(&self.state.lock()).1.log_time_ms
+    }
+
+    /// Like [`Self::now_ms`] in microseconds, but each call returns a later time.
+    pub(crate) fn take_now_us(&self) -> u64 {
+        let now_ms = self.now_ms();
+        let mut micros = self.micros.lock();
+        micros.advance(now_ms, self.monotonic());
+        micros.take_us()
+    }
+
+    /// This node's monotonic time.
+    pub(crate) fn monotonic(&self) -> Duration {
+        self.clocks.own_clock().monotonic()
     }
 
     /// The current reading, and the timekeeper after it.

@@ -200,7 +200,7 @@ const COMMANDS: &[RespCommand] = &[
     ("select", 2, NoKey, Connection(|s, a| s.select(&a[0]))),
     ("client", -2, NoKey, Connection(RespSession::client)),
     ("info", -1, NoKey, Queued(|s, a| info::describe_server(&mut s.plan, a))),
-    ("time", 1, NoKey, Keyless(|s, _| info::tell_time(&mut s.plan), |k, _| Ok(info::format_time(k.source.date_ms())))),
+    ("time", 1, NoKey, Keyless(|s, _| info::tell_time(&mut s.plan), |k, _| Ok(info::format_time(k.source.read_time_us())))),
     ("role", 1, NoKey, Queued(|s, _| info::tell_role(&mut s.plan))),
     ("wait", 3, NoKey, Queued(|s, a| info::count_copies(&mut s.plan, a))),
     ("config", -2, NoKey, Queued(|s, a| config::configure(&mut s.plan, a))),

@@ -47,6 +47,9 @@ pub(crate) trait ValueSource {
     /// The Unix time of the whole step, in milliseconds.
     fn date_ms(&self) -> u64;
 
+    /// The Unix time that `TIME` tells a script, in microseconds. Each step has its own.
+    fn read_time_us(&mut self) -> u64;
+
     /// Returns the same number for as long as the key stays without a value, or 0 if that is unknown.
     fn mark_absence(&mut self, _: &ValueKey) -> u64 {
         0

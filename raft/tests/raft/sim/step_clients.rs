@@ -15,7 +15,7 @@ use switchboard_engine::{
     Command, Expiry, Reply, ValueKey, ValueOperation, WriteValue, parse_integer,
 };
 use switchboard_raft::Group;
-use switchboard_raft::executor::{StepBatch, StepRefusal, StepRequest, StepTickets};
+use switchboard_raft::executor::{StepBatch, StepRefusal, StepRequest, StepTickets, StepTime};
 
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::process::NodeProcess;
@@ -93,7 +93,13 @@ impl StepBatch for SimBatch {
         vec![name(self.0[index].family, LIST)]
     }
 
-    fn run(&self, index: usize, values: &mut StepValues<'_>, reply: &mut BytesMut) {
+    fn run(
+        &self,
+        index: usize,
+        values: &mut StepValues<'_>,
+        _: &mut StepTime,
+        reply: &mut BytesMut,
+    ) {
         if self.0[index].is_slow && !values.context().may_block {
             return values.halt(StepHalt::NeedsThread);
         }

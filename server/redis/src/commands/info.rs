@@ -18,11 +18,11 @@ use crate::{
 };
 
 pub(super) fn tell_time(plan: &mut CommandPlan) -> RespResult<()> {
-    plan.reply(&format_time(plan.server.store.replicas.meta().date_now_ms()))
+    plan.reply(&format_time(plan.server.store.replicas.meta().take_date_us()))
 }
 
-pub(super) fn format_time(now_ms: u64) -> RespReply {
-    let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000].map(|it| RespReply::text(it.to_string()));
+pub(super) fn format_time(now_us: u64) -> RespReply {
+    let parts = [now_us / 1_000_000, now_us % 1_000_000].map(|it| RespReply::text(it.to_string()));
     RespReply::Array(parts.into())
 }
 

@@ -77,6 +77,8 @@ struct KeyDraft {
     /// The first other key that the step has asked for.
     other_key: Option<ValueKey>,
     is_refused: bool,
+    /// The Unix time of the step. No other step on this node has the same one.
+    time_us: u64,
     read_stamp: ValueStamp,
     before: ValueDraft,
     after: ValueDraft,
@@ -92,7 +94,8 @@ impl KeyDraft {
     async fn load(store: &StoreNode, name: Option<ValueKey>, conflicts: u32) -> RespResult<Self> {
         let date_ms = store.replicas.meta().date_now_ms();
         let Some(name) = name else {
-            return Ok(Self { after: ValueDraft::empty(date_ms), ..Self::default() });
+            let time_us = store.replicas.meta().take_date_us();
+            return Ok(Self { time_us, after: ValueDraft::empty(date_ms), ..Self::default() });
         };
         let value =
             store.values.get_selected(&name, &DataSelection::ForUpdate { conflicts }).await?;
@@ -106,7 +109,16 @@ impl KeyDraft {
                 ValueDraft::of_value(value.into_value(&name)?, now_ms)
             }
         };
-        Ok(Self { name: Some(name), read_stamp, after: before.clone(), before, ..Self::default() })
+        // Taken after the read, so that the times of a key's writes on this node rise.
+        let time_us = store.replicas.meta().take_date_us();
+        Ok(Self {
+            name: Some(name),
+            time_us,
+            read_stamp,
+            after: before.clone(),
+            before,
+            ..Self::default()
+        })
     }
 
     fn check_key(&mut self, key: &ValueKey) -> RespResult<()> {
@@ -221,5 +233,9 @@ impl ValueSource for KeyDraft {
 
     fn date_ms(&self) -> u64 {
         self.after.now_ms()
+    }
+
+    fn read_time_us(&mut self) -> u64 {
+        self.time_us
     }
 }

@@ -57,6 +57,11 @@ impl ValueSource for PreparedSource {
     fn date_ms(&self) -> u64 {
         self.date_ms
     }
+
+    /// No script runs on this source.
+    fn read_time_us(&mut self) -> u64 {
+        self.date_ms.saturating_mul(1_000)
+    }
 }
 
 /// `None` unless the step makes exactly one call. A command on one key that begins with a write makes

@@ -12,7 +12,7 @@ use switchboard_node::{
     ClientSteps, DataSelection, KeyPlacement, StepCounts, ValueCallError, ValueView,
 };
 use switchboard_raft::{
-    executor::{StepBatch, StepRefusal},
+    executor::{StepBatch, StepRefusal, StepTime},
     limits::STEP_BYTES_MAX,
 };
 
@@ -47,9 +47,16 @@ impl StepBatch for RespBatch {
         self.steps[index].list_names()
     }
 
-    fn run(&self, index: usize, values: &mut StepValues<'_>, reply: &mut BytesMut) {
+    fn run(
+        &self,
+        index: usize,
+        values: &mut StepValues<'_>,
+        time: &mut StepTime,
+        reply: &mut BytesMut,
+    ) {
         let step = &*self.steps[index];
-        let mut source = ShardSource { values, step, placement: self.placement, used_bytes: 0 };
+        let mut source =
+            ShardSource { values, time, step, placement: self.placement, used_bytes: 0 };
         let mut keyspace = Keyspace::new(&mut source);
         let is_accepted = step.run(&mut keyspace, reply);
         let Keyspace { hits, misses, .. } = keyspace;
@@ -133,6 +140,7 @@ fn count_split_loss(step: &RespStep, effects: &PendingEffects, counts: &mut Step
 
 struct ShardSource<'a, 'b> {
     values: &'a mut StepValues<'b>,
+    time: &'a mut StepTime,
     step: &'a RespStep,
     placement: KeyPlacement,
     /// A measure of the work so far.
@@ -190,6 +198,10 @@ impl ValueSource for ShardSource<'_, '_> {
     fn date_ms(&self) -> u64 {
         let context = self.values.context();
         context.now_ms.saturating_sub_signed(context.date_offset_ms)
+    }
+
+    fn read_time_us(&mut self) -> u64 {
+        self.time.read_unix_us()
     }
 
     fn mark_absence(&mut self, key: &ValueKey) -> u64 {

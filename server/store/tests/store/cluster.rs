@@ -59,7 +59,12 @@ impl TestStores {
 
     /// Starts a cluster of three nodes that read these formats.
     pub(crate) async fn start_with_formats(formats: [Formats; 3]) -> Self {
-        let mut nodes = Self::start_unjoined_with_formats(formats).await;
+        Self::start_unjoined_with_formats(formats).await.form_cluster().await
+    }
+
+    /// Forms a cluster of nodes that do not belong to one yet.
+    pub(crate) async fn form_cluster(self) -> Self {
+        let mut nodes = self;
         let init = nodes.init_request();
         let created =
             nodes.stores[0].cluster.init_cluster(init.clone()).await.unwrap().into_inner();

@@ -27,6 +27,7 @@ mod resp_passwords;
 mod resp_refusals;
 mod resp_steps;
 mod resp_subscriptions;
+mod resp_time;
 mod restart;
 mod retries;
 mod roles;
