@@ -34,6 +34,8 @@ mod step_clients;
 mod trace;
 mod value_clients;
 
+use std::panic::Location;
+
 use counters::RunSummary;
 use faults::FaultMix;
 use simulation::{SimConfig, run, run_with_trace};
@@ -74,6 +76,28 @@ fn seeds_from_env() -> std::ops::Range<u64> {
     let first = number_from_env("SWITCHBOARD_SIM_FIRST", 1);
     let first = number_from_env("SWITCHBOARD_SIM_SEED", first);
     first..first + seeds
+}
+
+/// Asserts that a run finds a planted bug, with `known_seed` or else with one of `seeds`.
+///
+/// The known seed only saves time. A change of the code can make it miss the bug. Then the output
+/// names a seed that can replace it.
+#[track_caller]
+fn assert_some_seed_finds(
+    bug: impl std::fmt::Debug,
+    known_seed: u64,
+    seeds: impl Iterator<Item = u64>,
+    mut finds_bug: impl FnMut(u64) -> bool,
+) {
+    if finds_bug(known_seed) {
+        return;
+    }
+    let found = seeds.filter(|seed| *seed != known_seed).find(|seed| finds_bug(*seed));
+    let Some(seed) = found else { panic!("{bug:?} was not found") };
+    println!(
+        "outdated seed in {}: {bug:?} is found by {seed}, not by {known_seed}",
+        Location::caller().file()
+    );
 }
 
 #[test]

@@ -1,81 +1,109 @@
 //! Tests the crash tests: they must find each planted bug within their default number of runs.
 //! `cargo test -p switchboard-engine --features planted-bugs --test engine planted_bugs::`
 
+use std::iter::once;
+
 use switchboard_engine::planted::{self, PlantedBug};
 
+use self::CrashRun::{Node, Store};
+use super::crash_points;
+use super::node_under_test::NodeUnderTest;
 use super::point_names::CrashPointHits;
 use super::runner::{RUNS, find_first_failure};
-use super::{crash_points, node_under_test, store_under_test};
+use super::store_under_test::StoreUnderTest;
+
+/// One run of the crash tests, by its system and its seed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CrashRun {
+    Store(u64),
+    Node(u64),
+}
+
+impl CrashRun {
+    /// Returns why the run fails, if it does.
+    fn find_failure(self) -> Option<String> {
+        let mut hits = CrashPointHits::default();
+        let failure = match self {
+            Store(seed) => {
+                find_first_failure::<StoreUnderTest>(seed..seed + 1, crash_points::STORE, &mut hits)
+            }
+            Node(seed) => {
+                find_first_failure::<NodeUnderTest>(seed..seed + 1, crash_points::NODE, &mut hits)
+            }
+        };
+        failure.map(|(_, what)| what)
+    }
+}
 
 /// Plants a bug and checks that the crash tests of the store or of the node find it.
-fn assert_bug_found(bug: PlantedBug) {
+///
+/// The known run only saves time. A change of the code can make it miss the bug. Then the output
+/// names a run that can replace it.
+fn assert_bug_found(bug: PlantedBug, known_run: CrashRun) {
+    let default_runs = (0..RUNS).flat_map(|seed| [Store(seed), Node(seed)]);
+    assert!(default_runs.clone().any(|run| run == known_run), "{known_run:?} is no default run");
     let guard = bug.plant();
-    let mut hits = CrashPointHits::default();
-    let found = find_first_failure::<store_under_test::StoreUnderTest>(
-        0..RUNS,
-        crash_points::STORE,
-        &mut hits,
-    )
-    .or_else(|| {
-        let points = crash_points::NODE;
-        find_first_failure::<node_under_test::NodeUnderTest>(0..RUNS, points, &mut hits)
-    });
+    let mut runs = once(known_run).chain(default_runs.filter(|run| *run != known_run));
+    let found = runs.find_map(|run| Some((run, run.find_failure()?)));
     drop(guard);
-    let Some((seed, what)) = found else { panic!("{bug:?} was not found") };
-    println!("{bug:?}: found with seed {seed}: {}", what.chars().take(200).collect::<String>());
+    let Some((run, what)) = found else { panic!("{bug:?} was not found") };
+    println!("{bug:?}: found by {run:?}: {}", what.chars().take(200).collect::<String>());
+    if run != known_run {
+        println!("outdated seed in {}: {bug:?} is found by {run:?}, not by {known_run:?}", file!());
+    }
 }
 
 #[test]
 fn a_skipped_sync_is_found() {
-    assert_bug_found(planted::SKIPPED_SYNC);
+    assert_bug_found(planted::SKIPPED_SYNC, Store(0));
 }
 
 #[test]
 fn a_segment_that_is_recycled_too_early_is_found() {
-    assert_bug_found(planted::EARLY_RECYCLE);
+    assert_bug_found(planted::EARLY_RECYCLE, Store(96));
 }
 
 #[test]
 fn a_frame_with_a_wrong_chain_is_found() {
-    assert_bug_found(planted::WRONG_CHAIN);
+    assert_bug_found(planted::WRONG_CHAIN, Store(0));
 }
 
 #[test]
 fn a_segment_that_is_written_while_a_reader_holds_it_is_found() {
-    assert_bug_found(planted::HELD_SEGMENT_REUSED);
+    assert_bug_found(planted::HELD_SEGMENT_REUSED, Node(17));
 }
 
 #[test]
 fn a_vote_that_only_an_old_segment_has_is_found() {
-    assert_bug_found(planted::VOTE_LEFT_BEHIND);
+    assert_bug_found(planted::VOTE_LEFT_BEHIND, Node(0));
 }
 
 #[test]
 fn a_last_frame_that_is_not_made_durable_is_found() {
-    assert_bug_found(planted::LAST_FRAME_NOT_SECURED);
+    assert_bug_found(planted::LAST_FRAME_NOT_SECURED, Store(58));
 }
 
 #[test]
 fn a_checkpoint_before_its_body_files_are_synced_is_found() {
-    assert_bug_found(planted::BODY_FILES_NOT_SYNCED);
+    assert_bug_found(planted::BODY_FILES_NOT_SYNCED, Store(0));
 }
 
 #[test]
 fn a_checkpoint_before_its_id_files_are_synced_is_found() {
-    assert_bug_found(planted::ID_FILES_NOT_SYNCED);
+    assert_bug_found(planted::ID_FILES_NOT_SYNCED, Store(0));
 }
 
 #[test]
 fn a_checkpoint_whose_name_is_not_synced_is_found() {
-    assert_bug_found(planted::CHECKPOINT_NAME_NOT_SYNCED);
+    assert_bug_found(planted::CHECKPOINT_NAME_NOT_SYNCED, Store(0));
 }
 
 #[test]
 fn a_log_that_is_purged_before_the_checkpoint_is_durable_is_found() {
-    assert_bug_found(planted::EARLY_PURGE);
+    assert_bug_found(planted::EARLY_PURGE, Store(0));
 }
 
 #[test]
 fn files_that_are_removed_before_the_newer_checkpoint_is_durable_are_found() {
-    assert_bug_found(planted::EARLY_REMOVAL);
+    assert_bug_found(planted::EARLY_REMOVAL, Node(33));
 }

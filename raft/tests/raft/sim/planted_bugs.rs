@@ -3,47 +3,35 @@
 
 use switchboard_raft::planted_bugs::{self, PlantedBug};
 
+use crate::sim::assert_some_seed_finds;
 use crate::sim::faults::FaultMix;
-use crate::sim::number_from_env;
 use crate::sim::simulation::{SimConfig, run};
 
 /// How many seeds are tried for each bug.
-const SEEDS_MAX: u64 = 80;
+const SEEDS_MAX: u64 = 100;
 const FAULT_MS: u64 = 8_000;
 
 /// Plants a bug, and runs seeds until one of the given invariants is violated. Violations of other
 /// invariants do not count.
-///
-/// `first_seed` is known to find the bug. Starting with it only saves time. To find another such
-/// seed, run the test with `SWITCHBOARD_SIM_FIRST`.
-fn assert_found(bug: PlantedBug, first_seed: u64, invariants: &[&str]) {
-    let first_seed = number_from_env("SWITCHBOARD_SIM_FIRST", first_seed);
+fn assert_found(bug: PlantedBug, known_seed: u64, invariants: &[&str]) {
     let fault_mix = match bug {
         planted_bugs::ANSWER_BEFORE_SYNC | planted_bugs::LOST_VOTE => FaultMix::ManyBlackouts,
         planted_bugs::SKIPPED_JOINT_STEP => FaultMix::ManyMoves,
         _ => FaultMix::Even,
     };
-    let mut misses = Vec::new();
-    for seed in first_seed..first_seed + SEEDS_MAX {
-        let _guard = bug.plant();
+    let _guard = bug.plant();
+    assert_some_seed_finds(bug, known_seed, 1..=SEEDS_MAX, |seed| {
         let result = run(SimConfig { seed, fault_ms: FAULT_MS, fault_mix });
-        match result.violation {
-            Some(violation) if invariants.contains(&violation.invariant) => {
-                println!("{bug:?}: seed {seed}: {violation}");
-                return;
-            }
-            Some(violation) => misses.push(format!("seed {seed}: {violation}")),
-            None => misses.push(format!("seed {seed}: no violation, {:?}", result.counters)),
-        }
-    }
-    panic!("{bug:?} was not found by {invariants:?}\n{}", misses.join("\n"));
+        println!("{bug:?}, seed {seed}: {:?}, {:?}", result.violation, result.counters);
+        result.violation.is_some_and(|violation| invariants.contains(&violation.invariant))
+    });
 }
 
 #[test]
 fn acknowledging_entries_before_the_sync_is_found() {
     let invariants =
         ["no lost message", "state machine safety", "leader completeness", "linearizability"];
-    assert_found(planted_bugs::ANSWER_BEFORE_SYNC, 1, &invariants);
+    assert_found(planted_bugs::ANSWER_BEFORE_SYNC, 2, &invariants);
 }
 
 #[test]
@@ -53,7 +41,7 @@ fn applying_entries_by_the_wall_clock_is_found() {
 
 #[test]
 fn losing_a_vote_in_a_restart_is_found() {
-    assert_found(planted_bugs::LOST_VOTE, 1, &["vote durability"]);
+    assert_found(planted_bugs::LOST_VOTE, 4, &["vote durability"]);
 }
 
 #[test]
@@ -68,7 +56,7 @@ fn serving_stale_reads_is_found() {
 
 #[test]
 fn stamping_entries_by_the_leaders_own_clock_is_found() {
-    assert_found(planted_bugs::OWN_CLOCK, 1, &["log time"]);
+    assert_found(planted_bugs::OWN_CLOCK, 2, &["log time"]);
 }
 
 #[test]

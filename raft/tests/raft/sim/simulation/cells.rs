@@ -21,7 +21,8 @@ use crate::sim::invariants::{CheckResult, Violation, check_history, violation};
 use crate::sim::process::{NodeCrash, NodeProcess};
 use crate::sim::value_clients::ValueClients;
 use crate::sim::{
-    DEFAULT_FAULT_MS, fault_mix_from_env, format_repeat_command, number_from_env, seeds_from_env,
+    DEFAULT_FAULT_MS, assert_some_seed_finds, fault_mix_from_env, format_repeat_command,
+    number_from_env, seeds_from_env,
 };
 
 const CELLS: [&str; 3] = ["a", "b", "c"];
@@ -279,17 +280,17 @@ fn planted_bugs_of_a_move_between_cells_are_found() {
         "linearizability of values",
         "replicas agree",
     ][..];
-    for (bug, invariants) in [
-        (planted::WRITE_AFTER_SEAL, lost),
-        (planted_bugs::STALE_SUCCESSOR, lost),
-        (planted_bugs::DROP_BEFORE_TAKEOVER, &["recovery"]),
+    for (bug, known_seed, invariants) in [
+        (planted::WRITE_AFTER_SEAL, 1, lost),
+        (planted_bugs::STALE_SUCCESSOR, 1, lost),
+        (planted_bugs::DROP_BEFORE_TAKEOVER, 4, &["recovery"]),
     ] {
         let _guard = bug.plant();
-        let is_found = (1..=SEEDS_MAX).filter(|seed| !seed.is_multiple_of(3)).any(|seed| {
+        let seeds = (1..=SEEDS_MAX).filter(|seed| !seed.is_multiple_of(3));
+        assert_some_seed_finds(bug, known_seed, seeds, |seed| {
             let result = run_with_cells(short_run(seed), Simulation::move_under_faults);
             println!("{bug:?}, seed {seed}: {:?}", result.as_ref().map_err(|it| it.invariant));
             result.is_err_and(|it| invariants.contains(&it.invariant))
         });
-        assert!(is_found, "{bug:?}");
     }
 }

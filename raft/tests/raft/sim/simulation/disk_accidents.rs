@@ -19,7 +19,7 @@ use super::{SimConfig, Simulation};
 use crate::sim::faults::{FaultMix, FaultSchedule, SimFault};
 use crate::sim::invariants::{CheckResult, check_history, violation};
 use crate::sim::process::{NORMAL_SYNC_MS_MAX, NodeCrash};
-use crate::sim::{format_repeat_command, number_from_env, seeds_from_env};
+use crate::sim::{assert_some_seed_finds, format_repeat_command, number_from_env, seeds_from_env};
 
 /// The shard of the large value, which is overwritten so that the log needs new segments.
 const SHARD: GroupId = 1;
@@ -236,25 +236,24 @@ fn a_follower_with_little_space_survives_a_burst_of_appends() {
 }
 
 /// A single node is enough to find these bugs, and takes less time.
-fn assert_found(bug: PlantedBug, invariant: &str) {
+fn assert_found(bug: PlantedBug, known_seed: u64, invariant: &str) {
     let _guard = bug.plant();
-    let is_found = |seed: u64| {
-        run_with_disk_accidents(config(2 * seed)).is_err_and(|it| it.invariant == invariant)
-    };
-    assert!((1..=10).any(is_found));
+    assert_some_seed_finds(bug, known_seed, (2..=20).step_by(2), |seed| {
+        run_with_disk_accidents(config(seed)).is_err_and(|it| it.invariant == invariant)
+    });
 }
 
 #[test]
 fn accepting_entries_on_a_full_disk_is_found() {
-    assert_found(FULL_DISK_ACCEPTS, "availability");
+    assert_found(FULL_DISK_ACCEPTS, 2, "availability");
 }
 
 #[test]
 fn failing_at_a_lack_of_descriptors_is_found() {
-    assert_found(NO_DESCRIPTOR_IS_FATAL, "availability");
+    assert_found(NO_DESCRIPTOR_IS_FATAL, 2, "availability");
 }
 
 #[test]
 fn opening_a_shortened_log_is_found() {
-    assert_found(SHORT_LOG_OPENS, "detected damage");
+    assert_found(SHORT_LOG_OPENS, 2, "detected damage");
 }

@@ -10,7 +10,7 @@ use super::{SimConfig, Simulation, VoteEvent, run_on_three_nodes};
 use crate::sim::faults::{FaultMix, FaultSchedule, SimFault};
 use crate::sim::invariants::{CheckResult, check_history, violation};
 use crate::sim::process::NodeCrash;
-use crate::sim::{format_repeat_command, number_from_env, seeds_from_env};
+use crate::sim::{assert_some_seed_finds, format_repeat_command, number_from_env, seeds_from_env};
 
 const NODES: usize = 3;
 /// Long enough for an election, and for two exchanges of disk reports.
@@ -117,12 +117,12 @@ fn an_older_copy_of_a_disk_loses_no_entry() {
 
 #[test]
 fn letting_an_older_copy_of_a_disk_vote_is_found() {
-    let _guard = planted_bugs::OLD_DISK_VOTES.plant();
+    let bug = planted_bugs::OLD_DISK_VOTES;
+    let _guard = bug.plant();
     let invariants = ["leader completeness", "state machine safety", "election safety"];
-    let is_found = |seed| {
+    assert_some_seed_finds(bug, 3, 1..=10, |seed| {
         run_with_old_disk(config(seed, 0)).is_err_and(|it| invariants.contains(&it.invariant))
-    };
-    assert!((1..=10).any(is_found));
+    });
 }
 
 #[test]

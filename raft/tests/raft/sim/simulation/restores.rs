@@ -17,7 +17,7 @@ use crate::sim::clients::group_of;
 use crate::sim::faults::FaultMix;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::process::NodeCrash;
-use crate::sim::{format_repeat_command, seeds_from_env};
+use crate::sim::{assert_some_seed_finds, format_repeat_command, seeds_from_env};
 
 const INVARIANT: &str = "positions after restores";
 const RESTORES: u64 = 4;
@@ -183,10 +183,11 @@ fn positions_never_repeat_in_any_order_of_restores() {
 
 #[test]
 fn restoring_without_the_date_is_found() {
-    let _guard = planted::RESTORE_WITHOUT_DATE.plant();
+    let bug = planted::RESTORE_WITHOUT_DATE;
+    let _guard = bug.plant();
     // A single node is enough, and takes less time.
-    let is_found = |seed: u64| {
-        run_with_restores(config_of(2 * seed)).is_err_and(|it| it.invariant == INVARIANT)
-    };
-    assert!((1..=SEEDS_MAX).any(is_found));
+    let even_seeds = (1..=SEEDS_MAX).map(|number| 2 * number);
+    assert_some_seed_finds(bug, 2, even_seeds, |seed| {
+        run_with_restores(config_of(seed)).is_err_and(|it| it.invariant == INVARIANT)
+    });
 }

@@ -12,7 +12,8 @@ use crate::sim::invariants::{CheckResult, check_history};
 use crate::sim::process::NodeCrash;
 use crate::sim::value_clients::ValueClients;
 use crate::sim::{
-    DEFAULT_FAULT_MS, fault_mix_from_env, format_repeat_command, number_from_env, seeds_from_env,
+    DEFAULT_FAULT_MS, assert_some_seed_finds, fault_mix_from_env, format_repeat_command,
+    number_from_env, seeds_from_env,
 };
 
 pub(super) const SHARDS: u32 = 8;
@@ -145,18 +146,17 @@ fn splits_keep_every_invariant_under_faults() {
 
 #[test]
 fn planted_bugs_of_a_hand_over_are_found() {
-    for (bug, invariants) in [
-        (planted::WRITE_AFTER_SEAL, &["no lost message", "positions", "linearizability"][..]),
-        (planted_bugs::READ_AFTER_SEAL, &["linearizability", "no missed message"]),
-        (planted_bugs::STALE_SUCCESSOR, &["replicas agree", "no lost message"]),
+    for (bug, known_seed, invariants) in [
+        (planted::WRITE_AFTER_SEAL, 1, &["no lost message", "positions", "linearizability"][..]),
+        (planted_bugs::READ_AFTER_SEAL, 1, &["linearizability", "no missed message"]),
+        (planted_bugs::STALE_SUCCESSOR, 1, &["replicas agree", "no lost message"]),
     ] {
         let _guard = bug.plant();
-        let is_found = (1..=SEEDS_MAX).any(|seed| {
+        assert_some_seed_finds(bug, known_seed, 1..=SEEDS_MAX, |seed| {
             let config = SimConfig { seed, fault_ms: 3_000, fault_mix: FaultMix::Even };
             let result = run_with_splits(config);
             println!("{bug:?}, seed {seed}: {:?}", result.as_ref().map_err(|it| it.invariant));
             result.is_err_and(|it| invariants.contains(&it.invariant))
         });
-        assert!(is_found, "{bug:?}");
     }
 }

@@ -8,7 +8,10 @@ use crate::sim::faults::FaultMix;
 use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::process::NodeCrash;
 use crate::sim::step_clients::{INVARIANT, StepClients};
-use crate::sim::{fault_mix_from_env, format_repeat_command, number_from_env, seeds_from_env};
+use crate::sim::{
+    assert_some_seed_finds, fault_mix_from_env, format_repeat_command, number_from_env,
+    seeds_from_env,
+};
 
 /// How many seeds are tried for each planted bug.
 const SEEDS_MAX: u64 = 20;
@@ -42,14 +45,14 @@ fn run_with_steps(config: SimConfig) -> Result<usize, Violation> {
     result.map(|()| simulation.step_clients.count_writes())
 }
 
-fn assert_found(bug: PlantedBug) {
+fn assert_found(bug: PlantedBug, known_seed: u64) {
     let _guard = bug.plant();
-    let is_found = (1..=SEEDS_MAX).any(|number| {
+    let even_seeds = (1..=SEEDS_MAX).map(|number| 2 * number);
+    assert_some_seed_finds(bug, known_seed, even_seeds, |seed| {
         let fault_mix = FaultMix::Even;
-        let config = SimConfig { seed: 2 * number, fault_ms: FAULT_MS, fault_mix };
+        let config = SimConfig { seed, fault_ms: FAULT_MS, fault_mix };
         run_with_steps(config).is_err_and(|violation| violation.invariant == INVARIANT)
     });
-    assert!(is_found, "{bug:?} was not found");
 }
 
 #[test]
@@ -69,15 +72,15 @@ fn steps_are_strictly_serializable_under_faults() {
 
 #[test]
 fn a_reply_before_its_commit_is_found() {
-    assert_found(planted_bugs::REPLY_BEFORE_COMMIT);
+    assert_found(planted_bugs::REPLY_BEFORE_COMMIT, 2);
 }
 
 #[test]
 fn a_pending_effect_that_outlives_its_term_is_found() {
-    assert_found(planted_bugs::EFFECT_OUTLIVES_TERM);
+    assert_found(planted_bugs::EFFECT_OUTLIVES_TERM, 4);
 }
 
 #[test]
 fn a_step_that_runs_twice_is_found() {
-    assert_found(planted_bugs::STEP_RUNS_TWICE);
+    assert_found(planted_bugs::STEP_RUNS_TWICE, 2);
 }

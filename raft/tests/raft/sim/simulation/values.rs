@@ -10,7 +10,8 @@ use crate::sim::invariants::{CheckResult, Violation, replicas, violation};
 use crate::sim::process::NodeCrash;
 use crate::sim::value_clients::ValueClients;
 use crate::sim::{
-    DEFAULT_FAULT_MS, fault_mix_from_env, format_repeat_command, number_from_env, seeds_from_env,
+    DEFAULT_FAULT_MS, assert_some_seed_finds, fault_mix_from_env, format_repeat_command,
+    number_from_env, seeds_from_env,
 };
 
 const INVARIANT: &str = "linearizability of values";
@@ -50,12 +51,9 @@ fn run_with_values(config: SimConfig, has_request_ids: bool) -> Result<ValueHist
     result.map(|()| simulation.value_clients.history)
 }
 
-fn finds_violation(has_request_ids: bool) -> bool {
-    (1..=SEEDS_MAX).any(|seed| {
-        let fault_mix = FaultMix::Even;
-        let config = SimConfig { seed, fault_ms: 4_000, fault_mix };
-        run_with_values(config, has_request_ids).is_err_and(|it| it.invariant == INVARIANT)
-    })
+fn finds_violation(seed: u64, has_request_ids: bool) -> bool {
+    let config = SimConfig { seed, fault_ms: 4_000, fault_mix: FaultMix::Even };
+    run_with_values(config, has_request_ids).is_err_and(|it| it.invariant == INVARIANT)
 }
 
 #[test]
@@ -84,11 +82,12 @@ fn values_are_linearizable_under_faults() {
 
 #[test]
 fn repeating_writes_without_request_ids_is_found() {
-    assert!(finds_violation(false));
+    assert_some_seed_finds("no request ids", 1, 1..=SEEDS_MAX, |seed| finds_violation(seed, false));
 }
 
 #[test]
 fn serving_stale_values_is_found() {
-    let _guard = planted_bugs::STALE_READ.plant();
-    assert!(finds_violation(true));
+    let bug = planted_bugs::STALE_READ;
+    let _guard = bug.plant();
+    assert_some_seed_finds(bug, 1, 1..=SEEDS_MAX, |seed| finds_violation(seed, true));
 }

@@ -17,7 +17,9 @@ use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::process::{NodeCrash, NodeProcess};
 use crate::sim::simulation::restores::write_backup;
 use crate::sim::simulation::{SimConfig, Simulation};
-use crate::sim::{fault_mix_from_env, format_repeat_command, seeds_from_env};
+use crate::sim::{
+    assert_some_seed_finds, fault_mix_from_env, format_repeat_command, seeds_from_env,
+};
 
 /// Machines for restored clusters, which have one node.
 const SPARE_NODES: u64 = 4;
@@ -497,25 +499,24 @@ fn a_node_that_has_outlived_its_removed_cell_does_not_vouch_for_it() {
     assert_eq!(result, Ok(()));
 }
 
-fn assert_found(bug: PlantedBug, accident: Accident, invariant: &str) {
+fn assert_found(bug: PlantedBug, known_seed: u64, accident: Accident, invariant: &str) {
     let _guard = bug.plant();
-    let is_found = (1..=SEEDS_MAX).any(|seed| {
+    assert_some_seed_finds(bug, known_seed, 1..=SEEDS_MAX, |seed| {
         let config = SimConfig { fault_ms: 1_000, ..short_run(seed) };
         let result = with_cells(config, |it| it.run(&[accident]));
         println!("{bug:?}, seed {seed}: {result:?}");
         result.is_err_and(|it| it.invariant == invariant)
     });
-    assert!(is_found, "{bug:?}");
 }
 
 #[test]
 fn removing_a_cell_with_shards_is_found() {
-    assert_found(planted_bugs::LEAVE_WITH_SHARDS, Accident::Removal, "no lost value");
+    assert_found(planted_bugs::LEAVE_WITH_SHARDS, 2, Accident::Removal, "no lost value");
 }
 
 #[test]
 fn repeating_the_positions_of_a_lost_cell_is_found() {
-    assert_found(planted_bugs::LOST_SHARD_REPEATS, Accident::Loss, "positions");
+    assert_found(planted_bugs::LOST_SHARD_REPEATS, 2, Accident::Loss, "positions");
 }
 
 #[test]
