@@ -62,6 +62,7 @@ batch_responses! {
     EraseResponse(erase_response),
     ForgetPushTokenResponse(forget_push_token_response),
     GetValuesResponse(get_values_response),
+    LocateResponse(locate_response),
     ReleaseResponse(release_response),
     RevokeResponse(revoke_response),
     StatResponse(stat_response),

@@ -4,7 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use switchboard_api::v1::ItemStatus;
+use switchboard_api::v1::{
+    ItemStatus, LocateRequest, Read, locate_response, methods::SessionService,
+};
 use switchboard_engine::{DirectoryError, Session};
 use switchboard_transport::Backoff;
 use switchboard_wire::decode_session;
@@ -14,14 +16,18 @@ use tokio::{
 };
 
 use crate::{
-    Client, Error, PerLane, error,
+    Client, Error, PerLane,
+    core::RetryPolicy::WhenSlow,
+    error,
     limits::RESEND_PAUSE_MAX,
-    session_calls::{SessionCalls, is_unanswered},
+    session_calls::{RequestBatcher, SessionCalls, is_unanswered},
 };
 
 pub(super) struct StoreConnector {
     pub(super) client: Client,
     lanes: PerLane<SessionCalls>,
+    /// Look-ups that their stream has not answered. Only a single call tells why it is refused.
+    repeated_look_ups: PerLane<RequestBatcher<Bytes, locate_response::Result>>,
 }
 
 impl StoreConnector {
@@ -32,7 +38,8 @@ impl StoreConnector {
             let _entered = core.runtime.enter();
             SessionCalls::start(&lane_client, Duration::ZERO, &core.stop)
         });
-        Arc::new(Self { client: client.clone(), lanes })
+        let repeated_look_ups = start_batchers(client, locate_in_single_calls);
+        Arc::new(Self { client: client.clone(), lanes, repeated_look_ups })
     }
 
     pub(super) fn calls_for(&self, user: &[u8]) -> Arc<SessionCalls> {
@@ -96,7 +103,11 @@ impl StoreConnector {
     pub(super) async fn locate(&self, user: &Bytes) -> Result<Vec<Session>, DirectoryError> {
         let calls = self.calls_for(user);
         let attempt = || async {
-            let located = calls.look_ups.call(user.clone()).await?;
+            let mut located = calls.look_ups.call(user.clone()).await?;
+            if located.status() == ItemStatus::Unavailable {
+                let batcher = self.repeated_look_ups.get(self.client.lane_of(user));
+                located = batcher.call(user.clone()).await?;
+            }
             Ok((check_answered(located.status())?, located.sessions))
         };
         match self.repeat(attempt).await? {
@@ -104,6 +115,31 @@ impl StoreConnector {
             (status, _) => Err(unexpected_status(status)),
         }
     }
+}
+
+/// Starts the batcher of each lane at its first use, on the client's runtime.
+pub(super) fn start_batchers<I, R, F>(
+    client: &Client,
+    send: fn(Client, Vec<I>) -> F,
+) -> PerLane<RequestBatcher<I, R>>
+where
+    I: Send + 'static,
+    R: Send + 'static,
+    F: Future<Output = Result<Vec<R>, Error>> + Send + 'static,
+{
+    let client = client.clone();
+    PerLane::new(move |_| {
+        let _entered = client.core().runtime.enter();
+        RequestBatcher::start(client.clone(), send, &client.core().stop)
+    })
+}
+
+async fn locate_in_single_calls(
+    client: Client,
+    users: Vec<Bytes>,
+) -> Result<Vec<locate_response::Result>, Error> {
+    let request = |users| LocateRequest { users, read: Read::Lease.into() };
+    client.core().call_by_node(SessionService::Locate, WhenSlow, users, |user| user, request).await
 }
 
 /// The pauses between the attempts of one call.

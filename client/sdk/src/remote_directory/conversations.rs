@@ -18,7 +18,7 @@ use switchboard_api::{
 use switchboard_engine::{DeviceId, DirectoryError};
 use tokio::sync::oneshot;
 
-use super::connector::{StoreConnector, check_answered};
+use super::connector::{StoreConnector, check_answered, start_batchers};
 use crate::{
     Client, Error, PerLane, error,
     limits::{GROUP_BYTES_MAX, GROUP_MESSAGES_MAX, UNSENT_BYTES_MAX},
@@ -50,11 +50,7 @@ pub(super) struct ConversationQueues {
 
 impl ConversationQueues {
     pub(super) fn start(store: Arc<StoreConnector>) -> Arc<Self> {
-        let client = store.client.clone();
-        let batchers = PerLane::new(move |_| {
-            let _entered = client.core().runtime.enter();
-            RequestBatcher::start(client.clone(), send_groups, &client.core().stop)
-        });
+        let batchers = start_batchers(&store.client, send_groups);
         Arc::new(Self { store, unsent: Mutex::default(), batchers })
     }
 

@@ -74,6 +74,7 @@ async fn run_suite(directories: [Directory; 3]) {
     let setup = Setup::new(directories).await;
     let checks = [
         messages::check_backlog_of_several_pages(&setup).boxed_local(),
+        messages::check_new_messages_follow_the_backlog(&setup).boxed_local(),
         messages::check_only_acknowledged_messages_go(&setup).boxed_local(),
         messages::check_repeats(&setup).boxed_local(),
         messages::check_dropped_reads(&setup).boxed_local(),

@@ -1,8 +1,9 @@
-//! The directory while nodes, runtimes and programs end, and while a store grows.
+//! The directory while nodes, runtimes and programs end, while shards split and while a store grows.
 
-use std::{sync::Arc, time::SystemTime};
+use std::{cell::Cell, sync::Arc, time::SystemTime};
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
+use switchboard_api::v1::BeginSplitRequest;
 use switchboard_engine::{AsyncStore, Options, Store};
 use switchboard_replicated::{DirectoryError, ReplicatedStore, directory::ConnectionEnd};
 use tokio::runtime::Runtime;
@@ -47,6 +48,53 @@ async fn a_conversation_keeps_its_order_and_its_connections_while_each_node_rest
     assert_nothing_waits(&directory, &connect(&gateway, "bob").await).await;
     gateway.close().await.unwrap();
     close_all(stores.into_iter().flatten()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_conversations_and_watches_go_on_through_a_split() {
+    let copies = Copies::new(3);
+    let stores = copies.start([1, 2, 3]).await;
+    let operator = copies.operator(3);
+    let east = stores[0].directory().gateway("east").await.unwrap();
+    let west = operator.directory().gateway("west").await.unwrap();
+    let users = Vec::from_iter((0..8).map(|number| format!("user-{number}")));
+    let receivers = join_all(users.iter().map(|user| connect(&west, user))).await;
+    let alice = connect(&east, "alice").await;
+    let mut watch = stores[1].directory().watch(users.clone()).await.unwrap();
+    for _ in &users {
+        assert_eq!(next_presence(&mut watch).await.1, ["west"]);
+    }
+
+    let is_split = Cell::new(false);
+    let split = async {
+        operator.begin_split(BeginSplitRequest { to: 4, ..Default::default() }).await.unwrap();
+        let has_ended =
+            async || operator.split_progress().await.is_ok_and(|it| it.hand_overs_left == 0);
+        wait_until("the split has ended", has_ended).await;
+        is_split.set(true);
+    };
+    let talks = receivers.iter().map(async |receiver| {
+        for id in 0.. {
+            let is_last = is_split.get();
+            alice.send(id, receiver.device().clone(), "").await.unwrap();
+            let message = receive(receiver).await;
+            assert_eq!(message.id(), id);
+            receiver.ack(&message).await.unwrap();
+            if is_last {
+                break;
+            }
+        }
+    });
+    tokio::join!(split, join_all(talks));
+
+    for (user, old) in users.iter().zip(&receivers) {
+        let new = connect(&east, user).await;
+        assert_eq!(in_time(old.ended()).await, ConnectionEnd::Replaced);
+        while next_presence(&mut watch).await != (user.clone(), vec!["east".to_owned()]) {}
+        assert_nothing_waits(&operator.directory(), &new).await;
+    }
+    west.close().await.unwrap();
+    close_all(stores).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

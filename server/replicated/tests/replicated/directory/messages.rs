@@ -31,6 +31,18 @@ pub(super) async fn check_backlog_of_several_pages(setup: &Setup) {
     assert_nothing_waits(setup.back_end(), &connect(&setup.east, "backlog-bob").await).await;
 }
 
+pub(super) async fn check_new_messages_follow_the_backlog(setup: &Setup) {
+    let send = |id| setup.back_end().send(("follow-alice", 1), id, "follow-bob", "");
+    try_join_all((0..300).map(send)).await.unwrap();
+    let bob = connect(&setup.west, "follow-bob").await;
+    for id in 0..303 {
+        assert_eq!(receive(&bob).await.id(), id);
+        if id < 3 {
+            send(300 + id).await.unwrap();
+        }
+    }
+}
+
 pub(super) async fn check_only_acknowledged_messages_go(setup: &Setup) {
     let bob = connect(&setup.west, "ack-bob").await;
     for (id, text) in (0..).zip(["first", "second", "third"]) {
