@@ -76,6 +76,8 @@ pub(crate) const GROUP_MESSAGES_MAX: usize = 256;
 pub(crate) const GROUP_BYTES_MAX: usize = 1024 * 1024;
 /// Sessions that a gateway of the directory looks up at a time, after a gap in its events.
 pub(crate) const SESSION_CHECKS_IN_FLIGHT_MAX: usize = 1_024;
+/// How often a gateway of the directory reads all mailboxes and sessions, while it gets no events.
+pub(crate) const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a watch of the directory locates all its users. The stream of a node that is cut off
 /// stays open, and is silent.
 pub(crate) const PRESENCE_RECHECK_INTERVAL: Duration = Duration::from_secs(10);

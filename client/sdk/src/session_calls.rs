@@ -93,6 +93,7 @@ async fn send_claims(
         claim_response::Result { status: ItemStatus::Unavailable.into(), ..Default::default() };
     let mut results = vec![unavailable; claims.len()];
     let mut remaining: Vec<(usize, SessionClaim)> = claims.into_iter().enumerate().collect();
+    let mut rejection = None;
     // The claims of a batch all have the same incarnation, unless the gateway has just registered
     // again, or the client has several gateways.
     while let Some((_, first)) = remaining.first() {
@@ -103,14 +104,20 @@ async fn send_claims(
         remaining = others;
         let (indexes, items): (Vec<usize>, Vec<_>) =
             batch.into_iter().map(|(index, claim)| (index, claim.item)).unzip();
-        let responses = client.claim(gateway_id, incarnation, items).await;
-        let responses =
-            responses.inspect_err(|error| tracing::warn!(%error, "batch of claims failed"))?;
-        for (index, response) in indexes.into_iter().zip(responses) {
-            results[index] = response;
+        match client.claim(gateway_id, incarnation, items).await {
+            Ok(responses) => {
+                for (index, response) in indexes.into_iter().zip(responses) {
+                    results[index] = response;
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "batch of claims failed");
+                rejection = Some(error);
+            }
         }
     }
-    Ok(results)
+    let has_no_answer = results.iter().all(|result| is_unanswered(result.status()));
+    rejection.filter(|_| has_no_answer).map_or(Ok(results), Err)
 }
 
 async fn send_look_ups(
@@ -128,7 +135,11 @@ async fn send_releases(
     let mut remaining: Vec<_> = (0..).zip(items).collect();
     for attempt in 1..=RELEASE_ATTEMPTS_MAX {
         let items = remaining.iter().map(|(_, item)| item.clone()).collect();
-        let results = client.release(items).await?;
+        let results = match client.release(items).await {
+            Ok(results) => results,
+            Err(error) if attempt == 1 => return Err(error),
+            Err(_) => break,
+        };
         remaining = items_to_retry(remaining, &results, &mut statuses);
         if remaining.is_empty() || attempt == RELEASE_ATTEMPTS_MAX {
             break;

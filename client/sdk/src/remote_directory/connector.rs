@@ -76,7 +76,11 @@ impl StoreConnector {
     pub(super) fn start_pauses(&self) -> RetryPauses {
         let options = &self.client.core().options;
         let backoff = Backoff::new(options.backoff_base, RESEND_PAUSE_MAX);
-        RetryPauses { backoff, deadline: Instant::now() + options.deadline }
+        RetryPauses {
+            backoff,
+            deadline: Instant::now() + options.deadline,
+            is_outcome_unknown: false,
+        }
     }
 
     /// Waits for a call, unless the client stops first.
@@ -145,14 +149,24 @@ async fn locate_in_single_calls(
 /// The pauses between the attempts of one call.
 pub(super) struct RetryPauses {
     backoff: Backoff,
-    deadline: Instant,
+    pub(super) deadline: Instant,
+    is_outcome_unknown: bool,
 }
 
 impl RetryPauses {
     /// Waits before the next attempt. Returns `error` as `Err` if no attempt should follow.
     pub(super) async fn pause_after(&mut self, error: Error) -> Result<Error, Error> {
-        let pause = self.backoff.next();
-        if error.is_rejected() || Instant::now() + pause >= self.deadline {
+        let mut pause = self.backoff.next();
+        match &error {
+            // An earlier attempt may have taken effect.
+            Error::Rejected { message, .. } if self.is_outcome_unknown => {
+                return Err(Error::OutcomeUnknown { message: message.clone() });
+            }
+            Error::Rejected { .. } => return Err(error),
+            Error::Retryable { retry_after, .. } => pause = pause.max(*retry_after),
+            Error::OutcomeUnknown { .. } => self.is_outcome_unknown = true,
+        }
+        if Instant::now() + pause >= self.deadline {
             return Err(error);
         }
         sleep(pause).await;
@@ -160,7 +174,7 @@ impl RetryPauses {
     }
 }
 
-fn no_answer() -> Error {
+pub(super) fn no_answer() -> Error {
     Error::OutcomeUnknown { message: "no leader has answered in time".to_owned() }
 }
 

@@ -16,9 +16,9 @@ use switchboard_api::{
     v1::{enqueue_request::Item, enqueue_response::Result as ItemResult},
 };
 use switchboard_engine::{DeviceId, DirectoryError};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::timeout_at};
 
-use super::connector::{StoreConnector, check_answered, start_batchers};
+use super::connector::{StoreConnector, check_answered, no_answer, start_batchers};
 use crate::{
     Client, Error, PerLane, error,
     limits::{GROUP_BYTES_MAX, GROUP_MESSAGES_MAX, UNSENT_BYTES_MAX},
@@ -138,8 +138,9 @@ impl ConversationQueues {
         loop {
             let batcher = self.batchers.get(self.store.client.lane_of(recipient));
             let items = group.iter().map(|message| message.item.clone()).collect();
-            let Err(error) = batcher.call(items).await.and_then(|it| answer_callers(group, it))
-            else {
+            let answer = timeout_at(pauses.deadline, batcher.call(items)).await;
+            let results = answer.map_err(|_| no_answer())?;
+            let Err(error) = results.and_then(|results| answer_callers(group, results)) else {
                 return Ok(());
             };
             pauses.pause_after(error).await?;

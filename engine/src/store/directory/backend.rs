@@ -79,7 +79,7 @@ pub trait DirectoryBackend: Send + Sync {
 
 pub trait GatewayBackend: Send + Sync {
     fn has_lease(&self) -> bool;
-    /// If the future fails or is dropped, no look-up finds its session for long.
+    /// If the future fails or is dropped, its session is released in the background.
     fn claim(
         &self,
         device: DeviceId,

@@ -165,7 +165,8 @@ impl Connection {
     /// message is durable.
     ///
     /// The device chooses `id`, such as a UUID. Within ten minutes, the store keeps one message for
-    /// each sender, recipient and id, so a device that has got no answer sends again with the same id.
+    /// each sending device, receiving user and id. So a device that has got no answer sends again with
+    /// the same id, and separate messages to two devices of one user need two ids.
     ///
     /// Messages to one user arrive in the order in which the calls began, also if they are in flight
     /// together. A call that is dropped stores its message whole or not at all.
@@ -227,7 +228,7 @@ impl Connection {
         if self.directory().backend.ack(device, self.session.epoch, seq).await? {
             return Ok(());
         }
-        // The news of the end is still on its way. A look-up finds the reason, or else it is unknown.
+        // The news of the end is still on its way. If a look-up finds no reason, it is `Released`.
         if self.check_session().await.is_err() || self.end_reason().is_none() {
             self.entry.signal.end(self.session.epoch, ConnectionEnd::Released);
         }

@@ -78,7 +78,7 @@ pub struct SendOutcome {
     /// call whose answer was lost.
     pub is_repeat: bool,
     /// The recipient's devices that miss the message, because their mailboxes are full. At least one
-    /// other device has it. Empty for a repeat.
+    /// other device has it. Empty for a repeat. To send it to them later, use a new id.
     pub full_mailboxes: Vec<u16>,
 }
 

@@ -71,12 +71,13 @@ async fn relay(socket: &mut WebSocket, connection: &Connection) -> Result<()> {
     }
 }
 
-/// After an unknown outcome, the socket closes, so that no later message overtakes this one.
+/// If the device has to repeat the message, the socket closes, so that no later one overtakes it.
 async fn send(connection: &Connection, frame: &Value) -> Result<Value> {
     let id = uuid::Uuid::parse_str(text(frame, "id")?)?.as_u128();
     match connection.send(id, text(frame, "to")?, text(frame, "text")?).await {
         Ok(_) => Ok(json!({"sent": frame["id"]})),
         Err(error) if error.may_have_taken_effect() => Err(error.into()),
+        Err(error) if connection.end_reason().is_some() => Err(error.into()),
         Err(error) => Ok(json!({"refused": frame["id"], "reason": error.to_string()})),
     }
 }

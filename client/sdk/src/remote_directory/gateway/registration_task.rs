@@ -1,6 +1,6 @@
 //! Follows the lease of a gateway, and passes the events of its sessions on to its connections.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use futures::{StreamExt as _, stream};
 use switchboard_api::v1::{GatewayEvent, WatchGatewayEventsRequest, gateway_event::Kind};
@@ -13,11 +13,17 @@ use switchboard_engine::{
 };
 use switchboard_transport::{for_each_response, open_stream};
 use switchboard_wire::decode_session;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until, timeout_at},
+};
 use tonic::{Status, Streaming};
 
 use super::{Incarnation, RemoteGateway};
-use crate::{Lease, Registration, limits::SESSION_CHECKS_IN_FLIGHT_MAX};
+use crate::{
+    Lease, Registration,
+    limits::{SESSION_CHECKS_IN_FLIGHT_MAX, SESSION_POLL_INTERVAL},
+};
 
 /// Closes the gateway when the task ends, also with its runtime.
 struct GatewayCloser {
@@ -72,53 +78,89 @@ async fn follow_lease(
 }
 
 /// Does not return.
-async fn keep_following_events(gateway: &RemoteGateway, (gateway_id, incarnation): Incarnation) {
+async fn keep_following_events(gateway: &RemoteGateway, incarnation: Incarnation) {
+    loop {
+        let events = tokio::select! {
+            events = open_events(gateway, incarnation) => events,
+            never = poll_sessions(gateway) => match never {},
+        };
+        let status = follow_events(gateway, events).await;
+        tracing::debug!(%status, "watch of gateway events ended");
+        sleep(gateway.store.client.core().backoff().next()).await;
+    }
+}
+
+/// Tries one node after the other.
+async fn open_events(
+    gateway: &RemoteGateway,
+    (gateway_id, incarnation): Incarnation,
+) -> Streaming<GatewayEvent> {
     let core = gateway.store.client.core();
-    let mut backoff = core.backoff();
-    let mut failures = 0;
+    let (mut backoff, mut failures) = (core.backoff(), 0);
     loop {
         let node = core.routes().any_member(failures).clone();
         let request = WatchGatewayEventsRequest { gateway_id, incarnation, shards: Vec::new() };
         let mut service = node.gateway_events();
-        let status = match open_stream(core.attempt_timeout(), service.watch(request)).await {
-            Ok(events) => {
-                failures = 0;
-                backoff.reset();
-                follow_events(gateway, events).await
-            }
-            Err(status) => {
-                failures += 1;
-                status
-            }
-        };
-        tracing::debug!(node = node.health.address(), %status, "watch of gateway events ended");
+        match open_stream(core.attempt_timeout(), service.watch(request)).await {
+            Ok(events) => return events,
+            Err(status) => tracing::debug!(node = node.health.address(), %status, "no events"),
+        }
+        failures += 1;
         sleep(backoff.next()).await;
+    }
+}
+
+/// A stream needs all shards, and a place at its node. Without one, the shards that work are polled.
+async fn poll_sessions(gateway: &RemoteGateway) -> Infallible {
+    sleep(SESSION_POLL_INTERVAL).await;
+    let name = &**gateway.table.name();
+    tracing::warn!(gateway = name, "no node gives this gateway its events, so messages are late");
+    loop {
+        let next_at = Instant::now() + SESSION_POLL_INTERVAL;
+        let _ = timeout_at(next_at, close_gap(gateway)).await;
+        sleep_until(next_at).await;
     }
 }
 
 /// The node has subscribed before it answers, and skips no event. So only earlier events are missing.
 async fn follow_events(gateway: &RemoteGateway, events: Streaming<GatewayEvent>) -> Status {
-    let close_gap = async {
-        let checks = stream::iter(gateway.table.note_gap());
-        let check = |signal| check_session(gateway, signal);
-        checks.for_each_concurrent(SESSION_CHECKS_IN_FLIGHT_MAX, check).await;
+    let catch_up = async {
+        close_gap(gateway).await;
         std::future::pending().await
     };
     tokio::select! {
         biased;
         status = for_each_response(events, |event| pass_on(gateway, event)) => status,
-        never = close_gap => never,
+        never = catch_up => never,
     }
+}
+
+async fn close_gap(gateway: &RemoteGateway) {
+    let checks = stream::iter(gateway.table.note_gap());
+    let check = |signal| check_session(gateway, signal);
+    checks.for_each_concurrent(SESSION_CHECKS_IN_FLIGHT_MAX, check).await;
 }
 
 async fn check_session(gateway: &RemoteGateway, signal: Arc<ConnectionSignal>) {
     let Some(own) = signal.session() else { return };
     loop {
         match gateway.store.locate(&own.device.user).await {
-            Ok(current) => return signal.compare(current.iter().map(|it| (&it.device, it.epoch))),
+            Ok(current) => {
+                signal.compare(current.iter().map(|it| (&it.device, it.epoch)));
+                return release_late_claim(gateway, &signal);
+            }
             Err(DirectoryError::Unavailable { .. }) => {}
             Err(error) => return tracing::debug!(%error, "session not checked"),
         }
+    }
+}
+
+/// A slow attempt of a claim can arrive after its repeat, and so replace its own connection.
+fn release_late_claim(gateway: &RemoteGateway, signal: &ConnectionSignal) {
+    if signal.end_reason() == Some(ConnectionEnd::Replaced)
+        && let Some(own) = signal.session()
+    {
+        gateway.store.spawn(gateway.clone().release_unknown_session(own.device, own.connection_id));
     }
 }
 
@@ -131,11 +173,21 @@ fn pass_on(gateway: &RemoteGateway, event: GatewayEvent) {
         Kind::Released => SessionChange::Released,
     };
     let Some(session) = event.session else { return };
-    if let Some(signal) = gateway.table.get(session.connection_id) {
+    let signal = gateway.table.get(session.connection_id);
+    if let Some(signal) = &signal {
         signal.note(session.epoch, change);
     }
-    // The caller of the revocation waits for the release, which confirms the end of the connection.
-    if change == SessionChange::Revoked {
+    let needs_release = match change {
+        // The caller of the revocation waits for the release, which confirms the end of the connection.
+        SessionChange::Revoked => true,
+        // A claim has arrived after its connection was given up.
+        SessionChange::Message { .. } => signal.is_none(),
+        SessionChange::Replaced | SessionChange::Released => false,
+    };
+    if let Some(signal) = signal.filter(|_| change == SessionChange::Replaced) {
+        release_late_claim(gateway, &signal);
+    }
+    if needs_release {
         drop(gateway.release(decode_session(session)));
     }
 }

@@ -15,6 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use futures::{FutureExt as _, future::MaybeDone};
 use switchboard_api::v1::ItemStatus;
 use switchboard_engine::{Command, CommandStatus, GroupId, Reply, ValueKey};
@@ -69,16 +70,29 @@ struct CommandAdmission {
     refusal: Option<Overloaded>,
     /// A refused write may be repeated, so no later write of its key may overtake it.
     refused_keys: BTreeSet<ValueKey>,
+    /// The same holds for the messages to one user.
+    refused_recipients: BTreeSet<Bytes>,
 }
 
 impl CommandAdmission {
     fn check(&mut self, group: &Group, command: &Command) -> Result<(), ProposalFailure> {
         command.check().map_err(ProposalFailure::Refused)?;
+        self.admit(command, group.has_room_for(command))
+    }
+
+    fn admit(&mut self, command: &Command, has_room: bool) -> Result<(), ProposalFailure> {
         let keys = || command.value_writes().iter().map(|write| &write.key);
-        if group.has_room_for(command) && !keys().any(|key| self.refused_keys.contains(key)) {
+        let recipient = match command {
+            Command::Enqueue(message) => Some(&message.to_user),
+            _ => None,
+        };
+        let would_overtake = keys().any(|key| self.refused_keys.contains(key))
+            || recipient.is_some_and(|user| self.refused_recipients.contains(user));
+        if has_room && !would_overtake {
             return Ok(());
         }
         self.refused_keys.extend(keys().cloned());
+        self.refused_recipients.extend(recipient.cloned());
         let reason = OverloadReason::DiskReserve;
         self.refusal = Some(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason });
         Err(ProposalFailure::OVERLOADED)
@@ -321,5 +335,32 @@ fn fail_items<E: From<ProposalFailure>>(
         if let Some(reply) = replies.get_mut(*position) {
             *reply = Err(failure(index).into());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use switchboard_engine::{DeviceId, Enqueue, MessageKind};
+
+    use super::*;
+
+    fn message(to_user: &'static str) -> Command {
+        Command::Enqueue(Enqueue {
+            to_user: to_user.into(),
+            to_device: 1,
+            message_id: [0; 16],
+            from: DeviceId::new("alice", 1),
+            ttl_ms: 0,
+            kind: MessageKind::Content,
+            body: Bytes::new(),
+        })
+    }
+
+    #[test]
+    fn no_message_overtakes_one_that_had_no_room() {
+        let mut admission = CommandAdmission::default();
+        assert!(admission.admit(&message("bob"), false).is_err());
+        assert!(admission.admit(&message("bob"), true).is_err());
+        assert!(admission.admit(&message("carol"), true).is_ok());
     }
 }

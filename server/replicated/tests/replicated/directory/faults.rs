@@ -1,11 +1,16 @@
 //! The directory while nodes, runtimes and programs end, while shards split and while a store grows.
 
-use std::{cell::Cell, sync::Arc, time::SystemTime};
+use std::{
+    cell::Cell,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use futures::future::{join_all, try_join_all};
-use switchboard_api::v1::BeginSplitRequest;
+use switchboard_api::v1::{BeginSplitRequest, DeviceRef, Read, claim_request};
 use switchboard_engine::{AsyncStore, Options, Store};
 use switchboard_replicated::{DirectoryError, ReplicatedStore, directory::ConnectionEnd};
+use switchboard_sdk::{Client, ClientOptions};
 use tokio::runtime::Runtime;
 
 use super::{assert_nothing_waits, connect, in_time, next_presence, receive, receive_text};
@@ -116,6 +121,64 @@ async fn a_gateway_that_has_lost_its_lease_ends_its_connections_and_serves_again
     let new = connect(&gateway, "bob").await;
     assert!(new.incarnation() > old.incarnation());
     assert_eq!(receive_text(&new).await, "waited");
+    store.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_that_arrives_late_leaves_no_device_online() {
+    let copies = Copies::new(1);
+    let [store] = copies.start([1]).await;
+    let (operator, directory) = (copies.operator(1), store.directory());
+    let gateway = directory.gateway("edge").await.unwrap();
+    let bob = connect(&gateway, "bob").await;
+    let mut located = operator.locate(vec!["bob".into()], Read::Lease).await.unwrap();
+    let session = located.results.remove(0).sessions.remove(0);
+    let repeat_claim = async || {
+        let device = Some(DeviceRef { user: "bob".into(), device: 1 });
+        let item = claim_request::Item {
+            device,
+            connection_id: session.connection_id,
+            ..Default::default()
+        };
+        let claimed = operator.claim(session.gateway_id, session.incarnation, vec![item]).await;
+        assert!(claimed.unwrap()[0].epoch > session.epoch);
+    };
+    let is_offline = async || directory.locate("bob").await.unwrap().is_empty();
+
+    repeat_claim().await;
+    assert_eq!(in_time(bob.ended()).await, ConnectionEnd::Replaced);
+    wait_until("the session of the open connection is released", is_offline).await;
+
+    drop(bob);
+    repeat_claim().await;
+    directory.send(("alice", 1), 1, "bob", "").await.unwrap();
+    wait_until("the session of the dropped connection is released", is_offline).await;
+    store.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_delivers_while_watches_take_all_streams_of_its_node() {
+    let copies = Copies::new(1);
+    let [store] = copies.start([1]).await;
+    let directory = store.directory();
+    directory.locate("bob").await.unwrap();
+    let options = ClientOptions::default().with_deadline(Duration::from_secs(1));
+    let mut watches = Vec::new();
+    let is_refused = |error: &DirectoryError| error.to_string().contains("open watches");
+    while !watches.iter().any(|it: &Result<_, _>| it.as_ref().is_err_and(is_refused)) {
+        let client = Client::connect(&[store.address().to_string()], options.clone());
+        let watchers = client.unwrap().directory();
+        watches.extend(join_all((0..128).map(|_| watchers.watch(["ann"]))).await);
+    }
+    let gateway = directory.gateway("edge").await.unwrap();
+    let bob = connect(&gateway, "bob").await;
+    for id in 0..2 {
+        directory.send(("alice", 1), id, "bob", "").await.unwrap();
+        assert_eq!(receive(&bob).await.id(), id);
+    }
+    let _newer = connect(&gateway, "bob").await;
+    assert_eq!(in_time(bob.ended()).await, ConnectionEnd::Replaced);
+    drop(watches);
     store.close().await.unwrap();
 }
 

@@ -132,6 +132,9 @@ pub(super) async fn check_several_devices(setup: &Setup) {
     assert_nothing_waits(setup.back_end(), &phone).await;
     assert_eq!([receive_text(&laptop).await, receive_text(&laptop).await], ["both", "laptop"]);
 
+    let same_id = alice.send(2, ("devices-bob", 1), "phone").await.unwrap();
+    assert!(same_id.is_repeat, "an id counts for the user, not for one device");
+
     let error = alice.send(3, ("devices-bob", 3), "nobody").await.unwrap_err();
     assert!(matches!(error, DirectoryError::UnknownDevice { .. }), "{error}");
     assert!(error.to_string().contains("devices-bob/3"), "{error}");
