@@ -26,6 +26,6 @@ test("the example sends a message, and prints more messages than one page has", 
   await Promise.all(texts.map((text) => bob.send("alice", text)));
   await eventually(() => {
     const lines = printed.mock.calls.map((call) => call.arguments[1]);
-    assert.deepEqual(lines, texts);
+    assert.deepEqual(lines, ["hello", ...texts]);
   });
 });
