@@ -158,7 +158,7 @@ impl std::fmt::Debug for Options {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Store {
-    /// There are none with [`WriterMode::Stepped`](crate::log::WriterMode).
+    /// There are none with `WriterMode::Stepped`.
     threads: StoreThreads,
     upkeep: Arc<StoreUpkeep>,
     shard: Arc<Shard>,
