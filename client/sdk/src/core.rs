@@ -39,7 +39,7 @@ pub(crate) struct ClientCore {
     /// What all clones of the client return as their directory, while it is in use. The lock is held to
     /// start it.
     pub(crate) directory: Mutex<Option<Weak<dyn DirectoryBackend>>>,
-    /// The task of each gateway of the directory, until it has deregistered.
+    /// One task for each gateway of the directory. It ends when the gateway has deregistered.
     pub(crate) gateway_tasks: TaskTracker,
     pub(crate) retry_budgets: PerLane<RetryBudget>,
     /// Saves a single cluster the lock of `routes`.

@@ -29,6 +29,7 @@ static FORKS: AtomicU32 = AtomicU32::new(0);
 /// Makes [`fork_count`] count from now on.
 pub(crate) fn start_counting_forks() -> io::Result<()> {
     type ForkHandler = Option<extern "C" fn()>;
+    // SAFETY: the signature is that of POSIX, where each handler may be null.
     unsafe extern "C" {
         fn pthread_atfork(prepare: ForkHandler, parent: ForkHandler, child: ForkHandler) -> i32;
     }

@@ -204,7 +204,8 @@ impl DirectoryBackend for EmbeddedDirectory {
     ) -> DirectoryFuture<'static, Page> {
         Box::pin(unblock(move || {
             self.with_committer(|committer| {
-                let (messages_max, bytes_max) = (DIRECTORY_PAGE_MESSAGES, DIRECTORY_PAGE_BYTES);
+                let messages_max = DIRECTORY_PAGE_MESSAGES;
+                let bytes_max = DIRECTORY_PAGE_BYTES;
                 Ok(committer.fetch(&device, after_seq, messages_max, bytes_max)?)
             })
         }))

@@ -70,7 +70,8 @@ impl Client {
         &self,
         items: Vec<enqueue_request::Item>,
     ) -> Result<Vec<enqueue_response::Result>, Error> {
-        let (method, request) = (MailboxService::Enqueue, |items| v1::EnqueueRequest { items });
+        let method = MailboxService::Enqueue;
+        let request = |items| v1::EnqueueRequest { items };
         let user: fn(&enqueue_request::Item) -> &[u8] = |item| user_of(item.to.as_ref());
         self.core.call_by_node(method, AfterFailure, items, user, request).await
     }

@@ -38,7 +38,7 @@ pub enum DirectoryError {
     /// A message would expire at once.
     #[error("invalid ttl of 0: a message needs time to arrive")]
     ZeroTtl,
-    /// A revocation could not cover this login. The times are Unix milliseconds.
+    /// The login is too old or too far ahead to be revoked reliably. The times are Unix milliseconds.
     #[error(
         "invalid login issued at {issued_at_ms} ms, while the time is {now_ms} ms: it must be from \
          the last 30 days, and at most a minute ahead"

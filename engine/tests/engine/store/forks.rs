@@ -16,6 +16,7 @@ use switchboard_engine::{
 
 use super::{message, values::SECOND};
 
+// SAFETY: the signatures are those of POSIX. `alarm` and `_exit` take no pointer and accept any number.
 unsafe extern "C" {
     safe fn alarm(seconds: u32) -> u32;
     safe fn _exit(code: i32) -> !;

@@ -72,7 +72,7 @@ pub(super) fn accept_connections(
     accept_with_limits(listener, accepted, limits)
 }
 
-/// Returns the pipes of this process, which is trusted because it has the data anyway.
+/// Accepts connections from this process. They are trusted, because it can read the node's data anyway.
 pub(super) fn accept_pipes(
     mut pipes: mpsc::Receiver<DuplexStream>,
 ) -> impl Stream<Item = (runtime::Id, AcceptedConnection)> + Send {

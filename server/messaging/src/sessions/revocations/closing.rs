@@ -137,7 +137,8 @@ impl Revocations {
 fn build_notice((sessions, id): (&[Session], u64)) -> DeliverRequest {
     let (mut revoked, mut replaced) = (Vec::new(), Vec::new());
     for Session { device, connection_id, epoch, .. } in sessions {
-        let (device, connection_id) = (Some(encode_device(device.clone())), *connection_id);
+        let device = Some(encode_device(device.clone()));
+        let connection_id = *connection_id;
         revoked.push(Revoked { device: device.clone(), connection_id, epoch: *epoch });
         // Older gateways ignore `revoked`. The session is also listed in `replaced`, so that they
         // close the connection too.
