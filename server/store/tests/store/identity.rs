@@ -32,6 +32,19 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
+/// The file `disk-history` of a data directory, or nothing if it is not written yet.
+fn read_disk_history(dir: &Path) -> Vec<u8> {
+    std::fs::read(dir.join("disk-history")).unwrap_or_default()
+}
+
+/// The random ids of the runs on a disk. `docs/file-format.md` has the byte table.
+fn read_run_ids(dir: &Path) -> Vec<Vec<u8>> {
+    let history = read_disk_history(dir);
+    let Some(count) = history.get(10..14) else { return Vec::new() };
+    let count = u32::from_le_bytes(count.try_into().unwrap());
+    history[14..].chunks(16).take(count as usize).map(|run| run[..8].to_vec()).collect()
+}
+
 /// Starts a new node with `single`, which must found no cluster, neither by itself nor when it is
 /// told to. Returns its refusal, which is also its alarm.
 async fn refusal_to_found(config: StoreConfig) -> String {
@@ -119,8 +132,18 @@ async fn a_node_on_an_older_copy_of_its_disk_is_refused() {
     let (config, copy) = (stop(&mut nodes, 2).await, tempfile::tempdir().unwrap());
     copy_dir(&config.data, copy.path());
     nodes.stores.push(start_configured(config).await.unwrap());
-    // A node is ready only after leaders have checked its disk, and so know its new run.
     restart(&mut nodes, 2, |_| {}).await;
+    // Only a run that the copy lacks exposes it. A node can be ready before its peers know its run.
+    let copied_runs = read_run_ids(copy.path());
+    wait_until("the peers have stored a later run", async || {
+        let mut later_runs = read_run_ids(nodes.dirs[2].path());
+        later_runs.retain(|id| !copied_runs.contains(id));
+        nodes.dirs[..2].iter().all(|peer| {
+            let history = read_disk_history(peer.path());
+            history.windows(8).any(|bytes| later_runs.iter().any(|id| id.as_slice() == bytes))
+        })
+    })
+    .await;
     send(&mut nodes.stores[2], "bob", 1).await;
     nodes.assert_equal_replicas().await;
 
