@@ -141,6 +141,9 @@ impl Group {
             let refusal = ProposeError::NotLeader { leader: self.leader() };
             return Ok(PendingReplies::ready(Err(refusal)));
         }
+        if self.is_cut_off_leader() {
+            return Ok(PendingReplies::ready(Err(ProposeError::NotLeader { leader: None })));
+        }
         if !self.admission.accepts(&commands) {
             let reason = OverloadReason::DiskReserve;
             return Err(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason });
@@ -204,6 +207,23 @@ impl Group {
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.leader() == Some(self.node_id)
+    }
+
+    /// Whether this replica believes that it leads, but no majority has answered it for about a
+    /// second. A longer election timeout stretches that time.
+    ///
+    /// Meanwhile proposals, steps and read barriers fail at once. Each change is announced in
+    /// [`Node::watch_roles`](crate::Node::watch_roles).
+    #[must_use]
+    pub fn is_cut_off_leader(&self) -> bool {
+        self.raft.cut_off().is_set() && self.is_leader()
+    }
+
+    pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
+        if self.raft.cut_off().set(is_cut_off) {
+            self.proposer.hurry();
+            self.role_changes.send_replace(());
+        }
     }
 
     /// Whether this replica is a learner, for example while it catches up.

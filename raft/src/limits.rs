@@ -30,6 +30,9 @@ pub(crate) const DISK_HISTORY_BYTES_MAX: usize = 1 << 20;
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
 /// The highest value of that option. An election then still ends before clients give up.
 pub const ELECTION_TIMEOUT_LONGEST: Duration = Duration::from_secs(2);
+/// Elections succeed while the write of a vote takes at most this long. The write may wait for a
+/// running sync, and then needs its own.
+pub(crate) const VOTE_WRITE_MAX: Duration = DISK_STALLED_AFTER.saturating_mul(2);
 /// How long a sync may take before the peers are told that the disk is slow.
 pub(crate) const DISK_SLOW_AFTER: Duration = Duration::from_secs(1);
 /// How long they are told so afterwards. The alarm of a stall outlasts the stall by as much.
@@ -103,8 +106,8 @@ pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(2);
 
 /// How long an entry may wait for its commit. After this time, its callers get
-/// `ProposeError::OutcomeUnknown`. This happens only if there is no quorum, or if the disks of the
-/// quorum hang. Callers' own timeouts are longer, so the error reaches them.
+/// `ProposeError::OutcomeUnknown`. This happens if the disks of the quorum hang; a leader that is
+/// cut off gives up earlier. Callers' own timeouts are longer, so the error reaches them.
 pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The shortest wait for a commit that can count as a stall.
 pub(crate) const COMMIT_STALL_MIN: Duration = Duration::from_millis(250);
@@ -113,8 +116,8 @@ pub(crate) const COMMIT_STALL_MIN: Duration = Duration::from_millis(250);
 pub(crate) const COMMIT_STALL_FACTOR: u32 = 4;
 /// A group that stops waits this long for tasks that still use its disk or wait for a peer.
 pub(crate) const GROUP_STOP_WAIT_MAX: Duration = Duration::from_secs(2);
-/// While the entry in flight has waited longer than [`COMMIT_WAIT_MAX`], the proposer fails all
-/// queued proposals at this interval.
+/// While the outcome of the entry in flight is unknown, the proposer fails all queued proposals at
+/// this interval.
 pub const FAIL_QUEUED_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A commit that takes longer counts as slow. The next entries are then smaller, because the disks
@@ -287,7 +290,7 @@ pub const PLACEMENT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a leader checks whether a member of its group has lost its disk.
 pub const DISK_REPLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a transfer of leadership may take before it counts as refused.
+/// How long a step of a transfer of leadership may take before the transfer counts as refused.
 pub const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a leader checks whether a transfer is complete.
 pub const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(5);

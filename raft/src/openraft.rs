@@ -17,6 +17,7 @@ use openraft::metrics::WaitError;
 use openraft::{Raft, RaftMetrics, RaftState, ReadPolicy, ServerState};
 
 use self::config::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, ElectionTiming};
+use self::cut_off::CutOffSignal;
 use self::state_machine::StateMachine;
 use self::types::{TypeConfig, vote_parts};
 use crate::NodeId;
@@ -27,6 +28,7 @@ pub(crate) mod catch_ups;
 pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod convert;
+pub(crate) mod cut_off;
 pub(crate) mod entry_sink;
 pub(crate) mod log_store;
 mod loop_writer;
@@ -52,6 +54,7 @@ pub(crate) struct GroupRaft {
     raft: Arc<dyn AsRef<OpenRaft> + Send + Sync>,
     /// Whether openraft's lease is longer than the one that every follower respects.
     has_long_lease: bool,
+    cut_off: Arc<CutOffSignal>,
 }
 
 type OpenRaft = Raft<TypeConfig, StateMachine>;
@@ -64,7 +67,15 @@ impl GroupRaft {
     }
 
     pub(crate) fn new(raft: OpenRaft, timing: ElectionTiming) -> Self {
-        Self { raft: Arc::new(Box::new(raft)), has_long_lease: timing.0 > ELECTION_TIMEOUT_MIN }
+        Self {
+            raft: Arc::new(Box::new(raft)),
+            has_long_lease: timing.0 > ELECTION_TIMEOUT_MIN,
+            cut_off: Arc::default(),
+        }
+    }
+
+    pub(crate) fn cut_off(&self) -> &CutOffSignal {
+        &self.cut_off
     }
 
     /// Reads the members from openraft's state. Its metrics are empty for a moment after a start.

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use switchboard_engine::Reply;
 
 use crate::NodeId;
+use crate::openraft::cut_off::CutOffSignal;
 
 /// The outcome of a submitted entry.
 #[derive(Debug)]
@@ -52,6 +53,9 @@ pub(crate) trait EntrySink: Send + Sync + 'static {
 
     /// Whether a commit takes much longer than the work on its commands.
     fn has_slow_disk(&self) -> bool;
+
+    /// Set while no majority answers this leader.
+    fn cut_off(&self) -> &CutOffSignal;
 
     /// Submits an entry. Entries are appended in the order of the calls.
     fn submit(

@@ -10,6 +10,9 @@
 //! After the pause, the leader sends heartbeats again for a while, because the followers may be
 //! reachable again. It repeats this until a majority responds.
 //!
+//! Shortly after the first pause begins, the leader counts as *cut off*, and fails what waits for
+//! it.
+//!
 //! A leader that is too sick to lead sends none at all.
 //!
 //! openraft would pause the heartbeats as soon as the lease ends, which a full link also causes.
@@ -20,26 +23,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use openraft::{ServerState, TokioInstant};
 use switchboard_engine::GroupId;
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use crate::group::Group;
+use crate::limits::VOTE_WRITE_MAX;
 use crate::local_node::GroupTable;
 use crate::openraft::config::{ElectionTiming, HEARTBEAT_INTERVAL};
 
-/// For each group that this node leads: the term, and when this task first saw the node lead in
-/// that term.
-type LedTerms = HashMap<GroupId, (u64, Instant)>;
-
 /// A group that this node leads and that has other members.
+#[derive(Clone, Copy)]
 struct Leadership {
     term: u64,
-    /// The time since the last contact with a majority, or `None` before the first contact.
-    quorum_silence: Option<Duration>,
+    is_only_voter: bool,
+    /// When the latest message was sent that a majority has answered.
+    acked_at: Option<TokioInstant>,
+    /// The time since an answer last advanced `acked_at`. It is a sum of ticks, so a pause of this
+    /// process does not count.
+    unanswered_time: Duration,
 }
 
 impl Leadership {
@@ -50,44 +55,60 @@ impl Leadership {
         if metrics.state != ServerState::Leader || membership.nodes().count() < 2 {
             return None;
         }
-        let is_only_voter = membership.voter_ids().eq([metrics.id]);
-        let quorum_silence = match &metrics.last_quorum_acked {
-            _ if is_only_voter => Some(Duration::ZERO),
-            Some(acked) => Some(openraft::Instant::elapsed(&**acked)),
-            None => None,
-        };
-        Some(Self { term: metrics.current_term, quorum_silence })
+        Some(Self {
+            term: metrics.current_term,
+            is_only_voter: membership.voter_ids().eq([metrics.id]),
+            acked_at: metrics.last_quorum_acked.map(|at| *at),
+            unanswered_time: Duration::ZERO,
+        })
+    }
+
+    /// Continues the silence of the previous tick, unless a majority has answered since.
+    fn continue_from(&mut self, previous: &Self) {
+        if self.term == previous.term && !self.is_only_voter && self.acked_at <= previous.acked_at {
+            self.unanswered_time = previous.unanswered_time + HEARTBEAT_INTERVAL;
+        }
+    }
+
+    /// How long a majority has been silent. Followers first answer after they have stored who
+    /// leads, so a new leader allows for that write.
+    fn quorum_silence(&self) -> Duration {
+        match self.acked_at {
+            Some(_) => self.unanswered_time,
+            None => self.unanswered_time.saturating_sub(VOTE_WRITE_MAX),
+        }
     }
 }
 
 pub(crate) async fn run(groups: Arc<GroupTable>, timing: ElectionTiming, stop: CancellationToken) {
     let mut interval = tokio::time::interval(HEARTBEAT_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut led_terms = LedTerms::new();
+    let mut led_groups = HashMap::<GroupId, Leadership>::new();
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
             _ = interval.tick() => {}
         }
-        let mut still_led = LedTerms::new();
+        let mut still_led = HashMap::new();
         for group in groups.all() {
-            let Some(Leadership { term, quorum_silence }) = Leadership::of(&group) else {
+            let Some(mut leadership) = Leadership::of(&group) else {
+                group.set_cut_off(false);
                 continue;
             };
-            let previous = led_terms.get(&group.id()).filter(|(led_term, _)| *led_term == term);
-            let led_since = previous.map_or_else(Instant::now, |(_, since)| *since);
-            still_led.insert(group.id(), (term, led_since));
-            // A new leader has had no contact with a majority yet, so its silence counts from the
-            // start of its leadership.
-            let silence = quorum_silence.unwrap_or(Duration::MAX).min(led_since.elapsed());
+            if let Some(previous) = led_groups.get(&group.id()) {
+                leadership.continue_from(previous);
+            }
+            still_led.insert(group.id(), leadership);
+            let silence = leadership.quorum_silence();
+            group.set_cut_off(silence >= timing.cut_off_after());
             if is_heartbeat_due(silence, timing) && !group.health().must_yield() {
                 // This fails if the group has stopped, which the failure watch reports. It waits only
                 // if the replica hangs, which must not hold up the other groups.
                 let _ = unconstrained(group.raft().trigger().heartbeat()).now_or_never();
             }
         }
-        led_terms = still_led;
+        led_groups = still_led;
     }
 }
 
@@ -102,6 +123,26 @@ fn is_heartbeat_due(silence: Duration, timing: ElectionTiming) -> bool {
 mod tests {
     use super::*;
     use crate::openraft::config::{ELECTION_TIMEOUT_MIN, QUORUM_LOSS_PAUSE, QUORUM_SILENCE_MAX};
+
+    fn leadership(acked_at: Option<TokioInstant>) -> Leadership {
+        Leadership { term: 1, is_only_voter: false, acked_at, unanswered_time: Duration::ZERO }
+    }
+
+    #[test]
+    fn a_sync_that_blocks_the_followers_for_a_second_does_not_cut_a_leader_off() {
+        let sent_at: TokioInstant = openraft::Instant::now();
+        let mut previous = leadership(Some(sent_at));
+        // The last answer came one heartbeat before the sync.
+        for _ in 0..11 {
+            let mut current = leadership(Some(sent_at));
+            current.continue_from(&previous);
+            previous = current;
+        }
+        assert!(previous.quorum_silence() < ElectionTiming(ELECTION_TIMEOUT_MIN).cut_off_after());
+        let mut answered = leadership(Some(sent_at + HEARTBEAT_INTERVAL));
+        answered.continue_from(&previous);
+        assert_eq!(answered.quorum_silence(), Duration::ZERO);
+    }
 
     #[test]
     fn a_leader_without_a_quorum_pauses_its_heartbeats_and_resumes_them() {

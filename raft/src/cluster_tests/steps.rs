@@ -15,11 +15,12 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::LocalCluster;
+use super::{LocalCluster, wait_until};
 use crate::NodeId;
 use crate::executor::{StepBatch, StepRefusal, StepRequest, StepStop, StepTickets, StepTime};
 use crate::group::Group;
 use crate::limits::{EXECUTOR_TURN, STEP_ANSWER_TIME};
+use crate::read::barrier::Consistency;
 
 const COUNTER: &[u8] = b"counter";
 
@@ -216,6 +217,22 @@ async fn the_receipt_of_a_failed_round_is_forgotten() {
     });
     assert_eq!(group.run_steps(disturbed).await.replies, ["2"]);
     assert_eq!(increment_at(&cluster, 1, 1).await, "2");
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_leader_that_is_cut_off_fails_steps_and_barriers() {
+    let cluster = LocalCluster::with_two_shards().await;
+    assert_eq!(increment_at(&cluster, 1, 1).await, "1");
+    let id = cluster.node(1).shard_for(COUNTER).expect("a replica").id();
+    let group = cluster.wait_for_leader(id).await;
+    cluster.network.cut_off(group.node_id());
+    // The step is in flight, unless a busy machine has let the lease expire.
+    assert!(group.run_steps(build_request(&[2], increment)).await.stop.is_some());
+    wait_until("it is cut off", || group.is_cut_off_leader() || !group.is_leader()).await;
+    let answer = group.run_steps(build_request(&[3], increment)).await;
+    assert_eq!(answer.stop, Some(StepStop::Unavailable));
+    assert!(group.barrier(Consistency::Lease).await.is_err());
     cluster.shutdown().await;
 }
 

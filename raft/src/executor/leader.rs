@@ -61,7 +61,8 @@ impl ShardLeader {
     /// Proposes the effects of a round, or a tick.
     pub(super) fn commit(&self, command: Command) -> PendingCommit {
         let commands = vec![command];
-        let is_accepted = !self.health.is_withdrawn() && self.admission.accepts(&commands);
+        let can_serve = !self.health.is_withdrawn() && !self.raft.cut_off().is_set();
+        let is_accepted = can_serve && self.admission.accepts(&commands);
         let proposed = is_accepted.then(|| self.proposer.propose_within(commands, Duration::ZERO));
         Box::pin(async move {
             let Some(Ok(replies)) = proposed else {

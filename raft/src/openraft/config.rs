@@ -57,6 +57,12 @@ impl ElectionTiming {
         self.stretch(QUORUM_SILENCE_MAX)
     }
 
+    /// After this silence, a leader counts as cut off. A follower's event loop may be blocked by
+    /// one sync of a second, and the margin covers the heartbeats before and after that sync.
+    pub(crate) fn cut_off_after(self) -> Duration {
+        self.quorum_silence_max() + 2 * HEARTBEAT_INTERVAL
+    }
+
     pub(crate) fn quorum_loss_pause(self) -> Duration {
         self.stretch(QUORUM_LOSS_PAUSE)
     }

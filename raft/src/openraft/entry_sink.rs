@@ -7,6 +7,7 @@ use switchboard_engine::{GroupId, LogId, log::Log};
 use tokio::sync::{oneshot, watch};
 
 use super::GroupRaft;
+use super::cut_off::CutOffSignal;
 use super::types::{EntryData, EntryResponder, TypeConfig};
 use crate::propose::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
 
@@ -25,6 +26,10 @@ impl EntrySink for RaftEntrySink {
 
     fn has_slow_disk(&self) -> bool {
         self.log.has_slow_disk()
+    }
+
+    fn cut_off(&self) -> &CutOffSignal {
+        self.raft.cut_off()
     }
 
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {

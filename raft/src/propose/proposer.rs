@@ -14,6 +14,10 @@
 //!   with the same bytes. There are no other retries.
 //! - If a proposal spans several entries and one of them fails, no later part of the proposal is
 //!   submitted.
+//! - If an entry fails, all proposals that are queued at that moment fail too. So a proposal never
+//!   takes effect in place of an earlier one that it was queued behind.
+//! - A leader that is cut off submits nothing. The outcome of its entry in flight is unknown, and
+//!   the queued proposals fail without effect.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -62,7 +66,7 @@ pub struct ProposerStats {
 /// Queues the proposals of one group and turns them into entries. [`Proposer::run`] is the task
 /// that empties the queue.
 pub(crate) struct Proposer {
-    /// The lock is held only to add one proposal, or to take all of them.
+    /// The lock is held only to add one proposal, or to take or fail all of them.
     queue: Mutex<ProposalQueue>,
     wake: Notify,
     bounds: QueueBounds,
@@ -74,6 +78,14 @@ pub(crate) struct Proposer {
     entry_size: EntrySizeLimit,
     overlap: Arc<Overlap>,
     counters: Arc<ProposerCounters>,
+}
+
+/// Why the proposer has no commit for an entry. The entry's callers have their error.
+enum EntryFailure {
+    /// The entry has ended. The proposals behind it get this error.
+    Ended(ProposeError),
+    /// The entry may still be committed.
+    Pending(CommitFuture),
 }
 
 #[derive(Default)]
@@ -155,6 +167,12 @@ impl Proposer {
         self.wake.notify_one();
     }
 
+    /// Ends the wait of the queued proposals that may wait for a later one.
+    pub(crate) fn hurry(&self) {
+        self.queue.lock().make_due();
+        self.wake.notify_one();
+    }
+
     pub(crate) fn overlap(&self) -> Arc<Overlap> {
         self.overlap.clone()
     }
@@ -212,16 +230,21 @@ impl Proposer {
             taken.append(&mut later);
             last_commands = removed.commands;
             self.queue.lock().usage.subtract(removed);
-            match entry {
-                Some(entry) if can_stamp => {
-                    if let Err(committed) = self.submit(&sink, entry).await {
-                        self.fail_queued_until_committed(committed, &mut taken).await;
-                    }
-                    *self.submitted_at.lock() = None;
+            let Some(entry) = entry else { continue };
+            let submitted = if can_stamp {
+                self.submit(&sink, entry).await
+            } else {
+                report_outcome(entry.parts, EntryOutcome::NotLeader(None));
+                Err(EntryFailure::Ended(ProposeError::NotLeader { leader: None }))
+            };
+            match submitted {
+                Ok(()) => {}
+                Err(EntryFailure::Ended(error)) => self.fail_queued(&mut taken, &error),
+                Err(EntryFailure::Pending(committed)) => {
+                    self.fail_queued_until_committed(committed, &mut taken).await;
                 }
-                Some(entry) => report_outcome(entry.parts, EntryOutcome::NotLeader(None)),
-                None => {}
             }
+            *self.submitted_at.lock() = None;
         }
         for proposal in taken {
             proposal.fail(ProposeError::Stopped);
@@ -290,7 +313,8 @@ impl Proposer {
         let deadline = Instant::now() + limits::LEASE_WAIT_MAX;
         let time = &self.log_time;
         while !time.is_settled() && (!time.can_stamp() || sink.has_unapplied_entries()) {
-            if Instant::now() >= deadline || self.queue.lock().is_closed {
+            if Instant::now() >= deadline || sink.cut_off().is_set() || self.queue.lock().is_closed
+            {
                 return false;
             }
             tokio::time::sleep(limits::LEASE_RETRY_PAUSE).await;
@@ -300,9 +324,9 @@ impl Proposer {
 
     /// Submits one entry and waits until it is committed. Retries while a new leader has no lease.
     ///
-    /// If the commit takes too long, the entry's callers get [`ProposeError::OutcomeUnknown`], and
-    /// this method returns `Err` with the pending `CommitFuture`.
-    async fn submit<S: EntrySink>(&self, sink: &S, entry: FilledEntry) -> Result<(), CommitFuture> {
+    /// If the commit takes too long, or the leader is cut off meanwhile, the entry's callers get
+    /// [`ProposeError::OutcomeUnknown`].
+    async fn submit<S: EntrySink>(&self, sink: &S, entry: FilledEntry) -> Result<(), EntryFailure> {
         let started = Instant::now();
         *self.submitted_at.lock() = Some(started);
         // The first outcome takes the parts: that of `apply`, or a failure seen here.
@@ -315,22 +339,52 @@ impl Proposer {
             }
             report_outcome(std::mem::take(&mut *parts.lock()), outcome);
         };
-        loop {
+        let outcome = loop {
+            if sink.cut_off().is_set() {
+                break EntryOutcome::NotLeader(None);
+            }
             let mut committed = sink.submit(entry.bytes.clone(), Box::new(report.clone())).await;
-            let Ok(commit) = timeout(limits::COMMIT_WAIT_MAX, &mut committed).await else {
-                report(EntryOutcome::Unknown);
-                return Err(committed);
+            let commit = tokio::select! {
+                biased;
+                commit = timeout(limits::COMMIT_WAIT_MAX, &mut committed) => commit.ok(),
+                () = sink.cut_off().wait() => None,
             };
             match commit {
-                Ok(()) => self.note_commit(started.elapsed()),
-                Err(EntryOutcome::LeaseExpired) if started.elapsed() < limits::LEASE_WAIT_MAX => {
+                Some(Ok(())) => {
+                    self.note_commit(started.elapsed());
+                    return Ok(());
+                }
+                Some(Err(EntryOutcome::LeaseExpired))
+                    if started.elapsed() < limits::LEASE_WAIT_MAX =>
+                {
                     self.counters.lease_retries.fetch_add(1, Ordering::Relaxed);
                     tokio::time::sleep(limits::LEASE_RETRY_PAUSE).await;
-                    continue;
                 }
-                Err(outcome) => report(outcome),
+                Some(Err(outcome)) => break outcome,
+                None => {
+                    report(EntryOutcome::Unknown);
+                    return Err(EntryFailure::Pending(committed));
+                }
             }
-            return Ok(());
+        };
+        let error = match outcome {
+            EntryOutcome::NotLeader(leader) => ProposeError::NotLeader { leader },
+            EntryOutcome::Stopped => ProposeError::Stopped,
+            _ => ProposeError::NotLeader { leader: None },
+        };
+        report(outcome);
+        Err(EntryFailure::Ended(error))
+    }
+
+    /// Fails all proposals that are not submitted yet.
+    fn fail_queued(&self, taken: &mut VecDeque<QueuedProposal>, error: &ProposeError) {
+        // The lock keeps a new proposal from being queued behind one that is about to fail.
+        let mut queue = self.queue.lock();
+        queue.move_all_to(taken);
+        queue.usage = QueueUsage::default();
+        let error = if queue.is_closed { &ProposeError::Stopped } else { error };
+        for proposal in taken.drain(..) {
+            proposal.fail(error.clone());
         }
     }
 
@@ -345,15 +399,8 @@ impl Proposer {
         taken: &mut VecDeque<QueuedProposal>,
     ) {
         loop {
-            let is_closed = {
-                let mut queue = self.queue.lock();
-                queue.move_all_to(taken);
-                queue.usage = QueueUsage::default();
-                queue.is_closed
-            };
-            for proposal in taken.drain(..) {
-                proposal.fail(ProposeError::NotLeader { leader: None });
-            }
+            self.fail_queued(taken, &ProposeError::NotLeader { leader: None });
+            let is_closed = self.queue.lock().is_closed;
             if is_closed || timeout(limits::FAIL_QUEUED_INTERVAL, &mut committed).await.is_ok() {
                 return;
             }

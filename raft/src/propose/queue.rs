@@ -53,6 +53,13 @@ impl ProposalQueue {
         if self.is_closed { EntryDue::Now } else { self.due }
     }
 
+    /// Ends the wait of the proposals that may wait.
+    pub(super) fn make_due(&mut self) {
+        if !self.proposals.is_empty() {
+            self.due = EntryDue::Now;
+        }
+    }
+
     pub(super) fn move_all_to(&mut self, taken: &mut VecDeque<QueuedProposal>) {
         taken.append(&mut self.proposals);
         self.due = EntryDue::Never;

@@ -4,6 +4,8 @@
 //! valid lease. This cost does not depend on the number of reads that share the check. A read must
 //! not use a check that began before the read arrived. Reads that arrive during a check therefore
 //! share the next check.
+//!
+//! While the leader is cut off from its majority, every check fails at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,7 +99,11 @@ impl ReadBarrier {
             if waiters.is_empty() {
                 return;
             }
-            let result = self.check().await;
+            let result = tokio::select! {
+                biased;
+                () = self.raft.cut_off().wait() => Err(BarrierError::NoQuorum),
+                result = self.check() => result,
+            };
             for waiter in waiters {
                 // Sending fails if the read was cancelled.
                 let _ = waiter.send(result.clone());

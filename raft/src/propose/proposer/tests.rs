@@ -12,6 +12,7 @@ use switchboard_engine::{
 use tokio::sync::Semaphore;
 
 use super::*;
+use crate::openraft::cut_off::CutOffSignal;
 use crate::propose::OutcomeCallback;
 use crate::time::clocks::ClusterClocks;
 
@@ -31,6 +32,7 @@ struct TestSink {
     not_leader_after: Arc<AtomicUsize>,
     has_unapplied_entries: Arc<AtomicBool>,
     has_slow_disk: bool,
+    cut_off: Arc<CutOffSignal>,
 }
 
 impl TestSink {
@@ -43,6 +45,7 @@ impl TestSink {
             not_leader_after: Arc::new(AtomicUsize::new(usize::MAX)),
             has_unapplied_entries: Arc::default(),
             has_slow_disk: true,
+            cut_off: Arc::default(),
         }
     }
 
@@ -58,6 +61,10 @@ impl EntrySink for TestSink {
 
     fn has_slow_disk(&self) -> bool {
         self.has_slow_disk
+    }
+
+    fn cut_off(&self) -> &CutOffSignal {
+        &self.cut_off
     }
 
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
@@ -457,4 +464,40 @@ async fn a_new_leader_without_a_pace_applies_the_older_entries_before_it_stamps(
     assert!(sink.stamps.lock().is_empty());
     sink.has_unapplied_entries.store(false, Ordering::SeqCst);
     assert_eq!(ack_floors(&replies.await.expect("applied")), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proposal_does_not_succeed_behind_one_that_was_refused() {
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10);
+    sink.lease_refusals.store(usize::MAX, Ordering::SeqCst);
+    tokio::spawn(proposer.clone().run(sink.clone()));
+    let earlier = proposer.propose(vec![numbered_command(1)]).expect("room");
+    tokio::time::sleep(limits::LEASE_WAIT_MAX / 2).await;
+    let later = proposer.propose(vec![numbered_command(2)]).expect("room");
+    assert_eq!(earlier.await, Err(ProposeError::NotLeader { leader: None }));
+    sink.lease_refusals.store(0, Ordering::SeqCst);
+    assert_eq!(later.await, Err(ProposeError::NotLeader { leader: None }));
+    proposer.propose(vec![numbered_command(3)]).expect("room").await.expect("applied");
+    assert_eq!(*sink.entries.lock(), [[3]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_cut_off_fails_its_entry_in_flight_and_its_queue_at_once() {
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(0);
+    tokio::spawn(proposer.clone().run(sink.clone()));
+    let in_flight = proposer.propose(vec![numbered_command(1)]).expect("room");
+    tokio::time::sleep(WAIT).await;
+    let queued = proposer.propose(vec![numbered_command(2)]).expect("room");
+    let cut_at = Instant::now();
+    sink.cut_off.set(true);
+    assert_eq!(in_flight.await, Err(ProposeError::OutcomeUnknown));
+    assert_eq!(queued.await, Err(ProposeError::NotLeader { leader: None }));
+    assert_eq!(cut_at.elapsed(), Duration::ZERO);
+
+    sink.cut_off.set(false);
+    sink.commits.add_permits(2);
+    proposer.propose(vec![numbered_command(3)]).expect("room").await.expect("applied");
+    assert_eq!(*sink.entries.lock(), [[1], [3]]);
 }
