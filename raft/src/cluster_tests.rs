@@ -84,10 +84,13 @@ impl LocalCluster {
         }
     }
 
-    /// The replica that leads a group, if it is still a voter.
+    /// The replica that leads a group, if it is still a voter and has a majority.
     fn current_leader(&self, group: GroupId) -> Option<Arc<Group>> {
         let mut replicas = self.nodes.iter().filter_map(|node| node.group(group));
-        replicas.find(|group| group.is_leader() && group.status().voters.contains(&group.node_id()))
+        replicas.find(|group| {
+            let is_voter = group.status().voters.contains(&group.node_id());
+            group.is_leader() && is_voter && !group.is_cut_off_leader()
+        })
     }
 
     /// Waits for the replica that leads a group.
@@ -123,6 +126,7 @@ impl LocalCluster {
             if leader.propose(vec![Command::Tick]).expect("room").await.is_ok() {
                 return;
             }
+            sleep(Duration::from_millis(1)).await;
         }
     }
 
@@ -145,7 +149,8 @@ impl LocalCluster {
             let last = leader.log().group_state(META_GROUP).last;
             let has_followed = |node: &Node| {
                 let is_in_term = last.is_some_and(|at| at.term == node.meta().status().term);
-                is_in_term && node.meta().shard().applied() == last
+                let knows_leader = node.meta().leader() == Some(leader.node_id());
+                is_in_term && knows_leader && node.meta().shard().applied() == last
             };
             if self.nodes.iter().all(has_followed) {
                 return leader;
@@ -165,7 +170,9 @@ impl LocalCluster {
             };
             match replies.await {
                 Ok(_) => return leader,
-                Err(ProposeError::NotLeader { .. } | ProposeError::OutcomeUnknown) => {}
+                Err(ProposeError::NotLeader { .. } | ProposeError::OutcomeUnknown) => {
+                    sleep(Duration::from_millis(1)).await;
+                }
                 Err(error) => panic!("{error}"),
             }
         }

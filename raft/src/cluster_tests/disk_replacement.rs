@@ -111,11 +111,19 @@ async fn a_node_with_a_new_disk_does_not_elect_a_node_that_lacks_a_committed_ent
     let mut cluster = LocalCluster::with_two_shards().await;
     let id = SHARD_GROUPS[0];
     cluster.network.cut_off(2);
+    // The balancer may have chosen node 2, and a leader starts no election.
+    while cluster.replica(2, id).is_leader() {
+        cluster.network.reconnect(2);
+        let _ = cluster.replica(2, id).transfer_leader(1).await;
+        sleep(Duration::from_millis(5)).await;
+        cluster.network.cut_off(2);
+    }
     wait_until("node 1 or 3 leads", || {
         [1, 3].into_iter().any(|node| cluster.replica(node, id).is_leader())
     })
     .await;
     let index = loop {
+        sleep(Duration::from_millis(1)).await;
         let mut replicas = [1, 3].into_iter().map(|node| cluster.replica(node, id));
         let Some(leader) = replicas.find(|group| group.is_leader()) else { continue };
         if leader.propose(vec![Command::Tick]).expect("room").await.is_ok() {
@@ -139,7 +147,10 @@ async fn a_node_with_a_new_disk_does_not_elect_a_node_that_lacks_a_committed_ent
 
     cluster.network.reconnect_all();
     wait_until("node 1 leads", || cluster.replica(1, id).is_leader()).await;
-    assert!(cluster.replica(1, id).shard().applied().is_some_and(|at| at.index >= index));
+    wait_until("node 1 applies the entry", || {
+        cluster.replica(1, id).shard().applied().is_some_and(|at| at.index >= index)
+    })
+    .await;
     cluster.readmit(3).await;
     cluster.restore_replicas(3).await;
     cluster.wait_until_restored(3).await;

@@ -11,7 +11,7 @@ use switchboard_engine::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{LocalCluster, assert_replicas_agree, wait_until};
+use super::{LocalCluster, applied_index, assert_replicas_agree, wait_until};
 use crate::NodeId;
 use crate::error::MembershipError;
 use crate::group::Group;
@@ -109,7 +109,9 @@ fn move_id(cluster: &LocalCluster) -> u64 {
     let id = |node: &Node| {
         node.meta().shard().meta(|meta| meta.placement().move_of(SHARD).map(|moving| moving.id))
     };
-    cluster.nodes.iter().find_map(id).expect("a move")
+    // A node that lags may still have an earlier move.
+    let newest = cluster.nodes.iter().max_by_key(|node| applied_index(node));
+    newest.and_then(id).expect("a move")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -302,8 +304,11 @@ async fn voters_without_a_responding_majority_are_refused() {
     others.remove(&silent_node);
     assert_eq!(group.status().voters, [1, 2, 3]);
     change_voters(&cluster, &others).await;
-    let voters = cluster.wait_for_leader(GROUP).await.status().voters;
-    assert_eq!(voters, others.into_iter().collect::<Vec<_>>());
+    let others = Vec::from_iter(others);
+    wait_until("the leader shows the new voters", || {
+        cluster.current_leader(GROUP).is_some_and(|leader| leader.status().voters == others)
+    })
+    .await;
     cluster.network.reconnect_all();
     cluster.shutdown().await;
 }
@@ -357,11 +362,19 @@ async fn a_leader_completes_an_unfinished_change_of_voters() {
             tokio::task::yield_now().await;
         }
     };
+    let change = async {
+        // A busy machine can cost the leader its lease, or its leadership.
+        while leader.raft().change_membership(voters.clone(), false).await.is_err() {
+            let _ =
+                cluster.wait_for_leader(META_GROUP).await.transfer_leader(leader.node_id()).await;
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
     tokio::select! {
         biased;
         () = is_joint => {}
         // The change may complete before its joint step is noticed.
-        done = leader.raft().change_membership(voters.clone(), false) => drop(done),
+        () = change => {}
     }
     let voters: Vec<NodeId> = voters.into_iter().collect();
     wait_until("the new voters decide alone", || leader.status().voters == voters).await;

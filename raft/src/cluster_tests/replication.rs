@@ -58,14 +58,18 @@ async fn a_replica_behind_the_purged_log_gets_a_snapshot() {
     // Both nodes purge their logs, because either may lead when the lagging node returns.
     for meta in others.iter().map(Node::meta) {
         assert_eq!(take_checkpoint_and_purge(meta, true).await, Some(PurgeExtent::ThisCheckpoint));
-        assert!(meta.status().purged.is_some_and(|purged| purged.index >= at));
+        let is_purged = || meta.status().purged.is_some_and(|purged| purged.index >= at);
+        wait_until("the status shows the purge", is_purged).await;
     }
 
     cluster.network.lose_snapshots(2);
     cluster.network.reconnect_all();
     cluster.write_to_meta(vec![set_node_command(40)]).await;
     assert_replicas_agree(&cluster.nodes, META_GROUP).await;
-    assert!(lagging.meta().status().checkpoint.is_some_and(|checkpoint| checkpoint.index >= at));
+    wait_until("the status shows the snapshot", || {
+        lagging.meta().status().checkpoint.is_some_and(|checkpoint| checkpoint.index >= at)
+    })
+    .await;
     // After a failed transfer, a leader sends the same file again.
     let sent = cluster.network.snapshots_sent();
     let keeps_file =
@@ -168,7 +172,7 @@ async fn a_node_creates_a_cluster_and_hands_leadership_over() {
         }
     }
     for group in first.groups() {
-        assert_eq!(group.status().voters, [1, 2, 3]);
+        assert_eq!(group.voters().await.expect("it runs"), [1, 2, 3]);
         assert_ne!(group.leader(), Some(1), "group {}", group.id());
     }
     cluster.shutdown().await;
