@@ -39,6 +39,7 @@ use crate::limits::{DEFERRED_WAIT_MAX, OVERLOADED_RETRY_MAX};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
 use crate::openraft::catch_ups::CatchUps;
+use crate::openraft::election_pause::ElectionPause;
 use crate::openraft::transport::Transport;
 use crate::openraft::types::TypeConfig;
 use crate::propose::admission::DiskAdmission;
@@ -59,6 +60,7 @@ mod reads;
 pub(crate) mod receive;
 pub(crate) mod status;
 mod time;
+mod transfer;
 
 /// A replica of one group.
 pub struct Group {
@@ -92,6 +94,9 @@ pub struct Group {
     runtime: Handle,
     /// Held during a change of members, so that there is only one change at a time.
     membership_lock: tokio::sync::Mutex<()>,
+    /// No entry of the proposer reaches openraft while a transfer of leadership holds this lock.
+    entry_gate: Arc<tokio::sync::Mutex<()>>,
+    election_pause: Arc<ElectionPause>,
     lease_barrier: Arc<ReadBarrier>,
     read_index_barrier: Arc<ReadBarrier>,
     /// Set before this replica is dropped, so that the failure watch does not report the stopped

@@ -33,6 +33,9 @@ pub const ELECTION_TIMEOUT_LONGEST: Duration = Duration::from_secs(2);
 /// Elections succeed while the write of a vote takes at most this long. The write may wait for a
 /// running sync, and then needs its own.
 pub(crate) const VOTE_WRITE_MAX: Duration = DISK_STALLED_AFTER.saturating_mul(2);
+/// After the write of a vote, a replica pauses elections for this many times as long as the write
+/// took. A peer with the same disk may need two syncs for its next write.
+pub(crate) const ELECTION_PAUSE_FACTOR: u32 = 3;
 /// How long a sync may take before the peers are told that the disk is slow.
 pub(crate) const DISK_SLOW_AFTER: Duration = Duration::from_secs(1);
 /// How long they are told so afterwards. The alarm of a stall outlasts the stall by as much.
@@ -292,6 +295,14 @@ pub const DISK_REPLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a step of a transfer of leadership may take before the transfer counts as refused.
 pub const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a leader waits for its successor while slow disks prolong the election.
+pub(crate) const SLOW_TRANSFER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How often a node that stops tries to transfer the leadership of a group.
+pub(crate) const TRANSFER_ATTEMPTS_MAX: usize = 4;
+/// The pause between two of these attempts.
+pub(crate) const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// No further attempt begins after this time.
+pub(crate) const TRANSFER_RETRY_TIME_MAX: Duration = Duration::from_secs(8);
 /// How often a leader checks whether a transfer is complete.
 pub const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a node looks for groups whose leadership it should hand to another node.

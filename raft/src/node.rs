@@ -272,10 +272,11 @@ impl Node {
         self.parts.bootstrap.random_bytes()
     }
 
-    /// Transfers every group that this node leads to the most up-to-date voter. If a transfer
-    /// fails, an election follows when this node stops.
+    /// Transfers every group that this node leads to the most up-to-date voter. A transfer that
+    /// fails is repeated, also with other voters. If all fail, an election follows when this node
+    /// stops.
     pub async fn hand_over_leadership(&self) {
-        leadership::transfer_all(self.groups(), &self.parts.health.view()).await;
+        leadership::transfer_all(&self.parts.groups, &self.parts.health).await;
     }
 
     /// How far this node has come in the split or move that creates the group `id`.

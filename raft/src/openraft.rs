@@ -29,6 +29,7 @@ pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod convert;
 pub(crate) mod cut_off;
+pub(crate) mod election_pause;
 pub(crate) mod entry_sink;
 pub(crate) mod log_store;
 mod loop_writer;

@@ -164,13 +164,7 @@ async fn a_node_creates_a_cluster_and_hands_leadership_over() {
             sleep(Duration::from_millis(1)).await;
         }
     }
-    // A transfer can time out on a busy machine, so the node gets three attempts.
-    for _ in 0..3 {
-        first.hand_over_leadership().await;
-        if first.groups().iter().all(|group| group.leader() != Some(1)) {
-            break;
-        }
-    }
+    first.hand_over_leadership().await;
     for group in first.groups() {
         assert_eq!(group.voters().await.expect("it runs"), [1, 2, 3]);
         assert_ne!(group.leader(), Some(1), "group {}", group.id());

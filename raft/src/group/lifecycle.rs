@@ -107,12 +107,14 @@ impl Group {
             log_users.token(),
         );
         let catch_ups = CatchUps::default();
+        let election_pause = store.election_pause();
         let network = NetworkFactory {
             transport: transport.clone(),
             node_id,
             group: id,
             catch_ups: catch_ups.clone(),
             disk_history: parts.disk_history.clone(),
+            election_pause: election_pause.clone(),
         };
         let config = raft_config(format!("group-{id}"), parts.timing)
             .map_err(|error| GroupOpenError::Config { reason: error.to_string() })?;
@@ -123,7 +125,9 @@ impl Group {
             .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
         tasks::spawn(announce_role_changes(raft.clone(), role_changes.clone()));
         let applied = notifier.watch_applied();
-        let sink = RaftEntrySink { raft: raft.clone(), log: log.clone(), group: id, applied };
+        let entry_gate = Arc::new(tokio::sync::Mutex::new(()));
+        let gate = entry_gate.clone();
+        let sink = RaftEntrySink { raft: raft.clone(), log: log.clone(), group: id, applied, gate };
         let proposer_task = tasks::spawn(proposer.clone().run(sink));
         let lease_barrier = ReadBarrier::by_lease(raft.clone());
         let leader = ShardLeader {
@@ -159,6 +163,8 @@ impl Group {
             catch_ups,
             runtime: Handle::current(),
             membership_lock: tokio::sync::Mutex::default(),
+            entry_gate,
+            election_pause,
             lease_barrier,
             read_index_barrier: ReadBarrier::by_read_index(raft.clone()),
             is_leaving: AtomicBool::new(false),

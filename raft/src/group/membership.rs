@@ -1,4 +1,4 @@
-//! Changes the members of a group, one step at a time, and transfers its leadership.
+//! Changes the members of a group, one step at a time.
 //!
 //! ```text
 //!  add_learner ─▶ it catches up: entries, or a snapshot ─▶ change_voters: joint, then new voters
@@ -15,14 +15,12 @@ use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Precondition, RaftMetrics, ServerState};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::Group;
 use super::status::ReplicaRole;
-use crate::error::{MembershipError, TransferError};
-use crate::limits::{
-    MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX, TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX,
-};
+use crate::error::MembershipError;
+use crate::limits::{MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX};
 use crate::openraft::LatestMembership;
 use crate::openraft::convert::to_engine;
 use crate::openraft::transport::{PeerRequest, PeerResponse};
@@ -134,35 +132,6 @@ impl Group {
             })
             .await
         })
-    }
-
-    /// Transfers leadership to another voter, and waits until this replica sees that voter lead.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
-        let status = self.status();
-        if status.leader == Some(to) {
-            return Ok(());
-        }
-        if status.role != ReplicaRole::Leader {
-            return Err(TransferError::NotLeader { leader: status.leader });
-        }
-        if !status.voters.contains(&to) {
-            return Err(TransferError::NotVoter { node: to, voters: status.voters });
-        }
-        // Once openraft begins a transfer, it refuses all writes until the next election. So ask
-        // first whether the other replica can take over.
-        if !self.can_peer_vote(to).await {
-            return Err(TransferError::Refused { node: to });
-        }
-        let stopped = |_| TransferError::Stopped;
-        self.raft().start_transfer(to).await.map_err(stopped)?;
-        let deadline = Instant::now() + TRANSFER_WAIT_MAX;
-        while Instant::now() < deadline {
-            if self.leader() == Some(to) {
-                return Ok(());
-            }
-            tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
-        }
-        Err(TransferError::Refused { node: to })
     }
 
     /// Whether a node's replica responds and may vote.

@@ -54,6 +54,9 @@ impl Group {
                 PeerRequest::Vote(rpc) | PeerRequest::PreVote(rpc) if !self.may_vote(&rpc) => {
                     PeerResponse::Vote(VoteResponse::new(self.vote(), None, false))
                 }
+                PeerRequest::PreVote(_) if self.election_pause.is_active() => {
+                    PeerResponse::Vote(VoteResponse::new(self.vote(), None, false))
+                }
                 PeerRequest::Vote(mut rpc) => {
                     self.name_transferring_leader(&mut rpc);
                     let response = self.raft().vote(rpc).boxed().await;

@@ -56,7 +56,7 @@ pub struct NodeOptions {
     /// and syncs take less than a millisecond. Default: only the log's thread writes.
     pub writes_on_runtimes: bool,
     /// The shortest election timeout, from 250 ms to 2 s. A dead leader is replaced after about three
-    /// times this. Default: 250 ms.
+    /// times this. Slow disks lengthen it by themselves. Default: 250 ms.
     pub election_timeout: Duration,
     /// The shortest pause between two passes that verify all files. Default: 10 minutes.
     pub scrub_interval: Duration,

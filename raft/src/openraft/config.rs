@@ -3,6 +3,8 @@
 //! The values are correct only in combination, so there is one option: the election timeout. It
 //! stretches the others in proportion ([`ElectionTiming`]). Reads never rely on a longer lease than the
 //! default one, so nodes with different settings are safe together.
+//!
+//! Slow disks need no other values: see [`election_pause`](super::election_pause).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,12 @@
 //! Submits the proposer's entries to openraft.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 use switchboard_engine::{GroupId, LogId, log::Log};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 
 use super::GroupRaft;
 use super::cut_off::CutOffSignal;
@@ -17,6 +19,9 @@ pub(crate) struct RaftEntrySink {
     pub(crate) log: Log,
     pub(crate) group: GroupId,
     pub(crate) applied: watch::Receiver<Option<LogId>>,
+    /// Held while an entry is passed to openraft. A transfer of leadership holds it to stop
+    /// entries.
+    pub(crate) gate: Arc<Mutex<()>>,
 }
 
 impl EntrySink for RaftEntrySink {
@@ -33,6 +38,7 @@ impl EntrySink for RaftEntrySink {
     }
 
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
+        let _gate = self.gate.lock().await;
         let (sender, committed) = oneshot::channel();
         let on_result = Box::new(|result| on_outcome(to_outcome(result)));
         let responder = EntryResponder { committed: Some(sender), on_result };

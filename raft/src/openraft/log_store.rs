@@ -28,6 +28,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::codec::{decode_vote, encode_vote};
 use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
+use super::election_pause::ElectionPause;
 use super::loop_writer::LoopWriter;
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, DAMAGED_ENTRY_RETRY_PAUSE};
@@ -42,6 +43,7 @@ pub(crate) struct LogStore {
     /// The last durable vote. Log readers on other tasks may ask for it; the lock is held only to
     /// copy it.
     vote: Arc<Mutex<Option<RaftVote>>>,
+    election_pause: Arc<ElectionPause>,
     /// `None` unless the group runs on an event loop, which may then write the entries itself.
     loop_writer: Option<Arc<LoopWriter>>,
     in_use: TaskTrackerToken,
@@ -53,7 +55,13 @@ impl LogStore {
             Some(bytes) => Some(decode_vote(&bytes).map_err(invalid_data_error)?),
             None => None,
         };
-        Ok(Self { log, group, vote: Arc::new(Mutex::new(vote)), loop_writer: None, in_use })
+        let vote = Arc::new(Mutex::new(vote));
+        Ok(Self { log, group, vote, election_pause: Arc::default(), loop_writer: None, in_use })
+    }
+
+    /// The pause that this store's writes of votes begin.
+    pub(crate) fn election_pause(&self) -> Arc<ElectionPause> {
+        self.election_pause.clone()
     }
 
     /// Lets the calling runtime write and sync the entries while it has nothing else to do.
@@ -242,7 +250,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             // Sending fails if the group was stopped meanwhile.
             Box::new(move |result| drop(sender.send(result))),
         );
-        match receiver.await {
+        match self.election_pause.cover_write(vote.committed, receiver).await {
             Ok(result) => result.map_err(io::Error::other)?,
             Err(_) => return Err(io::Error::other("log was closed")),
         }

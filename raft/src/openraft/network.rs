@@ -26,12 +26,13 @@ use tokio::time::{sleep, timeout};
 use super::append_coalescing::{AppendMessage, CoalescedAppends};
 use super::catch_ups::CatchUps;
 use super::convert::to_raft;
+use super::election_pause::ElectionPause;
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile, delete_files};
 use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
 use super::types::{RaftVote, TypeConfig};
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
-use crate::limits::{APPENDS_IN_FLIGHT_MAX, DISCONNECTED_RETRY_PAUSE};
+use crate::limits::{APPENDS_IN_FLIGHT_MAX, DISCONNECTED_RETRY_PAUSE, VOTE_WRITE_MAX};
 
 /// Creates the networks of one group.
 #[derive(Clone)]
@@ -41,6 +42,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) group: GroupId,
     pub(crate) catch_ups: CatchUps,
     pub(crate) disk_history: Arc<DiskHistory>,
+    pub(crate) election_pause: Arc<ElectionPause>,
 }
 
 /// The network between one group's replica here and its replica on one peer.
@@ -184,16 +186,17 @@ impl PeerNetwork {
     async fn request_vote(
         &self,
         request: PeerRequest,
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         // A candidate votes for itself, so its disk must be checked like that of any voter.
-        let response = match self.factory.disk_history.admits(self.target) {
-            true => self.call(request, Some(option.hard_ttl())).await,
-            false => Err(TransportError::Unreachable(self.target)),
+        let response = if self.factory.disk_history.admits(self.target) {
+            self.call(request, Some(timeout)).await
+        } else {
+            Err(TransportError::Unreachable(self.target))
         };
         match response {
             Ok(PeerResponse::Vote(response)) => Ok(response),
-            other => Err(self.to_call_error(other, RPCTypes::Vote, option.hard_ttl())),
+            other => Err(self.to_call_error(other, RPCTypes::Vote, timeout)),
         }
     }
 }
@@ -238,7 +241,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(PeerRequest::Vote(rpc), &option).await
+        // A voter answers after its sync. openraft counts a late answer while the election lasts.
+        self.request_vote(PeerRequest::Vote(rpc), option.hard_ttl() + VOTE_WRITE_MAX).await
     }
 
     async fn pre_vote(
@@ -246,7 +250,12 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(PeerRequest::PreVote(rpc), &option).await
+        if self.factory.election_pause.is_active() {
+            // openraft asks again after an election timeout.
+            let refusal = io::Error::other("the previous election may still succeed");
+            return Err(RPCError::Network(NetworkError::new(&refusal)));
+        }
+        self.request_vote(PeerRequest::PreVote(rpc), option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -290,7 +299,16 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        match self.call(PeerRequest::TransferLeader(req), Some(option.hard_ttl())).await {
+        let is_successor = *req.to_node_id() == self.target;
+        if is_successor {
+            self.factory.election_pause.begin_transfer();
+        }
+        let response = self.call(PeerRequest::TransferLeader(req), Some(option.hard_ttl())).await;
+        let has_accepted = matches!(response, Ok(PeerResponse::TransferLeader(Ok(()))));
+        if is_successor && !has_accepted {
+            self.factory.election_pause.cancel_transfer();
+        }
+        match response {
             Ok(PeerResponse::TransferLeader(response)) => Ok(response),
             other => Err(self.to_call_error(other, RPCTypes::TransferLeader, option.hard_ttl())),
         }

@@ -14,33 +14,70 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use switchboard_engine::{GroupId, META_GROUP};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
 use crate::group::Group;
 use crate::group::status::{GroupStatus, ReplicaRole};
-use crate::health::{HealthBoard, HealthView};
-use crate::limits::{BALANCE_ENTRIES_BEHIND_MAX, BALANCE_INTERVAL};
+use crate::health::HealthBoard;
+use crate::limits::{
+    BALANCE_ENTRIES_BEHIND_MAX, BALANCE_INTERVAL, TRANSFER_ATTEMPTS_MAX, TRANSFER_RETRY_PAUSE,
+    TRANSFER_RETRY_TIME_MAX,
+};
 use crate::local_node::GroupTable;
 use crate::tasks::join_all;
 
-/// Transfers every group that this node leads to the most up-to-date voter.
-pub(crate) fn transfer_all(groups: Vec<Arc<Group>>, health: &HealthView) -> BoxFuture<'_, Vec<()>> {
-    join_all(groups.into_iter().map(move |group| async move {
-        let is_worse = |voter| health.is_worse(voter, group.id());
-        let Some(to) = choose_successor(group.node_id(), &group.status(), is_worse) else { return };
-        if let Err(error) = group.transfer_leader(to).await {
-            tracing::warn!(group = group.id(), to, %error, "leadership was not transferred");
+/// Transfers every group that this node leads to the most up-to-date voter. After a refusal, it
+/// tries the other voters, and then the same ones again.
+pub(crate) fn transfer_all<'a>(
+    groups: &'a GroupTable,
+    health: &'a HealthBoard,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let deadline = Instant::now() + TRANSFER_RETRY_TIME_MAX;
+        let mut refusals = BTreeMap::<(GroupId, NodeId), usize>::new();
+        for attempt in 0..TRANSFER_ATTEMPTS_MAX {
+            let view = health.view();
+            let plan = |group: Arc<Group>| {
+                let rate = |voter| SuccessorHandicap {
+                    refusals: refusals.get(&(group.id(), voter)).copied().unwrap_or(0),
+                    is_sick: view.is_worse(voter, group.id()),
+                };
+                let to = choose_successor(group.node_id(), &group.status(), rate)?;
+                (!group.is_cut_off_leader()).then_some((group, to))
+            };
+            let transfers: Vec<_> = groups.all().into_iter().filter_map(plan).collect();
+            if transfers.is_empty() || Instant::now() >= deadline {
+                return;
+            }
+            if attempt > 0 {
+                sleep(TRANSFER_RETRY_PAUSE).await;
+            }
+            let results = join_all(transfers.iter().map(|(group, to)| group.transfer_leader(*to)));
+            for ((group, to), result) in transfers.iter().zip(results.await) {
+                if let Err(error) = result {
+                    tracing::warn!(group = group.id(), to, %error, "leadership was not transferred");
+                    *refusals.entry((group.id(), *to)).or_default() += 1;
+                }
+            }
         }
-    }))
+    })
 }
 
-/// The other voter that holds the most entries, or `None` if this node does not lead. Among equals,
-/// the lowest id wins. A sick voter is the last choice.
+/// What speaks against a voter as the successor. The fields are compared in order; lower is better.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorHandicap {
+    refusals: usize,
+    is_sick: bool,
+}
+
+/// The other voter with the lowest handicap, or `None` if this node does not lead. Among equals,
+/// the one with the most entries wins, and then the lowest id.
 fn choose_successor(
     node_id: NodeId,
     status: &GroupStatus,
-    is_sick: impl Fn(NodeId) -> bool,
+    rate: impl Fn(NodeId) -> SuccessorHandicap,
 ) -> Option<NodeId> {
     if status.role != ReplicaRole::Leader {
         return None;
@@ -50,7 +87,7 @@ fn choose_successor(
         found.and_then(|(_, log_id)| log_id.map(|at| at.index))
     };
     let others = status.voters.iter().copied().filter(|voter| *voter != node_id);
-    others.max_by_key(|voter| (!is_sick(*voter), matched(*voter), Reverse(*voter)))
+    others.min_by_key(|voter| (rate(*voter), Reverse(matched(*voter)), *voter))
 }
 
 /// Picks a leader round-robin by group id, ignoring how many other groups each voter leads.
@@ -150,7 +187,7 @@ pub(crate) async fn balance_leaders(
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = sleep(pause) => {}
         }
         let groups = groups.all();
         let statuses: Vec<_> =
@@ -260,8 +297,10 @@ mod tests {
     #[test]
     fn the_sound_voter_with_the_most_entries_is_the_successor() {
         let uneven = leader_status(1, &[(1, 1_000), (2, 7), (3, 8)]);
-        assert_eq!(choose_successor(1, &uneven, |_| false), Some(3));
-        assert_eq!(choose_successor(1, &uneven, |voter| voter == 3), Some(2));
-        assert_eq!(choose_successor(1, &leader_status(1, &[(2, 8), (3, 8)]), |_| false), Some(2));
+        let sound = |_| SuccessorHandicap::default();
+        let third_is_sick = |voter| SuccessorHandicap { is_sick: voter == 3, refusals: 0 };
+        assert_eq!(choose_successor(1, &uneven, sound), Some(3));
+        assert_eq!(choose_successor(1, &uneven, third_is_sick), Some(2));
+        assert_eq!(choose_successor(1, &leader_status(1, &[(2, 8), (3, 8)]), sound), Some(2));
     }
 }

@@ -102,7 +102,8 @@ settings! {
         /// a checkpoint; 16 MiB to 1 TiB.
         pub log_bytes_max: u64 = switchboard_raft::limits::LOG_BYTES_MAX,
         /// The shortest election timeout in milliseconds; 250 to 2,000. A dead leader is replaced
-        /// after about three times this. Raise it if machines pause for long.
+        /// after about three times this. Raise it if machines pause for long. Slow disks need no
+        /// higher value: the timeout grows while syncs are slow.
         pub election_timeout_ms: u64 = switchboard_raft::limits::ELECTION_TIMEOUT.as_millis() as u64,
         /// The size of a log segment; 4 MiB to 256 MiB.
         pub segment_bytes: u64 = 64 << 20,

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -49,6 +49,8 @@ pub struct NodeProcess {
     pub disk: SimFiles,
     /// How many milliseconds a sync takes at most.
     pub sync_ms_max: Arc<Mutex<u64>>,
+    /// Each sync of the log takes this many milliseconds more.
+    pub sync_delay_ms: Arc<AtomicU64>,
     /// While this is set, no sync of the log ends.
     pub is_disk_hung: Arc<AtomicBool>,
     /// A bug that only this process has.
@@ -84,6 +86,7 @@ impl NodeProcess {
             clock: SimClock::new(time.clone()),
             disk: SimFiles::new(seed),
             sync_ms_max: Arc::new(Mutex::new(NORMAL_SYNC_MS_MAX)),
+            sync_delay_ms: Arc::default(),
             is_disk_hung: Arc::default(),
             own_bug: None,
             check_interval: Duration::from_secs(4),
@@ -138,6 +141,7 @@ impl NodeProcess {
             (Random::new(self.seed ^ self.starts << 32), self.sync_ms_max.clone());
         let (options, groups) = (self.options(), self.groups.clone());
         let (result, is_hung) = (opened.clone(), self.is_disk_hung.clone());
+        let delay_ms = self.sync_delay_ms.clone();
         runtime.spawn(async move {
             let node = Node::open(options).await.map_err(|error| format!("{error:?}"));
             if let Ok(node) = &node {
@@ -145,7 +149,7 @@ impl NodeProcess {
                     // This fails only if the disk fails, and then the process crashes.
                     let _ = operator::open_group(node, group).await;
                 }
-                tokio::spawn(write_log(node.log().clone(), random, sync_ms_max, is_hung));
+                tokio::spawn(write_log(node.log().clone(), random, sync_ms_max, delay_ms, is_hung));
             }
             *result.lock() = Some(node);
         });
@@ -201,12 +205,17 @@ async fn write_log(
     log: Log,
     mut random: Random,
     sync_ms_max: Arc<Mutex<u64>>,
+    delay_ms: Arc<AtomicU64>,
     is_hung: Arc<AtomicBool>,
 ) {
     let mut idle_steps = 0;
     loop {
         let pause = 1 + random.below(*sync_ms_max.lock());
         tokio::time::sleep(Duration::from_millis(pause)).await;
+        let delay = Duration::from_millis(delay_ms.load(Ordering::Relaxed));
+        if !delay.is_zero() && log.write_progress().is_busy {
+            tokio::time::sleep(delay).await;
+        }
         if is_hung.load(Ordering::Relaxed) {
             continue;
         }

@@ -1,0 +1,94 @@
+//! Transfers the leadership of a group.
+//!
+//! Once openraft begins a transfer, the group serves nothing until the next election. So the leader
+//! first makes sure that the target can take over. A transfer that is refused before that point
+//! costs no election.
+
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Group;
+use super::status::ReplicaRole;
+use crate::NodeId;
+use crate::error::TransferError;
+use crate::limits::{SLOW_TRANSFER_WAIT_MAX, TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX};
+
+impl Group {
+    /// Transfers leadership to another voter, and waits until this replica sees that voter lead.
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
+        self.check_and_transfer(to).await
+    }
+
+    fn check_and_transfer(&self, to: NodeId) -> BoxFuture<'_, Result<(), TransferError>> {
+        Box::pin(async move {
+            let status = self.status();
+            if status.leader == Some(to) {
+                return Ok(());
+            }
+            if status.role != ReplicaRole::Leader {
+                return Err(TransferError::NotLeader { leader: status.leader });
+            }
+            if !status.voters.contains(&to) {
+                return Err(TransferError::NotVoter { node: to, voters: status.voters });
+            }
+            if self.is_cut_off_leader() || !self.can_peer_vote(to).await {
+                return Err(TransferError::Refused { node: to });
+            }
+            // A target that lags is refused while writes go on.
+            self.wait_for_target(to).await?;
+            // The target gives up unless it has synced all entries within an election timeout.
+            let closed_gate = self.entry_gate.lock().await;
+            self.wait_for_target(to).await?;
+            let term = self.status().term;
+            self.raft().start_transfer(to).await.map_err(|_| TransferError::Stopped)?;
+            drop(closed_gate);
+            self.wait_for_successor(to, term).await
+        })
+    }
+
+    /// Waits until `to` has synced the entries that were submitted before this call.
+    async fn wait_for_target(&self, to: NodeId) -> Result<(), TransferError> {
+        let deadline = Instant::now() + TRANSFER_WAIT_MAX;
+        // openraft answers this after it has taken those entries, unless its disk hangs.
+        let answer = timeout_at(deadline, self.raft().read_membership()).await;
+        let answer = answer.map_err(|_| TransferError::Refused { node: to })?;
+        answer.map_err(|_| TransferError::Stopped)?;
+        let last = self.last_index();
+        loop {
+            let Some(progress) = self.replication_progress(to) else {
+                return Err(TransferError::NotLeader { leader: self.leader() });
+            };
+            if self.is_cut_off_leader() {
+                return Err(TransferError::Refused { node: to });
+            }
+            if progress.matched >= Some(last) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(TransferError::Refused { node: to });
+            }
+            sleep(TRANSFER_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits for the election that ends `term`.
+    async fn wait_for_successor(&self, to: NodeId, term: u64) -> Result<(), TransferError> {
+        let started_at = Instant::now();
+        loop {
+            let status = self.status();
+            if status.leader == Some(to) {
+                return Ok(());
+            }
+            let has_other_winner = status.term > term && status.leader.is_some();
+            let wait_max = if self.election_pause.is_active() {
+                SLOW_TRANSFER_WAIT_MAX
+            } else {
+                TRANSFER_WAIT_MAX
+            };
+            if has_other_winner || started_at.elapsed() >= wait_max {
+                return Err(TransferError::Refused { node: to });
+            }
+            sleep(TRANSFER_POLL_INTERVAL).await;
+        }
+    }
+}
