@@ -51,7 +51,7 @@ fn purging_the_log_before_the_checkpoint_is_durable_is_found() {
 
 #[test]
 fn serving_stale_reads_is_found() {
-    assert_found(planted_bugs::STALE_READ, 1, &["linearizability"]);
+    assert_found(planted_bugs::STALE_READ, 2, &["linearizability"]);
 }
 
 #[test]
