@@ -35,6 +35,9 @@ pub const MISSING_MESSAGE_AGE_MAX_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// not answered. That device may be switched off.
 pub(crate) const OWN_ANSWERS_WAIT_MS: u64 = 5_000;
 
+/// How long messages stay hidden while no further part of the mailbox or of a backup arrives.
+pub(crate) const WITHHELD_WAIT_MS: u64 = 5_000;
+
 /// The pauses between the requests for a missing message. After the last one, the gap stays.
 pub(crate) const REQUEST_PAUSES_MS: [u64; 7] =
     [HOUR_MS, HOUR_MS, 4 * HOUR_MS, 24 * HOUR_MS, 72 * HOUR_MS, 168 * HOUR_MS, 336 * HOUR_MS];
@@ -352,6 +355,7 @@ pub(crate) const WRITTEN_AT_MS_MAX: u64 = 253_370_764_799_000;
 
 const _: () = {
     assert!(TICK_INTERVAL_MS < CLOCK_STEP_MAX_MS);
+    assert!(OWN_ANSWERS_WAIT_MS <= WITHHELD_WAIT_MS);
     assert!(TYPING_INTERVAL_MS < TYPING_LIFE_MS);
     // One lost signal does not make a user appear absent.
     assert!(2 * PRESENCE_INTERVAL_MS < PRESENCE_LIFE_MS);

@@ -78,6 +78,8 @@ pub struct Runtime {
     effects: Effects,
     /// The actions of the transaction in [`Self::open`], which has no protocol yet.
     deferred_actions: Vec<Action>,
+    /// The events about withheld messages that the transaction in [`Self::open`] has released.
+    deferred_events: Vec<RuntimeEvent>,
 }
 
 impl Runtime {
@@ -113,14 +115,26 @@ impl Runtime {
             records: Vec::new(),
             effects: Effects::default(),
             deferred_actions: Vec::new(),
+            deferred_events: Vec::new(),
         };
         runtime.messenger.set_time(now_ms);
-        if is_new || runtime.messenger.expiry_due_after_ms(now_ms) == Some(0) {
-            // The first tick of a messenger returns its keys. No read may see an expired message.
+        if is_new || runtime.messages_due_after_ms(now_ms) == Some(0) {
+            // The first tick of a messenger returns its keys. No read may see an expired message,
+            // or miss one whose wait has ended.
             runtime.transact(store, Vec::new(), Vec::new(), false, now_ms).await?;
-            runtime.deferred_actions = runtime.commit().actions;
+            let effects = runtime.commit();
+            runtime.deferred_actions = effects.actions;
+            runtime.deferred_events = effects.events;
+            runtime.deferred_events.retain(announces_message);
         }
         Ok(runtime)
+    }
+
+    /// The time until a stored message may have to disappear or to appear.
+    fn messages_due_after_ms(&self, now_ms: u64) -> Option<u64> {
+        let expiry_ms = self.messenger.expiry_due_after_ms(now_ms);
+        let release_ms = self.messenger.withheld_due_after_ms(now_ms);
+        expiry_ms.into_iter().chain(release_ms).min()
     }
 
     /// Makes the device publish and keep fewer one-time keys. Computing them would take most of the
@@ -144,11 +158,10 @@ impl Runtime {
     /// The time until a transaction is due even without inputs and calls.
     #[must_use]
     pub fn wake_after(&self, now_ms: u64) -> Duration {
-        let times_ms = [self.messenger.signals_wake_at_ms(), self.messenger.withheld_until_ms()];
-        let wake_at_ms = times_ms.into_iter().flatten().min().unwrap_or(u64::MAX);
+        let wake_at_ms = self.messenger.signals_wake_at_ms().unwrap_or(u64::MAX);
         let pause_ms = self.ticks.due_after_ms(now_ms).min(wake_at_ms.saturating_sub(now_ms));
-        let expiry_ms = self.messenger.expiry_due_after_ms(now_ms);
-        let pause_ms = pause_ms.min(expiry_ms.unwrap_or(u64::MAX));
+        let pause_ms = pause_ms.min(self.messages_due_after_ms(now_ms).unwrap_or(u64::MAX));
+        let pause_ms = if self.deferred_events.is_empty() { pause_ms } else { 0 };
         match &self.undo {
             Some(_) if self.is_retrying() => STORAGE_RETRY_PAUSE,
             Some(_) => Duration::from_millis(pause_ms).max(STORAGE_RETRY_PAUSE),
@@ -212,7 +225,7 @@ impl Runtime {
         if self.is_draining
             && !self.messenger.is_receiving()
             && !self.messenger.is_sending()
-            && self.messenger.withheld_until_ms().is_none()
+            && !self.messenger.is_withholding_for_own_answers()
         {
             self.is_draining = false;
             self.effects.events.push(RuntimeEvent::Drained);
@@ -232,6 +245,8 @@ impl Runtime {
         self.commit_read_receipts();
         self.inputs.clear();
         self.effects.actions.append(&mut self.deferred_actions);
+        self.deferred_events.append(&mut self.effects.events);
+        self.effects.events = std::mem::take(&mut self.deferred_events);
         Effects { device: self.messenger.device(), ..std::mem::take(&mut self.effects) }
     }
 
@@ -382,6 +397,14 @@ impl Runtime {
         }
         Ok(())
     }
+}
+
+/// True for the events with which a withheld message appears.
+fn announces_message(event: &RuntimeEvent) -> bool {
+    matches!(
+        event,
+        RuntimeEvent::Messenger(MessengerEvent::Message(_) | MessengerEvent::GapFilled { .. })
+    )
 }
 
 /// Removes the stamps of a message, and returns the last one.

@@ -123,6 +123,21 @@ impl Device {
         if !has_work && !self.runtime.wake_after(now_ms).is_zero() {
             return false;
         }
+        self.run_transaction(inputs, call, now_ms);
+        has_work
+    }
+
+    /// Lets time pass. Like the timer of a platform, it runs a transaction if the pause that the
+    /// runtime has asked for is over, whatever the device's clock shows then.
+    pub(crate) fn run_timer(&mut self, server: &mut Server, ms: u64) {
+        let before_ms = server.now_ms.saturating_add_signed(self.clock_ahead_ms);
+        server.now_ms += ms;
+        if self.runtime.wake_after(before_ms) <= Duration::from_millis(ms) {
+            self.run_transaction(Vec::new(), None, before_ms + ms);
+        }
+    }
+
+    fn run_transaction(&mut self, inputs: Vec<Input>, call: Option<Call>, now_ms: u64) {
         let store = Store::new(&self.rows, None);
         // A refused call changes nothing.
         complete(self.runtime.transact(&store, inputs, call.into_iter().collect(), false, now_ms));
@@ -133,7 +148,6 @@ impl Device {
                 self.events.push(event);
             }
         }
-        has_work
     }
 
     /// Sends a few frames and receives a few. Returns whether there were any.

@@ -318,6 +318,10 @@ impl MessengerState {
     }
 
     pub(crate) fn set_time(&mut self, now_ms: u64) {
+        if now_ms < self.io.now_ms() && !self.withheld.is_empty() {
+            // The clock was set back, and no longer tells how long the messages have waited.
+            self.catch_up.end_withheld_wait(&mut self.io);
+        }
         self.io.set_time(now_ms);
         self.expiries.set_time(now_ms);
     }

@@ -101,8 +101,8 @@ impl Runtime {
         Ok(timer.is_shared)
     }
 
-    /// Shows the withheld messages that have not run out, once the device has caught up. Returns
-    /// whether any row has changed.
+    /// Shows the withheld messages that have not run out, once the device has caught up or their
+    /// wait has ended. Returns whether any row has changed.
     async fn release_withheld<R: Rows>(&mut self, store: &Store<'_, R>) -> Result<bool, R::Error> {
         let released = self.messenger.release_withheld();
         for withheld in &released {

@@ -1,4 +1,4 @@
-//! Sleeps, files and wake-ups.
+//! Sleeps, slow networks, files and wake-ups.
 
 use switchboard_core::{
     Attachment,
@@ -20,6 +20,37 @@ impl World {
     pub fn pause(&mut self, ms: u64) {
         self.server.now_ms += ms;
         self.run();
+    }
+
+    /// Connects a device, and stops its work as soon as it has stored a text.
+    ///
+    /// # Panics
+    /// If the text does not arrive.
+    pub fn connect_until_stored(&mut self, index: DeviceIndex, text: &str) {
+        self.devices[index].connect(&mut self.server);
+        while !self.stores(index, text) {
+            assert!(self.exchange_once(index), "`{text}` does not arrive");
+        }
+    }
+
+    /// Lets one device exchange a few frames and handle them. Returns whether it had work.
+    pub fn exchange_once(&mut self, index: DeviceIndex) -> bool {
+        let device = &mut self.devices[index];
+        let has_frames = device.exchange_frames(&mut self.server);
+        let has_inputs = device.transact(None, self.server.now_ms);
+        self.oracle.observe(index, device);
+        has_frames || has_inputs
+    }
+
+    /// Lets time pass while no frame travels. Only the timer of this device runs.
+    pub fn stall(&mut self, index: DeviceIndex, ms: u64) {
+        self.devices[index].run_timer(&mut self.server, ms);
+        self.oracle.observe(index, &mut self.devices[index]);
+    }
+
+    /// Sets the clock of a device back.
+    pub fn set_clock_back(&mut self, index: DeviceIndex, ms: u32) {
+        self.devices[index].clock_ahead_ms -= i64::from(ms);
     }
 
     /// Lets time pass while a device sleeps. It notices only afterwards that its connection is gone.

@@ -4,6 +4,7 @@ mod account_settings;
 mod catching_up;
 mod content;
 mod failed_messages;
+mod hidden_messages;
 mod order;
 mod public_reports;
 mod recovery;

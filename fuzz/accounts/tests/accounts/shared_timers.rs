@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The texts that a device has announced as new.
-fn announced_texts(world: &World, device: DeviceIndex) -> Vec<&str> {
+pub(crate) fn announced_texts(world: &World, device: DeviceIndex) -> Vec<&str> {
     let texts = world.events(device).iter().filter_map(|event| match event {
         MessengerEvent::Message(message) => message.body.text(),
         _ => None,

@@ -2,7 +2,8 @@
 //!
 //! The notice that a timer has started lies later in the mailbox than its message. So an unread
 //! message that disappears is *withheld* until the whole mailbox or backup is read. Later messages
-//! of its conversation wait too, to keep their order.
+//! of its conversation wait too, to keep their order. If the reading stalls, all of them appear
+//! after [`WITHHELD_WAIT_MS`](crate::limits::WITHHELD_WAIT_MS).
 
 use crate::{
     encryption::StoredRecord,

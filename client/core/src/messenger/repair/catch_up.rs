@@ -11,6 +11,7 @@
 
 mod heads;
 mod own_answers;
+mod withheld_wait;
 
 use std::collections::HashMap;
 
@@ -71,6 +72,10 @@ struct MailboxMemory {
     /// The end of the wait for `awaited_devices`, by the servers' clock.
     #[prost(uint64, tag = "12")]
     awaited_until_ms: u64,
+    /// The start of the wait of the withheld messages, by this device's clock. 0 if the wait was
+    /// ended early, and in the records of release 0.5.
+    #[prost(uint64, tag = "13")]
+    withheld_since_ms: u64,
 }
 
 /// How far this process has come with asking a user for heads, or with an answer.

@@ -34,14 +34,22 @@ impl MessengerState {
     ) -> MessengerOutput {
         self.call(now_ms, |this| {
             this.held.hold(message, tag, &mut this.contacts, &this.access, &mut this.io);
-            this.open_held();
+            this.handle_arrival();
         })
     }
 
     /// Handles a receipt, and acknowledges it like a message.
     pub fn receipt(&mut self, receipt: ReceivedReceipt, now_ms: u64) -> MessengerOutput {
         self.held.hold_receipt(receipt);
-        self.call(now_ms, Self::open_held)
+        self.call(now_ms, Self::handle_arrival)
+    }
+
+    /// Continues after a message or a receipt has joined the held ones.
+    fn handle_arrival(&mut self) {
+        if !self.io.is_mailbox_drained() {
+            self.extend_withheld_wait();
+        }
+        self.open_held();
     }
 
     /// The message that a receipt is about. The id may be that of a repeat.

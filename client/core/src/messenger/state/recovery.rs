@@ -76,6 +76,7 @@ impl MessengerState {
                 signals.allow_presence(true, &mut channel);
             }
         }
+        self.extend_withheld_wait();
         self.continue_recovery();
     }
 

@@ -3,6 +3,7 @@
 use super::MessengerState;
 use crate::{
     encryption::{Notice, Stamp, TimerSetting},
+    limits::TIMER_CHECK_INTERVAL_MS,
     messenger::{
         local_message::{LocalMessage, MessageKey, MessageState},
         output::DeviceAddress,
@@ -56,10 +57,32 @@ impl MessengerState {
             && self.catch_up.own_answers_wait_ms(&self.io).is_none()
     }
 
-    /// When the withheld messages stop waiting for the user's other devices, by this device's clock.
-    pub(crate) fn withheld_until_ms(&self) -> Option<u64> {
-        let wait_ms = self.catch_up.own_answers_wait_ms(&self.io)?;
-        (!self.withheld.is_empty()).then(|| self.io.now_ms().saturating_add(wait_ms))
+    /// True if withheld messages wait for the answers of the user's other devices.
+    pub(crate) fn is_withholding_for_own_answers(&self) -> bool {
+        !self.withheld.is_empty() && self.catch_up.own_answers_wait_ms(&self.io).is_some()
+    }
+
+    /// How long [`Self::release_withheld`] can wait, if the device's clock shows `now_ms`. `None` if
+    /// no message is withheld.
+    pub(crate) fn withheld_due_after_ms(&self, now_ms: u64) -> Option<u64> {
+        if self.withheld.is_empty() {
+            return None;
+        }
+        // A sleep and a clock that is set back show only in a reading of the clock.
+        let pause_ms = self.catch_up.withheld_wait_ms(now_ms).min(TIMER_CHECK_INTERVAL_MS);
+        let Some(answers_wait_ms) = self.catch_up.own_answers_wait_ms(&self.io) else {
+            return Some(pause_ms);
+        };
+        let passed_ms = now_ms.saturating_sub(self.io.now_ms());
+        Some(pause_ms.min(answers_wait_ms.saturating_sub(passed_ms)))
+    }
+
+    /// Call it when a part of the mailbox's backlog or of a backup has arrived. The next part may
+    /// end a timer, so the withheld messages wait for it.
+    pub(super) fn extend_withheld_wait(&mut self) {
+        if !self.withheld.is_empty() {
+            self.catch_up.start_withheld_wait(&mut self.io);
+        }
     }
 
     /// Returns true if a new message has to stay hidden until [`Self::release_withheld`] names it.
@@ -75,6 +98,9 @@ impl MessengerState {
         if !may_have_ended && !would_overtake {
             return false;
         }
+        if self.withheld.is_empty() {
+            self.catch_up.start_withheld_wait(&mut self.io);
+        }
         let conversation = conversation.clone();
         self.withheld.add(WithheldMessage { key: key.clone(), conversation, is_history });
         true
@@ -86,7 +112,9 @@ impl MessengerState {
 
     /// Returns the messages that may appear now, and stores the list of the others.
     pub(crate) fn release_withheld(&mut self) -> Vec<WithheldMessage> {
-        let released = if self.knows_timers() { self.withheld.take_all() } else { Vec::new() };
+        let has_waited = self.catch_up.withheld_wait_ms(self.io.now_ms()) == 0;
+        let is_due = has_waited || self.knows_timers();
+        let released = if is_due { self.withheld.take_all() } else { Vec::new() };
         self.withheld.store_changes(&mut self.io);
         released
     }
