@@ -24,7 +24,15 @@ SECRET = Path(SECRET_FILE).read_bytes().strip()
 
 
 def connect(api: Any) -> Any:
-    options = [("grpc.max_reconnect_backoff_ms", 1000), ("grpc.keepalive_time_ms", 2000)]
+    # Pings notice a frozen node. The new connection then goes to another one.
+    options = [
+        ("grpc.keepalive_time_ms", 1000),
+        ("grpc.keepalive_timeout_ms", 2000),
+        ("grpc.http2.ping_timeout_ms", 2000),
+        ("grpc.http2.max_pings_without_data", 0),
+        ("grpc.initial_reconnect_backoff_ms", 100),
+        ("grpc.max_reconnect_backoff_ms", 500),
+    ]
     if "SWITCHBOARD_CLUSTER_CA" not in os.environ:
         return api.insecure_channel(STORE, options)
     files = [Path(os.environ[f"SWITCHBOARD_CLUSTER_{it}"]) for it in ("CA", "KEY", "CERT")]
@@ -37,31 +45,58 @@ def enum_name(message: Any, field: str) -> Any:
     return values[getattr(message, field)].name
 
 
+def needs_repeat(response: Any) -> bool:
+    return any(
+        enum_name(result, "status") == "UNAVAILABLE" and not getattr(result, "is_overtaken", False)
+        for result in getattr(response, "results", [])
+    )
+
+
 class Gateway:
     def __init__(self) -> None:
-        self.types = DescriptorPool(reflection.ProtoReflectionDescriptorDatabase(connect(grpc)))
+        types = DescriptorPool(reflection.ProtoReflectionDescriptorDatabase(connect(grpc)))
+        names = ("Gateway", "GatewayEvent", "Mailbox", "Session")
+        self.services = {it: types.FindServiceByName(f"switchboard.v1.{it}Service") for it in names}
         self.channel = connect(grpc.aio)
         self.connections: dict[int, Connection] = {}
         self.ids = itertools.count(1)
 
-    def call(self, service: str, method: str, timeout: int | None = 10, **fields: Any) -> Any:
-        service = f"switchboard.v1.{service}Service"
-        rpc = self.types.FindServiceByName(service).methods_by_name[method]
+    def method(self, service: str, name: str) -> tuple[Any, Any]:
+        rpc = self.services[service].methods_by_name[name]
         request, response = GetMessageClass(rpc.input_type), GetMessageClass(rpc.output_type)
         kind = self.channel.unary_stream if rpc.server_streaming else self.channel.unary_unary
-        send = kind(f"/{service}/{method}", request.SerializeToString, response.FromString)
-        return send(request(**fields), timeout=timeout, wait_for_ready=True)
+        path = f"/{rpc.containing_service.full_name}/{name}"
+        return kind(path, request.SerializeToString, response.FromString), request
 
-    async def write(self, service: str, method: str, item: Any, **fields: Any) -> Any:
-        return (await self.call(service, method, items=[item], **fields)).results[0]
+    def stream(self, service: str, name: str, timeout: int | None) -> Any:
+        send, request = self.method(service, name)
+        return send(request(**self.me), timeout=timeout, wait_for_ready=True)
+
+    async def call(self, service: str, name: str, /, **fields: Any) -> Any:
+        """The node holds a call for 10 s. Only its loss, or a longer outage, needs a repeat."""
+        send, request = self.method(service, name)
+        called_at = time.monotonic()
+        waited: list[tuple[str, str]] = []
+        while True:
+            try:
+                response = await send(request(**fields), metadata=waited, wait_for_ready=True)
+                if not needs_repeat(response):
+                    return response
+            except grpc.RpcError as error:
+                if error.code() != grpc.StatusCode.UNAVAILABLE:
+                    raise
+            await asyncio.sleep(0.1)
+            waited = [("switchboard-waited-ms", str(int((time.monotonic() - called_at) * 1000)))]
+
+    async def write(self, service: str, name: str, item: Any, **fields: Any) -> Any:
+        return (await self.call(service, name, items=[item], **fields)).results[0]
 
     async def run(self) -> None:
-        sent_at = time.monotonic()
         me = await self.call("Gateway", "Register", name=NAME, address="none")
         self.me = {"gateway_id": me.gateway_id, "incarnation": me.incarnation}
         server = await asyncio.start_server(self.accept, "127.0.0.1", PORT)
         print("listening", *server.sockets[0].getsockname(), flush=True)
-        await asyncio.gather(self.keep_lease(sent_at, me.lease_ms), self.follow_events())
+        await asyncio.gather(self.keep_lease(time.monotonic(), me.lease_ms), self.follow_events())
 
     async def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = Connection(self, writer)
@@ -70,7 +105,7 @@ class Gateway:
     async def keep_lease(self, renewed_at: float, lease_ms: int) -> None:
         while (sent_at := time.monotonic()) < renewed_at + lease_ms / 1000 * 2 / 3:
             with suppress(grpc.RpcError):
-                async for lease in self.call("Gateway", "KeepAlive", timeout=2, **self.me):
+                async for lease in self.stream("Gateway", "KeepAlive", timeout=1):
                     renewed_at, lease_ms = sent_at, lease.lease_ms_left
             await asyncio.sleep(0.5)
         print("the lease has ended: start the gateway again", file=sys.stderr, flush=True)
@@ -79,14 +114,14 @@ class Gateway:
     async def follow_events(self) -> None:
         while True:
             with suppress(grpc.RpcError):
-                async for event in self.call("GatewayEvent", "Watch", timeout=None, **self.me):
+                async for event in self.stream("GatewayEvent", "Watch", timeout=None):
                     if (kind := enum_name(event, "kind")) == "STARTED":
                         for each in self.connections.values():
                             each.may_have_ended = True
                             each.has_mail.set()
                     elif connection := self.connections.get(event.session.connection_id):
                         connection.has_mail.set() if kind == "MESSAGE" else connection.close(kind)
-            await asyncio.sleep(0.5)
+            await asyncio.sleep(0.1)
 
 
 class Connection:
@@ -151,7 +186,7 @@ class Connection:
             if self.may_have_ended:
                 self.may_have_ended = False
                 found = await call("Session", "Locate", users=[self.device["user"]], read="LEASE")
-                if all(it.epoch != self.session["epoch"] for it in found.results[0].sessions):
+                if self.session["epoch"] not in [it.epoch for it in found.results[0].sessions]:
                     return
             page = await call("Mailbox", "Fetch", device=self.device, after_seq=seq)
             for message in page.messages:

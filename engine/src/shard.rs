@@ -32,6 +32,7 @@ mod import;
 mod mapped_tail;
 mod mapped_writes;
 mod open;
+mod sessions;
 mod snapshot_writer;
 mod values;
 

@@ -42,7 +42,7 @@ use crate::openraft::catch_ups::CatchUps;
 use crate::openraft::election_pause::ElectionPause;
 use crate::openraft::transport::Transport;
 use crate::openraft::types::TypeConfig;
-use crate::propose::admission::DiskAdmission;
+use crate::propose::admission::{DiskAdmission, may_use_reserve};
 use crate::propose::proposer::Proposer;
 use crate::propose::queue::QueueUsage;
 use crate::propose::replies::PendingReplies;
@@ -149,7 +149,7 @@ impl Group {
         if self.is_cut_off_leader() {
             return Ok(PendingReplies::ready(Err(ProposeError::NotLeader { leader: None })));
         }
-        if !self.admission.accepts(&commands) {
+        if !self.admission.accepts_write(|| commands.iter().any(|it| self.needs_ample_space(it))) {
             let reason = OverloadReason::DiskReserve;
             return Err(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason });
         }
@@ -164,7 +164,12 @@ impl Group {
     #[must_use]
     pub fn has_room_for(&self, command: &Command) -> bool {
         // A withdrawn replica refuses for another reason, and the next leader may have room.
-        self.admission.accepts_write(|| command.stores_data()) || self.is_withdrawn()
+        self.admission.accepts_write(|| self.needs_ample_space(command)) || self.is_withdrawn()
+    }
+
+    fn needs_ample_space(&self, command: &Command) -> bool {
+        let has_messages = |device: &_| self.shard.stat(device).messages > 0;
+        command.stores_data() && !may_use_reserve(command, || self.log.stats().space, has_messages)
     }
 
     /// Whether the entry in flight has waited much longer than usual for its commit.

@@ -47,6 +47,7 @@ mod cell_protocol;
 mod cells;
 #[cfg(test)]
 mod cluster_tests;
+mod cut_off;
 mod deprecated;
 mod disk_history;
 mod error;

@@ -149,6 +149,9 @@ pub(crate) const FOLLOWER_APPLY_INTERVAL: Duration = Duration::from_millis(2);
 /// A replica that gets entries without a pause looks for a change of its role at this interval.
 pub(crate) const ROLE_CHECK_PAUSE: Duration = Duration::from_millis(5);
 
+/// The logins of devices without waiting messages use at most this much of the disk's reserve.
+pub(crate) const LOGIN_RESERVE_BYTES_MAX: u64 = 64 << 20;
+
 /// How many applied entries a subscriber may fall behind before it misses some.
 pub const APPLIED_EVENTS_MAX: usize = 1_024;
 

@@ -17,10 +17,10 @@ use openraft::metrics::WaitError;
 use openraft::{Raft, RaftMetrics, RaftState, ReadPolicy, ServerState};
 
 use self::config::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, ElectionTiming};
-use self::cut_off::CutOffSignal;
 use self::state_machine::StateMachine;
 use self::types::{TypeConfig, vote_parts};
 use crate::NodeId;
+use crate::cut_off::CutOffSignal;
 
 pub(crate) mod append_coalescing;
 pub(crate) mod apply_notifier;
@@ -28,7 +28,6 @@ pub(crate) mod catch_ups;
 pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod convert;
-pub(crate) mod cut_off;
 pub(crate) mod election_pause;
 pub(crate) mod entry_sink;
 pub(crate) mod log_store;

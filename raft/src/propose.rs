@@ -22,7 +22,7 @@ use bytes::Bytes;
 use switchboard_engine::Reply;
 
 use crate::NodeId;
-use crate::openraft::cut_off::CutOffSignal;
+use crate::cut_off::CutOffSignal;
 
 /// The outcome of a submitted entry.
 #[derive(Debug)]

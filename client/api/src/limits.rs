@@ -154,6 +154,9 @@ pub const SHARDS_MAX: u32 = 4_096;
 pub const ENVELOPE_BYTES_MAX: usize = 1024;
 
 // The largest body fits into a device frame, a request and a page.
+/// Maximum number of events in one `ReportConnectionsRequest`.
+pub const CONNECTION_EVENTS_PER_REPORT_MAX: usize = 1_000;
+
 const _: () = assert!(BODY_BYTES_MAX + ENVELOPE_BYTES_MAX <= DEVICE_FRAME_BYTES_MAX);
 const _: () = assert!(DEVICE_FRAME_BYTES_MAX <= REQUEST_BYTES_MAX);
 const _: () = assert!(BODY_BYTES_MAX <= FETCH_BYTES_DEFAULT as usize);

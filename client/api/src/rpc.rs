@@ -16,6 +16,11 @@ use tonic::{
 
 use crate::v1::{forwarded_answer::Answer, forwarded_call::Call};
 
+/// The metadata with which a client limits how long a node holds its call for a leader, in ms.
+pub const HOLD_MS_HEADER: &str = "switchboard-hold-ms";
+/// The metadata with which a client says how long ago it has first made a repeated call, in ms.
+pub const WAITED_MS_HEADER: &str = "switchboard-waited-ms";
+
 /// An rpc. [`v1::methods`](crate::v1::methods) has a type for each.
 pub trait Method: 'static {
     /// The path of the rpc in HTTP: `/package.Service/Method`.

@@ -56,6 +56,9 @@ impl From<switchboard_api::validate::ValidationError> for Error {
 /// The `reason` that this library gives to calls that reached no node.
 pub(crate) const NO_CONNECTION: &str = "NO_CONNECTION";
 
+/// The `reason` with which a node lets go of its clients.
+pub(crate) const OUT_OF_SERVICE: &str = "OUT_OF_SERVICE";
+
 /// The wait before a retry, if the server does not specify it.
 pub(crate) const RETRY_AFTER_DEFAULT: Duration = Duration::from_millis(50);
 

@@ -28,6 +28,7 @@ mod batch;
 mod client;
 mod core;
 mod error;
+mod holding;
 mod lane;
 mod limits;
 mod node_health;

@@ -24,6 +24,8 @@ pub(crate) const SEEDS_MAX: usize = 64;
 pub(crate) const ATTEMPTS_PER_DEADLINE: u32 = 5;
 /// Minimum timeout of one attempt, however short the deadline is.
 pub(crate) const ATTEMPT_MIN: Duration = Duration::from_secs(1);
+/// How long a node may hold one attempt while it waits for a leader.
+pub(crate) const HOLD_MAX: Duration = Duration::from_millis(900);
 /// Retries that a full retry budget allows in a row.
 pub(crate) const RETRY_TOKENS_MAX: u32 = 100;
 /// Successful calls that earn one retry.
@@ -60,10 +62,11 @@ pub(crate) const BATCH_WAIT: Duration = Duration::from_millis(2);
 pub(crate) const BATCH_QUEUE_MAX: usize = 16_384;
 /// Maximum number of batches in flight, for each kind of request.
 pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 16;
-/// Maximum number of attempts for one batch of releases.
-pub(crate) const RELEASE_ATTEMPTS_MAX: u32 = 4;
-/// Pause between two attempts to release a session.
-pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A claim without an answer is looked for at once, and again after this time.
+pub(crate) const LATE_CLAIM_WAIT: Duration = Duration::from_secs(5);
+/// Maximum number of such claims that are looked for. The session of a further one, if it has any, ends
+/// with the device's next login or message.
+pub(crate) const CLAIM_SEARCHES_MAX: usize = 16_384;
 /// Maximum number of fetches in flight, over all connections of a lane.
 pub(crate) const FETCHES_IN_FLIGHT_MAX: usize = 256;
 
@@ -78,13 +81,14 @@ pub(crate) const GROUP_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const SESSION_CHECKS_IN_FLIGHT_MAX: usize = 1_024;
 /// How often a gateway of the directory reads all mailboxes and sessions, while it gets no events.
 pub(crate) const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a watch of the directory locates all its users. The stream of a node that is cut off
-/// stays open, and is silent.
+/// How often a watch of the directory locates all its users. With release 0.5.0, the stream of a node
+/// that is cut off stays open, and is silent.
 pub(crate) const PRESENCE_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A watch locates its users again this long after the end of a gateway. The leader of a shard may
 /// have learned of the end later than the node of the stream.
 pub(crate) const EXPIRY_RECHECK_DELAY: Duration = Duration::from_millis(500);
 
+const _: () = assert!(HOLD_MAX.as_millis() < ATTEMPT_MIN.as_millis());
 const _: () = assert!(BATCH_ITEMS_MAX <= limits::ITEMS_PER_BATCH_MAX);
 // A batch of claims with the longest push tokens fits into a request.
 const _: () = assert!(

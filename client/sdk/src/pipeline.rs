@@ -50,6 +50,7 @@ pub(crate) trait PipelinedCall: Send + Sync + Sized + 'static {
     fn results(response: Self::Response) -> (u64, BatchResults<Self::ItemResult>);
     /// The result of an item that the node did not answer.
     fn failed_item(status: ItemStatus) -> Self::ItemResult;
+    fn status(result: &Self::ItemResult) -> ItemStatus;
     fn open(
         channel: Channel,
         requests: PipelineRequests<Self>,

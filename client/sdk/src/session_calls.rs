@@ -1,21 +1,28 @@
 //! The calls that a gateway makes for its connections: claims, look-ups, releases, acknowledgements and
 //! fetches. Those of all connections are sent in batches.
 
-use std::time::Duration;
+mod pending_claim;
+
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use switchboard_api::v1::{
-    FetchRequest, FetchResponse, ItemStatus, Read, ack_request, ack_response, claim_request,
-    claim_response, locate_response, release_request, release_response,
+    FetchRequest, FetchResponse, ItemStatus, Read, SessionInfo, ack_request, ack_response,
+    claim_request, claim_response, locate_response, release_request, release_response,
 };
+use switchboard_engine::planted::PlantedBug;
 use tokio::{sync::Semaphore, time::sleep};
 use tokio_util::sync::CancellationToken;
 
+pub use self::pending_claim::PendingClaim;
 pub use crate::request_batcher::{BatchQueueFull, RequestBatcher};
 use crate::{
     Client, Error,
-    limits::{BATCH_QUEUE_MAX, FETCHES_IN_FLIGHT_MAX, RELEASE_ATTEMPTS_MAX, RELEASE_RETRY_PAUSE},
+    limits::{BATCH_QUEUE_MAX, CLAIM_SEARCHES_MAX, FETCHES_IN_FLIGHT_MAX},
 };
+
+/// A gateway gives up the releases of its sessions.
+const RELEASE_GIVEN_UP: PlantedBug = PlantedBug("release-given-up");
 
 /// A claim of a device's session for an incarnation of a gateway.
 #[derive(Clone, Debug)]
@@ -44,6 +51,10 @@ pub struct SessionCalls {
     /// acks.
     pub waiting_acks: RequestBatcher<ack_request::Item, ItemStatus>,
     fetches: Semaphore,
+    /// Bounds the unanswered claims whose sessions are looked for.
+    claim_searches: Arc<Semaphore>,
+    client: Client,
+    stop: CancellationToken,
 }
 
 impl SessionCalls {
@@ -65,7 +76,54 @@ impl SessionCalls {
             acks: start_acks(Duration::ZERO),
             waiting_acks: start_acks(ack_wait_max),
             fetches: Semaphore::new(FETCHES_IN_FLIGHT_MAX),
+            claim_searches: Arc::new(Semaphore::new(CLAIM_SEARCHES_MAX)),
+            client: client.clone(),
+            stop: stop.clone(),
         }
+    }
+
+    /// Releases a session, and goes on through any outage. Returns OK, or FENCED if the session had
+    /// ended already.
+    ///
+    /// # Errors
+    /// `Rejected` if the store refuses the call, or if the batches have been stopped.
+    pub async fn release(&self, session: release_request::Item) -> Result<ItemStatus, Error> {
+        if RELEASE_GIVEN_UP.is_planted() {
+            return Ok(ItemStatus::Unavailable);
+        }
+        let mut backoff = self.client.core().backoff();
+        loop {
+            match self.releases.call(session.clone()).await {
+                Ok(status) if !is_unanswered(status) => return Ok(status),
+                Err(error) if error.is_rejected() => return Err(error),
+                _ => sleep(backoff.next()).await,
+            }
+        }
+    }
+
+    /// Releases the session of a connection whose epoch is unknown. `connection` is the gateway's id,
+    /// its incarnation and the connection's id. Returns whether there was such a session.
+    pub(crate) async fn release_unknown_session(
+        &self,
+        user: &Bytes,
+        connection: (u32, u64, u64),
+    ) -> bool {
+        let mut backoff = self.client.core().backoff();
+        let sessions = loop {
+            match self.look_ups.call(user.clone()).await {
+                Ok(located) if !is_unanswered(located.status()) => break located.sessions,
+                Err(error) if error.is_rejected() => return false,
+                _ => sleep(backoff.next()).await,
+            }
+        };
+        let is_own =
+            |it: &SessionInfo| (it.gateway_id, it.incarnation, it.connection_id) == connection;
+        let Some(SessionInfo { device, epoch, .. }) = sessions.into_iter().find(is_own) else {
+            return false;
+        };
+        // The store that has just answered refuses this only if the client has stopped.
+        let _ = self.release(release_request::Item { device, epoch }).await;
+        true
     }
 
     /// Like [`Client::fetch`], but waits while the lane has too many fetches in flight.
@@ -131,39 +189,7 @@ async fn send_releases(
     client: Client,
     items: Vec<release_request::Item>,
 ) -> Result<Vec<ItemStatus>, Error> {
-    let mut statuses = vec![ItemStatus::Unavailable; items.len()];
-    let mut remaining: Vec<_> = (0..).zip(items).collect();
-    for attempt in 1..=RELEASE_ATTEMPTS_MAX {
-        let items = remaining.iter().map(|(_, item)| item.clone()).collect();
-        let results = match client.release(items).await {
-            Ok(results) => results,
-            Err(error) if attempt == 1 => return Err(error),
-            Err(_) => break,
-        };
-        remaining = items_to_retry(remaining, &results, &mut statuses);
-        if remaining.is_empty() || attempt == RELEASE_ATTEMPTS_MAX {
-            break;
-        }
-        sleep(RELEASE_RETRY_PAUSE).await;
-    }
-    Ok(statuses)
-}
-
-/// A release with its position in the batch.
-type NumberedRelease = (usize, release_request::Item);
-
-/// Records the statuses of releases, and returns the releases that the store could not process.
-/// FENCED is final: a newer session exists.
-fn items_to_retry(
-    mut items: Vec<NumberedRelease>,
-    results: &[release_response::Result],
-    statuses: &mut [ItemStatus],
-) -> Vec<NumberedRelease> {
-    for ((position, _), result) in items.iter().zip(results) {
-        statuses[*position] = result.status();
-    }
-    items.retain(|(position, _)| is_unanswered(statuses[*position]));
-    items
+    Ok(client.release(items).await?.iter().map(release_response::Result::status).collect())
 }
 
 async fn send_acks(
@@ -173,23 +199,4 @@ async fn send_acks(
 ) -> Result<Vec<ItemStatus>, Error> {
     let results = client.ack_within(items, wait_max).await?;
     Ok(results.iter().map(ack_response::Result::status).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_release_that_was_refused_or_not_answered_is_repeated() {
-        let item = |epoch| release_request::Item { device: None, epoch };
-        let answers =
-            [ItemStatus::Ok, ItemStatus::Unavailable, ItemStatus::Fenced, ItemStatus::Overloaded];
-        let result = |status: ItemStatus| release_response::Result { status: status.into() };
-        let mut statuses = [ItemStatus::Unavailable; 5];
-        let items = (0..5).map(|n| (n, item(n as u64))).collect();
-        let remaining = items_to_retry(items, &answers.map(result), &mut statuses);
-        assert_eq!(remaining, [(1, item(1)), (3, item(3)), (4, item(4))]);
-        assert!(items_to_retry(remaining, &[result(ItemStatus::Ok); 3], &mut statuses).is_empty());
-        assert_eq!((statuses[1], statuses[2]), (ItemStatus::Ok, ItemStatus::Fenced));
-    }
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use parking_lot::Mutex;
 use switchboard_api::v1::{
     GatewayInfo, WatchGatewaysRequest, WatchRequest, WatchResponse, register_request::Kind,
+    watch_response::Change,
 };
 use switchboard_transport::open_stream;
 use tokio::{
@@ -54,16 +55,24 @@ async fn keep_watching_sessions(
     let watching = async {
         let mut request = request;
         let mut backoff = core.backoff();
+        // A resume version is valid at one node only, so the watch stays with its node until that
+        // ends a stream with an error.
+        let mut failures = 0;
+        let mut last_address = None;
+        let mut has_gap = false;
         loop {
-            // A resume version is valid at one node only, so stay with the same node while it is
-            // reachable.
             let routes = core.routes();
             let node = match request.users.first() {
-                Some(user) => routes.for_user(user, 0).clone(),
-                None => routes.any(0).clone(),
+                Some(user) => routes.for_user(user, failures).clone(),
+                None => routes.any(failures).clone(),
             };
+            // A node of release 0.5.0 could take the version of another node for one of its own.
+            let address = node.health.address().to_owned();
+            if last_address.replace(address.clone()).is_some_and(|last| last != address) {
+                has_gap |= std::mem::take(&mut request.resume_version) != 0;
+            }
             let version_before = request.resume_version;
-            match watch_sessions_at(&core, &node, &mut request, &sender).await {
+            match watch_sessions_at(&core, &node, &mut request, &mut has_gap, &sender).await {
                 Ok(()) => {}
                 Err(status) => {
                     let error = error::from_status(&status);
@@ -71,10 +80,11 @@ async fn keep_watching_sessions(
                         let _ = sender.send(Err(error)).await;
                         return;
                     }
+                    failures += 1;
                     debug!(node = node.health.address(), %status, "session watch ended");
                 }
             }
-            if request.resume_version > version_before {
+            if request.resume_version != version_before {
                 backoff.reset();
             }
             sleep(backoff.next()).await;
@@ -90,6 +100,7 @@ async fn watch_sessions_at(
     core: &ClientCore,
     node: &NodeClient,
     request: &mut WatchRequest,
+    has_gap: &mut bool,
     sender: &mpsc::Sender<Result<WatchResponse, Error>>,
 ) -> Result<(), Status> {
     let mut client = node.sessions();
@@ -97,8 +108,12 @@ async fn watch_sessions_at(
     let mut stream = open_stream(core.options.stall_timeout, opening).await?;
     while let Some(event) = stream.message().await? {
         request.resume_version = event.version;
-        if sender.send(Ok(event)).await.is_err() {
-            return Ok(());
+        let change = Change::Compacted.into();
+        let gap = WatchResponse { version: event.version, change, session: None };
+        for event in [event].into_iter().chain(std::mem::take(has_gap).then_some(gap)) {
+            if sender.send(Ok(event)).await.is_err() {
+                return Ok(());
+            }
         }
     }
     Ok(())

@@ -4,6 +4,8 @@
 //! A request is repeated if its refusal says that nothing happened. If there is no answer, the
 //! outcome is unknown. In this case only an enqueue is repeated, with the same message id, as
 //! devices do.
+//!
+//! Every second client lets the nodes hold and repeat its writes. Its answers then say less.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,12 +15,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use switchboard_api::rpc::HOLD_MS_HEADER;
 use switchboard_api::v1::{
     self, DeviceRef, ItemStatus, Read, SessionInfo, mailbox_service_client::MailboxServiceClient,
     session_service_client::SessionServiceClient,
 };
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
 use tonic_types::StatusExt as _;
 
 use crate::history::{ClientAction, ClientOutcome, History};
@@ -153,12 +156,14 @@ impl HistoryClient {
         let (started, mut is_unknown) = (Instant::now(), false);
         let outcome = loop {
             match self.attempt(user, &action).await {
+                AttemptResult::Done(outcome) if self.allows_holding() => {
+                    break allow_for_repeat(outcome);
+                }
                 AttemptResult::Done(outcome) => break outcome,
                 AttemptResult::NoEffect => {}
                 AttemptResult::Unknown if matches!(action, ClientAction::Enqueue { .. }) => {
                     is_unknown = true
                 }
-                // Repeating a claim would make a second claim.
                 AttemptResult::Unknown => break ClientOutcome::Unknown,
             }
             if started.elapsed() >= OPERATION_TIMEOUT {
@@ -167,7 +172,9 @@ impl HistoryClient {
             self.pause().await;
         };
         match &outcome {
-            ClientOutcome::Claimed { epoch, .. } => self.epochs[user] = *epoch,
+            ClientOutcome::Claimed { epoch, .. } | ClientOutcome::ClaimedWhileHeld { epoch } => {
+                self.epochs[user] = *epoch
+            }
             ClientOutcome::Fetched { messages } => {
                 self.fetched[user] = messages.last().map_or(0, |(seq, _)| *seq);
             }
@@ -216,6 +223,18 @@ impl HistoryClient {
         }
     }
 
+    fn allows_holding(&self) -> bool {
+        self.id.is_multiple_of(2)
+    }
+
+    fn limit_holding<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if !self.allows_holding() {
+            request.metadata_mut().insert(HOLD_MS_HEADER, 0.into());
+        }
+        request
+    }
+
     /// The primary device of a user of this round.
     fn device(&self, user: usize) -> DeviceRef {
         let user = format!("user-{}-{user}", self.round.number).into();
@@ -233,7 +252,7 @@ impl HistoryClient {
         };
         let request = v1::EnqueueRequest { items: vec![item] };
         let mut mailboxes = self.nodes[node].mailboxes.clone();
-        let answer = await_response(mailboxes.enqueue(request)).await;
+        let answer = await_response(mailboxes.enqueue(self.limit_holding(request))).await;
         item_result(
             answer,
             |response| response.results,
@@ -258,7 +277,7 @@ impl HistoryClient {
         let ClaimingGateway { id: gateway_id, incarnation } = self.round.gateway;
         let request = v1::ClaimRequest { items: vec![item], gateway_id, incarnation };
         let mut sessions = self.nodes[node].sessions.clone();
-        let answer = await_response(sessions.claim(request)).await;
+        let answer = await_response(sessions.claim(self.limit_holding(request))).await;
         item_result(
             answer,
             |response| response.results,
@@ -273,7 +292,7 @@ impl HistoryClient {
         let item = v1::release_request::Item { device: Some(device), epoch };
         let request = v1::ReleaseRequest { items: vec![item] };
         let mut sessions = self.nodes[node].sessions.clone();
-        let answer = await_response(sessions.release(request)).await;
+        let answer = await_response(sessions.release(self.limit_holding(request))).await;
         item_result(
             answer,
             |response| response.results,
@@ -295,7 +314,7 @@ impl HistoryClient {
             v1::ack_request::Item { device: Some(device), epoch, up_to_seq, seqs: Vec::new() };
         let request = v1::AckRequest { items: vec![item], ..Default::default() };
         let mut mailboxes = self.nodes[node].mailboxes.clone();
-        let answer = await_response(mailboxes.ack(request)).await;
+        let answer = await_response(mailboxes.ack(self.limit_holding(request))).await;
         item_result(
             answer,
             |response| response.results,
@@ -360,6 +379,17 @@ impl HistoryClient {
                 (result.status(), ClientOutcome::Stat { messages, tail })
             },
         ))
+    }
+}
+
+/// Keeps of an answer what is also true if it is that of a repeat.
+fn allow_for_repeat(outcome: ClientOutcome) -> ClientOutcome {
+    match outcome {
+        ClientOutcome::Claimed { epoch, .. } => ClientOutcome::ClaimedWhileHeld { epoch },
+        ClientOutcome::Released { fenced: true } | ClientOutcome::AckFenced => {
+            ClientOutcome::FencedWhileHeld
+        }
+        other => other,
     }
 }
 

@@ -58,6 +58,14 @@ pub enum ClientOutcome {
         /// The highest seq in the mailbox; 0 if it is empty.
         tail: u64,
     },
+    /// The claim succeeded. The node may have repeated it, so the totals can be those of a later moment.
+    ClaimedWhileHeld {
+        /// Epoch of the session.
+        epoch: u64,
+    },
+    /// The session of a release or an ack has ended. The node may have repeated the call, so an earlier
+    /// attempt can have taken effect.
+    FencedWhileHeld,
     /// The release was processed.
     Released {
         /// True if the session had another epoch or did not exist.
@@ -175,7 +183,10 @@ impl History {
             match (&operation.action, &operation.outcome) {
                 (
                     ClientAction::Claim { connection },
-                    Some(ClientOutcome::Claimed { epoch, .. }),
+                    Some(
+                        ClientOutcome::Claimed { epoch, .. }
+                        | ClientOutcome::ClaimedWhileHeld { epoch },
+                    ),
                 ) => {
                     epochs.insert(*connection, *epoch);
                 }

@@ -9,8 +9,8 @@ use switchboard_engine::{GroupId, LogId, log::Log};
 use tokio::sync::{Mutex, oneshot, watch};
 
 use super::GroupRaft;
-use super::cut_off::CutOffSignal;
 use super::types::{EntryData, EntryResponder, TypeConfig};
+use crate::cut_off::CutOffSignal;
 use crate::propose::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
 
 /// Writes entries to one group.

@@ -1,9 +1,10 @@
 //! Decides which commands a replica accepts while disks are almost full.
 //!
 //! The log keeps a reserve of disk space, and reports when all other space is used up. Once no
-//! majority of a group has other space, its leader refuses commands that store more data: messages,
-//! sessions and values. Commands that free space, such as acks, purges and the end of sessions,
-//! still fit into the reserve, and so does a checkpoint.
+//! majority of a group has other space, its leader refuses commands that store more data, such as
+//! messages and values. Commands that free space, such as acks, purges and the end of sessions,
+//! still fit into the reserve, and so does a checkpoint. So do the logins and receipts without which
+//! no device could acknowledge a message.
 //!
 //! Once its own disk has no room for another segment, a leader refuses every command, and a follower
 //! refuses entries. The follower's leader sends them again later. A full node therefore delays its
@@ -11,10 +12,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use switchboard_engine::Command;
-use switchboard_engine::log::{Log, SpaceLevel};
+use switchboard_engine::log::{Log, Space, SpaceLevel};
+use switchboard_engine::{ClaimWithToken, Command, DeviceId, MessageKind};
 
-use crate::limits::SEGMENT_BYTES_MIN;
+use crate::limits::{LOGIN_RESERVE_BYTES_MAX, SEGMENT_BYTES_MIN};
 use crate::planted_bugs;
 
 /// This node's disk at one moment.
@@ -72,6 +73,33 @@ impl DiskAdmission {
     }
 }
 
+/// True if a command that stores data may use what is left of the reserve.
+///
+/// Any login may use the first quarter. A device for which messages wait may use the first half.
+/// The rest is kept for acks and their receipts.
+pub(crate) fn may_use_reserve(
+    command: &Command,
+    space: impl FnOnce() -> Space,
+    has_messages: impl FnOnce(&DeviceId) -> bool,
+) -> bool {
+    let message = match command {
+        Command::Claim(claim) | Command::ClaimWithToken(ClaimWithToken { claim, .. }) => {
+            let Space { free_bytes, reserve_bytes, level } = space();
+            let used_bytes = reserve_bytes.saturating_sub(free_bytes);
+            // With ample space here, it is the followers whose reserve is in use.
+            let is_hardly_used = level == SpaceLevel::Reserve
+                && used_bytes <= LOGIN_RESERVE_BYTES_MAX.min(reserve_bytes / 4);
+            return is_hardly_used
+                || (used_bytes <= reserve_bytes / 2 && has_messages(&claim.device));
+        }
+        Command::Enqueue(message) => message,
+        Command::EnqueueForDevices(command) => &command.enqueue,
+        Command::EnqueueFromUser(command) => &command.enqueue,
+        _ => return false,
+    };
+    message.kind == MessageKind::Receipt
+}
+
 #[cfg(test)]
 mod tests {
     use switchboard_engine::DeviceId;
@@ -99,5 +127,25 @@ mod tests {
         assert!(!admission.accepts(&[release()]));
         let admission = DiskAdmission::new(SpaceLevel::Ample);
         assert!(admission.accepts(&[release()]));
+    }
+
+    #[test]
+    fn logins_leave_half_of_the_reserve_and_recipients_get_in_longest() {
+        let claim = Command::Claim(Claim {
+            device: DeviceId::new("alice", 1),
+            gateway_id: 1,
+            incarnation: 1,
+            connection_id: 1,
+            push_token: bytes::Bytes::new(),
+        });
+        let logs_in = |free_mib: u64, has_messages| {
+            let level = SpaceLevel::Reserve;
+            let space = Space { free_bytes: free_mib << 20, reserve_bytes: 256 << 20, level };
+            may_use_reserve(&claim, || space, |_| has_messages)
+        };
+        assert!(logs_in(192, false));
+        assert!(!logs_in(191, false));
+        assert!(logs_in(128, true));
+        assert!(!logs_in(127, true));
     }
 }

@@ -12,7 +12,7 @@ use tonic::Status;
 use crate::{admin::Admin, placement::Placement};
 
 rpc_table! {
-    |admin: Admin, caller, request|
+    |admin: Admin, caller, request, waited|
 
     // Nodes and shards.
     ClusterService::Status for [Operator] {

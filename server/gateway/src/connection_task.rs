@@ -150,6 +150,8 @@ impl ConnectionTask {
         // write.
         if has_missed_messages || (releases && !self.gateway().drain.is_shutting_down()) {
             self.registration.release(has_missed_messages);
+        } else if applies_acks && !self.gateway().drain.is_shutting_down() {
+            self.registration.release_later();
         }
     }
 

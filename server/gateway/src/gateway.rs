@@ -2,8 +2,8 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use switchboard_api::v1::{DeviceRef, ItemStatus, SessionInfo};
-use switchboard_process::tasks::spawn_tracked;
+use switchboard_api::v1::{DeviceRef, SessionInfo};
+use switchboard_process::tasks::{spawn, spawn_tracked};
 use switchboard_sdk::{Alarms, Client, Lease};
 use switchboard_transport::InProcessNetwork;
 use tokio::sync::{Notify, watch};
@@ -16,6 +16,7 @@ use crate::{
     config::GatewayConfig,
     connection::{ConnectionEvent, ConnectionHandle, ConnectionTable},
     files::FileService,
+    limits::{REDIRECTED_RELEASE_DELAY, RELEASE_AT_SHUTDOWN_MAX},
     metrics::GatewayMetrics,
     route::ChatStreams,
     sessions::{
@@ -190,31 +191,33 @@ impl RegisteredConnection {
     ///
     /// Does not wait, so that the caller can free the socket at once.
     pub(crate) fn release(self, has_missed_messages: bool) {
-        let (gateway, handle) = (self.gateway.clone(), &self.handle);
-        let session = handle.release_item();
-        let has_missed = handle.close() || has_missed_messages;
-        let (reports, device) = (gateway.reports.clone(), handle.device_ref());
-        // The reports are sent after the release, because until then the device counts as
-        // connected.
-        let done = move |status: ItemStatus| {
-            // A status other than OK means that the device has reconnected, or that its session has
-            // not ended yet.
-            if status == ItemStatus::Ok {
-                reports.report_connection(false, || device.clone());
-            }
-            if has_missed {
-                reports.report_missed_messages(device);
-            }
+        let session = self.handle.release_item();
+        let has_missed = self.handle.close() || has_missed_messages;
+        let missing_device = has_missed.then(|| self.handle.device_ref());
+        let gateway = self.gateway.clone();
+        drop(self);
+        let released = gateway.store.release(session);
+        let Some(device) = missing_device else {
+            spawn(released);
+            return;
         };
-        if !has_missed {
-            return gateway.store.try_release(session, done);
-        }
-        // Without the release, the device would count as connected, and no chat would wake it up.
-        // So this release waits while the queue is full.
-        let store = gateway.store.clone();
+        // Until the release, the device counts as connected, and no chat would wake it up.
+        let reports = gateway.reports.clone();
+        let reported = spawn(async move {
+            released.await;
+            reports.report_missed_messages(device);
+        });
         spawn_tracked(&gateway.tasks, async move {
-            store.release(session, done).await;
-            drop(self);
+            let _ = tokio::time::timeout(RELEASE_AT_SHUTDOWN_MAX, reported).await;
+        });
+    }
+
+    /// Releases the session of a redirected device, unless the device has replaced it meanwhile.
+    pub(crate) fn release_later(self) {
+        let released = self.gateway.store.release(self.handle.release_item());
+        spawn(async move {
+            tokio::time::sleep(REDIRECTED_RELEASE_DELAY).await;
+            released.await;
         });
     }
 }
@@ -306,15 +309,13 @@ pub(crate) mod tests {
         let ids = [&missed, &read].map(|connection| connection.handle.connection_id);
         // The queue fills up, because the batcher cannot run until this test yields.
         for _ in 0..switchboard_sdk::session_calls::SessionCalls::QUEUED_MAX {
-            gateway.store.try_release(missed.handle.release_item(), |_| {});
+            gateway.store.try_release(missed.handle.release_item());
         }
+        let tasks_before = gateway.tasks.len();
         missed.release(true);
         read.release(false);
-        let is_registered = || ids.map(|id| gateway.connections.get(id).is_some());
-        assert_eq!(is_registered(), [true, false], "the first release waits");
-        while is_registered()[0] {
-            tokio::task::yield_now().await;
-        }
+        assert_eq!(ids.map(|id| gateway.connections.get(id).is_some()), [false, false]);
+        assert_eq!(gateway.tasks.len(), tasks_before + 1, "a shutdown waits for the first release");
     }
 
     #[test]

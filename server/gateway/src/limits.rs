@@ -371,10 +371,14 @@ pub(crate) const CELL_RECEIPT_BATCHES_MAX: usize = 256;
 /// Maximum number of messages that are exempt from [`MAILBOX_ACKS_PENDING_MAX`] because their
 /// receipts wait for another cell. A mailbox holds fewer by default.
 pub(crate) const CELL_RECEIPTS_WAITING_MAX: usize = 65_536;
-/// How long a failed claim is retried, in case its shard is moving to another cell.
-pub(crate) const CELL_MOVE_WAIT_MAX: Duration = Duration::from_millis(800);
-/// The pause between retries of a claim during [`CELL_MOVE_WAIT_MAX`].
-pub(crate) const CELL_MOVE_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a failed claim is retried, in case its shard elects a leader or moves to another cell.
+pub(crate) const CLAIM_WAIT_MAX: Duration = Duration::from_millis(1_500);
+/// The pause between retries of a claim during [`CLAIM_WAIT_MAX`].
+pub(crate) const CLAIM_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The session of a redirected device is released after this time.
+pub(crate) const REDIRECTED_RELEASE_DELAY: Duration = Duration::from_secs(5);
+/// How long a shutdown waits for the release of a device that has to be woken up.
+pub(crate) const RELEASE_AT_SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
 // Signals. A signal that exceeds a bound is dropped.
 

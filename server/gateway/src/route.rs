@@ -131,7 +131,7 @@ impl ChatStreams {
         self.streams.read().iter().any(|stream| stream.wants_connection_reports())
     }
 
-    /// Reports connects and disconnects to a chat process that has asked for them. Empties
+    /// Reports waits for keys to a chat process that has asked for them. Empties
     /// `changes`, or returns false if the process cannot take the reports now. All reports go to
     /// the same process as long as it lives, so they keep their order.
     pub(crate) fn report_connection_changes(&self, changes: &mut Vec<ConnectionChange>) -> bool {

@@ -7,20 +7,18 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use switchboard_api::{
     limits::{BUDGET_REFILL_NS, USER_BYTES_MAX},
-    v1::{
-        self, AccessEntry, AccessPolicy, Budget, ItemStatus, change_access_request::Item,
-        change_access_response,
-    },
+    v1::{self, AccessEntry, AccessPolicy, Budget, ItemStatus, change_access_request::Item},
     validate,
 };
 use switchboard_node::hex;
+use switchboard_node::{Destination::UserLeader, HoldRule};
 
 use crate::{
     ApiResult, HttpApi,
     limits::API_PAIRS_MAX,
     problem::ProblemDetails,
     request::{ApiRequest, FlatObject, insert_user, required_bytes, with_whole_numbers},
-    users::ask_leader,
+    users::{PATIENCE, ask_leader},
 };
 
 pub(crate) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
@@ -28,8 +26,9 @@ pub(crate) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
     let after_user = request.cursor(1..=USER_BYTES_MAX)?.unwrap_or_default();
     api.store.replicas.check_format_supports_access()?;
     let request = v1::GetAccessRequest { user: user.clone(), after_user };
-    let (store, leader) = (&api.store, api.store.leaders.node_for_user(&user)?);
-    let page = store.forwarder.ask_node(leader, request, |it| store.answer_here(it)).await?;
+    let store = &*api.store;
+    let page = store.forwarder.hold(UserLeader(&user), request, HoldRule::REPEAT, PATIENCE, store);
+    let page = page.await?;
     let budgets = (0..).zip(&page.debts_ns).filter_map(|(index, debt_ns)| {
         let name = Budget::try_from(index).ok()?.as_str_name().to_lowercase();
         Some((name, debt_ns.div_ceil(BUDGET_REFILL_NS / 100).into()))
@@ -82,9 +81,8 @@ pub(crate) async fn change_settings(api: Arc<HttpApi>, request: ApiRequest) -> A
     let policy = policy.map(|_| item.policy().as_str_name());
     let (caller, user) = (request.caller.describe(&store.replicas), user.escape_ascii());
     tracing::info!(caller, %user, policy, budget_factor, "request to change settings of a user");
-    let is_answer = |it: &change_access_response::Result| it.status() != ItemStatus::Unavailable;
     let request = v1::ChangeAccessRequest { items: vec![item] };
-    match ask_leader(store, request, is_answer).await?.status() {
+    match ask_leader(store, request).await?.status() {
         ItemStatus::Ok => Ok(json!({})),
         status => Err(ProblemDetails::from_access_status(status)),
     }
@@ -160,7 +158,7 @@ pub(crate) async fn change_pairs(api: Arc<HttpApi>, request: ApiRequest) -> ApiR
     let caller = request.caller.describe(&api.store.replicas);
     tracing::info!(caller, pairs = problems.len(), "request to change access lists");
     let (store, request) = (&api.store, v1::ChangeAccessRequest { items });
-    let changed = store.batches.answer_by_leaders(request, &**store).await?;
+    let changed = store.answer_by_leaders(request, PATIENCE).await?;
     for (index, result) in pair_of_item.into_iter().zip(changed.results) {
         if result.status() != ItemStatus::Ok {
             problems[index] = Some(ProblemDetails::from_access_status(result.status()));

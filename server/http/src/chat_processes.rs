@@ -66,8 +66,9 @@ async fn enqueue(
         body,
         device_list_version: message.device_list_version,
     };
-    let stored =
-        store.mailboxes.clone().enqueue(EnqueueRequest { items: vec![item] }, false).await?;
+    let stored = store
+        .answer_by_leaders(EnqueueRequest { items: vec![item] }, crate::users::PATIENCE)
+        .await?;
     Ok(stored.results.into_iter().next())
 }
 

@@ -29,7 +29,7 @@ use axum::{
     Json, Router,
     body::Body,
     extract::Request,
-    http::{Method, header},
+    http::{HeaderValue, Method, header},
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, on},
 };
@@ -37,8 +37,10 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
 use serde_json::Value;
 use switchboard_messaging::Messaging;
-use switchboard_node::{Replicas, Scope, Values, check_api_key, may_lack_api_key};
-use switchboard_process::Shutdown;
+use switchboard_node::{
+    NodeHealth, Replicas, Scope, Values, check_api_key, limits::RETRY_AFTER, may_lack_api_key,
+};
+use switchboard_process::{Shutdown, grpc::out_of_service};
 use tokio::{sync::Semaphore, time::timeout};
 
 use self::{
@@ -72,6 +74,7 @@ pub struct HttpApi {
 /// Checks the caller and the size of every request, and bounds their number and time.
 struct RequestGuard {
     replicas: Arc<Replicas>,
+    health: Arc<NodeHealth>,
     shutdown: Shutdown,
     wrong_keys: WrongKeyCounter,
     local_access: LocalAccess,
@@ -93,6 +96,7 @@ pub fn http_router(
     });
     let guard = Arc::new(RequestGuard {
         replicas: store.replicas.clone(),
+        health: store.health.clone(),
         shutdown: store.shutdown.clone(),
         wrong_keys: WrongKeyCounter::default(),
         local_access,
@@ -103,9 +107,9 @@ pub fn http_router(
     let mut router = Router::new()
         .route("/v1/openapi.json", on(MethodFilter::GET, openapi))
         .route("/v1/{*path}", axum::routing::any(unknown_route));
-    for route in
-        BACK_END_ROUTES.iter().map(|route| route.bind(&api)).chain(further_routes).map(Arc::new)
-    {
+    let for_clients =
+        |route: &Route<HttpApi>| BoundRoute { needs_service: true, ..route.bind(&api) };
+    for route in BACK_END_ROUTES.iter().map(for_clients).chain(further_routes).map(Arc::new) {
         let (guard, served) = (guard.clone(), route.clone());
         let serve = move |request| guard.clone().serve(served.clone(), request);
         let method = MethodFilter::try_from(route.method.clone()).unwrap_or(MethodFilter::GET);
@@ -127,13 +131,17 @@ impl RequestGuard {
         let answer = self.answer(&route, request).await;
         metrics::histogram!("switchboard_store_http_api_seconds", "route" => route.path)
             .record(started.elapsed());
-        match answer {
+        let mut response = match answer {
             Ok(json) => Json(json).into_response(),
             Err(problem) => {
                 problem.count(route.path);
                 problem.into_response()
             }
+        };
+        if route.needs_service && self.health.explain_outage().is_some() {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
+        response
     }
 
     async fn answer(&self, route: &BoundRoute, request: Request) -> ApiResult {
@@ -161,10 +169,18 @@ impl RequestGuard {
             request.parameters([])?;
         }
         request.refuse_unused_body(&route.method)?;
-        let answer = (route.answer)(request);
-        timeout(limits::API_ANSWER_TIMEOUT, answer)
-            .await
-            .unwrap_or_else(|_| Err(ProblemDetails::timeout()))
+        if let Some(reason) = self.health.explain_outage().filter(|_| route.needs_service) {
+            return Err(out_of_service(&reason, Some(RETRY_AFTER)).into());
+        }
+        tokio::select! {
+            biased;
+            answer = timeout(limits::API_ANSWER_TIMEOUT, (route.answer)(request)) => {
+                answer.unwrap_or_else(|_| Err(ProblemDetails::timeout()))
+            }
+            reason = self.health.wait_for_outage(), if route.needs_service => {
+                Err(out_of_service(&reason, None).into())
+            }
+        }
     }
 
     /// Checks the request's API key.

@@ -26,14 +26,14 @@ pub(crate) const REPORT_SHARDS_IN_FLIGHT_MAX: usize = 4;
 pub const API_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answer to a request may take after the body has arrived.
 pub const API_ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the revocation or erasure of a user is repeated while no leader answers. An election
+/// How long a request for sessions or mailboxes is held while no leader answers. An election
 /// takes about a second, and a machine that loses its network is noticed after three seconds.
-pub const API_REPEAT_MAX: Duration = Duration::from_secs(9);
+pub const API_HOLD_MAX: Duration = Duration::from_secs(9);
 /// Only this many requests with an invalid API key get a detailed error each second. The rest get
 /// an error that says that there were too many wrong keys.
 pub const WRONG_KEYS_PER_S: u32 = 10;
 
 const _: () = assert!(
-    API_REPEAT_MAX.as_millis() + REVOCATION_WAIT_MAX.as_millis() < API_ANSWER_TIMEOUT.as_millis()
+    API_HOLD_MAX.as_millis() + REVOCATION_WAIT_MAX.as_millis() < API_ANSWER_TIMEOUT.as_millis()
 );
 const _: () = assert!(2 * ROUTE_TIMEOUT.as_millis() < API_ANSWER_TIMEOUT.as_millis());

@@ -74,7 +74,7 @@ pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let locate = v1::LocateRequest { users: vec![to], read: v1::Read::Lease.into() };
     let (status, located) = tokio::join!(
         send_through_chat(&api.store, message.clone()),
-        api.store.locator.locate_users(locate)
+        api.store.locator.locate_users(locate, crate::users::PATIENCE)
     );
     let is_online = located.into_response().results.iter().any(|user| !user.sessions.is_empty());
     let is_duplicate = status? == ItemStatus::Duplicate;

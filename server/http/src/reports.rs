@@ -12,6 +12,7 @@ use switchboard_api::{
     v1::{self, ItemStatus, Report, ReportedMessage},
 };
 use switchboard_messaging::list_reports_of_shard;
+use switchboard_node::{Destination::UserLeader, HoldRule};
 use switchboard_node::{errors, hex};
 use uuid::Uuid;
 
@@ -20,6 +21,7 @@ use crate::{
     limits::REPORT_SHARDS_IN_FLIGHT_MAX,
     problem::ProblemDetails,
     request::{ApiRequest, insert_bytes},
+    users::PATIENCE,
 };
 
 /// The order is by shard, reporter and id. A cursor is the id and the reporter of a page's last
@@ -93,11 +95,13 @@ fn uuid_json(id: &[u8]) -> Value {
 pub(crate) async fn remove(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let (store, reporter, id) = (&api.store, request.user()?, request.report_id()?);
     store.replicas.check_format_supports_access()?;
-    let (caller, leader) =
-        (request.caller.describe(&store.replicas), store.leaders.node_for_user(&reporter)?);
+    let caller = request.caller.describe(&store.replicas);
     tracing::info!(caller, report = %id, "request to remove a report");
-    let request = v1::RemoveReportRequest { reporter, id: id.as_bytes().to_vec().into() };
-    match store.forwarder.ask_node(leader, request, |it| store.answer_here(it)).await?.status() {
+    let request =
+        v1::RemoveReportRequest { reporter: reporter.clone(), id: id.as_bytes().to_vec().into() };
+    let removed =
+        store.forwarder.hold(UserLeader(&reporter), request, HoldRule::ONCE, PATIENCE, &**store);
+    match removed.await?.status() {
         ItemStatus::Ok => Ok(json!({})),
         status => Err(ProblemDetails::from_item_status(status)),
     }

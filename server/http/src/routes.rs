@@ -25,6 +25,8 @@ pub struct BoundRoute {
     pub(crate) method: Method,
     pub(crate) path: &'static str,
     pub(crate) scope: Scope,
+    /// True if a node that is out of service refuses the route, and lets go of its caller.
+    pub(crate) needs_service: bool,
     pub(crate) answer: Box<dyn Fn(ApiRequest) -> BoxFuture<'static, ApiResult> + Send + Sync>,
 }
 
@@ -33,7 +35,13 @@ impl<S: Send + Sync + 'static> Route<S> {
     pub fn bind(&self, state: &Arc<S>) -> BoundRoute {
         let (state, answer) = (state.clone(), self.answer);
         let answer = Box::new(move |request| answer(state.clone(), request));
-        BoundRoute { method: self.method.clone(), path: self.path, scope: self.scope, answer }
+        BoundRoute {
+            method: self.method.clone(),
+            path: self.path,
+            scope: self.scope,
+            needs_service: false,
+            answer,
+        }
     }
 }
 

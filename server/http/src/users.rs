@@ -1,20 +1,17 @@
 //! `/v1/users/{user}` describes a user, revokes their logins, or erases a device or all their data.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use switchboard_api::{
     shard_of,
-    v1::{
-        self, DeviceRef, ItemStatus, erase_response, revoke_response, stat_request,
-        unregister_request,
-    },
+    v1::{self, DeviceRef, ItemStatus, stat_request, unregister_request},
     validate,
 };
 use switchboard_messaging::{BatchRequest, Messaging};
-use tokio::time::{Instant, sleep};
-use tonic::Code;
+use switchboard_node::{Destination::UserLeader, HoldRule, Reach};
+use switchboard_process::grpc::Patience;
 
 use crate::{
     ApiResult, HttpApi, limits,
@@ -27,7 +24,7 @@ use crate::{
 pub(crate) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let user = request.user()?;
     let locate = v1::LocateRequest { users: vec![user.clone()], read: v1::Read::Lease.into() };
-    let located = api.store.locator.locate_users(locate).await.into_response().results;
+    let located = api.store.locator.locate_users(locate, PATIENCE).await.into_response().results;
     let located = located.into_iter().next().unwrap_or_default();
     if located.status() != ItemStatus::Ok {
         return Err(ProblemDetails::from_item_status(located.status()));
@@ -37,7 +34,8 @@ pub(crate) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
         with_push_token: true,
     };
     let request = v1::StatRequest { items: located.devices.iter().map(item).collect() };
-    let mailboxes = api.store.batches.answer_by_replicas(request, &*api.store).await?.results;
+    let mailboxes =
+        api.store.answer_once(request, Reach::AnyReplica, Duration::ZERO).await?.results;
     let list = read_device_list(&api.store, &user).await?;
     let mut devices = Vec::with_capacity(mailboxes.len());
     for (device, mailbox) in located.devices.iter().zip(&mailboxes) {
@@ -81,9 +79,8 @@ pub(crate) async fn read_device_list(
     if store.replicas.check_format_supports_keys().is_err() {
         return Ok(v1::DevicesResponse::default());
     }
-    let (leader, request) =
-        (store.leaders.node_for_user(user)?, v1::DevicesRequest { user: user.clone() });
-    store.forwarder.ask_node(leader, request, |it| store.answer_here(it)).await
+    let request = v1::DevicesRequest { user: user.clone() };
+    store.forwarder.hold(UserLeader(user), request, HoldRule::REPEAT, PATIENCE, store).await
 }
 
 fn gateway_name(store: &Messaging, session: &v1::SessionInfo) -> Option<String> {
@@ -117,8 +114,7 @@ pub(crate) async fn remove_device(api: Arc<HttpApi>, request: ApiRequest) -> Api
     let device = request.device()?;
     let revoked = revoke_logins(&api, device.clone()).await?;
     let items = vec![unregister_request::Item { device: Some(device) }];
-    let is_answer = |it: &v1::unregister_response::Result| it.status() != ItemStatus::Unavailable;
-    match ask_leader(&api.store, v1::UnregisterRequest { items }, is_answer).await?.status() {
+    match ask_leader(&api.store, v1::UnregisterRequest { items }).await?.status() {
         ItemStatus::Ok => Ok(revoked),
         status => Err(ProblemDetails::from_item_status(status)),
     }
@@ -127,17 +123,16 @@ pub(crate) async fn remove_device(api: Arc<HttpApi>, request: ApiRequest) -> Api
 async fn revoke_logins(api: &HttpApi, to_revoke: DeviceRef) -> ApiResult {
     api.store.revocations.check_revocations_possible()?;
     let request = v1::RevokeRequest { devices: vec![to_revoke] };
-    // A non-zero `revoked_at_ms` means that the revocation was applied, even with `Unavailable`.
-    let is_answer = |result: &revoke_response::Result| {
-        result.status() != ItemStatus::Unavailable || result.revoked_at_ms > 0
-    };
-    let result = ask_leader(&api.store, request, is_answer).await?;
+    let result = ask_leader(&api.store, request).await?;
     match result.status() {
         ItemStatus::Ok => Ok(json!({
             "sessions": result.sessions,
             "revoked_at_ms": result.revoked_at_ms,
         })),
-        ItemStatus::Unavailable if is_answer(&result) => Err(ProblemDetails::still_connected()),
+        // The revocation was applied.
+        ItemStatus::Unavailable if result.revoked_at_ms > 0 => {
+            Err(ProblemDetails::still_connected())
+        }
         status => Err(ProblemDetails::from_item_status(status)),
     }
 }
@@ -147,40 +142,23 @@ pub(crate) async fn erase(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let user = request.user()?;
     api.store.revocations.check_revocations_possible()?;
     let request = v1::EraseRequest { users: vec![user] };
-    // `Unavailable` with `devices > 0` means that the user was erased but is still connected.
-    let is_answer = |result: &erase_response::Result| {
-        result.status() != ItemStatus::Unavailable || result.devices > 0
-    };
-    let result = ask_leader(&api.store, request, is_answer).await?;
+    let result = ask_leader(&api.store, request).await?;
     match result.status() {
         ItemStatus::Ok => Ok(json!({ "devices": result.devices, "messages": result.messages })),
-        ItemStatus::Unavailable if is_answer(&result) => Err(ProblemDetails::still_connected()),
+        // The user was erased.
+        ItemStatus::Unavailable if result.devices > 0 => Err(ProblemDetails::still_connected()),
         status => Err(ProblemDetails::from_item_status(status)),
     }
 }
 
-/// Sends a single-user request to the leader of the user's shard. If no leader answers, for example
-/// because it has just crashed, retries for up to [`limits::API_REPEAT_MAX`]. The request must
-/// therefore be safe to retry.
+/// How long a request waits for a leader.
+pub(crate) const PATIENCE: Patience = Patience::up_to(limits::API_HOLD_MAX);
+
+/// Has the only item of a request answered by the leader of its user's shard. It must be safe to repeat.
 pub(crate) async fn ask_leader<R: BatchRequest>(
     store: &Messaging,
     request: R,
-    is_answer: impl Fn(&R::ItemResult) -> bool,
 ) -> Result<R::ItemResult, ProblemDetails> {
-    let deadline = Instant::now() + limits::API_REPEAT_MAX;
-    loop {
-        let response = store.batches.answer_by_leaders(request.clone(), store).await;
-        let may_repeat = Instant::now() < deadline && !store.shutdown.is_triggered();
-        match response {
-            Ok(response) => {
-                let result = R::into_results(response).into_iter().next().unwrap_or_default();
-                if is_answer(&result) || !may_repeat {
-                    return Ok(result);
-                }
-            }
-            Err(status) if status.code() == Code::Unavailable && may_repeat => {}
-            Err(status) => return Err(status.into()),
-        }
-        sleep(limits::RETRY_AFTER).await;
-    }
+    let response = store.repeat_until_answered(request, PATIENCE).await?;
+    Ok(R::into_results(response).into_iter().next().unwrap_or_default())
 }

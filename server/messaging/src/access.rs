@@ -21,7 +21,7 @@ use switchboard_wire::encode_policy;
 use tonic::Status;
 
 use crate::{
-    batches::BatchRequest as _,
+    batch_request::BatchRequest as _,
     convert, errors,
     proposals::{propose_items, status_of},
     sessions::notices::GatewayNotices,

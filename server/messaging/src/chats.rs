@@ -13,8 +13,10 @@ use futures::stream;
 use parking_lot::Mutex;
 use prost::Message as _;
 use switchboard_api::v1::{
-    EnqueueRequest, EnqueueResponse, RouteRequest, StoredMessage,
-    chat_service_client::ChatServiceClient, enqueue_request::Item, route_response,
+    ConnectionChange, EnqueueRequest, EnqueueResponse, ReportConnectionsRequest, RouteRequest,
+    StoredMessage, chat_service_client::ChatServiceClient,
+    connection_event_service_client::ConnectionEventServiceClient, enqueue_request::Item,
+    route_response,
 };
 use switchboard_engine::GatewayKind;
 use switchboard_node::Replicas;
@@ -98,11 +100,8 @@ impl ChatProcesses {
     /// Picks the addresses of up to two live chat processes, in round-robin order to spread the
     /// load.
     pub fn choose_addresses(&self) -> Vec<String> {
-        let mut addresses: Vec<String> = self.replicas.read_meta(|meta| {
-            let live = meta.gateways().filter(|chat| chat.kind == GatewayKind::Chat && chat.live);
-            live.map(|chat| chat.address.clone()).collect()
-        });
-        self.channels.lock().retain(|address, _| addresses.contains(address));
+        let mut addresses =
+            Vec::from_iter(self.list_live().into_iter().map(|(_, address)| address));
         if !addresses.is_empty() {
             let first = self.next_process.fetch_add(1, Ordering::Relaxed) % addresses.len();
             addresses.rotate_left(first);
@@ -129,6 +128,27 @@ impl ChatProcesses {
         };
         let answer = timeout(limits::ROUTE_TIMEOUT, call).await;
         answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+    }
+
+    /// Waits until a chat process has posted the events to its webhook. Returns false if it has none.
+    /// The retries of a webhook may take minutes, so only the pings of the connection bound the wait.
+    pub(crate) async fn report_connections(
+        &self,
+        address: &str,
+        changes: Vec<ConnectionChange>,
+    ) -> Result<bool, Status> {
+        let mut chat = ConnectionEventServiceClient::new(self.get_or_open_channel(address)?);
+        Ok(chat.report(ReportConnectionsRequest { changes }).await?.into_inner().has_webhook)
+    }
+
+    /// The incarnation and the address of each live chat process. Closes the connections to all others.
+    pub(crate) fn list_live(&self) -> Vec<(u64, String)> {
+        let live: Vec<_> = self.replicas.read_meta(|meta| {
+            let live = meta.gateways().filter(|chat| chat.kind == GatewayKind::Chat && chat.live);
+            live.map(|chat| (chat.incarnation, chat.address.clone())).collect()
+        });
+        self.channels.lock().retain(|address, _| live.iter().any(|(_, live)| live == address));
+        live
     }
 
     fn get_or_open_channel(&self, address: &str) -> Result<Channel, Status> {

@@ -20,6 +20,15 @@ pub(crate) fn unreadable_message(replica: &Group, error: &dyn std::error::Error)
     status(Code::DataLoss, "UNREADABLE", format!("cannot read a message: {error}"), None)
 }
 
+pub(crate) fn purge_overtaken(waited: std::time::Duration) -> Status {
+    let message = format!(
+        "nothing was purged, because messages have arrived in the {} ms for which the call has \
+         waited for a leader: purge again to remove them too",
+        waited.as_millis()
+    );
+    status(Code::FailedPrecondition, "OVERTAKEN", message, None)
+}
+
 pub(crate) fn list_refused(error: &switchboard_api::signed_list::ListChangeError) -> Status {
     status(Code::InvalidArgument, "LIST_REFUSED", error.to_string(), None)
 }

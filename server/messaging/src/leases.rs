@@ -1,17 +1,18 @@
 //! Registers gateway and chat processes, renews their leases, and lists them.
 //!
-//! An expired lease ends the process's incarnation, which hides its sessions at once. `sweep.rs`
-//! removes them later.
+//! An expired lease ends the process's incarnation, which hides its sessions at once.
+//! `sessions/sweep.rs` releases them later.
 
 pub(crate) mod login_budget;
-mod sweep;
 pub(crate) mod table;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_engine::{Command, EndIncarnation, GatewayInfo, MetaState, RegisterGateway, Reply};
-use switchboard_node::{Replicas, StreamSender, end_with_shutdown_error, fit_processes};
+use switchboard_node::{
+    Replicas, StreamSender, end_with_error, end_with_shutdown_error, fit_processes,
+};
 use switchboard_raft::Consistency;
 use switchboard_service::Shutdown;
 use tokio::time::Instant;
@@ -120,7 +121,7 @@ impl Leases {
     }
 
     /// Streams the list of live processes of the requested kind: first immediately, then whenever a
-    /// process is added or removed.
+    /// process is added or removed. Ends with an error once this node may miss a change.
     pub(crate) async fn serve_process_list(
         &self,
         request: v1::WatchGatewaysRequest,
@@ -128,6 +129,7 @@ impl Leases {
     ) {
         let mut applied = self.replicas.meta().watch_applied();
         let token = self.shutdown.token();
+        let mut behind = std::pin::pin!(self.replicas.wait_until_behind(self.replicas.meta()));
         let (mut sent, mut is_change) = (None::<BTreeMap<u32, u64>>, false);
         loop {
             applied.borrow_and_update();
@@ -158,6 +160,7 @@ impl Leases {
             tokio::select! {
                 () = token.cancelled() => return end_with_shutdown_error(&lists).await,
                 () = lists.closed() => return,
+                () = &mut behind => return end_with_error(&lists, errors::watch_interrupted()).await,
                 changed = applied.changed() => if changed.is_err() { return },
             }
         }
@@ -208,7 +211,9 @@ impl Leases {
             let now = self.replicas.clock().monotonic();
             let has_slept = now.saturating_sub(last_check_at) > 2 * self.table.duration();
             let was_paused = has_slept || last_check.elapsed() > self.table.duration() / 2;
-            let is_leader = self.replicas.meta().is_leader();
+            // No renewal reaches a leader that is cut off.
+            let meta = self.replicas.meta();
+            let is_leader = meta.is_leader() && !meta.is_cut_off_leader();
             if was_paused || (is_leader && !was_leader) {
                 self.table.clear();
             }

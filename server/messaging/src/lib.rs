@@ -2,12 +2,12 @@
 //! turn requests into its commands and reads.
 //!
 //! ```text
-//!  rpcs, local_calls   check a request, and send it to its leader; `batches` divides a batch
+//!  rpcs, local_calls   check a request, and send it to its leader; so do `batches` and `enqueue_stream`
 //!    ▼
 //!  messaging           holds the parts below, and starts their tasks
 //!    ▼
 //!  mailboxes           messages that wait for devices
-//!  sessions            where devices are connected; revoked logins; events for gateways and watchers
+//!  sessions            where devices are connected; revoked logins; events for gateways, watchers and the back end
 //!  keys                public keys and signed lists of devices
 //!  access              who may write to whom, and how much
 //!  reports             messages that users have reported
@@ -19,9 +19,11 @@
 #![allow(missing_docs, reason = "no stable API, and many names say all")]
 
 mod access;
+mod batch_request;
 mod batches;
 mod chats;
 mod convert;
+mod enqueue_stream;
 mod errors;
 mod keys;
 mod leases;
@@ -35,7 +37,7 @@ mod rpcs;
 mod sessions;
 
 pub use self::{
-    batches::BatchRequest,
+    batch_request::BatchRequest,
     leases::Leases,
     local_calls::offer_calls,
     messaging::{Messaging, MessagingOptions},

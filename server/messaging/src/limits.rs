@@ -5,7 +5,7 @@ use std::time::Duration;
 use switchboard_api::limits;
 pub(crate) use switchboard_node::limits::{
     FORWARD_TIMEOUT, PEER_CONNECT_TIMEOUT, PEER_PING_INTERVAL, PEER_PING_TIMEOUT,
-    RULES_CHECK_INTERVAL, STREAM_RESPONSES_MAX,
+    RULES_CHECK_INTERVAL, STREAM_RESPONSES_MAX, WATCH_CHECK_INTERVAL,
 };
 
 // Revocations by users
@@ -20,11 +20,39 @@ pub(crate) const REVOCATIONS_BY_USERS_MAX: usize = 2 * REVOCATIONS_SCARCE;
 // Calls
 
 /// Maximum number of requests in flight on one enqueue stream. At the maximum, the stream is not
-/// read.
-pub const STREAM_REQUESTS_MAX: usize = 256;
+/// read. Requests that are held for one shard must leave room for those of others.
+pub const STREAM_REQUESTS_MAX: usize = STREAM_ITEMS_MAX;
 /// Maximum number of items in flight on one enqueue stream. At the maximum, the stream is not read,
 /// which slows the client down instead of refusing items.
 pub const STREAM_ITEMS_MAX: usize = 4 * limits::ITEMS_PER_BATCH_MAX;
+/// Maximum number of requests in flight on one stream of look-ups.
+pub(crate) const LOCATE_REQUESTS_MAX: usize = 256;
+
+// Repeated and held claims
+
+/// A leader remembers a claim for once to twice this time.
+pub(crate) const CLAIMS_REMEMBERED_FOR: Duration = switchboard_node::limits::HOLD_MAX;
+/// It forgets sooner after this many further claims.
+pub(crate) const CLAIMS_REMEMBERED_MAX: usize = 100_000;
+/// For how long a leader expects the first attempt of a claim that it has answered at a repeat.
+pub(crate) const LOST_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(600);
+/// For how long the repeat of a claim waits for the commit of the first attempt.
+pub(crate) const CLAIM_PENDING_MAX: Duration = Duration::from_secs(5);
+/// How long the claims of several shards wait until one of them has confirmed its leader.
+pub(crate) const CLAIM_BARRIER_WAIT_MAX: Duration = Duration::from_millis(250);
+
+// Events for the back end
+
+/// Events of one replica that wait for the webhook. Then the oldest are dropped.
+pub(crate) const CONNECTION_EVENTS_MAX: usize = 64 * 1024;
+/// A sweep pauses while this many events of its shard wait.
+pub(crate) const CONNECTION_EVENTS_BACKLOG: usize = 4 * 1024;
+/// A follower takes no events from an entry that is older when it is applied.
+pub(crate) const FOLLOWER_EVENT_AGE_MS_MAX: u64 = 30_000;
+/// The same for a leader.
+pub(crate) const LEADER_EVENT_AGE_MS_MAX: u64 = 600_000;
+/// The pause before a failed report is repeated, and between a follower's questions to its leader.
+pub(crate) const CONNECTION_FEED_PAUSE: Duration = Duration::from_millis(500);
 
 // Leases and sessions
 
@@ -46,13 +74,12 @@ pub(crate) const LOGIN_QUEUE_DELAY_MAX: Duration = Duration::from_millis(10);
 /// Minimum cluster-wide login rate limit, so that some devices can log in even while the proposal
 /// queues are full.
 pub const LOGINS_MIN_PER_S: u32 = 500;
-/// Maximum number of sessions removed by one sweep command. Other commands are applied between two
-/// sweep commands.
-pub const SWEEP_SESSIONS_MAX: u32 = 128;
-/// Pause between two sweep commands, so that sweeping does not slow down requests.
+/// Maximum number of sessions that a sweep releases in one entry.
+pub const SWEEP_SESSIONS_MAX: usize = 128;
+/// Pause between two entries of a sweep, so that sweeping does not slow down requests.
 pub const SWEEP_PAUSE: Duration = Duration::from_millis(5);
-/// How often a node checks its newly led shards for sessions of ended incarnations.
-pub const SWEEP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a node checks the shards that it leads for sessions of ended incarnations.
+pub const SWEEP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times a call tries to claim a key. An attempt fails if the device publishes other keys
 /// meanwhile.
 pub const KEY_CLAIM_ATTEMPTS_MAX: usize = 3;

@@ -7,13 +7,14 @@ use switchboard_api::{
     v1,
 };
 use switchboard_node::{Destination, measure_call};
+use switchboard_service::grpc::Patience;
 use switchboard_transport::InProcessNetwork;
 
-use crate::{batches::BatchRequest, convert::user_of, messaging::Messaging};
+use crate::{batch_request::BatchRequest, convert::user_of, messaging::Messaging};
 
 /// Lets gateways and chats in this process find the node in `local`.
 pub fn offer_calls(store: &Arc<Messaging>, local: &InProcessNetwork) {
-    store.mailboxes.offer_enqueue_streams_in(local);
+    store.offer_enqueue_streams_in(local);
     let weak = Arc::downgrade(store);
     local.offer(&store.replicas.raft().options().address, move |request: AnyMessage| {
         let store = weak.upgrade().filter(|store| !store.shutdown.is_triggered())?;
@@ -35,7 +36,7 @@ fn answer_batch<R: BatchRequest + WireMessage + Clone>(
 ) -> Option<LocalResponse> {
     let (request, store) = (request.downcast_ref::<R>()?.clone(), store.clone());
     Some(Box::pin(measure_call(rpc, store.shutdown.hold(), async move {
-        let response = store.batches.answer_by_leaders(request, &*store);
+        let response = store.answer_by_leaders(request, Patience::NONE);
         Ok(Box::new(response.await?) as Box<dyn Any + Send>)
     })))
 }

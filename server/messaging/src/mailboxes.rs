@@ -5,7 +5,7 @@
 //! report. The tag is not stored: a push and a fetch compute the same one.
 
 mod enqueue;
-mod enqueue_stream;
+mod held_removals;
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,39 +17,26 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{AccessPolicy, Ack, Command, Position, Purge, Reply, Shard};
-use switchboard_node::{BatchProposal, Leaders, PeerNodes, Replicas, check_owner, propose};
+use switchboard_node::{BatchProposal, Replicas, check_owner, propose};
 use switchboard_raft::Consistency;
-use switchboard_service::Shutdown;
 use switchboard_wire::decode_device;
 use tonic::Status;
 
-use crate::{batches::BatchRequest as _, convert, errors, proposals::status_of};
+use self::held_removals::HeldRemovals;
+use crate::{batch_request::BatchRequest as _, convert, errors, proposals::status_of};
 
 /// Enqueues, fetches and removes the messages of devices.
 pub struct Mailboxes {
     replicas: Arc<Replicas>,
-    peers: Arc<PeerNodes>,
-    leaders: Arc<Leaders>,
-    shutdown: Shutdown,
+    held_removals: HeldRemovals,
     /// Who may write to users who have no policy of their own.
     default_policy: AccessPolicy,
 }
 
 impl Mailboxes {
-    pub(crate) fn new(
-        replicas: &Arc<Replicas>,
-        peers: &Arc<PeerNodes>,
-        leaders: &Arc<Leaders>,
-        shutdown: &Shutdown,
-        default_policy: AccessPolicy,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            replicas: replicas.clone(),
-            peers: peers.clone(),
-            leaders: leaders.clone(),
-            shutdown: shutdown.clone(),
-            default_policy,
-        })
+    pub(crate) fn new(replicas: &Arc<Replicas>, default_policy: AccessPolicy) -> Arc<Self> {
+        let held_removals = HeldRemovals::default();
+        Arc::new(Self { replicas: replicas.clone(), held_removals, default_policy })
     }
 
     /// Reads a page of a mailbox whose shard this node leads.
@@ -156,9 +143,19 @@ impl Mailboxes {
         }
     }
 
-    pub(crate) async fn ack(&self, request: v1::AckRequest) -> Result<v1::AckResponse, Status> {
+    pub(crate) async fn ack(
+        &self,
+        request: v1::AckRequest,
+        waited: Duration,
+    ) -> Result<v1::AckResponse, Status> {
+        let emptied = request.items.iter().filter(|item| removes_all(item));
+        let emptied = emptied.map(|item| decode_device(item.device.clone())).collect();
+        let overtaken = self.held_removals.find_overtaken(&self.replicas, emptied, waited).await?;
         let command = |item: v1::ack_request::Item| {
             validate::ack_item(&item).map_err(|fault| fault.status())?;
+            if removes_all(&item) && overtaken.contains(&decode_device(item.device.clone())) {
+                return Err(ItemStatus::Unavailable);
+            }
             let v1::ack_request::Item { device, epoch, up_to_seq, seqs } = item;
             Ok(Command::Ack(Ack { device: decode_device(device), epoch, up_to_seq, seqs }))
         };
@@ -180,10 +177,16 @@ impl Mailboxes {
     pub(crate) async fn purge(
         &self,
         request: v1::PurgeRequest,
+        waited: Duration,
     ) -> Result<v1::PurgeResponse, Status> {
         let v1::PurgeRequest { device, reason } = request;
         let device = decode_device(device);
         let group = self.replicas.replica_for_user(&device.user)?;
+        let overtaken =
+            self.held_removals.find_overtaken(&self.replicas, vec![device.clone()], waited);
+        if !overtaken.await?.is_empty() {
+            return Err(errors::purge_overtaken(waited));
+        }
         let command = Command::Purge(Purge { device, reason: reason.clone().into() });
         let Reply::Purged(purged) = propose(&group, command).await? else {
             return Err(errors::internal("Purge has no reply".to_owned()));
@@ -193,6 +196,11 @@ impl Mailboxes {
         tracing::warn!(reason, messages = purged.messages, bytes = purged.bytes, "mailbox purged");
         Ok(v1::PurgeResponse { messages: purged.messages, bytes: purged.bytes })
     }
+}
+
+/// True if an acknowledgement names no message, but means all that wait. No seq exceeds `i64`.
+pub(crate) fn removes_all(item: &v1::ack_request::Item) -> bool {
+    item.up_to_seq >= i64::MAX as u64
 }
 
 /// What a tag needs to know of a message.

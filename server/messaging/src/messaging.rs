@@ -4,20 +4,20 @@ use std::{sync::Arc, time::Duration};
 
 use switchboard_api::limits::LEASE_MS;
 use switchboard_engine::{AccessPolicy, FORMAT_ACCESS};
-use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, StoreNode, Watches};
+use switchboard_node::{Forwarder, Leaders, NodeHealth, PeerNodes, Replicas, StoreNode, Watches};
 use switchboard_service::Shutdown;
 
 use crate::{
     access::AccessLists,
-    batches::BatchForwarder,
     chats::ChatProcesses,
     keys::KeyDirectory,
     leases::{Leases, login_budget::LoginLimit},
     limits::{LOGINS_PER_CORE_PER_S, RULES_CHECK_INTERVAL},
     mailboxes::Mailboxes,
     sessions::{
-        claims::Sessions, events::SessionEvents, gateway_events::GatewayEvents, locate::Locator,
-        notices::GatewayNotices, revocations::Revocations,
+        claims::Sessions, connection_feed::ConnectionFeed, events::SessionEvents,
+        gateway_events::GatewayEvents, locate::Locator, notices::GatewayNotices,
+        revocations::Revocations, sweep::sweep_ended_sessions,
     },
 };
 
@@ -61,7 +61,7 @@ pub struct Messaging {
     pub forwarder: Arc<Forwarder>,
     pub(crate) watches: Arc<Watches>,
     pub shutdown: Shutdown,
-    pub batches: BatchForwarder,
+    pub health: Arc<NodeHealth>,
     pub leases: Arc<Leases>,
     pub chats: Arc<ChatProcesses>,
     pub mailboxes: Arc<Mailboxes>,
@@ -70,6 +70,7 @@ pub struct Messaging {
     pub revocations: Arc<Revocations>,
     pub(crate) session_events: Arc<SessionEvents>,
     pub(crate) gateway_events: Arc<GatewayEvents>,
+    pub(crate) connection_feed: Arc<ConnectionFeed>,
     pub(crate) access: Arc<AccessLists>,
     pub(crate) keys: Arc<KeyDirectory>,
 }
@@ -80,12 +81,15 @@ impl Messaging {
         let StoreNode { peers, replicas, leaders, forwarder, watches, shutdown, .. } = node;
         let leases = Leases::new(replicas, shutdown, options.lease, options.login_limit());
         let notices = GatewayNotices::new(replicas, peers.credentials(), shutdown);
-        let locator = Locator::new(replicas, peers, leaders, shutdown);
+        let locator = Locator::new(replicas, peers, forwarder, shutdown);
         let revocations = Revocations::new(replicas, &notices);
         let access = AccessLists::new(replicas, &notices, options.default_policy);
+        let chats = ChatProcesses::start(replicas, peers.credentials(), shutdown);
+        let connection_feed = ConnectionFeed::start(replicas, peers, &chats, shutdown);
 
         shutdown.spawn_until_triggered(leases.clone().expire_leases());
-        shutdown.spawn_until_triggered(leases.clone().sweep_ended_sessions());
+        shutdown
+            .spawn_until_triggered(sweep_ended_sessions(replicas.clone(), connection_feed.clone()));
         shutdown.spawn_until_triggered(revocations.clone().close_revoked_sessions());
         if options.default_policy == AccessPolicy::AllowedOnly {
             shutdown.spawn_until_triggered(warn_of_ignored_policy(replicas.clone()));
@@ -98,17 +102,14 @@ impl Messaging {
             forwarder: forwarder.clone(),
             watches: watches.clone(),
             shutdown: shutdown.clone(),
-            batches: BatchForwarder {
-                replicas: replicas.clone(),
-                leaders: leaders.clone(),
-                forwarder: forwarder.clone(),
-            },
-            chats: ChatProcesses::start(replicas, peers.credentials(), shutdown),
-            mailboxes: Mailboxes::new(replicas, peers, leaders, shutdown, options.default_policy),
+            health: node.health.clone(),
+            mailboxes: Mailboxes::new(replicas, options.default_policy),
             sessions: Sessions::new(replicas, &notices),
             session_events: SessionEvents::new(replicas, peers, leaders, &locator, shutdown),
             gateway_events: GatewayEvents::new(replicas, watches, shutdown),
             keys: KeyDirectory::new(replicas, &notices, &revocations, &access),
+            chats,
+            connection_feed,
             leases,
             locator,
             revocations,

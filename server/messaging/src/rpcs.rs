@@ -1,6 +1,6 @@
 //! The rpcs of the messenger. [`rpc_table`] explains the fields of a row.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::TryStreamExt as _;
 use switchboard_api::{
@@ -10,7 +10,8 @@ use switchboard_api::{
 };
 use switchboard_node::{
     Destination::{MetaLeader, ShardLeader, UserLeader},
-    StreamSender, check_batch, check_operator_if, check_peer, rpc_table, spawn_stream, valid,
+    HoldRule, Reach, StreamSender, check_batch, check_operator_if, check_peer, rpc_table,
+    spawn_stream, valid,
 };
 use switchboard_service::{
     CertificateRole,
@@ -20,12 +21,12 @@ use switchboard_transport::IncomingMessages;
 use tonic::Status;
 
 use crate::{
-    batches::impl_batch_request, convert::user_of, errors, limits::STREAM_RESPONSES_MAX,
-    messaging::Messaging, reports,
+    batch_request::impl_batch_request, convert::user_of, errors, limits::STREAM_RESPONSES_MAX,
+    mailboxes::removes_all, messaging::Messaging, reports,
 };
 
 rpc_table! {
-    |store: Messaging, caller, request|
+    |store: Messaging, caller, request, waited|
 
     // Which gateway each device is connected to.
     SessionService::Claim for [Gateway, Operator] {
@@ -33,7 +34,8 @@ rpc_table! {
         forward: Claim,
         split: ClaimRequest.items[v1::claim_request::Item] => claim_response,
         by: |item| user_of(&item.device),
-        answer: store.sessions.claim(request).await,
+        hold: HoldRule::REPEAT,
+        answer: store.sessions.claim(request, waited).await,
     }
     SessionService::Release for [Gateway, Operator] {
         check: check_operator_if(
@@ -43,14 +45,16 @@ rpc_table! {
         forward: Release,
         split: ReleaseRequest.items[v1::release_request::Item] => release_response,
         by: |item| user_of(&item.device),
-        answer: store.sessions.release(request).await,
+        hold: HoldRule::repeat_if(request.items.iter().all(|item| item.epoch != 0)),
+        answer: store.sessions.release(request, waited).await,
     }
     SessionService::Unregister for [Operator] {
         check: check_batch(&request, request.items.len()),
         forward: Unregister,
         split: UnregisterRequest.items[v1::unregister_request::Item] => unregister_response,
         by: |item| user_of(&item.device),
-        answer: store.sessions.unregister(request).await,
+        hold: HoldRule::ONCE,
+        answer: store.sessions.unregister(request, waited).await,
     }
     SessionService::ForgetPushToken for [Chat, Operator] {
         check: check_batch(&request, request.items.len()),
@@ -58,18 +62,19 @@ rpc_table! {
         split: ForgetPushTokenRequest.items[v1::forget_push_token_request::Item]
             => forget_push_token_response,
         by: |item| user_of(&item.device),
+        hold: HoldRule::ONCE,
         answer: store.sessions.forget_push_token(request).await,
     }
     SessionService::Locate for [Gateway, Chat, Operator] {
         check: check_batch(&request, request.users.len()),
-        serve: Ok(store.locator.locate_users(request).await.into_response()),
+        serve: store.locator.locate_for(&caller, request).await.map(|it| it.into_response()),
         forward: Locate,
-        from_cell: Ok(store.locator.locate_users_within(request, true).await.into_response()),
+        from_cell: Ok(store.locator.locate_in_cell(request).await),
         answer: Ok(store.locator.locate_locally(request).await),
     }
     SessionService::LocateStream for [Gateway, Chat, Operator] {
         serve: Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
-            store.locator.clone().serve_locate_stream(request, responses)
+            store.locator.clone().serve_locate_stream(caller, request, responses)
         })),
     }
     SessionService::Watch for [Chat, Operator] {
@@ -82,21 +87,26 @@ rpc_table! {
     // Enqueuing, fetching and acknowledging messages.
     MailboxService::Enqueue for [Chat, Operator] {
         check: valid(validate::enqueue_request(&request)),
-        serve: store.chats.announce(request, |it| store.mailboxes.clone().enqueue(it, false)).await,
+        serve: {
+            let enqueue = |request| store.answer_by_leaders(request, caller.patience);
+            store.chats.announce(request, enqueue).await
+        },
         forward: Enqueue,
         split: EnqueueRequest.items[v1::enqueue_request::Item] => enqueue_response,
         by: |item| user_of(&item.to),
+        hold: HoldRule::REPEAT.in_order(),
         answer: store.mailboxes.enqueue_locally(request).await,
     }
     MailboxService::EnqueueStream for [Chat, Operator] {
         serve: Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
-            store.mailboxes.clone().serve_enqueue_stream(request, responses)
+            store.clone().serve_enqueue_stream(request, responses, caller.patience)
         })),
     }
     MailboxService::Fetch for [Gateway, Operator] {
         check: valid(validate::device("device", request.device.as_ref())),
         forward: Fetch,
         to: UserLeader(user_of(&request.device)),
+        hold: HoldRule::REPEAT,
         answer: store.mailboxes.fetch(request).await,
     }
     MailboxService::Ack for [Gateway, Operator] {
@@ -107,14 +117,16 @@ rpc_table! {
         forward: Ack,
         split: AckRequest.items[v1::ack_request::Item] => ack_response,
         by: |item| user_of(&item.device),
-        answer: store.mailboxes.ack(request).await,
+        hold: HoldRule::repeat_if(!request.items.iter().any(removes_all)),
+        answer: store.mailboxes.ack(request, waited).await,
     }
     MailboxService::Stat for [Gateway, Chat, Operator] {
         check: check_batch(&request, request.items.len()),
-        serve: store.batches.answer_by_replicas(request, &*store).await,
+        serve: store.answer_once(request, Reach::AnyReplica, Duration::ZERO).await,
         forward: Stat,
         split: StatRequest.items[v1::stat_request::Item] => stat_response,
         by: |item| user_of(&item.device),
+        hold: HoldRule::REPEAT,
         answer: Ok(store.mailboxes.stat(request)),
     }
     MailboxService::Purge for [Operator] {
@@ -122,7 +134,8 @@ rpc_table! {
         check: valid(validate::purge_reason(&request.reason)),
         forward: Purge,
         to: UserLeader(user_of(&request.device)),
-        answer: store.mailboxes.purge(request).await,
+        hold: HoldRule::ONCE.in_order(),
+        answer: store.mailboxes.purge(request, waited).await,
     }
 
     // Gateway and chat processes. Only the leader of the meta group knows their leases and loads.
@@ -131,18 +144,23 @@ rpc_table! {
         check: valid(validate::register(&request)),
         forward: Register,
         to: MetaLeader,
+        hold: HoldRule::ONCE,
         answer: store.leases.register(request).await,
     }
     GatewayService::KeepAlive for [Gateway, Chat, Operator] {
-        serve: Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
-            renew_leases(store.clone(), request, responses)
-        })),
+        serve: {
+            caller.mark_as_client();
+            Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
+                renew_leases(store.clone(), request, responses)
+            }))
+        },
         forward: KeepAlive,
         answer: store.leases.renew_lease(request).await,
     }
     GatewayService::Deregister for [Gateway, Chat, Operator] {
         forward: Deregister,
         to: MetaLeader,
+        hold: HoldRule::ONCE,
         answer: store.leases.deregister(request).await,
     }
     GatewayService::List for [Gateway, Chat, Operator] {
@@ -163,6 +181,7 @@ rpc_table! {
         forward: Revoke,
         split: RevokeRequest.devices[v1::DeviceRef] => revoke_response,
         by: |device| &device.user,
+        hold: HoldRule::ONCE,
         answer: store.revocations.revoke(request).await,
     }
     UserService::Erase for [Operator] {
@@ -171,6 +190,7 @@ rpc_table! {
         forward: Erase,
         split: EraseRequest.users[bytes::Bytes] => erase_response,
         by: |user| user,
+        hold: HoldRule::ONCE,
         answer: store.revocations.erase(request).await,
     }
 
@@ -180,6 +200,7 @@ rpc_table! {
         check: store.replicas.check_format_supports_keys(),
         forward: PublishKeys,
         to: UserLeader(user_of(&request.device)),
+        hold: HoldRule::ONCE,
         answer: store.keys.publish_keys(request).await,
     }
     KeyService::Claim for [Gateway, Operator] {
@@ -187,6 +208,7 @@ rpc_table! {
         check: store.replicas.check_format_supports_keys(),
         forward: ClaimKeys,
         to: UserLeader(&request.user),
+        hold: HoldRule::ONCE,
         answer: store.keys.claim_keys(request).await,
     }
     KeyService::Devices for [Gateway, Operator] {
@@ -194,6 +216,7 @@ rpc_table! {
         check: store.replicas.check_format_supports_keys(),
         forward: Devices,
         to: UserLeader(&request.user),
+        hold: HoldRule::REPEAT,
         answer: store.keys.read_device_list(request).await,
     }
     KeyService::Remove for [Gateway, Operator] {
@@ -201,6 +224,7 @@ rpc_table! {
         check: store.replicas.check_format_supports_keys(),
         forward: RemoveDevice,
         to: UserLeader(user_of(&request.device)),
+        hold: HoldRule::ONCE,
         answer: store.keys.remove_device(request).await,
     }
 
@@ -216,6 +240,7 @@ rpc_table! {
         forward: ChangeAccess,
         split: ChangeAccessRequest.items[v1::change_access_request::Item] => change_access_response,
         by: |item| &item.user,
+        hold: HoldRule::ONCE,
         answer: store.access.change_access(request).await,
     }
     AccessService::Get for [Gateway, Operator] {
@@ -223,6 +248,7 @@ rpc_table! {
         check: store.replicas.check_format_supports_access(),
         forward: GetAccess,
         to: UserLeader(&request.user),
+        hold: HoldRule::REPEAT,
         answer: store.access.read_access(request).await,
     }
     AccessService::Check for [Gateway, Operator] {
@@ -231,6 +257,7 @@ rpc_table! {
         forward: CheckAccess,
         split: CheckAccessRequest.items[v1::check_access_request::Item] => check_access_response,
         by: |item| &item.user,
+        hold: HoldRule::REPEAT,
         answer: Ok(store.access.check_access(request).await),
     }
     AccessService::Charge for [Gateway, Operator] {
@@ -239,6 +266,7 @@ rpc_table! {
         forward: Charge,
         split: ChargeRequest.items[v1::charge_request::Item] => charge_response,
         by: |item| &item.user,
+        hold: HoldRule::ONCE,
         answer: store.access.charge(request).await,
     }
 
@@ -247,6 +275,7 @@ rpc_table! {
         check: store.replicas.check_format_supports_access(),
         forward: SubmitReport,
         to: UserLeader(request.report.as_ref().map_or(&[], |report| &report.reporter)),
+        hold: HoldRule::ONCE,
         answer: reports::submit_report(&store.replicas, request).await,
     }
     ReportService::List for [Operator] {
@@ -260,6 +289,7 @@ rpc_table! {
         check: store.replicas.check_format_supports_access(),
         forward: RemoveReport,
         to: UserLeader(&request.reporter),
+        hold: HoldRule::ONCE,
         answer: reports::remove_report(&store.replicas, request).await,
     }
 
@@ -276,7 +306,9 @@ rpc_table! {
         serve: store.session_events.stream_shard_events(request.shard),
     }
 
-    [between nodes] {}
+    [between nodes] {
+        ReportedEntries => Ok::<_, Status>(store.connection_feed.describe_progress(request.group)),
+    }
 }
 
 /// A registered process receives messages from other processes, so the caller's certificate must

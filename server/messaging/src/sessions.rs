@@ -10,8 +10,11 @@
 //! ```
 
 pub(crate) mod claims;
+pub(crate) mod connection_feed;
 pub(crate) mod events;
 pub(crate) mod gateway_events;
 pub(crate) mod locate;
 pub(crate) mod notices;
+mod recent_claims;
 pub(crate) mod revocations;
+pub(crate) mod sweep;

@@ -12,6 +12,7 @@
 
 pub(crate) mod client_news;
 pub(crate) mod forwarding;
+pub(crate) mod holding;
 pub(crate) mod leaders;
 
 pub(crate) mod memory_watch;

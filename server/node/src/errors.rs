@@ -194,7 +194,7 @@ pub fn check_applied(applied: CommandStatus) -> Result<(), Status> {
 
 // Watches
 
-pub(crate) fn watch_interrupted() -> Status {
+pub fn watch_interrupted() -> Status {
     let message = "the watch or a replica has fallen behind, so events are missing: watch again";
     status(Code::Unavailable, "WATCH_INTERRUPTED", message.to_owned(), Some(RETRY_AFTER))
 }
@@ -224,6 +224,22 @@ pub fn no_leader(shard: u32) -> Status {
     status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
 }
 
+/// A call was held in vain. It had no effect.
+pub fn no_leader_in_time() -> Status {
+    let message = "the shard has no leader: see `switchboard cluster status`".to_owned();
+    status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
+}
+
+/// A leader has got a call, and may have carried it out.
+pub fn leader_silent() -> Status {
+    let message = "no leader has answered: the call may have taken effect".to_owned();
+    status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None)
+}
+
+pub fn wrong_answer() -> Status {
+    internal("the answer is for another request".to_owned())
+}
+
 /// A request cannot be forwarded. It had no effect.
 pub(crate) fn peer_unreachable(node: u64) -> Status {
     let message = format!(
@@ -239,7 +255,7 @@ pub(crate) fn unknown_peer_call() -> Status {
     status(Code::Unavailable, "NODE_UNREACHABLE", UNKNOWN_PEER_CALL.to_owned(), Some(RETRY_AFTER))
 }
 
-pub(crate) fn is_unknown_peer_call(status: &Status) -> bool {
+pub fn is_unknown_peer_call(status: &Status) -> bool {
     status.message() == UNKNOWN_PEER_CALL
 }
 

@@ -19,8 +19,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
-    rpc::split_path,
-    v1::methods::{CellPeerService, MailboxService, PeerService, SessionService},
+    rpc::{Method as _, split_path},
+    v1::methods::{
+        AccessService, CellPeerService, GatewayEventService, GatewayService, KeyService,
+        MailboxService, PeerService, ReportService, SessionService, UserService,
+        ValueCollectionService, ValueService,
+    },
 };
 use switchboard_service::{
     Readiness, Shutdown,
@@ -39,6 +43,30 @@ const LARGE_REQUEST_SERVICES: [&str; 3] =
 /// shutdown does not wait for their calls.
 const INTERNAL_SERVICES: [&str; 2] = [PeerService::NAME, CellPeerService::NAME];
 
+/// The services of clients, which a node that is out of service lets go.
+const CLIENT_SERVICES: [&str; 10] = [
+    ValueService::NAME,
+    ValueCollectionService::NAME,
+    SessionService::NAME,
+    MailboxService::NAME,
+    GatewayService::NAME,
+    GatewayEventService::NAME,
+    UserService::NAME,
+    KeyService::NAME,
+    AccessService::NAME,
+    ReportService::NAME,
+];
+
+/// The rpcs of these services that such a node still takes. Reads may be stale. A renewal ends its
+/// stream by itself if it fails, and otherwise keeps devices connected.
+const SERVED_DURING_OUTAGES: [&str; 5] = [
+    SessionService::Locate::PATH,
+    SessionService::LocateStream::PATH,
+    MailboxService::Stat::PATH,
+    GatewayService::List::PATH,
+    GatewayService::KeepAlive::PATH,
+];
+
 /// Builds the server for the rpcs of a node and `further_rpcs`.
 pub fn build_grpc_server(
     store: &Arc<StoreNode>,
@@ -55,6 +83,8 @@ pub fn build_grpc_server(
         if LARGE_REQUEST_SERVICES.contains(&service) {
             rpc.request_bytes_max = GRPC_MESSAGE_BYTES_MAX;
         }
+        rpc.needs_service = CLIENT_SERVICES.contains(&service)
+            && !SERVED_DURING_OUTAGES.contains(&rpc.permission.path);
         if !INTERNAL_SERVICES.contains(&service) {
             rpc.interceptor = Some(interceptor.clone());
             health_names.insert(service);

@@ -3,7 +3,7 @@
 //!
 //! | the node | if | and then |
 //! |---|---|---|
-//! | is *out of service* | other nodes can answer what it cannot | it closes its Redis connections, and fails `PING` |
+//! | is *out of service* | other nodes can answer what it cannot | it lets go of its clients on every port, and fails `PING` |
 //! | is *ready* | it is in service, and a full replica | `/readyz` and gRPC health succeed |
 //!
 //! A node judges only itself. If it also waited for the other nodes, one node that is down would
@@ -23,9 +23,8 @@ use tokio::{
 
 use self::replicas::is_full_replica;
 use crate::{
-    cluster::{leaders::Leaders, peers::PeerNodes, replicas::Replicas},
+    cluster::{holding::CallHolder, leaders::Leaders, peers::PeerNodes, replicas::Replicas},
     limits,
-    values::Values,
 };
 
 const TOO_FEW_LEADERS: &str = "it reaches the leaders of fewer than half of the shards";
@@ -34,7 +33,7 @@ pub struct NodeHealth {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,
-    values: Arc<Values>,
+    holder: Arc<CallHolder>,
     service: watch::Sender<ServiceState>,
 }
 
@@ -53,13 +52,13 @@ impl NodeHealth {
         replicas: &Arc<Replicas>,
         peers: &Arc<PeerNodes>,
         leaders: &Arc<Leaders>,
-        values: &Arc<Values>,
+        holder: &Arc<CallHolder>,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
             leaders: leaders.clone(),
-            values: values.clone(),
+            holder: holder.clone(),
             service: watch::Sender::new(ServiceState::Starting),
         })
     }
@@ -84,11 +83,16 @@ impl NodeHealth {
         }
     }
 
-    /// Resolves as soon as this node is out of service.
-    pub async fn wait_for_outage(&self) {
-        let is_out = |state: &ServiceState| matches!(state, ServiceState::Out(_));
-        // This value has the sender, so the wait cannot fail.
-        drop(self.service.subscribe().wait_for(is_out).await);
+    /// Resolves with the reason as soon as this node is out of service.
+    pub async fn wait_for_outage(&self) -> String {
+        let mut changes = self.service.subscribe();
+        loop {
+            if let Some(reason) = self.explain_outage() {
+                return reason;
+            }
+            // This value has the sender, so the wait cannot fail.
+            let _ = changes.changed().await;
+        }
     }
 
     /// Waits until this node can answer requests for every shard. Stops waiting once it has served
@@ -111,13 +115,31 @@ impl NodeHealth {
     /// because requests wait for the new leader. It also stays ready while it serves half of the
     /// shards: otherwise one lost shard would take every node out of a load balancer.
     pub async fn keep_readiness_up_to_date(self: Arc<Self>, readiness: Readiness) {
+        tokio::join!(self.report_outages(&readiness), self.report_readiness(&readiness));
+    }
+
+    async fn report_outages(&self, readiness: &Readiness) {
+        let mut changes = self.service.subscribe();
+        loop {
+            let outage = self.explain_outage();
+            // A balancer must not send the clients back that this node lets go.
+            if outage.is_some() {
+                readiness.set(false);
+            }
+            readiness.set_outage(outage);
+            // This value has the sender, so the wait cannot fail.
+            let _ = changes.changed().await;
+        }
+    }
+
+    async fn report_readiness(&self, readiness: &Readiness) {
         self.wait_until_ready().await;
         let mut led_at = Instant::now();
         loop {
-            if self.serves_half_of_the_shards() && is_full_replica(&self, true) {
+            if self.serves_half_of_the_shards() && is_full_replica(self, true) {
                 led_at = Instant::now();
             }
-            self.values.update_lost_shards();
+            self.holder.update_lost_shards();
             let is_led = led_at.elapsed() < self.replicas.leaderless_max();
             readiness.set(is_led && self.explain_outage().is_none());
             sleep(limits::READINESS_INTERVAL).await;
@@ -162,17 +184,18 @@ impl NodeHealth {
             |it: &HealthFinding| matches!(it.sickness, Sickness::LinkCut { .. } | Sickness::CutOff);
         let ends_service = |finding: &&HealthFinding| match finding.sickness {
             Sickness::Diverged { group } => group == META_GROUP,
+            // The peers have been silent for longer than an election takes.
+            Sickness::CutOff => finding.duration >= grace / 3 && !unserved_for.is_zero(),
             _ if finding.duration < grace => false,
             // An event loop that hangs in a sync takes its links and its clients with it.
             Sickness::DiskStalled { is_alone } => is_alone || findings.iter().any(is_link),
-            Sickness::CutOff => !unserved_for.is_zero(),
             Sickness::LinkCut { .. } => self.count_unserved_shards() > 0,
             _ => false,
         };
         if let Some(finding) = findings.iter().find(ends_service) {
             return Some(finding.sickness.to_string());
         }
-        let is_overdue = unserved_for >= limits::VALUE_HOLD_MAX.max(2 * grace);
+        let is_overdue = unserved_for >= limits::HOLD_MAX.max(2 * grace);
         is_overdue.then(|| self.replicas.explain_idle_cell().unwrap_or(TOO_FEW_LEADERS.to_owned()))
     }
 

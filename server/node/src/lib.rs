@@ -37,7 +37,8 @@ pub use self::{
     },
     cluster::{
         client_news::{ClientNews, RedisPort, SubscriptionCounts},
-        forwarding::{Destination, Forwarder, PendingAnswer, RpcTable},
+        forwarding::{Forwarder, PendingAnswer, RpcTable, held_request::HoldRule},
+        holding::{AttemptVerdict, CallHolder, Destination, LeaderCall, PendingOutcomes, Reach},
         leaders::Leaders,
         peers::{
             PeerNodes,

@@ -65,12 +65,17 @@ pub const SHARD_MAP_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes within this time share one new shard map.
 pub(crate) const SHARD_MAP_DELAY: Duration = Duration::from_millis(5);
 
+// Holding
+
+/// How long a request is repeated while its shard has no leader.
+pub const HOLD_MAX: Duration = Duration::from_secs(10);
+/// The pause between two attempts doubles up to this time.
+pub const HOLD_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// A forwarded request is repeated if its node is silent at two checks in a row, and has a successor.
+pub(crate) const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 // Values
 
-/// How long a request is repeated while its shard has no leader, or is overloaded.
-pub const VALUE_HOLD_MAX: Duration = Duration::from_secs(10);
-/// The pause between two attempts doubles up to this time.
-pub const VALUE_RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Bytes of keys and values up to which the writes of several clients share a batch.
 pub const VALUE_BATCH_BYTES_MAX: usize = 512 << 10;
 /// The values of a shard raise an alarm from this part of their memory limit on.
@@ -90,7 +95,7 @@ pub(crate) const SCAN_SHARDS_IN_FLIGHT_MAX: usize = 4;
 /// A watch ends if this many changes of one shard wait for its client.
 pub const VALUE_CHANGES_MAX: usize = 8_192;
 /// How often a watch checks that its replicas still follow their leaders.
-pub(crate) const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 // Memory
 

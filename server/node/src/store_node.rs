@@ -14,6 +14,7 @@ use crate::{
     cluster::{
         client_news::ClientNews,
         forwarding::{Forwarder, RpcTable},
+        holding::CallHolder,
         leaders::Leaders,
         memory_watch::MemoryWatch,
         peers::PeerNodes,
@@ -59,10 +60,18 @@ impl StoreNode {
         let shard_map = ShardMap::new(&replicas, &leaders, &shutdown);
         let watches = Watches::new(&replicas, &peers, &leaders, &shutdown);
         let memory = MemoryWatch::new(&replicas, &peers, machine);
-        let values =
-            Values::new(&replicas, &peers, &leaders, &watches, &memory, value_memory_bytes_max);
+        let holder = CallHolder::new(&replicas, &leaders);
+        let values = Values::new(
+            &replicas,
+            &peers,
+            &leaders,
+            &holder,
+            &watches,
+            &memory,
+            value_memory_bytes_max,
+        );
         let client_news = ClientNews::new(&replicas, &peers);
-        let health = NodeHealth::new(&replicas, &peers, &leaders, &values);
+        let health = NodeHealth::new(&replicas, &peers, &leaders, &holder);
 
         shutdown.spawn_until_triggered(client_news.clone().report_misses());
         shutdown.spawn_until_triggered(health.clone().judge_service());
@@ -75,7 +84,7 @@ impl StoreNode {
         shutdown.spawn_until_triggered(values.clone().record_traffic());
 
         Arc::new(Self {
-            forwarder: Forwarder::new(&replicas, &peers, &leaders),
+            forwarder: Forwarder::new(&replicas, &peers, &leaders, &holder),
             values,
             health,
             client_news,

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!  any node        write.rs ─▶ write_batches.rs ─┐
-//!                  read.rs ──────────────────────┴─▶ retry.rs ─▶ routing.rs ─▶ forwarding.rs
-//!                                                                   │              │ protobuf
-//!  shard's leader  write.rs, read.rs ◀──────────────────────────────┴─ grpc/values.rs
+//!                  read.rs ──────────────────────┴─▶ cluster/holding.rs ─▶ forwarding.rs
+//!                                                           │                 │ protobuf
+//!  shard's leader  write.rs, read.rs ◀──────────────────────┴───────── grpc/values.rs
 //! ```
 //! A scan asks the leader of each shard, and any replica can serve a watch. A program that contains
 //! the node enters at `in_process.rs`, and the Redis port at `steps.rs`.
@@ -16,8 +16,6 @@ mod forwarding;
 mod in_process;
 mod memory;
 pub(crate) mod read;
-mod retry;
-pub(crate) mod routing;
 mod scan;
 pub(crate) mod steps;
 pub(crate) mod tickets;
@@ -29,7 +27,7 @@ pub(crate) mod write;
 mod write_batches;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Instant,
 };
@@ -40,15 +38,23 @@ use switchboard_raft::shard_of;
 use switchboard_transport::RequestIdPool;
 
 use crate::cluster::{
-    leaders::Leaders, memory_watch::MemoryWatch, peers::PeerNodes, replicas::Replicas,
+    holding::{CallHolder, PendingOutcomes},
+    leaders::Leaders,
+    memory_watch::MemoryWatch,
+    peers::PeerNodes,
+    replicas::Replicas,
     watches::Watches,
 };
+
+/// One result for each item of a call, in their order.
+pub(crate) type PendingResults<'a, T> = PendingOutcomes<'a, error::ValueResult<T>>;
 
 /// Reads, writes and lists values, on this node or through the leaders of their shards.
 pub struct Values {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,
+    holder: Arc<CallHolder>,
     watches: Arc<Watches>,
     memory: Arc<MemoryWatch>,
     /// The configured limit for all shards together, or 0.
@@ -59,8 +65,6 @@ pub struct Values {
     tickets: tickets::TicketBook,
     step_decoder: OnceLock<steps::StepDecoder>,
     split_loss: Mutex<steps::SplitLossHistory>,
-    /// Shards that have long had no leader. Requests for their values fail at once.
-    lost_shards: Mutex<BTreeSet<u32>>,
     /// The formats that other cells are known to have reached.
     cell_formats: Mutex<BTreeMap<CellId, u32>>,
     last_memory_refusal: Mutex<Option<Instant>>,
@@ -72,6 +76,7 @@ impl Values {
         replicas: &Arc<Replicas>,
         peers: &Arc<PeerNodes>,
         leaders: &Arc<Leaders>,
+        holder: &Arc<CallHolder>,
         watches: &Arc<Watches>,
         memory: &Arc<MemoryWatch>,
         configured_bytes_max: u64,
@@ -80,6 +85,7 @@ impl Values {
             replicas: replicas.clone(),
             peers: peers.clone(),
             leaders: leaders.clone(),
+            holder: holder.clone(),
             watches: watches.clone(),
             memory: memory.clone(),
             configured_bytes_max,
@@ -89,11 +95,14 @@ impl Values {
             tickets: tickets::TicketBook::new(RequestIdPool::default().take().id.to_le_bytes()),
             step_decoder: OnceLock::new(),
             split_loss: Mutex::new(steps::SplitLossHistory::new()),
-            lost_shards: Mutex::default(),
             cell_formats: Mutex::default(),
             last_memory_refusal: Mutex::default(),
             traffic: traffic::TrafficHistory::new(),
         })
+    }
+
+    pub fn holder(&self) -> &CallHolder {
+        &self.holder
     }
 
     fn are_in_one_shard<'a>(&self, keys: impl Iterator<Item = &'a ValueKey>) -> bool {

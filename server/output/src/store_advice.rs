@@ -32,7 +32,7 @@ impl From<Error> for CommandError {
 /// Returns advice for a temporary error, or `None` if the error message already includes advice.
 fn retry_help(reason: &str) -> Option<&'static str> {
     match reason {
-        "NO_CONNECTION" | "NOT_LEADER" | "NO_QUORUM" => Some(
+        "NO_CONNECTION" | "NOT_LEADER" | "NO_QUORUM" | "OUT_OF_SERVICE" => Some(
             "nothing was changed; `switchboard cluster status` shows which nodes are unreachable",
         ),
         "NODE_UNREACHABLE" | "NOT_INITIALIZED" | "NOT_YET" | "STOPPING" | "BEHIND"

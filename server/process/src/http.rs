@@ -29,7 +29,7 @@ pub fn serve(
     let address = listener.local_addr()?;
     metrics::recorder();
     let router = build_router(readiness.clone()).merge(routes);
-    let server = axum::serve(BoundedListener::new(listener), router)
+    let server = axum::serve(BoundedListener::new(listener, readiness), router)
         .with_graceful_shutdown(shutdown.token().cancelled_owned());
     shutdown.spawn(async move {
         if let Err(error) = server.await {

@@ -10,6 +10,8 @@ pub const HTTP_CONNECTIONS_MAX: usize = 2_048;
 
 /// An HTTP connection without reads and writes is closed after this time.
 pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(60);
+/// The same for a connection that is between two requests when its server goes out of service.
+pub const HTTP_IDLE_AT_OUTAGE_MAX: Duration = Duration::from_millis(250);
 
 /// Maximum number of idle connections per host in the HTTP client's pool.
 pub const IDLE_REQUEST_CONNECTIONS_MAX: usize = 16;

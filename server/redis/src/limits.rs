@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use switchboard_api::limits;
 pub(crate) use switchboard_node::limits::{
-    CLIENT_NEWS_TIMEOUT, RETRY_AFTER, VALUE_BATCH_BYTES_MAX, VALUE_CHANGES_MAX, VALUE_HOLD_MAX,
+    CLIENT_NEWS_TIMEOUT, HOLD_MAX, RETRY_AFTER, VALUE_BATCH_BYTES_MAX, VALUE_CHANGES_MAX,
     VALUE_RESPONSE_BYTES,
 };
 

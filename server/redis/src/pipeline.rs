@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
-use switchboard_node::limits::VALUE_RETRY_PAUSE_MAX;
+use switchboard_node::limits::HOLD_PAUSE_MAX;
 use switchboard_raft::executor::StepStop;
 use tokio::time::{Sleep, sleep};
 
@@ -136,7 +136,7 @@ impl Pipeline {
             }
             PipelinePhase::Rewinding { is_failure: true } => {
                 self.last_pause =
-                    (2 * self.last_pause).clamp(Duration::from_millis(1), VALUE_RETRY_PAUSE_MAX);
+                    (2 * self.last_pause).clamp(Duration::from_millis(1), HOLD_PAUSE_MAX);
                 self.phase = PipelinePhase::Pausing(Box::pin(sleep(self.last_pause)));
             }
             PipelinePhase::Rewinding { is_failure: false } => self.rewind(),

@@ -9,9 +9,10 @@ mod caller;
 mod cancellable_streams;
 mod certificate_expiry;
 mod connection;
+mod connection_servers;
 mod dispatch;
 mod incoming;
-mod loop_servers;
+mod outage;
 mod rpc;
 
 use std::time::Duration;
@@ -24,12 +25,16 @@ use tonic::transport::{Error, Server};
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 pub use self::{
-    caller::Caller,
+    caller::{Caller, Patience},
     dispatch::{STANDARD_PERMISSIONS, StandardService},
     incoming::AcceptedCallers,
+    outage::out_of_service,
     rpc::{Interceptor, OutgoingResponses, PendingCall, Permission, Rpc},
 };
-use self::{cancellable_streams::CancellableStreams, dispatch::Dispatcher};
+use self::{
+    cancellable_streams::CancellableStreams, connection_servers::ConnectionServers,
+    dispatch::Dispatcher,
+};
 use crate::{
     Readiness, Shutdown,
     limits::{
@@ -138,7 +143,13 @@ impl GrpcServer {
         let watch_certificate = certificate_expiry::watch(self.accepted.credentials.clone());
         let sockets = incoming::accept_connections(listener, self.accepted);
         let incoming = futures::stream::select(sockets, incoming::accept_pipes(self.pipes));
-        let serving = loop_servers::serve(self.server, self.dispatcher, incoming, shutdown.clone());
+        let servers = ConnectionServers {
+            server: self.server,
+            dispatcher: self.dispatcher,
+            readiness: self.readiness.clone(),
+            shutdown: shutdown.clone(),
+        };
+        let serving = servers.serve(incoming);
         let report = |is_ready| report_health(&self.health, &self.health_names, is_ready);
         // Every report is sent to the clients that watch the health status, so report only changes.
         let report_until_stopped = async {

@@ -60,3 +60,6 @@ pub const HTTP2_INVALID_STREAMS_MAX: usize = 1024;
 
 /// The pause after a listener has failed to accept a connection.
 pub(crate) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The retry delay that a server suggests while it is out of service.
+pub const OUT_OF_SERVICE_RETRY_AFTER: Duration = Duration::from_millis(100);

@@ -6,7 +6,11 @@ use tokio::sync::watch;
 
 /// Whether a server can serve requests. Clones share one state.
 #[derive(Clone, Debug)]
-pub struct Readiness(Arc<watch::Sender<ReadinessState>>);
+pub struct Readiness {
+    state: Arc<watch::Sender<ReadinessState>>,
+    /// Why the server is out of service, if it is. It then lets go of its clients.
+    outage: Arc<watch::Sender<Option<String>>>,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReadinessState {
@@ -18,7 +22,8 @@ enum ReadinessState {
 
 impl Default for Readiness {
     fn default() -> Self {
-        Self(Arc::new(watch::Sender::new(ReadinessState::NotReady)))
+        let state = Arc::new(watch::Sender::new(ReadinessState::NotReady));
+        Self { state, outage: Arc::default() }
     }
 }
 
@@ -39,7 +44,7 @@ impl Readiness {
     }
 
     fn set_state(&self, to: ReadinessState) {
-        self.0.send_if_modified(|state| {
+        self.state.send_if_modified(|state| {
             let is_change = *state != to && *state != ReadinessState::Stopping;
             if is_change {
                 *state = to;
@@ -50,12 +55,30 @@ impl Readiness {
 
     /// Whether the server is ready.
     pub fn is_ready(&self) -> bool {
-        *self.0.borrow() == ReadinessState::Ready
+        *self.state.borrow() == ReadinessState::Ready
+    }
+
+    /// Takes the server out of service for a reason, or back into service with `None`.
+    pub fn set_outage(&self, reason: Option<String>) {
+        self.outage.send_replace(reason);
+    }
+
+    /// Why the server is out of service, if it is.
+    pub fn explain_outage(&self) -> Option<String> {
+        self.outage.borrow().clone()
+    }
+
+    /// Resolves with the reason as soon as the server is out of service.
+    pub async fn wait_for_outage(&self) -> String {
+        let mut outage = self.outage.subscribe();
+        // Cannot fail: `self` has the sender.
+        let reason = outage.wait_for(Option::is_some).await.ok();
+        reason.and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
     /// Waits until [`Self::is_ready`] returns `is_ready`.
     pub(crate) async fn wait_until(&self, is_ready: bool) {
-        let mut state = self.0.subscribe();
+        let mut state = self.state.subscribe();
         // Cannot fail: `self` has the sender.
         let _ = state.wait_for(|state| (*state == ReadinessState::Ready) == is_ready).await;
     }

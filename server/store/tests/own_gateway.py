@@ -156,4 +156,5 @@ heidi.expect_end("RELEASED")
 print("the gateway stops when its incarnation ends")
 start_gateway(STORE)
 assert gateway.wait(TIMEOUT_S) == 1
-assert bob.lines.readline() == ""
+# The store may release the session before the gateway exits.
+assert bob.lines.read() in ("", '{"closed": "RELEASED"}\n')

@@ -75,7 +75,9 @@ pub fn declare_methods(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> 
     code += "    }\n    crate::rpc::node_requests! {\n";
     let find = |name| pool.get_message_by_name(name).ok_or(format!("{name} is missing"));
     let answers = find("switchboard.v1.ForwardedAnswer")?;
-    for call in find("switchboard.v1.ForwardedCall")?.fields() {
+    for call in
+        find("switchboard.v1.ForwardedCall")?.oneofs().flat_map(|it| Vec::from_iter(it.fields()))
+    {
         let name = call.name();
         let answer = answers.get_field_by_name(name);
         let answer = answer.ok_or(format!("ForwardedAnswer needs a field `{name}`"))?;

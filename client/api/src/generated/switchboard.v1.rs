@@ -973,6 +973,7 @@ pub mod claim_request {
     pub struct Item {
         #[prost(message, optional, tag = "1")]
         pub device: ::core::option::Option<super::DeviceRef>,
+        /// Different for each connection of an incarnation. With 0, no repeat is recognised.
         #[prost(uint64, tag = "2")]
         pub connection_id: u64,
         /// Stored with the device, to wake it up. Empty: keep the current token. A single NUL character
@@ -983,6 +984,9 @@ pub mod claim_request {
         /// the result is FENCED. 0: the device has no such token, and nothing is checked.
         #[prost(uint64, tag = "4")]
         pub token_issued_at_ms: u64,
+        /// For a repeat: the time since the first attempt. The claim then replaces no later one.
+        #[prost(uint32, tag = "5")]
+        pub waited_ms: u32,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1028,6 +1032,10 @@ pub mod claim_response {
         /// Unset: all budgets of the user are full, and the factor is 1.
         #[prost(message, optional, tag = "12")]
         pub budgets: ::core::option::Option<super::charge_response::Result>,
+        /// With UNAVAILABLE: the device has logged in again since this claim was made. Do not repeat it,
+        /// but close its connection.
+        #[prost(bool, tag = "13")]
+        pub is_overtaken: bool,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1194,8 +1202,8 @@ pub mod watch_response {
         Expired = 2,
         /// The first event, with the version at which the watch starts. Has no session.
         Started = 3,
-        /// Changes are missing, because the client was too far behind. Locate the users again. The
-        /// stream continues from this version.
+        /// Changes are missing, because the client was too far behind, or has its version from another
+        /// node. Locate the users again. The stream continues from this version.
         Compacted = 4,
     }
     impl Change {
@@ -1320,6 +1328,7 @@ pub mod session_service_client {
             self
         }
         /// Records that a device is connected to a gateway. The newest claim wins and gets a higher epoch.
+        /// A repeat with the same `connection_id` gets the epoch of the first attempt, and changes nothing.
         pub async fn claim(
             &mut self,
             request: impl tonic::IntoRequest<super::ClaimRequest>,
@@ -1428,6 +1437,7 @@ pub mod session_service_server {
     #[async_trait]
     pub trait SessionService: std::marker::Send + std::marker::Sync + 'static {
         /// Records that a device is connected to a gateway. The newest claim wins and gets a higher epoch.
+        /// A repeat with the same `connection_id` gets the epoch of the first attempt, and changes nothing.
         async fn claim(
             &self,
             request: tonic::Request<super::ClaimRequest>,
@@ -3002,7 +3012,7 @@ pub mod mailbox_service_client {
             client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Like Enqueue, with many requests in flight. Messages for one shard are stored in the order of
-        /// the stream.
+        /// the stream, also while they are held.
         pub async fn enqueue_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -3087,7 +3097,7 @@ pub mod mailbox_service_server {
             + std::marker::Send
             + 'static;
         /// Like Enqueue, with many requests in flight. Messages for one shard are stored in the order of
-        /// the stream.
+        /// the stream, also while they are held.
         async fn enqueue_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::EnqueueStreamRequest>>,
@@ -9921,9 +9931,12 @@ pub struct WatchShardRequest {
 /// A client's request for a shard that the called node leads. It is never forwarded a second time.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardedCall {
+    /// How long ago the client has made the call, if it was held or repeated. Otherwise 0.
+    #[prost(uint32, tag = "1000")]
+    pub waited_ms: u32,
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -10038,6 +10051,8 @@ pub mod forwarded_call {
         CountSubscriptions(super::CountSubscriptionsRequest),
         #[prost(message, tag = "99")]
         Memory(super::MemoryRequest),
+        #[prost(message, tag = "100")]
+        ReportedEntries(super::ReportedEntriesRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -10613,7 +10628,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -10728,6 +10743,8 @@ pub mod forwarded_answer {
         CountSubscriptions(super::CountSubscriptionsResponse),
         #[prost(message, tag = "99")]
         Memory(super::MemoryResponse),
+        #[prost(message, tag = "100")]
+        ReportedEntries(super::ReportedEntriesResponse),
     }
 }
 /// A gRPC status.
@@ -10788,6 +10805,22 @@ pub struct SnapshotOffsetResponse {
 pub struct InstallSnapshotResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub vote: ::prost::bytes::Bytes,
+}
+/// Asks the leader of a group whose events of connections it has reported to the back end.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedEntriesRequest {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+}
+/// Log indexes of the group.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedEntriesResponse {
+    /// The node has the events of all entries after this one.
+    #[prost(uint64, tag = "1")]
+    pub follows_after: u64,
+    /// Of these, it has reported the events up to this entry.
+    #[prost(uint64, tag = "2")]
+    pub reported_up_to: u64,
 }
 /// Generated client implementations.
 #[cfg(feature = "grpc")]
@@ -11885,6 +11918,17 @@ pub mod delivery_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportConnectionsRequest {
+    /// At most 1,000. Without any, the node only asks whether the chat process has a webhook.
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<ConnectionChange>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportConnectionsResponse {
+    #[prost(bool, tag = "1")]
+    pub has_webhook: bool,
+}
 /// A batch of sends and receipts.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteRequest {
@@ -11901,8 +11945,8 @@ pub struct RouteRequest {
     /// connect again. There is no result for them.
     #[prost(message, repeated, tag = "4")]
     pub disconnected: ::prost::alloc::vec::Vec<DeviceRef>,
-    /// Devices that have connected or disconnected, in the order of these events. Only for a chat
-    /// process that has asked for them. There is no result for them.
+    /// Devices that wait for keys. Gateways up to release 0.5.0 also name devices that have connected
+    /// or disconnected. Only for a chat process that has asked for them. There is no result for them.
     #[prost(message, repeated, tag = "5")]
     pub connections: ::prost::alloc::vec::Vec<ConnectionChange>,
     /// Chat passes each item on to the gateway of its connection, or drops it. There is no result.
@@ -11980,6 +12024,9 @@ pub struct ConnectionChange {
     /// If set, the device has stayed connected, and waits for the first keys of this user.
     #[prost(bytes = "bytes", tag = "4")]
     pub waits_for_user: ::prost::bytes::Bytes,
+    /// The epoch of the session that has begun or ended. Only the store sets it.
+    #[prost(uint64, tag = "5")]
+    pub epoch: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteResponse {
@@ -12319,6 +12366,306 @@ pub mod chat_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "switchboard.v1.ChatService";
     impl<T> tonic::server::NamedService for ChatServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod connection_event_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served by chat processes to store nodes.
+    #[derive(Debug, Clone)]
+    pub struct ConnectionEventServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ConnectionEventServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ConnectionEventServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ConnectionEventServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ConnectionEventServiceClient::new(
+                InterceptedService::new(inner, interceptor),
+            )
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Posts events to the back end's webhook, and answers when that has taken or refused them. After
+        /// an error, the node reports them again.
+        pub async fn report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportConnectionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportConnectionsResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ConnectionEventService/Report";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod connection_event_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ConnectionEventServiceServer.
+    #[async_trait]
+    pub trait ConnectionEventService: std::marker::Send + std::marker::Sync + 'static {
+        /// Posts events to the back end's webhook, and answers when that has taken or refused them. After
+        /// an error, the node reports them again.
+        async fn report(
+            &self,
+            request: tonic::Request<super::ReportConnectionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportConnectionsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Served by chat processes to store nodes.
+    #[derive(Debug)]
+    pub struct ConnectionEventServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ConnectionEventServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>>
+    for ConnectionEventServiceServer<T>
+    where
+        T: ConnectionEventService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.ConnectionEventService/Report" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportSvc<T: ConnectionEventService>(pub Arc<T>);
+                    impl<
+                        T: ConnectionEventService,
+                    > tonic::server::UnaryService<super::ReportConnectionsRequest>
+                    for ReportSvc<T> {
+                        type Response = super::ReportConnectionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportConnectionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ConnectionEventService>::report(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ConnectionEventServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.ConnectionEventService";
+    impl<T> tonic::server::NamedService for ConnectionEventServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -14102,6 +14449,9 @@ pub mod methods {
         ChatService {
             Route(Streamed v1::RouteRequest) -> Streamed v1::RouteResponse;
         }
+        ConnectionEventService {
+            Report(Single v1::ReportConnectionsRequest) -> Single v1::ReportConnectionsResponse;
+        }
         DrainService {
             Drain(Single v1::DrainRequest) -> Streamed v1::DrainResponse;
         }
@@ -14226,6 +14576,8 @@ pub mod methods {
         v1::RemoveNodeResponse,
         v1::RemoveReportRequest,
         v1::RemoveReportResponse,
+        v1::ReportConnectionsRequest,
+        v1::ReportConnectionsResponse,
         v1::RevokeApiKeyRequest,
         v1::RevokeApiKeyResponse,
         v1::RevokeRequest,
@@ -14285,6 +14637,9 @@ pub mod methods {
         TransferLeader(v1::TransferLeaderRequest) -> v1::TransferLeaderResponse;
         Status(v1::StatusRequest) -> v1::StatusResponse;
         StateHash(v1::StateHashRequest) -> v1::StateHashResponse;
+        ReadPoint(v1::ReadPointRequest) -> v1::ReadPointResponse;
+        RaiseFormat(v1::RaiseFormatRequest) -> v1::RaiseFormatResponse;
+        Clock(v1::ClockRequest) -> v1::ClockResponse;
         Stat(v1::StatRequest) -> v1::StatResponse;
         Leads(v1::LeadsRequest) -> v1::LeadsResponse;
         AdvanceMove(v1::AdvanceMoveRequest) -> v1::AdvanceMoveResponse;
@@ -14297,9 +14652,6 @@ pub mod methods {
         ClaimKeys(v1::ClaimKeysRequest) -> v1::ClaimKeysResponse;
         Devices(v1::DevicesRequest) -> v1::DevicesResponse;
         RemoveDevice(v1::RemoveDeviceRequest) -> v1::RemoveDeviceResponse;
-        ReadPoint(v1::ReadPointRequest) -> v1::ReadPointResponse;
-        RaiseFormat(v1::RaiseFormatRequest) -> v1::RaiseFormatResponse;
-        Clock(v1::ClockRequest) -> v1::ClockResponse;
         CreateApiKey(v1::CreateApiKeyRequest) -> v1::CreateApiKeyResponse;
         ListApiKeys(v1::ListApiKeysRequest) -> v1::ListApiKeysResponse;
         RevokeApiKey(v1::RevokeApiKeyRequest) -> v1::RevokeApiKeyResponse;
@@ -14322,5 +14674,6 @@ pub mod methods {
         SplitLoss(v1::SplitLossRequest) -> v1::SplitLoss;
         CountSubscriptions(v1::CountSubscriptionsRequest) -> v1::CountSubscriptionsResponse;
         Memory(v1::MemoryRequest) -> v1::MemoryResponse;
+        ReportedEntries(v1::ReportedEntriesRequest) -> v1::ReportedEntriesResponse;
     }
 }

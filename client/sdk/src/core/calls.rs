@@ -1,7 +1,7 @@
 //! Calls with one request. Their types are hidden here, so that the retries and tonic's client are
 //! compiled once for all rpcs.
 
-use std::{any::Any, sync::Arc};
+use std::{any::Any, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -9,7 +9,11 @@ use switchboard_api::rpc::{AnyMessage, Method, Single, WireMessage, client};
 use tonic::{Request, Status, client::Grpc, transport::Channel};
 
 use super::ClientCore;
-use crate::nodes::NodeClient;
+use crate::{
+    holding::{held_for, mark_as_repeat},
+    limits::HOLD_MAX,
+    nodes::NodeClient,
+};
 
 /// An rpc with one request and one response.
 pub(crate) trait UnaryMethod: Method<RequestForm = Single, ResponseForm = Single> {}
@@ -35,7 +39,7 @@ type PendingAttempt = BoxFuture<'static, Result<AnyResponse, Status>>;
 /// A call that can be sent several times.
 pub(crate) struct OutgoingCall {
     request: AnyMessage,
-    send: fn(Grpc<Channel>, AnyMessage) -> PendingAttempt,
+    send: fn(Grpc<Channel>, Request<AnyMessage>) -> PendingAttempt,
 }
 
 impl OutgoingCall {
@@ -54,7 +58,7 @@ impl OutgoingCall {
             request: AnyMessage::new(request),
             send: |mut grpc, request| {
                 Box::pin(async move {
-                    let request = Request::new(request.into());
+                    let request = request.map(Into::into);
                     let opening =
                         client::open_stream::<_, M::Response>(&mut grpc, M::PATH, request);
                     Ok(AnyResponse::new(opening.await?.into_inner()))
@@ -63,22 +67,32 @@ impl OutgoingCall {
         }
     }
 
-    pub(super) fn send_to(&self, node: &NodeClient) -> PendingAttempt {
+    /// The node may hold the call for `hold_max`. `waited` is the time since the first attempt.
+    pub(super) fn send_to(
+        &self,
+        node: &NodeClient,
+        hold_max: Duration,
+        waited: Option<Duration>,
+    ) -> PendingAttempt {
         if let Some(response) = node.call_in_process(&self.request) {
             return Box::pin(async move { response.await.map(AnyResponse) });
         }
-        (self.send)(node.grpc(), self.request.clone())
+        let mut request = held_for(self.request.clone(), hold_max);
+        if let Some(waited) = waited {
+            mark_as_repeat(&mut request, waited);
+        }
+        (self.send)(node.grpc(), request)
     }
 }
 
 fn send_unary(
     mut grpc: Grpc<Channel>,
     path: &'static str,
-    request: AnyMessage,
+    request: Request<AnyMessage>,
     decode: fn(Bytes) -> Result<AnyResponse, Status>,
 ) -> PendingAttempt {
     Box::pin(async move {
-        decode(client::call(&mut grpc, path, Request::new(request.into())).await?.into_inner())
+        decode(client::call(&mut grpc, path, request.map(Into::into)).await?.into_inner())
     })
 }
 
@@ -93,6 +107,17 @@ pub(crate) enum CallTarget<'a> {
 }
 
 impl CallTarget<'_> {
+    /// How long a node may hold an attempt. It answers before the client would ask another node.
+    ///
+    /// A batch may have the items of many callers. With several shards it is not held, because the
+    /// answer for all of them would wait.
+    pub(super) fn hold_max(&self, core: &ClientCore) -> Duration {
+        if matches!(self, Self::Batch { .. }) && core.routes().has_several_shards() {
+            return Duration::ZERO;
+        }
+        (core.options.deadline / 4).min(HOLD_MAX)
+    }
+
     pub(super) fn choose_node(&self, core: &ClientCore, attempt: usize) -> Arc<NodeClient> {
         match self {
             Self::AnyNode => core.routes().any_member(attempt).clone(),

@@ -118,7 +118,8 @@ impl ClientCore {
         has_unanswered: &mut bool,
     ) -> Result<AnyResponse, Error> {
         self.check_runtime()?;
-        let deadline = Instant::now() + self.options.deadline;
+        let called_at = Instant::now();
+        let deadline = called_at + self.options.deadline;
         let mut backoff = self.backoff();
         let mut attempt_timeout = self.attempt_timeout();
         // The last error that a node returned, or a connection error if no node has returned one.
@@ -128,7 +129,8 @@ impl ClientCore {
             let started = Instant::now();
             let node = target.choose_node(self, attempt);
             let retry_budget = self.retry_budgets.get(node.lane);
-            let mut response = call.send_to(&node);
+            let waited = (attempt > 0).then(|| called_at.elapsed());
+            let mut response = call.send_to(&node, target.hold_max(self), waited);
             let until = deadline.min(Instant::now() + attempt_timeout);
             let mut result = timeout_at(until, response.as_mut()).await;
             if result.is_err() && until < deadline {
@@ -168,7 +170,10 @@ impl ClientCore {
             *has_unanswered |= matches!(error, Error::OutcomeUnknown { .. });
             let wait = match &error {
                 Error::Rejected { .. } => return Err(error),
-                Error::Retryable { retry_after, .. } if is_sent => {
+                Error::Retryable { retry_after, reason, .. } if is_sent => {
+                    if reason == error::OUT_OF_SERVICE {
+                        node.health.avoid();
+                    }
                     backoff.next_at_least(*retry_after)
                 }
                 Error::OutcomeUnknown { .. } if policy == RetryPolicy::IfNotExecuted => {

@@ -65,7 +65,7 @@ impl ClientCore {
                                 return Ok(received);
                             }
                             received = true;
-                            self.adopt_shard_map(map, cells);
+                            self.adopt_shard_map(map, node, cells);
                         }
                     }
                     None => return Ok(received),
@@ -75,7 +75,7 @@ impl ClientCore {
         }
     }
 
-    fn adopt_shard_map(&self, map: ShardMapResponse, cells: &mut KnownCells) {
+    fn adopt_shard_map(&self, map: ShardMapResponse, source: &NodeClient, cells: &mut KnownCells) {
         if map.shards == 0 {
             // The node has not joined a cluster yet.
             return;
@@ -110,6 +110,7 @@ impl ClientCore {
                 }
             }
         });
+        routes.avoid_for_unknown_leaders(&map, source);
         let seeds = &self.seeds;
         nodes.retain(|address, _| {
             map.nodes.iter().any(|info| info.address == *address)

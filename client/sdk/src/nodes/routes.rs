@@ -12,9 +12,13 @@ use switchboard_api::{
     shard_of,
     v1::{CellRoute, ShardMapResponse},
 };
+use switchboard_engine::planted::PlantedBug;
 
 use super::NodeClient;
 use crate::Lane;
+
+/// A client keeps asking the first node, whichever leads or fails.
+const FIRST_NODE_ONLY: PlantedBug = PlantedBug("first-node-only");
 
 /// A snapshot of the shard map, replaced as a whole when the map changes.
 ///
@@ -85,6 +89,22 @@ impl ShardRoutes {
         Self { leaders, first_leader, ..Self::without_shard_map(nodes) }
     }
 
+    /// Chooses another node than `source` for the shards whose leader the map does not name. The
+    /// source of such a map may be the one that is cut off.
+    pub(crate) fn avoid_for_unknown_leaders(
+        &mut self,
+        map: &ShardMapResponse,
+        source: &NodeClient,
+    ) {
+        for info in map.placement.iter().filter(|info| info.leader_node_id == 0) {
+            if let Some(index) = self.leaders.get_mut(info.shard as usize)
+                && self.nodes[*index].health.address() == source.health.address()
+            {
+                *index = (*index + 1) % self.nodes.len();
+            }
+        }
+    }
+
     pub(crate) fn add_cell(&mut self, cell: OtherCell) {
         self.owners.resize(self.leaders.len(), None);
         for shard in &cell.route.shards {
@@ -121,6 +141,10 @@ impl ShardRoutes {
     /// Whether there is only one node, so that all requests go there.
     pub(crate) fn is_single(&self) -> bool {
         self.nodes.len() == 1
+    }
+
+    pub(crate) fn has_several_shards(&self) -> bool {
+        self.leaders.len() > 1
     }
 
     /// Whether all requests go to one node, and in one lane.
@@ -184,7 +208,7 @@ impl ShardRoutes {
     /// Returns the first node that is not avoided. The search begins at position `first + attempt`.
     /// If all nodes are avoided, returns the node at this position.
     fn first_available(&self, first: usize, attempt: usize) -> &Arc<NodeClient> {
-        let count = self.nodes.len();
+        let count = if FIRST_NODE_ONLY.is_planted() { 1 } else { self.nodes.len() };
         let preferred = &self.nodes[(first + attempt) % count];
         (0..count)
             .map(|n| &self.nodes[(first + attempt + n) % count])

@@ -1,4 +1,8 @@
 //! The two kinds of pipelined calls: `EnqueueStream` and `LocateStream`.
+//!
+//! The node holds none of their requests. Held ones would fill the pipeline, which all shards share.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use switchboard_api::{
@@ -13,6 +17,7 @@ use switchboard_api::{
 use tonic::{Response, Status, Streaming, transport::Channel};
 
 use super::{BatchResults, PipelineRequests, PipelinedCall};
+use crate::holding::held_for;
 
 /// `MailboxService.EnqueueStream`.
 pub(crate) struct EnqueueCall;
@@ -45,13 +50,17 @@ impl PipelinedCall for EnqueueCall {
         enqueue_response::Result { status: status.into(), ..Default::default() }
     }
 
+    fn status(result: &Self::ItemResult) -> ItemStatus {
+        result.status()
+    }
+
     async fn open(
         channel: Channel,
         requests: PipelineRequests<Self>,
     ) -> Result<Response<Streaming<Self::Response>>, Status> {
         let mut client =
             MailboxServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        client.enqueue_stream(requests).await
+        client.enqueue_stream(held_for(requests, Duration::ZERO)).await
     }
 }
 
@@ -83,12 +92,16 @@ impl PipelinedCall for LocateCall {
         locate_response::Result { status: status.into(), ..Default::default() }
     }
 
+    fn status(result: &Self::ItemResult) -> ItemStatus {
+        result.status()
+    }
+
     async fn open(
         channel: Channel,
         requests: PipelineRequests<Self>,
     ) -> Result<Response<Streaming<Self::Response>>, Status> {
         let mut client =
             SessionServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        client.locate_stream(requests).await
+        client.locate_stream(held_for(requests, Duration::ZERO)).await
     }
 }

@@ -110,9 +110,10 @@ async fn open<C: PipelinedCall>(
 ) -> Result<StreamService, Status> {
     let (address, requests) = (options.health.address(), source.begin_stream());
     let source = source.clone();
+    let health = options.health.clone();
     let on_response = move |response| {
         has_responded.store(true, Ordering::Relaxed);
-        pass_on_results(&source, response);
+        pass_on_results(&source, &health, response);
     };
     if options.local.has_listener(address) {
         return options.local.start_stream(address, requests, on_response);
@@ -121,8 +122,16 @@ async fn open<C: PipelinedCall>(
     Ok(pass_on_responses(responses, on_response))
 }
 
-fn pass_on_results<C: PipelinedCall>(source: &PipelineSource<C>, response: C::Response) {
+fn pass_on_results<C: PipelinedCall>(
+    source: &PipelineSource<C>,
+    health: &NodeHealth,
+    response: C::Response,
+) {
     let (id, results) = C::results(response);
+    // The node may have lost its majority, and with it the leadership.
+    if results.results.iter().any(|result| C::status(result) == ItemStatus::Unavailable) {
+        health.refresh_shard_map();
+    }
     match source.with_queue(|queue| queue.complete(id, results)) {
         Some(calls) => calls.into_iter().for_each(|(on_results, results)| on_results(results)),
         None => warn!(call = C::NAME, id, "response to an unknown request"),

@@ -34,6 +34,10 @@ impl PipelinedCall for EchoCall {
     fn results((id, items): Self::Response) -> (u64, BatchResults<EchoResult>) {
         (id, echo_results(&items))
     }
+    fn status(_: &Self::ItemResult) -> ItemStatus {
+        unreachable!("only the driver reads statuses")
+    }
+
     fn failed_item(status: ItemStatus) -> EchoResult {
         EchoResult::Failed(status)
     }

@@ -26,7 +26,8 @@ use crate::{
     Error,
     core::{ClientCore, RetryPolicy},
     error,
-    limits::{CLOCK_DIFFERENCE_MS_MAX, KEEP_ALIVES_IN_FLIGHT_MAX, REGISTER_QUIET_MAX},
+    holding::held_for,
+    limits::{CLOCK_DIFFERENCE_MS_MAX, HOLD_MAX, KEEP_ALIVES_IN_FLIGHT_MAX, REGISTER_QUIET_MAX},
     nodes::NodeClient,
 };
 
@@ -95,7 +96,7 @@ impl RegistrationTask {
             attempt += 1;
             let sent = Instant::now();
             let mut gateways = node.gateways();
-            let registering = gateways.register(request.clone());
+            let registering = gateways.register(held_for(request.clone(), HOLD_MAX));
             let mut is_rejected = false;
             let failure = match timeout(self.core.attempt_timeout(), registering).await {
                 Ok(Ok(response)) => {

@@ -13,11 +13,13 @@ use switchboard_engine::{
     directory::backend::{ClaimResult, ConnectionTable, DirectoryFuture, GatewayBackend},
 };
 use switchboard_wire::encode_device;
-use tokio::sync::{oneshot, watch};
-use tokio_util::task::TaskTracker;
+use tokio::sync::watch;
 
 use super::connector::{StoreConnector, check_answered, unexpected_status};
-use crate::{Error, Load, Registration, error, session_calls::SessionClaim};
+use crate::{
+    Error, Load, Registration, error,
+    session_calls::{PendingClaim, SessionClaim},
+};
 
 /// A gateway's id and incarnation.
 type Incarnation = (u32, u64);
@@ -69,99 +71,37 @@ impl RemoteGateway {
         held.ok_or_else(error::runtime_ended)
     }
 
-    /// True while a session of this incarnation would show its device as online.
-    fn holds(&self, incarnation: Incarnation) -> bool {
-        *self.incarnation.borrow() == Some(incarnation)
-    }
-
-    /// `attempts` tracks the claim until it is answered, even if the future is dropped.
     async fn claim_once(
         &self,
-        user: &[u8],
         item: claim_request::Item,
-        attempts: &TaskTracker,
+        pending: &PendingClaim,
     ) -> Result<(Incarnation, claim_response::Result), Error> {
         let (gateway_id, incarnation) = self.wait_for_lease().await?;
-        let (caller, result) = oneshot::channel();
-        let in_flight = attempts.token();
-        let on_result = move |result| {
-            let _ = caller.send(result);
-            drop(in_flight);
-        };
-        let claim = SessionClaim { gateway_id, incarnation, item };
-        self.store.calls_for(user).claims.submit(claim, on_result).await;
-        let claimed = result.await.map_err(|_| error::runtime_ended())??;
+        let claimed = pending.attempt(SessionClaim { gateway_id, incarnation, item }).await?;
         // The leader has not heard of the registration yet, or the gateway not of its end.
-        if check_answered(claimed.status())? == ItemStatus::UnknownGateway {
+        if !claimed.is_overtaken && check_answered(claimed.status())? == ItemStatus::UnknownGateway
+        {
             return Err(no_lease());
         }
         Ok(((gateway_id, incarnation), claimed))
     }
 
     /// Goes on through any outage. After the end of the incarnation, the store hides the session.
-    async fn release_session(self, session: Session) -> Result<(), DirectoryError> {
+    async fn release_session(mut self, session: Session) -> Result<(), DirectoryError> {
         let calls = self.store.calls_for(&session.device.user);
-        let item = release_request::Item {
-            device: Some(encode_device(session.device)),
-            epoch: session.epoch,
-        };
-        let attempt = || async { check_answered(calls.releases.call(item.clone()).await?) };
-        while self.holds((session.gateway_id, session.incarnation)) {
-            match self.store.repeat(attempt).await {
-                Err(DirectoryError::Unavailable { .. }) => {}
-                result => return result.map(drop),
-            }
-        }
-        Ok(())
-    }
-
-    /// Releases the session of a claim whose answer no connection has got, if there is one.
-    async fn release_unknown_session(self, device: DeviceId, connection_id: u64) {
-        loop {
-            let Some(incarnation) = *self.incarnation.borrow() else { return };
-            let sessions = match self.store.locate(&device.user).await {
-                Ok(sessions) => sessions,
-                Err(DirectoryError::Unavailable { .. }) => continue,
-                Err(_) => return,
-            };
-            let is_own = |it: &Session| {
-                (it.gateway_id, it.incarnation) == incarnation && it.connection_id == connection_id
-            };
-            if let Some(session) = sessions.into_iter().find(is_own) {
-                let _ = self.release_session(session).await;
-            }
-            return;
+        let held = Some((session.gateway_id, session.incarnation));
+        let device = Some(encode_device(session.device));
+        let released = calls.release(release_request::Item { device, epoch: session.epoch });
+        tokio::select! {
+            biased;
+            _ = self.incarnation.wait_for(|incarnation| *incarnation != held) => Ok(()),
+            released = self.store.finish_call(released) => released.map(drop),
         }
     }
 }
 
 fn no_lease() -> Error {
     error::retryable("UNKNOWN_GATEWAY", "the gateway has no lease".to_owned())
-}
-
-/// Undoes a claim that has failed or was dropped.
-struct PendingClaim<'a> {
-    gateway: &'a RemoteGateway,
-    device: &'a DeviceId,
-    connection_id: u64,
-    attempts: TaskTracker,
-    is_answered: bool,
-}
-
-impl Drop for PendingClaim<'_> {
-    fn drop(&mut self) {
-        if self.is_answered {
-            return;
-        }
-        let attempts = self.attempts.clone();
-        let release =
-            self.gateway.clone().release_unknown_session(self.device.clone(), self.connection_id);
-        self.gateway.store.spawn(async move {
-            attempts.close();
-            attempts.wait().await;
-            release.await;
-        });
-    }
 }
 
 impl GatewayBackend for RemoteGateway {
@@ -182,16 +122,9 @@ impl GatewayBackend for RemoteGateway {
             ..claim_request::Item::default()
         };
         Box::pin(async move {
-            let mut pending = PendingClaim {
-                gateway: self,
-                device: &device,
-                connection_id,
-                attempts: TaskTracker::new(),
-                is_answered: false,
-            };
-            let attempt = || self.claim_once(&device.user, item.clone(), &pending.attempts);
+            let pending = PendingClaim::new(self.store.calls_for(&device.user));
+            let attempt = || self.claim_once(item.clone(), &pending);
             let ((gateway_id, incarnation), claimed) = self.store.repeat(attempt).await?;
-            pending.is_answered = true;
             match claimed.status() {
                 ItemStatus::Ok => Ok(ClaimResult::Claimed(Session {
                     device: device.clone(),
@@ -204,6 +137,9 @@ impl GatewayBackend for RemoteGateway {
                 })),
                 ItemStatus::Fenced => Ok(ClaimResult::Revoked),
                 ItemStatus::Invalid => Ok(ClaimResult::TooManyDevices),
+                _ if claimed.is_overtaken => Err(DirectoryError::Unavailable {
+                    message: "the device has connected again while this login waited".to_owned(),
+                }),
                 status => Err(unexpected_status(status)),
             }
         })

@@ -89,6 +89,13 @@ impl Revocations {
         })
     }
 
+    /// Whether the device or its user was revoked after the position `epoch`.
+    pub(crate) fn has_revoked_after(&self, device: &DeviceId, epoch: u64) -> bool {
+        let user = DeviceId { user: device.user.clone(), device: ALL_DEVICES };
+        let mut revocations = [device, &user].into_iter().filter_map(|it| self.by_device.get(it));
+        revocations.any(|revocation| revocation.position > epoch)
+    }
+
     /// Whether [`Self::forget_expired`] would remove something.
     pub(crate) fn has_expired_revocation(&self, now_ms: u64) -> bool {
         let oldest = self.by_age.first_key_value();

@@ -11,6 +11,7 @@
 //! Look-ups hide the sessions of an ended incarnation even before a sweep. A sweep frees their
 //! memory, some buckets at a time, so that no entry takes long to apply.
 
+mod inspect;
 mod locate;
 mod revoke;
 

@@ -46,6 +46,7 @@ mod slab;
 mod slot;
 mod slot_table;
 
+use std::collections::BTreeSet;
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
@@ -199,6 +200,18 @@ impl UserMap {
             contents,
         });
         read(bucket.as_mut())
+    }
+
+    /// The gateway id and the incarnation of all sessions. Only users who fit no slot are visited.
+    pub(crate) fn session_gateways(&self) -> BTreeSet<(u32, u64)> {
+        let mut gateways = BTreeSet::from_iter(self.session_index.gateways.list());
+        for bucket in self.buckets.iter() {
+            let bucket = bucket.lock();
+            let users = bucket.iter().flat_map(|contents| contents.overflow.values());
+            let sessions = users.flat_map(UserRecord::devices).filter_map(|device| device.session);
+            gateways.extend(sessions.map(|session| (session.gateway_id, session.incarnation)));
+        }
+        gateways
     }
 
     /// Adds a user. Returns false, and changes nothing, if the user exists.

@@ -12,7 +12,7 @@ use switchboard_engine::{
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::openraft::cut_off::CutOffSignal;
+use crate::cut_off::CutOffSignal;
 use crate::propose::OutcomeCallback;
 use crate::time::clocks::ClusterClocks;
 

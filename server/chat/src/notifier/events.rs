@@ -2,7 +2,8 @@
 //! messages that are stored for devices that are not connected.
 //!
 //! One task sends the events in batches, one request after the other, so that the events keep their
-//! order. If the queue is full, further events are dropped and counted.
+//! order. If the queue is full, further events are dropped and counted. Only the store's events wait
+//! instead, and the store reports them again until the webhook has taken or refused them.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -54,6 +55,23 @@ struct BackEndEvent {
     message_id: Bytes,
     /// The user whose keys the device waits for; empty for other events.
     to: Bytes,
+    /// The epoch of the session that has begun or ended; 0 for other events.
+    epoch: u64,
+    /// Gets a message if the event need not be reported again.
+    done: Option<mpsc::Sender<()>>,
+}
+
+impl From<ConnectionChange> for BackEndEvent {
+    fn from(change: ConnectionChange) -> Self {
+        let ConnectionChange { device, connected, at_ms, waits_for_user: to, epoch } = change;
+        let kind = match connected {
+            _ if !to.is_empty() => "waiting_for_keys",
+            true => "connected",
+            false => "disconnected",
+        };
+        let device = device.unwrap_or_default();
+        Self { kind, device, at_ms, to, epoch, message_id: Bytes::new(), done: None }
+    }
 }
 
 #[derive(Serialize)]
@@ -68,6 +86,9 @@ struct EventJson<'a> {
     to: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     to_base64: Option<String>,
+    /// A string, because JavaScript rounds large numbers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    epoch: Option<String>,
     at_ms: u64,
 }
 
@@ -113,15 +134,24 @@ impl EventWebhook {
 
     /// Adds an event for each device that has connected, has disconnected or waits for keys.
     pub(crate) fn add_connections(&self, changes: Vec<ConnectionChange>) {
-        for ConnectionChange { device, connected, at_ms, waits_for_user } in changes {
-            let kind = match connected {
-                _ if !waits_for_user.is_empty() => "waiting_for_keys",
-                true => "connected",
-                false => "disconnected",
-            };
-            let (device, to) = (device.unwrap_or_default(), waits_for_user);
-            self.push(BackEndEvent { kind, device, at_ms, to, message_id: Bytes::new() });
+        changes.into_iter().for_each(|change| self.push(change.into()));
+    }
+
+    /// Sends the events of the store. Returns false if some have to be reported again.
+    pub(crate) async fn send_connections(&self, changes: Vec<ConnectionChange>) -> bool {
+        let mut open = changes.len();
+        let (done, mut confirmations) = mpsc::channel(open.max(1));
+        for change in changes {
+            let event = BackEndEvent { done: Some(done.clone()), ..change.into() };
+            if self.queue.send(event).await.is_err() {
+                return false;
+            }
         }
+        drop(done);
+        while confirmations.recv().await.is_some() {
+            open -= 1;
+        }
+        open == 0
     }
 
     /// Adds an event for each message that was stored for a device without a session.
@@ -138,6 +168,8 @@ impl EventWebhook {
                     at_ms,
                     message_id,
                     to: Bytes::new(),
+                    epoch: 0,
+                    done: None,
                 });
             }
         }
@@ -200,12 +232,20 @@ async fn send_events(
             }
         }
         let outcome = sender.send(|id| encode_events(id, &batch)).await;
+        if matches!(outcome, RequestOutcome::Failed { .. }) {
+            // The store reports its events again.
+            batch.retain(|event| event.done.is_none());
+        }
         let is_sent = outcome == RequestOutcome::Accepted;
-        if !is_sent && throttle.allows_line() {
+        if !is_sent && !batch.is_empty() && throttle.allows_line() {
             warn!(events = batch.len(), "events lost: `events.webhook` has not accepted them");
         }
         let counter = if is_sent { &sent } else { &failed };
         counter.increment(batch.len() as u64);
+        for done in batch.iter().filter_map(|event| event.done.as_ref()) {
+            // Fails if the store has stopped waiting.
+            let _ = done.try_send(());
+        }
         batch.clear();
     }
 }
@@ -217,6 +257,7 @@ fn encode_events(id: &str, batch: &[BackEndEvent]) -> Option<Bytes> {
         message_id: Uuid::from_slice(&event.message_id).ok().map(|id| id.to_string()),
         to: std::str::from_utf8(&event.to).ok().filter(|to| !to.is_empty()),
         to_base64: std::str::from_utf8(&event.to).is_err().then(|| STANDARD.encode(&event.to)),
+        epoch: (event.epoch != 0).then(|| event.epoch.to_string()),
         at_ms: event.at_ms,
     });
     serde_json::to_vec(&EventsBody { id, events: events.collect() }).ok().map(Bytes::from)

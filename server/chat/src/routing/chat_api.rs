@@ -1,9 +1,13 @@
-//! The gRPC service `ChatService`. A stream from another process gets a task.
+//! The gRPC services `ChatService` and `ConnectionEventService`. A stream from another process gets a task.
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
 use parking_lot::Mutex;
-use switchboard_api::v1::{RouteRequest, RouteResponse};
+use switchboard_api::{
+    limits::CONNECTION_EVENTS_PER_REPORT_MAX,
+    v1::{ReportConnectionsRequest, ReportConnectionsResponse, RouteRequest, RouteResponse},
+    validate,
+};
 use switchboard_process::Shutdown;
 use switchboard_transport::{
     InProcessNetwork, InboundStream, InboundStreams, IncomingMessages, Responder, StreamService,
@@ -63,6 +67,23 @@ impl ChatApi {
         Ok(ReceiverStream::new(responses))
     }
 
+    async fn report_connections(
+        &self,
+        request: ReportConnectionsRequest,
+    ) -> Result<ReportConnectionsResponse, Status> {
+        validate::at_most("changes", request.changes.len(), CONNECTION_EVENTS_PER_REPORT_MAX)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let Some(events) = &self.router.events else {
+            return Ok(ReportConnectionsResponse { has_webhook: false });
+        };
+        // The webhook's retries must not delay a shutdown. The store then asks another process.
+        let token = self.shutdown.token();
+        if token.run_until_cancelled(events.send_connections(request.changes)).await == Some(true) {
+            return Ok(ReportConnectionsResponse { has_webhook: true });
+        }
+        Err(Status::unavailable("the webhook has not taken the events"))
+    }
+
     fn open_stream(
         &self,
         requests: IncomingMessages<RouteRequest>,
@@ -108,4 +129,5 @@ impl Drop for OpenStream {
 switchboard_process::rpcs! {
     |api: ChatApi, caller, requests|
     ChatService::Route for [Node, Gateway] => api.route(requests),
+    ConnectionEventService::Report for [Node] => api.report_connections(requests).await,
 }

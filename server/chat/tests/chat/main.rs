@@ -1,5 +1,6 @@
 //! Tests the chat process with simulated and real neighbours.
 
+mod connection_events;
 #[path = "../../../../client/sdk/tests/sdk/fake_store/mod.rs"]
 mod fake_store;
 mod gateway;

@@ -451,16 +451,9 @@ async fn the_back_end_is_told_who_connects_and_for_whom_messages_wait() {
     let cluster = ClusterWithWebhook::start_with_events(wake_ups.url(), push, url).await;
     let (gateway, tcp) = cluster.start_gateway().await;
     let mut bob = DeviceWithToken::start("bob", tcp);
-    // The gateway may not know yet that the chat process wants events.
-    let first = loop {
-        bob.wait_for_event(|event| matches!(event, Event::Online { .. }).then_some(())).await;
-        bob.device.go_offline(Offline::Goodbye).await;
-        let request = tokio::time::timeout(Duration::from_millis(200), events.requests.recv());
-        if let Ok(Some(request)) = request.await {
-            break request;
-        }
-        bob.device.go_online();
-    };
+    bob.wait_for_event(|event| matches!(event, Event::Online { .. }).then_some(())).await;
+    bob.device.go_offline(Offline::Goodbye).await;
+    let first = events.next().await;
     assert!(!first.header("webhook-signature").is_empty());
     let mut received: Vec<serde_json::Value> = Vec::new();
     let mut add = |request: WebhookRequest| {

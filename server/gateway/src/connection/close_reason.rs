@@ -55,12 +55,11 @@ impl CloseReason {
         !matches!(self, Self::Redirect { reason, .. } if lost.contains(reason))
     }
 
-    /// Whether the session is released when the connection ends.
+    /// Whether the session is released as soon as the connection ends.
     ///
-    /// The session of a redirected device is not released. This saves one write for each device
-    /// during a drain. The device's next claim replaces the session. If a chat process pushes a
-    /// message before this claim, the gateway finds no connection for the push and releases the
-    /// session.
+    /// A redirected device gets time to replace its session, so that it does not seem to be offline.
+    /// If a chat process pushes a message meanwhile, the gateway finds no connection for the push and
+    /// releases the session.
     pub(crate) fn releases_session(&self) -> bool {
         !matches!(self, Self::Redirect { .. } | Self::Home(_))
     }

@@ -195,7 +195,7 @@ async fn claim_session(
     };
     let arrived_at_ms = unix_ms();
     let claimed = claim_with_push_token(gateway, claim, hello.push_token, hello.forget_push_token);
-    let result = claimed.await.ok_or(CloseReason::DeviceGone)?;
+    let result = claimed.await;
     let epoch = check_claim_result(gateway, &result, token, arrived_at_ms)?;
     handle.set_epoch(epoch);
     if result.refuses_direct_receipts {
@@ -241,7 +241,6 @@ async fn claim_session(
         connection.release(false);
         return Err(CloseReason::DeviceGone);
     }
-    gateway.reports.report_connection(true, || device.clone());
     let window = match hello.window {
         0 => gateway.config.window_default,
         requested => validate::window(requested),
@@ -258,7 +257,7 @@ async fn claim_with_push_token(
     mut claim: SessionClaim,
     push_token: String,
     forgets_token: bool,
-) -> Option<claim_response::Result> {
+) -> claim_response::Result {
     let mut error = validate::push_token(&push_token).err().map(|error| error.to_string());
     if error.is_none() {
         claim.item.push_token = push_token;
@@ -268,16 +267,16 @@ async fn claim_with_push_token(
     }
     let length = claim.item.push_token.len();
     let retry_claim = claim.without_push_token();
-    let mut result = gateway.store.claim(claim).await?;
+    let mut result = gateway.store.claim(claim).await;
     if result.status() == ItemStatus::Invalid && length > LEGACY_PUSH_TOKEN_BYTES_MAX {
         error = Some(format!("the store refused a push token of {length} bytes"));
-        result = gateway.store.claim(retry_claim).await?;
+        result = gateway.store.claim(retry_claim).await;
     }
     result.push_token_error = error.unwrap_or(result.push_token_error);
     if !result.push_token_error.is_empty() {
         gateway.metrics.push_tokens_refused.increment(1);
     }
-    Some(result)
+    result
 }
 
 fn current_lease(gateway: &Gateway) -> Result<Lease, CloseReason> {
@@ -308,6 +307,7 @@ fn check_claim_result(
             let message = "the store refused this device; its user may have too many devices";
             Err(CloseReason::error(Code::Invalid, message, Duration::ZERO))
         }
+        _ if result.is_overtaken => Err(overtaken_reason()),
         ItemStatus::Overloaded => Err(claim_failed_reason(gateway, Code::Overloaded)),
         _ => Err(claim_failed_reason(gateway, Code::Unavailable)),
     }

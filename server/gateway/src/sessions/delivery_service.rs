@@ -57,7 +57,7 @@ impl DeliveryServer {
             let Some(server) = server.upgrade() else { return ItemStatus::Fenced };
             let mut ended = Vec::new();
             let status = handle_push(&server.connections, &server.metrics, push, &mut ended);
-            ended.into_iter().for_each(|session| server.store.try_release(session, |_| {}));
+            ended.into_iter().for_each(|session| server.store.try_release(session));
             status
         });
     }
@@ -109,7 +109,7 @@ impl DeliveryServer {
                     let mut follow_ups = DeliveryFollowUps::default();
                     let response = handle_request(&connections, &metrics, request, &mut follow_ups);
                     for session in follow_ups.sessions_to_release {
-                        store.try_release(session, |_| {});
+                        store.try_release(session);
                     }
                     follow_ups.refusals.into_iter().for_each(|item| chat_streams.relay(item));
                     let may_wait = held.push(response) && is_from_chat;

@@ -2,8 +2,8 @@
 //!
 //! - A device that disconnects before it gets its messages is reported, so that a chat process
 //!   wakes it up.
-//! - Connects, disconnects and waits for keys are reported if a chat process asks for them. They
-//!   become events for the operator's back end.
+//! - Waits for keys are reported if a chat process asks for them. They become events for the
+//!   operator's back end.
 //!
 //! Reports wait here while no chat process is reachable. If this process fails, its reports are
 //! lost. The chats then check the devices to which they have pushed messages.
@@ -84,8 +84,6 @@ impl ChatReports {
                 stop.clone(),
                 move |devices| missing.report_missed_messages(devices),
             ),
-            // The pause is short because each request contains a limited number of reports, and
-            // many devices may connect at once.
             connections: ReportQueue::start("event", RETRY_MIN, stop.clone(), move |changes| {
                 connecting.report_connection_changes(changes)
             }),
@@ -95,20 +93,6 @@ impl ChatReports {
     /// Reports a device that has disconnected before it got its messages.
     pub(crate) fn report_missed_messages(&self, device: DeviceRef) {
         self.missed_messages.push(device);
-    }
-
-    /// Reports that a device has connected or disconnected, if a chat process has asked for such
-    /// reports.
-    pub(crate) fn report_connection(&self, connected: bool, device: impl FnOnce() -> DeviceRef) {
-        if self.chats.wants_connection_reports() {
-            let device = Some(device());
-            self.connections.push(ConnectionChange {
-                device,
-                connected,
-                at_ms: unix_ms(),
-                ..<_>::default()
-            });
-        }
     }
 
     /// Reports that a device waits for the first keys of a user, if a chat process has asked for
@@ -132,6 +116,7 @@ impl ChatReports {
                 connected: true,
                 at_ms,
                 waits_for_user,
+                epoch: 0,
             });
         }
     }

@@ -11,11 +11,11 @@ use switchboard_api::v1::{
 use switchboard_process::{event_loops, tasks::spawn_until};
 use switchboard_sdk::{
     Client, ClientOptions, Error, Lane, PerLane,
-    session_calls::{BatchQueueFull, SessionCalls, SessionClaim, is_unanswered},
+    session_calls::{BatchQueueFull, PendingClaim, SessionCalls, SessionClaim},
 };
 use tokio::{
     runtime::Handle,
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
@@ -24,8 +24,7 @@ use tracing::debug;
 use crate::{
     connection::{ConnectionHandle, ConversationInput, FetchedPage, PageRequest},
     limits::{
-        BUSY_KEY_REQUESTS_MAX, CELL_MOVE_RETRY_PAUSE, CELL_MOVE_WAIT_MAX,
-        KEY_REQUESTS_IN_FLIGHT_MAX,
+        BUSY_KEY_REQUESTS_MAX, CLAIM_RETRY_PAUSE, CLAIM_WAIT_MAX, KEY_REQUESTS_IN_FLIGHT_MAX,
     },
     metrics::GatewayMetrics,
 };
@@ -54,7 +53,7 @@ pub(crate) struct StoreRequests {
 }
 
 struct LaneRequests {
-    calls: SessionCalls,
+    calls: Arc<SessionCalls>,
     key_requests: Arc<Semaphore>,
 }
 
@@ -70,7 +69,7 @@ impl StoreRequests {
         let lanes = PerLane::new(move |_| {
             let _entered = event_loop.enter();
             LaneRequests {
-                calls: SessionCalls::start(&batch_client, ack_wait_max, &stop),
+                calls: Arc::new(SessionCalls::start(&batch_client, ack_wait_max, &stop)),
                 key_requests: Arc::new(Semaphore::new(KEY_REQUESTS_IN_FLIGHT_MAX)),
             }
         });
@@ -105,31 +104,24 @@ impl StoreRequests {
         self.lanes.get(lane).key_requests.available_permits() < KEY_REQUESTS_IN_FLIGHT_MAX / 2
     }
 
-    /// Claims a session. Returns `None` if the process shuts down meanwhile.
-    pub(crate) async fn claim(&self, claim: SessionClaim) -> Option<claim_response::Result> {
-        if !self.client.has_other_cells() {
-            return self.claim_once(claim).await;
-        }
-        let give_up_at = Instant::now() + CELL_MOVE_WAIT_MAX;
+    /// Claims a session. If the result is UNAVAILABLE, or the future is dropped, a session that the
+    /// claim may have got is released.
+    pub(crate) async fn claim(&self, claim: SessionClaim) -> claim_response::Result {
+        let pending = PendingClaim::new(self.lane_of(claim.item.device.as_ref()).calls.clone());
+        let give_up_at = Instant::now() + CLAIM_WAIT_MAX;
         loop {
-            let result = self.claim_once(claim.clone()).await?;
-            if result.status() != ItemStatus::Unavailable || Instant::now() >= give_up_at {
-                return Some(result);
+            let result = match pending.try_attempt(claim.clone()) {
+                Ok(answer) => {
+                    answer.await.unwrap_or_else(|_| failed_claim(ItemStatus::Unavailable))
+                }
+                Err(BatchQueueFull) => failed_claim(ItemStatus::Overloaded),
+            };
+            // With several shards, the store holds no batch that many connections share.
+            let may_succeed = result.status() == ItemStatus::Unavailable && !result.is_overtaken;
+            if !may_succeed || Instant::now() >= give_up_at {
+                return result;
             }
-            sleep(CELL_MOVE_RETRY_PAUSE).await;
-        }
-    }
-
-    async fn claim_once(&self, claim: SessionClaim) -> Option<claim_response::Result> {
-        let lane = self.lane_of(claim.item.device.as_ref());
-        let (sender, result) = oneshot::channel();
-        let submitted = lane.calls.claims.try_submit(claim, |result| {
-            // The receiver is gone if the login has ended in the meantime.
-            let _ = sender.send(result.unwrap_or_else(|_| failed_claim(ItemStatus::Unavailable)));
-        });
-        match submitted {
-            Ok(()) => result.await.ok(),
-            Err(BatchQueueFull) => Some(failed_claim(ItemStatus::Overloaded)),
+            sleep(CLAIM_RETRY_PAUSE).await;
         }
     }
 
@@ -140,28 +132,26 @@ impl StoreRequests {
         (located.status() == ItemStatus::Ok).then_some(located)
     }
 
-    /// Releases a session in the background, and then calls `done` with the status: FENCED if a
-    /// newer session has replaced this one. Drops the release and `done` if the queue is full.
-    pub(crate) fn try_release(
-        &self,
-        session: release_request::Item,
-        done: impl FnOnce(ItemStatus) + Send + 'static,
-    ) {
-        // If the queue is full, the session ends with the device's next claim or the next push.
+    /// Makes one attempt to release a session that no connection has. A failed one is made again
+    /// for the next push to that session.
+    pub(crate) fn try_release(&self, session: release_request::Item) {
         let lane = self.lane_of(session.device.as_ref());
-        if lane.calls.releases.try_submit(session, finish_release(done)).is_err() {
+        if lane.calls.releases.try_submit(session, drop).is_err() {
             GatewayMetrics::count_dropped("release", 1);
         }
     }
 
-    /// Like [`Self::try_release`], but waits while the queue is full.
-    pub(crate) async fn release(
+    /// Releases a session, however long the store takes to answer.
+    pub(crate) fn release(
         &self,
         session: release_request::Item,
-        done: impl FnOnce(ItemStatus) + Send + 'static,
-    ) {
-        let lane = self.lane_of(session.device.as_ref());
-        lane.calls.releases.submit(session, finish_release(done)).await;
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let calls = self.lane_of(session.device.as_ref()).calls.clone();
+        async move {
+            if let Err(error) = calls.release(session).await {
+                debug!(%error, "release failed");
+            }
+        }
     }
 
     /// Acknowledges messages at the store. The connection gets the result as `AckCompleted`.
@@ -217,17 +207,4 @@ pub(crate) fn needs_upgrade(error: &Error) -> bool {
 
 fn failed_claim(status: ItemStatus) -> claim_response::Result {
     claim_response::Result { status: status.into(), ..Default::default() }
-}
-
-/// Counts a release that the store has not answered, and passes its status on.
-fn finish_release(
-    done: impl FnOnce(ItemStatus) + Send + 'static,
-) -> impl FnOnce(Result<ItemStatus, Error>) + Send + 'static {
-    |result| {
-        let status = result.unwrap_or(ItemStatus::Unavailable);
-        if is_unanswered(status) {
-            GatewayMetrics::count_dropped("release", 1);
-        }
-        done(status);
-    }
 }

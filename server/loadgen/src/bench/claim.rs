@@ -1,6 +1,9 @@
 //! Measures claims, which gateways make when devices connect.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,12 +56,14 @@ pub async fn register(client: &Client, name: &str) -> Result<(Registration, Leas
 
 /// Builds one claim item for the primary device of each user.
 pub(super) fn build_claim_items(users: impl IntoIterator<Item = Bytes>) -> Vec<Item> {
-    let item = |(connection, user): (usize, Bytes)| Item {
+    // The store would answer a claim with a known connection as a repeat, without a commit.
+    static NEXT_CONNECTION_ID: AtomicU64 = AtomicU64::new(1);
+    let item = |user| Item {
         device: Some(DeviceRef { user, device: 1 }),
-        connection_id: connection as u64 + 1,
+        connection_id: NEXT_CONNECTION_ID.fetch_add(1, Ordering::Relaxed),
         ..Item::default()
     };
-    users.into_iter().enumerate().map(item).collect()
+    users.into_iter().map(item).collect()
 }
 
 /// Claims sessions over one client.

@@ -1,8 +1,5 @@
-//! Enqueuing messages, each at the leader of its recipient's shard.
+//! Enqueues messages at the leader of their recipients' shards.
 
-use std::sync::Arc;
-
-use futures::future::join_all;
 use switchboard_api::{
     v1::{self, ItemStatus, enqueue_response::Result as EnqueueResult},
     validate,
@@ -19,7 +16,7 @@ use tonic::Status;
 
 use super::{FrankedMessage, Mailboxes};
 use crate::{
-    batches::{BatchPart, BatchRequest as _, DividedBatch, MergedResults, divide},
+    batch_request::BatchRequest as _,
     convert, errors,
     proposals::{ItemReply, status_of},
 };
@@ -67,56 +64,9 @@ impl Mailboxes {
         Ok(self.enqueue_response(replies, pending))
     }
 
-    /// Enqueues messages for any users. All of them are proposed or forwarded when this method is
-    /// called, before the future is polled. So messages keep the order of the calls. If
-    /// `is_on_stream` is true, only items fail, never the whole request.
-    pub fn enqueue(
-        self: Arc<Self>,
-        request: v1::EnqueueRequest,
-        is_on_stream: bool,
-    ) -> impl Future<Output = Result<v1::EnqueueResponse, Status>> + Send {
-        let mut results = MergedResults::new(request.items.len());
-        let DividedBatch { local, remote } = divide(request, &self.leaders.remote_leaders());
-        let pending = PendingResponse::new(&local.request, &self.replicas);
-        let batch = self.propose_enqueues(local.request);
-        let forwarded: Vec<_> = remote
-            .into_iter()
-            .map(|(node, BatchPart { request, positions })| {
-                let response = self.peers.forward(node, request);
-                async move { (positions, response.await) }
-            })
-            .collect();
-        async move {
-            if forwarded.is_empty() {
-                let replies = batch.replies().await;
-                let replies = if is_on_stream {
-                    replies.into_stream_replies()
-                } else {
-                    replies.into_call_replies()?
-                };
-                return Ok(self.enqueue_response(replies, pending));
-            }
-            let respond = async {
-                self.enqueue_response(batch.replies().await.into_stream_replies(), pending)
-            };
-            let (local_response, responses) = tokio::join!(respond, join_all(forwarded));
-            results.insert(&local.positions, local_response.results);
-            for (positions, response) in responses {
-                if let Ok(response) = response {
-                    results.insert(&positions, response.results);
-                }
-            }
-            let results = results
-                .into_vec(|| v1::EnqueueRequest::status_only_result(ItemStatus::Unavailable));
-            if results.iter().any(|result| result.status() == ItemStatus::Unavailable) {
-                self.leaders.invalidate();
-            }
-            Ok(v1::EnqueueResponse { results })
-        }
-    }
-
     /// Proposes messages to their shards, in order, without waiting.
     fn propose_enqueues(&self, request: v1::EnqueueRequest) -> BatchProposal {
+        self.held_removals.note_messages(request.items.iter().map(|it| convert::user_of(&it.to)));
         let format = self.replicas.active_format();
         // Before `FORMAT_DEVICE_KEYS`, no user has a device list, so there is nothing to check.
         let can_check_devices = format >= FORMAT_DEVICE_KEYS;

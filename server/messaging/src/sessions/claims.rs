@@ -1,8 +1,9 @@
 //! Claims, releases and unregisters devices whose shards this node leads. Also stores and forgets
 //! their push tokens.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use switchboard_api::{
     NO_ADDRESS, NO_PUSH_TOKEN,
     v1::{self, ItemStatus},
@@ -10,17 +11,21 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     Claim, ClaimReply, ClaimWithToken, Command, DeviceId, FORMAT_LISTED_DEVICES,
-    FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, ForgetPushToken, Position, Release, Reply, Session,
-    Shard, Unregister,
+    FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, ForgetPushToken, GroupId, Position, Release, Reply,
+    Session, Shard, Unregister,
     limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
 };
-use switchboard_node::Replicas;
+use switchboard_node::{BatchProposal, ProposalFailure, Replicas};
+use switchboard_raft::{Consistency, Group};
 use switchboard_wire::decode_device;
 use tonic::Status;
 
-use super::notices::GatewayNotices;
+use super::{
+    notices::GatewayNotices,
+    recent_claims::{ClaimDecision, RecentClaims},
+};
 use crate::{
-    batches::BatchRequest as _,
+    batch_request::BatchRequest as _,
     convert, errors, limits,
     proposals::{propose_items, status_of},
 };
@@ -29,16 +34,65 @@ use crate::{
 pub(crate) struct Sessions {
     replicas: Arc<Replicas>,
     notices: Arc<GatewayNotices>,
+    recent_claims: RecentClaims,
+}
+
+/// The shards that this node is sure to lead, each with its date in Unix milliseconds.
+struct LedShards<'a> {
+    replicas: &'a Replicas,
+    dates_ms: BTreeMap<GroupId, u64>,
+}
+
+impl LedShards<'_> {
+    /// The replica for a device, and the time at which a call was made `waited` ago.
+    fn find(&self, device: &DeviceId, waited: Duration) -> Result<(Arc<Group>, u64), ItemStatus> {
+        let group = self.replicas.shard_for(&device.user).filter(|it| it.owns(&device.user));
+        let group = group.ok_or(ItemStatus::Unavailable)?;
+        let now_ms = self.dates_ms.get(&group.id()).ok_or(ItemStatus::Unavailable)?;
+        Ok((group, now_ms.saturating_sub(waited.as_millis() as u64)))
+    }
 }
 
 impl Sessions {
     pub(crate) fn new(replicas: &Arc<Replicas>, notices: &Arc<GatewayNotices>) -> Arc<Self> {
-        Arc::new(Self { replicas: replicas.clone(), notices: notices.clone() })
+        let recent_claims = RecentClaims::new();
+        Arc::new(Self { replicas: replicas.clone(), notices: notices.clone(), recent_claims })
+    }
+
+    /// Waits until the shards of `devices` have applied all entries of earlier leaders. Fails if this
+    /// node leads none of them.
+    async fn confirm_leadership(&self, devices: &[DeviceId]) -> Result<LedShards<'_>, Status> {
+        let groups = devices.iter().filter_map(|device| self.replicas.shard_for(&device.user));
+        let groups: BTreeMap<_, _> = groups.map(|group| (group.id(), group)).collect();
+        // A shard that has stalled must not delay the others.
+        let wait_max =
+            if groups.len() > 1 { limits::CLAIM_BARRIER_WAIT_MAX } else { Duration::MAX };
+        let confirm = async |group: &Arc<Group>| match tokio::time::timeout(
+            wait_max,
+            group.barrier(Consistency::Lease),
+        )
+        .await
+        {
+            Ok(Ok(_)) => Ok((group.id(), group.date_now_ms())),
+            Ok(Err(error)) => Err(errors::from_barrier_error(&error)),
+            Err(_) => Err(errors::no_leader_in_time()),
+        };
+        let mut confirmations = Vec::new();
+        for group in groups.values() {
+            confirmations.push(confirm(group));
+        }
+        let confirmations = join_all(confirmations).await;
+        let dates_ms: BTreeMap<_, _> = confirmations.iter().flatten().copied().collect();
+        match confirmations.into_iter().find_map(Result::err) {
+            Some(error) if dates_ms.is_empty() => Err(error),
+            _ => Ok(LedShards { replicas: &self.replicas, dates_ms }),
+        }
     }
 
     pub(crate) async fn claim(
         &self,
         request: v1::ClaimRequest,
+        waited: Duration,
     ) -> Result<v1::ClaimResponse, Status> {
         let v1::ClaimRequest { mut items, gateway_id, incarnation } = request;
         let token_errors: Vec<String> =
@@ -46,12 +100,12 @@ impl Sessions {
         let devices: Vec<DeviceId> =
             items.iter().map(|item| decode_device(item.device.clone())).collect();
         self.wait_for_registration(gateway_id, incarnation).await;
+        let led = self.confirm_leadership(&devices).await?;
         // If the incarnation ends after this check, the new sessions are hidden like its other
         // sessions.
         let address = self.replicas.gateway_address(gateway_id, incarnation);
         let is_live = address.is_some();
-        let can_check_revocations = self.replicas.active_format() >= FORMAT_REVOCATIONS;
-        let command = |item: v1::claim_request::Item| {
+        let decide = |item: v1::claim_request::Item| {
             validate::claim_item(&item).map_err(|fault| fault.status())?;
             if !is_live {
                 return Err(ItemStatus::UnknownGateway);
@@ -63,18 +117,24 @@ impl Sessions {
                 connection_id: item.connection_id,
                 push_token: item.push_token.into(),
             };
-            Ok(match item.token_issued_at_ms {
-                token_issued_at_ms @ 1.. if can_check_revocations => {
-                    Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })
-                }
-                _ => Command::Claim(claim),
-            })
+            let waited = waited + Duration::from_millis(item.waited_ms.into());
+            let (group, called_at_ms) = led.find(&claim.device, waited)?;
+            let decision =
+                self.recent_claims.decide(group.shard(), &claim, called_at_ms, !waited.is_zero());
+            Ok((ClaimWithToken { claim, token_issued_at_ms: item.token_issued_at_ms }, decision))
         };
-        let results = propose_items(&self.replicas, items, command, |reply| match reply {
-            Ok(Reply::Claimed(claimed)) => self.claim_result(claimed),
-            other => v1::ClaimRequest::status_only_result(status_of(&other)),
-        });
-        let mut results = results.await?;
+        let are_repeats = Vec::from_iter(items.iter().map(|item| item.waited_ms > 0));
+        let claims = Vec::from_iter(items.into_iter().map(decide));
+        let repeats = claims.iter().enumerate().filter(|(position, _)| are_repeats[*position]);
+        let repeats = Vec::from_iter(repeats.filter_map(|(position, claim)| {
+            claim.as_ref().ok().map(|(login, _)| (position, login.claim.clone()))
+        }));
+        let mut results = self.carry_out(claims).await?;
+        for (position, claim) in repeats {
+            if results[position].status() == ItemStatus::Ok {
+                self.recent_claims.expect_lost_attempt(&claim);
+            }
+        }
         for ((result, push_token_error), device) in
             results.iter_mut().zip(token_errors).zip(devices)
         {
@@ -100,6 +160,69 @@ impl Sessions {
                 .notify_replaced(results.iter().filter_map(|result| result.replaced.clone()));
         }
         Ok(v1::ClaimResponse { results })
+    }
+
+    /// Proposes the claims that need it, and returns a result for each.
+    async fn carry_out(
+        &self,
+        claims: Vec<Result<(ClaimWithToken, ClaimDecision), ItemStatus>>,
+    ) -> Result<Vec<v1::claim_response::Result>, Status> {
+        let can_check_revocations = self.replicas.active_format() >= FORMAT_REVOCATIONS;
+        let proposed = claims.iter().flatten().filter(|it| matches!(it.1, ClaimDecision::Propose));
+        let proposed = Vec::from_iter(proposed.map(|(login, _)| login));
+        let command = |login: &ClaimWithToken| {
+            if login.token_issued_at_ms > 0 && can_check_revocations {
+                Ok(Command::ClaimWithToken(login.clone()))
+            } else {
+                Ok(Command::Claim(login.claim.clone()))
+            }
+        };
+        let commands = proposed.iter().copied().map(command);
+        let proposal = BatchProposal::<ProposalFailure>::propose(&self.replicas, commands);
+        let replies = proposal.replies().await.into_call_replies();
+        for (position, login) in proposed.iter().enumerate() {
+            let reply = match replies.as_ref().map(|replies| replies.get(position)) {
+                Ok(Some(Ok(Reply::Claimed(reply)))) => Some(reply),
+                Ok(Some(Err(ProposalFailure::OutcomeUnknown))) => continue,
+                _ => None,
+            };
+            self.recent_claims.finish(&login.claim, reply);
+        }
+        let mut replies = replies?.into_iter().map(|reply| reply.map_err(ItemStatus::from));
+        let unavailable = || v1::ClaimRequest::status_only_result(ItemStatus::Unavailable);
+        let results = claims.into_iter().map(|claim| match claim.map(|(_, decision)| decision) {
+            Err(status) => v1::ClaimRequest::status_only_result(status),
+            Ok(ClaimDecision::Answer(reply)) => self.claim_result(*reply),
+            Ok(ClaimDecision::Pending) => unavailable(),
+            Ok(ClaimDecision::Overtaken) => {
+                v1::claim_response::Result { is_overtaken: true, ..unavailable() }
+            }
+            Ok(ClaimDecision::Propose) => match replies.next() {
+                Some(Ok(Reply::Claimed(reply))) => self.claim_result(reply),
+                Some(other) => v1::ClaimRequest::status_only_result(status_of(&other)),
+                None => unavailable(),
+            },
+        });
+        Ok(results.collect())
+    }
+
+    /// Returns a check that fails for those of `devices` that have logged in within `waited`. So a
+    /// held call ends no later session.
+    async fn protect_later_logins(
+        &self,
+        devices: Vec<DeviceId>,
+        waited: Duration,
+    ) -> Result<impl Fn(&DeviceId) -> Result<(), ItemStatus>, Status> {
+        let led =
+            if waited.is_zero() { None } else { Some(self.confirm_leadership(&devices).await?) };
+        Ok(move |device: &DeviceId| {
+            let Some(led) = &led else { return Ok(()) };
+            let (group, called_at_ms) = led.find(device, waited)?;
+            if self.recent_claims.has_login_after(group.shard(), device, called_at_ms) {
+                return Err(ItemStatus::Fenced);
+            }
+            Ok(())
+        })
     }
 
     /// Removes a push token that cannot be stored, so that the device is claimed without it.
@@ -148,10 +271,17 @@ impl Sessions {
     pub(crate) async fn release(
         &self,
         request: v1::ReleaseRequest,
+        waited: Duration,
     ) -> Result<v1::ReleaseResponse, Status> {
+        let without_epoch = request.items.iter().filter(|item| item.epoch == 0);
+        let devices = without_epoch.map(|item| decode_device(item.device.clone())).collect();
+        let check_logins = self.protect_later_logins(devices, waited).await?;
         let command = |item: v1::release_request::Item| {
             validate::release_item(&item).map_err(|fault| fault.status())?;
             let device = decode_device(item.device);
+            if item.epoch == 0 {
+                check_logins(&device)?;
+            }
             Ok(Command::Release(Release { device, epoch: item.epoch }))
         };
         let results = propose_items(&self.replicas, request.items, command, |reply| {
@@ -166,10 +296,15 @@ impl Sessions {
     pub(crate) async fn unregister(
         &self,
         request: v1::UnregisterRequest,
+        waited: Duration,
     ) -> Result<v1::UnregisterResponse, Status> {
+        let devices = request.items.iter().map(|item| decode_device(item.device.clone())).collect();
+        let check_logins = self.protect_later_logins(devices, waited).await?;
         let command = |item: v1::unregister_request::Item| {
             validate::device("device", item.device.as_ref()).map_err(|fault| fault.status())?;
-            Ok(Command::Unregister(Unregister { device: decode_device(item.device) }))
+            let device = decode_device(item.device);
+            check_logins(&device)?;
+            Ok(Command::Unregister(Unregister { device }))
         };
         let results = propose_items(&self.replicas, request.items, command, |reply| {
             v1::UnregisterRequest::status_only_result(match reply {

@@ -1,17 +1,20 @@
 //! `Locate` returns where users are connected. The caller chooses how fresh the result must be.
 //!
-//! ```text
-//!  users ─▶ group by shard ─┬▶ read here: check freshness per shard, look up users ─┬▶ results
-//!                           └▶ read elsewhere: one request per node ────────────────┘
-//! ```
 //! All users of a shard are looked up together, so that their cache misses overlap.
 
 mod results;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
 use switchboard_api::{
     LocateStreamResponse, PreEncoded,
@@ -20,20 +23,19 @@ use switchboard_api::{
 };
 use switchboard_engine::{DeviceSessions, MetaState};
 use switchboard_node::{
-    Leaders, PeerNodes, Replicas, StreamSender, end_with_error, end_with_shutdown_error,
+    AttemptVerdict, Destination, Forwarder, LeaderCall, PeerNodes, PendingOutcomes, Reach,
+    Replicas, StreamSender, end_with_error,
 };
 use switchboard_raft::{Consistency, Group, NodeId, shard_of};
-use switchboard_service::Shutdown;
+use switchboard_service::{
+    Shutdown,
+    grpc::{Caller, Patience},
+};
 use switchboard_transport::IncomingMessages;
+use tonic::Status;
 
 use self::results::{LocateResults, UserSessions};
-use crate::errors;
-
-/// For each shard, the positions of its users in the request.
-type PositionsByShard = BTreeMap<u32, Vec<usize>>;
-
-/// The users that are located by other nodes: for each node, their positions in the request.
-type PositionsByNode = BTreeMap<NodeId, Vec<usize>>;
+use crate::{errors, limits::LOCATE_REQUESTS_MAX};
 
 /// A shard's local replica, and where the shard's users are in the request.
 type LocalPart = (Arc<Group>, Vec<usize>);
@@ -42,91 +44,161 @@ type LocalPart = (Arc<Group>, Vec<usize>);
 pub struct Locator {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
-    leaders: Arc<Leaders>,
+    forwarder: Arc<Forwarder>,
     shutdown: Shutdown,
+}
+
+/// The look-ups of one request. An item is the position of a user.
+struct LocateCall<'a> {
+    locator: &'a Locator,
+    request: &'a v1::LocateRequest,
+    /// The highest staleness of all answers so far.
+    staleness_ms: AtomicU64,
+}
+
+impl LeaderCall for LocateCall<'_> {
+    type Item = usize;
+    type Outcome = UserSessions;
+
+    fn destination<'a>(&'a self, position: &'a usize) -> Destination<'a> {
+        Destination::UserLeader(&self.request.users[*position])
+    }
+
+    fn ask(
+        &self,
+        leader: Option<NodeId>,
+        positions: Vec<usize>,
+        _: Duration,
+    ) -> PendingOutcomes<'_, UserSessions> {
+        Box::pin(async move {
+            let users = Vec::from_iter(positions.into_iter().map(|at| &self.request.users[at]));
+            let read = self.request.read();
+            let (located, staleness_ms) = match leader {
+                Some(node) => self.locator.look_up_at(node, &users, read).await,
+                None => self.locator.look_up(&users, read).await,
+            };
+            self.staleness_ms.fetch_max(staleness_ms, Relaxed);
+            located
+        })
+    }
+
+    fn judge(&self, located: &UserSessions) -> AttemptVerdict {
+        match located {
+            UserSessions::Refused(ItemStatus::Unavailable) => AttemptVerdict::NotExecuted,
+            UserSessions::Response(it) if it.status() == ItemStatus::Unavailable => {
+                AttemptVerdict::NotExecuted
+            }
+            _ => AttemptVerdict::Answered,
+        }
+    }
+
+    fn no_leader() -> UserSessions {
+        UserSessions::default()
+    }
+
+    fn outcome_unknown() -> UserSessions {
+        UserSessions::default()
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
 }
 
 impl Locator {
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
         peers: &Arc<PeerNodes>,
-        leaders: &Arc<Leaders>,
+        forwarder: &Arc<Forwarder>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
-            leaders: leaders.clone(),
+            forwarder: forwarder.clone(),
             shutdown: shutdown.clone(),
         })
     }
 
     /// Locates users in the replicas on this node and, if needed, through other nodes. `LOCAL`
-    /// reads use any replica; other reads go to the leader of each shard.
-    pub async fn locate_users(&self, request: v1::LocateRequest) -> LocateResults {
-        self.locate_users_within(request, false).await
-    }
-
-    pub(crate) async fn locate_users_within(
+    /// reads use any replica; other reads wait for the leader of each shard.
+    pub async fn locate_users(
         &self,
         request: v1::LocateRequest,
-        stays_in_cell: bool,
+        patience: Patience,
     ) -> LocateResults {
-        let mut located = vec![UserSessions::default(); request.users.len()];
-        let table = self.replicas.shard_table();
-        let by_shard = Self::group_by_shard(table.len() as u32, &request.users, &mut located);
-        let (local, mut remote) = self.divide_by_node(&table, by_shard, request.read());
-        remote.retain(|node, _| !(stays_in_cell && self.peers.is_other_cell(*node)));
-        let forwarded = remote.into_iter().map(|(node, positions)| {
-            let users = positions.iter().map(|position| request.users[*position].clone()).collect();
-            let response =
-                self.peers.forward(node, v1::LocateRequest { users, read: request.read });
-            async move { (positions, response.await) }
-        });
-        let read_local = async {
-            if local.is_empty() { 0 } else { self.look_up(&request, local, &mut located).await }
-        };
-        let (mut staleness_ms, responses) = tokio::join!(read_local, join_all(forwarded));
-        for (positions, response) in responses {
-            let Ok(response) = response else { continue };
-            staleness_ms = staleness_ms.max(response.staleness_ms);
-            for (position, result) in positions.into_iter().zip(response.results) {
-                located[position] = UserSessions::Response(result);
-            }
+        if request.read() == Read::Local {
+            return self.locate_once(request, Reach::AnyReplica).await;
         }
+        let call = LocateCall { locator: self, request: &request, staleness_ms: 0.into() };
+        let positions = Vec::from_iter(0..request.users.len());
+        let located = self.forwarder.holder().ask(&call, positions, patience).await;
+        let staleness_ms = call.staleness_ms.into_inner();
         LocateResults { users: request.users, located, staleness_ms }
+    }
+
+    /// A node that is out of service answers only reads that may be stale.
+    pub(crate) async fn locate_for(
+        &self,
+        caller: &Caller,
+        request: v1::LocateRequest,
+    ) -> Result<LocateResults, Status> {
+        let may_be_stale = request.read() == Read::Local;
+        let located = async { Ok(self.locate_users(request, caller.patience).await) };
+        if may_be_stale { located.await } else { caller.while_in_service(located).await }
+    }
+
+    pub(crate) async fn locate_in_cell(&self, request: v1::LocateRequest) -> v1::LocateResponse {
+        let may_be_stale = request.read() == Read::Local;
+        let reach = if may_be_stale { Reach::AnyReplicaInCell } else { Reach::ThisCell };
+        self.locate_once(request, reach).await.into_response()
     }
 
     /// Answers a forwarded request, using only the replicas on this node.
     pub(crate) async fn locate_locally(&self, request: v1::LocateRequest) -> v1::LocateResponse {
-        let mut located = vec![UserSessions::default(); request.users.len()];
-        let table = self.replicas.shard_table();
-        let by_shard = Self::group_by_shard(table.len() as u32, &request.users, &mut located);
-        let local = by_shard.into_iter().filter_map(|(shard, positions)| {
-            let group = table.get(shard as usize).cloned().flatten()?;
-            Some((group, positions))
-        });
-        let staleness_ms = self.look_up(&request, local.collect(), &mut located).await;
-        LocateResults { users: request.users, located, staleness_ms }.into_response()
+        self.locate_once(request, Reach::ThisNode).await.into_response()
     }
 
-    /// Looks up users in replicas on this node. Returns how stale the results may be, in ms.
-    async fn look_up(
+    async fn locate_once(&self, request: v1::LocateRequest, reach: Reach) -> LocateResults {
+        let call = LocateCall { locator: self, request: &request, staleness_ms: 0.into() };
+        let positions = Vec::from_iter(0..request.users.len());
+        let located =
+            self.forwarder.holder().ask_once(&call, positions, reach, Duration::ZERO).await;
+        let staleness_ms = call.staleness_ms.into_inner();
+        LocateResults { users: request.users, located, staleness_ms }
+    }
+
+    /// Like [`Self::look_up`], at another node.
+    async fn look_up_at(
         &self,
-        request: &v1::LocateRequest,
-        parts: Vec<LocalPart>,
-        located: &mut [UserSessions],
-    ) -> u64 {
-        let consistency = match request.read() {
+        node: NodeId,
+        users: &[&Bytes],
+        read: Read,
+    ) -> (Vec<UserSessions>, u64) {
+        let request = v1::LocateRequest {
+            users: users.iter().copied().cloned().collect(),
+            read: read.into(),
+        };
+        let response = self.peers.forward(node, request).await.unwrap_or_default();
+        let mut located = Vec::from_iter(response.results.into_iter().map(UserSessions::Response));
+        located.resize_with(users.len(), UserSessions::default);
+        (located, response.staleness_ms)
+    }
+
+    /// Looks up users in replicas on this node. Also returns how stale the results may be, in ms.
+    async fn look_up(&self, users: &[&Bytes], read: Read) -> (Vec<UserSessions>, u64) {
+        let consistency = match read {
             Read::Local => Consistency::Local,
             Read::Lease => Consistency::Lease,
             Read::Linearizable => Consistency::Linearizable,
         };
+        let mut located = vec![UserSessions::default(); users.len()];
+        let parts = self.group_by_replica(users, &mut located);
         let (readable, staleness_ms) = check_freshness(parts, consistency).await;
         self.replicas.read_meta(|meta| {
             for (group, positions) in readable {
                 let users: Vec<&[u8]> =
-                    positions.iter().map(|position| request.users[*position].as_ref()).collect();
+                    positions.iter().map(|position| users[*position].as_ref()).collect();
                 let mut unanswered = positions.iter();
                 group.shard().locate_devices(&users, |found| {
                     if let Some(position) = unanswered.next() {
@@ -141,86 +213,73 @@ impl Locator {
                 }
             }
         });
-        staleness_ms
+        (located, staleness_ms)
     }
 
-    /// Divides the shards into those that this node reads and those that other nodes read. A shard
-    /// without a replica on this node and without a known leader is in neither part.
-    fn divide_by_node(
-        &self,
-        table: &[Option<Arc<Group>>],
-        by_shard: PositionsByShard,
-        read: Read,
-    ) -> (Vec<LocalPart>, PositionsByNode) {
-        let (mut local, mut remote) = (Vec::new(), PositionsByNode::new());
-        for (shard, positions) in by_shard {
-            let group = table.get(shard as usize).cloned().flatten();
-            // A learner does not have every user of its shard yet.
-            let is_caught_up = group.as_ref().is_some_and(|group| !group.is_learner());
-            let is_read_here = is_caught_up && (read == Read::Local || self.peers.is_alone());
-            let leader =
-                self.leaders.remote_shard_leader(shard, group.as_deref()).filter(|_| !is_read_here);
-            match (leader, group) {
-                (Some(node), _) => remote.entry(node).or_default().extend(positions),
-                (None, Some(group)) if is_caught_up => local.push((group, positions)),
-                (None, _) => {}
-            }
-        }
-        (local, remote)
-    }
-
-    /// Groups the positions of users by shard. Invalid users get an error as their result, and are
-    /// in no group.
-    fn group_by_shard(
-        count: u32,
-        users: &[Bytes],
-        located: &mut [UserSessions],
-    ) -> PositionsByShard {
-        let mut by_shard = PositionsByShard::new();
+    /// Leaves out the users without a readable replica here. Invalid users get an error as their result.
+    fn group_by_replica(&self, users: &[&Bytes], located: &mut [UserSessions]) -> Vec<LocalPart> {
+        let table = self.replicas.shard_table();
+        let mut by_shard = BTreeMap::<u32, Vec<usize>>::new();
         for (position, user) in users.iter().enumerate() {
             if let Err(fault) = validate::user(user) {
                 located[position] = UserSessions::Refused(fault.status());
-                continue;
-            }
-            // If there are no shards, the cluster does not exist yet.
-            if count > 0 {
-                by_shard.entry(shard_of(user, count)).or_default().push(position);
+            } else if !table.is_empty() {
+                by_shard.entry(shard_of(user, table.len() as u32)).or_default().push(position);
             }
         }
-        by_shard
+        let parts = by_shard.into_iter().filter_map(|(shard, positions)| {
+            // A learner does not have every user of its shard yet.
+            let group = table[shard as usize].clone().filter(|group| !group.is_learner())?;
+            Some((group, positions))
+        });
+        parts.collect()
     }
 
     /// Answers the requests of a stream until the client or the node ends it.
     pub(crate) async fn serve_locate_stream(
         self: Arc<Self>,
+        caller: Caller,
         mut requests: IncomingMessages<v1::LocateStreamRequest>,
         responses: StreamSender<LocateStreamResponse>,
     ) {
         let token = self.shutdown.token();
-        loop {
-            let request = tokio::select! {
-                () = token.cancelled() => return end_with_shutdown_error(&responses).await,
-                request = requests.try_next() => request,
-            };
-            let v1::LocateStreamRequest { id, request } = match request {
-                Ok(Some(request)) => request,
-                Ok(None) => return,
-                Err(error) => {
-                    return end_with_error(&responses, errors::unreadable_request(error)).await;
-                }
-            };
-            let request = request.unwrap_or_default();
-            let located = if is_within_limits(&request) {
-                self.locate_users(request).await
-            } else {
-                // The stream carries requests of many callers, so only this request fails.
-                LocateResults::refused(request.users, ItemStatus::Invalid)
-            };
-            let response = Some(PreEncoded::Encoded(located.encode()));
-            if responses.send(Ok(LocateStreamResponse { id, response })).await.is_err() {
+        let mut in_flight = FuturesUnordered::new();
+        let mut is_reading = true;
+        let error = loop {
+            if !is_reading && in_flight.is_empty() {
                 return;
             }
-        }
+            let has_room = is_reading && in_flight.len() < LOCATE_REQUESTS_MAX;
+            tokio::select! {
+                biased;
+                Some(response) = in_flight.next() => match response {
+                    Ok(response) => if responses.send(Ok(response)).await.is_err() { return },
+                    Err(error) => break error,
+                },
+                () = token.cancelled() => break errors::shutting_down(),
+                request = requests.try_next(), if has_room => match request {
+                    Ok(Some(request)) => in_flight.push(self.answer_on_stream(&caller, request)),
+                    Ok(None) => is_reading = false,
+                    Err(error) => break errors::unreadable_request(error),
+                },
+            }
+        };
+        end_with_error(&responses, error).await;
+    }
+
+    async fn answer_on_stream(
+        &self,
+        caller: &Caller,
+        v1::LocateStreamRequest { id, request }: v1::LocateStreamRequest,
+    ) -> Result<LocateStreamResponse, Status> {
+        let request = request.unwrap_or_default();
+        let located = if is_within_limits(&request) {
+            self.locate_for(caller, request).await?
+        } else {
+            // The stream carries requests of many callers, so only this request fails.
+            LocateResults::refused(request.users, ItemStatus::Invalid)
+        };
+        Ok(LocateStreamResponse { id, response: Some(PreEncoded::Encoded(located.encode())) })
     }
 }
 

@@ -21,7 +21,7 @@ use tonic::Status;
 
 use super::notices::GatewayNotices;
 use crate::{
-    batches::BatchRequest as _,
+    batch_request::BatchRequest as _,
     errors, limits,
     proposals::{propose_items, status_of},
 };

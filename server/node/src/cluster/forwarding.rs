@@ -1,10 +1,12 @@
 //! Has a request answered by the right node, usually the leader of the user's shard.
 //!
 //! A request is forwarded at most once within a cell. The receiving node answers the request
-//! itself, even if it has lost the leadership meanwhile. The client then gets UNAVAILABLE and tries
-//! again.
+//! itself, even if it has lost the leadership meanwhile. The first node then gets UNAVAILABLE, and
+//! holds the request or passes the error on.
 
-use std::sync::Arc;
+pub(crate) mod held_request;
+
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use switchboard_api::{
@@ -14,7 +16,12 @@ use switchboard_api::{
 use switchboard_raft::{NodeId, shard_of};
 use tonic::Status;
 
-use super::{leaders::Leaders, peers::PeerNodes, replicas::Replicas};
+use super::{
+    holding::{CallHolder, Destination},
+    leaders::Leaders,
+    peers::PeerNodes,
+    replicas::Replicas,
+};
 use crate::errors;
 
 /// The answer to a request, which is not computed until this is polled.
@@ -24,23 +31,12 @@ pub type PendingAnswer<'a> = BoxFuture<'a, Result<Answer, Status>>;
 pub trait RpcTable: Send + Sync {
     fn has_call(&self, call: &Call) -> bool;
 
-    /// Answers from the replicas of this node.
-    fn answer_call(&self, call: Call) -> PendingAnswer<'_>;
+    /// Answers from the replicas of this node. `waited` is the time since the client has made the
+    /// call, or 0 if it was neither held nor repeated.
+    fn answer_call(&self, call: Call, waited: Duration) -> PendingAnswer<'_>;
 
     /// Passes a request from another cell to the nodes of this cell that answer it.
-    fn answer_other_cell(&self, call: Call) -> PendingAnswer<'_>;
-}
-
-/// The node that answers a request.
-#[derive(Clone, Copy)]
-#[allow(clippy::enum_variant_names, reason = "the tables of rpcs use the variants alone")]
-pub enum Destination<'a> {
-    /// The leader of this user's shard.
-    UserLeader(&'a [u8]),
-    /// The leader of this shard.
-    ShardLeader(u32),
-    /// The leader of the meta group.
-    MetaLeader,
+    fn answer_other_cell(&self, call: Call, waited: Duration) -> PendingAnswer<'_>;
 }
 
 /// Chooses the node that answers a request, and sends the request there.
@@ -51,6 +47,7 @@ pub struct Forwarder {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,
+    holder: Arc<CallHolder>,
 }
 
 impl Forwarder {
@@ -58,12 +55,18 @@ impl Forwarder {
         replicas: &Arc<Replicas>,
         peers: &Arc<PeerNodes>,
         leaders: &Arc<Leaders>,
+        holder: &Arc<CallHolder>,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
             leaders: leaders.clone(),
+            holder: holder.clone(),
         })
+    }
+
+    pub fn holder(&self) -> &CallHolder {
+        &self.holder
     }
 
     /// Has `node` answer a request.
@@ -107,17 +110,18 @@ impl Forwarder {
         self.ask_node(self.find_node(Destination::ShardLeader(shard))?, request, answer_here).await
     }
 
-    /// Like [`Self::ask_node`], for a request of any type.
-    pub fn ask_node_any<'a>(
+    /// Like [`Self::ask_node`], for a request of any type. `leader` is `None` for this node.
+    pub fn ask_leader<'a>(
         &self,
-        node: NodeId,
+        leader: Option<NodeId>,
         call: Call,
-        answer_here: impl FnOnce(Call) -> PendingAnswer<'a>,
+        waited: Duration,
+        here: &'a dyn RpcTable,
     ) -> PendingAnswer<'a> {
-        if node == self.replicas.node_id() {
-            return answer_here(call);
+        match leader.filter(|node| *node != self.replicas.node_id()) {
+            Some(node) => Box::pin(self.peers.forward_held_call(node, call, waited)),
+            None => here.answer_call(call, waited),
         }
-        Box::pin(self.peers.forward_call(node, call))
     }
 
     /// The last known node for `destination`, which may be this node or stand for another cell.

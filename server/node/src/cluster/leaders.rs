@@ -83,6 +83,23 @@ impl Leaders {
         self.remote_leaders().into_iter().map(|leader| self.within_cell(leader)).collect()
     }
 
+    /// Like [`Self::remote_leaders`], but `None` for each shard that this node can read. A learner
+    /// cannot, because it does not have every user of its shard yet.
+    pub(crate) fn remote_leaders_of_absent_shards(
+        &self,
+        crosses_cells: bool,
+    ) -> Vec<Option<NodeId>> {
+        let table = self.replicas.shard_table();
+        let find_leader = |(group, shard): (&Option<Arc<Group>>, u32)| {
+            if group.as_ref().is_some_and(|group| !group.is_learner()) {
+                return None;
+            }
+            let leader = self.remote_shard_leader(shard, group.as_deref());
+            if crosses_cells { leader } else { self.within_cell(leader) }
+        };
+        table.iter().zip(0..).map(find_leader).collect()
+    }
+
     /// The leader of a shard, if that is another node. `group` is the replica on this node, if
     /// there is one. If this node has no replica and the leader is unknown, returns any node with a
     /// replica.

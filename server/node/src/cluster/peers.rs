@@ -318,7 +318,18 @@ impl PeerNodes {
         to: NodeId,
         call: forwarded_call::Call,
     ) -> impl Future<Output = Result<forwarded_answer::Answer, Status>> + use<> {
-        let call = peer_call::Call::Forwarded(v1::ForwardedCall { call: Some(call) });
+        self.forward_held_call(to, call, Duration::ZERO)
+    }
+
+    /// Like [`Self::forward_call`], for a request that its client has made `waited` ago.
+    pub(crate) fn forward_held_call(
+        &self,
+        to: NodeId,
+        call: forwarded_call::Call,
+        waited: Duration,
+    ) -> impl Future<Output = Result<forwarded_answer::Answer, Status>> + use<> {
+        let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
+        let call = peer_call::Call::Forwarded(v1::ForwardedCall { call: Some(call), waited_ms });
         let pending = self.with_request_link(to, |link| link.call(call));
         let is_to_cell = self.is_other_cell(to);
         async move {

@@ -325,6 +325,16 @@ impl Replicas {
             || (!replica.is_withdrawn() && replica.staleness().ms.is_some_and(is_recent))
     }
 
+    /// Resolves once a replica is not [up to date](Self::is_up_to_date).
+    pub async fn wait_until_behind(&self, replica: &Group) {
+        loop {
+            tokio::time::sleep(limits::WATCH_CHECK_INTERVAL).await;
+            if !self.is_up_to_date(replica) {
+                return;
+            }
+        }
+    }
+
     /// Whether the disk has only its reserve left, or less.
     pub fn is_disk_almost_full(&self) -> bool {
         self.raft.log().space().level != SpaceLevel::Ample

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use switchboard_api::v1;
 use switchboard_engine::{CellId, CellMap, MetaState, NodeInfo};
-use switchboard_service::Shutdown;
+use switchboard_service::{Shutdown, grpc::out_of_service};
 use tokio::sync::watch;
 
 use super::{leaders::Leaders, replicas::Replicas};
 use crate::{
     limits,
-    responses::{StreamSender, end_with_shutdown_error},
+    responses::{StreamSender, end_with_error, end_with_shutdown_error},
 };
 
 /// Tells clients which nodes have and lead each shard.
@@ -40,7 +40,7 @@ impl ShardMap {
         let count = u32::try_from(self.replicas.shard_table().len()).unwrap_or(0);
         let placement = (0..count).map(|shard| v1::ShardInfo {
             shard,
-            leader_node_id: self.leaders.leader_of(shard).unwrap_or(0),
+            leader_node_id: self.find_serving_leader(shard).unwrap_or(0),
             replica_node_ids: self.leaders.replicas_of(shard),
         });
         let placement = placement.collect();
@@ -53,6 +53,13 @@ impl ShardMap {
             format_active: meta.format(),
             placement,
         })
+    }
+
+    /// A leader without a majority does not name itself, because the others elect its successor.
+    fn find_serving_leader(&self, shard: u32) -> Option<u64> {
+        let is_cut_off =
+            self.replicas.shard_replica(shard).is_some_and(|it| it.is_cut_off_leader());
+        self.leaders.leader_of(shard).filter(|_| !is_cut_off)
     }
 
     /// Publishes every change of the shard map to its watchers.
@@ -76,8 +83,14 @@ impl ShardMap {
         }
     }
 
-    /// Sends the shard map to a client at once and after each change.
-    pub(crate) async fn serve_shard_map(&self, maps: StreamSender<v1::WatchShardMapResponse>) {
+    /// Sends the shard map to a client at once and after each change, until `outage` resolves with a
+    /// reason. Even a node that is out of service sends one map, which names the other nodes.
+    pub(crate) async fn serve_shard_map(
+        &self,
+        maps: StreamSender<v1::WatchShardMapResponse>,
+        outage: impl Future<Output = String>,
+    ) {
+        let mut outage = std::pin::pin!(outage);
         let token = self.shutdown.token();
         let mut changes = self.latest.subscribe();
         let (mut map, mut sent) = (self.current_shard_map(), None);
@@ -92,6 +105,9 @@ impl ShardMap {
             tokio::select! {
                 () = token.cancelled() => return end_with_shutdown_error(&maps).await,
                 () = maps.closed() => return,
+                reason = &mut outage => {
+                    return end_with_error(&maps, out_of_service(&reason, None)).await;
+                }
                 Ok(()) = changes.changed() => map = changes.borrow_and_update().clone(),
             }
         }

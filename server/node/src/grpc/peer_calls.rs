@@ -1,6 +1,6 @@
 //! Answers other nodes: Raft messages, forwarded requests, snapshots, and the calls of cells.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
@@ -186,9 +186,11 @@ async fn answer_call(store: &StoreNode, call: PeerCall, is_from_other_cell: bool
         Some(Call::HealthReport(_)) if !is_from_other_cell => {
             Some(peer_answer::Answer::Raft(store.replicas.raft().health_report()))
         }
-        Some(Call::Forwarded(v1::ForwardedCall { call: Some(call) })) => Some(
-            peer_answer::Answer::Forwarded(answer_forwarded(store, call, is_from_other_cell).await),
-        ),
+        Some(Call::Forwarded(v1::ForwardedCall { call: Some(call), waited_ms })) => {
+            let waited = Duration::from_millis(waited_ms.into());
+            let answer = answer_forwarded(store, call, waited, is_from_other_cell).await;
+            Some(peer_answer::Answer::Forwarded(answer))
+        }
         Some(_) | None => None,
     };
     PeerAnswer {
@@ -273,13 +275,14 @@ fn check_other_cell(store: &StoreNode, hello: &v1::PeerHello) -> Result<(), Stat
 async fn answer_forwarded(
     store: &StoreNode,
     call: forwarded_call::Call,
+    waited: Duration,
     is_from_other_cell: bool,
 ) -> v1::ForwardedAnswer {
     let table = store.find_table(&call);
     let answer = if is_from_other_cell {
-        table.answer_other_cell(call).await
+        table.answer_other_cell(call, waited).await
     } else {
-        table.answer_call(call).await
+        table.answer_call(call, waited).await
     };
     let answer = answer.unwrap_or_else(|status| {
         Answer::Error(v1::ForwardedError {

@@ -11,14 +11,16 @@ use super::{
     values,
 };
 use crate::{
-    cluster::forwarding::Destination::{ShardLeader, UserLeader},
+    cluster::{
+        holding::Destination::{ShardLeader, UserLeader},
+        holding::Reach::{AllCells, ThisCell, ThisNode},
+    },
     rpc_table,
     store_node::StoreNode,
-    values::routing::Reach::{AllCells, ThisCell, ThisNode},
 };
 
 rpc_table! {
-    |store: StoreNode, caller, request|
+    |store: StoreNode, caller, request, waited|
 
     // Which node leads each shard.
     ClusterService::ShardMap for [Gateway, Chat, Application, Operator] {
@@ -26,7 +28,7 @@ rpc_table! {
     }
     ClusterService::WatchShardMap for [Gateway, Chat, Application, Operator] {
         serve: store.watches.clone().spawn_watch(1, async move |maps| {
-            store.shard_map.serve_shard_map(maps).await;
+            store.shard_map.serve_shard_map(maps, store.health.wait_for_outage()).await;
         }),
     }
 

@@ -1,6 +1,7 @@
 //! The form of the tables of rpcs.
 
-/// Declares rpcs of the store. The first line names the arguments of all expressions below it.
+/// Declares rpcs of the store. The first line names the arguments of all expressions below it. The
+/// last of them is the time since the client has made a call that was held or repeated.
 ///
 /// A row begins with the rpc and the roles that may call it. Its fields are optional, and stand in
 /// this order:
@@ -11,8 +12,10 @@
 /// | `serve` | the called node | how to serve the call, if plain forwarding is not enough |
 /// | `forward` | | the field of `ForwardedCall` that carries the request to another node |
 /// | `to` | the called node | the [`Destination`](crate::Destination) of the request |
+/// | `hold` | the called node | the [`HoldRule`](crate::HoldRule) by which `to` waits for a leader |
 /// | `split` | the called node | the items of a batch, and the module of their results |
 /// | `by` | the called node | the user of an item. Each item goes to the leader of its user's shard |
+/// | `hold` | the called node | the rule by which these items wait for their leaders |
 /// | `from_cell` | a node that another cell calls | how to serve that cell, if `to` and `split` do not say |
 /// | `answer` | the destination | how to answer from the replicas of that node |
 ///
@@ -22,21 +25,22 @@
 /// The section `[between nodes]` has the forwarded requests that are not rpcs.
 ///
 /// The macro defines `PERMISSIONS` and `rpcs` like [`switchboard_service::rpcs`], the method
-/// `answer_here`, and [`RpcTable`](crate::RpcTable). The state needs a field `forwarder`. With `split`, it also needs
-/// the field `batches` and the macro `impl_batch_request` of `switchboard-messaging`.
+/// `answer_here`, and [`RpcTable`](crate::RpcTable). The state needs a field `forwarder`. Only the table of
+/// `switchboard-messaging` can use `split`.
 #[macro_export]
 macro_rules! rpc_table {
     (
-        |$state:ident: $state_type:ty, $caller:ident, $request:ident|
+        |$state:ident: $state_type:ty, $caller:ident, $request:ident, $waited:ident|
         $($service:ident::$method:ident for [$($role:ident),+] {
             $(check: $check:expr,)*
             $(serve: $serve:expr,)?
             $(
                 forward: $kind:ident,
-                $(to: $to:expr,)?
+                $(to: $to:expr, $(hold: $rule:expr,)?)?
                 $(
                     split: $batch:ident.$items:ident[$item_type:ty] => $results:ident,
                     by: |$item:ident| $user:expr,
+                    hold: $batch_rule:expr,
                 )?
                 $(from_cell: $from_cell:expr,)?
                 answer: $answer:expr,
@@ -54,13 +58,20 @@ macro_rules! rpc_table {
                 rpc_table!(@first
                     $($serve,)?
                     $(
-                        $({
-                            let node = $state.forwarder.find_node($to)?;
-                            let here = |request| $state.answer_here(request);
-                            $state.forwarder.ask_node(node, $request, here).await
-                        },)?
+                        $(rpc_table!(@first
+                            $({
+                                let held = $request.clone();
+                                let patience = $caller.patience;
+                                $state.forwarder.hold($to, held, $rule, patience, &*$state).await
+                            },)?
+                            {
+                                let node = $state.forwarder.find_node($to)?;
+                                let here = |request| $state.answer_here(request);
+                                $state.forwarder.ask_node(node, $request, here).await
+                            },
+                        ),)?
                         $(rpc_table!(@with $items {
-                            $state.batches.answer_by_leaders($request, &*$state).await
+                            $state.answer_by_leaders($request, $caller.patience).await
                         }),)?
                         $state.answer_here($request).await,
                     )?
@@ -80,10 +91,9 @@ macro_rules! rpc_table {
                 &self,
                 request: R,
             ) -> Result<R::Response, tonic::Status> {
-                let answer = $crate::RpcTable::answer_call(self, request.into_call()).await?;
-                R::unwrap_answer(answer).ok_or_else(|| {
-                    $crate::errors::internal("the answer is for another request".to_owned())
-                })
+                let waited = std::time::Duration::ZERO;
+                let answer = $crate::RpcTable::answer_call(self, request.into_call(), waited);
+                R::unwrap_answer(answer.await?).ok_or_else($crate::errors::wrong_answer)
             }
         }
 
@@ -94,7 +104,11 @@ macro_rules! rpc_table {
                 matches!(call, $($(| Call::$kind(_))?)+ $(| Call::$node_kind(_))*)
             }
 
-            fn answer_call(&self, call: v1::forwarded_call::Call) -> $crate::PendingAnswer<'_> {
+            fn answer_call(
+                &self,
+                call: v1::forwarded_call::Call,
+                $waited: std::time::Duration,
+            ) -> $crate::PendingAnswer<'_> {
                 use v1::{forwarded_answer::Answer, forwarded_call::Call};
                 let $state = self;
                 match call {
@@ -111,6 +125,7 @@ macro_rules! rpc_table {
             fn answer_other_cell(
                 &self,
                 call: v1::forwarded_call::Call,
+                $waited: std::time::Duration,
             ) -> $crate::PendingAnswer<'_> {
                 use switchboard_api::rpc::NodeRequest as _;
                 use v1::{forwarded_answer::Answer, forwarded_call::Call};
@@ -122,7 +137,7 @@ macro_rules! rpc_table {
                             $(return $from_cell.map(Answer::$kind),)?
                             $((forwarder.find_node_in_cell($to)?, $request.into_call()),)?
                             $(rpc_table!(@with $items {
-                                let response = self.batches.answer_in_cell($request, self);
+                                let response = self.answer_once($request, $crate::Reach::ThisCell, $waited);
                                 return response.await.map(Answer::$kind);
                             }),)?
                             return Err($crate::errors::stays_in_cell()),
@@ -134,12 +149,14 @@ macro_rules! rpc_table {
                         ),)*
                         _ => return Err($crate::errors::stays_in_cell()),
                     };
-                    forwarder.ask_node_any(node, call, |call| self.answer_call(call)).await
+                    forwarder.ask_leader(Some(node), call, $waited, self).await
                 })
             }
         }
 
-        $($($(impl_batch_request!($batch.$items[$item_type] $item ($user) $results);)?)?)+
+        $($($(impl_batch_request!(
+            $batch.$items[$item_type] $item ($user) $results $request ($batch_rule)
+        );)?)?)+
     };
     // Chooses the first of the alternatives that a row has.
     (@first $first:expr, $($others:expr,)*) => { $first };

@@ -1,7 +1,7 @@
 //! Answers the protobuf requests for values, of clients and of other nodes. The requests of clients
 //! have been validated.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, future::BoxFuture};
 use switchboard_api::v1::{self, ItemStatus, get_values_response, write_values_response};
@@ -12,13 +12,14 @@ use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
 use crate::{
+    cluster::holding::Reach,
     errors,
     limits::{RETRY_AFTER, STREAM_RESPONSES_MAX, VALUE_PAGE_DEFAULT},
     responses::ResponseStream,
     values::{
         Values,
         error::{ValueCallError, ValueResult},
-        routing::Reach,
+        read::ReadCall,
         view::{ChangedValue, DataSelection, ListedValue, ShardScan, ValueView, WatchFilter},
         write::WriteCall,
     },
@@ -47,7 +48,10 @@ pub(super) async fn get(
             values.traffic().count_refusals(refusals.count());
             found
         }
-        _ => values.ask_leaders(&selection, keys, reach).await,
+        _ => {
+            let call = ReadCall { values, selection: &selection };
+            values.holder().ask_once(&call, keys, reach, Duration::ZERO).await
+        }
     };
     check_any_answered(&found)?;
     let results = found.into_iter().map(|found| match found {
@@ -96,7 +100,7 @@ pub(super) async fn answer_writes(
 ) -> Result<v1::WriteValuesResponse, Status> {
     let decode = |message| wire::decode_write(message).map(Command::WriteValue);
     let (commands, invalid) = separate_invalid(request.writes.into_iter().map(decode));
-    encode_replies(values, values.ask_leaders(&WriteCall, commands, reach).await, &invalid)
+    encode_replies(values, write_once(values, commands, reach).await, &invalid)
 }
 
 pub(super) async fn answer_batches(
@@ -105,11 +109,7 @@ pub(super) async fn answer_batches(
 ) -> Result<v1::WriteValuesResponse, Status> {
     let batches = request.batches.into_iter().map(|batch| wire::decode_batch(batch.writes));
     let (commands, invalid) = separate_invalid(batches.map(|batch| batch.map(Command::WriteBatch)));
-    encode_replies(
-        values,
-        values.ask_leaders(&WriteCall, commands, Reach::ThisNode).await,
-        &invalid,
-    )
+    encode_replies(values, write_once(values, commands, Reach::ThisNode).await, &invalid)
 }
 
 /// Returns the valid items, and the positions of the others.
@@ -123,6 +123,15 @@ fn separate_invalid<T>(items: impl ExactSizeIterator<Item = Option<T>>) -> (Vec<
         }
     }
     (valid, invalid)
+}
+
+/// The node that the client has called repeats the writes.
+async fn write_once(
+    values: &Values,
+    commands: Vec<Command>,
+    reach: Reach,
+) -> Vec<ValueResult<ValueReply>> {
+    values.holder().ask_once(&WriteCall::once(values), commands, reach, Duration::ZERO).await
 }
 
 fn encode_replies(

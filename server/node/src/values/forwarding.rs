@@ -15,8 +15,8 @@ use tonic::{Code, Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
 use super::{
+    PendingResults,
     error::{ValueCallError, ValueResult},
-    routing::PendingResults,
     view::{
         ChangedValue, DataSelection, ListedValue, NamespaceTotals, ShardPage, ShardScan,
         ValueListing, ValueView, WatchFilter,

@@ -14,9 +14,9 @@ use super::{
     error::ValueCallError,
     is_expired,
     read::load,
-    retry::RetrySchedule,
     view::{ChangedValue, DataSelection, WatchFilter, key_in_scope},
 };
+use crate::cluster::holding::RetrySchedule;
 
 impl Values {
     /// Reads from memory: under a lease, or from a replica that is at most `age_max` behind. `None` if

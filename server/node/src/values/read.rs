@@ -1,23 +1,29 @@
 //! Reads values under the lease of their shard's leader.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use switchboard_engine::{ShardRange, Value, ValueInfo, ValueKey, ValueKind, planted::PlantedBug};
 use switchboard_raft::{Consistency, Group, NodeId, shard_of};
+use switchboard_service::grpc::Patience;
 
 use super::{
-    Values,
+    PendingResults, Values,
     error::{ValueCallError, ValueResult},
     forwarding::forward_reads,
     is_expired,
-    routing::{LeaderCall, PendingResults},
     traffic::{AnsweredCalls, TrafficHistory},
     view::{DataSelection, ValueView},
 };
 use crate::{
-    cluster::replicas::{Replicas, pass_time},
+    cluster::{
+        holding::{AttemptVerdict, Destination, LeaderCall},
+        replicas::{Replicas, pass_time},
+    },
     errors,
     limits::VALUE_RESPONSE_BYTES,
 };
@@ -29,27 +35,52 @@ type ReadResult = ValueResult<Option<ValueView>>;
 /// A live value, with its replica and with that replica's current time.
 type FoundValue = (Arc<Group>, ValueInfo, u64);
 
-impl LeaderCall for DataSelection {
-    type Item = ValueKey;
-    type Reply = Option<ValueView>;
+pub(crate) struct ReadCall<'a> {
+    pub(crate) values: &'a Values,
+    pub(crate) selection: &'a DataSelection,
+}
 
-    fn routing_key<'a>(values: &Values, key: &'a ValueKey) -> &'a [u8] {
-        values.replicas.route_value(key)
+impl LeaderCall for ReadCall<'_> {
+    type Item = ValueKey;
+    type Outcome = ReadResult;
+
+    fn destination<'a>(&'a self, key: &'a ValueKey) -> Destination<'a> {
+        Destination::UserLeader(self.values.replicas.route_value(key))
     }
 
-    fn ask<'a>(
-        &'a self,
-        values: &'a Values,
+    fn ask(
+        &self,
         leader: Option<NodeId>,
         keys: Vec<ValueKey>,
-    ) -> PendingResults<'a, Self::Reply> {
-        match (leader, self, &keys[..]) {
-            (Some(node), ..) => forward_reads(&values.peers, node, &keys, self),
-            (None, Self::ForUpdate { conflicts }, [key]) => {
+        _: Duration,
+    ) -> PendingResults<'_, Option<ValueView>> {
+        let Self { values, selection } = *self;
+        match (leader, selection, &keys[..]) {
+            (Some(node), ..) => forward_reads(&values.peers, node, &keys, selection),
+            (None, DataSelection::ForUpdate { conflicts }, [key]) => {
                 Box::pin(values.get_in_turn(key.clone(), *conflicts))
             }
-            (None, ..) => Box::pin(values.get_values_here(keys, self)),
+            (None, ..) => Box::pin(values.get_values_here(keys, selection)),
         }
+    }
+
+    fn judge(&self, outcome: &ReadResult) -> AttemptVerdict {
+        match outcome {
+            Err(error) if error.is_unavailable() => AttemptVerdict::NotExecuted,
+            _ => AttemptVerdict::Answered,
+        }
+    }
+
+    fn no_leader() -> ReadResult {
+        Err(ValueCallError::NoLeader)
+    }
+
+    fn outcome_unknown() -> ReadResult {
+        Self::no_leader()
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
     }
 }
 
@@ -65,8 +96,8 @@ impl Values {
                 return vec![Err(error); keys.len()];
             }
             let started_at = Instant::now();
-            let mut results =
-                self.ask_with_retries(selection, keys, ValueCallError::is_unavailable).await;
+            let call = ReadCall { values: self, selection };
+            let mut results = self.holder.ask(&call, keys, Patience::default()).await;
             // Each leader has filled a response of its own.
             let mut room = ResponseRoom::default();
             for result in &mut results {
@@ -93,7 +124,7 @@ impl Values {
 
     async fn get_in_turn(&self, key: ValueKey, conflicts: u32) -> Vec<ReadResult> {
         let turn = self.turns.wait(&key, conflicts).await;
-        let results = DataSelection::All.ask(self, None, vec![key.clone()]).await;
+        let results = self.get_values_here(vec![key.clone()], &DataSelection::All).await;
         if let Some(turn) = turn
             && let [Ok(found)] = &results[..]
         {

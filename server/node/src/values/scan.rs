@@ -19,14 +19,13 @@ use super::{
     error::{ValueCallError, ValueResult},
     forwarding::forward_scan,
     is_expired,
-    retry::RetrySchedule,
     view::{
         DataSelection, ListedValue, NamespaceListing, NamespaceTotals, ShardPage, ShardScan,
         ValueListing, key_in_scope,
     },
 };
 use crate::{
-    cluster::replicas::pass_time,
+    cluster::{holding::RetrySchedule, replicas::pass_time},
     errors,
     limits::{SCAN_SHARDS_IN_FLIGHT_MAX, VALUE_PAGE_KEY_BYTES},
 };

@@ -1,43 +1,88 @@
 //! Writes values, each at most once.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use switchboard_engine::{
     Command, Reply, ValueBatch, ValueOperation, ValueReply, WriteValue, limits::SHARDS_MAX,
 };
 use switchboard_raft::{NodeId, shard_of};
+use switchboard_service::grpc::Patience;
 
 use super::{
-    Values,
+    PendingResults, Values,
     error::{ValueCallError, ValueResult},
     formats::find_needed_format,
     forwarding::forward_writes,
-    routing::{LeaderCall, PendingResults},
     traffic::AnsweredCalls,
 };
-use crate::cluster::replicas::proposals::{BatchProposal, ProposalFailure};
+use crate::cluster::{
+    holding::{AttemptVerdict, Destination, LeaderCall},
+    replicas::proposals::{BatchProposal, ProposalFailure},
+};
 
 /// The items of one call are either all single writes or all batches.
-pub(crate) struct WriteCall;
+pub(crate) struct WriteCall<'a> {
+    values: &'a Values,
+    /// True if the writes have request ids, by which a leader recognises their repeats.
+    has_ids: bool,
+    /// The writes that wait through an overload, unless a disk has no room for them.
+    held: &'a [Command],
+}
 
-impl LeaderCall for WriteCall {
+impl<'a> WriteCall<'a> {
+    /// For a call that gets one attempt.
+    pub(crate) fn once(values: &'a Values) -> Self {
+        Self { values, has_ids: false, held: &[] }
+    }
+}
+
+impl LeaderCall for WriteCall<'_> {
     type Item = Command;
-    type Reply = ValueReply;
+    type Outcome = ValueResult<ValueReply>;
 
-    fn routing_key<'a>(values: &Values, command: &'a Command) -> &'a [u8] {
-        values.replicas.route_command(command).unwrap_or_default()
+    fn destination<'a>(&'a self, command: &'a Command) -> Destination<'a> {
+        Destination::UserLeader(self.values.replicas.route_command(command).unwrap_or_default())
     }
 
-    fn ask<'a>(
-        &'a self,
-        values: &'a Values,
+    fn ask(
+        &self,
         leader: Option<NodeId>,
         commands: Vec<Command>,
-    ) -> PendingResults<'a, ValueReply> {
+        _: Duration,
+    ) -> PendingResults<'_, ValueReply> {
         match leader {
-            Some(node) => forward_writes(&values.peers, node, &commands),
-            None => values.propose_writes(commands),
+            Some(node) => forward_writes(&self.values.peers, node, &commands),
+            None => self.values.propose_writes(commands),
         }
+    }
+
+    fn judge(&self, outcome: &Self::Outcome) -> AttemptVerdict {
+        let has_room = |command| self.values.replicas.has_room_for(command);
+        match outcome {
+            Ok(_) => AttemptVerdict::Answered,
+            Err(ValueCallError::OutcomeUnknown) => AttemptVerdict::Unknown,
+            Err(ValueCallError::Overloaded) if self.held.iter().all(has_room) => {
+                AttemptVerdict::NotExecuted
+            }
+            Err(error) if self.has_ids && error.is_unavailable() => AttemptVerdict::NotExecuted,
+            Err(_) => AttemptVerdict::Refused,
+        }
+    }
+
+    fn no_leader() -> Self::Outcome {
+        Err(ValueCallError::NoLeader)
+    }
+
+    fn outcome_unknown() -> Self::Outcome {
+        Err(ValueCallError::OutcomeUnknown)
+    }
+
+    fn is_repeatable(&self) -> bool {
+        self.has_ids
     }
 }
 
@@ -86,13 +131,8 @@ impl Values {
             if let Some(request) = &request {
                 self.assign_ids(&mut commands, request.id, request.sequence);
             }
-            let is_temporary = |error: &ValueCallError| match error {
-                ValueCallError::Overloaded => {
-                    commands.iter().all(|it| self.replicas.has_room_for(it))
-                }
-                error => needs_ids && error.is_unavailable(),
-            };
-            let results = self.ask_with_retries(&WriteCall, &commands, is_temporary).await;
+            let call = WriteCall { values: self, has_ids: needs_ids, held: &commands };
+            let results = self.holder.ask(&call, &commands, Patience::default()).await;
             let writes = results.iter().flatten().count() as u32;
             let calls = AnsweredCalls { writes, ..AnsweredCalls::default() };
             self.traffic.count_calls(calls, started_at.elapsed());
@@ -122,8 +162,8 @@ impl Values {
         let pairs = self.replicas.shard_count().unwrap_or(1) / 2;
         let mut next_ids = BTreeMap::new();
         for command in commands {
-            let pair =
-                if pairs > 1 { shard_of(WriteCall::routing_key(self, command), pairs) } else { 0 };
+            let routing_key = || self.replicas.route_command(command).unwrap_or_default();
+            let pair = if pairs > 1 { shard_of(routing_key(), pairs) } else { 0 };
             if let Command::WriteValue(WriteValue { request: request @ None, .. })
             | Command::WriteBatch(ValueBatch { request: request @ None, .. }) = command
             {

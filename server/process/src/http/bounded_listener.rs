@@ -1,4 +1,4 @@
-//! A listener that limits its connections and closes idle ones.
+//! A listener that limits its connections and closes idle ones, at once when an outage begins.
 //!
 //! The listener of axum has no limit and never closes a connection that sends no request.
 
@@ -11,6 +11,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use futures::{FutureExt as _, future::BoxFuture};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -18,17 +19,22 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_IDLE_MAX};
+use crate::{
+    Readiness,
+    limits::{HTTP_CONNECTIONS_MAX, HTTP_IDLE_AT_OUTAGE_MAX, HTTP_IDLE_MAX},
+};
 
 /// Accepts at most [`HTTP_CONNECTIONS_MAX`] connections at a time.
 pub(super) struct BoundedListener {
     listener: TcpListener,
     permits: Arc<Semaphore>,
+    readiness: Readiness,
 }
 
 impl BoundedListener {
-    pub(super) fn new(listener: TcpListener) -> Self {
-        Self { listener, permits: Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX)) }
+    pub(super) fn new(listener: TcpListener, readiness: &Readiness) -> Self {
+        let permits = Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
+        Self { listener, permits, readiness: readiness.clone() }
     }
 }
 
@@ -47,7 +53,13 @@ impl axum::serve::Listener for BoundedListener {
             // A relayed WebSocket has small frames. Without this option, they only arrive later.
             let _ = stream.set_nodelay(true);
             let timeout = Box::pin(sleep(HTTP_IDLE_MAX));
-            return (IdleTimeoutStream { stream, timeout, _permit: permit }, peer);
+            let readiness = self.readiness.clone();
+            let is_in_service = readiness.explain_outage().is_none();
+            let outage = async move { drop(readiness.wait_for_outage().await) };
+            let outage = is_in_service.then(|| outage.boxed());
+            let connection =
+                IdleTimeoutStream { stream, timeout, outage, has_request: false, _permit: permit };
+            return (connection, peer);
         }
     }
 
@@ -60,6 +72,10 @@ impl axum::serve::Listener for BoundedListener {
 pub(super) struct IdleTimeoutStream {
     stream: TcpStream,
     timeout: Pin<Box<Sleep>>,
+    /// `None` once an outage has begun.
+    outage: Option<BoxFuture<'static, ()>>,
+    /// True from a read until the next write.
+    has_request: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -74,6 +90,11 @@ impl IdleTimeoutStream {
             self.timeout.as_mut().reset(Instant::now() + HTTP_IDLE_MAX);
             return result;
         }
+        if self.outage.take_if(|outage| outage.poll_unpin(context).is_ready()).is_some()
+            && !self.has_request
+        {
+            self.timeout.as_mut().reset(Instant::now() + HTTP_IDLE_AT_OUTAGE_MAX);
+        }
         self.timeout.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
@@ -85,6 +106,7 @@ impl AsyncRead for IdleTimeoutStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let result = Pin::new(&mut self.stream).poll_read(context, buffer);
+        self.has_request |= result.is_ready();
         self.check_timeout(context, result)
     }
 }
@@ -96,6 +118,7 @@ impl AsyncWrite for IdleTimeoutStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.has_request &= result.is_pending();
         self.check_timeout(context, result)
     }
 

@@ -9,7 +9,7 @@ use switchboard_node::limits::CHANNEL_LIST_BYTES_MAX;
 use crate::{
     RespError, RespReply, key_events,
     keyspace::Keyspace,
-    limits::{RESP_CHANNEL_BYTES_MAX, RESP_NAME_BYTES_MAX, RESP_SUBSCRIPTIONS_MAX, VALUE_HOLD_MAX},
+    limits::{HOLD_MAX, RESP_CHANNEL_BYTES_MAX, RESP_NAME_BYTES_MAX, RESP_SUBSCRIPTIONS_MAX},
     notices::{Notice, NoticeKind},
     plan::CommandPlan,
     replies::{quote, unknown_subcommand},
@@ -93,7 +93,7 @@ pub(super) fn subscribe(
             subscriber.key_events.insert(key_events::follow(&plan.server)).has_started.clone();
         let close_connection = subscriber.close_connection();
         plan.run(Box::pin(async move {
-            if tokio::time::timeout(VALUE_HOLD_MAX, has_started.cancelled()).await.is_err() {
+            if tokio::time::timeout(HOLD_MAX, has_started.cancelled()).await.is_err() {
                 close_connection.cancel();
             }
             Ok(reply)

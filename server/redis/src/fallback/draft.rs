@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::{
     RespError,
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
-    limits::VALUE_HOLD_MAX,
+    limits::HOLD_MAX,
     results::{
         CONTENDED, RespResult, check_value_len, check_write, expect_sorted_set, is_applied,
         refuse_several_keys,
@@ -26,7 +26,7 @@ use crate::{
 
 pub(super) async fn run(server: &RespServer, step: &Arc<RespStep>) -> RespResult<Bytes> {
     let values = &server.store.values;
-    let deadline = Instant::now() + VALUE_HOLD_MAX;
+    let deadline = Instant::now() + HOLD_MAX;
     let mut name = step.list_names().into_iter().next();
     let mut conflicts = 0;
     while Instant::now() < deadline {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::{
     RespError, RespReply,
-    limits::VALUE_HOLD_MAX,
+    limits::HOLD_MAX,
     results::{CONTENDED, RespResult, build_copy, check_value_len, check_write, is_applied},
 };
 
@@ -43,7 +43,7 @@ async fn move_value(
     let delete =
         |key: &ValueKey| WriteValue::new(key.clone(), ValueOperation::DeleteRenamed, Expiry::Never);
     store.values.check_format_supports_writes(&[&from, &to].map(delete)).await?;
-    let deadline = Instant::now() + VALUE_HOLD_MAX;
+    let deadline = Instant::now() + HOLD_MAX;
     // The version of the call's own copy, 0 before it has one, or `None` once it has replaced a value.
     let mut own_version = Some(0);
     let error = loop {

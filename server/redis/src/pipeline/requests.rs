@@ -13,9 +13,7 @@ use tokio::time::Instant;
 
 use super::queue::{CommandQueue, QueuedStep};
 use crate::{
-    limits::{
-        RESP_REPEAT_AGE_MAX, RESP_REQUEST_BYTES_MAX, RESP_REQUESTS_IN_FLIGHT_MAX, VALUE_HOLD_MAX,
-    },
+    limits::{HOLD_MAX, RESP_REPEAT_AGE_MAX, RESP_REQUEST_BYTES_MAX, RESP_REQUESTS_IN_FLIGHT_MAX},
     server::{RespServer, StepOrder},
     step::batch::RespBatch,
 };
@@ -96,7 +94,7 @@ impl SentRequests {
             return;
         }
         self.placement = placement;
-        let lost_shards = values.update_lost_shards();
+        let lost_shards = values.holder().update_lost_shards();
         let mut drafts = BTreeMap::<u32, RequestDraft>::new();
         let mut last_shard = self.in_flight.back().map(|request| request.shard);
         while let Some((position, queued)) = queue.next_step()
@@ -190,9 +188,9 @@ impl SentRequests {
                 StepStop::SendAgain if queued.is_repeat => {}
                 StepStop::SendAgain => queued.first_sent_at = None,
                 StepStop::Unfit => queued.is_unfit = position == next,
-                _ if queued.first_sent_at.is_some_and(|at| at.elapsed() < VALUE_HOLD_MAX) => {}
+                _ if queued.first_sent_at.is_some_and(|at| at.elapsed() < HOLD_MAX) => {}
                 StepStop::Unavailable | StepStop::OutcomeUnknown => {
-                    server.store.values.mark_shard_lost(shard);
+                    server.store.values.holder().mark_shard_lost(shard);
                     queue.give_up(position);
                 }
             }

@@ -1,11 +1,13 @@
 //! The processes that call a gRPC server, and the check of their roles.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use tonic::{Code, Status};
+use switchboard_api::rpc::{HOLD_MS_HEADER, WAITED_MS_HEADER};
+use tonic::{Code, Status, codegen::http::HeaderMap};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use tracing::warn;
 
+use super::outage::ClientConnection;
 use crate::{
     CertificateRole, ProcessCertificate,
     limits::LOG_THROTTLE_INTERVAL,
@@ -15,22 +17,83 @@ use crate::{
 /// Limits the log lines about refused calls.
 static LOG_THROTTLE: LogThrottle = LogThrottle::new(LOG_THROTTLE_INTERVAL);
 
-/// The identity of the calling process.
+/// The calling process, and what it has said about its call.
 #[derive(Clone, Debug)]
-pub enum Caller {
-    /// Connected in plain text, which is accepted only where all processes are trusted.
-    Trusted,
-    /// Connected with a certificate of a trusted authority.
-    Certified(Arc<ProcessCertificate>),
+pub struct Caller {
+    /// `None` for a caller in plain text, which is accepted only where all processes are trusted.
+    certificate: Option<Arc<ProcessCertificate>>,
+    /// `None` for a caller in this process, which has no other server to go to.
+    pub(super) connection: Option<Arc<ClientConnection>>,
+    pub patience: Patience,
+}
+
+/// How long a call has waited, and how long it may still wait for a leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Patience {
+    /// The time since the first attempt of the call.
+    pub waited: Duration,
+    /// `None`: as long as the server holds calls.
+    pub hold_max: Option<Duration>,
+}
+
+impl Patience {
+    /// The call gets one attempt.
+    pub const NONE: Self = Self::up_to(Duration::ZERO);
+
+    #[must_use]
+    pub const fn up_to(hold_max: Duration) -> Self {
+        Self { waited: Duration::ZERO, hold_max: Some(hold_max) }
+    }
+
+    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Self, Status> {
+        let waited = read_milliseconds(headers, WAITED_MS_HEADER)?.unwrap_or_default();
+        Ok(Self { waited, hold_max: read_milliseconds(headers, HOLD_MS_HEADER)? })
+    }
+}
+
+fn read_milliseconds(headers: &HeaderMap, name: &str) -> Result<Option<Duration>, Status> {
+    let Some(value) = headers.get(name) else { return Ok(None) };
+    let Some(ms) = value.to_str().ok().and_then(|text| text.parse::<u32>().ok()) else {
+        let message = format!("invalid `{name}` {value:?}: expected milliseconds, below 2^32");
+        let details = ErrorDetails::with_error_info("INVALID", "switchboard", HashMap::new());
+        return Err(Status::with_error_details(Code::InvalidArgument, message, details));
+    };
+    Ok(Some(Duration::from_millis(ms.into())))
 }
 
 impl Caller {
+    pub(super) fn trusted() -> Self {
+        Self { certificate: None, connection: None, patience: Patience::default() }
+    }
+
+    pub(super) fn certified(certificate: ProcessCertificate) -> Self {
+        Self { certificate: Some(Arc::new(certificate)), ..Self::trusted() }
+    }
+
     /// A trusted caller has every role.
     #[must_use]
     pub fn has_role(&self, role: CertificateRole) -> bool {
-        match self {
-            Self::Trusted => true,
-            Self::Certified(certificate) => certificate.roles.contains(&role),
+        self.certificate.as_ref().is_none_or(|certificate| certificate.roles.contains(&role))
+    }
+
+    /// Lets go of the caller's connection as soon as the server is out of service.
+    pub fn mark_as_client(&self) {
+        if let Some(connection) = &self.connection {
+            connection.mark_as_client();
+        }
+    }
+
+    /// Runs `call` for a client.
+    ///
+    /// # Errors
+    /// UNAVAILABLE if the server is out of service, or as soon as it goes out of service.
+    pub async fn while_in_service<T>(
+        &self,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        match &self.connection {
+            Some(connection) => connection.while_in_service(call).await,
+            None => call.await,
         }
     }
 
@@ -40,7 +103,7 @@ impl Caller {
     /// # Errors
     /// PERMISSION_DENIED, with the caller's roles and the required roles. The refusal is also logged.
     pub fn check_roles(&self, roles: &[CertificateRole], call: &str) -> Result<(), Status> {
-        let Self::Certified(certificate) = self else { return Ok(()) };
+        let Some(certificate) = &self.certificate else { return Ok(()) };
         if certificate.roles.iter().any(|role| roles.contains(role)) {
             return Ok(());
         }
@@ -83,7 +146,7 @@ mod tests {
             valid_from: 0,
             expires_at: 0,
         };
-        let caller = Caller::Certified(Arc::new(certificate));
+        let caller = Caller::certified(certificate);
         let check = |role| caller.check_roles(&[role], "registering");
         check(CertificateRole::Chat).unwrap();
         let refusal = check(CertificateRole::Gateway).unwrap_err();

@@ -10,7 +10,7 @@ use std::{
 };
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
 use super::{
@@ -21,12 +21,18 @@ use super::{
 pub(super) struct ServedConnection {
     accepted: AcceptedConnection,
     server_end: Pin<Box<WaitForCancellationFutureOwned>>,
+    _reports_close: DropGuard,
 }
 
 impl ServedConnection {
-    pub(super) fn new(accepted: AcceptedConnection, server_end: &CancellationToken) -> Self {
+    pub(super) fn new(
+        accepted: AcceptedConnection,
+        server_end: &CancellationToken,
+        reports_close: DropGuard,
+    ) -> Self {
         // A token of its own, because each poll takes the token's lock.
-        Self { accepted, server_end: Box::pin(server_end.child_token().cancelled_owned()) }
+        let server_end = Box::pin(server_end.child_token().cancelled_owned());
+        Self { accepted, server_end, _reports_close: reports_close }
     }
 
     /// Polls a read or a write. Once the server has ended, it fails instead of waiting.

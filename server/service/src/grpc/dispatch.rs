@@ -13,7 +13,7 @@ use tonic::{
 };
 
 use super::{
-    Caller,
+    Caller, Patience,
     rpc::{Handler, OutgoingResponses, PendingCall, Permission, Rpc},
 };
 use crate::CertificateRole::{Application, Chat, Gateway, Node, Operator};
@@ -104,7 +104,9 @@ impl Dispatcher {
         };
         let mut grpc =
             Grpc::new(WireCodec::default()).max_decoding_message_size(rpc.request_bytes_max);
-        let call = PermittedCall { rpc: rpc.clone(), caller: caller.clone() };
+        let mut caller = caller.clone();
+        caller.patience = Patience::from_headers(request.headers())?;
+        let call = PermittedCall { rpc: rpc.clone(), caller };
         // On the wire, a single message is a stream of one message.
         Ok(Box::pin(async move { Ok(grpc.streaming(call, request).await) }))
     }
@@ -136,8 +138,15 @@ impl StreamingService<Bytes> for PermittedCall {
     type Future = MapOk<PendingCall, fn(OutgoingResponses) -> Response<OutgoingResponses>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
-        let (rpc, caller) = (self.rpc.clone(), self.caller.clone());
-        let mut call: PendingCall = Box::pin(run_handler(rpc, caller, request.into_inner()));
+        let handled = run_handler(self.rpc.clone(), self.caller.clone(), request.into_inner());
+        let client = self.caller.connection.clone().filter(|_| self.rpc.needs_service);
+        let mut call: PendingCall = match client {
+            Some(client) => Box::pin(async move {
+                let responses = client.while_in_service(handled).await?;
+                Ok(client.end_at_outage(responses))
+            }),
+            None => Box::pin(handled),
+        };
         if let Some(interceptor) = &self.rpc.interceptor {
             call = interceptor(split_path(self.rpc.permission.path).1, call);
         }

@@ -77,7 +77,8 @@ pub(super) fn accept_pipes(
     mut pipes: mpsc::Receiver<DuplexStream>,
 ) -> impl Stream<Item = (runtime::Id, AcceptedConnection)> + Send {
     stream::poll_fn(move |context| pipes.poll_recv(context)).map(|pipe| {
-        let accepted = AcceptedConnection { stream: Either::Right(pipe), caller: Caller::Trusted };
+        let accepted =
+            AcceptedConnection { stream: Either::Right(pipe), caller: Caller::trusted() };
         (event_loops::pick().id(), accepted)
     })
 }
@@ -134,7 +135,7 @@ async fn accept(
             return Err(RefusedConnection::PlainText);
         }
         let stream = Either::Left(Either::Left(tcp));
-        return Ok(AcceptedConnection { stream, caller: Caller::Trusted });
+        return Ok(AcceptedConnection { stream, caller: Caller::trusted() });
     };
     // Each handshake runs in its own task, so that handshakes use all cores.
     let handshake = timeout(handshake_max, handshake(tcp, config));
@@ -153,7 +154,7 @@ async fn handshake(
     let stream = TlsAcceptor::from(config).accept(tcp).await?;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let caller = certificates.first().and_then(|certificate| ProcessCertificate::read(certificate));
-    let caller = Caller::Certified(Arc::new(caller.ok_or(RefusedConnection::Certificate)?));
+    let caller = Caller::certified(caller.ok_or(RefusedConnection::Certificate)?);
     Ok(AcceptedConnection { stream: Either::Left(Either::Right(stream)), caller })
 }
 

@@ -87,6 +87,8 @@ pub struct Rpc {
     pub request_bytes_max: usize,
     /// Wraps each permitted call, from before its request is read until its response begins.
     pub interceptor: Option<Interceptor>,
+    /// True if the rpc is refused, and its streams end, while the server is out of service.
+    pub needs_service: bool,
     pub(super) handler: Handler,
 }
 
@@ -141,7 +143,7 @@ impl Rpc {
 
     fn with_defaults(permission: Permission, handler: Handler) -> Self {
         let request_bytes_max = GRPC_REQUEST_BYTES_DEFAULT;
-        Self { permission, request_bytes_max, interceptor: None, handler }
+        Self { permission, request_bytes_max, interceptor: None, needs_service: false, handler }
     }
 }
 

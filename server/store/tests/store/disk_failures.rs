@@ -136,7 +136,10 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
     let mut calls: FuturesUnordered<_> = (0..BATCHES)
         .map(|n| {
             let mut mailboxes = store.mailboxes.clone();
-            async move { (n, mailboxes.enqueue(batch(n)).await) }
+            // A node that may hold these calls lets them wait for their turn instead.
+            let mut request = tonic::Request::new(batch(n));
+            request.metadata_mut().insert(switchboard_api::rpc::HOLD_MS_HEADER, 0.into());
+            async move { (n, mailboxes.enqueue(request).await) }
         })
         .collect();
     // At most one batch is in flight and one waits. The others are refused at once.

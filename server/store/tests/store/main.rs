@@ -18,6 +18,7 @@ mod json_schema;
 mod limits;
 mod memory;
 mod probe;
+mod repeated_calls;
 mod resp;
 mod resp_atomic;
 mod resp_client;

@@ -26,7 +26,7 @@ async fn a_restart_keeps_messages_sessions_and_acknowledgements() {
     store.server.shutdown().await;
 
     let mut last_epoch = 0;
-    for _ in 0..3 {
+    for connection_id in 1..=3 {
         let mut store = start(dir.path()).await;
         for (user, seq, body) in expected.iter().filter(|(_, seq, _)| *seq != acked) {
             let page = store.fetch(device(user, 1)).await;
@@ -46,7 +46,7 @@ async fn a_restart_keeps_messages_sessions_and_acknowledgements() {
         let again = store.enqueue(message("alice", "user-0", 0, b"")).await;
         assert_status(again.status, ItemStatus::Duplicate);
         assert_eq!(again.stored[0].seq, expected[0].1);
-        let claimed = store.claim(gateway, device("user-5", 1), 1).await;
+        let claimed = store.claim(gateway, device("user-5", 1), connection_id).await;
         assert!(claimed.epoch > last_epoch);
         last_epoch = claimed.epoch;
         store.server.shutdown().await;

@@ -1,6 +1,7 @@
 //! One node of three is sick and keeps running, as its clients and its operator see it. The simulation
 //! has the sicknesses that need restarts.
 
+mod gateways;
 mod links;
 
 use std::{os::unix::fs::FileExt as _, sync::Arc};
@@ -56,6 +57,13 @@ impl SickCluster {
     async fn give_lead_to_first(&self) -> Result<(), tonic::Status> {
         let request = v1::TransferLeaderRequest { shard: 0, to_node_id: 1 };
         self.store(1).cluster.clone().transfer_leader(request).await.map(drop)
+    }
+
+    /// Cuts the first node off from the others. Its clients still reach it.
+    fn isolate_first(&self) {
+        self.relays[0].cut_from.send_replace(ALL_NODES);
+        self.relays[1].cut_from.send_replace(1);
+        self.relays[2].cut_from.send_replace(1);
     }
 
     fn store(&self, index: usize) -> &TestStore {

@@ -40,9 +40,7 @@ fn commands_work_as_far_as_possible_with_one_of_three_nodes() {
     assert_eq!(compared[0]["replicas"][1]["reachable"], true, "{compared}");
     stores[1].kill().unwrap();
     // While its lease lasts, a leader accepts a command, whose outcome then really is unknown.
-    wait_until("the last node notices that it is alone", || {
-        stores[2].metrics().contains("switchboard_ready{server=\"store\"} 0\n")
-    });
+    stores[2].wait_for_message("node is out of service");
 
     let local = ["session", "locate", "bob", "--read", "local", "--store"];
     for at in [&all, &stores[2].arg("--listen")] {

@@ -51,6 +51,27 @@ fn list_keys(out: &Path) -> Option<BTreeMap<String, String>> {
     Some(keys.as_array()?.iter().map(|key| (field(key, "name"), field(key, "id"))).collect())
 }
 
+#[test]
+fn the_balancer_passes_on_grpc_at_a_port_that_no_node_on_its_machine_has() {
+    for (arguments, bind) in [
+        ("--node=1=10.0.0.1 --balancer=10.0.0.10", "10.0.0.10:7400"),
+        ("--node=1=10.0.0.1 --balancer=10.0.0.10:9000", "10.0.0.10:9001"),
+        ("--node=1=127.0.0.1:7400", "127.0.0.1:7403"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let out = dir.path().join("sessions");
+        let mut prepare = command(["cluster", "prepare", "--out"]);
+        let output = prepare.arg(&out).args(arguments.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        let config = fs::read_to_string(out.join("haproxy/haproxy.cfg")).unwrap();
+        assert!(
+            config.contains(&format!("listen switchboard-grpc\n    bind {bind}\n")),
+            "{config}"
+        );
+        assert!(config.contains(":7400 track switchboard/node-1\n"), "{config}");
+    }
+}
+
 fn read_files(out: &Path) -> BTreeMap<PathBuf, String> {
     let list = |dir: &Path| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let files = list(out).flat_map(|folder| list(&folder));

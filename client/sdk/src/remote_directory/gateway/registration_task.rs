@@ -155,12 +155,17 @@ async fn check_session(gateway: &RemoteGateway, signal: Arc<ConnectionSignal>) {
     }
 }
 
-/// A slow attempt of a claim can arrive after its repeat, and so replace its own connection.
+/// At a leader of release 0.5.0, a slow attempt of a claim can arrive after its repeat, and so replace
+/// its own connection.
 fn release_late_claim(gateway: &RemoteGateway, signal: &ConnectionSignal) {
     if signal.end_reason() == Some(ConnectionEnd::Replaced)
         && let Some(own) = signal.session()
     {
-        gateway.store.spawn(gateway.clone().release_unknown_session(own.device, own.connection_id));
+        let calls = gateway.store.calls_for(&own.device.user);
+        let connection = (own.gateway_id, own.incarnation, own.connection_id);
+        gateway.store.spawn(async move {
+            calls.release_unknown_session(&own.device.user, connection).await
+        });
     }
 }
 

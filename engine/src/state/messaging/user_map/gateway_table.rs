@@ -101,6 +101,11 @@ impl GatewayTable {
         }
     }
 
+    /// The incarnations that have sessions, in no defined order.
+    pub(super) fn list(&self) -> Vec<GatewayIncarnation> {
+        self.numbers.lock().by_incarnation.keys().copied().collect()
+    }
+
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.numbers.lock().by_incarnation.is_empty()

@@ -42,7 +42,8 @@ pub(crate) struct ClusterPrepareArgs {
     /// Directory for the folders; created if missing
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Where Redis clients reach HAProxy; the certificates of the nodes include this host
+    /// Where Redis clients reach HAProxy; gRPC has port 7400 there, or the one after PORT. The
+    /// certificates of the nodes include this host
     #[arg(long, value_name = "HOST[:PORT]", default_value = "localhost")]
     balancer: HostAddress,
     /// Data directory on each node's machine [default: `data` in the node's folder]

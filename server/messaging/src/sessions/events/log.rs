@@ -1,32 +1,24 @@
 //! The latest session events of all shards, in memory, each with a version.
 //!
-//! A watcher whose version is older than the oldest event gets COMPACTED and continues at the
-//! latest version. Versions begin at the node's start time, so versions of an earlier run are
-//! always older.
+//! A watcher whose version is older than the oldest event, or is from another node, gets COMPACTED
+//! and continues at the latest version.
+//!
+//! ```text
+//!  version = (start of the node in ms << 14) + number of the event │ 8 bits of the node's id
+//! ```
+//! So the versions of an earlier run are older, unless it had 2^14 events per millisecond.
 
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use switchboard_api::v1::{SessionInfo, WatchResponse, watch_response::Change};
+use switchboard_api::v1::WatchResponse;
 use tokio::sync::watch;
 
 use crate::limits;
 
-/// Versions start at the process's start time in ms, shifted left by this many bits. So they keep
-/// increasing across restarts, unless there are more than 2^20 events per millisecond.
-const VERSION_SHIFT: u32 = 20;
-
-/// Makes an event. Its version is assigned when it is added to a log.
-pub(crate) fn session_event(change: Change, session: SessionInfo) -> WatchResponse {
-    WatchResponse { version: 0, change: change.into(), session: Some(session) }
-}
-
-/// Builds the event that ends a gateway's incarnations up to and including `incarnation`. The event
-/// names no device, because it applies to all sessions of these incarnations.
-pub(crate) fn incarnation_end(gateway_id: u32, incarnation: u64) -> WatchResponse {
-    let session = SessionInfo { gateway_id, incarnation, ..Default::default() };
-    session_event(Change::Expired, session)
-}
+const START_SHIFT: u32 = 14;
+/// The difference between the versions of two events in a row.
+const VERSION_STEP: u64 = 1 << 8;
 
 fn is_incarnation_end(event: &WatchResponse) -> bool {
     event.session.as_ref().is_some_and(|session| session.device.is_none())
@@ -40,12 +32,16 @@ struct EventRing {
 impl EventRing {
     /// The version before the oldest event.
     fn floor(&self) -> u64 {
-        self.latest_version - self.events.len() as u64
+        self.latest_version - self.events.len() as u64 * VERSION_STEP
     }
 
     /// Up to `max` events after `version`; `None` if some of them have been removed.
     fn after(&self, version: u64, max: usize) -> Option<Vec<WatchResponse>> {
-        let skipped = usize::try_from(version.checked_sub(self.floor())?).ok()?;
+        let distance = version.checked_sub(self.floor())?;
+        if version > self.latest_version || !distance.is_multiple_of(VERSION_STEP) {
+            return None;
+        }
+        let skipped = usize::try_from(distance / VERSION_STEP).ok()?;
         Some(self.events.iter().skip(skipped).take(max).cloned().collect())
     }
 }
@@ -59,8 +55,9 @@ pub(crate) struct SessionEventLog {
 
 impl SessionEventLog {
     /// Creates an empty log for a node that started at Unix time `started_at_ms`.
-    pub(crate) fn new(started_at_ms: u64) -> Self {
-        let latest_version = started_at_ms << VERSION_SHIFT;
+    pub(crate) fn new(node_id: u64, started_at_ms: u64) -> Self {
+        let first_number = started_at_ms << START_SHIFT;
+        let latest_version = first_number.wrapping_mul(VERSION_STEP) + node_id % VERSION_STEP;
         Self {
             ring: Mutex::new(EventRing { events: VecDeque::new(), latest_version }),
             latest_version: watch::Sender::new(latest_version),
@@ -73,7 +70,7 @@ impl SessionEventLog {
             if ring.events.len() == limits::SESSION_EVENTS_MAX {
                 ring.events.pop_front();
             }
-            ring.latest_version += 1;
+            ring.latest_version += VERSION_STEP;
             let version = ring.latest_version;
             ring.events.push_back(WatchResponse { version, ..event });
         }
@@ -86,7 +83,7 @@ impl SessionEventLog {
     pub(crate) fn compact(&self) {
         let mut ring = self.ring.lock();
         ring.events.clear();
-        ring.latest_version += 1;
+        ring.latest_version += VERSION_STEP;
         let latest = ring.latest_version;
         drop(ring);
         self.latest_version.send_replace(latest);
@@ -111,28 +108,39 @@ impl SessionEventLog {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::changes::incarnation_end, *};
+
+    fn log_with_events(node_id: u64, started_at_ms: u64, count: u32) -> (SessionEventLog, u64) {
+        let events = SessionEventLog::new(node_id, started_at_ms);
+        let start = *events.watch_version().borrow();
+        events.push((0..count).map(|gateway_id| incarnation_end(gateway_id, 1)));
+        (events, start)
+    }
 
     #[test]
-    fn a_watcher_gets_every_event_or_learns_that_some_are_gone() {
-        let events = SessionEventLog::new(1_000);
-        let start = 1_000 << VERSION_SHIFT;
-        events.push((0..3).map(|gateway_id| incarnation_end(gateway_id, 1)));
+    fn a_watcher_gets_every_event_after_its_version() {
+        let (events, start) = log_with_events(1, 1_000, 3);
         let all = events.after(start, 10).expect("still in the log");
-        assert_eq!(all.iter().map(|event| event.version - start).collect::<Vec<_>>(), [1, 2, 3]);
-        assert_eq!(events.after(start + 2, 10).expect("still in the log").len(), 1);
-        assert!(events.after(start + 3, 10).expect("the latest version").is_empty());
-        assert!(events.after(start - 1, 10).is_none(), "a version of an earlier run");
+        assert_eq!(all.len(), 3);
+        assert_eq!(events.after(all[1].version, 10).expect("still in the log"), all[2..]);
+        assert!(events.after(all[2].version, 10).expect("the latest version").is_empty());
+    }
+
+    #[test]
+    fn a_version_of_another_node_or_run_is_never_taken_for_an_own_one() {
+        let (events, _) = log_with_events(1, 1_000, 3);
+        for (node_id, started_at_ms) in [(1, 999), (1, 1_001), (2, 999), (2, 1_000), (2, 1_001)] {
+            let (_, version) = log_with_events(node_id, started_at_ms, 0);
+            assert!(events.after(version, 10).is_none(), "node {node_id} at {started_at_ms}");
+        }
     }
 
     #[test]
     fn the_log_is_bounded() {
-        let events = SessionEventLog::new(1);
-        let extra = 5_u32;
-        let count = u32::try_from(limits::SESSION_EVENTS_MAX).expect("fits") + extra;
-        events.push((0..count).map(|gateway_id| incarnation_end(gateway_id, 1)));
+        let count = u32::try_from(limits::SESSION_EVENTS_MAX).expect("fits") + 5;
+        let (events, start) = log_with_events(1, 1, count);
         let ring = events.ring.lock();
         assert_eq!(ring.events.len(), limits::SESSION_EVENTS_MAX);
-        assert_eq!(ring.floor(), (1 << VERSION_SHIFT) + u64::from(extra));
+        assert_eq!(ring.floor(), start + 5 * VERSION_STEP);
     }
 }

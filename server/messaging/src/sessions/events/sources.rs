@@ -5,41 +5,39 @@
 //! source changes. So the event log is then compacted: all its events are removed, and every
 //! watcher gets COMPACTED.
 
-use std::{collections::BTreeSet, sync::Arc};
-
-use switchboard_api::v1::{SessionInfo, WatchResponse, watch_response::Change};
-use switchboard_engine::{
-    ClaimWithToken, Command, CommandStatus, GroupId, META_GROUP, Reply, group_of_shard,
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
 };
+
+use bytes::Bytes;
+use switchboard_api::v1::{WatchResponse, watch_response::Change};
+use switchboard_engine::{GroupId, META_GROUP, group_of_shard};
 use switchboard_node::ResponseStream;
-use switchboard_raft::{AppliedEntry, Group};
-use switchboard_wire::encode_device;
-use tokio::sync::{
-    broadcast::{Receiver, error::RecvError},
-    mpsc,
+use switchboard_raft::{AppliedEntry, Group, shard_of};
+use tokio::{
+    sync::{
+        broadcast::{Receiver, error::RecvError},
+        mpsc,
+    },
+    time::{sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{
-    SessionEvents,
-    log::{incarnation_end, session_event},
-};
-use crate::{convert, errors, limits};
-
-type AppliedEntries = Receiver<Arc<AppliedEntry>>;
+use super::{SessionEvents, changes::events_of};
+use crate::{errors, limits};
 
 impl SessionEvents {
     /// Starts the tasks that add the events of the meta group and of every shard to the event log.
     pub(super) fn follow_all(self: &Arc<Self>) {
-        let meta = self.replicas.meta().applied_events();
+        let meta = ReplicaEvents::subscribe(self.replicas.meta());
         self.spawn(self.clone().follow_entries(meta));
         // The subscriptions begin before the first watcher looks up its sessions, so that no event
         // is missed.
         let groups = self.list_groups();
         for id in groups.iter().copied() {
-            let entries =
-                self.replicas.raft().group(id).as_deref().and_then(subscribe_to_applied_entries);
+            let entries = self.replicas.raft().group(id).as_ref().and_then(ReplicaEvents::of_voter);
             self.spawn(self.clone().follow_shard(id, entries));
         }
         self.spawn(self.clone().follow_new_groups(groups));
@@ -77,37 +75,63 @@ impl SessionEvents {
     /// Adds the session events of a shard to the event log. They come from the local replica or,
     /// without one, from another node. `entries` is the caller's subscription to the local replica,
     /// if there is one.
-    async fn follow_shard(self: Arc<Self>, id: GroupId, mut entries: Option<AppliedEntries>) {
+    async fn follow_shard(self: Arc<Self>, id: GroupId, mut entries: Option<ReplicaEvents>) {
         while self.list_groups().contains(&id) {
             let subscribe = || {
-                let group = self.replicas.raft().group(id)?;
-                let entries = subscribe_to_applied_entries(&group)?;
+                let entries = ReplicaEvents::of_voter(&self.replicas.raft().group(id)?)?;
                 self.log.compact();
                 Some(entries)
             };
             match entries.take().or_else(subscribe) {
                 Some(entries) => self.clone().follow_entries(entries).await,
                 None => {
-                    if let Err(error) = self.follow_remote_shard(id).await {
+                    let followed = self.follow_remote_shard(id).await;
+                    self.remote_sources.lock().remove(&id);
+                    if let Err(error) = followed {
                         tracing::debug!(
                             group = id, %error, "cannot follow the shard's session events yet"
                         );
                     }
                 }
             }
-            tokio::time::sleep(limits::EVENTS_RETRY_PAUSE).await;
+            sleep(limits::EVENTS_RETRY_PAUSE).await;
         }
     }
 
     /// Adds a local replica's events to the event log until the replica is removed.
-    async fn follow_entries(self: Arc<Self>, mut entries: AppliedEntries) {
+    async fn follow_entries(self: Arc<Self>, mut entries: ReplicaEvents) {
         loop {
-            match entries.recv().await {
-                Ok(entry) => self.log.push(events_of(&entry)),
-                Err(RecvError::Lagged(_)) => self.log.compact(),
-                Err(RecvError::Closed) => return,
+            match entries.next().await {
+                ReplicaUpdate::Events(events) if events.is_empty() => {}
+                ReplicaUpdate::Events(events) => self.log.push(events),
+                ReplicaUpdate::Gap => self.log.compact(),
+                ReplicaUpdate::Removed => return,
             }
         }
+    }
+
+    /// Resolves once the events of `users` may not reach this node. No users stand for all.
+    pub(super) async fn wait_until_behind(&self, users: &[Bytes]) {
+        loop {
+            sleep(limits::WATCH_CHECK_INTERVAL).await;
+            if !self.is_current(users) {
+                return;
+            }
+        }
+    }
+
+    fn is_current(&self, users: &[Bytes]) -> bool {
+        let (count, groups) =
+            self.replicas.read_meta(|meta| (meta.shards(), Vec::from_iter(meta.shard_groups())));
+        let watched: BTreeSet<_> = users.iter().map(|user| shard_of(user, count.max(1))).collect();
+        let is_followed = |id: GroupId| {
+            let replica = self.replicas.raft().group(id).filter(|replica| !replica.is_learner());
+            replica.is_some_and(|replica| self.replicas.is_up_to_date(&replica))
+                || self.remote_sources.lock().contains(&id)
+        };
+        let mut groups =
+            groups.into_iter().filter(|it| users.is_empty() || watched.contains(&it.0));
+        self.replicas.is_up_to_date(self.replicas.meta()) && groups.all(|(_, id)| is_followed(id))
     }
 
     /// Adds a shard's events to the event log, streaming them from a node that has a replica.
@@ -122,6 +146,7 @@ impl SessionEvents {
         let mut events = self.peers.watch_shard(node, id - 1).await?;
         // Events from before the stream began are lost, so the event log is compacted.
         self.log.compact();
+        self.remote_sources.lock().insert(id);
         while let Some(event) = events.message().await? {
             match Change::try_from(event.change) {
                 Ok(Change::Compacted) => self.log.compact(),
@@ -132,7 +157,8 @@ impl SessionEvents {
         Ok(())
     }
 
-    /// Streams the session events of a shard to another node, until this node's replica is removed.
+    /// Streams the session events of a shard to another node, until this node's replica is removed
+    /// or has fallen behind.
     /// `shard` is the group's id minus 1, which no split changes.
     pub(crate) fn stream_shard_events(
         &self,
@@ -140,21 +166,22 @@ impl SessionEvents {
     ) -> Result<ResponseStream<WatchResponse>, Status> {
         let group = self.replicas.raft().group(group_of_shard(shard));
         let group = group.filter(|group| group.id() != META_GROUP);
-        let entries = group.as_deref().and_then(subscribe_to_applied_entries);
+        let entries = group.as_ref().and_then(ReplicaEvents::of_voter);
         let mut entries = entries.ok_or_else(|| errors::no_leader(shard))?;
         let (responses, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
+        let replicas = self.replicas.clone();
         self.spawn(async move {
-            loop {
-                let events = tokio::select! {
-                    () = responses.closed() => return,
-                    received = entries.recv() => match received {
-                        Ok(entry) => events_of(&entry),
-                        Err(RecvError::Lagged(_)) => {
-                            let change = Change::Compacted.into();
-                            vec![WatchResponse { change, ..Default::default() }]
-                        }
-                        Err(RecvError::Closed) => return,
-                    },
+            let is_current = |replica: Arc<Group>| replicas.is_up_to_date(&replica);
+            while !responses.is_closed() && entries.replica.upgrade().is_some_and(is_current) {
+                let events = match entries.next().await {
+                    ReplicaUpdate::Events(events) => events,
+                    ReplicaUpdate::Gap => {
+                        vec![WatchResponse {
+                            change: Change::Compacted.into(),
+                            ..Default::default()
+                        }]
+                    }
+                    ReplicaUpdate::Removed => return,
                 };
                 for event in events {
                     if responses.send(Ok(event)).await.is_err() {
@@ -167,47 +194,46 @@ impl SessionEvents {
     }
 }
 
-/// Subscribes to the entries that a replica applies from now on. Returns `None` for a learner,
-/// which is still catching up on old entries.
-fn subscribe_to_applied_entries(group: &Group) -> Option<AppliedEntries> {
-    (!group.is_learner()).then(|| group.applied_events())
+/// The events of the entries that a replica applies.
+struct ReplicaEvents {
+    replica: Weak<Group>,
+    /// A snapshot changes sessions without an entry.
+    import_count: u64,
+    entries: Receiver<Arc<AppliedEntry>>,
 }
 
-/// The session events that an applied entry caused.
-fn events_of(entry: &AppliedEntry) -> Vec<WatchResponse> {
-    let mut events = Vec::new();
-    let released = |session| session_event(Change::Released, convert::session_info(session));
-    for (command, reply) in entry.items() {
-        match (command, reply) {
-            (
-                Command::Claim(claim) | Command::ClaimWithToken(ClaimWithToken { claim, .. }),
-                Reply::Claimed(claimed),
-            ) if claimed.epoch > 0 => {
-                events.extend(claimed.replaced.clone().map(released));
-                let session = SessionInfo {
-                    device: Some(encode_device(claim.device)),
-                    gateway_id: claim.gateway_id,
-                    incarnation: claim.incarnation,
-                    connection_id: claim.connection_id,
-                    epoch: claimed.epoch,
-                    connected_at_ms: claimed.connected_at_ms,
-                };
-                events.push(session_event(Change::Claimed, session));
-            }
-            (_, Reply::Released(reply)) => events.extend(reply.session.clone().map(released)),
-            (_, Reply::Unregistered(reply)) => events.extend(reply.session.clone().map(released)),
-            (Command::EndIncarnation(end), Reply::Ended(CommandStatus::Ok)) => {
-                events.push(incarnation_end(end.gateway_id, end.incarnation));
-            }
-            // Registering again ends the previous incarnation.
-            (Command::RegisterGateway(_), Reply::Registered(registered))
-                if registered.incarnation > 0 =>
-            {
-                let previous = registered.incarnation - 1;
-                events.push(incarnation_end(registered.gateway_id, previous));
-            }
-            _ => {}
+/// What a replica has reported.
+enum ReplicaUpdate {
+    /// Empty if nothing has happened for a while.
+    Events(Vec<WatchResponse>),
+    /// Events are missing.
+    Gap,
+    Removed,
+}
+
+impl ReplicaEvents {
+    fn subscribe(replica: &Arc<Group>) -> Self {
+        let import_count = replica.shard().import_count();
+        Self { replica: Arc::downgrade(replica), import_count, entries: replica.applied_events() }
+    }
+
+    /// `None` for a learner, which is still catching up on old entries.
+    fn of_voter(replica: &Arc<Group>) -> Option<Self> {
+        (!replica.is_learner()).then(|| Self::subscribe(replica))
+    }
+
+    async fn next(&mut self) -> ReplicaUpdate {
+        let received = timeout(limits::WATCH_CHECK_INTERVAL, self.entries.recv()).await;
+        let import_count = self.replica.upgrade().map(|it| it.shard().import_count());
+        if let Some(count) = import_count.filter(|count| *count != self.import_count) {
+            self.import_count = count;
+            return ReplicaUpdate::Gap;
+        }
+        match received {
+            Ok(Ok(entry)) => ReplicaUpdate::Events(events_of(&entry)),
+            Ok(Err(RecvError::Lagged(_))) => ReplicaUpdate::Gap,
+            Ok(Err(RecvError::Closed)) => ReplicaUpdate::Removed,
+            Err(_) => ReplicaUpdate::Events(Vec::new()),
         }
     }
-    events
 }

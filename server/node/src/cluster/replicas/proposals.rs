@@ -18,7 +18,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt as _, future::MaybeDone};
 use switchboard_api::v1::ItemStatus;
-use switchboard_engine::{Command, CommandStatus, GroupId, Reply, ValueKey};
+use switchboard_engine::{Command, CommandStatus, GroupId, MessageKind, Reply, ValueKey};
 use switchboard_raft::{
     Group, OverloadReason, Overloaded, PendingReplies, ProposeError, limits::OVERLOADED_RETRY_MAX,
     shard_of,
@@ -83,7 +83,10 @@ impl CommandAdmission {
     fn admit(&mut self, command: &Command, has_room: bool) -> Result<(), ProposalFailure> {
         let keys = || command.value_writes().iter().map(|write| &write.key);
         let recipient = match command {
-            Command::Enqueue(message) => Some(&message.to_user),
+            // A receipt has no order with messages, and is needed to make room.
+            Command::Enqueue(message) if message.kind == MessageKind::Content => {
+                Some(&message.to_user)
+            }
             _ => None,
         };
         let would_overtake = keys().any(|key| self.refused_keys.contains(key))

@@ -141,16 +141,17 @@ async fn a_claim_that_arrives_late_leaves_no_device_online() {
             ..Default::default()
         };
         let claimed = operator.claim(session.gateway_id, session.incarnation, vec![item]).await;
-        assert!(claimed.unwrap()[0].epoch > session.epoch);
+        claimed.unwrap()[0].epoch
     };
     let is_offline = async || directory.locate("bob").await.unwrap().is_empty();
 
-    repeat_claim().await;
-    assert_eq!(in_time(bob.ended()).await, ConnectionEnd::Replaced);
-    wait_until("the session of the open connection is released", is_offline).await;
+    assert_eq!(repeat_claim().await, session.epoch);
+    directory.send(("alice", 1), 0, "bob", "").await.unwrap();
+    assert_eq!(receive(&bob).await.id(), 0);
 
     drop(bob);
-    repeat_claim().await;
+    wait_until("the connection's own session is released", is_offline).await;
+    assert!(repeat_claim().await > session.epoch);
     directory.send(("alice", 1), 1, "bob", "").await.unwrap();
     wait_until("the session of the dropped connection is released", is_offline).await;
     store.close().await.unwrap();

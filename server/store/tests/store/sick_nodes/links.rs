@@ -68,7 +68,8 @@ async fn relay(
 }
 
 fn is_cut(caller_id: Option<u64>, cut_from: u64) -> bool {
-    caller_id.is_some_and(|id| cut_from == id || cut_from == ALL_NODES)
+    // The first message of a client may look like a hello without a node.
+    caller_id.is_some_and(|id| id != 0 && (cut_from == id || cut_from == ALL_NODES))
 }
 
 /// Of HTTP/2.

@@ -74,6 +74,15 @@ impl HostAddress {
         self.port.unwrap_or(REDIS_PORT)
     }
 
+    /// The port of a balancer for gRPC: the usual one, or the one after a given port. It leaves out
+    /// the ports of `nodes` on the same machine.
+    pub(super) fn grpc_port(&self, nodes: &[PreparedNode]) -> Option<u16> {
+        let first = self.port.map_or(Some(DEFAULT_PORTS[0]), |port| port.checked_add(1))?;
+        let neighbours = nodes.iter().filter(|node| node.address.machine() == self.machine());
+        let taken = Vec::from_iter(neighbours.flat_map(PreparedNode::ports));
+        (first..=u16::MAX).find(|port| !taken.contains(port))
+    }
+
     /// The names under which clients may know this host.
     pub(super) fn certificate_hosts(&self) -> Vec<String> {
         let mut hosts = vec![self.host.clone()];

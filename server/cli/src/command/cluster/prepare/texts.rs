@@ -96,8 +96,9 @@ pub(super) fn haproxy_config(
     } else {
         ("", "")
     };
+    let grpc_section = haproxy_grpc_section(nodes, balancer, resolve).unwrap_or_default();
     format!(
-        r#"# Passes the TLS connections of Redis clients to the healthy nodes. Needs HAProxy 2.4 or later.
+        r#"# Passes the TLS connections of clients to the healthy nodes. Needs HAProxy 2.4 or later.
 global
     default-path config
 
@@ -128,6 +129,36 @@ global
     # The clients of a failed node are disconnected, so that they connect to another one.
     default-server check check-ssl verify required ca-file ca.pem
     default-server inter 1s fastinter 250ms fall 2 rise 2 on-marked-down shutdown-sessions
-{resolve}{servers}"#
+{resolve}{servers}{grpc_section}"#
     )
+}
+
+/// `None` if the balancer's machine has no port left.
+fn haproxy_grpc_section(
+    nodes: &[PreparedNode],
+    balancer: &HostAddress,
+    resolve: &str,
+) -> Option<String> {
+    let bind = balancer.listen_address(balancer.grpc_port(nodes)?);
+    let server = |node: &PreparedNode| {
+        let name = node.name();
+        format!("    server {name} {} track switchboard/{name}\n", node.grpc_address())
+    };
+    let servers = String::from_iter(nodes.iter().map(server));
+    Some(format!(
+        "
+# For clients of gRPC that take one address. A node is used while it passes the check above.
+listen switchboard-grpc
+    bind {bind}
+    mode tcp
+    balance leastconn
+    retries 3
+    option redispatch 1
+    timeout connect 2s
+    timeout client 24d
+    timeout server 24d
+    option tcpka
+    default-server on-marked-down shutdown-sessions
+{resolve}{servers}"
+    ))
 }

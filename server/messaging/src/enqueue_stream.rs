@@ -1,7 +1,7 @@
 //! `EnqueueStream`: messages are proposed in the order in which they arrive; each request is
 //! answered as soon as its messages are durable.
 
-use std::{pin::pin, sync::Arc};
+use std::{collections::VecDeque, pin::pin, sync::Arc};
 
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use switchboard_api::{
@@ -9,19 +9,22 @@ use switchboard_api::{
     validate,
 };
 use switchboard_node::{StreamSender, end_with_error};
+use switchboard_service::grpc::Patience;
 use switchboard_transport::{InProcessNetwork, IncomingMessages, Responder};
+use tokio::task::coop::unconstrained;
 use tonic::Status;
 
-use super::Mailboxes;
-use crate::{batches::BatchRequest as _, errors, limits};
+use crate::{
+    batch_request::BatchRequest as _, batches::item_status_of, errors, limits, messaging::Messaging,
+};
 
-impl Mailboxes {
+impl Messaging {
     /// Lets a chat in this process serve its streams on its own event loops.
     pub(crate) fn offer_enqueue_streams_in(self: &Arc<Self>, local: &InProcessNetwork) {
         let this = Arc::downgrade(self);
         local.offer_streams(&self.replicas.raft().options().address, move |requests, responses| {
             let this = this.upgrade().ok_or_else(errors::shutting_down)?;
-            Ok(Box::pin(this.answer_requests(requests, responses)))
+            Ok(Box::pin(this.answer_requests(requests, responses, Patience::NONE)))
         });
     }
 
@@ -29,8 +32,10 @@ impl Mailboxes {
         self: Arc<Self>,
         requests: IncomingMessages<v1::EnqueueStreamRequest>,
         responses: StreamSender<v1::EnqueueStreamResponse>,
+        patience: Patience,
     ) {
-        let answered = self.answer_requests(requests, Responder::Remote(responses.clone()));
+        let responder = Responder::Remote(responses.clone());
+        let answered = self.answer_requests(requests, responder, patience);
         if let Err(error) = answered.await {
             end_with_error(&responses, error).await;
         }
@@ -42,8 +47,10 @@ impl Mailboxes {
         self: Arc<Self>,
         mut requests: IncomingMessages<v1::EnqueueStreamRequest>,
         mut responses: Responder<v1::EnqueueStreamResponse>,
+        patience: Patience,
     ) -> Result<(), Status> {
         let mut in_flight = FuturesUnordered::new();
+        let mut answered = VecDeque::new();
         let mut items_in_flight = 0;
         // Set once no more requests are read.
         let mut end: Option<Result<(), Status>> = None;
@@ -53,51 +60,61 @@ impl Mailboxes {
                 && items_in_flight < limits::STREAM_ITEMS_MAX;
             tokio::select! {
                 biased;
-                Some((items, response)) = in_flight.next() => {
-                    items_in_flight -= items;
-                    if !responses.send(response).await {
-                        return Ok(());
-                    }
-                }
+                Some(answer) = in_flight.next() => answered.push_back(answer),
                 () = &mut shutdown, if end.is_none() => end = Some(Err(errors::shutting_down())),
                 request = requests.next(), if end.is_none() && has_room => match request.transpose() {
                     Ok(Some(request)) => {
                         let items = request.request.as_ref().map_or(0, |r| r.items.len());
                         items_in_flight += items;
-                        let response = self.clone().answer_on_stream(request);
-                        in_flight.push(response.map(move |response| (items, response)));
+                        let answer = self.answer_on_stream(request, patience);
+                        let mut answer = Box::pin(answer.map(move |response| (items, response)));
+                        // The first poll gives the messages their place, before the next are read.
+                        match unconstrained(&mut answer).now_or_never() {
+                            Some(answer) => answered.push_back(answer),
+                            None => in_flight.push(answer),
+                        }
                     }
                     Ok(None) => end = Some(Ok(())),
                     Err(error) => end = Some(Err(errors::unreadable_request(error))),
                 },
             }
+            while let Some((items, response)) = answered.pop_front() {
+                items_in_flight -= items;
+                let mut sending = pin!(responses.send(response));
+                // The calls of other clients may wait behind those in flight. So these go on, even
+                // if this client has stopped reading.
+                let is_sent = loop {
+                    tokio::select! {
+                        biased;
+                        is_sent = &mut sending => break is_sent,
+                        Some(answer) = in_flight.next() => answered.push_back(answer),
+                    }
+                };
+                if !is_sent {
+                    return Ok(());
+                }
+            }
         }
         end.unwrap_or(Ok(()))
     }
 
-    /// Proposes or forwards a request's messages immediately. The returned future only waits for
-    /// the response.
-    fn answer_on_stream(
-        self: Arc<Self>,
+    async fn answer_on_stream(
+        &self,
         request: v1::EnqueueStreamRequest,
-    ) -> impl Future<Output = v1::EnqueueStreamResponse> {
+        patience: Patience,
+    ) -> v1::EnqueueStreamResponse {
         let id = request.id;
         let request = request.request.unwrap_or_default();
         let items = request.items.len();
-        // The stream carries requests of many callers, so an invalid request does not end the
-        // stream.
-        let checked = validate::enqueue_request(&request).map_err(|fault| fault.status());
-        // Called outside the future, because requests must keep their order.
-        let enqueued = checked.map(|()| self.enqueue(request, true));
-        async move {
-            let response = match enqueued {
-                Ok(enqueued) => {
-                    enqueued.await.unwrap_or_else(|_| refuse_all(ItemStatus::Unavailable, items))
-                }
-                Err(status) => refuse_all(status, items),
-            };
-            v1::EnqueueStreamResponse { id, response: Some(response) }
-        }
+        // The stream carries requests of many callers, so a failed request does not end the stream.
+        let response = match validate::enqueue_request(&request) {
+            Ok(()) => {
+                let enqueued = self.answer_by_leaders(request, patience).await;
+                enqueued.unwrap_or_else(|error| refuse_all(item_status_of(&error), items))
+            }
+            Err(fault) => refuse_all(fault.status(), items),
+        };
+        v1::EnqueueStreamResponse { id, response: Some(response) }
     }
 }
 

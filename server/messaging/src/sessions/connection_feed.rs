@@ -1,0 +1,232 @@
+//! Reports the start and the end of each session to a chat process, which posts them to the back end.
+//!
+//! ```text
+//!  applied entries ─▶ each replica's queue ─┬─ leader:   reports them, until a chat process confirms
+//!                                           └─ follower: asks the leader what it may forget
+//! ```
+//! The events come from the log, so they have the order of the sessions, whichever process ends one.
+//! They outlive the loss of a node or of a chat process, and may then be reported twice. Without a
+//! chat process that has a webhook, nothing is collected.
+
+mod queue;
+mod webhooks;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+use switchboard_api::v1::{ReportedEntriesRequest, ReportedEntriesResponse};
+use switchboard_engine::GroupId;
+use switchboard_node::{PeerNodes, Replicas};
+use switchboard_raft::{AppliedEntry, Group};
+use switchboard_service::Shutdown;
+use tokio::{
+    sync::{
+        Notify,
+        broadcast::{Receiver, error::TryRecvError},
+    },
+    time::{sleep, timeout},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use self::{queue::UnreportedEvents, webhooks::WebhookChats};
+use super::events::changes::events_of;
+use crate::{
+    chats::ChatProcesses,
+    errors,
+    limits::{
+        CONNECTION_EVENTS_BACKLOG, CONNECTION_FEED_PAUSE, FOLLOWER_EVENT_AGE_MS_MAX,
+        JOURNAL_READ_INTERVAL, LEADER_EVENT_AGE_MS_MAX,
+    },
+};
+
+pub(crate) struct ConnectionFeed {
+    replicas: Arc<Replicas>,
+    peers: Arc<PeerNodes>,
+    shutdown: Shutdown,
+    webhooks: WebhookChats,
+    /// The lock is held to find, add or remove feeds. Dropping a guard ends the task of its feed.
+    feeds: Mutex<BTreeMap<GroupId, (Arc<ReplicaFeed>, DropGuard)>>,
+}
+
+/// The events of one replica.
+struct ReplicaFeed {
+    replica: Weak<Group>,
+    /// The lock is held to add the events of some entries, or to copy or remove one batch.
+    events: Mutex<UnreportedEvents>,
+    has_events: Notify,
+}
+
+impl ConnectionFeed {
+    pub(crate) fn start(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<PeerNodes>,
+        chats: &Arc<ChatProcesses>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        let feed = Arc::new(Self {
+            replicas: replicas.clone(),
+            peers: peers.clone(),
+            shutdown: shutdown.clone(),
+            webhooks: WebhookChats::new(replicas, chats),
+            feeds: Mutex::default(),
+        });
+        let running = feed.clone();
+        shutdown.spawn_until_triggered(async move {
+            tokio::join!(running.follow_replicas(), running.webhooks.ask_new_chats());
+        });
+        feed
+    }
+
+    /// True while many events of a group wait for a webhook.
+    pub(crate) fn is_backlogged(&self, group: GroupId) -> bool {
+        let waiting = self.find_feed(group).map_or(0, |feed| feed.events.lock().len());
+        waiting >= CONNECTION_EVENTS_BACKLOG && self.webhooks.is_webhook_known()
+    }
+
+    /// Answers a follower.
+    pub(crate) fn describe_progress(&self, group: GroupId) -> ReportedEntriesResponse {
+        let without_feed = || {
+            let applied = self.replicas.raft().group(group).map_or(0, |it| applied_index(&it));
+            ReportedEntriesResponse { follows_after: applied, reported_up_to: applied }
+        };
+        self.find_feed(group).map_or_else(without_feed, |feed| feed.events.lock().progress())
+    }
+
+    fn find_feed(&self, group: GroupId) -> Option<Arc<ReplicaFeed>> {
+        self.feeds.lock().get(&group).map(|(feed, _)| feed.clone())
+    }
+
+    /// Keeps a feed for each replica while events may be wanted.
+    async fn follow_replicas(self: &Arc<Self>) {
+        let mut meta_entries = self.replicas.meta().watch_applied();
+        let mut roles = self.replicas.raft().watch_roles();
+        loop {
+            if self.webhooks.may_want_events() {
+                self.replicas.shard_replicas().iter().for_each(|replica| self.follow(replica));
+                self.feeds.lock().retain(|_, (feed, _)| !feed.is_finished());
+            } else {
+                self.feeds.lock().clear();
+            }
+            tokio::select! {
+                Ok(()) = meta_entries.changed() => {}
+                Ok(()) = roles.changed() => {}
+                () = sleep(CONNECTION_FEED_PAUSE) => {}
+            }
+        }
+    }
+
+    fn follow(self: &Arc<Self>, replica: &Arc<Group>) {
+        let mut feeds = self.feeds.lock();
+        let known = feeds.get(&replica.id());
+        if known.is_some_and(|(feed, _)| feed.replica.as_ptr() == Arc::as_ptr(replica)) {
+            return;
+        }
+        let entries = replica.applied_events();
+        let feed = Arc::new(ReplicaFeed {
+            replica: Arc::downgrade(replica),
+            events: Mutex::new(UnreportedEvents::new(applied_index(replica))),
+            has_events: Notify::new(),
+        });
+        let stop = CancellationToken::new();
+        feeds.insert(replica.id(), (feed.clone(), stop.clone().drop_guard()));
+        let this = self.clone();
+        self.shutdown.spawn_until_triggered(async move {
+            let run = async { tokio::join!(feed.read_entries(entries), this.report_events(&feed)) };
+            stop.run_until_cancelled(run).await;
+        });
+    }
+
+    async fn report_events(&self, feed: &ReplicaFeed) {
+        loop {
+            while feed.events.lock().len() == 0 {
+                feed.has_events.notified().await;
+            }
+            let Some(up_to_index) = self.find_own_events(feed).await else { continue };
+            let Some((changes, end)) = feed.events.lock().next_batch(up_to_index) else { continue };
+            if self.webhooks.report(changes).await {
+                feed.events.lock().remove_before(end);
+            } else {
+                sleep(CONNECTION_FEED_PAUSE).await;
+            }
+        }
+    }
+
+    /// Returns the last entry whose events this node has to report itself. A follower pauses first,
+    /// and forgets what its leader has reported.
+    async fn find_own_events(&self, feed: &ReplicaFeed) -> Option<u64> {
+        let is_follower = || feed.replica.upgrade().is_some_and(|replica| !replica.is_leader());
+        if !is_follower() {
+            return Some(u64::MAX);
+        }
+        sleep(CONNECTION_FEED_PAUSE).await;
+        let (group, leader) = feed.replica.upgrade().map(|it| (it.id(), it.leader()))?;
+        let leader = leader.filter(|leader| *leader != self.replicas.node_id())?;
+        let answer = self.peers.forward(leader, ReportedEntriesRequest { group });
+        let progress = match timeout(CONNECTION_FEED_PAUSE, answer).await.ok()? {
+            Ok(progress) => progress,
+            // The leader runs release 0.5.0, whose gateways report their connections themselves.
+            Err(error) if errors::is_unknown_peer_call(&error) => {
+                ReportedEntriesResponse { follows_after: 0, reported_up_to: u64::MAX }
+            }
+            Err(_) => return None,
+        };
+        feed.events.lock().forget_reported(&progress);
+        Some(progress.follows_after)
+    }
+}
+
+impl ReplicaFeed {
+    fn is_finished(&self) -> bool {
+        self.replica.strong_count() == 0 && self.events.lock().len() == 0
+    }
+
+    /// Returns when the replica is removed.
+    async fn read_entries(&self, mut entries: Receiver<Arc<AppliedEntry>>) {
+        let Some(mut applied) = self.replica.upgrade().map(|it| it.watch_applied()) else { return };
+        let mut import_count = self.replica.upgrade().map_or(0, |it| it.shard().import_count());
+        while let Some(replica) = self.replica.upgrade() {
+            let mut has_gap = replica.shard().import_count() != import_count;
+            import_count = replica.shard().import_count();
+            for _ in 0..entries.len() {
+                match entries.try_recv() {
+                    Ok(entry) => self.add_entry(&replica, &entry),
+                    Err(TryRecvError::Lagged(_)) => has_gap = true,
+                    Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+                }
+            }
+            if has_gap {
+                self.events.lock().skip_to(applied_index(&replica));
+            }
+            drop(replica);
+            if applied.changed().await.is_err() {
+                return;
+            }
+            sleep(JOURNAL_READ_INTERVAL).await;
+        }
+    }
+
+    fn add_entry(&self, replica: &Group, entry: &AppliedEntry) {
+        let index = entry.log_id.index;
+        // A replica that catches up applies entries whose events were reported long ago. But an entry
+        // may also have waited through an outage, and then only its leader reports it.
+        let age_ms_max =
+            if replica.is_leader() { LEADER_EVENT_AGE_MS_MAX } else { FOLLOWER_EVENT_AGE_MS_MAX };
+        let age_ms = replica.log_time_now_ms().saturating_sub(entry.stamp_ms);
+        if age_ms > age_ms_max {
+            return self.events.lock().skip_to(index);
+        }
+        let events = events_of(entry);
+        if !events.is_empty() {
+            self.has_events.notify_one();
+        }
+        let at_ms = replica.shard().calendar().to_unix_ms(entry.stamp_ms);
+        self.events.lock().add_entry(index, at_ms, events);
+    }
+}
+
+fn applied_index(replica: &Group) -> u64 {
+    replica.shard().applied().map_or(0, |log_id| log_id.index)
+}
