@@ -54,12 +54,13 @@ pub struct CampaignArgs {
     #[arg(default_value_if("short", "true", "5"))]
     #[arg(value_parser = value_parser!(u64).range(1..=RATE_MAX))]
     pub(super) rate: u64,
-    /// Number of shards [default: 4, and 16 for a scenario without --short, except move-cells. With
-    /// random faults and without --only, odd seeds begin with 1 and split it after half their time]
+    /// Number of shards [default: 4, and 16 for a scenario without --short, except move-cells; 1
+    /// for lost-nodes. With random faults and without --only, odd seeds begin with 1 and split it
+    /// after half their time]
     #[arg(long, value_name = "N", value_parser = parse_shards)]
     pub(super) shards: Option<u32>,
-    /// Inject only these kinds of faults [default: all but damaged-segment, grow-shrink, move-shard,
-    /// split-shards, move-cells and backup]
+    /// Inject only these kinds of faults [default: all but damaged-segment, each-sickness,
+    /// each-loss, grow-shrink, move-shard, split-shards, move-cells and backup]
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     pub(super) only: Vec<FaultKind>,
     /// The binary of the last release; even seeds begin with it and upgrade under faults
@@ -68,6 +69,10 @@ pub struct CampaignArgs {
     /// Plant this bug in the servers, whose binary needs the feature `planted-bugs`
     #[arg(long, value_name = "NAME")]
     pub(super) planted_bug: Option<String>,
+    /// Use docs/examples/gateway.py as the gateway of one's own, with this Python. It needs grpcio,
+    /// grpcio-reflection and pyjwt
+    #[arg(long, value_name = "INTERPRETER")]
+    pub(super) python_gateway: Option<PathBuf>,
     /// HTML file to write
     #[arg(long, value_name = "FILE", default_value = "faults.html")]
     pub(super) report: PathBuf,

@@ -27,7 +27,7 @@ pub(super) enum FaultKind {
     Restart,
     /// A process is paused with SIGSTOP
     Pause,
-    /// A gateway is paused or cut off from the store until its lease ends
+    /// A gateway is killed, paused or cut off from the store until its lease ends
     DeadGateway,
     /// A store loses power, and with it all data that is not synced
     PowerCut,
@@ -55,6 +55,10 @@ pub(super) enum FaultKind {
     SickNode,
     /// Each of these sicknesses hits the leader and a follower
     EachSickness,
+    /// The first store is killed, frozen or cut off from the others for 12 s
+    LostNode,
+    /// Each of these losses hits the leader and a follower, and the waits of messages are limited
+    EachLoss,
     /// A store loses its disk, and is rebuilt
     LostDisk,
     /// A store loses its disk, and starts with the setting `single`
@@ -129,7 +133,30 @@ impl FaultKind {
 
     /// Whether a fault of the servers also changes the network.
     pub(super) fn needs_network(self) -> bool {
-        matches!(self, Self::DeadGateway | Self::SickNode | Self::EachSickness)
+        matches!(
+            self,
+            Self::DeadGateway
+                | Self::SickNode
+                | Self::EachSickness
+                | Self::LostNode
+                | Self::EachLoss
+        )
+    }
+
+    /// True if sends may wait until the episode has ended. The other kinds harm only one store or
+    /// chat process, or else suspend the service themselves.
+    pub(super) fn suspends_service(self) -> bool {
+        use FaultKind::*;
+        let harms_any_host = matches!(self, FlappingLinks | PacketLoss | SlowLink | ClockStep);
+        let harms_several = matches!(self, LostWrites | SplitShards | Upgrade | DeadGateway);
+        // The processes beside the cluster compete with it for the machine.
+        harms_any_host || harms_several || self.kills_all_replicas() || self.is_beside()
+    }
+
+    /// True if all stores of a cell are killed at once. They lose the events for the webhook that
+    /// they have not reported yet.
+    pub(super) fn kills_all_replicas(self) -> bool {
+        matches!(self, Self::Blackout | Self::NewAddresses | Self::MoveCells)
     }
 
     /// Whether the fault is a long sequence of steps. Random episodes have it only on request.
@@ -138,6 +165,7 @@ impl FaultKind {
             self,
             Self::DamagedSegment
                 | Self::EachSickness
+                | Self::EachLoss
                 | Self::GrowShrink
                 | Self::MoveShard
                 | Self::SplitShards
@@ -163,9 +191,8 @@ impl FaultKind {
         match self {
             Partition | FlappingLinks | PacketLoss | SlowLink => "network",
             ClockStep => "clocks",
-            Kill | KillBeforeSilence | Restart | Pause | DeadGateway | SickNode | EachSickness => {
-                "processes"
-            }
+            Kill | KillBeforeSilence | Restart | Pause | DeadGateway | SickNode | EachSickness
+            | LostNode | EachLoss => "processes",
             PowerCut | CheckpointCut | Blackout | LostWrites | FullDisk | SlowDisk
             | FailingDisk | FlippedBit | DamagedSegment | LostDisk | NoDescriptors
             | ShortenedFile | ForgottenSingle | OldDisk | NewAddresses => "disks",

@@ -8,6 +8,7 @@ mod disks;
 mod files;
 mod flipped_bit;
 mod identity;
+mod lost_node;
 mod network;
 mod operations;
 mod partition;
@@ -21,12 +22,12 @@ mod upgrade;
 use std::ops::Range;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use self::side::SideContext;
-use crate::clients::{DeviceLogins, DeviceTraffic};
+use crate::clients::{DeviceLogins, DeviceTraffic, ServiceClients};
 use crate::fault_kind::{FaultKind, FaultTarget};
 use crate::limits::WRONG_CLOCK_MS;
 use crate::results::{Guarantee, SeedJournal};
@@ -54,6 +55,8 @@ pub(crate) struct ServerFaultInjector<'a> {
     pub(crate) servers: &'a mut ServerSet,
     pub(crate) operator: &'a ClusterOperator,
     pub(crate) traffic: &'a DeviceTraffic,
+    /// `None` until an upgrade is complete.
+    pub(crate) service: Option<&'a ServiceClients>,
     pub(crate) logins: &'a DeviceLogins,
     pub(crate) journal: &'a SeedJournal,
     pub(crate) target: FaultTarget,
@@ -108,6 +111,29 @@ impl ServerFaultInjector<'_> {
         let (servers, operator, journal) = (&*self.servers, self.operator, self.journal);
         let description = fault(SideContext { servers, operator, journal }, self.random)?;
         SIDE_DISK.remove().map(|()| description)
+    }
+
+    /// Lets a procedure make the checks of an episode's end after each of its faults.
+    fn check_service_between_faults(&mut self, service: &ServiceClients) -> Result<()> {
+        self.operator.wait_until_healthy(self.servers)?;
+        self.journal.end_episode();
+        service.check(self.operator, false)?;
+        self.journal.begin_episode();
+        Ok(())
+    }
+
+    /// The nodes balance their leaderships every few seconds, so the fault has to follow at once.
+    fn give_lead_to(&self, host: TestHost) -> Result<()> {
+        let node_id = self.servers.node_id(host);
+        self.operator.repeat("give a store the lead of all shards", async |client| {
+            let mut shards = client.list_shards().await?;
+            shards.retain(|shard| shard.leader_node_id != node_id);
+            for shard in &shards {
+                client.transfer_leader(shard.shard, node_id).await?;
+            }
+            ensure!(shards.is_empty(), "{host} did not lead {} shards", shards.len());
+            Ok(())
+        })
     }
 
     fn choose_store(&mut self) -> TestHost {

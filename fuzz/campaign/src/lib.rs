@@ -24,6 +24,10 @@
 //! | `own-clock`, `apply-by-wall-clock` | `clock-step` | 4. Replicas agree |
 //! | `restore-without-date`, `copy-owns-files`, `backup-not-noted` | `restores` | Backups |
 //! | `cut-link-goes-unseen` | `each-sickness` | One sick node harms nobody |
+//! | `first-node-only` | `lost-node` | A sound majority accepts sends |
+//! | `release-given-up` | any, such as `transfer-leaders` | The directory knows who is connected |
+//! | `silent-watch` | `lost-node` | Watches know who is connected |
+//! | `no-sweep` | `dead-gateway`, if it kills, as with `--seed 2` | The webhook knows who is connected |
 //! | `claim-ignored` | `forgotten-single` | Harmful commands are refused |
 //! | `old-disk-votes` | `old-disk` | Harmful commands are refused, or The system recovers |
 //! | `addresses-not-recorded` | `new-addresses` | The system recovers |

@@ -56,6 +56,36 @@ pub(super) const PROBE_KEYS: usize = 8;
 pub(super) const PROBE_PAUSE: Duration = Duration::from_millis(50);
 pub(super) const KEPT_VALUE_BYTES: usize = 8_000;
 
+/// How long a store is lost.
+pub(super) const LOSS_LENGTH: Duration = Duration::from_secs(12);
+/// The longest wait of a message if a store is killed, and if it is frozen or cut off.
+pub(super) const KILL_WAIT_MAX: Duration = Duration::from_secs(3);
+pub(super) const SILENT_LOSS_WAIT_MAX: Duration = Duration::from_secs(6);
+
+/// While a sound majority is connected, a send is accepted within this time.
+pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// This long after an episode, directory, watches and webhook agree with who is connected.
+pub(super) const PRESENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A poll of these views that takes longer counts as this, because the machine may have stalled.
+pub(super) const PRESENCE_POLL_COUNTED_MAX: Duration = Duration::from_secs(1);
+/// How often senders and visitors look at their timers.
+pub(super) const SEND_TICK: Duration = Duration::from_millis(100);
+/// The least time between two messages of a sender: usually, and while a fault is measured.
+pub(super) const SEND_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const MEASURED_SEND_INTERVAL: Duration = Duration::from_millis(150);
+/// The visitors of each gateway, and how long one stays or stays away.
+pub(super) const VISITORS_PER_GATEWAY: usize = 3;
+pub(super) const VISIT_MS: Range<u64> = 1_000..8_000;
+/// Frames, events or messages that wait at one connection of a sender or visitor.
+pub(super) const LINK_QUEUE_MAX: usize = 64;
+/// The pause before a sender or visitor repeats a login or a message that was refused.
+pub(super) const LINK_RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The times of `docs/examples/gateway.py`: before a call is repeated, between two renewals of the
+/// lease, and for one renewal.
+pub(super) const OWN_RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const OWN_RENEWAL_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const OWN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// How long the system may take to become healthy, and an operator's step to succeed.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the traffic may take to complete after the last fault.
@@ -132,4 +162,5 @@ pub(super) const LOG_LINES_PRINTED: usize = 40;
 /// Number of points in a plot of latencies.
 pub(super) const LATENCY_POINTS_MAX: usize = 100;
 
+const _: () = assert!(LOSS_LENGTH.as_millis() > SEND_TIMEOUT.as_millis());
 const _: () = assert!(DISK_BYTES > switchboard_engine::log::limits::RESERVE_BYTES);

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum as _;
 use serde::{Deserialize, Serialize};
+use switchboard_harness::run_command;
 
 use super::args::CampaignArgs;
 use super::fault_kind::FaultKind;
@@ -29,6 +31,8 @@ pub(super) struct SeedPlan {
     /// The binary that all servers begin with, if the seed upgrades.
     pub(super) old_binary: Option<PathBuf>,
     pub(super) planted_bug: Option<String>,
+    /// The interpreter for the gateway of one's own, if that is the Python example.
+    pub(super) python_gateway: Option<PathBuf>,
     /// The directory for the logs of the servers, if they are kept.
     pub(super) logs: Option<PathBuf>,
 }
@@ -75,6 +79,7 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
     };
     let binary = find_binary(binary)?;
     let old_binary = args.old_binary.as_deref().map(find_binary).transpose()?;
+    let python_gateway = args.python_gateway.as_deref().map(find_interpreter).transpose()?;
     let logs = args.logs.as_deref().map(std::path::absolute).transpose()?;
     let has_upgrades = args.only.is_empty() || args.only.contains(&FaultKind::Upgrade);
     let plan = |episodes: &EpisodeSource, seed: u64| {
@@ -91,6 +96,7 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
             && !seed.is_multiple_of(2);
         let shards = match *episodes {
             EpisodeSource::Random { .. } if splits_halfway => 1,
+            EpisodeSource::Scenario { scenario: Scenario::LostNodes, .. } => 1,
             EpisodeSource::Scenario { scenario, .. }
                 if !args.short && scenario != Scenario::MoveCells =>
             {
@@ -108,6 +114,7 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
             binary: binary.clone(),
             old_binary: old_binary.clone().filter(|_| has_upgrades && seed.is_multiple_of(2)),
             planted_bug: args.planted_bug.clone(),
+            python_gateway: python_gateway.clone(),
             logs: logs.as_ref().map(|logs| logs.join(log_dir)),
         }
     };
@@ -160,6 +167,15 @@ fn find_binary(path: &Path) -> Result<PathBuf> {
     let found = path.canonicalize().with_context(|| format!("cannot find {}", path.display()))?;
     ensure!(found.is_file(), "{} is not a file: name a Switchboard binary", path.display());
     Ok(found)
+}
+
+/// Follows no link, because the path of the link selects a virtual environment.
+fn find_interpreter(name: &Path) -> Result<PathBuf> {
+    let imports = "import grpc, grpc_reflection, jwt, sys; print(sys.executable)";
+    let path = run_command(Command::new(name).args(["-I", "-c", imports])).with_context(|| {
+        format!("{} is not a Python with grpcio, grpcio-reflection and pyjwt", name.display())
+    })?;
+    Ok(path.trim().into())
 }
 
 #[cfg(test)]
@@ -215,6 +231,7 @@ mod tests {
             (&["--short", "--scenario", "move-shard"], Scenario::MoveShard, 1, 4, 20),
             (&["--scenario", "move-shard"], Scenario::MoveShard, 5, 16, 20),
             (&["--scenario", "move-cells"], Scenario::MoveCells, 1, 4, 20),
+            (&["--scenario", "lost-nodes"], Scenario::LostNodes, 1, 1, 20),
             (&["--scenario=backup", "--rounds=7", "--shards=8"], Scenario::Backup, 7, 8, 20),
         ] {
             let [plan] = &plan(arguments).unwrap()[..] else { panic!("{arguments:?}") };
@@ -236,6 +253,7 @@ mod tests {
             (&["--shards=1", "--only=kill,move-cells"], "move-cells needs 4 or more"),
             (&["--shards=2", "--scenario=grow-shrink"], "grow-shrink needs 4 or more"),
             (&["--old-binary", "/"], "not a file"),
+            (&["--python-gateway", "/"], "not a Python"),
         ] {
             let refusal = plan(arguments).unwrap_err().to_string();
             assert!(refusal.contains(error), "{arguments:?}: {refusal}");

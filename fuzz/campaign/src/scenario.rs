@@ -33,6 +33,8 @@ pub(crate) enum Scenario {
     DiskAccidents,
     /// Each sickness hits the leader and a follower, behind a load balancer
     SickNodes,
+    /// The leader and a follower are killed, frozen and cut off, and the waits of messages measured
+    LostNodes,
     /// A node has `single` on an empty disk, one has an old disk, and all get new addresses
     Identity,
     /// A single node has each accident of disks, and gets a new address
@@ -86,6 +88,8 @@ impl Scenario {
             }
             Self::SickNodes if is_short => &[&[(SickNode, Any)]],
             Self::SickNodes => &[&[(EachSickness, Any)]],
+            Self::LostNodes if is_short => &[&[(LostNode, Any)]],
+            Self::LostNodes => &[&[(EachLoss, Any)]],
             Self::Identity => {
                 &[&[(ForgottenSingle, Any)], &[(OldDisk, Any)], &[(NewAddresses, Any)]]
             }
@@ -117,7 +121,8 @@ impl Scenario {
     /// The number of rounds without `--short`.
     pub(crate) fn default_rounds(self) -> usize {
         match self {
-            Self::MoveCells | Self::LoseCells | Self::Restores | Self::SickNodes => 1,
+            Self::MoveCells | Self::LoseCells | Self::Restores => 1,
+            Self::SickNodes | Self::LostNodes => 1,
             Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::DiskAccidents => 5,

@@ -42,6 +42,21 @@ pub(super) struct FaultEpisode {
     pub(super) servers: Option<ScheduledFault>,
 }
 
+impl FaultEpisode {
+    fn kinds(self) -> impl Iterator<Item = FaultKind> {
+        [self.network, self.clocks, self.servers].into_iter().flatten().map(|fault| fault.kind)
+    }
+
+    /// Faults that overlap may harm a majority together.
+    pub(super) fn suspends_service(self) -> bool {
+        self.kinds().count() > 1 || self.kinds().any(FaultKind::suspends_service)
+    }
+
+    pub(super) fn kills_all_replicas(self) -> bool {
+        self.kinds().any(FaultKind::kills_all_replicas)
+    }
+}
+
 /// Kinds of faults, dealt like cards: each comes up before the deck is shuffled again.
 struct FaultDeck {
     kinds: Vec<FaultKind>,

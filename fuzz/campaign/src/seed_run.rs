@@ -12,8 +12,8 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::clients::{
-    DeviceLogins, DeviceTraffic, check_accidents, check_histories, check_sessions, check_values,
-    ensure_histories_were_checked, ensure_histories_were_decided,
+    DeviceLogins, DeviceTraffic, EventWebhook, ServiceClients, check_accidents, check_histories,
+    check_sessions, check_values, ensure_histories_were_checked, ensure_histories_were_decided,
 };
 use super::fault_kind::{FaultKind, FaultTarget};
 use super::inject::{ServerFaultInjector, inject_network_fault, step_clock};
@@ -33,12 +33,16 @@ pub fn run_seed_process(plan: &str) -> Result<()> {
     let plan: SeedPlan = serde_json::from_str(plan)?;
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let record = match SeedRun::start(&plan, runtime.handle()) {
+    // The other clients compute for long at times, which must not delay those that measure waits.
+    let service_runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let record = match SeedRun::start(&plan, runtime.handle(), service_runtime.handle()) {
         Ok(run) => run.run(),
         Err(error) => SeedRecord { error: Some(format!("{error:#}")), ..SeedRecord::new(&plan) },
     };
     println!("{}", serde_json::to_string(&record)?);
     runtime.shutdown_background();
+    service_runtime.shutdown_background();
     Ok(())
 }
 
@@ -58,13 +62,17 @@ struct SeedRun {
     clocks: HostClocks,
     servers: ServerSet,
     clients: Arc<SeedClients>,
+    webhook: EventWebhook,
+    /// `None` until an upgrade is complete, because old releases do not promise this service.
+    service: Option<ServiceClients>,
     random: StdRng,
 }
 
 impl SeedRun {
-    fn start(plan: &SeedPlan, runtime: &Handle) -> Result<Self> {
+    fn start(plan: &SeedPlan, runtime: &Handle, service_runtime: &Handle) -> Result<Self> {
         let mut random = StdRng::seed_from_u64(plan.seed);
         let (network, clocks) = (HostNetwork::create()?, HostClocks::create(&mut random)?);
+        let webhook = EventWebhook::start(service_runtime)?;
         let mut servers = ServerSet::create(plan, clocks.clone())?;
         let operator = ClusterOperator::install(&mut servers, plan.shards, runtime)?;
         let journal = Arc::new(SeedJournal::new(SeedRecord::new(plan)));
@@ -77,7 +85,7 @@ impl SeedRun {
             last_clock_step: Mutex::default(),
             is_ending: AtomicBool::new(false),
         });
-        Ok(Self { network, clocks, servers, clients, random })
+        Ok(Self { network, clocks, servers, clients, webhook, service: None, random })
     }
 
     fn run(mut self) -> SeedRecord {
@@ -87,7 +95,9 @@ impl SeedRun {
         let result = self.inject_episodes(&running).and_then(|()| {
             clients.is_ending.store(true, Ordering::Relaxed);
             runtime.block_on(running)??;
-            self.check_health(true)
+            self.check_recovery(false)?;
+            self.service = None;
+            clients.operator.check_replicas(TestCell::First, &clients.journal, true)
         });
         runtime.block_on(clients.traffic.finish(result.is_ok()));
         let error = result.err().map(|error| match error.is::<RecoveryFailure>() {
@@ -154,15 +164,24 @@ impl SeedRun {
 
     fn run_episode(&mut self, episode: FaultEpisode) -> Result<()> {
         let clients = self.clients.clone();
-        let SeedClients { operator, traffic, journal, .. } = &*clients;
+        let SeedClients { plan, operator, traffic, journal, .. } = &*clients;
+        if self.service.is_none() && !self.servers.has_old_format {
+            let started =
+                ServiceClients::start(plan, &self.servers, operator, &self.webhook, journal);
+            self.service = Some(started?);
+        }
         std::thread::sleep(Duration::from_millis(self.random.random_range(CALM_MS)));
         if episode != FaultEpisode::default() {
             journal.begin_episode();
+            if episode.suspends_service() {
+                journal.suspend_service();
+            }
             if episode.clocks.is_some() {
                 *clients.last_clock_step.lock() = Some(Instant::now());
             }
             self.inject(episode)?;
-            self.check_health(false)?;
+            self.check_recovery(episode.kills_all_replicas())?;
+            operator.check_replicas(TestCell::First, journal, false)?;
             operator.runtime.block_on(traffic.end_silence());
         }
         Ok(())
@@ -170,7 +189,7 @@ impl SeedRun {
 
     /// Injects the faults of an episode, each on its own thread.
     fn inject(&mut self, episode: FaultEpisode) -> Result<()> {
-        let Self { network, clocks, servers, clients, .. } = self;
+        let Self { network, clocks, servers, clients, service, .. } = self;
         let SeedClients { operator, logins, traffic, journal, .. } = &**clients;
         let stores = servers.stores();
         let target = episode.servers.map_or(FaultTarget::Any, |fault| fault.target);
@@ -180,6 +199,7 @@ impl SeedRun {
                     servers,
                     operator,
                     traffic,
+                    service: service.as_ref(),
                     logins,
                     journal,
                     target,
@@ -188,6 +208,8 @@ impl SeedRun {
                 match (kind, network) {
                     (FaultKind::SickNode, Some(network)) => injector.make_node_sick(network),
                     (FaultKind::EachSickness, Some(network)) => injector.run_each_sickness(network),
+                    (FaultKind::LostNode, Some(network)) => injector.lose_node(network),
+                    (FaultKind::EachLoss, Some(network)) => injector.run_each_loss(network),
                     (_, Some(network)) => injector.end_gateway_lease(network),
                     (_, None) => injector.inject(kind),
                 }
@@ -200,7 +222,7 @@ impl SeedRun {
         std::thread::scope(|scope| {
             let in_network = scope.spawn(|| {
                 run_fault(episode.network, journal, |kind, random| {
-                    inject_network_fault(kind, network, &stores, random)
+                    inject_network_fault(kind, network, &stores, journal, random)
                 })
             });
             let in_clocks = scope.spawn(|| {
@@ -215,13 +237,16 @@ impl SeedRun {
         })
     }
 
-    /// Waits until the system has recovered, and compares the replicas.
-    fn check_health(&mut self, has_traffic_ended: bool) -> Result<()> {
+    /// Waits until the system has recovered, and checks its service.
+    fn check_recovery(&mut self, may_lose_events: bool) -> Result<()> {
         let SeedClients { operator, journal, .. } = &*self.clients;
         operator.wait_until_healthy(&mut self.servers)?;
         journal.add_checks(Guarantee::Recovery, 1);
         journal.end_episode();
-        operator.check_replicas(TestCell::First, journal, has_traffic_ended)
+        match &self.service {
+            Some(service) if !journal.has_violations() => service.check(operator, may_lose_events),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -2,12 +2,14 @@
 //!
 //! All files are in the working directory of the seed, so their paths have no spaces.
 
+mod balancer;
 mod clocks;
 mod disk;
 mod host;
 mod logs;
 mod network;
 mod operator;
+mod own_gateway;
 mod redis_cli;
 mod servers;
 mod side_cluster;
@@ -18,13 +20,17 @@ use std::process::Command;
 use anyhow::Result;
 use switchboard_harness::{TestBinary, run_command};
 
+pub(super) use balancer::GrpcBalancer;
 pub(super) use clocks::{HostClocks, find_libfaketime};
 pub(super) use disk::StoreDisk;
 pub(super) use host::{TestCell, TestHost};
 pub(super) use network::{DirectedLink, HostNetwork};
 pub(super) use operator::{ClusterOperator, check_nodes};
+pub(super) use own_gateway::{OWN_GATEWAY_ADDRESS, OWN_GATEWAY_NAME, supervise_own_gateway};
 pub(super) use redis_cli::{RedisCli, start_load_balancer};
-pub(super) use servers::{CA_FILE, LOGIN_KEY_FILE, RecoveryFailure, ServerRelease, ServerSet};
+pub(super) use servers::{
+    CA_FILE, LOGIN_KEY_FILE, RecoveryFailure, SECRET_FILE, ServerRelease, ServerSet,
+};
 pub(super) use side_cluster::{SIDE_DISK, SideCluster};
 
 use crate::limits::RECOVERY_TIMEOUT;

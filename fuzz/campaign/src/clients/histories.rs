@@ -116,6 +116,10 @@ fn remove_sessions(history: &mut History) {
         match &mut operation.action {
             ClientAction::Ack { epoch, .. } => {
                 *epoch = 0;
+                if operation.outcome == Some(ClientOutcome::FencedWhileHeld) {
+                    operation.outcome = Some(ClientOutcome::Unknown);
+                    operation.returned = None;
+                }
                 operation.outcome != Some(ClientOutcome::AckFenced)
             }
             ClientAction::Enqueue { .. } | ClientAction::Fetch | ClientAction::Stat => true,

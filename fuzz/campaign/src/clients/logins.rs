@@ -12,11 +12,23 @@ use switchboard_loadgen::limits::RECONNECT_BACKOFF;
 use tokio::sync::mpsc::Receiver;
 
 use crate::limits::{LOGIN_TIMEOUT, TOKEN_LIFE};
-use crate::testbed::{CA_FILE, LOGIN_KEY_FILE, TestHost};
+use crate::testbed::{CA_FILE, LOGIN_KEY_FILE, SECRET_FILE, TestHost};
 
 /// The true time, in Unix milliseconds.
 pub(super) fn unix_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+/// Signs a token for the gateway of one's own.
+pub(super) fn mint_with_secret(user: &str) -> Result<String> {
+    let key = EncodingKey::from_secret(&std::fs::read(SECRET_FILE)?);
+    sign_token(user, Algorithm::HS256, &key)
+}
+
+fn sign_token(user: &str, algorithm: Algorithm, key: &EncodingKey) -> Result<String> {
+    let now = unix_ms() / 1_000;
+    let claims = serde_json::json!({"sub": user, "iat": now, "exp": now + TOKEN_LIFE.as_secs()});
+    Ok(jsonwebtoken::encode(&Header::new(algorithm), &claims, key)?)
 }
 
 /// What devices need to log in.
@@ -50,10 +62,7 @@ impl DeviceLogins {
     }
 
     pub(crate) fn mint(&self, user: &str) -> Result<String> {
-        let now = unix_ms() / 1_000;
-        let claims =
-            serde_json::json!({"sub": user, "iat": now, "exp": now + TOKEN_LIFE.as_secs()});
-        Ok(jsonwebtoken::encode(&Header::new(Algorithm::EdDSA), &claims, &self.key)?)
+        sign_token(user, Algorithm::EdDSA, &self.key)
     }
 
     /// The options of a device. `transport` selects TCP, TLS, WebSocket or QUIC, in turn.
@@ -94,8 +103,22 @@ impl DeviceLogins {
     ) -> Result<(Device, Receiver<Event>)> {
         let options =
             DeviceOptions { device, ..self.options(user, &TestHost::GATEWAYS, transport)? };
-        let (logins, user) = (self.clone(), user.to_owned());
-        Ok(Device::start_with_tokens(options, move || std::future::ready(logins.mint(&user))))
+        Ok(self.start_with_tokens(user, options))
+    }
+
+    /// Starts a device that uses one gateway over TCP, and renews its tokens.
+    pub(super) fn start_at(
+        &self,
+        user: &str,
+        gateway: TestHost,
+    ) -> Result<(Device, Receiver<Event>)> {
+        Ok(self.start_with_tokens(user, self.options(user, &[gateway], 0)?))
+    }
+
+    fn start_with_tokens(&self, user: &str, options: DeviceOptions) -> (Device, Receiver<Event>) {
+        let logins = self.clone();
+        let user = user.to_owned();
+        Device::start_with_tokens(options, move || std::future::ready(logins.mint(&user)))
     }
 
     /// Makes one attempt to log in at a gateway. The error may be [`TokenRefused`].

@@ -15,24 +15,37 @@ use crate::limits::{HIDING_TIMEOUT, POLL_INTERVAL};
 use crate::results::Guarantee;
 use crate::testbed::{HostNetwork, TestHost};
 
+/// Only a killed gateway leaves the release of its sessions to the store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum GatewayLoss {
+    Kill,
+    Pause,
+    CutOff,
+}
+
 impl ServerFaultInjector<'_> {
     pub(crate) fn end_gateway_lease(&mut self, network: &mut HostNetwork) -> Result<String> {
-        let (gateway, is_paused) = (choose(&TestHost::GATEWAYS, self.random), self.random.random());
+        let gateway = choose(&TestHost::GATEWAYS, self.random);
+        let loss =
+            choose(&[GatewayLoss::Kill, GatewayLoss::Pause, GatewayLoss::CutOff], self.random);
         let user = format!("witness-{}", self.random.random::<u32>());
         let (mut login, session) = self.operator.repeat("log a device in", async |client| {
             let login = self.logins.log_in_once(&user, gateway, &self.logins.mint(&user)?).await?;
             let sessions = locate_sessions(client, &user).await?;
             Ok((login, sessions.into_iter().next().context("the device has no session")?))
         })?;
-        match is_paused {
-            true => self.servers.process(gateway)?.signal(Signal::STOP)?,
-            false => network.drop_packets(&links_between(&[gateway], &TestHost::STORES), 100)?,
+        match loss {
+            GatewayLoss::Kill => self.servers.kill(gateway)?,
+            GatewayLoss::Pause => self.servers.process(gateway)?.signal(Signal::STOP)?,
+            GatewayLoss::CutOff => {
+                network.drop_packets(&links_between(&[gateway], &TestHost::STORES), 100)?
+            }
         }
         self.operator.repeat("see a lease end", async |client| {
             ensure!(has_ended(client, &session).await?, "{gateway} still has its lease");
             Ok(())
         })?;
-        let is_closed = is_paused || login.has_closed();
+        let is_closed = loss != GatewayLoss::CutOff || login.has_closed();
         self.journal.check(Guarantee::DeadGatewayHidden, is_closed, || {
             format!("{gateway} still served a device after its lease had ended")
         });
@@ -40,9 +53,16 @@ impl ServerFaultInjector<'_> {
             let text = format!("a look-up returns a session of {gateway}, whose lease has ended");
             self.journal.add_violation(Guarantee::DeadGatewayHidden, &text);
         }
-        network.heal()?;
-        self.servers.process(gateway)?.signal(Signal::CONT)?;
-        let how = if is_paused { "paused" } else { "cut off from the store" };
+        match loss {
+            GatewayLoss::Kill => self.servers.start(gateway)?,
+            GatewayLoss::Pause => self.servers.process(gateway)?.signal(Signal::CONT)?,
+            GatewayLoss::CutOff => network.heal()?,
+        }
+        let how = match loss {
+            GatewayLoss::Kill => "down after SIGKILL",
+            GatewayLoss::Pause => "paused",
+            GatewayLoss::CutOff => "cut off from the store",
+        };
         Ok(format!("{gateway} is {how} until its lease ends"))
     }
 

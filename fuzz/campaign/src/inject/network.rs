@@ -10,6 +10,7 @@ use super::partition::{all_hosts, choose_partition, links_between};
 use super::{choose, sleep_within};
 use crate::fault_kind::FaultKind;
 use crate::limits::OUTAGE_MS;
+use crate::results::SeedJournal;
 use crate::testbed::{HostNetwork, TestHost};
 
 /// How long a flapping link is down or up: around an election timeout.
@@ -20,12 +21,16 @@ pub(crate) fn inject_network_fault(
     kind: FaultKind,
     network: &mut HostNetwork,
     stores: &[TestHost],
+    journal: &SeedJournal,
     random: &mut StdRng,
 ) -> Result<String> {
     let host = choose(&[stores, stores, &TestHost::CHATS, &TestHost::GATEWAYS].concat(), random);
     let description = match kind {
         FaultKind::Partition => {
             let partition = choose_partition(stores, random);
+            if !partition.hits_only_one_store() {
+                journal.suspend_service();
+            }
             network.drop_packets(&partition.links, 100)?;
             partition.description
         }

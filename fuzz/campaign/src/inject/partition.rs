@@ -16,6 +16,14 @@ pub(super) struct PartitionShape {
     pub(super) description: String,
 }
 
+impl PartitionShape {
+    /// True if each cut link begins or ends at the same store.
+    pub(super) fn hits_only_one_store(&self) -> bool {
+        let is_hit = |store| self.links.iter().all(|(from, to)| *from == store || *to == store);
+        TestHost::STORES.into_iter().any(is_hit)
+    }
+}
+
 /// The links from each host of `senders` to each other host of `receivers`.
 fn links_from(senders: &[TestHost], receivers: &[TestHost]) -> Vec<DirectedLink> {
     let links = senders.iter().flat_map(|from| receivers.iter().map(move |to| (*from, *to)));

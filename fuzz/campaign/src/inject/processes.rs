@@ -18,6 +18,7 @@ impl ServerFaultInjector<'_> {
         let first = self.choose_server();
         let mut hosts = vec![first, choose(&[first, self.choose_server()], self.random)];
         hosts.dedup();
+        self.announce_outage(&hosts);
         hosts.iter().try_for_each(|host| self.servers.kill(*host))?;
         // A supervisor restarts a process at once, and its peers may not have noticed yet.
         let outage =
@@ -37,6 +38,7 @@ impl ServerFaultInjector<'_> {
             }
             _ => self.choose_server(),
         };
+        self.announce_outage(&[host]);
         self.operator.runtime.block_on(self.traffic.fall_silent())?;
         sleep_within(BURST_TO_KILL_MS, self.random);
         self.servers.kill(host)?;
@@ -47,6 +49,7 @@ impl ServerFaultInjector<'_> {
 
     pub(super) fn restart(&mut self) -> Result<String> {
         let host = self.choose_server();
+        self.announce_outage(&[host]);
         self.servers.stop(host)?;
         sleep_within(OUTAGE_MS, self.random);
         self.servers.start(host)?;
@@ -55,10 +58,18 @@ impl ServerFaultInjector<'_> {
 
     pub(super) fn pause(&mut self) -> Result<String> {
         let host = self.choose_server();
+        self.announce_outage(&[host]);
         self.servers.ensure_running(host)?;
         self.servers.process(host)?.signal(Signal::STOP)?;
         sleep_within(OUTAGE_MS, self.random);
         self.servers.process(host)?.signal(Signal::CONT)?;
         Ok(format!("{host} is paused"))
+    }
+
+    /// Sends have to go on while one store or one chat process is down.
+    fn announce_outage(&self, hosts: &[TestHost]) {
+        if !matches!(hosts, [TestHost::Store(_) | TestHost::Chat(_)]) {
+            self.journal.suspend_service();
+        }
     }
 }

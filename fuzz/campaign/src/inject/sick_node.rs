@@ -1,5 +1,6 @@
 //! One store of three is sick and keeps running. All disks take 2 ms, and an application reaches the
-//! stores through a load balancer, at first the sick one.
+//! stores through a load balancer, at first the sick one. That store is also the first in the
+//! `store` of gateways and chat processes.
 
 mod probe;
 
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use rand::RngExt as _;
 use rand::distr::{Alphanumeric, SampleString as _};
+use rand::seq::SliceRandom as _;
 use switchboard_api::v1::{NodeState, list_nodes_response::Node};
 use switchboard_harness::ChildProcess;
 
@@ -72,17 +74,19 @@ impl ServerFaultInjector<'_> {
                 (Instant::now(), SickCase { sickness, hits_leader, has_restart: false });
             let description = self.run_sick_case(case, network)?;
             self.journal.add_fault(FaultKind::SickNode, began, description);
-            self.operator.wait_until_healthy(self.servers)?;
+            if let Some(service) = self.service {
+                self.check_service_between_faults(service)?;
+            }
         }
         Ok("each sickness hits the leader and a follower".to_owned())
     }
 
     fn run_sick_case(&mut self, case: SickCase, network: &mut HostNetwork) -> Result<String> {
-        if self.servers.has_old_format {
+        let Some(service) = self.service else {
             return Ok("no store gets sick before the upgrade is complete".to_owned());
-        }
+        };
         let mut stores = self.servers.stores();
-        stores.rotate_left(self.random.random_range(0..3));
+        stores[1..].shuffle(self.random);
         let (sick, leader) = (stores[0], stores[usize::from(!case.hits_leader)]);
         let api_key = &self.operator.repeat("create an API key", async |client| {
             create_password(client, self.random.random()).await.context("no answer")
@@ -92,7 +96,10 @@ impl ServerFaultInjector<'_> {
         let kept_place = self.store_kept_value(sick, api_key, &kept)?;
         let delays = stores.iter().map(|host| self.delay_writes(*host, USUAL_SYNC_MS));
         let mut delays = delays.collect::<Result<Vec<_>>>()?;
-        self.give_lead_to(leader)?;
+        service.begin_measuring(self.operator, sick)?;
+        if case.has_restart {
+            self.journal.suspend_service();
+        }
 
         let (began, is_over) = (Instant::now(), &AtomicBool::new(false));
         let (alarm, results) = std::thread::scope(|scope| {
@@ -103,7 +110,16 @@ impl ServerFaultInjector<'_> {
             );
             std::thread::sleep(POLL_INTERVAL);
             let alarm = self
-                .begin_sickness(case.sickness, &stores, &kept_place, &mut delays[0], network)
+                .give_lead_to(leader)
+                .and_then(|()| {
+                    self.begin_sickness(
+                        case.sickness,
+                        &stores,
+                        &kept_place,
+                        &mut delays[0],
+                        network,
+                    )
+                })
                 .and_then(|()| self.watch_sickness(case, &stores));
             is_over.store(true, Ordering::Relaxed);
             let results = probes.into_iter().map(|it| it.join().map_err(|_| anyhow!("a panic"))?);
@@ -122,10 +138,11 @@ impl ServerFaultInjector<'_> {
             ensure!(!nodes.iter().any(shows_sickness), "{nodes:?}");
             Ok(())
         })?;
+        let figures = service.end_measuring(self.operator, began)?;
         let role = if case.hits_leader { "leader" } else { "follower" };
         let restart = if case.has_restart { ", while another store restarts" } else { "" };
         let what = format!("the {role} {sick} {}{restart}", case.sickness.describe());
-        Ok(self.judge_service(case, &what, began, alarm, &results))
+        Ok(format!("{}; {figures}", self.judge_service(case, &what, alarm, &results)))
     }
 
     /// `results` begins with that of the load balancer. Returns the figures as text.
@@ -133,7 +150,6 @@ impl ServerFaultInjector<'_> {
         &self,
         case: SickCase,
         what: &str,
-        began: Instant,
         alarm: Option<Duration>,
         results: &[ProbeResult],
     ) -> String {
@@ -147,10 +163,8 @@ impl ServerFaultInjector<'_> {
         let ProbeResult { longest_pause, failed_requests } = &results[0];
         let alarm = alarm.map_or("none".to_owned(), |time| format!("{:.1} s", time.as_secs_f32()));
         format!(
-            "{what}: longest pause {:.1} s, failed requests {failed_requests}, slowest message {:.1} s, \
-             alarm {alarm}",
+            "{what}: longest pause {:.1} s, failed requests {failed_requests}, alarm {alarm}",
             longest_pause.as_secs_f32(),
-            self.journal.longest_delivery_since(began).as_secs_f32(),
         )
     }
 
@@ -166,15 +180,6 @@ impl ServerFaultInjector<'_> {
         self.operator.repeat("see a checkpoint move a value to a file", async |_| {
             (0..4).try_for_each(|_| set(&padding))?;
             find_in_body_files(host, kept.as_bytes())?.context("no file has the value")
-        })
-    }
-
-    fn give_lead_to(&self, host: TestHost) -> Result<()> {
-        let node_id = self.servers.node_id(host);
-        (0..self.operator.shards()).try_for_each(|shard| {
-            self.operator.repeat("transfer a leadership", async |client| {
-                Ok(client.transfer_leader(shard, node_id).await?)
-            })
         })
     }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fault_kind::FaultKind;
 
-/// The twelve guarantees of `docs/consistency.md`, and seven more that the manual gives.
+/// The twelve guarantees of `docs/consistency.md`, and eleven more that the manual gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Guarantee {
@@ -26,11 +26,15 @@ pub(crate) enum Guarantee {
     MistakesRefused,
     Backups,
     Service,
+    SendsAccepted,
+    DirectoryAgrees,
+    WatchesAgree,
+    WebhookAgrees,
     Recovery,
 }
 
 impl Guarantee {
-    pub(super) const ALL: [Self; 19] = [
+    pub(super) const ALL: [Self; 23] = [
         Self::SentIsSafe,
         Self::Values,
         Self::Linearizable,
@@ -49,6 +53,10 @@ impl Guarantee {
         Self::MistakesRefused,
         Self::Backups,
         Self::Service,
+        Self::SendsAccepted,
+        Self::DirectoryAgrees,
+        Self::WatchesAgree,
+        Self::WebhookAgrees,
         Self::Recovery,
     ];
 
@@ -72,6 +80,10 @@ impl Guarantee {
             Self::MistakesRefused => "Harmful commands are refused",
             Self::Backups => "Backups can be restored",
             Self::Service => "One sick node harms nobody",
+            Self::SendsAccepted => "A sound majority accepts sends",
+            Self::DirectoryAgrees => "The directory knows who is connected",
+            Self::WatchesAgree => "Watches know who is connected",
+            Self::WebhookAgrees => "The webhook knows who is connected",
             Self::Recovery => "The system recovers",
         }
     }
@@ -147,7 +159,26 @@ impl Guarantee {
             }
             Self::Service => {
                 "While one store is sick, the load balancer and each store that passes PING answer \
-                 within 10 s. Or the sickness shows in `cluster status` within 30 s."
+                 within 10 s. Or the sickness shows in `cluster status` within 30 s. Or a \
+                 lost store closes no connection at a gateway, and delays no message by more than \
+                 3 s if it is killed, and 6 s otherwise."
+            }
+            Self::SendsAccepted => {
+                "While a sound majority of the stores is connected, our gateways and a gateway of \
+                 one's own behind a balancer accept a message within 10 s."
+            }
+            Self::DirectoryAgrees => {
+                "Within 10 s after an episode, a look-up returns a session of a device if it is \
+                 connected, and none otherwise."
+            }
+            Self::WatchesAgree => {
+                "Within 10 s after an episode, a watch that resumes through a balancer has the \
+                 same session of a device as the directory."
+            }
+            Self::WebhookAgrees => {
+                "Within 10 s after an episode, the last event of a connected device is its \
+                 `connected`. Besides, each ended session has its `disconnected`, and times agree \
+                 with epochs. Episodes that kill all stores at once are left out."
             }
             Self::Recovery => {
                 "The cluster is healthy within two minutes of an episode. Besides, no process \

@@ -1,6 +1,7 @@
 //! Collects the results of a seed from all its threads and tasks.
 
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
@@ -15,12 +16,19 @@ pub(crate) struct SeedJournal {
     record: Mutex<SeedRecord>,
     /// Since when the system has been healthy; `None` during an episode.
     calm_since: Mutex<Option<Instant>>,
+    /// See [`Self::suspend_service`].
+    is_service_suspended: AtomicBool,
 }
 
 impl SeedJournal {
     pub(crate) fn new(record: SeedRecord) -> Self {
         let started = Instant::now();
-        Self { started, record: Mutex::new(record), calm_since: Mutex::new(Some(started)) }
+        Self {
+            started,
+            record: Mutex::new(record),
+            calm_since: Mutex::new(Some(started)),
+            is_service_suspended: AtomicBool::new(false),
+        }
     }
 
     fn seconds_at(&self, time: Instant) -> f64 {
@@ -33,6 +41,17 @@ impl SeedJournal {
 
     pub(crate) fn end_episode(&self) {
         *self.calm_since.lock() = Some(Instant::now());
+        self.is_service_suspended.store(false, Ordering::Relaxed);
+    }
+
+    /// Until the end of the episode, sends may wait for any time. A fault calls this unless it
+    /// leaves a sound majority of the stores that all gateways and a chat process reach.
+    pub(crate) fn suspend_service(&self) {
+        self.is_service_suspended.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_service_due(&self) -> bool {
+        !self.is_service_suspended.load(Ordering::Relaxed)
     }
 
     pub(crate) fn calm_since(&self) -> Option<Instant> {
@@ -100,13 +119,6 @@ impl SeedJournal {
     pub(crate) fn add_shown_latency(&self, written: Instant) {
         let sample = self.sample_latency(written);
         self.record.lock().shown.push(sample);
-    }
-
-    /// The longest time from writing to being shown, among the messages written since `time`.
-    pub(crate) fn longest_delivery_since(&self, time: Instant) -> Duration {
-        let (since, record) = (self.seconds_at(time) as f32, self.record.lock());
-        let later = record.shown.iter().filter(|sample| sample.second >= since);
-        Duration::from_secs_f32(later.map(|sample| sample.ms).fold(0.0, f32::max) / 1e3)
     }
 
     fn sample_latency(&self, written: Instant) -> LatencySample {

@@ -83,6 +83,11 @@ impl TestHost {
         format!("{}:6379", self.ip())
     }
 
+    /// Where the back end receives the events of the chat processes.
+    pub(crate) fn webhook_address() -> String {
+        format!("{}:8080", Self::Clients.ip())
+    }
+
     /// The listeners of a gateway for devices: the name of each transport, and its address.
     pub(crate) fn device_listeners(self) -> [(&'static str, String); 4] {
         let ports = [("tcp", 7410), ("tls", 7411), ("ws", 7412), ("quic", 7413)];

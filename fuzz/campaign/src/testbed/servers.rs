@@ -5,6 +5,7 @@ use std::process::{Command, ExitStatus};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
+use rand::distr::{Alphanumeric, SampleString as _};
 use switchboard_harness::{ChildProcess, ErrorOutput, TestBinary, TestProcess, cluster_init_args};
 
 use super::clocks::HostClocks;
@@ -18,6 +19,9 @@ use crate::plan::SeedPlan;
 /// The key that signs login tokens, and the authority of the gateways' certificate.
 pub(crate) const LOGIN_KEY_FILE: &str = "login-key";
 pub(crate) const CA_FILE: &str = "certs/ca.pem";
+/// The secret that signs events, and the login tokens for the gateway of one's own.
+pub(crate) const SECRET_FILE: &str = "secret";
+const SECRET_CHARS: usize = 48;
 /// The smallest values, so that light traffic causes checkpoints, purges and snapshots.
 const STORE_SETTINGS: [(&str, &str); 3] = [
     ("SWITCHBOARD_SEGMENT_BYTES", "4194304"),
@@ -80,6 +84,7 @@ impl ServerSet {
         let ([first, second], [.., third]) = (TestHost::GATEWAYS, TestHost::SECOND_CELL);
         let gateways = [first, second, third].map(|host| host.ip().to_string()).join(",");
         set.run(ServerRelease::New, &format!("token key {LOGIN_KEY_FILE}"))?;
+        std::fs::write(SECRET_FILE, Alphanumeric.sample_string(&mut rand::rng(), SECRET_CHARS))?;
         set.run(ServerRelease::New, "cert init")?;
         set.run(ServerRelease::New, &format!("cert issue gateway --host {gateways}"))?;
         set.clocks.ensure_offsets_work(set.binary(ServerRelease::New), LOGIN_KEY_FILE)?;
@@ -210,7 +215,14 @@ impl ServerSet {
                 let (node_id, data) = (self.node_id(host), StoreDisk(host).data_dir());
                 format!("store --node-id {node_id} --data {data}")
             }
-            TestHost::Chat(_) => format!("chat --name {host} --store {stores}"),
+            TestHost::Chat(_) if self.release(host) == ServerRelease::Old => {
+                format!("chat --name {host} --store {stores}")
+            }
+            TestHost::Chat(_) => {
+                let url = format!("http://{}/", TestHost::webhook_address());
+                let events = format!("--events-webhook {url} --events-secret-file {SECRET_FILE}");
+                format!("chat --name {host} --store {stores} {events}")
+            }
             TestHost::Gateway(_) | TestHost::Clients => {
                 let listeners = host.device_listeners();
                 let listeners =
