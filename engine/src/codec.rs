@@ -85,6 +85,12 @@ impl ByteReader {
         self.bytes.len().saturating_sub(self.offset)
     }
 
+    /// The bytes that are not read yet. Unlike [`Self::bytes`], it counts no further reference.
+    pub(crate) fn into_rest(mut self) -> Bytes {
+        bytes::Buf::advance(&mut self.bytes, self.offset);
+        self.bytes
+    }
+
     fn advance(&mut self, len: usize) -> Result<Range<usize>, DecodeError> {
         let end = self.offset.checked_add(len).filter(|end| *end <= self.bytes.len());
         let end = end.ok_or(DecodeError::CutOff { at: self.offset })?;

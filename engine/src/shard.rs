@@ -169,7 +169,7 @@ impl Shard {
     /// Log time: the highest timestamp of an applied entry, in milliseconds.
     #[must_use]
     pub fn log_time_ms(&self) -> u64 {
-        self.state().log_time_ms()
+        self.state.load().log_time_ms()
     }
 
     /// Converts between log time and Unix time. They are equal until a date is corrected.

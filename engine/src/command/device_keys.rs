@@ -89,12 +89,13 @@ impl PublishKeys {
     }
 
     pub(super) fn record_len(&self) -> usize {
-        self.build_record_head().encoded_len() + self.keys.len()
+        RecordHead::encoded_len(&self.device) + self.keys.len()
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         put_varint(out, u64::from(self.one_time_keys));
-        encode_record(out, &self.build_record_head(), &self.keys);
+        let RecordHead { kind, message_id, from } = self.build_record_head();
+        encode_record(out, kind, &message_id, &from, &self.keys);
     }
 
     pub(super) fn decode(reader: &mut ByteReader) -> Result<(Self, RecordRef), DecodeError> {

@@ -108,18 +108,11 @@ pub struct RecordHead {
 }
 
 impl RecordHead {
-    fn encode(&self, out: &mut BytesMut) {
-        out.put_u8(self.kind.to_u8());
-        out.put_slice(&self.message_id);
-        encode_device(out, &self.from);
-    }
-
     /// Splits a message record into head and body. Both share its memory.
     pub fn split(record: Bytes) -> Result<(Self, Bytes), DecodeError> {
         let mut reader = ByteReader::new(record);
         let head = Self::decode(&mut reader)?;
-        let body = reader.bytes(reader.remaining())?;
-        Ok((head, body))
+        Ok((head, reader.into_rest()))
     }
 
     fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
@@ -130,15 +123,23 @@ impl RecordHead {
         })
     }
 
-    pub(super) fn encoded_len(&self) -> usize {
-        1 + MESSAGE_ID_BYTES + varint_len(u64::from(self.from.device)) + 1 + self.from.user.len()
+    pub(super) fn encoded_len(from: &DeviceId) -> usize {
+        1 + MESSAGE_ID_BYTES + varint_len(u64::from(from.device)) + 1 + from.user.len()
     }
 }
 
 /// Appends the length of a message record, then the record.
-pub(super) fn encode_record(out: &mut BytesMut, head: &RecordHead, body: &[u8]) {
-    put_varint(out, head.encoded_len().saturating_add(body.len()) as u64);
-    head.encode(out);
+pub(super) fn encode_record(
+    out: &mut BytesMut,
+    kind: MessageKind,
+    message_id: &[u8; MESSAGE_ID_BYTES],
+    from: &DeviceId,
+    body: &[u8],
+) {
+    put_varint(out, RecordHead::encoded_len(from).saturating_add(body.len()) as u64);
+    out.put_u8(kind.to_u8());
+    out.put_slice(message_id);
+    encode_device(out, from);
     out.put_slice(body);
 }
 
@@ -164,12 +165,10 @@ pub(super) fn decode_record(
 
 impl Enqueue {
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let head =
-            RecordHead { kind: self.kind, message_id: self.message_id, from: self.from.clone() };
         put_varint(out, u64::from(self.to_device));
         put_bytes_with_u8_len(out, &self.to_user);
         put_varint(out, self.ttl_ms);
-        encode_record(out, &head, &self.body);
+        encode_record(out, self.kind, &self.message_id, &self.from, &self.body);
     }
 
     pub(super) fn decode(reader: &mut ByteReader) -> Result<(Self, RecordRef), DecodeError> {

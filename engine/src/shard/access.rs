@@ -16,7 +16,7 @@ impl Shard {
     /// Whether `user` has muted `sender`.
     #[must_use]
     pub fn is_muted(&self, user: &[u8], sender: &[u8]) -> bool {
-        self.state().read_access(|table| table.is_muted(user, sender))
+        self.state.load().read_access(|table| table.is_muted(user, sender))
     }
 
     /// The user's settings, and the debts that remain at `now_ms`.

@@ -101,10 +101,22 @@ impl Shard {
         bytes_max: usize,
         now_ms: u64,
     ) -> Result<Page, FetchError> {
+        self.read_page(device, after_seq, messages_max, bytes_max, now_ms).map(|(page, _)| page)
+    }
+
+    /// Like [`Self::fetch_at`]. Also returns whether a message has expired since the last entry.
+    pub(crate) fn read_page(
+        &self,
+        device: &DeviceId,
+        after_seq: u64,
+        messages_max: usize,
+        bytes_max: usize,
+        now_ms: u64,
+    ) -> Result<(Page, bool), FetchError> {
         let messages_max = messages_max.min(FETCH_MESSAGES_MAX);
         let bytes_max = bytes_max.min(FETCH_BYTES_MAX);
         let slice = loop {
-            let state = self.state();
+            let state = self.state.load();
             let pin = |message: &QueuedMessage| self.pin_body(message);
             match state.read_mailbox_page(device, after_seq, messages_max, bytes_max, now_ms, pin) {
                 Ok(slice) => break slice,
@@ -117,14 +129,14 @@ impl Shard {
                 }
             }
         };
-        let read =
-            |(message, pinned): (QueuedMessage, PinnedBody)| self.read_message(&message, &pinned);
-        let mut messages = slice.messages.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
         let calendar = self.calendar();
-        for it in &mut messages {
-            calendar.convert_message(&mut it.enqueued_at_ms, &mut it.expires_at_ms);
+        let mut messages = Vec::with_capacity(slice.messages.len());
+        for (queued, pinned) in &slice.messages {
+            let mut message = self.read_message(queued, pinned)?;
+            calendar.convert_message(&mut message.enqueued_at_ms, &mut message.expires_at_ms);
+            messages.push(message);
         }
-        Ok(Page { messages, more: slice.more, tail: slice.tail })
+        Ok((Page { messages, more: slice.more, tail: slice.tail }, slice.has_newly_expired))
     }
 
     /// Reads the keys that a device has published; `None` if there are none. Keys that are not in

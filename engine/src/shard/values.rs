@@ -200,7 +200,7 @@ impl Shard {
     /// Whether more values have expired by `now_ms`, or were flushed, than one entry frees.
     #[must_use]
     pub fn has_expiry_backlog(&self, now_ms: u64) -> bool {
-        let state = self.state();
+        let state = self.state.load();
         let table = state.values.table.lock();
         table.is_flushing() || table.has_more_expired(EXPIRED_VALUES_PER_ENTRY, now_ms)
     }

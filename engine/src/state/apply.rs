@@ -130,8 +130,8 @@ impl ReplicatedState {
             self.values.advance(now_ms, EXPIRED_VALUES_PER_PACED_COMMAND);
         }
         let may_grow = is_paced || place > 0 || self.free_values_for_entry(now_ms, 1);
-        let decoded = DecodedCommand { command, record: None };
-        let reply = self.apply_command(at, place, now_ms, decoded, None);
+        let mut decoded = DecodedCommand { command, record: None };
+        let reply = self.apply_command(at, place, now_ms, &mut decoded, None);
         if place == 0 {
             self.header.write().applied = Some(at);
         }
@@ -143,7 +143,7 @@ impl ReplicatedState {
         at: LogId,
         stamp_ms: u64,
         is_paced: bool,
-        commands: Vec<DecodedCommand>,
+        mut commands: Vec<DecodedCommand>,
     ) -> Vec<Reply> {
         let writes = commands.iter().map(|it| it.command.value_writes().len().max(1)).sum();
         let now_ms = self.begin_entry(stamp_ms);
@@ -151,12 +151,10 @@ impl ReplicatedState {
             self.free_values_for_entry(now_ms, writes);
         }
         let mut replies = Vec::with_capacity(commands.len());
-        let (mut commands, was_copy) = (commands.into_iter(), self.is_unsealed_copy());
-        while commands.len() > 0 {
-            let hashes = self.prefetch(commands.as_slice());
-            // `hashes` must be on the left of `zip`, which advances that side first. With the
-            // commands on the left, `zip` would consume and lose a command when the hashes run out.
-            for (hash, decoded) in hashes.into_iter().zip(commands.by_ref()) {
+        let was_copy = self.is_unsealed_copy();
+        for commands in commands.chunks_mut(PREFETCH_COMMANDS) {
+            let hashes = self.prefetch(commands);
+            for (decoded, hash) in commands.iter_mut().zip(hashes.iter().copied()) {
                 // The callers get the predecessor's replies to a sealing entry, and it refuses the
                 // rest.
                 if was_copy && !self.is_unsealed_copy() && decoded.command.routing_key().is_some() {
@@ -174,13 +172,12 @@ impl ReplicatedState {
         replies
     }
 
-    /// Prefetches memory for the next commands, at most [`PREFETCH_COMMANDS`], and returns the
-    /// hashes of their message ids. The state does not change.
+    /// Prefetches memory for at most [`PREFETCH_COMMANDS`] commands, and returns the hashes
+    /// of their message ids. The state does not change.
     fn prefetch(
         &self,
         commands: &[DecodedCommand],
     ) -> SmallVec<[Option<MessageIdHash>; PREFETCH_COMMANDS]> {
-        let commands = &commands[..commands.len().min(PREFETCH_COMMANDS)];
         let (is_initialized, key, format) = {
             let header = self.header.read();
             (header.is_initialized, header.dedup_key, header.format)
@@ -222,7 +219,7 @@ impl ReplicatedState {
         at: LogId,
         place: u16,
         now_ms: u64,
-        decoded: DecodedCommand,
+        decoded: &mut DecodedCommand,
         message_id_hash: Option<MessageIdHash>,
     ) -> Reply {
         let header = self.header.read();
@@ -242,46 +239,46 @@ impl ReplicatedState {
             message_id_hash,
             expired_messages,
         };
-        let DecodedCommand { mut command, record } = decoded;
+        let DecodedCommand { ref mut command, record } = *decoded;
         // `EntryBuilder` has checked the command, but another program may have written the log.
         if let Err(status) = command.check() {
             return command.build_refusal(status);
         }
         if group == META_GROUP {
-            return self.apply_meta(&context, &command);
+            return self.apply_meta(&context, command);
         }
         command.shift_expiry_dates(offset_ms);
         // The decoder has found the record of each command that has a body.
         let body = record.unwrap_or(RecordRef { offset: 0, len: 0, crc: 0 });
-        let mut reply = match command {
-            Command::Init(c) => Reply::Done(self.init(&c)),
+        let mut reply = match &*command {
+            Command::Init(c) => Reply::Done(self.init(c)),
             Command::Tick => Reply::Done(CommandStatus::Ok),
-            Command::CorrectDate(c) => Reply::Done(self.correct_date(now_ms, c)),
-            command if !is_initialized || !self.owns(&command) => {
+            Command::CorrectDate(c) => Reply::Done(self.correct_date(now_ms, *c)),
+            command if !is_initialized || !self.owns(command) => {
                 command.build_refusal(CommandStatus::Unavailable)
             }
-            Command::HandOver(c) => Reply::Done(self.apply_hand_over(c, position.get())),
+            Command::HandOver(c) => Reply::Done(self.apply_hand_over(*c, position.get())),
             Command::UseHashTags => {
                 self.header.write().key_routing = KeyRouting::HashTag;
                 Reply::Done(CommandStatus::Ok)
             }
-            Command::SetRules(c) => Reply::Done(self.set_rules(&c)),
-            Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(&context, &c)),
-            Command::Claim(c) => Reply::Claimed(self.claim(&context, &c)),
-            Command::ClaimWithToken(c) => Reply::Claimed(self.claim_with_token(&context, &c)),
-            Command::Release(c) => Reply::Released(self.release(&context, &c)),
-            Command::Unregister(c) => Reply::Unregistered(self.unregister(&c)),
-            Command::ForgetPushToken(c) => Reply::Done(self.forget_push_token(&c)),
-            Command::Revoke(c) => Reply::Revoked(self.revoke(&context, &c)),
-            Command::Erase(c) => Reply::Erased(self.erase(&context, &c)),
-            Command::Sweep(c) => Reply::Swept(self.sweep(&context, &c)),
-            Command::Ack(c) => Reply::Acked(self.ack(&context, &c)),
-            Command::Purge(c) => Reply::Purged(self.purge(&context, &c)),
-            Command::ClaimKey(c) => Reply::KeyClaimed(self.claim_key(&context, &c)),
-            Command::SetDeviceList(c) => Reply::Done(self.set_device_list(&c)),
-            Command::SetListedDevices(c) => Reply::Done(self.set_listed_devices(&c)),
-            Command::Access(user, c) => Reply::Done(self.apply_access(&context, &user, &c)),
-            Command::Enqueue(c) => self.enqueue(&context, &c, EnqueueChecks::default(), body),
+            Command::SetRules(c) => Reply::Done(self.set_rules(c)),
+            Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(&context, c)),
+            Command::Claim(c) => Reply::Claimed(self.claim(&context, c)),
+            Command::ClaimWithToken(c) => Reply::Claimed(self.claim_with_token(&context, c)),
+            Command::Release(c) => Reply::Released(self.release(&context, c)),
+            Command::Unregister(c) => Reply::Unregistered(self.unregister(c)),
+            Command::ForgetPushToken(c) => Reply::Done(self.forget_push_token(c)),
+            Command::Revoke(c) => Reply::Revoked(self.revoke(&context, c)),
+            Command::Erase(c) => Reply::Erased(self.erase(&context, c)),
+            Command::Sweep(c) => Reply::Swept(self.sweep(&context, c)),
+            Command::Ack(c) => Reply::Acked(self.ack(&context, c)),
+            Command::Purge(c) => Reply::Purged(self.purge(&context, c)),
+            Command::ClaimKey(c) => Reply::KeyClaimed(self.claim_key(&context, c)),
+            Command::SetDeviceList(c) => Reply::Done(self.set_device_list(c)),
+            Command::SetListedDevices(c) => Reply::Done(self.set_listed_devices(c)),
+            Command::Access(user, c) => Reply::Done(self.apply_access(&context, user, c)),
+            Command::Enqueue(c) => self.enqueue(&context, c, EnqueueChecks::default(), body),
             Command::EnqueueForDevices(c) => {
                 let device_list_version = Some(c.device_list_version);
                 let checks = EnqueueChecks { device_list_version, default_policy: None };
@@ -292,19 +289,19 @@ impl ReplicatedState {
                 let checks = EnqueueChecks { device_list_version, default_policy: Some(policy) };
                 self.enqueue(&context, &c.enqueue, checks, body)
             }
-            Command::PublishKeys(c) => Reply::Done(self.publish_keys(&context, &c, body)),
+            Command::PublishKeys(c) => Reply::Done(self.publish_keys(&context, c, body)),
             Command::WriteValue(c) => {
-                let mut reply = self.values.table.lock().apply(&c, record, &context);
+                let mut reply = self.values.table.lock().apply(c, record, &context);
                 if matches!(c.operation, ValueOperation::Flush) {
                     reply.number = self.range().shards().into();
                 }
                 Reply::Value(reply)
             }
             Command::WriteBatch(c) => {
-                Reply::Value(self.values.table.lock().apply_batch(&c, record, &context))
+                Reply::Value(self.values.table.lock().apply_batch(c, record, &context))
             }
             Command::StepEffects(c) => {
-                Reply::Value(self.values.table.lock().apply_effects(&c, record, &context))
+                Reply::Value(self.values.table.lock().apply_effects(c, record, &context))
             }
             Command::InitCluster(_)
             | Command::SetNode(_)

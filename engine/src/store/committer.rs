@@ -349,14 +349,18 @@ impl Committer {
         messages_max: usize,
         bytes_max: usize,
     ) -> Result<Page, StoreError> {
-        let now_ms = self.prepare_mailbox_read(device)?;
-        Ok(self.shard.fetch_at(device, after_seq, messages_max, bytes_max, now_ms)?)
+        let now_ms = self.tick_if_due()?;
+        let (page, has_newly_expired) =
+            self.shard.read_page(device, after_seq, messages_max, bytes_max, now_ms)?;
+        if has_newly_expired {
+            self.record_time();
+        }
+        Ok(page)
     }
 
     /// Returns the log time for a read of a mailbox. First lets the log pass the expiries in it.
     pub(super) fn prepare_mailbox_read(&self, device: &DeviceId) -> Result<u64, StoreError> {
-        self.tick_if_due()?;
-        let now_ms = self.time.read().log_time_ms;
+        let now_ms = self.tick_if_due()?;
         if self.shard.has_newly_expired_message(device, now_ms) {
             self.record_time();
         }
@@ -399,26 +403,28 @@ impl Committer {
         if has_backlog && self.try_write_mapped(Command::Tick, true).is_ok() {
             return Ok(());
         }
-        self.tick_if_due()
+        self.tick_if_due().map(drop)
     }
 
     /// Commits a `Tick` if something is due to expire, because only new entries advance log time. That
     /// happens at most once a second, unless many values wait to be freed.
     ///
-    /// Reads call it, so a shortage of space or descriptors is no error.
-    pub(super) fn tick_if_due(&self) -> Result<(), StoreError> {
+    /// Reads call it, so a shortage of space or descriptors is no error. Returns the log time of the call.
+    pub(super) fn tick_if_due(&self) -> Result<u64, StoreError> {
         self.check_process()?;
         match self.try_tick_if_due() {
-            Err(error) if error.is_shortage() => Ok(()),
+            Err(error) if error.is_shortage() => Ok(self.time.read().log_time_ms),
             result => result,
         }
     }
 
-    fn try_tick_if_due(&self) -> Result<(), StoreError> {
-        if self.time.read().correction.is_some() {
+    fn try_tick_if_due(&self) -> Result<u64, StoreError> {
+        let mut reading = self.time.read();
+        if reading.correction.is_some() {
             self.commit(vec![Command::Tick])?;
+            reading = self.time.read();
         }
-        let now_ms = self.time.read().log_time_ms;
+        let now_ms = reading.log_time_ms;
         let since_last_entry =
             Duration::from_millis(now_ms.saturating_sub(self.shard.log_time_ms()));
         let is_due = since_last_entry >= Duration::from_secs(1)
@@ -429,7 +435,7 @@ impl Committer {
         } else if is_due {
             self.tick_if_room()?;
         }
-        Ok(())
+        Ok(now_ms)
     }
 }
 

@@ -31,7 +31,8 @@ impl BareUserMap {
         push_token: &[u8],
         device_list: &[u8],
     ) -> bool {
-        let mut user = UserRecord::with_capacity(sessions.len());
+        let mut user = UserRecord::default();
+        user.reserve_devices(sessions.len());
         let mut push_token = Some(push_token.into());
         for (number, session) in sessions {
             let record = RecordRef { offset: 0, len: 0, crc: u32::MAX };

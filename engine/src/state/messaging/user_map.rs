@@ -153,9 +153,9 @@ impl UserMap {
     /// Calls `read` with a user, or with `None` if the user has no record. `read` runs under the
     /// lock of the user's bucket and can delay the writer, so it should be short.
     pub(crate) fn read<R>(&self, user: &[u8], read: impl FnOnce(Option<&UserRecord>) -> R) -> R {
-        let index = self.session_index.key(user).bucket;
-        self.read_bucket(index, |bucket| match bucket {
-            Some(bucket) => bucket.read(user, read),
+        let key = self.session_index.key(user);
+        self.read_bucket(key.bucket, |bucket| match bucket {
+            Some(bucket) => bucket.read(user, &key, read),
             None => read(None),
         })
     }
@@ -163,10 +163,11 @@ impl UserMap {
     /// Changes a user. A missing record is created first. If the record is empty after the change,
     /// it is removed.
     pub(crate) fn write<R>(&self, user: &[u8], change: impl FnOnce(&mut UserRecord) -> R) -> R {
-        let index = self.session_index.key(user).bucket;
+        let key = self.session_index.key(user);
+        let index = key.bucket;
         let before_change =
             |record: Option<&UserRecord>| self.snapshots.copy_before_change(index, user, record);
-        self.with_bucket(index, |bucket| bucket.change(user, before_change, change))
+        self.with_bucket(index, |bucket| bucket.change(user, &key, before_change, change))
     }
 
     /// Changes the users of one bucket for which `is_affected` returns true.

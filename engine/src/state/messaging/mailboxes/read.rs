@@ -11,7 +11,10 @@ use bytes::Bytes;
 use crate::{
     DeviceId, MessageKind,
     limits::USER_BUCKETS,
-    state::{ReplicatedState, messaging::users::QueuedMessage},
+    state::{
+        ReplicatedState,
+        messaging::users::{Mailbox, QueuedMessage},
+    },
 };
 
 /// Totals of a device's mailbox.
@@ -36,17 +39,17 @@ pub(crate) struct MailboxPage<P> {
     /// Whether the mailbox has messages after this page.
     pub(crate) more: bool,
     pub(crate) tail: u64,
+    /// See [`ReplicatedState::has_newly_expired_message`].
+    pub(crate) has_newly_expired: bool,
 }
 
 impl ReplicatedState {
     /// True if a message of `device` expires after the last entry, and not after `now_ms`.
     pub(crate) fn has_newly_expired_message(&self, device: &DeviceId, now_ms: u64) -> bool {
         let logged_ms = self.log_time_ms();
-        let is_newly_expired =
-            |it: &QueuedMessage| it.is_expired(now_ms) && !it.is_expired(logged_ms);
         self.users.read(&device.user, |user| {
-            let Some(device) = user.and_then(|u| u.device(device.device)) else { return false };
-            device.mailbox.next_expiry_ms() <= now_ms && device.mailbox.iter().any(is_newly_expired)
+            let device = user.and_then(|u| u.device(device.device));
+            device.is_some_and(|device| has_expiry_between(&device.mailbox, logged_ms, now_ms))
         })
     }
 
@@ -137,9 +140,15 @@ impl ReplicatedState {
         now_ms: u64,
         mut pin: impl FnMut(&QueuedMessage) -> Result<P, E>,
     ) -> Result<MailboxPage<P>, E> {
-        let now_ms = now_ms.max(self.log_time_ms());
+        let logged_ms = self.log_time_ms();
+        let now_ms = now_ms.max(logged_ms);
         self.users.read(&device.user, |user| {
-            let mut page = MailboxPage { messages: Vec::new(), more: false, tail: 0 };
+            let mut page = MailboxPage {
+                messages: Vec::new(),
+                more: false,
+                tail: 0,
+                has_newly_expired: false,
+            };
             let Some(device) = user.and_then(|u| u.device(device.device)) else {
                 return Ok(page);
             };
@@ -156,7 +165,13 @@ impl ReplicatedState {
                 page.messages.push((*message, pin(message)?));
             }
             page.tail = device.mailbox.tail_at(now_ms);
+            page.has_newly_expired = has_expiry_between(&device.mailbox, logged_ms, now_ms);
             Ok(page)
         })
     }
+}
+
+fn has_expiry_between(mailbox: &Mailbox, after_ms: u64, until_ms: u64) -> bool {
+    let is_between = |it: &QueuedMessage| it.is_expired(until_ms) && !it.is_expired(after_ms);
+    mailbox.next_expiry_ms() <= until_ms && mailbox.iter().any(is_between)
 }

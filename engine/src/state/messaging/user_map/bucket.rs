@@ -75,13 +75,15 @@ impl LockedBucket<'_> {
     pub(super) fn read<R>(
         &mut self,
         name: &[u8],
+        key: &SlotKey,
         read: impl FnOnce(Option<&UserRecord>) -> R,
     ) -> R {
-        let slots = self.find_slots(&self.index.key(name));
+        let slots = self.find_slots(key);
         if slots.is_empty() {
             return read(self.contents.overflow.get(name));
         }
-        let mut user = self.take_user(&slots);
+        let mut user = UserRecord::default();
+        self.take_user_into(&slots, &mut user);
         let result = read(Some(&user));
         self.put_mailboxes_back(&slots, &mut user);
         result
@@ -112,22 +114,23 @@ impl LockedBucket<'_> {
     pub(super) fn change<R>(
         &mut self,
         name: &[u8],
+        key: &SlotKey,
         before_change: impl FnOnce(Option<&UserRecord>),
         change: impl FnOnce(&mut UserRecord) -> R,
     ) -> R {
-        let key = self.index.key(name);
-        let old = self.find_slots(&key);
-        let mut user = if old.is_empty() {
-            self.contents.overflow.remove(name).unwrap_or_default()
+        let old = self.find_slots(key);
+        let mut user = UserRecord::default();
+        if old.is_empty() {
+            user = self.contents.overflow.remove(name).unwrap_or_default();
         } else {
-            self.take_user(&old)
-        };
+            self.take_user_into(&old, &mut user);
+        }
         before_change(Some(&user).filter(|user| !user.devices().is_empty()));
         let old_totals = user.totals();
         let result = change(&mut user);
         user.prune();
         self.update_totals(old_totals, &user);
-        self.store(name, &key, &old, user);
+        self.store(name, key, &old, &mut user);
         self.table.set_has_overflow(!self.contents.overflow.is_empty());
         result
     }
@@ -159,7 +162,8 @@ impl LockedBucket<'_> {
             let before_change = |user: Option<&UserRecord>| {
                 user.into_iter().for_each(|user| before_change(&name, user));
             };
-            self.change(&name, before_change, |user| change(&name, user));
+            let key = self.index.key(&name);
+            self.change(&name, &key, before_change, |user| change(&name, user));
         }
     }
 
@@ -171,11 +175,11 @@ impl LockedBucket<'_> {
     }
 
     /// Stores a user who was taken out of the `old` slots.
-    fn store(&mut self, name: &[u8], key: &SlotKey, old: &[DeviceSlot], mut user: UserRecord) {
-        let Some(mut new) = self.build_slots(key, old, &user) else {
-            return self.move_to_overflow(name, key, old, user);
+    fn store(&mut self, name: &[u8], key: &SlotKey, old: &[DeviceSlot], user: &mut UserRecord) {
+        let Some(mut new) = self.build_slots(key, old, user) else {
+            return self.move_to_overflow(name, key, old, std::mem::take(user));
         };
-        self.store_side_entries(name, old, &mut new, &mut user);
+        self.store_side_entries(name, old, &mut new, user);
         if *new == *old {
             return;
         }

@@ -169,7 +169,8 @@ impl LockedBucket<'_> {
             }
             is_new
         };
-        let is_new = self.change(name, |_| (), insert);
+        let key = self.index.key(name);
+        let is_new = self.change(name, &key, |_| (), insert);
         // `change` has acquired its own references for the stored slot.
         self.release_gateways(&[*slot], &[]);
         is_new

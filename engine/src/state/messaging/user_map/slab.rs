@@ -75,12 +75,14 @@ impl<T: Default, const N: usize> Slab<T, N> {
         let index = number / N;
         let chunk_box = &mut self.chunks[index];
         if let Some(chunk) = chunk_box {
+            if chunk.occupied == Self::ALL_OCCUPIED {
+                self.with_free_items.insert(index as u32);
+            }
             chunk.occupied &= !(1 << (number % N));
             if chunk.occupied == 0 {
                 *chunk_box = None;
             }
         }
-        self.with_free_items.insert(index as u32);
         while let Some(None) = self.chunks.last() {
             self.chunks.pop();
             self.with_free_items.remove(&(self.chunks.len() as u32));

@@ -128,7 +128,12 @@ fn primary_session(map: &UserMap, name: &[u8]) -> Option<SessionRecord> {
 fn assert_nothing_leaks<'a>(map: &UserMap, names: impl Iterator<Item = &'a Vec<u8>>) {
     for name in names {
         map.with_bucket(map.session_index.key(name).bucket, |bucket| {
-            bucket.change(name, |_| (), |user| *user = UserRecord::default());
+            bucket.change(
+                name,
+                &bucket.index.key(name),
+                |_| (),
+                |user| *user = UserRecord::default(),
+            );
             let contents = &bucket.contents;
             assert!(
                 !contents.is_empty()

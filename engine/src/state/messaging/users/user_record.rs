@@ -51,8 +51,8 @@ impl UserRecord {
     }
 
     #[inline]
-    pub(crate) fn with_capacity(devices: usize) -> Self {
-        Self { devices: SmallVec::with_capacity(devices), device_list: None }
+    pub(crate) fn reserve_devices(&mut self, count: usize) {
+        self.devices.reserve_exact(count);
     }
 
     /// Adds a device, whose number must be above all others.

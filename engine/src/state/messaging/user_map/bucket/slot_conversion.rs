@@ -44,7 +44,14 @@ impl LockedBucket<'_> {
         &mut self,
         slots: &[DeviceSlot],
     ) -> UserRecord {
-        let mut user = UserRecord::with_capacity(slots.len());
+        let mut user = UserRecord::default();
+        self.take_user_into(slots, &mut user);
+        user
+    }
+
+    /// Like [`Self::take_user`], without moving the record. `user` must be empty.
+    pub(super) fn take_user_into(&mut self, slots: &[DeviceSlot], user: &mut UserRecord) {
+        user.reserve_devices(slots.len());
         for slot in slots {
             let mailbox = self.mailbox_index(slot).map(|index| self.contents.mailboxes.take(index));
             user.push_device(DeviceRecord {
@@ -55,9 +62,8 @@ impl LockedBucket<'_> {
             });
         }
         if let Some(details) = slots.first().and_then(|first| self.details_of(first)) {
-            details.add_to(&mut user);
+            details.add_to(user);
         }
-        user
     }
 
     /// Reverts [`take_user`](Self::take_user) for a user who has not changed.
