@@ -228,7 +228,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses messages because the store is slow"
+          summary: "{{ $labels.instance }} holds messages back because the store is slow"
           runbook_url: docs/operations/store-failures.md#the-store-is-slower-than-its-senders
 
       - alert: SwitchboardChatUnreachable

@@ -16,17 +16,15 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use parking_lot::RwLock;
 use switchboard_api::NO_ADDRESS;
-use switchboard_api::v1::{
-    ConnectionRef, GatewayInfo, RelayedItem, deliver_request::Push, enqueue_request,
-    enqueue_response,
-};
+use switchboard_api::v1::{ConnectionRef, GatewayInfo, RelayedItem};
 use switchboard_process::{event_loops, tasks::spawn_until};
 use switchboard_transport::{Credentials, InProcessNetwork};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::push::StoredItem;
 use self::{
-    push::{TargetGateway, make_pushes},
+    push::{ItemsByGateway, TargetGateway, add_pushes},
     push_sender::{PushMetrics, PushSender},
 };
 use crate::{
@@ -38,7 +36,7 @@ type GatewayWatch = watch::Receiver<Arc<Vec<GatewayInfo>>>;
 
 /// Passes each push to the sender of its gateway.
 pub(crate) struct PushDispatcher {
-    /// The map is read for each push, and changed only when a gateway starts or ends.
+    /// The map is read for each batch, and changed only when a gateway starts or ends.
     senders: RwLock<HashMap<TargetGateway, Arc<PushSender>>>,
     gateways: GatewayWatch,
     credentials: Credentials,
@@ -82,38 +80,31 @@ impl PushDispatcher {
     }
 
     /// Queues a push for each session in the results of an enqueue. Never blocks.
-    pub(crate) fn push_all<'a>(
-        self: &Arc<Self>,
-        stored: impl Iterator<Item = (&'a enqueue_request::Item, &'a enqueue_response::Result)>,
-    ) {
-        for (item, result) in stored {
-            self.push_stored(item, result, None);
-        }
-    }
-
-    /// Queues a push of one message for each session in `result`. `receipt_to` is the connection
-    /// that accepts a direct receipt. Never blocks.
-    pub(crate) fn push_stored(
-        self: &Arc<Self>,
-        item: &enqueue_request::Item,
-        result: &enqueue_response::Result,
-        receipt_to: Option<ConnectionRef>,
-    ) {
-        for (gateway, push) in make_pushes(item, result) {
+    pub(crate) fn push_all<'a>(self: &Arc<Self>, stored: impl Iterator<Item = StoredItem<'a>>) {
+        let mut by_gateway = ItemsByGateway::new(stored.size_hint().0);
+        stored.for_each(|stored| add_pushes(&mut by_gateway, stored));
+        for (gateway, pushes) in by_gateway.lists {
             match self.sender(gateway) {
-                Some(sender) => sender.push(Push { receipt_to, ..push }),
+                Some(sender) => sender.push_all(pushes),
                 None if self.needs_no_pushes(gateway) => {}
-                None => self.metrics.dropped.increment(1),
+                None => self.metrics.dropped.increment(pushes.len() as u64),
             }
         }
     }
 
-    /// Queues a direct receipt or its answer for the gateway of its connection. The item may be
+    /// Queues direct receipts and their answers for the gateways of their connections. An item may be
     /// lost. Never blocks.
-    pub(crate) fn relay(self: &Arc<Self>, item: RelayedItem) {
-        let Some(ConnectionRef { gateway_id, incarnation, .. }) = item.to else { return };
-        if let Some(sender) = self.sender(TargetGateway { gateway_id, incarnation }) {
-            sender.relay(item);
+    pub(crate) fn relay_all(self: &Arc<Self>, items: Vec<RelayedItem>) {
+        let mut by_gateway = ItemsByGateway::new(items.len());
+        for item in items {
+            if let Some(ConnectionRef { gateway_id, incarnation, .. }) = item.to {
+                by_gateway.list_of(TargetGateway { gateway_id, incarnation }).push(item);
+            }
+        }
+        for (gateway, items) in by_gateway.lists {
+            if let Some(sender) = self.sender(gateway) {
+                sender.relay_all(items);
+            }
         }
     }
 

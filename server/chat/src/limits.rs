@@ -10,9 +10,6 @@ pub(crate) const STREAM_ITEMS_MAX: usize = 8_192;
 /// The largest window for a gateway. It is below `STREAM_ITEMS_MAX`, because at that limit the
 /// stream is not read, and its direct receipts would wait too.
 pub(crate) const STREAM_WINDOW_MAX: usize = STREAM_ITEMS_MAX - 1_024;
-/// The minimum number of unanswered items that the windows of all streams allow together. If the
-/// store is too slow even for these, sends are refused instead of waiting in the gateways.
-pub(crate) const SHARED_ITEMS_MIN: usize = 2_048;
 /// Maximum total body size of the unanswered messages on one Route stream.
 pub(crate) const STREAM_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of responses queued for sending on one Route stream.
@@ -30,9 +27,9 @@ pub(crate) const CALL_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// that exceeds this number is closed.
 pub(crate) const FAILED_KEYS_MAX: usize = 4 * STREAM_ITEMS_MAX;
 
-/// Lower bound of the concurrency limit, in items in flight to the store. A single call may exceed
-/// the limit, because calls are never split.
-pub(crate) const STORE_ITEMS_MIN: usize = 64;
+/// Lower bound of the concurrency limit, in items in flight to the store. So many share a commit,
+/// however slow the disks are.
+pub(crate) const STORE_ITEMS_MIN: usize = 256;
 /// Upper bound of the concurrency limit. The store client allows more items in flight, so this
 /// bound is reached first.
 pub(crate) const STORE_ITEMS_MAX: usize = 16 * 1024;

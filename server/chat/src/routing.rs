@@ -15,7 +15,6 @@ mod receipt_merger;
 mod retry_after;
 mod route_stream;
 mod router;
-mod store_queue;
 
 pub use self::chat_api::PERMISSIONS;
 pub(crate) use self::{

@@ -14,11 +14,13 @@ mod chat_reply;
 mod close_reason;
 mod conversation;
 mod delivery;
+mod device_name;
 mod direct_receipts;
 mod handle;
 mod mailbox;
 mod outbound_lanes;
 mod pending_events;
+mod plain_frame;
 mod receipt_queue;
 mod send_queue;
 mod state;
@@ -30,15 +32,19 @@ pub(crate) use self::{
     chat_reply::ChatReply,
     close_reason::CloseReason,
     conversation::{
-        ConversationAction, ConversationContext, ConversationInput, DeviceConversation,
+        ActionSink, ChargedFrame, ConversationAction, ConversationContext, ConversationInput,
+        DeviceConversation,
     },
-    direct_receipts::{AnswerAddress, OutgoingReceipt},
-    handle::{ConnectionHandle, PushOutcome},
+    device_name::DeviceName,
+    direct_receipts::{AnswerAddress, DirectReceipt, OutgoingReceipt, ReceiptAnswer},
+    handle::{CoarseInstant, ConnectionHandle, PushOutcome},
     mailbox::{ClaimedSession, FetchedPage, PageRequest},
-    pending_events::ConnectionEvent,
+    pending_events::{ConnectionEvent, PendingEvents},
+    plain_frame::PlainFrame,
     receipt_queue::ReceiptBatch,
+    send_queue::SendBatch,
     state::ConnectionState,
-    table::{ConnectionTable, close_overdue_connections},
+    table::{ConnectionFinder, ConnectionTable, close_overdue_connections},
     write_stall::WriteStallDetector,
 };
 #[cfg(any(test, feature = "fuzzing"))]

@@ -1,9 +1,9 @@
-//! The task of one connection: moves frames between the socket and the conversation, and executes
-//! the conversation's actions.
+//! The task of one connection: moves frames between the socket and the conversation, and has the
+//! conversation's actions executed.
 
+mod executor;
 mod key_requests;
 mod read_throttle;
-mod routing;
 mod signals;
 mod token_renewal;
 mod traces;
@@ -17,42 +17,34 @@ use std::{
     time::{Duration, Instant},
 };
 
-use switchboard_api::device::v1::{
-    ServerFrame, client_frame, error::Code, redirect::Reason, server_frame::Frame,
-};
+use switchboard_api::device::v1::{ServerFrame, client_frame, error::Code, redirect::Reason};
 use switchboard_process::event_loops::spawn_yielding_connection;
 use tokio::time::{Sleep, sleep_until, timeout};
 
-use self::{read_throttle::ReadThrottle, traces::ConnectionTraces};
+use self::executor::{ActionExecutor, ConnectionIo};
 use crate::{
     clock::{now, unix_ms},
     connection::{
-        BusyMeter, CloseReason, ConnectionHandle, ConnectionState, ConversationAction,
-        ConversationContext, ConversationInput, DeviceConversation, WriteStallDetector,
+        BusyMeter, CloseReason, CoarseInstant, ConnectionHandle, ConnectionState,
+        ConversationContext, DeviceConversation, PendingEvents, WriteStallDetector,
     },
     gateway::{Gateway, RegisteredConnection},
     limits::{CLOSE_TIMEOUT, FINAL_ACKS_TIMEOUT, FRAMES_PER_TURN_MAX, WRITE_QUEUE_BYTES_MAX},
     metrics::GatewayMetrics,
-    route::ChatStream,
-    sessions::receipt_relay::build_answer,
     transport::{DeviceSocket, SocketError},
     user_limits::Demand,
 };
 
 /// Everything that the gateway holds for a connected device.
 struct ConnectionTask {
-    socket: DeviceSocket,
+    io: ConnectionIo,
     registration: RegisteredConnection,
     state: ConnectionState,
-    throttle: ReadThrottle,
     busy_meter: BusyMeter,
     /// Boxed, so that an idle connection needs no memory for it.
     timer: Option<Pin<Box<Sleep>>>,
-    /// The stream to a chat. The connection uses the same stream until the stream ends.
-    chat_stream: Option<Arc<ChatStream>>,
     write_stall: WriteStallDetector,
     is_renewing_token: bool,
-    traces: ConnectionTraces,
 }
 
 /// Spawns the task that serves a device after its login. Drops `guard` when the connection ends.
@@ -67,16 +59,13 @@ pub(crate) fn spawn(
 ) {
     let (gateway, handle) = (registration.gateway.clone(), Arc::downgrade(&registration.handle));
     let mut task = ConnectionTask {
-        socket,
+        io: ConnectionIo::new(socket),
         registration,
         state: ConnectionState::Active(conversation),
-        throttle: ReadThrottle::default(),
         busy_meter: BusyMeter::new(gateway.connections.coarse_now()),
         timer: None,
-        chat_stream: None,
         write_stall: WriteStallDetector::default(),
         is_renewing_token: false,
-        traces: ConnectionTraces::default(),
     };
     let serving = gateway.tasks.track_future(async move {
         let Err(reason) = task.serve().await;
@@ -120,16 +109,10 @@ impl ConnectionTask {
     }
 
     fn context(&self) -> ConversationContext {
-        let queued_bytes = self.socket.queued_bytes();
+        let queued_bytes = self.io.socket.queued_bytes();
         let now = now();
         let ack_delay = self.gateway().ack_schedule.gateway_wait(now);
         ConversationContext { now, unix_ms: unix_ms(), queued_bytes, ack_delay }
-    }
-
-    /// Updates a context after frames were queued. All inputs of a turn share one reading of the
-    /// clocks.
-    fn with_queued_bytes(&self, context: ConversationContext) -> ConversationContext {
-        ConversationContext { queued_bytes: self.socket.queued_bytes(), ..context }
     }
 
     /// Closes the connection, waits for its acknowledgements, and releases the session if
@@ -137,10 +120,10 @@ impl ConnectionTask {
     async fn finish(mut self, reason: CloseReason) {
         let (applies_acks, releases) = (reason.keeps_session_valid(), reason.releases_session());
         self.close_conversation();
-        self.throttle.count_close(self.state.active().map_or(0, |it| it.unacked_bytes()));
+        self.io.throttle.count_close(self.state.active().map_or(0, |it| it.unacked_bytes()));
         self.poll_throttle();
         self.gateway().user_limits.charge_soon(self.handle().user());
-        close(&mut self.socket, reason).await;
+        close(&mut self.io.socket, reason).await;
         if applies_acks {
             let _ = timeout(FINAL_ACKS_TIMEOUT, poll_fn(|cx| self.poll_final_acks(cx))).await;
         }
@@ -158,12 +141,10 @@ impl ConnectionTask {
     /// Stops deliveries and sends. Direct receipts without an answer go to a chat at once, even if
     /// the session is no longer valid, because storing a receipt needs no session.
     fn close_conversation(&mut self) {
-        let (context, mut actions) = (self.context(), Vec::new());
+        let context = self.context();
         let Some(conversation) = self.state.active() else { return };
         conversation.close();
-        conversation.poll(context, &mut actions);
-        // An error only gives another reason to close.
-        let _ = self.execute(&mut actions);
+        conversation.poll(context, &mut ActionExecutor::new(&mut self.io, &self.registration));
     }
 
     async fn serve(&mut self) -> Result<Infallible, CloseReason> {
@@ -181,13 +162,13 @@ impl ConnectionTask {
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Result<(), CloseReason> {
         let context = self.context();
         if self.handle().is_busy() {
-            self.count_items(0, context.now);
+            self.count_items(0, self.gateway().connections.to_coarse(context.now));
         }
         let read = self.read_frames(context, cx)?;
         let pushes_due_at = self.process_events(context, cx)?;
         let was_full = self.is_write_queue_full();
-        if self.socket.queued_bytes() > 0
-            && let Poll::Ready(Err(error)) = self.socket.poll_flush(cx)
+        if self.io.socket.queued_bytes() > 0
+            && let Poll::Ready(Err(error)) = self.io.socket.poll_flush(cx)
         {
             return Err(socket_failure_reason(self.gateway(), &error));
         }
@@ -203,7 +184,7 @@ impl ConnectionTask {
     }
 
     fn is_write_queue_full(&self) -> bool {
-        self.socket.queued_bytes() >= WRITE_QUEUE_BYTES_MAX
+        self.io.socket.queued_bytes() >= WRITE_QUEUE_BYTES_MAX
     }
 
     fn set_timer(&mut self, at: Option<Instant>, cx: &mut Context<'_>) {
@@ -217,15 +198,14 @@ impl ConnectionTask {
         }
     }
 
-    fn count_items(&mut self, items: u32, now: Instant) {
-        let RegisteredConnection { gateway, handle, .. } = &self.registration;
-        let now = gateway.connections.to_coarse(now);
+    fn count_items(&mut self, items: u32, now: CoarseInstant) {
+        let handle = &self.registration.handle;
         handle.set_busy(self.busy_meter.count(items, handle.is_busy(), now));
     }
 
     fn poll_throttle(&mut self) -> Option<Instant> {
         let RegisteredConnection { gateway, handle, .. } = &self.registration;
-        self.throttle.poll(&gateway.user_limits, handle.user(), self.socket.bytes_read())
+        self.io.throttle.poll(&gateway.user_limits, handle.user(), self.io.socket.bytes_read())
     }
 
     /// Returns the time by which the device has to read more; `None` while nothing is queued. Fails
@@ -233,7 +213,7 @@ impl ConnectionTask {
     fn write_stall_at(&mut self, now: Instant) -> Result<Option<Instant>, CloseReason> {
         let gateway = &self.registration.gateway;
         let timeout = Duration::from_millis(gateway.config.write_stall_ms);
-        let (queued, written) = (self.socket.queued_bytes(), self.socket.bytes_written());
+        let (queued, written) = (self.io.socket.queued_bytes(), self.io.socket.bytes_written());
         let now_coarse = gateway.connections.to_coarse(now);
         match self.write_stall.time_left(queued, written, now_coarse, timeout) {
             None => Ok(None),
@@ -254,33 +234,22 @@ impl ConnectionTask {
         cx: &Context<'_>,
     ) -> Result<Option<Instant>, CloseReason> {
         let (pending, pushes_due_at) = self.handle().take_due_events(context.now, cx.waker());
-        let mut actions = Vec::new();
-        if let Some(pending) = pending {
-            if pending.tail != 0 {
-                self.handle_input(
-                    ConversationInput::TailAdvanced(pending.tail),
-                    context,
-                    &mut actions,
-                );
-            }
-            for event in pending.events {
-                let Some(input) = event.into_input(self.handle().epoch())? else { continue };
-                self.handle_input(input, context, &mut actions);
-                self.execute(&mut actions)?;
-            }
-            for signal in pending.signals {
+        if let Some(mut pending) = pending {
+            self.handle_inputs(&mut pending, context)?;
+            for signal in std::mem::take(&mut pending.signals) {
                 self.write_signal(signal);
             }
-            if let Some(checked) = pending.checked_token {
+            if let Some(checked) = pending.checked_token.take() {
                 self.complete_renewal(checked);
             }
         }
-        let context = self.with_queued_bytes(context);
         if let Some(conversation) = self.state.active() {
-            conversation.poll(context, &mut actions);
+            let context = with_queued_bytes(context, &self.io);
+            let mut executor = ActionExecutor::new(&mut self.io, &self.registration);
+            conversation.poll(context, &mut executor);
             self.registration.handle.set_delivered_up_to(conversation.delivered_up_to());
+            executor.check_open()?;
         }
-        self.execute(&mut actions)?;
         self.state.compact();
         Ok(pushes_due_at)
     }
@@ -295,17 +264,18 @@ impl ConnectionTask {
         context: ConversationContext,
         cx: &mut Context<'_>,
     ) -> Result<Poll<Option<CloseReason>>, CloseReason> {
-        let (mut actions, was_calm) = (Vec::new(), !self.handle().is_busy());
+        let was_calm = !self.handle().is_busy();
+        let coarse_now = self.gateway().connections.to_coarse(context.now);
         for _ in 0..FRAMES_PER_TURN_MAX {
             let has_become_busy = was_calm && self.handle().is_busy();
             if has_become_busy
-                || !self.throttle.allows_reading(context.now)
+                || !self.io.throttle.allows_reading(context.now)
                 || self.is_write_queue_full()
             {
                 break;
             }
-            let bytes_read = self.socket.bytes_read();
-            let frame = match self.socket.poll_next(cx) {
+            let bytes_read = self.io.socket.bytes_read();
+            let frame = match self.io.socket.poll_next(cx) {
                 Poll::Pending => return Ok(Poll::Pending),
                 Poll::Ready(Ok(Some(frame))) => frame.frame,
                 Poll::Ready(Ok(None)) => return Ok(Some(CloseReason::DeviceGone).into()),
@@ -313,83 +283,55 @@ impl ConnectionTask {
                     return Ok(Some(socket_failure_reason(self.gateway(), &error)).into());
                 }
             };
-            self.handle().record_data(self.gateway().connections.to_coarse(context.now));
-            let work = self.throttle.count_received(frame.as_ref());
-            let kibibytes = self.socket.bytes_read().wrapping_sub(bytes_read) / 1024;
-            self.count_items(work.saturating_add(kibibytes), context.now);
+            self.handle().record_data(coarse_now);
+            let work = self.io.throttle.count_received(frame.as_ref());
+            let kibibytes = self.io.socket.bytes_read().wrapping_sub(bytes_read) / 1024;
+            self.count_items(work.saturating_add(kibibytes), coarse_now);
             // A newer device may send frames of a kind that this gateway does not know.
             let Some(frame) = frame else { continue };
             match frame {
                 client_frame::Frame::Renew(renew) => self.renew_token(renew.token),
                 client_frame::Frame::KeyRequest(request) => self.answer_key_request(request),
                 client_frame::Frame::Signal(signal) => self.relay_signal(&signal)?,
-                frame => {
-                    self.handle_input(ConversationInput::Frame(frame), context, &mut actions);
-                    self.execute(&mut actions)?;
-                }
+                frame => self.handle_frame(frame, context)?,
             }
         }
         Ok(Poll::Ready(None))
     }
 
-    fn handle_input(
+    fn handle_frame(
         &mut self,
-        input: ConversationInput,
+        frame: client_frame::Frame,
         context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
-    ) {
-        self.traces.observe_input(&input);
-        let context = self.with_queued_bytes(context);
+    ) -> Result<(), CloseReason> {
+        self.io.traces.observe_frame(&frame);
+        let context = with_queued_bytes(context, &self.io);
         let RegisteredConnection { gateway, handle, .. } = &self.registration;
-        let demand = match &input {
-            ConversationInput::Frame(frame) => Demand::of_frame(frame),
-            _ => None,
-        };
-        let mut rate_limit_pause =
-            || gateway.user_limits.admit(handle.user_and_device(), demand.as_ref()?, context.now);
-        let conversation = self.state.activate(|| handle.device_ref());
-        if gateway.store.client().has_other_cells() {
-            conversation.use_cells(&gateway.cells, self.registration.parks_sends);
-        }
-        conversation.handle(input, &mut rate_limit_pause, context, actions);
+        let mut executor = ActionExecutor::new(&mut self.io, &self.registration);
+        activate(&mut self.state, &self.registration).handle_frame(
+            frame,
+            |frame| {
+                let demand = Demand::of_frame(frame);
+                gateway.user_limits.admit(handle.user_and_device(), &demand, context.now)
+            },
+            context,
+            &mut executor,
+        );
+        executor.check_open()
     }
 
-    fn execute(&mut self, actions: &mut Vec<ConversationAction>) -> Result<(), CloseReason> {
-        for action in actions.drain(..) {
-            self.traces.observe_action(&action);
-            match action {
-                ConversationAction::Write(frame) => {
-                    self.throttle.count_written(&frame);
-                    match &frame {
-                        Frame::Deliver(_) | Frame::Receipt(_) => {
-                            self.gateway().metrics.delivered.increment(1);
-                        }
-                        Frame::Error(error) => {
-                            GatewayMetrics::count_refusal(error.code().as_str_name());
-                        }
-                        _ => {}
-                    }
-                    let queued = self.socket.queue(&ServerFrame { frame: Some(frame) });
-                    queued.map_err(|_| CloseReason::DeviceGone)?;
-                }
-                ConversationAction::Fetch(request) => {
-                    self.gateway().metrics.fetches.increment(1);
-                    self.gateway().store.fetch(self.handle().clone(), request);
-                }
-                ConversationAction::Ack { id, item, may_wait } => {
-                    if may_wait {
-                        self.gateway().ack_schedule.count_ack(now());
-                    }
-                    self.gateway().store.ack(self.handle(), id, item, may_wait);
-                }
-                ConversationAction::RouteSends(sends) => self.route_sends(sends),
-                ConversationAction::RouteReceipts { id, batch } => self.route_receipts(id, batch),
-                ConversationAction::SendDirectReceipt(receipt) => self.send_direct_receipt(receipt),
-                ConversationAction::AnswerDirectReceipt { answer_to, is_acknowledged } => {
-                    self.relay(build_answer(answer_to, is_acknowledged));
-                }
-                ConversationAction::Close(reason) => return Err(reason),
-            }
+    fn handle_inputs(
+        &mut self,
+        pending: &mut PendingEvents,
+        context: ConversationContext,
+    ) -> Result<(), CloseReason> {
+        let mut executor = ActionExecutor::new(&mut self.io, &self.registration);
+        for input in pending.drain_inputs(self.registration.handle.epoch()) {
+            let input = input?;
+            executor.io.traces.observe_input(&input);
+            let context = with_queued_bytes(context, executor.io);
+            activate(&mut self.state, &self.registration).handle(input, context, &mut executor);
+            executor.check_open()?;
         }
         Ok(())
     }
@@ -408,4 +350,21 @@ impl ConnectionTask {
         }
         Poll::Ready(())
     }
+}
+
+/// Updates a context after frames were queued. All inputs of a turn share one reading of the clocks.
+fn with_queued_bytes(context: ConversationContext, io: &ConnectionIo) -> ConversationContext {
+    ConversationContext { queued_bytes: io.socket.queued_bytes(), ..context }
+}
+
+fn activate<'a>(
+    state: &'a mut ConnectionState,
+    registration: &RegisteredConnection,
+) -> &'a mut DeviceConversation {
+    let RegisteredConnection { gateway, handle, parks_sends, .. } = registration;
+    let conversation = state.activate(handle.name());
+    if gateway.store.client().has_other_cells() {
+        conversation.use_cells(&gateway.cells, *parks_sends);
+    }
+    conversation
 }

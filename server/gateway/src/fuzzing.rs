@@ -18,8 +18,8 @@ use switchboard_api::{
 
 use crate::connection::{
     ChatReply, ClaimedSession, ConnectionState, ConversationAction, ConversationContext,
-    ConversationInput, DeviceConversation, FetchedPage, PageRequest, ReceiptBatch, ReceiptPurpose,
-    ReplyOutcome,
+    ConversationInput, DeviceConversation, DeviceName, FetchedPage, PageRequest, ReceiptBatch,
+    ReceiptPurpose, ReplyOutcome,
 };
 
 /// Maximum number of messages that are stored in a run.
@@ -43,7 +43,7 @@ impl RemainingInput<'_> {
 /// A conversation, with a model of the device, the store and the chat processes.
 struct ConversationFuzzer {
     state: ConnectionState,
-    device: DeviceRef,
+    device: DeviceName,
     now: Instant,
     window: usize,
     /// The messages at the store, by seq.
@@ -90,12 +90,12 @@ impl ConversationFuzzer {
         let new_conversation = |tail| {
             let window = u32::try_from(window).unwrap_or(1);
             let session = ClaimedSession { epoch: 1, tail };
-            let conversation = DeviceConversation::new(device.clone(), session, window, 7);
+            let conversation = DeviceConversation::new(&device, session, window, 7);
             ConnectionState::Active(Box::new(conversation))
         };
         let mut fuzzer = Self {
             state: new_conversation(0),
-            device: device.clone(),
+            device: DeviceName::from(&device),
             now: Instant::now(),
             window,
             mailbox: BTreeMap::new(),
@@ -144,7 +144,10 @@ impl ConversationFuzzer {
                 let message = self.store_message();
                 // One of four pushes is lost.
                 if let Some(message) = message.filter(|_| !input.next().is_multiple_of(4)) {
-                    self.handle(ConversationInput::Push { message, receipt_to: None });
+                    self.handle(ConversationInput::Push {
+                        message: message.into(),
+                        receipt_to: None,
+                    });
                 }
             }
             2 => self.handle(ConversationInput::TailAdvanced(self.tail())),
@@ -157,7 +160,7 @@ impl ConversationFuzzer {
                 self.poll();
             }
             9..11 => self.acknowledge(input),
-            _ => self.handle(ConversationInput::Frame(arbitrary_frame(input))),
+            _ => self.handle_frame(arbitrary_frame(input)),
         }
     }
 
@@ -218,7 +221,7 @@ impl ConversationFuzzer {
             // The device may have received these messages on an earlier connection.
             None => Ack { up_to_seq: u64::from(input.next()) * 5, ..<_>::default() },
         };
-        self.handle(ConversationInput::Frame(client_frame::Frame::Ack(ack)));
+        self.handle_frame(client_frame::Frame::Ack(ack));
     }
 
     fn context(&self) -> ConversationContext {
@@ -226,14 +229,21 @@ impl ConversationFuzzer {
         ConversationContext { now: self.now, unix_ms: 1, queued_bytes: 0, ack_delay }
     }
 
-    fn handle(&mut self, input: ConversationInput) {
-        if let ConversationInput::Frame(client_frame::Frame::Ack(ack)) = &input {
+    fn handle_frame(&mut self, frame: client_frame::Frame) {
+        if let client_frame::Frame::Ack(ack) = &frame {
             self.unacked.retain(|seq| *seq > ack.up_to_seq && !ack.seqs.contains(seq));
         }
         let context = self.context();
         let mut actions = Vec::new();
-        let conversation = self.state.activate(|| self.device.clone());
-        conversation.handle(input, &mut || None, context, &mut actions);
+        self.state.activate(&self.device).handle_frame(frame, |_| None, context, &mut actions);
+        self.execute(actions);
+        self.poll();
+    }
+
+    fn handle(&mut self, input: ConversationInput) {
+        let context = self.context();
+        let mut actions = Vec::new();
+        self.state.activate(&self.device).handle(input, context, &mut actions);
         self.execute(actions);
         self.poll();
     }
@@ -273,7 +283,7 @@ impl ConversationFuzzer {
                     self.receipts.insert(id, batch);
                 }
                 ConversationAction::SendDirectReceipt(_)
-                | ConversationAction::AnswerDirectReceipt { .. } => {
+                | ConversationAction::AnswerDirectReceipt(_) => {
                     panic!("a direct receipt, although no sender has asked for one");
                 }
                 ConversationAction::Close(_) => self.is_closed = true,
@@ -330,7 +340,7 @@ impl ConversationFuzzer {
             self.answer_ack(&mut RemainingInput(&[1]));
             if let Some(up_to_seq) = self.unacked.last().copied() {
                 let ack = Ack { up_to_seq, ..<_>::default() };
-                self.handle(ConversationInput::Frame(client_frame::Frame::Ack(ack)));
+                self.handle_frame(client_frame::Frame::Ack(ack));
             }
         }
         panic!("{} messages were never delivered and removed", self.mailbox.len());

@@ -120,6 +120,7 @@ impl Gateway {
         let mut connection = RegisteredConnection {
             gateway,
             handle,
+            gateway_id: self.lease.borrow().gateway_id,
             token_issued_at_ms: 0,
             may_reset: true,
             parks_sends: false,
@@ -170,6 +171,7 @@ fn build_replacement_event(
 pub(crate) struct RegisteredConnection {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) handle: Arc<ConnectionHandle>,
+    pub(crate) gateway_id: u32,
     /// The time at which the current login token was issued, Unix milliseconds; 0 if there is no
     /// token.
     pub(crate) token_issued_at_ms: u64,

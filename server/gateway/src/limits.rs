@@ -14,6 +14,8 @@ pub(crate) const WRITE_QUEUE_BYTES_MAX: usize = 256 * 1024;
 pub(crate) const TCP_UNSENT_BYTES_MAX: u32 = 32 * 1024;
 /// Buffer size for one read from a socket.
 pub(crate) const READ_CHUNK_BYTES: usize = 16 * 1024;
+/// A thread reuses a write buffer of up to this size for all its sockets.
+pub(crate) const SPARE_WRITE_BYTES_MAX: usize = 16 * 1024;
 /// Payload bytes of a TLS record: the maximum that TLS allows.
 pub(crate) const TLS_RECORD_BYTES: usize = 16 * 1024;
 /// Bytes that a device may send over QUIC before the gateway has read them.
@@ -104,6 +106,8 @@ pub(crate) const TOKENS_CACHED_MAX: usize = 65_536;
 
 // One connection.
 
+/// A user's name of up to this length needs no allocation. A UUID in text has 36 bytes.
+pub(crate) const USER_INLINE_BYTES_MAX: usize = 40;
 /// Maximum number of frames that the task of a connection handles before it looks for other events.
 pub(crate) const FRAMES_PER_TURN_MAX: usize = 64;
 /// A connection stays calm with one unit of work in this time. Each
@@ -226,8 +230,8 @@ pub(crate) const RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum number of unanswered sends per connection.
 pub(crate) const SENDS_PENDING_MAX: usize = 512;
-/// The limit on unanswered sends drops as low as this while chats are overloaded.
-pub(crate) const SENDS_PENDING_LIMIT_MIN: usize = 16;
+/// An overload has ended for a connection when it may have this many sends in flight again.
+pub(crate) const OVERLOAD_END_SENDS: usize = 16;
 /// Maximum total size of the unanswered sends of a connection.
 pub(crate) const SEND_BYTES_PENDING_MAX: usize = 2 * 1024 * 1024;
 /// How long the gateway itself retries a failed send before it tells the device to repeat it.
@@ -263,14 +267,19 @@ pub(crate) const DIRECT_RECEIPTS_PER_SENDER_MAX: usize = 4;
 pub(crate) const DIRECT_RECEIPTS_RECEIVED_MAX: usize = 128;
 /// Maximum number of direct receipts and answers queued for one Route stream.
 pub(crate) const RELAYED_QUEUED_MAX: usize = 16_384;
+/// How long the answer to a direct receipt waits for a request that leaves anyway.
+pub(crate) const RECEIPT_ANSWER_WAIT_MAX: Duration = Duration::from_millis(4);
 
 /// Maximum number of mailboxes in one request of the reconciliation.
 pub(crate) const RECONCILE_BATCH_MAX: usize = 512;
 
 // Route streams to chats.
 
-/// Maximum number of send and receipt batches queued for one Route stream.
-pub(crate) const ROUTE_QUEUE_MAX: usize = 16_384;
+/// From this many waiting batches on, a Route stream drops those of connections that have ended. The
+/// others are bounded by the queues of their connections.
+pub(crate) const ROUTE_ABANDONED_MAX: usize = 16_384;
+/// The size of the buffers for the names and ids that a Route stream copies.
+pub(crate) const ROUTE_NAMES_BYTES: usize = 4 * 1024;
 /// The window of a Route stream until its first response has named one.
 pub(crate) const ROUTE_FIRST_WINDOW: usize = 1_024;
 /// Maximum number of sends and receipts of busy connections that are in flight on one `Route` stream. Each
@@ -472,7 +481,7 @@ const _: () = {
     // All sends of the largest burst that the rate limit allows can be pending.
     assert!(SENDS_PENDING_MAX >= wire::SENDS_BURST as usize);
     assert!(ROUTE_ITEMS_MAX <= wire::ROUTE_ITEMS_MAX);
-    // All pending sends of a connection may be to one user. In that case, they form one request.
+    // All pending sends of a connection may form one batch, which is one request.
     assert!(SENDS_PENDING_MAX <= ROUTE_ITEMS_MAX && ROUTE_BYTES_MAX <= SEND_BYTES_PENDING_MAX);
     // The factor 2: a request has up to `ROUTE_ITEMS_MAX` items, and also up to that number of
     // direct receipts and their answers.

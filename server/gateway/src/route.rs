@@ -18,9 +18,7 @@ mod queue;
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::RwLock;
-use switchboard_api::v1::{
-    ConnectionChange, DeviceRef, GatewayInfo, RelayedItem, register_request::Kind,
-};
+use switchboard_api::v1::{ConnectionChange, DeviceRef, GatewayInfo, register_request::Kind};
 use switchboard_process::{event_loops, tasks::spawn};
 use switchboard_sdk::Client;
 use switchboard_transport::{Credentials, InProcessNetwork, KeepAlive, endpoint};
@@ -30,10 +28,11 @@ use tonic::transport::Channel;
 
 use self::chat_stream::ChatTarget;
 pub(crate) use self::{
-    batch::{PendingReply, RouteBatch, RouteItems},
+    batch::{RouteBatch, RouteItems, divide_by_lane},
     chat_stream::ChatStream,
 };
 use crate::{
+    connection::ReceiptAnswer,
     limits::{CONNECT_TIMEOUT, PROBE_INTERVAL, PROBE_WAIT_MAX},
     metrics::GatewayMetrics,
 };
@@ -111,11 +110,11 @@ impl ChatStreams {
         live.get(index).map(|stream| Arc::clone(stream))
     }
 
-    /// Passes a direct receipt or its answer to another gateway, through any chat process. Drops it
+    /// Passes the answer to a direct receipt to another gateway, through any chat process. Drops it
     /// if no chat process can take it.
-    pub(crate) fn relay(&self, item: RelayedItem) {
+    pub(crate) fn relay_answer(&self, answer: ReceiptAnswer) {
         if let Some(stream) = self.pick(rand::random()) {
-            stream.relay(item);
+            stream.relay_answer(answer);
         }
     }
 

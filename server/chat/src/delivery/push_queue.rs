@@ -47,25 +47,27 @@ impl PushQueue {
         Self { tracks_devices, ..Self::default() }
     }
 
-    /// Adds a push, or returns it if the queue is full or closed.
-    pub(super) fn push(&mut self, push: Push) -> Option<Push> {
-        let bytes = body_bytes(&push);
-        let is_full =
-            self.waiting.len() >= GATEWAY_PUSHES_MAX || self.bytes + bytes > GATEWAY_BYTES_MAX;
-        if self.is_closed || is_full {
-            return Some(push);
+    /// Adds the first pushes, and returns those that a full or closed queue has no room for.
+    pub(super) fn push_all(&mut self, mut pushes: Vec<Push>) -> Vec<Push> {
+        let room = if self.is_closed { 0 } else { GATEWAY_PUSHES_MAX - self.waiting.len() };
+        let mut fitting = 0;
+        for bytes in pushes.iter().take(room).map(body_bytes) {
+            if self.bytes + bytes > GATEWAY_BYTES_MAX {
+                break;
+            }
+            self.bytes += bytes;
+            fitting += 1;
         }
-        self.bytes += bytes;
-        self.waiting.push_back(push);
-        None
+        let dropped = pushes.split_off(fitting);
+        append(&mut self.waiting, pushes);
+        dropped
     }
 
-    /// Adds a direct receipt or its answer. Drops it if the queue is full or closed: the receipt is
-    /// then stored after a timeout.
-    pub(super) fn relay(&mut self, item: RelayedItem) {
-        if !self.is_closed && self.relayed.len() < GATEWAY_PUSHES_MAX {
-            self.relayed.push_back(item);
-        }
+    /// Adds direct receipts and their answers. Drops what a full or closed queue has no room for: the
+    /// receipt is then stored after a timeout.
+    pub(super) fn relay_all(&mut self, mut items: Vec<RelayedItem>) {
+        items.truncate(if self.is_closed { 0 } else { GATEWAY_PUSHES_MAX - self.relayed.len() });
+        append(&mut self.relayed, items);
     }
 
     /// Handles the gateway's response to a request. Returns the devices whose push failed because
@@ -121,19 +123,33 @@ impl RequestQueue for PushQueue {
         if !self.has_request() {
             return None;
         }
-        let (mut pushes, mut bytes) = (Vec::new(), 0);
-        while pushes.len() < DELIVER_PUSHES_MAX && bytes < DELIVER_BYTES_MAX {
-            let Some(push) = self.waiting.pop_front() else { break };
-            bytes += body_bytes(&push);
-            pushes.push(push);
+        let (mut count, mut bytes) = (0, 0);
+        while count < self.waiting.len().min(DELIVER_PUSHES_MAX) && bytes < DELIVER_BYTES_MAX {
+            bytes += body_bytes(&self.waiting[count]);
+            count += 1;
         }
+        let pushes = take_first(&mut self.waiting, count);
         self.bytes -= bytes;
         self.last_id += 1;
         let tracked = if self.tracks_devices { &pushes[..] } else { &[] };
         self.in_flight.insert(self.last_id, tracked.iter().map(device_to_wake_up).collect());
-        let relayed = self.relayed.drain(..self.relayed.len().min(DELIVER_PUSHES_MAX)).collect();
+        let relayed = take_first(&mut self.relayed, DELIVER_PUSHES_MAX);
         Some(DeliverRequest { id: self.last_id, pushes, relayed, ..DeliverRequest::default() })
     }
+}
+
+/// An empty queue takes over the list, so that no item is copied.
+fn append<T>(queue: &mut VecDeque<T>, items: Vec<T>) {
+    if queue.is_empty() {
+        *queue = items.into();
+    } else {
+        queue.extend(items);
+    }
+}
+
+/// Takes up to `count` items. If those are all, no item is copied.
+fn take_first<T>(queue: &mut VecDeque<T>, count: usize) -> Vec<T> {
+    if count >= queue.len() { std::mem::take(queue).into() } else { queue.drain(..count).collect() }
 }
 
 /// Returns the device that must be woken up if this push is not delivered. `None` if the message wakes
@@ -153,6 +169,13 @@ mod tests {
     use switchboard_api::v1::{Message, message::Kind};
 
     use super::*;
+
+    impl PushQueue {
+        /// Returns the push if it was dropped.
+        fn push(&mut self, push: Push) -> Option<Push> {
+            self.push_all(vec![push]).pop()
+        }
+    }
 
     fn push(n: u64, bytes: usize) -> Push {
         let body = Bytes::from(vec![0; bytes]);

@@ -11,7 +11,7 @@ use metrics::{Counter, counter, describe_counter};
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
-        DeliverResponse, DeviceRef, ItemStatus, RelayedItem, deliver_request::Push,
+        DeliverRequest, DeliverResponse, DeviceRef, ItemStatus, RelayedItem, deliver_request::Push,
         delivery_service_client::DeliveryServiceClient,
     },
 };
@@ -43,7 +43,7 @@ pub(super) struct PushSender {
     notifier: Option<Arc<Notifier>>,
     is_open: AtomicBool,
     /// Set if the gateway runs in this process.
-    local_gateway: OnceLock<LocalFunction<Push, ItemStatus>>,
+    local_gateway: OnceLock<LocalFunction<DeliverRequest, DeliverResponse>>,
 }
 
 impl PushSender {
@@ -63,37 +63,55 @@ impl PushSender {
         self.is_open.load(Ordering::Relaxed)
     }
 
-    /// Queues a push. If the queue is full, drops and counts the push. Never blocks.
-    pub(super) fn push(&self, push: Push) {
-        let span = begin_span(&push);
+    /// Queues pushes. Drops and counts those that do not fit. Never blocks.
+    pub(super) fn push_all(&self, pushes: Vec<Push>) {
+        let count = pushes.len();
+        let traced = pushes.iter().enumerate();
+        let spans = Vec::from_iter(traced.filter_map(|(at, push)| Some((at, begin_span(push)?))));
         let dropped = match self.local_gateway.get() {
             Some(deliver) => {
-                self.push_in_process(deliver, push);
-                None
+                self.push_in_process(deliver, pushes);
+                Vec::new()
             }
-            None => self.source.with_queue(|queue| queue.push(push)),
+            None => self.source.with_queue(|queue| queue.push_all(pushes)),
         };
-        if let Some(span) = span {
-            span.end(if dropped.is_some() { "DROPPED" } else { "OK" });
+        for (position, span) in spans {
+            span.end(if position < count - dropped.len() { "OK" } else { "DROPPED" });
         }
-        if let Some(dropped) = dropped {
-            self.metrics.dropped.increment(1);
-            self.wake_up(device_to_wake_up(&dropped).into_iter().collect());
-        }
-    }
-
-    fn push_in_process(&self, deliver: &LocalFunction<Push, ItemStatus>, push: Push) {
-        let device = self.notifier.as_ref().and_then(|_| device_to_wake_up(&push));
-        self.metrics.sent.increment(1);
-        if deliver(push) == ItemStatus::Fenced {
-            self.metrics.fenced.increment(1);
-            self.wake_up(Vec::from_iter(device));
+        if !dropped.is_empty() {
+            self.metrics.dropped.increment(dropped.len() as u64);
+            self.wake_up(dropped.iter().filter_map(device_to_wake_up).collect());
         }
     }
 
-    /// Queues a direct receipt or its answer. If the queue is full, drops it. Never blocks.
-    pub(super) fn relay(&self, item: RelayedItem) {
-        self.source.with_queue(|queue| queue.relay(item));
+    fn push_in_process(
+        &self,
+        deliver: &LocalFunction<DeliverRequest, DeliverResponse>,
+        pushes: Vec<Push>,
+    ) {
+        let tracked = if self.notifier.is_some() { &pushes[..] } else { &[] };
+        let devices = Vec::from_iter(tracked.iter().map(device_to_wake_up));
+        self.metrics.sent.increment(pushes.len() as u64);
+        let response = deliver(DeliverRequest { pushes, ..DeliverRequest::default() });
+        if self.count_fenced(&response) > 0 {
+            let answered = devices.into_iter().zip(response.statuses());
+            let fenced = answered.filter(|(_, status)| *status == ItemStatus::Fenced);
+            self.wake_up(fenced.filter_map(|(device, _)| device).collect());
+        }
+    }
+
+    /// Queues direct receipts and their answers. Drops those that do not fit. Never blocks.
+    pub(super) fn relay_all(&self, relayed: Vec<RelayedItem>) {
+        match self.local_gateway.get() {
+            Some(deliver) => drop(deliver(DeliverRequest { relayed, ..DeliverRequest::default() })),
+            None => self.source.with_queue(|queue| queue.relay_all(relayed)),
+        }
+    }
+
+    fn count_fenced(&self, response: &DeliverResponse) -> usize {
+        let fenced = response.statuses().filter(|status| *status == ItemStatus::Fenced).count();
+        self.metrics.fenced.increment(fenced as u64);
+        fenced
     }
 
     /// Wakes up devices that may have missed a message, unless they are connected.
@@ -170,8 +188,7 @@ impl PushSender {
     }
 
     fn receive(&self, response: &DeliverResponse) {
-        let fenced = response.statuses().filter(|status| *status == ItemStatus::Fenced).count();
-        self.metrics.fenced.increment(fenced as u64);
+        self.count_fenced(response);
         let now = Instant::now();
         self.wake_up(self.source.with_queue(|queue| queue.complete(response, now)));
     }

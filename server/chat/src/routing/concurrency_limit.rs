@@ -1,25 +1,21 @@
 //! Limits how many items are in flight to the store. The limit adapts to the measured latency.
 //!
 //! ```text
-//! new call ─┬─ in flight < limit ────────▶ store ──▶ result: latency, refused or not
-//!           ├─ waiting < 4 × limit ─▶ waits ─▲                   │
-//!           └─ otherwise: OVERLOADED         └── limit ◀─────────┘ adjusted regularly
+//! gateway ── within its window ──▶ store ──▶ result: latency, refused or not
+//!    ▲                                             │
+//!    └────── window ◀────── limit ◀────────────────┘ adjusted regularly
 //! ```
 //! The limit uses additive increase and multiplicative decrease (Chiu and Jain 1989) with a latency
-//! target. It grows while latency is within the target, but only if at least half of the limit was
+//! target. It grows while latency is within the target, but only if at least a quarter of it was
 //! used. It shrinks if latency exceeds the target or the store refuses items. So the number of
 //! items in flight stays near the target latency times the store's throughput, whatever the load.
 //!
-//! When the limit is reached, calls wait in this process. A short wait costs less than a refusal,
-//! because gateways send refused items again. The number of waiting items is bounded by a multiple
-//! of the recent limit, so the waiting time is bounded too. Further calls are answered OVERLOADED.
-//! Receipts and copies belong to messages that were already accepted. So they take turns with the waiting
-//! calls, and this limit never refuses them.
+//! The limit acts only through the windows. A gateway that ignores its window is held back by the
+//! bounds of its stream.
 //!
 //! Invariants:
 //! - `STORE_ITEMS_MIN ≤ limit ≤ STORE_ITEMS_MAX`.
-//! - A call is never split. If no call is in flight, a new call always starts. So while calls wait,
-//!   at least one call is in flight, and its result lets waiting calls start.
+//! - No window is 0, so every stream gets a further response, and with it a new window.
 //! - An adjustment uses only calls that started after the previous adjustment, so that no call
 //!   lowers the limit twice.
 
@@ -28,8 +24,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::limits::{
-    DISTANCE_MAX, DISTANCE_PERIOD, LIMIT_ADJUST_INTERVAL, SHARED_ITEMS_MIN, STORE_ITEMS_INITIAL,
-    STORE_ITEMS_MAX, STORE_ITEMS_MIN, STREAM_WINDOW_MAX,
+    DISTANCE_MAX, DISTANCE_PERIOD, LIMIT_ADJUST_INTERVAL, STORE_ITEMS_INITIAL, STORE_ITEMS_MAX,
+    STORE_ITEMS_MIN, STREAM_WINDOW_MAX,
 };
 
 /// Items added to the limit per adjustment, while latency is 50 to 100 % of the target.
@@ -38,21 +34,15 @@ const ADDITIVE_GROWTH: f64 = 32.0;
 const PROPORTIONAL_GROWTH: f64 = 1.0 / 8.0;
 /// An adjustment that lowers the limit multiplies it by a factor between these two values.
 const SHRINK_FACTORS: (f64, f64) = (0.5, 0.9);
-/// How many items may wait, as a multiple of the recent limit.
-const WAITING_TO_LIMIT_RATIO: usize = 4;
-/// How many items all streams share, as a multiple of the limit.
-const SHARED_TO_LIMIT_RATIO: usize = 3;
 
 /// The limit, and how much of it is used.
 #[derive(Debug)]
 pub(super) struct ConcurrencyLimit {
     latency_target: Duration,
     limit: f64,
-    /// A copy of `limit` that shrinks slowly. After `limit` drops, gateways still send as much as
-    /// their earlier windows allow. This copy sizes the queue, so that fewer sends are refused.
-    recent_limit: f64,
     in_flight: usize,
-    waiting: usize,
+    /// The Route streams that share the limit.
+    pub(super) streams: usize,
     window: MeasurementWindow,
     /// The distance of another cell; `None` for this process's cell.
     distance: Option<CellDistance>,
@@ -64,17 +54,6 @@ struct CellDistance {
     period_began_at: Instant,
     in_period: Duration,
     in_previous_period: Duration,
-}
-
-/// What happens to a new call.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum CallAdmission {
-    /// The call starts now.
-    Start,
-    /// The call waits until [`ConcurrencyLimit::start_waiting`] allows it.
-    Wait,
-    /// The call is refused because too many items wait.
-    Refuse,
 }
 
 /// Measurements since the last adjustment.
@@ -99,55 +78,14 @@ impl MeasurementWindow {
 impl ConcurrencyLimit {
     pub(super) fn new(latency_target: Duration, now: Instant) -> Self {
         let (limit, window) = (STORE_ITEMS_INITIAL as f64, MeasurementWindow::new(now));
-        Self {
-            latency_target,
-            limit,
-            recent_limit: limit,
-            in_flight: 0,
-            waiting: 0,
-            window,
-            distance: None,
-        }
+        Self { latency_target, limit, in_flight: 0, streams: 0, window, distance: None }
     }
 
-    /// Decides whether a new call starts, waits or is refused.
-    pub(super) fn admit(&mut self, items: usize) -> CallAdmission {
-        let limit = self.limit();
-        if self.in_flight < limit && self.waiting == 0 {
-            self.start(items);
-            return CallAdmission::Start;
-        }
-        self.window.in_flight_max = self.window.in_flight_max.max(self.in_flight);
-        if self.waiting >= WAITING_TO_LIMIT_RATIO * self.recent_limit as usize {
-            return CallAdmission::Refuse;
-        }
-        self.waiting += items;
-        CallAdmission::Wait
-    }
-
-    /// Counts the oldest waiting call as in flight, if the limit allows it. `items` is the size of
-    /// that call. Returns whether the call may start.
-    pub(super) fn start_waiting(&mut self, items: usize) -> bool {
-        let has_started = self.start_priority(items);
-        if has_started {
-            self.waiting = self.waiting.saturating_sub(items);
-        }
-        has_started
-    }
-
-    /// Admits a call ahead of the waiting calls, if the limit allows it. Returns whether the call
-    /// may start.
-    pub(super) fn start_priority(&mut self, items: usize) -> bool {
-        let has_room = self.in_flight < self.limit();
-        if has_room {
-            self.start(items);
-        }
-        has_room
-    }
-
-    fn start(&mut self, items: usize) {
+    /// Counts a call as in flight. Returns true if the limit is now reached.
+    pub(super) fn start(&mut self, items: usize) -> bool {
         self.in_flight += items;
         self.window.in_flight_max = self.window.in_flight_max.max(self.in_flight);
+        self.in_flight >= self.limit()
     }
 
     /// Records a call that another cell has answered.
@@ -192,13 +130,15 @@ impl ConcurrencyLimit {
         }
     }
 
-    /// Returns the window of a Route stream that has `items` unanswered items. Each of the
-    /// `streams` streams gets an equal share, or more if the others leave room. Unless the store is
-    /// very slow, the windows together stay below the point at which sends are refused.
-    pub(super) fn stream_window(&self, items: usize, streams: usize) -> usize {
-        let shared = (SHARED_TO_LIMIT_RATIO * self.limit()).max(SHARED_ITEMS_MIN);
-        let room = shared.saturating_sub(self.in_flight + self.waiting);
-        shared.div_ceil(streams.max(1)).max(items + room / 2).min(STREAM_WINDOW_MAX)
+    /// Returns the window of a Route stream that has `items` unanswered items. Each stream gets an
+    /// equal share, or more if the others leave room.
+    pub(super) fn stream_window(&self, items: usize) -> usize {
+        let share = self.limit().div_ceil(self.streams.max(1));
+        let room = self.limit().saturating_sub(self.in_flight);
+        if room == 0 {
+            return share.min(STREAM_WINDOW_MAX);
+        }
+        share.max(items + room / 2).min(STREAM_WINDOW_MAX)
     }
 
     pub(super) fn limit(&self) -> usize {
@@ -219,12 +159,11 @@ impl ConcurrencyLimit {
             let (smallest, largest) = SHRINK_FACTORS;
             let factor = if window.was_overloaded { smallest } else { target / latency };
             self.limit *= factor.clamp(smallest, largest);
-        } else if 2 * window.in_flight_max >= self.limit() {
+        } else if 4 * window.in_flight_max >= self.limit() {
             let is_fast = 2.0 * latency < target;
             self.limit += if is_fast { self.limit * PROPORTIONAL_GROWTH } else { ADDITIVE_GROWTH };
         }
         self.limit = self.limit.clamp(STORE_ITEMS_MIN as f64, STORE_ITEMS_MAX as f64);
-        self.recent_limit = self.limit.max(self.recent_limit * SHRINK_FACTORS.1);
     }
 }
 

@@ -8,6 +8,8 @@ use super::*;
 
 const LATENCY_TARGET: Duration = Duration::from_millis(100);
 const CALL_ITEMS: usize = 64;
+/// The devices send no more while this many calls wait. The slowest store works them off in 2 s.
+const WAITING_CALLS_MAX: usize = 128;
 
 /// A store that completes calls in order, at a rate of `items_per_ms`. Each call takes at least
 /// `latency_min`.
@@ -20,7 +22,6 @@ struct SimulatedStore {
 
 /// Times are in milliseconds since the start of the simulation.
 struct SimulatedCall {
-    offered_at_ms: f64,
     started_at_ms: f64,
     completes_at_ms: f64,
 }
@@ -30,8 +31,9 @@ struct ThroughputSimulation {
     now_ms: f64,
     limit: ConcurrencyLimit,
     store: SimulatedStore,
-    /// When each waiting call was offered.
-    waiting: VecDeque<f64>,
+    /// The calls that wait in the gateway, and the window that it was last told.
+    waiting: usize,
+    window: usize,
 }
 
 impl ThroughputSimulation {
@@ -40,7 +42,7 @@ impl ThroughputSimulation {
         let calls = VecDeque::new();
         let store = SimulatedStore { items_per_ms, latency_min, idle_at_ms: 0.0, calls };
         let limit = ConcurrencyLimit::new(LATENCY_TARGET, start);
-        Self { start, now_ms: 0.0, limit, store, waiting: VecDeque::new() }
+        Self { start, now_ms: 0.0, limit, store, waiting: 0, window: STORE_ITEMS_INITIAL }
     }
 
     fn instant_at(&self, ms: f64) -> Instant {
@@ -48,7 +50,7 @@ impl ThroughputSimulation {
     }
 
     /// Offers `items_per_ms` items in each of `ms` milliseconds. Returns how many items completed,
-    /// and the longest time from the offer of a call to its completion.
+    /// and the longest time that a call spent at the store.
     fn offer(&mut self, ms: usize, items_per_ms: f64) -> (usize, Duration) {
         let (mut completed_items, mut latency_max) = (0, Duration::ZERO);
         let mut items_to_offer = 0.0;
@@ -60,31 +62,28 @@ impl ThroughputSimulation {
                 let started_at = self.instant_at(call.started_at_ms);
                 self.limit.complete(CALL_ITEMS, started_at, false, completed_at);
                 completed_items += CALL_ITEMS;
-                latency_max = latency_max.max(completed_at - self.instant_at(call.offered_at_ms));
-                while !self.waiting.is_empty() && self.limit.start_waiting(CALL_ITEMS) {
-                    let offered_at_ms = self.waiting.pop_front().unwrap();
-                    self.start_call(offered_at_ms);
-                }
+                latency_max = latency_max.max(completed_at - started_at);
+                self.window = self.limit.stream_window(self.limit.in_flight());
             }
             items_to_offer += items_per_ms;
             while items_to_offer >= CALL_ITEMS as f64 {
                 items_to_offer -= CALL_ITEMS as f64;
-                match self.limit.admit(CALL_ITEMS) {
-                    CallAdmission::Start => self.start_call(self.now_ms),
-                    CallAdmission::Wait => self.waiting.push_back(self.now_ms),
-                    CallAdmission::Refuse => {}
-                }
+                self.waiting = (self.waiting + 1).min(WAITING_CALLS_MAX);
+            }
+            while self.waiting > 0 && self.limit.in_flight() < self.window {
+                self.waiting -= 1;
+                self.start_call();
             }
         }
         (completed_items, latency_max)
     }
 
-    fn start_call(&mut self, offered_at_ms: f64) {
+    fn start_call(&mut self) {
+        self.limit.start(CALL_ITEMS);
         let begins_at_ms = self.store.idle_at_ms.max(self.now_ms);
         self.store.idle_at_ms = begins_at_ms + CALL_ITEMS as f64 / self.store.items_per_ms;
         let earliest_ms = self.now_ms + self.store.latency_min.as_secs_f64() * 1_000.0;
         self.store.calls.push_back(SimulatedCall {
-            offered_at_ms,
             started_at_ms: self.now_ms,
             completes_at_ms: self.store.idle_at_ms.max(earliest_ms),
         });
@@ -103,9 +102,7 @@ proptest! {
         let mut simulation = ThroughputSimulation::new(items_per_ms, latency_min);
         simulation.offer(5_000, 2.0 * items_per_ms);
         let (completed, latency_max) = simulation.offer(10_000, 2.0 * items_per_ms);
-        // An item waits for at most four times the target. After that, it spends some more time at
-        // the store.
-        prop_assert!(latency_max < 8 * LATENCY_TARGET, "{latency_max:?}");
+        prop_assert!(latency_max < 2 * LATENCY_TARGET, "{latency_max:?}");
         let used_capacity = completed as f64 / (items_per_ms * 10_000.0);
         prop_assert!(used_capacity > 0.85, "{used_capacity}");
     }
@@ -132,27 +129,15 @@ proptest! {
     ) {
         let mut now = Instant::now();
         let mut limit = ConcurrencyLimit::new(LATENCY_TARGET, now);
-        let (mut in_flight, mut waiting) = (Vec::new(), VecDeque::new());
+        let mut in_flight = Vec::new();
         for (items, ms, is_overloaded) in calls {
-            let was_idle = limit.in_flight() == 0;
-            let admission = limit.admit(items);
-            prop_assert!(admission == CallAdmission::Start || !was_idle, "one call always starts");
-            match admission {
-                CallAdmission::Start => in_flight.push((items, now)),
-                CallAdmission::Wait => waiting.push_back(items),
-                CallAdmission::Refuse => {}
-            }
+            limit.start(items);
+            in_flight.push((items, now));
             now += Duration::from_millis(ms);
             if ms % 3 == 0 && let Some((items, started_at)) = in_flight.pop() {
                 limit.complete(items, started_at, is_overloaded, now);
-                while waiting.front().is_some_and(|items| limit.start_waiting(*items)) {
-                    in_flight.push((waiting.pop_front().unwrap(), now));
-                }
-                prop_assert!(
-                    !in_flight.is_empty() || waiting.is_empty(),
-                    "a call waits although none is in flight"
-                );
             }
+            prop_assert!(limit.stream_window(0) > 0);
             prop_assert!((STORE_ITEMS_MIN..=STORE_ITEMS_MAX).contains(&limit.limit()));
             let items_in_flight = in_flight.iter().map(|(items, _)| items).sum::<usize>();
             prop_assert_eq!(limit.in_flight(), items_in_flight);
@@ -171,23 +156,24 @@ fn an_unused_limit_does_not_grow() {
 fn a_refusal_by_the_store_halves_the_limit() {
     let start = Instant::now();
     let mut limit = ConcurrencyLimit::new(LATENCY_TARGET, start);
-    assert_eq!(limit.admit(10), CallAdmission::Start);
+    limit.start(10);
     limit.complete(10, start, true, start + LIMIT_ADJUST_INTERVAL);
     assert_eq!(limit.limit(), STORE_ITEMS_INITIAL / 2);
 }
 
 #[test]
-fn streams_that_keep_to_their_windows_get_equal_shares_and_are_not_refused() {
+fn streams_that_keep_to_their_windows_get_equal_shares() {
     let mut limit = ConcurrencyLimit::new(Duration::from_millis(100), Instant::now());
-    assert!(limit.stream_window(0, 1_000) > limit.limit(), "idle streams leave room");
+    limit.streams = 4;
+    assert_eq!(limit.stream_window(0), limit.limit() / 2, "idle streams leave room");
     let mut unanswered = [0; 4];
     for stream in (0..4).cycle().take(1_000) {
-        if unanswered[stream] < limit.stream_window(unanswered[stream], 4) {
-            assert_ne!(limit.admit(256), CallAdmission::Refuse);
-            unanswered[stream] += 256;
+        if unanswered[stream] < limit.stream_window(unanswered[stream]) {
+            limit.start(64);
+            unanswered[stream] += 64;
         }
     }
-    assert_eq!(unanswered, [768; 4]);
+    assert_eq!(unanswered, [STORE_ITEMS_INITIAL / 4; 4]);
 }
 
 #[test]
@@ -197,7 +183,7 @@ fn the_distance_of_a_cell_is_not_overload_but_a_queue_there_is() {
     let mut run = |latency, calls| {
         for _ in 0..calls {
             let (items, started_at) = (limit.limit(), now);
-            assert_eq!(limit.admit(items), CallAdmission::Start);
+            limit.start(items);
             now += latency;
             limit.record_round_trip(started_at, now);
             limit.complete(items, started_at, false, now);
@@ -211,12 +197,10 @@ fn the_distance_of_a_cell_is_not_overload_but_a_queue_there_is() {
 }
 
 #[test]
-fn sends_within_an_earlier_window_are_not_refused_when_the_limit_shrinks() {
+fn the_window_of_a_full_stream_shrinks_with_the_limit() {
     let start = Instant::now();
     let mut limit = ConcurrencyLimit::new(LATENCY_TARGET, start);
-    let window = limit.stream_window(0, 1);
-    assert_eq!(limit.admit(10), CallAdmission::Start);
+    assert!(limit.start(STORE_ITEMS_INITIAL));
     limit.complete(10, start, false, start + 3 * LATENCY_TARGET);
-    assert_eq!(limit.limit(), STORE_ITEMS_INITIAL / 2);
-    assert!((0..window).all(|_| limit.admit(1) != CallAdmission::Refuse));
+    assert_eq!(limit.stream_window(limit.in_flight()), STORE_ITEMS_INITIAL / 2);
 }

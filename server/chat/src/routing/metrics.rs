@@ -15,8 +15,8 @@ pub(crate) struct RoutingMetrics {
     pub(super) store_items_limit: Gauge,
     /// Number of items in flight to the store.
     pub(super) store_items: Gauge,
-    /// Items that were refused at once, because too many were waiting for the store.
-    pub(super) refused_by_limit: Counter,
+    /// Items that have reached the concurrency limit.
+    pub(super) at_limit: Counter,
 }
 
 impl RoutingMetrics {
@@ -27,7 +27,7 @@ impl RoutingMetrics {
         describe_counter!("switchboard_chat_items_total", "Messages and receipts, by outcome.");
         describe_counter!(
             "switchboard_chat_held_back_total",
-            "Items refused because too many were waiting for the store."
+            "Items that reached the limit at the store. Further ones wait in their gateways."
         );
         Self {
             sends: ItemCounters::new("send"),
@@ -35,7 +35,7 @@ impl RoutingMetrics {
             streams: gauge!("switchboard_chat_route_streams"),
             store_items_limit: gauge!("switchboard_chat_store_items_limit"),
             store_items: gauge!("switchboard_chat_store_items"),
-            refused_by_limit: counter!("switchboard_chat_held_back_total"),
+            at_limit: counter!("switchboard_chat_held_back_total"),
         }
     }
 

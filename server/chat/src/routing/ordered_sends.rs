@@ -16,10 +16,12 @@
 //! - A failed key is removed as soon as a request shows that the gateway has read its last failure.
 //!   This is safe, because all later requests have at least the same `failures_seen`.
 
-use std::collections::{BTreeMap, VecDeque, hash_map::Entry};
+use std::{
+    collections::{BTreeMap, VecDeque, hash_map::Entry},
+    hash::BuildHasher as _,
+};
 
-use bytes::Bytes;
-use foldhash::HashMap;
+use foldhash::{HashMap, quality::RandomState};
 use switchboard_api::v1::{
     ConnectionRef, DeviceRef, ItemStatus, enqueue_request, message::Kind, route_request::Send,
     route_response::Result as SendAnswer,
@@ -30,19 +32,22 @@ use crate::limits::{CALL_BYTES_MAX, FAILED_KEYS_MAX, KEY_BATCH_BYTES_MAX, KEY_BA
 
 /// Messages with the same key are stored in the order in which they were sent.
 ///
-/// The key does not contain the recipient device, because a message to one device and a message to
-/// all devices of the user can reach the same mailbox.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-struct OrderingKey {
-    from_user: Bytes,
-    from_device: u32,
-    to_user: Bytes,
-}
+/// The key is a hash of the sending device and the recipient. If two pairs have the same hash, they
+/// only share their order. The key does not contain the recipient device, because a message to one
+/// device and a message to all devices of the user can reach the same mailbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct OrderingKey(u64);
 
 impl OrderingKey {
-    fn new(from: &DeviceRef, to: &DeviceRef) -> Self {
-        Self { from_user: from.user.clone(), from_device: from.device, to_user: to.user.clone() }
+    fn new(hasher: &RandomState, send: &Send) -> Self {
+        let from_device = send.from.as_ref().map(|from| from.device);
+        Self(hasher.hash_one((user_of(&send.from), from_device, user_of(&send.to))))
     }
+}
+
+/// Validation has refused the messages without a sender or a recipient.
+fn user_of(device: &Option<DeviceRef>) -> &[u8] {
+    device.as_ref().map_or(&[], |device| &device.user)
 }
 
 /// A message that is not answered yet.
@@ -59,12 +64,9 @@ pub(super) struct QueuedSend {
 }
 
 impl QueuedSend {
-    /// Returns `None` if the sender or the recipient is missing. Validation has already refused
-    /// such messages.
-    fn new(send: Send) -> Option<Self> {
-        let key = OrderingKey::new(send.from.as_ref()?, send.to.as_ref()?);
+    fn new(key: OrderingKey, send: Send) -> Self {
         let item = enqueue_request::Item {
-            is_from_user: send.from.as_ref()?.user != switchboard_api::SYSTEM_USER,
+            is_from_user: user_of(&send.from) != switchboard_api::SYSTEM_USER,
             to: send.to,
             message_id: send.message_id,
             from: send.from,
@@ -74,15 +76,15 @@ impl QueuedSend {
             device_list_version: send.device_list_version,
         };
         let Send { id, to_own_devices, receipt_to, .. } = send;
-        Some(Self { id, key, item, to_own_devices, receipt_to })
+        Self { id, key, item, to_own_devices, receipt_to }
     }
 
     pub(super) fn sender(&self) -> &[u8] {
-        &self.key.from_user
+        user_of(&self.item.from)
     }
 
     pub(super) fn recipient(&self) -> &[u8] {
-        &self.key.to_user
+        user_of(&self.item.to)
     }
 }
 
@@ -109,6 +111,7 @@ struct BatchInFlight {
 /// The unanswered messages of one stream.
 #[derive(Debug, Default)]
 pub(super) struct OrderedSends {
+    hasher: RandomState,
     batches: HashMap<OrderingKey, BatchInFlight>,
     /// The number of the latest request.
     request: u64,
@@ -156,20 +159,20 @@ impl OrderedSends {
         let mut call: Vec<QueuedSend> = Vec::with_capacity(sends.len());
         self.request += 1;
         for send in sends {
-            let Some(send) = QueuedSend::new(send) else { continue };
-            if self.last_failures.contains_key(&send.key) {
-                self.fail(send.id, &send.key, ItemStatus::Unavailable, &mut actions.answers);
+            let key = OrderingKey::new(&self.hasher, &send);
+            if self.last_failures.contains_key(&key) {
+                self.fail(send.id, key, ItemStatus::Unavailable, &mut actions.answers);
                 continue;
             }
             self.items += 1;
-            self.bytes += send.item.body.len();
+            self.bytes += send.body.len();
             let start = || BatchInFlight { request: self.request, ..BatchInFlight::default() };
-            let batch = self.batches.entry(send.key.clone()).or_insert_with(start);
+            let batch = self.batches.entry(key).or_insert_with(start);
             if batch.request == self.request {
                 batch.unanswered += 1;
-                call.push(send);
+                call.push(QueuedSend::new(key, send));
             } else {
-                batch.waiting.push_back(send);
+                batch.waiting.push_back(QueuedSend::new(key, send));
             }
         }
         if !call.is_empty() {
@@ -182,18 +185,19 @@ impl OrderedSends {
     /// of each of its keys.
     pub(super) fn complete(
         &mut self,
-        call: Vec<QueuedSend>,
+        call: &[QueuedSend],
         outcomes: &[ItemOutcome],
     ) -> SendActions {
         let mut actions = SendActions::default();
-        for (index, send) in call.into_iter().enumerate() {
+        actions.answers.reserve(call.len());
+        for (index, send) in call.iter().enumerate() {
             let ItemOutcome { status, at_ms } =
                 outcomes.get(index).copied().unwrap_or(ItemOutcome::MISSING);
             self.items -= 1;
             self.bytes -= send.item.body.len();
             let has_failed = is_retryable(status);
             if has_failed {
-                self.fail(send.id, &send.key, status, &mut actions.answers);
+                self.fail(send.id, send.key, status, &mut actions.answers);
             } else {
                 let (id, status) = (send.id, status.into());
                 actions.answers.push(SendAnswer { id, status, at_ms, retry_after_ms: 0 });
@@ -213,7 +217,7 @@ impl OrderedSends {
             for send in batch.waiting {
                 self.items -= 1;
                 self.bytes -= send.item.body.len();
-                self.fail(send.id, &key, ItemStatus::Unavailable, &mut actions.answers);
+                self.fail(send.id, key, ItemStatus::Unavailable, &mut actions.answers);
             }
         }
         actions
@@ -222,15 +226,15 @@ impl OrderedSends {
     fn fail(
         &mut self,
         id: u64,
-        key: &OrderingKey,
+        key: OrderingKey,
         status: ItemStatus,
         answers: &mut Vec<SendAnswer>,
     ) {
         self.failures += 1;
-        if let Some(previous) = self.last_failures.insert(key.clone(), self.failures) {
+        if let Some(previous) = self.last_failures.insert(key, self.failures) {
             self.failed_keys.remove(&previous);
         }
-        self.failed_keys.insert(self.failures, key.clone());
+        self.failed_keys.insert(self.failures, key);
         answers.push(SendAnswer { id, status: status.into(), at_ms: 0, retry_after_ms: 0 });
     }
 }

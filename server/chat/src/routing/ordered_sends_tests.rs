@@ -1,6 +1,7 @@
 //! Tests the order of messages under all kinds of failures. The store and the gateway are
 //! simulated. The gateway sends failed messages again.
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
@@ -36,7 +37,7 @@ fn one_batch_of_a_key_is_at_the_store_and_other_keys_do_not_wait() {
     assert_eq!(call_ids(&first), [[1, 2, 3]]);
     assert!(call_ids(&sends.accept(vec![new_send(4, 1, 9)], 0)).is_empty());
     assert_eq!(call_ids(&sends.accept(vec![new_send(5, 3, 9), new_send(6, 1, 9)], 0)), [[5]]);
-    let actions = sends.complete(first.calls.remove(0), &[OK, OK, OK]);
+    let actions = sends.complete(&first.calls.remove(0), &[OK, OK, OK]);
     assert_eq!(call_ids(&actions), [[4, 6]]);
     assert_eq!(actions.answers[0].at_ms, 5);
     assert_eq!(sends.items(), 3);
@@ -47,7 +48,7 @@ fn a_permanent_refusal_does_not_delay_later_messages() {
     let mut sends = OrderedSends::default();
     let mut first = sends.accept(vec![new_send(1, 1, 9)], 0);
     sends.accept(vec![new_send(2, 1, 9)], 0);
-    let actions = sends.complete(first.calls.remove(0), &[MAILBOX_FULL]);
+    let actions = sends.complete(&first.calls.remove(0), &[MAILBOX_FULL]);
     assert_eq!(answer_statuses(&actions), [(1, ItemStatus::MailboxFull)]);
     assert_eq!(call_ids(&actions), [[2]]);
     assert_eq!(sends.failures(), 0);
@@ -58,7 +59,7 @@ fn messages_sent_before_the_gateway_has_read_a_failure_fail_too() {
     let mut sends = OrderedSends::default();
     let mut first = sends.accept(vec![new_send(1, 1, 9)], 0);
     sends.accept(vec![new_send(2, 1, 9)], 0);
-    let actions = sends.complete(first.calls.remove(0), &[UNAVAILABLE]);
+    let actions = sends.complete(&first.calls.remove(0), &[UNAVAILABLE]);
     assert_eq!(
         answer_statuses(&actions),
         [(1, ItemStatus::Unavailable), (2, ItemStatus::Unavailable)]
@@ -94,7 +95,7 @@ fn many_waiting_messages_are_stored_in_bounded_batches() {
             next_id += 1;
         }
         let outcomes = vec![OK; call.len()];
-        actions = sends.complete(call, &outcomes);
+        actions = sends.complete(&call, &outcomes);
     }
     assert_eq!(next_id, count + 1);
     assert_eq!((sends.items(), sends.bytes(), sends.batches.len()), (0, 0, 0));
@@ -214,7 +215,7 @@ impl RoutingSimulation {
             }
             outcomes.push(if index < accepted { OK } else { UNAVAILABLE });
         }
-        let actions = self.sends.complete(call, &outcomes);
+        let actions = self.sends.complete(&call, &outcomes);
         self.perform(actions);
     }
 

@@ -14,7 +14,10 @@ use futures::StreamExt as _;
 use switchboard_api::{
     SYSTEM_USER,
     limits::ROUTE_ITEMS_MAX,
-    v1::{ItemStatus, RouteRequest, RouteResponse, route_response::Result as SendAnswer},
+    v1::{
+        ItemStatus, RouteRequest, RouteResponse, StoredMessage,
+        route_response::Result as SendAnswer,
+    },
     validate::{self, ValidationError},
 };
 use switchboard_sdk::Lane;
@@ -33,7 +36,10 @@ use super::{
     retry_after::{RetryAfter, SPREAD_MAX},
     router::Router,
 };
-use crate::limits::{STREAM_BYTES_MAX, STREAM_ITEMS_MAX};
+use crate::{
+    delivery::StoredItem,
+    limits::{STREAM_BYTES_MAX, STREAM_ITEMS_MAX},
+};
 
 /// A call with the outcomes of its items.
 enum AnsweredCall {
@@ -50,7 +56,7 @@ pub(super) async fn run(
 ) -> Result<(), Status> {
     // The channel needs no bound of its own, because the number of unanswered items is limited.
     let (completed, mut completed_calls) = mpsc::unbounded_channel();
-    router.queues.get(Lane::HOME).lock().streams += 1;
+    router.limits.get(Lane::HOME).lock().streams += 1;
     let mut stream = RouteStream {
         lane: Lane::HOME,
         router: router.clone(),
@@ -119,7 +125,7 @@ struct RouteStream {
 
 impl Drop for RouteStream {
     fn drop(&mut self) {
-        self.router.queues.get(self.lane).lock().streams -= 1;
+        self.router.limits.get(self.lane).lock().streams -= 1;
     }
 }
 
@@ -131,16 +137,15 @@ impl RouteStream {
         let copy_to = send.filter(|it| it.to_own_devices).and_then(|it| it.from.as_ref());
         let lane = self.router.store.lane_of_message(&to.user, copy_to.map(|it| &it.user[..]));
         if lane != self.lane {
-            self.router.queues.get(self.lane).lock().streams -= 1;
-            self.router.queues.get(lane).lock().streams += 1;
+            self.router.limits.get(self.lane).lock().streams -= 1;
+            self.router.limits.get(lane).lock().streams += 1;
             self.lane = lane;
         }
     }
 
     fn window(&self) -> usize {
-        let queue = self.router.queues.get(self.lane);
-        let queue = queue.lock();
-        queue.limit.stream_window(self.sends.items() + self.receipts.items(), queue.streams)
+        let items = self.sends.items() + self.receipts.items();
+        self.router.limits.get(self.lane).lock().stream_window(items)
     }
 
     /// Whether there are unanswered items.
@@ -161,7 +166,7 @@ impl RouteStream {
             failures_seen,
             mut disconnected,
             connections,
-            relayed,
+            mut relayed,
             stored,
         } = request;
         for (field, count) in [
@@ -199,14 +204,9 @@ impl RouteStream {
                 Err(error) => self.refuse(receipts.id, &error),
             }
         }
-        for item in relayed.into_iter().filter(|item| validate::relayed_item(item).is_ok()) {
-            self.router.dispatcher.relay(item);
-        }
-        for (item, mut result) in stored.into_iter().filter_map(|it| it.item.zip(it.result)) {
-            // A push that names itself as its predecessor makes the gateway fetch the body.
-            result.stored.iter_mut().for_each(|stored| stored.prev_seq = stored.seq);
-            self.router.announce(&item, &result, None);
-        }
+        relayed.retain(|item| validate::relayed_item(item).is_ok());
+        self.router.dispatcher.relay_all(relayed);
+        self.announce_stored(stored);
         if let Some(notifier) = &self.router.notifier {
             disconnected.retain(|device| validate::device("disconnected", Some(device)).is_ok());
             notifier.schedule_disconnected(disconnected);
@@ -222,6 +222,19 @@ impl RouteStream {
         Ok(())
     }
 
+    /// Pushes messages that were enqueued without a chat process.
+    fn announce_stored(&self, mut stored: Vec<StoredMessage>) {
+        if stored.is_empty() {
+            return;
+        }
+        // A push that names itself as its predecessor makes the gateway fetch the body.
+        for result in stored.iter_mut().filter_map(|message| message.result.as_mut()) {
+            result.stored.iter_mut().for_each(|stored| stored.prev_seq = stored.seq);
+        }
+        let complete = stored.iter().filter_map(|it| it.item.as_ref().zip(it.result.as_ref()));
+        self.router.announce(complete.map(StoredItem::from));
+    }
+
     fn refuse(&mut self, id: u64, error: &ValidationError) {
         debug!(id, %error, "item refused");
         let status = error.status().into();
@@ -229,7 +242,11 @@ impl RouteStream {
     }
 
     fn perform(&mut self, actions: SendActions) {
-        self.answers.extend(actions.answers);
+        if self.answers.is_empty() {
+            self.answers = actions.answers;
+        } else {
+            self.answers.extend(actions.answers);
+        }
         for call in actions.calls {
             for part in self.router.store.by_node(call, QueuedSend::recipient) {
                 self.store_sends(part);
@@ -241,9 +258,11 @@ impl RouteStream {
         let items = call.iter().map(|send| send.item.clone()).collect();
         let (router, completed) = (self.router.clone(), self.completed.clone());
         self.router.enqueue(items, move |results| {
-            for (send, result) in call.iter().zip(&results) {
-                router.announce(&send.item, result, send.receipt_to);
-            }
+            router.announce(call.iter().zip(&results).map(|(send, result)| StoredItem {
+                item: &send.item,
+                result,
+                receipt_to: send.receipt_to,
+            }));
             let outcomes = ItemOutcome::from_results(&results);
             router.metrics.count_sends(&outcomes);
             router.store_own_copies(call, outcomes, move |call, outcomes| {
@@ -265,8 +284,9 @@ impl RouteStream {
     fn store_receipts(&self, call: Vec<MergedReceipt>) {
         let items = call.iter().map(|receipt| receipt.item.clone()).collect();
         let (router, completed) = (self.router.clone(), self.completed.clone());
-        self.router.enqueue_with_priority(items, move |results| {
-            router.dispatcher.push_all(call.iter().map(|receipt| &receipt.item).zip(&results));
+        self.router.enqueue(items, move |results| {
+            let stored = call.iter().map(|receipt| &receipt.item).zip(&results);
+            router.dispatcher.push_all(stored.map(StoredItem::from));
             let outcomes = ItemOutcome::from_results(&results);
             router.metrics.count_receipts(&outcomes);
             let _ = completed.send(AnsweredCall::Receipts(call, outcomes));
@@ -277,7 +297,7 @@ impl RouteStream {
         match call {
             AnsweredCall::Sends(call, outcomes) => {
                 self.update_retry_after(&outcomes);
-                let actions = self.sends.complete(call, &outcomes);
+                let actions = self.sends.complete(&call, &outcomes);
                 self.perform(actions);
             }
             AnsweredCall::Receipts(call, outcomes) => {

@@ -275,17 +275,16 @@ async fn a_cell_that_hangs_uses_up_only_its_own_concurrency_limit() {
         let (ids, from) = (request * 512..(request + 1) * 512, format!("sender-{request}"));
         stuck.send(request_with_sends(ids.map(|n| send(n, &from, &far, n)).collect())).await;
     }
-    assert_eq!(stuck.results().await[0].1, ItemStatus::Overloaded);
+    // The chat refuses this item itself, so its answer shows that the others were read.
+    stuck.send(request_with_sends(vec![send(u64::MAX, "", &far, 0)])).await;
+    let response = stuck.responses.message().await.unwrap().unwrap();
+    assert_eq!((response.results.len(), response.results[0].id), (1, u64::MAX));
     for (n, shard) in [(1, HOME_SHARD), (2, THIRD_SHARD)] {
         let mut route = RouteClient::open(address).await.unwrap();
         route.send(request_with_sends(vec![send(n, "alice", &user_in(shard, 0), n)])).await;
         let response = route.responses.message().await.unwrap().unwrap();
         assert_eq!(response.results[0].status(), ItemStatus::Ok);
-        assert_eq!(
-            response.in_flight_max,
-            3 * 1_024,
-            "the stream has the whole window of its cell"
-        );
+        assert_eq!(response.in_flight_max, 1_024, "the stream has the whole window of its cell");
     }
     store.shared.cells.heal();
     chat.shutdown().await;

@@ -19,17 +19,15 @@
 //! - The `up_to_seq` of an ack covers only messages that the device has acknowledged and that do
 //!   not wait for a receipt.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use smallvec::SmallVec;
 use switchboard_api::{
     limits::ACK_SEQS_MAX,
-    v1::{DeviceRef, ItemStatus, ack_request, message::Kind},
+    v1::{ItemStatus, ack_request, message::Kind},
 };
 
-use super::mailbox::DeliveredMessage;
+use super::{device_name::DeviceName, mailbox::DeliveredMessage};
 use crate::{
     limits::{
         ACK_BATCH_MESSAGES, ACK_WAITING_BODY_BYTES_MAX, MAILBOX_ACKS_PENDING_MAX, RETRY_MAX,
@@ -38,14 +36,47 @@ use crate::{
     seeded_backoff::SeededBackoff,
 };
 
+/// Seqs in ascending order. There are usually few, and a new one is usually the highest.
+#[derive(Debug, Default)]
+struct SeqSet(SmallVec<[u64; ACK_BATCH_MESSAGES]>);
+
+impl SeqSet {
+    fn insert(&mut self, seq: u64) {
+        if let Err(index) = self.0.binary_search(&seq) {
+            self.0.insert(index, seq);
+        }
+    }
+
+    fn insert_all(&mut self, other: &Self) {
+        other.0.iter().for_each(|seq| self.insert(*seq));
+    }
+
+    /// Returns false if the set did not have `seq`.
+    fn remove(&mut self, seq: u64) -> bool {
+        self.0.binary_search(&seq).map(|index| self.0.remove(index)).is_ok()
+    }
+
+    fn take_lowest(&mut self, count: usize) -> Self {
+        Self(self.0.drain(..count).collect())
+    }
+}
+
+impl std::ops::Deref for SeqSet {
+    type Target = [u64];
+
+    fn deref(&self) -> &[u64] {
+        &self.0
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct AckQueue {
-    device: DeviceRef,
+    device: DeviceName,
     epoch: u64,
-    awaiting_receipt: BTreeSet<u64>,
-    ready: BTreeSet<u64>,
+    awaiting_receipt: SeqSet,
+    ready: SeqSet,
     /// The id of the ack request in flight, and the seqs that it covers.
-    in_flight: Option<(u64, Vec<u64>)>,
+    in_flight: Option<(u64, SeqSet)>,
     last_ack_id: u64,
     /// Whether the store may delay the last ack.
     may_last_ack_wait: bool,
@@ -58,12 +89,12 @@ pub(crate) struct AckQueue {
 }
 
 impl AckQueue {
-    pub(crate) fn new(device: DeviceRef, epoch: u64, seed: u64) -> Self {
+    pub(crate) fn new(device: DeviceName, epoch: u64, seed: u64) -> Self {
         Self {
             device,
             epoch,
-            awaiting_receipt: BTreeSet::new(),
-            ready: BTreeSet::new(),
+            awaiting_receipt: SeqSet::default(),
+            ready: SeqSet::default(),
             in_flight: None,
             last_ack_id: 0,
             may_last_ack_wait: false,
@@ -75,7 +106,7 @@ impl AckQueue {
     }
 
     /// Recreates the empty queue of an idle connection. Ack ids continue after `last_ack_id`.
-    pub(crate) fn resume(device: DeviceRef, epoch: u64, last_ack_id: u64, seed: u64) -> Self {
+    pub(crate) fn resume(device: DeviceName, epoch: u64, last_ack_id: u64, seed: u64) -> Self {
         Self { last_ack_id, ..Self::new(device, epoch, seed) }
     }
 
@@ -88,7 +119,7 @@ impl AckQueue {
     }
 
     /// The device that owns the mailbox.
-    pub(crate) fn device(&self) -> &DeviceRef {
+    pub(crate) fn device(&self) -> &DeviceName {
         &self.device
     }
 
@@ -113,7 +144,7 @@ impl AckQueue {
         self.has_large_message |= message.body_len > ACK_WAITING_BODY_BYTES_MAX;
         let needs_receipt = message.kind != Kind::Receipt
             && !message.is_unreadable
-            && !message.is_own_copy(&self.device.user);
+            && !message.is_own_copy(self.device.user());
         let stage = if needs_receipt { &mut self.awaiting_receipt } else { &mut self.ready };
         stage.insert(message.seq);
         needs_receipt
@@ -123,7 +154,7 @@ impl AckQueue {
     /// refused permanently, or acknowledged by the sender's device.
     pub(crate) fn complete_receipts(&mut self, seqs: &[u64]) {
         for seq in seqs {
-            if self.awaiting_receipt.remove(seq) {
+            if self.awaiting_receipt.remove(*seq) {
                 self.ready.insert(*seq);
             }
         }
@@ -143,7 +174,7 @@ impl AckQueue {
         // The store may be delaying the ack in flight. An urgent ack includes its seqs, and does
         // not wait for its answer.
         if let Some((_, seqs)) = self.in_flight.take_if(|_| self.may_last_ack_wait && !may_wait) {
-            self.ready.extend(seqs);
+            self.ready.insert_all(&seqs);
         }
         if self.in_flight.is_some()
             || self.ready.is_empty()
@@ -160,17 +191,15 @@ impl AckQueue {
         self.due_at = None;
         let lowest_awaiting = self.awaiting_receipt.first().copied();
         let barrier = [lowest_unacked, lowest_awaiting].into_iter().flatten().min();
-        let below_barrier = ..barrier.unwrap_or(u64::MAX);
-        let up_to_seq = self.ready.range(below_barrier).next_back().copied().unwrap_or(0);
-        let above = up_to_seq.saturating_add(1)..;
-        let seqs: Vec<u64> = self.ready.range(above).copied().take(ACK_SEQS_MAX).collect();
-        let last = seqs.last().copied().unwrap_or(up_to_seq);
-        let remaining = self.ready.split_off(&last.saturating_add(1));
-        let covered = std::mem::replace(&mut self.ready, remaining).into_iter().collect();
+        let below_barrier = self.ready.partition_point(|seq| *seq < barrier.unwrap_or(u64::MAX));
+        let covered = self.ready.take_lowest(self.ready.len().min(below_barrier + ACK_SEQS_MAX));
+        let (below, above) = covered.split_at(below_barrier);
+        let up_to_seq = below.last().copied().unwrap_or(0);
+        let seqs = above.to_vec();
         self.last_ack_id += 1;
         self.may_last_ack_wait = may_wait && !is_retry;
         self.in_flight = Some((self.last_ack_id, covered));
-        let device = Some(self.device.clone());
+        let device = Some(self.device.to_ref());
         Some((self.last_ack_id, ack_request::Item { device, epoch: self.epoch, up_to_seq, seqs }))
     }
 
@@ -184,7 +213,7 @@ impl AckQueue {
         match status {
             ItemStatus::Fenced => return true,
             ItemStatus::Overloaded | ItemStatus::Unavailable => {
-                self.ready.extend(seqs);
+                self.ready.insert_all(&seqs);
                 self.retry_at = Some(now + self.retry_backoff.next(RETRY_MIN));
             }
             // Any other status is final: a retry would get the same status.
@@ -206,11 +235,11 @@ mod tests {
     const DELAY: Duration = Duration::from_millis(250);
 
     fn bobs_queue() -> AckQueue {
-        AckQueue::new(DeviceRef { user: "bob".into(), device: 1 }, 7, 1)
+        AckQueue::new(DeviceName::new(b"bob", 1), 7, 1)
     }
 
     fn message(seq: u64, kind: Kind, from: &'static str) -> DeliveredMessage {
-        let from = DeviceRef { user: from.into(), device: 1 };
+        let from = DeviceName::new(from.as_bytes(), 1);
         DeliveredMessage {
             seq,
             kind,

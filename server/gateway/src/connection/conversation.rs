@@ -21,9 +21,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message as _;
 use switchboard_api::{
-    device::v1::{
-        self as device, client_frame, error::Code, redirect::Reason, server_frame::Frame,
-    },
+    device::v1::{self as device, error::Code, redirect::Reason, server_frame::Frame},
     own_copy,
     v1::{ConnectionRef, DeviceRef, ItemStatus, Message, ack_request, message::Kind},
 };
@@ -32,25 +30,30 @@ use super::{
     ack_queue::AckQueue,
     chat_reply::ChatReply,
     close_reason::CloseReason,
-    delivery::{Delivery, DeliveryAction, IdleDelivery},
-    direct_receipts::{AnswerAddress, OutgoingReceipt, ReceivedDirectReceipts, SentDirectReceipts},
+    delivery::{Delivery, DeliveryAction, DeliveryActions, IdleDelivery},
+    device_name::DeviceName,
+    direct_receipts::{
+        AnswerAddress, DirectReceipt, OutgoingReceipt, ReceiptAnswer, ReceivedDirectReceipts,
+        SentDirectReceipts,
+    },
     mailbox::{ClaimedSession, FetchedPage, PageRequest},
     outbound_lanes::OutboundLanes,
+    plain_frame::PlainFrame,
     receipt_queue::ReceiptBatch,
-    send_queue::SendReply,
+    send_queue::{SendBatch, SendReplies, SendReply},
 };
 use crate::limits::FENCED_WAIT;
 
-/// What a conversation reacts to.
+pub(crate) use self::device_frames::ChargedFrame;
+
+/// What a conversation reacts to, besides the frames of its device.
 #[derive(Debug)]
 pub(crate) enum ConversationInput {
-    /// A frame of the device, after its Hello.
-    Frame(client_frame::Frame),
     /// A chat pushed a message for the current session. `receipt_to` is the sender's connection, if it
     /// accepts a direct receipt.
-    Push { message: Message, receipt_to: Option<ConnectionRef> },
+    Push { message: Box<Message>, receipt_to: Option<ConnectionRef> },
     /// Another connection has sent a direct receipt for the device.
-    DirectReceipt { receipt: device::Receipt, answer_to: AnswerAddress },
+    DirectReceipt { receipt: Box<DirectReceipt>, answer_to: AnswerAddress },
     /// The direct receipt of this message was acknowledged by the sender's device, or refused.
     DirectReceiptAnswered { message_seq: u64, is_acknowledged: bool },
     /// The mailbox is known to extend at least to this seq.
@@ -62,7 +65,7 @@ pub(crate) enum ConversationInput {
     /// The store answered an ack.
     AckCompleted { id: u64, status: ItemStatus },
     /// A frame for the device that does not concern messages, such as the answer to a `KeyRequest`.
-    FrameForDevice(Frame),
+    FrameForDevice(Box<Frame>),
 }
 
 /// What the caller of a conversation has to do.
@@ -73,18 +76,42 @@ pub(crate) enum ConversationAction {
     /// Fetch a page of the mailbox from the store.
     Fetch(PageRequest),
     /// Acknowledge messages at the store. With `may_wait`, the store may delay their removal.
-    Ack { id: u64, item: ack_request::Item, may_wait: bool },
-    /// Pass sends to a chat as one batch. All are for the same user, and their order must not
-    /// change.
-    RouteSends(Vec<(u64, device::Send)>),
+    Ack {
+        id: u64,
+        item: ack_request::Item,
+        may_wait: bool,
+    },
+    /// Pass sends to a chat.
+    RouteSends(SendBatch),
     /// Pass receipts to a chat.
-    RouteReceipts { id: u64, batch: ReceiptBatch },
+    RouteReceipts {
+        id: u64,
+        batch: ReceiptBatch,
+    },
     /// Pass a receipt to the connection of the message's sender.
     SendDirectReceipt(OutgoingReceipt),
-    /// Tell the connection that has sent a direct receipt whether the device has acknowledged it.
-    AnswerDirectReceipt { answer_to: AnswerAddress, is_acknowledged: bool },
+    AnswerDirectReceipt(ReceiptAnswer),
     /// Close the connection.
     Close(CloseReason),
+}
+
+/// Takes the actions of a conversation as they arise, so that they pass through no list.
+pub(crate) trait ActionSink {
+    fn push(&mut self, action: ConversationAction);
+
+    /// Like [`ConversationAction::Write`].
+    fn write_plain(&mut self, frame: PlainFrame<'_>);
+}
+
+#[cfg(any(test, feature = "fuzzing"))]
+impl ActionSink for Vec<ConversationAction> {
+    fn push(&mut self, action: ConversationAction) {
+        Vec::push(self, action);
+    }
+
+    fn write_plain(&mut self, frame: PlainFrame<'_>) {
+        Vec::push(self, ConversationAction::Write(frame.decode()));
+    }
 }
 
 /// What a conversation needs to know about its surroundings at each call.
@@ -124,10 +151,10 @@ pub(crate) struct DeviceConversation {
 }
 
 impl DeviceConversation {
-    pub(crate) fn new(device: DeviceRef, session: ClaimedSession, window: u32, seed: u64) -> Self {
+    pub(crate) fn new(device: &DeviceRef, session: ClaimedSession, window: u32, seed: u64) -> Self {
         Self {
             delivery: Delivery::new(session, window, seed),
-            acks: AckQueue::new(device, session.epoch, seed),
+            acks: AckQueue::new(DeviceName::from(device), session.epoch, seed),
             sent_receipts: SentDirectReceipts::default(),
             received_receipts: ReceivedDirectReceipts::new(seed),
             lanes: OutboundLanes::new(seed),
@@ -152,7 +179,7 @@ impl DeviceConversation {
         })
     }
 
-    pub(crate) fn resume(idle: IdleConversation, device: DeviceRef, seed: u64) -> Self {
+    pub(crate) fn resume(idle: IdleConversation, device: DeviceName, seed: u64) -> Self {
         Self {
             acks: AckQueue::resume(device, idle.delivery.epoch, idle.last_ack_id, seed),
             delivery: Delivery::resume(idle.delivery, seed),
@@ -176,7 +203,7 @@ impl DeviceConversation {
 
     /// Whether a message was stored during this session but has not reached the device.
     pub(crate) fn has_missed_messages(&self) -> bool {
-        self.delivery.has_missed_messages(&self.acks.device().user)
+        self.delivery.has_missed_messages(self.acks.device().user())
     }
 
     /// Stops deliveries and sends, because the connection has closed. Pending receipts and
@@ -191,27 +218,21 @@ impl DeviceConversation {
         self.acks.is_empty() || self.fenced_close_at.is_some()
     }
 
-    /// Handles an input. `rate_limit_pause` returns how long the device has to wait if it has
-    /// exceeded its send rate limit.
     pub(crate) fn handle(
         &mut self,
         input: ConversationInput,
-        rate_limit_pause: &mut dyn FnMut() -> Option<Duration>,
         context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
         self.set_capacity(context);
         let now = context.now;
-        let mut delivery_actions = Vec::new();
+        let mut delivery_actions = DeliveryActions::new();
         match input {
-            ConversationInput::Frame(frame) => {
-                self.handle_frame(frame, rate_limit_pause, context, &mut delivery_actions, actions);
-            }
             ConversationInput::Push { message, receipt_to } => {
                 self.delivery.handle_push(message, receipt_to, now, &mut delivery_actions);
             }
             ConversationInput::DirectReceipt { receipt, answer_to } => {
-                actions.push(self.write_direct_receipt(receipt, answer_to, context));
+                self.write_direct_receipt(&receipt, answer_to, context, actions);
             }
             ConversationInput::DirectReceiptAnswered { message_seq, is_acknowledged } => {
                 self.handle_direct_receipt_answer(message_seq, is_acknowledged);
@@ -227,7 +248,7 @@ impl DeviceConversation {
                 self.handle_chat_reply(id, reply, now, actions);
             }
             ConversationInput::FrameForDevice(frame) => {
-                actions.push(ConversationAction::Write(frame));
+                actions.push(ConversationAction::Write(*frame));
             }
             ConversationInput::AckCompleted { id, status } => {
                 if self.acks.handle_status(id, status, now) {
@@ -235,22 +256,18 @@ impl DeviceConversation {
                 }
             }
         }
-        self.execute(delivery_actions, context, actions);
+        self.execute(&mut delivery_actions, context, actions);
     }
 
-    /// Appends the actions that are due to `actions`. Must be called after handling inputs, and at
+    /// Passes the actions that are due to `actions`. Must be called after handling inputs, and at
     /// [`DeviceConversation::wake_at`].
-    pub(crate) fn poll(
-        &mut self,
-        context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
-    ) {
+    pub(crate) fn poll(&mut self, context: ConversationContext, actions: &mut impl ActionSink) {
         let now = context.now;
         if !self.is_closed {
             self.set_capacity(context);
-            let mut delivery_actions = Vec::new();
+            let mut delivery_actions = DeliveryActions::new();
             self.delivery.poll(now, &mut delivery_actions);
-            self.execute(delivery_actions, context, actions);
+            self.execute(&mut delivery_actions, context, actions);
         }
         self.poll_direct_receipts(context, actions);
         self.poll_lanes(now, actions);
@@ -297,22 +314,22 @@ impl DeviceConversation {
 
     fn execute(
         &mut self,
-        delivery_actions: Vec<DeliveryAction>,
+        delivery_actions: &mut DeliveryActions,
         context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
-        for action in delivery_actions {
+        for action in delivery_actions.drain(..) {
             match action {
-                DeliveryAction::Deliver(message) => self.deliver(message, context, actions),
+                DeliveryAction::Deliver(mut message) => {
+                    self.deliver(&mut message, context, actions)
+                }
                 DeliveryAction::Fetch(request) => actions.push(ConversationAction::Fetch(request)),
                 DeliveryAction::BacklogDelivered => {
                     let frame = Frame::Drained(device::Drained {});
                     actions.push(ConversationAction::Write(frame));
                 }
-                DeliveryAction::Acknowledged(messages) => {
-                    for message in messages {
-                        self.handle_acknowledged_message(message, context, actions);
-                    }
+                DeliveryAction::Acknowledged(message) => {
+                    self.handle_acknowledged_message(message, context, actions);
                 }
             }
         }
@@ -320,19 +337,38 @@ impl DeviceConversation {
 
     fn deliver(
         &mut self,
-        message: Message,
+        message: &mut Message,
         context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
-        let device = self.acks.device();
-        // Copies are for the user's other devices, not for the device that sent the message.
-        if is_own_copy(&message, device) && message.from.as_ref() == Some(device) {
-            self.skip(message.seq, context, actions);
-            return;
+        if message.kind() != Kind::Content {
+            return self.deliver_stored_receipt(message, context, actions);
         }
+        let device = self.acks.device();
+        let own_sender = message.from.as_ref().filter(|from| from.user == device.user());
+        let original_id = own_sender.and_then(|_| own_copy::original(&message.message_id));
+        if let Some(original_id) = original_id {
+            // Copies are for the user's other devices, not for the device that sent the message.
+            if own_sender.is_some_and(|from| from.device == device.device) {
+                return self.skip(message.seq, context, actions);
+            }
+            message.message_id = Bytes::copy_from_slice(&original_id);
+        }
+        actions.write_plain(PlainFrame::Deliver { message, own_copy: original_id.is_some() });
+    }
+
+    fn deliver_stored_receipt(
+        &mut self,
+        message: &mut Message,
+        context: ConversationContext,
+        actions: &mut impl ActionSink,
+    ) {
         let seq = message.seq;
-        match message_frame(message, device) {
-            Ok(frame) => actions.push(ConversationAction::Write(frame)),
+        match device::Receipt::decode(std::mem::take(&mut message.body)) {
+            Ok(receipt) => {
+                let frame = Frame::Receipt(device::Receipt { seq, ..receipt });
+                actions.push(ConversationAction::Write(frame));
+            }
             Err(error) => {
                 tracing::error!(seq, %error, "dropped a receipt that cannot be decoded");
                 self.skip(seq, context, actions);
@@ -341,49 +377,26 @@ impl DeviceConversation {
     }
 
     /// Acknowledges a message without delivering it to the device.
-    fn skip(
-        &mut self,
-        seq: u64,
-        context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
-    ) {
-        let mut delivery_actions = Vec::new();
+    fn skip(&mut self, seq: u64, context: ConversationContext, actions: &mut impl ActionSink) {
+        let mut delivery_actions = DeliveryActions::new();
         self.delivery.handle_ack(0, &[seq], context.now, &mut delivery_actions);
-        self.execute(delivery_actions, context, actions);
+        self.execute(&mut delivery_actions, context, actions);
     }
 }
 
-/// Whether `message` is a copy of a message that a device of the same user has sent.
-fn is_own_copy(message: &Message, device: &DeviceRef) -> bool {
-    message.kind() == Kind::Content
-        && message.from.as_ref().is_some_and(|from| from.user == device.user)
-        && own_copy::original(&message.message_id).is_some()
-}
-
-/// Builds the frame that delivers a message or a receipt to `device`.
-fn message_frame(mut message: Message, device: &DeviceRef) -> Result<Frame, prost::DecodeError> {
-    if message.kind() == Kind::Content {
-        let own_copy = is_own_copy(&message, device);
-        if own_copy && let Some(original) = own_copy::original(&message.message_id) {
-            message.message_id = Bytes::copy_from_slice(&original);
-        }
-        return Ok(Frame::Deliver(device::Deliver { message: Some(message), own_copy }));
-    }
-    let receipt = device::Receipt::decode(message.body)?;
-    Ok(Frame::Receipt(device::Receipt { seq: message.seq, ..receipt }))
-}
-
-fn reply_action(reply: SendReply) -> ConversationAction {
-    match reply {
-        SendReply::Accepted { message_id, at_ms, duplicate } => {
-            let accepted = device::Accepted { message_id, at_ms, duplicate };
-            ConversationAction::Write(Frame::Accepted(accepted))
-        }
-        SendReply::Error(error) => ConversationAction::Write(Frame::Error(error)),
-        SendReply::Close(code) => {
-            let message = "the order of messages cannot be kept on this connection; connect again";
-            let reason = CloseReason::error(code, message, Duration::from_secs(1));
-            ConversationAction::Close(reason)
+fn write_replies(replies: &mut SendReplies, actions: &mut impl ActionSink) {
+    for reply in replies.drain(..) {
+        match reply {
+            SendReply::Accepted { ref message_id, at_ms, duplicate } => {
+                actions.write_plain(PlainFrame::Accepted { message_id, at_ms, duplicate });
+            }
+            SendReply::Error(error) => actions.push(ConversationAction::Write(Frame::Error(error))),
+            SendReply::Close(code) => {
+                let message =
+                    "the order of messages cannot be kept on this connection; connect again";
+                let reason = CloseReason::error(code, message, Duration::from_secs(1));
+                actions.push(ConversationAction::Close(reason));
+            }
         }
     }
 }

@@ -28,6 +28,7 @@ mod tests;
 
 use std::{collections::VecDeque, time::Instant};
 
+use smallvec::SmallVec;
 use switchboard_api::silent_message::is_silent;
 use switchboard_api::v1::{ConnectionRef, Message, message::Kind};
 
@@ -45,14 +46,17 @@ use crate::{
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum DeliveryAction {
     /// Write this message or receipt to the device.
-    Deliver(Message),
+    Deliver(Box<Message>),
     /// Fetch a page from the store.
     Fetch(PageRequest),
     /// Tell the device that its backlog has been delivered.
     BacklogDelivered,
-    /// The device has acknowledged these messages.
-    Acknowledged(Vec<DeliveredMessage>),
+    /// The device has acknowledged this message.
+    Acknowledged(DeliveredMessage),
 }
+
+/// Most inputs cause one action, which then needs no allocation.
+pub(crate) type DeliveryActions = SmallVec<[DeliveryAction; 1]>;
 
 /// The state of a [`Delivery`] that has nothing to deliver and awaits nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,7 +173,7 @@ impl Delivery {
             let is_new = message.seq > self.epoch;
             let is_exempt = message.is_muted
                 || message.is_own_copy(user)
-                || is_silent(&message.message_id, &message.from.user, user);
+                || is_silent(&message.message_id, message.from.user(), user);
             is_new && message.kind == Kind::Content && !is_exempt
         };
         self.known_tail > self.delivered_up_to.max(self.epoch) || self.unacked.iter().any(is_missed)
@@ -194,10 +198,10 @@ impl Delivery {
     /// Handles a message that a chat pushed for this session.
     pub(crate) fn handle_push(
         &mut self,
-        message: Message,
+        message: Box<Message>,
         receipt_to: Option<ConnectionRef>,
         now: Instant,
-        actions: &mut Vec<DeliveryAction>,
+        actions: &mut DeliveryActions,
     ) {
         self.known_tail = self.known_tail.max(message.seq);
         let is_next =
@@ -218,7 +222,7 @@ impl Delivery {
         fetch_id: u64,
         page: FetchedPage,
         now: Instant,
-        actions: &mut Vec<DeliveryAction>,
+        actions: &mut DeliveryActions,
     ) {
         let Some((request, purpose)) = self.fetch_in_flight.take_if(|(it, _)| it.id == fetch_id)
         else {
@@ -255,33 +259,30 @@ impl Delivery {
         up_to_seq: u64,
         seqs: &[u64],
         now: Instant,
-        actions: &mut Vec<DeliveryAction>,
+        actions: &mut DeliveryActions,
     ) {
-        let mut acknowledged = Vec::new();
-        while self.unacked.front().is_some_and(|message| message.seq <= up_to_seq) {
-            acknowledged.extend(self.unacked.pop_front());
+        let unacked_before = self.unacked.len();
+        while let Some(message) = self.unacked.pop_front_if(|message| message.seq <= up_to_seq) {
+            actions.push(DeliveryAction::Acknowledged(message));
         }
         for seq in seqs {
             if let Ok(index) = self.unacked.binary_search_by_key(seq, |message| message.seq) {
-                acknowledged.extend(self.unacked.remove(index));
+                actions.extend(self.unacked.remove(index).map(DeliveryAction::Acknowledged));
             }
         }
         // A device may send `u64::MAX` to acknowledge everything. This must not cover messages that
         // are stored later.
         self.early_acks.add(up_to_seq.min(self.known_tail), seqs, self.delivered_up_to);
-        if !acknowledged.is_empty() {
+        if self.unacked.len() < unacked_before {
             self.resend_backoff.reset();
             self.resend_at = None;
         }
         self.schedule_resend(now);
-        if !acknowledged.is_empty() {
-            actions.push(DeliveryAction::Acknowledged(acknowledged));
-        }
     }
 
     /// Appends the actions that are due to `actions`. Must be called after each input, and at
     /// [`Delivery::wake_at`].
-    pub(crate) fn poll(&mut self, now: Instant, actions: &mut Vec<DeliveryAction>) {
+    pub(crate) fn poll(&mut self, now: Instant, actions: &mut DeliveryActions) {
         if !self.is_backlog_delivered && self.delivered_up_to >= self.backlog_tail {
             self.is_backlog_delivered = true;
             actions.push(DeliveryAction::BacklogDelivered);
@@ -328,7 +329,7 @@ impl Delivery {
         after_seq: u64,
         messages: usize,
         purpose: FetchPurpose,
-        actions: &mut Vec<DeliveryAction>,
+        actions: &mut DeliveryActions,
     ) {
         self.last_fetch_id += 1;
         let bytes = WRITE_QUEUE_BYTES_MAX.saturating_sub(self.queued_bytes);
@@ -352,7 +353,7 @@ impl Delivery {
         page: FetchedPage,
         tail_at_fetch: u64,
         now: Instant,
-        actions: &mut Vec<DeliveryAction>,
+        actions: &mut DeliveryActions,
     ) {
         self.known_tail = self.known_tail.max(page.tail);
         let mut is_complete = !page.more;
@@ -365,7 +366,7 @@ impl Delivery {
                 is_complete = false;
                 break;
             }
-            self.deliver(message, None, now, actions);
+            self.deliver(Box::new(message), None, now, actions);
         }
         if is_complete {
             // The page reaches the end of the mailbox, so nothing up to `tail_at_fetch` or
@@ -375,12 +376,7 @@ impl Delivery {
     }
 
     /// Writes unacknowledged messages again, except those that are no longer in the mailbox.
-    fn resend(
-        &mut self,
-        request: &PageRequest,
-        page: FetchedPage,
-        actions: &mut Vec<DeliveryAction>,
-    ) {
+    fn resend(&mut self, request: &PageRequest, page: FetchedPage, actions: &mut DeliveryActions) {
         let last_seq = page.messages.last().map_or(request.after_seq, |message| message.seq);
         let page_end = if page.more { last_seq } else { u64::MAX };
         let in_mailbox: Vec<u64> = page.messages.iter().map(|message| message.seq).collect();
@@ -396,7 +392,7 @@ impl Delivery {
                 self.unacked.binary_search_by_key(&message.seq, |message| message.seq).is_ok();
             if is_unacked && self.queued_bytes < WRITE_QUEUE_BYTES_MAX {
                 self.queued_bytes += message.body.len();
-                actions.push(DeliveryAction::Deliver(message));
+                actions.push(DeliveryAction::Deliver(Box::new(message)));
             }
         }
         if self.unacked.is_empty() {
@@ -407,20 +403,17 @@ impl Delivery {
     /// Writes the next message, or skips it if the device has acknowledged it already.
     fn deliver(
         &mut self,
-        message: Message,
+        message: Box<Message>,
         receipt_to: Option<ConnectionRef>,
         now: Instant,
-        actions: &mut Vec<DeliveryAction>,
+        actions: &mut DeliveryActions,
     ) {
         debug_assert!(message.seq > self.delivered_up_to);
         self.delivered_up_to = message.seq;
         let delivered = DeliveredMessage::new(&message, receipt_to);
         if self.early_acks.take(message.seq) {
             self.ack_capacity = self.ack_capacity.saturating_sub(1);
-            match actions.last_mut() {
-                Some(DeliveryAction::Acknowledged(messages)) => messages.push(delivered),
-                _ => actions.push(DeliveryAction::Acknowledged(vec![delivered])),
-            }
+            actions.push(DeliveryAction::Acknowledged(delivered));
             return;
         }
         self.queued_bytes += message.body.len();

@@ -15,26 +15,84 @@
 
 use std::{collections::VecDeque, time::Instant};
 
+use bytes::Bytes;
 use switchboard_api::{
     device::v1::Receipt,
     direct_receipt::DIRECT_SEQ_MIN,
-    v1::{ConnectionRef, DeviceRef},
+    v1::{ConnectionRef, DeviceRef, RelayedItem, relayed_item},
 };
 
-use super::mailbox::DeliveredMessage;
+use super::{device_name::DeviceName, mailbox::DeliveredMessage};
 use crate::limits::{
     ACK_WAITING_BODY_BYTES_MAX, DIRECT_RECEIPT_TIMEOUT, DIRECT_RECEIPTS_PER_SENDER_MAX,
     DIRECT_RECEIPTS_RECEIVED_MAX, DIRECT_RECEIPTS_SENT_MAX,
 };
 
+/// The content of a `Receipt` frame, without its seq.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct DirectReceipt {
+    pub(crate) message_id: [u8; 16],
+    pub(crate) state: i32,
+    pub(crate) by: DeviceName,
+    pub(crate) at_ms: u64,
+}
+
 /// A direct receipt for the connection `to` of `device`, which has sent the message.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct OutgoingReceipt {
     pub(crate) to: ConnectionRef,
-    pub(crate) device: DeviceRef,
-    pub(crate) receipt: Receipt,
+    pub(crate) device: DeviceName,
+    pub(crate) receipt: Box<DirectReceipt>,
     /// The seq of the delivered message in its recipient's mailbox.
     pub(crate) message_seq: u64,
+}
+
+impl OutgoingReceipt {
+    /// Builds the item for another gateway. `share` copies names and ids into a shared buffer.
+    pub(crate) fn to_item(
+        &self,
+        answer_to: ConnectionRef,
+        mut share: impl FnMut(&[u8]) -> Bytes,
+    ) -> RelayedItem {
+        let DirectReceipt { message_id, state, by, at_ms } = &*self.receipt;
+        let receipt = Receipt {
+            message_id: share(message_id),
+            state: *state,
+            by_user: share(by.user()),
+            by_device: by.device,
+            at_ms: *at_ms,
+            seq: 0,
+        };
+        let device = DeviceRef { user: share(self.device.user()), device: self.device.device };
+        let content = relayed_item::Content::Receipt(relayed_item::DirectReceipt {
+            device: Some(device),
+            receipt: Some(receipt),
+            answer_to: Some(answer_to),
+        });
+        RelayedItem { to: Some(self.to), message_seq: self.message_seq, content: Some(content) }
+    }
+}
+
+/// Tells the connection that has sent a direct receipt whether the device has acknowledged it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ReceiptAnswer {
+    pub(crate) to: AnswerAddress,
+    pub(crate) is_acknowledged: bool,
+}
+
+impl ReceiptAnswer {
+    pub(crate) fn refusal(to: AnswerAddress) -> Self {
+        Self { to, is_acknowledged: false }
+    }
+
+    /// Builds the item for another gateway.
+    pub(crate) fn to_item(self) -> RelayedItem {
+        RelayedItem {
+            to: Some(self.to.connection),
+            message_seq: self.to.message_seq,
+            content: Some(relayed_item::Content::Acknowledged(self.is_acknowledged)),
+        }
+    }
 }
 
 /// A direct receipt that has no answer yet.

@@ -1,7 +1,7 @@
 //! What other tasks know about a connection, and how they send events to it.
 //!
 //! A gateway holds a handle for every connection, even while the connection is idle. So the size of
-//! a handle is limited to two cache lines.
+//! a handle is limited.
 
 use std::{
     num::NonZeroU32,
@@ -10,10 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::{
-    device::v1::{Receipt, Signal},
+    device::v1::Signal,
     silent_message::wakes_device,
     v1::{ConnectionRef, DeviceRef, Message, release_request},
 };
@@ -21,11 +20,12 @@ use switchboard_api::{
 use super::{
     close_reason::CloseReason,
     conversation::ConversationInput,
-    direct_receipts::AnswerAddress,
-    pending_events::{ConnectionEvent, PendingEvents},
+    device_name::DeviceName,
+    direct_receipts::{AnswerAddress, DirectReceipt},
+    pending_events::{ConnectionEvent, PendingEvents, QueuedPush},
 };
 use crate::{
-    limits::{PUSHES_QUEUED_MAX, SIGNALS_PER_CONNECTION_MAX},
+    limits::SIGNALS_PER_CONNECTION_MAX,
     tokens::{TokenGrant, TokenRefusal},
 };
 
@@ -57,27 +57,30 @@ pub(crate) enum PushOutcome {
     Fenced,
 }
 
+/// With thousands of connections, a handle is rarely in the processor's cache. So the fields that
+/// every event needs come first, and share a cache line with the count of references.
 #[derive(Debug)]
+#[repr(C)]
 pub(crate) struct ConnectionHandle {
-    pub(crate) connection_id: u64,
-    user: Box<[u8]>,
-    device: u32,
+    /// Many tasks add events and one takes them; each holds the lock for a few instructions.
+    inbox: Mutex<Inbox>,
+    is_busy: AtomicBool,
+    accepts_direct_receipts: AtomicBool,
+    accepts_signals: AtomicBool,
+    accepts_home_redirect: AtomicBool,
+    is_redirected: AtomicBool,
+    has_ended: AtomicBool,
     /// The gateway's incarnation that claimed the session.
     pub(crate) incarnation: u64,
+    pub(crate) connection_id: u64,
     /// The epoch of the session, or 0 while the claim is in flight.
     epoch: AtomicU64,
+    name: DeviceName,
     delivered_up_to: AtomicU64,
     /// The time at which data was last received from the device, as a [`CoarseInstant`].
     last_data_at: AtomicU32,
     /// When the login token expires, Unix time in seconds; 0 for never.
     token_expires_at_s: AtomicU32,
-    is_redirected: AtomicBool,
-    accepts_home_redirect: AtomicBool,
-    accepts_signals: AtomicBool,
-    accepts_direct_receipts: AtomicBool,
-    is_busy: AtomicBool,
-    /// Many tasks add events and one takes them; each holds the lock for a few instructions.
-    inbox: Mutex<Inbox>,
 }
 
 #[derive(Debug, Default)]
@@ -97,8 +100,7 @@ impl ConnectionHandle {
     ) -> Self {
         Self {
             connection_id,
-            user: device.user.as_ref().into(),
-            device: device.device,
+            name: device.into(),
             incarnation,
             epoch: AtomicU64::new(0),
             delivered_up_to: AtomicU64::new(0),
@@ -109,6 +111,7 @@ impl ConnectionHandle {
             accepts_signals: AtomicBool::new(false),
             accepts_direct_receipts: AtomicBool::new(false),
             is_busy: AtomicBool::new(false),
+            has_ended: AtomicBool::new(false),
             inbox: Mutex::default(),
         }
     }
@@ -127,20 +130,24 @@ impl ConnectionHandle {
         release_request::Item { device: Some(self.device_ref()), epoch: self.epoch() }
     }
 
+    pub(crate) fn name(&self) -> &DeviceName {
+        &self.name
+    }
+
     pub(crate) fn device_ref(&self) -> DeviceRef {
-        DeviceRef { user: Bytes::copy_from_slice(&self.user), device: self.device }
+        self.name.to_ref()
     }
 
     pub(crate) fn user(&self) -> &[u8] {
-        &self.user
+        self.name.user()
     }
 
     pub(crate) fn user_and_device(&self) -> (&[u8], u32) {
-        (&self.user, self.device)
+        (self.name.user(), self.name.device)
     }
 
     pub(crate) fn is_for(&self, device: &DeviceRef) -> bool {
-        self.device == device.device && *self.user == device.user[..]
+        self.name.is(device)
     }
 
     pub(crate) fn record_data(&self, now: CoarseInstant) {
@@ -192,6 +199,15 @@ impl ConnectionHandle {
         self.is_busy.store(is_busy, Ordering::Relaxed);
     }
 
+    /// Whether the connection has left the table, so that no task waits for its events.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_ended(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+    }
+
     /// Changes the pending events, and wakes the task of the connection.
     fn notify<R>(&self, change: impl FnOnce(&mut PendingEvents) -> R) -> R {
         let mut inbox = self.inbox.lock();
@@ -204,24 +220,27 @@ impl ConnectionHandle {
     }
 
     pub(crate) fn send_event(&self, event: ConnectionEvent) {
-        if matches!(
-            event,
-            ConnectionEvent::Close(CloseReason::Redirect { .. } | CloseReason::Home(_))
-        ) {
+        if let ConnectionEvent::Close(reason) = &event
+            && matches!(**reason, CloseReason::Redirect { .. } | CloseReason::Home(_))
+        {
             self.is_redirected.store(true, Ordering::Relaxed);
         }
-        self.notify(|pending| pending.events.push_back(event));
+        self.notify(|pending| pending.events.push(event));
     }
 
     pub(crate) fn send_input(&self, input: ConversationInput) {
-        self.send_event(ConnectionEvent::Input(input));
+        self.notify(|pending| pending.events.push(ConnectionEvent::Input(input)));
+    }
+
+    pub(crate) fn send_inputs(&self, inputs: impl Iterator<Item = ConversationInput>) {
+        self.notify(|pending| pending.events.extend(inputs.map(ConnectionEvent::Input)));
     }
 
     /// Queues a pushed message for the session `epoch`.
     pub(crate) fn push(
         &self,
         epoch: u64,
-        message: Message,
+        message: Box<Message>,
         receipt_to: Option<ConnectionRef>,
     ) -> PushOutcome {
         let current = self.epoch();
@@ -232,12 +251,11 @@ impl ConnectionHandle {
             if pending.is_closed {
                 return PushOutcome::Fenced;
             }
-            if pending.pushes >= PUSHES_QUEUED_MAX {
+            if pending.is_full() {
                 pending.tail = pending.tail.max(message.seq);
                 return PushOutcome::Dropped;
             }
-            pending.pushes += 1;
-            pending.insert_push(epoch, message, receipt_to);
+            pending.pushes.push(QueuedPush { epoch, message, receipt_to });
             PushOutcome::Queued
         })
     }
@@ -253,14 +271,18 @@ impl ConnectionHandle {
 
     /// Queues a direct receipt. Returns false if the connection has ended, or if too many pushes
     /// are queued.
-    pub(crate) fn queue_direct_receipt(&self, receipt: Receipt, answer_to: AnswerAddress) -> bool {
+    pub(crate) fn queue_direct_receipt(
+        &self,
+        receipt: Box<DirectReceipt>,
+        answer_to: AnswerAddress,
+    ) -> bool {
         self.notify(|pending| {
-            if pending.is_closed || pending.pushes >= PUSHES_QUEUED_MAX {
+            if pending.is_closed || pending.is_full() {
                 return false;
             }
-            pending.pushes += 1;
+            pending.direct_receipts += 1;
             let input = ConversationInput::DirectReceipt { receipt, answer_to };
-            pending.events.push_back(ConnectionEvent::Input(input));
+            pending.events.push(ConnectionEvent::Input(input));
             true
         })
     }
@@ -290,11 +312,8 @@ impl ConnectionHandle {
         let Some(pending) = self.inbox.lock().pending.replace(Box::new(closed)) else {
             return false;
         };
-        let is_message = |event: &ConnectionEvent| match event {
-            ConnectionEvent::Push { message, .. } => wakes_device(message, &self.device_ref().user),
-            _ => false,
-        };
-        pending.tail != 0 || pending.events.iter().any(is_message)
+        let is_missed = |push: &QueuedPush| wakes_device(&push.message, self.user());
+        pending.tail != 0 || pending.pushes.iter().any(is_missed)
     }
 
     /// Tells the connection that its mailbox has a message at `tail`.
@@ -325,7 +344,9 @@ impl ConnectionHandle {
 
     #[cfg(test)]
     pub(crate) fn take_events(&self) -> PendingEvents {
-        self.inbox.lock().pending.take().map(|pending| *pending).unwrap_or_default()
+        let mut pending = *self.inbox.lock().pending.take().unwrap_or_default();
+        pending.sort_pushes();
+        pending
     }
 }
 
@@ -334,20 +355,21 @@ mod tests {
     use switchboard_api::v1::message::Kind;
 
     use super::*;
+    use crate::limits::PUSHES_QUEUED_MAX;
 
     fn handle(device: &DeviceRef) -> ConnectionHandle {
         ConnectionHandle::new(1, device, 1, CoarseInstant(NonZeroU32::MIN))
     }
 
-    fn message(seq: u64) -> Message {
-        Message { seq, ..Message::default() }
+    fn message(seq: u64) -> Box<Message> {
+        Box::new(Message { seq, ..Message::default() })
     }
 
     #[test]
-    fn a_handle_fits_into_two_cache_lines() {
+    fn a_handle_is_small_and_includes_the_name() {
         // An `Arc` adds two counters of 8 bytes.
         let size = size_of::<ConnectionHandle>() + 16;
-        assert!(size <= 128, "{size}");
+        assert!(size <= 160, "{size}");
     }
 
     #[test]
@@ -379,8 +401,8 @@ mod tests {
             assert_eq!(handle.push(5, message(seq), None), expected);
         }
         let pending = handle.take_events();
-        assert_eq!((pending.events.len(), pending.tail), (PUSHES_QUEUED_MAX, 200));
-        assert!(handle.take_events().events.is_empty());
+        assert_eq!((pending.pushes.len(), pending.tail), (PUSHES_QUEUED_MAX, 200));
+        assert!(handle.take_events().pushes.is_empty());
     }
 
     #[test]
@@ -390,11 +412,12 @@ mod tests {
             handle.push(5, message(seq), None);
             handle.send_event(ConnectionEvent::Revoked { epoch: 4 });
         }
-        let seq_of = |event| match event {
-            ConnectionEvent::Push { message, .. } => Some(message.seq),
-            _ => None,
+        let (pending, _) = handle.take_due_events(Instant::now(), Waker::noop());
+        let seq_of = |input| match input {
+            Ok(ConversationInput::Push { message, .. }) => message.seq,
+            other => panic!("{other:?}"),
         };
-        let seqs: Vec<u64> = handle.take_events().events.into_iter().filter_map(seq_of).collect();
+        let seqs: Vec<u64> = pending.unwrap().drain_inputs(5).map(seq_of).collect();
         assert_eq!(seqs, [10, 20, 30, 40]);
     }
 
@@ -410,8 +433,8 @@ mod tests {
     fn a_closed_connection_takes_no_push_and_reports_whether_it_missed_messages() {
         let device = DeviceRef::default();
         assert!(!handle(&device).close());
-        let receipt = Message { kind: Kind::Receipt.into(), ..message(1) };
-        let muted = Message { is_muted: true, ..message(1) };
+        let receipt = Box::new(Message { kind: Kind::Receipt.into(), ..*message(1) });
+        let muted = Box::new(Message { is_muted: true, ..*message(1) });
         for (pushed, has_missed) in [(message(1), true), (receipt, false), (muted, false)] {
             let handle = handle(&device);
             assert_eq!(handle.push(5, pushed, None), PushOutcome::Queued);

@@ -1,10 +1,11 @@
 //! Requests for the messages of a mailbox, and the answers of the store.
 
-use bytes::Bytes;
 use switchboard_api::{
     own_copy,
-    v1::{ConnectionRef, DeviceRef, Message, message::Kind},
+    v1::{ConnectionRef, Message, message::Kind},
 };
+
+use super::device_name::DeviceName;
 
 /// What delivery needs to know about a session that the store has just granted.
 #[derive(Debug, Clone, Copy)]
@@ -40,7 +41,7 @@ pub(crate) struct FetchedPage {
 pub(crate) struct DeliveredMessage {
     pub(crate) seq: u64,
     pub(crate) kind: Kind,
-    pub(crate) from: DeviceRef,
+    pub(crate) from: DeviceName,
     pub(crate) message_id: [u8; 16],
     pub(crate) body_len: usize,
     /// The sender's connection, if the message was pushed and the sender accepts direct receipts.
@@ -51,17 +52,11 @@ pub(crate) struct DeliveredMessage {
 }
 
 impl DeliveredMessage {
-    /// Extracts the fields from `message`. The sender's id is copied, because a `Bytes` slice would
-    /// keep the whole fetched page in memory.
     pub(crate) fn new(message: &Message, receipt_to: Option<ConnectionRef>) -> Self {
-        let from = message.from.as_ref().map(|from| DeviceRef {
-            user: Bytes::copy_from_slice(&from.user),
-            device: from.device,
-        });
         Self {
             seq: message.seq,
             kind: message.kind(),
-            from: from.unwrap_or_default(),
+            from: message.from.as_ref().map(DeviceName::from).unwrap_or_default(),
             message_id: message.message_id.as_ref().try_into().unwrap_or_default(),
             body_len: message.body.len(),
             receipt_to,
@@ -72,6 +67,6 @@ impl DeliveredMessage {
 
     /// Whether this is a copy of a message that `user` sent from another device.
     pub(crate) fn is_own_copy(&self, user: &[u8]) -> bool {
-        self.from.user == user && own_copy::original(&self.message_id).is_some()
+        self.from.user() == user && own_copy::original(&self.message_id).is_some()
     }
 }

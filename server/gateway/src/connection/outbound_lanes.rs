@@ -20,7 +20,7 @@ use switchboard_sdk::Lane;
 
 use super::{
     receipt_queue::ReceiptQueue,
-    send_queue::{SendQueue, SendReply},
+    send_queue::{SendQueue, SendReplies},
 };
 use crate::{
     cell_health::CellDirectory,
@@ -116,10 +116,10 @@ impl OutboundLanes {
     pub(super) fn push_send(
         &mut self,
         sender: &[u8],
-        send: Send,
-        rate_limit_pause: impl FnOnce() -> Option<Duration>,
+        send: Arc<Send>,
+        rate_limit_pause: impl FnOnce(&Send) -> Option<Duration>,
         now: Instant,
-        replies: &mut Vec<SendReply>,
+        replies: &mut SendReplies,
     ) {
         let earlier =
             self.cells.as_ref().and_then(|_| self.iter().find(|it| it.sends.orders(&send)));

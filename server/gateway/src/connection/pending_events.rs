@@ -4,11 +4,9 @@
 //! predecessor. Such an *early* push waits here for a moment. Otherwise the connection would fetch
 //! both messages and store their receipts, which costs most when the servers are busiest.
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use smallvec::SmallVec;
 use switchboard_api::{
     device::v1::{KeysLow, Signal, error::Code, redirect::Reason, server_frame::Frame},
     v1::{ConnectionRef, Message},
@@ -16,55 +14,55 @@ use switchboard_api::{
 
 use super::{close_reason::CloseReason, conversation::ConversationInput};
 use crate::{
-    limits::EARLY_PUSH_WAIT_MAX,
+    limits::{EARLY_PUSH_WAIT_MAX, PUSHES_QUEUED_MAX},
     tokens::{TokenGrant, TokenRefusal},
 };
 
+/// The usual events of one turn need no allocation besides this value's.
 #[derive(Debug, Default)]
 pub(crate) struct PendingEvents {
-    pub(crate) events: VecDeque<ConnectionEvent>,
+    pub(super) pushes: SmallVec<[QueuedPush; 4]>,
+    pub(crate) events: SmallVec<[ConnectionEvent; 8]>,
     pub(crate) signals: Vec<Signal>,
-    /// The highest seq that the mailbox is known to have, apart from the pushes in `events`; 0 if
-    /// none is known.
+    /// The highest seq that the mailbox is known to have, apart from `pushes`; 0 if none is known.
     pub(crate) tail: u64,
     /// The result of checking a token that the device has sent to renew its login.
     pub(crate) checked_token: Option<Result<TokenGrant, TokenRefusal>>,
-    /// Number of pushes and direct receipts among the events, which share one limit.
-    pub(super) pushes: usize,
+    /// Number of direct receipts in `events`.
+    pub(super) direct_receipts: usize,
     /// The connection has ended, and takes no further pushes.
     pub(super) is_closed: bool,
     pub(super) early_pushes_due_at: Option<Instant>,
 }
 
+/// A message that a chat has pushed for the session with this epoch.
+#[derive(Debug)]
+pub(super) struct QueuedPush {
+    pub(super) epoch: u64,
+    pub(super) message: Box<Message>,
+    pub(super) receipt_to: Option<ConnectionRef>,
+}
+
 impl PendingEvents {
-    /// Queues a push before all pushes with a higher seq.
-    pub(super) fn insert_push(
-        &mut self,
-        epoch: u64,
-        message: Message,
-        receipt_to: Option<ConnectionRef>,
-    ) {
-        let mut position = self.events.len();
-        for (index, event) in self.events.iter().enumerate().rev() {
-            match event {
-                ConnectionEvent::Push { message: queued, .. } if queued.seq <= message.seq => break,
-                ConnectionEvent::Push { .. } => position = index,
-                _ => {}
-            }
-        }
-        self.events.insert(position, ConnectionEvent::Push { epoch, message, receipt_to });
+    /// Pushes and direct receipts share one limit.
+    pub(super) fn is_full(&self) -> bool {
+        self.pushes.len() + self.direct_receipts >= PUSHES_QUEUED_MAX
+    }
+
+    pub(super) fn sort_pushes(&mut self) {
+        self.pushes.sort_by_key(|push| push.message.seq);
     }
 
     /// Splits off the first push whose predecessor is neither delivered nor queued, and all pushes
-    /// after it. Returns `None` if there is no such push, or if its wait has ended.
+    /// with a higher seq. Returns `None` if there is no such push, or if its wait has ended.
     pub(super) fn split_off_early_pushes(
         &mut self,
         delivered_up_to: u64,
         now: Instant,
     ) -> Option<Box<Self>> {
+        self.sort_pushes();
         let mut reached = delivered_up_to;
-        let first_early = self.events.iter().position(|event| {
-            let ConnectionEvent::Push { message, .. } = event else { return false };
+        let first_early = self.pushes.iter().position(|QueuedPush { message, .. }| {
             // The push of a duplicate names itself as its predecessor.
             let is_early = reached < message.prev_seq && message.prev_seq < message.seq;
             reached = reached.max(message.seq);
@@ -72,22 +70,31 @@ impl PendingEvents {
         })?;
         // If an earlier push is ready, the previous gap has closed. The new gap gets a new
         // deadline.
-        let is_same_gap = !self.events.iter().take(first_early).any(is_push);
+        let is_same_gap = first_early == 0;
         let due_at = self.early_pushes_due_at.filter(|_| is_same_gap);
         let due_at = due_at.unwrap_or(now + EARLY_PUSH_WAIT_MAX);
         if due_at <= now {
             return None;
         }
-        let (events, others): (VecDeque<_>, _) =
-            self.events.drain(first_early..).partition(is_push);
-        self.events.extend(others);
-        let (pushes, early_pushes_due_at) = (events.len(), Some(due_at));
-        Some(Box::new(Self { events, pushes, early_pushes_due_at, ..Self::default() }))
+        let pushes = self.pushes.drain(first_early..).collect();
+        Some(Box::new(Self { pushes, early_pushes_due_at: Some(due_at), ..Self::default() }))
     }
-}
 
-fn is_push(event: &ConnectionEvent) -> bool {
-    matches!(event, ConnectionEvent::Push { .. })
+    /// Takes the inputs for the conversation whose session has `epoch`: first the tail, then the
+    /// pushes. An `Err` means that the connection must close.
+    pub(crate) fn drain_inputs(
+        &mut self,
+        epoch: u64,
+    ) -> impl Iterator<Item = Result<ConversationInput, CloseReason>> {
+        let tail = (self.tail != 0).then_some(ConversationInput::TailAdvanced(self.tail));
+        let pushes = self.pushes.drain(..).filter(move |push| push.epoch == epoch);
+        let pushes = pushes.map(|QueuedPush { message, receipt_to, .. }| ConversationInput::Push {
+            message,
+            receipt_to,
+        });
+        let events = self.events.drain(..).filter_map(move |it| it.into_input(epoch).transpose());
+        tail.into_iter().chain(pushes).map(Ok).chain(events)
+    }
 }
 
 /// An event for the task of a connection.
@@ -95,8 +102,6 @@ fn is_push(event: &ConnectionEvent) -> bool {
 pub(crate) enum ConnectionEvent {
     /// An input for the conversation. The epoch of the session does not matter.
     Input(ConversationInput),
-    /// A chat pushed a message for the session with this epoch.
-    Push { epoch: u64, message: Message, receipt_to: Option<ConnectionRef> },
     /// Another connection has replaced the session with this epoch. `is_successor_gone` is true if
     /// the newer connection has ended too.
     Replaced { epoch: u64, is_successor_gone: bool },
@@ -105,13 +110,19 @@ pub(crate) enum ConnectionEvent {
     /// The device of the session with this epoch has few one-time keys left.
     KeysLow { epoch: u64, one_time_keys: u32 },
     /// The connection has to end.
-    Close(CloseReason),
+    Close(Box<CloseReason>),
 }
 
+const _: () = assert!(size_of::<ConnectionEvent>() <= 56, "box what is large");
+
 impl ConnectionEvent {
+    pub(crate) fn close(reason: CloseReason) -> Self {
+        Self::Close(Box::new(reason))
+    }
+
     /// Asks the device to connect again after `retry_after_ms`.
     pub(crate) fn redirect(reason: Reason, retry_after_ms: u64) -> Self {
-        Self::Close(CloseReason::Redirect { reason, retry_after_ms })
+        Self::close(CloseReason::Redirect { reason, retry_after_ms })
     }
 
     /// Converts the event to an input for the conversation whose session has `epoch`. Returns
@@ -119,10 +130,6 @@ impl ConnectionEvent {
     pub(crate) fn into_input(self, epoch: u64) -> Result<Option<ConversationInput>, CloseReason> {
         match self {
             Self::Input(input) => Ok(Some(input)),
-            Self::Push { epoch: event_epoch, message, receipt_to } => {
-                Ok((event_epoch == epoch)
-                    .then_some(ConversationInput::Push { message, receipt_to }))
-            }
             Self::Replaced { epoch: event_epoch, .. } if event_epoch != epoch => Ok(None),
             Self::Replaced { is_successor_gone, .. } => {
                 // If the replacing connection has already ended, the device would be left offline.
@@ -136,10 +143,10 @@ impl ConnectionEvent {
                 Err(CloseReason::error(Code::Unauthenticated, message, Duration::ZERO))
             }
             Self::KeysLow { epoch: event_epoch, one_time_keys } => {
-                let notice = Frame::KeysLow(KeysLow { one_time_keys });
+                let notice = Box::new(Frame::KeysLow(KeysLow { one_time_keys }));
                 Ok((event_epoch == epoch).then_some(ConversationInput::FrameForDevice(notice)))
             }
-            Self::Close(reason) => Err(reason),
+            Self::Close(reason) => Err(*reason),
         }
     }
 }
@@ -149,7 +156,8 @@ mod tests {
     use super::*;
 
     fn push(pending: &mut PendingEvents, prev_seq: u64, seq: u64) {
-        pending.insert_push(7, Message { prev_seq, seq, ..Message::default() }, None);
+        let message = Box::new(Message { prev_seq, seq, ..Message::default() });
+        pending.pushes.push(QueuedPush { epoch: 7, message, receipt_to: None });
     }
 
     #[test]
@@ -157,12 +165,12 @@ mod tests {
         let (mut pending, now) = (PendingEvents::default(), Instant::now());
         push(&mut pending, 10, 20);
         push(&mut pending, 30, 40);
-        pending.events.push_back(ConnectionEvent::Revoked { epoch: 7 });
+        pending.events.push(ConnectionEvent::Revoked { epoch: 7 });
         let mut early = pending.split_off_early_pushes(10, now).unwrap();
-        assert_eq!((pending.events.len(), early.pushes), (2, 1));
+        assert_eq!((pending.pushes.len(), pending.events.len(), early.pushes.len()), (1, 1, 1));
         push(&mut early, 20, 30);
         assert!(early.split_off_early_pushes(20, now).is_none());
-        assert_eq!(early.events.len(), 2);
+        assert_eq!(early.pushes.len(), 2);
     }
 
     #[test]
@@ -173,7 +181,7 @@ mod tests {
         push(&mut early, 30, 40);
         let mut early = early.split_off_early_pushes(10, now + EARLY_PUSH_WAIT_MAX / 2).unwrap();
         assert!(early.split_off_early_pushes(10, now + EARLY_PUSH_WAIT_MAX).is_none());
-        assert_eq!(early.events.len(), 2);
+        assert_eq!(early.pushes.len(), 2);
     }
 
     #[test]

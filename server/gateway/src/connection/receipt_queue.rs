@@ -96,7 +96,7 @@ impl ReceiptQueue {
         // This search is short: the delivery window bounds the batches with the same `at_ms`.
         for batch in self.unsent.iter_mut().rev().take_while(|batch| batch.at_ms == at_ms) {
             if let ReceiptPurpose::AckMailbox(seqs) = &mut batch.purpose
-                && (&batch.to.0, batch.to.1) == (&from.user, from.device)
+                && (&batch.to.0[..], batch.to.1) == (from.user(), from.device)
                 && seqs.len() < RECEIPT_IDS_MAX
             {
                 seqs.push(seq);
@@ -104,7 +104,8 @@ impl ReceiptQueue {
             }
         }
         let purpose = ReceiptPurpose::AckMailbox(vec![seq]);
-        self.push(ReceiptBatch::new(&from, State::Delivered, vec![message_id], at_ms, purpose));
+        let to = from.to_ref();
+        self.push(ReceiptBatch::new(&to, State::Delivered, vec![message_id], at_ms, purpose));
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -2,20 +2,21 @@
 //! frame with which the device sends a message.
 //!
 //! ```text
-//!   Send ─▶ refused before? ─▶ queue of the recipient ─▶ batch in flight ─▶ Accepted or Error
-//!                                        ▲──────── retry ───────┘
+//!   Send ─▶ refused before? ─▶ waiting ─▶ in flight ─▶ Accepted or Error
+//!                                 ▲           │
+//!                            backing off ◀─ failed
 //! ```
+//! A send stays in this queue until it is answered. The stream to the chat only refers to it.
+//!
 //! Invariants:
-//! - At most one batch is in flight for each recipient, so no send can overtake a failed one.
-//!   Failed sends return to the front of the queue, in order.
+//! - The sends to one recipient leave in their order, and those in flight belong to one batch. So no
+//!   send can overtake a failed one.
 //! - After a refusal that asks the device to retry, later sends to the same recipient are refused
 //!   until the device repeats the refused send. If the device keeps sending other messages to this
 //!   recipient, the connection ends.
 //! - A repeat of a pending send is not refused, because one reply answers both copies.
-//! - If a recipient has waiting sends but none in flight, it is in `retries` until its retry time,
-//!   and then in `ready`. So due work is found without a scan over all recipients.
-//! - Pending sends are bounded in number and bytes. Beyond these bounds, the device gets
-//!   OVERLOADED.
+//! - Pending sends are bounded in number and bytes, so searches are short. Beyond these bounds, the
+//!   device gets OVERLOADED. The bounds do not depend on the load.
 
 #[cfg(test)]
 mod model_tests;
@@ -25,12 +26,14 @@ mod refused_sends;
 mod tests;
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::VecDeque,
+    hash::BuildHasher as _,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use foldhash::HashMap;
+use foldhash::quality::FixedState;
+use smallvec::SmallVec;
 use switchboard_api::{
     device::v1::{Error, Send, error::Code},
     v1::ItemStatus,
@@ -41,6 +44,7 @@ use super::chat_reply::{ChatReply, ReplyOutcome};
 use crate::{
     limits::{
         CUT_OFF_RETRY_AFTER, RETRY_MAX, RETRY_MIN, SEND_BYTES_PENDING_MAX, SEND_RETRY_TIMEOUT,
+        SENDS_PENDING_MAX,
     },
     seeded_backoff::SeededBackoff,
 };
@@ -49,7 +53,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum SendReply {
     Accepted {
-        message_id: Bytes,
+        message_id: [u8; 16],
         at_ms: u64,
         duplicate: bool,
     },
@@ -58,36 +62,57 @@ pub(crate) enum SendReply {
     Close(Code),
 }
 
-#[derive(Debug)]
-struct InFlightSend {
-    id: u64,
-    send: Send,
-    reply: Option<ChatReply>,
+pub(crate) type SendReplies = SmallVec<[SendReply; 1]>;
+
+/// Sends with their request ids, in the order of sending. The sends to one recipient must stay in one
+/// request: if one of them fails, the later ones must fail too.
+pub(crate) type SendBatch = Vec<(u64, Arc<Send>)>;
+
+/// A hash of a recipient's name. Recipients with the same hash only share their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct RecipientHash(u64);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SendStage {
+    Waiting,
+    InFlight {
+        id: u64,
+    },
+    /// Other sends to the recipient are still in flight.
+    Failed(ChatReply),
+    /// Only the first pending send to a recipient backs off. The others wait behind it.
+    BackingOff {
+        until: Instant,
+    },
 }
 
-/// The sends to one user.
 #[derive(Debug)]
-struct RecipientQueue {
-    in_flight: Vec<InFlightSend>,
-    waiting: VecDeque<Send>,
-    /// The time at which the current series of failed attempts began. `None` if the last attempt
-    /// succeeded.
-    failing_since: Option<Instant>,
-    retry_backoff: SeededBackoff,
+struct PendingSend {
+    recipient: RecipientHash,
+    stage: SendStage,
+    send: Arc<Send>,
+    failures: Option<Box<FailureSeries>>,
+}
+
+impl PendingSend {
+    fn is_in_flight(&self) -> bool {
+        matches!(self.stage, SendStage::InFlight { .. })
+    }
+}
+
+/// The failed attempts of one send.
+#[derive(Debug)]
+struct FailureSeries {
+    since: Instant,
+    backoff: SeededBackoff,
 }
 
 #[derive(Debug)]
 pub(crate) struct SendQueue {
-    recipients: HashMap<Bytes, RecipientQueue>,
-    /// Recipients whose sends can go to a chat, in the order in which they became ready.
-    ready: VecDeque<Bytes>,
-    /// Recipients whose sends failed, by the time of their retry.
-    retries: BTreeSet<(Instant, Bytes)>,
-    /// The recipient of each send in flight, by request id.
-    in_flight: HashMap<u64, Bytes>,
-    /// Number of unanswered sends.
-    pending: usize,
+    /// The unanswered sends, in the order of their arrival.
+    pending: VecDeque<PendingSend>,
     pending_bytes: usize,
+    in_flight: usize,
     refused: RefusedSends,
     overload: OverloadControl,
     seed: u64,
@@ -96,12 +121,9 @@ pub(crate) struct SendQueue {
 impl SendQueue {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            recipients: HashMap::default(),
-            ready: VecDeque::new(),
-            retries: BTreeSet::new(),
-            in_flight: HashMap::default(),
-            pending: 0,
+            pending: VecDeque::new(),
             pending_bytes: 0,
+            in_flight: 0,
             refused: RefusedSends::default(),
             overload: OverloadControl::new(seed),
             seed,
@@ -110,13 +132,25 @@ impl SendQueue {
 
     /// Whether no send is pending and no refused send has to be repeated by the device.
     pub(crate) fn is_empty(&self) -> bool {
-        self.recipients.is_empty() && self.in_flight.is_empty() && self.refused.is_empty()
+        self.pending.is_empty() && self.refused.is_empty()
     }
 
     /// The refused sends that the device has to repeat, at most one for each recipient.
     #[cfg(test)]
-    fn awaited_ids(&self) -> impl Iterator<Item = &Bytes> {
+    fn awaited_ids(&self) -> impl Iterator<Item = &bytes::Bytes> {
         self.refused.awaited_ids()
+    }
+
+    fn recipient_of(&self, send: &Send) -> RecipientHash {
+        RecipientHash(FixedState::with_seed(self.seed).hash_one(&send.to_user[..]))
+    }
+
+    fn sends_to(&self, recipient: RecipientHash) -> impl Iterator<Item = &PendingSend> {
+        self.pending.iter().filter(move |pending| pending.recipient == recipient)
+    }
+
+    fn are_all_in_flight(&self) -> bool {
+        self.in_flight == self.pending.len()
     }
 
     /// Adds a valid send. `rate_limit_pause` returns how long the device has to wait if it has
@@ -124,45 +158,40 @@ impl SendQueue {
     /// for a send that is refused to keep the order.
     pub(crate) fn push(
         &mut self,
-        send: Send,
-        rate_limit_pause: impl FnOnce() -> Option<Duration>,
+        send: Arc<Send>,
+        rate_limit_pause: impl FnOnce(&Send) -> Option<Duration>,
         now: Instant,
-        replies: &mut Vec<SendReply>,
+        replies: &mut SendReplies,
     ) {
-        if !self.check_turn(&send, now, replies) {
+        let recipient = self.recipient_of(&send);
+        if !self.check_turn(&send, recipient, now, replies) {
             return;
         }
-        if let Some(pause) = rate_limit_pause() {
+        if let Some(pause) = rate_limit_pause(&send) {
             replies.push(self.refused.refuse(&send, Code::RateLimited, pause, now));
             return;
         }
         let bytes = self.pending_bytes + send.body.len();
-        if self.pending >= self.overload.pending_max() || bytes > SEND_BYTES_PENDING_MAX {
+        if self.pending.len() >= SENDS_PENDING_MAX || bytes > SEND_BYTES_PENDING_MAX {
             let pause = self.overload.retry_after(now);
             replies.push(self.refused.refuse(&send, Code::Overloaded, pause, now));
             return;
         }
-        let seed = self.seed;
-        let recipient =
-            self.recipients.entry(send.to_user.clone()).or_insert_with(|| RecipientQueue {
-                // Usually only one send to a recipient is pending.
-                in_flight: Vec::with_capacity(1),
-                waiting: VecDeque::with_capacity(1),
-                failing_since: None,
-                retry_backoff: SeededBackoff::new(RETRY_MIN, RETRY_MAX, seed),
-            });
-        self.pending += 1;
         self.pending_bytes = bytes;
-        if recipient.in_flight.is_empty() && recipient.waiting.is_empty() {
-            self.ready.push_back(send.to_user.clone());
-        }
-        recipient.waiting.push_back(send);
+        let stage = SendStage::Waiting;
+        self.pending.push_back(PendingSend { recipient, stage, send, failures: None });
     }
 
     /// Returns false for a repeat of a pending send, and for a send that would overtake a refused
     /// one.
-    fn check_turn(&mut self, send: &Send, now: Instant, replies: &mut Vec<SendReply>) -> bool {
-        if self.is_pending(send) {
+    fn check_turn(
+        &mut self,
+        send: &Send,
+        recipient: RecipientHash,
+        now: Instant,
+        replies: &mut SendReplies,
+    ) -> bool {
+        if self.sends_to(recipient).any(|pending| pending.send.message_id == send.message_id) {
             // The device repeats a pending send: one reply answers both copies.
             self.refused.expect_repeats(now);
             return false;
@@ -175,75 +204,65 @@ impl SendQueue {
     }
 
     /// Refuses a send for a cell that is cut off.
-    pub(crate) fn hand_back_new(
-        &mut self,
-        send: &Send,
-        now: Instant,
-        replies: &mut Vec<SendReply>,
-    ) {
-        if self.check_turn(send, now, replies) {
+    pub(crate) fn hand_back_new(&mut self, send: &Send, now: Instant, replies: &mut SendReplies) {
+        if self.check_turn(send, self.recipient_of(send), now, replies) {
             replies.push(self.refused.refuse(send, Code::Unavailable, CUT_OFF_RETRY_AFTER, now));
         }
     }
 
     /// Refuses the sends of all recipients who have none in flight.
-    pub(crate) fn hand_back_waiting(&mut self, now: Instant, replies: &mut Vec<SendReply>) {
-        let retries = std::mem::take(&mut self.retries).into_iter().map(|(_, user)| user);
-        for user in retries.chain(std::mem::take(&mut self.ready)) {
-            self.hand_back(&user, Code::Unavailable, CUT_OFF_RETRY_AFTER, now, replies);
+    pub(crate) fn hand_back_waiting(&mut self, now: Instant, replies: &mut SendReplies) {
+        let waiting = self.pending.iter().filter(|pending| !pending.is_in_flight());
+        for recipient in Vec::from_iter(waiting.map(|pending| pending.recipient)) {
+            if !self.sends_to(recipient).any(PendingSend::is_in_flight) {
+                self.hand_back(recipient, Code::Unavailable, CUT_OFF_RETRY_AFTER, now, replies);
+            }
         }
     }
 
     /// True if `send` must go through this queue to keep its order: the queue has pending or
     /// refused sends that it must follow.
     pub(crate) fn orders(&self, send: &Send) -> bool {
-        self.recipients.contains_key(&send.to_user) || self.refused.knows(send)
+        self.sends_to(self.recipient_of(send)).next().is_some() || self.refused.knows(send)
     }
 
-    fn is_pending(&self, send: &Send) -> bool {
-        let Some(recipient) = self.recipients.get(&send.to_user) else { return false };
-        let in_flight = recipient.in_flight.iter().map(|item| &item.send);
-        in_flight.chain(&recipient.waiting).any(|pending| pending.message_id == send.message_id)
-    }
-
-    /// Returns the `Send` frames that are due for a chat process, in one batch for each recipient.
-    /// Allocates request ids by incrementing `last_request_id`. A batch must not be split: if one
-    /// of its sends fails, all later sends of the batch must fail too.
-    pub(crate) fn next_batches(
-        &mut self,
-        last_request_id: &mut u64,
-        now: Instant,
-        batches: &mut Vec<Vec<(u64, Send)>>,
-    ) {
+    /// Returns the sends that are due for a chat process, which may be none. Allocates request ids
+    /// by incrementing `last_request_id`.
+    pub(crate) fn next_batch(&mut self, last_request_id: &mut u64, now: Instant) -> SendBatch {
         // The ids of stored sends are remembered while any send is pending, because the device may
         // repeat a send until it gets the reply.
-        if self.recipients.is_empty() {
+        if self.pending.is_empty() {
             self.refused.forget_stored(now);
         }
-        if !self.overload.try_resume(now) {
-            return;
+        let mut batch = SendBatch::new();
+        if !self.overload.try_resume(now) || self.are_all_in_flight() {
+            return batch;
         }
-        while self.retries.first().is_some_and(|(at, _)| *at <= now) {
-            self.ready.extend(self.retries.pop_first().map(|(_, user)| user));
-        }
-        while self.in_flight.len() < self.overload.in_flight_max()
-            && let Some(user) = self.ready.pop_front()
-        {
-            let Some(recipient) = self.recipients.get_mut(&user) else { continue };
-            // If `in_flight_max` cuts the batch short, the remaining sends become ready when this
-            // batch completes.
-            let mut batch = Vec::with_capacity(recipient.waiting.len());
-            while self.in_flight.len() < self.overload.in_flight_max()
-                && let Some(send) = recipient.waiting.pop_front()
-            {
-                *last_request_id += 1;
-                let id = *last_request_id;
-                self.in_flight.insert(id, user.clone());
-                batch.push((id, send.clone()));
-                recipient.in_flight.push(InFlightSend { id, send, reply: None });
+        let first_id = *last_request_id + 1;
+        for index in 0..self.pending.len() {
+            let stage = &mut self.pending[index].stage;
+            if matches!(*stage, SendStage::BackingOff { until } if until <= now) {
+                *stage = SendStage::Waiting;
             }
-            batches.push(batch);
+            if self.in_flight < self.overload.in_flight_max() && self.may_join(index, first_id) {
+                batch.reserve(self.pending.len() - self.in_flight);
+                *last_request_id += 1;
+                self.in_flight += 1;
+                self.pending[index].stage = SendStage::InFlight { id: *last_request_id };
+                batch.push((*last_request_id, self.pending[index].send.clone()));
+            }
         }
+        batch
+    }
+
+    /// Whether the send at `index` waits, and may join the batch whose ids begin at `first_id`.
+    fn may_join(&self, index: usize, first_id: u64) -> bool {
+        let PendingSend { recipient, stage, .. } = self.pending[index];
+        if stage != SendStage::Waiting {
+            return false;
+        }
+        let previous = self.pending.range(..index).rfind(|earlier| earlier.recipient == recipient);
+        previous.is_none_or(|it| matches!(it.stage, SendStage::InFlight { id } if id >= first_id))
     }
 
     /// Handles the reply to a send. Returns false if the request id does not belong to this queue.
@@ -252,107 +271,114 @@ impl SendQueue {
         request_id: u64,
         reply: ChatReply,
         now: Instant,
-        replies: &mut Vec<SendReply>,
+        replies: &mut SendReplies,
     ) -> bool {
-        let Some(user) = self.in_flight.remove(&request_id) else { return false };
-        self.overload.adapt(reply, now);
-        let Some(recipient) = self.recipients.get_mut(&user) else { return true };
-        let Some(item) = recipient.in_flight.iter_mut().find(|item| item.id == request_id) else {
-            return true;
+        let answered = SendStage::InFlight { id: request_id };
+        let Some(index) = self.pending.iter().position(|it| it.stage == answered) else {
+            return false;
         };
-        item.reply = Some(reply);
-        let message_id = item.send.message_id.clone();
+        self.in_flight -= 1;
+        self.overload.adapt(reply, now);
+        let PendingSend { recipient, stage, send, .. } = &mut self.pending[index];
+        let recipient = *recipient;
         match reply.outcome() {
             ReplyOutcome::Stored => {
-                self.refused.remember_stored(&message_id, now);
+                self.refused.remember_stored(&send.message_id, now);
                 replies.push(SendReply::Accepted {
-                    message_id,
+                    message_id: send.message_id[..].try_into().unwrap_or_default(),
                     at_ms: reply.at_ms,
                     duplicate: reply.status == ItemStatus::Duplicate,
                 });
+                self.remove(index);
             }
-            ReplyOutcome::Rejected => replies.push(SendReply::Error(Error {
-                code: reply.code().into(),
-                message: reply.error_message().to_owned(),
-                retry_after_ms: 0,
-                message_id,
-            })),
-            ReplyOutcome::Retry => {}
+            ReplyOutcome::Rejected => {
+                replies.push(SendReply::Error(Error {
+                    code: reply.code().into(),
+                    message: reply.error_message().to_owned(),
+                    retry_after_ms: 0,
+                    message_id: send.message_id.clone(),
+                }));
+                self.remove(index);
+            }
+            ReplyOutcome::Retry => *stage = SendStage::Failed(reply),
         }
-        if recipient.in_flight.iter().all(|item| item.reply.is_some()) {
-            self.complete_batch(&user, now, replies);
+        if !self.are_all_in_flight() {
+            self.schedule_retry(recipient, now, replies);
         }
         true
     }
 
-    /// The time at which [`SendQueue::next_batches`] has to be called even without an input.
+    fn remove(&mut self, index: usize) -> Option<Arc<Send>> {
+        let send = self.pending.remove(index)?.send;
+        self.pending_bytes -= send.body.len();
+        Some(send)
+    }
+
+    /// The time at which [`SendQueue::next_batch`] has to be called even without an input.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
-        let retry_at = self.retries.first().map(|(at, _)| *at);
-        let send_at = match self.overload.paused_until() {
-            None => retry_at,
-            Some(paused_until) if !self.ready.is_empty() => Some(paused_until),
-            Some(paused_until) => retry_at.map(|at| at.max(paused_until)),
+        if self.are_all_in_flight() {
+            // Once the ids of stored sends are forgotten, the connection can be compacted.
+            return self.refused.stored_expire_at().filter(|_| self.pending.is_empty());
+        }
+        let paused_until = self.overload.paused_until();
+        let due_at = |pending: &PendingSend| match pending.stage {
+            SendStage::Waiting => paused_until,
+            SendStage::BackingOff { until } => Some(until).max(paused_until),
+            SendStage::InFlight { .. } | SendStage::Failed(_) => None,
         };
-        // Once the ids of stored sends are forgotten, the connection can be compacted.
-        let forget_at = self.refused.stored_expire_at().filter(|_| self.recipients.is_empty());
-        send_at.into_iter().chain(forget_at).min()
+        self.pending.iter().filter_map(due_at).min()
     }
 
-    /// Completes the batch for `user` once all its sends have a reply, and schedules the failed
-    /// sends for a retry.
-    fn complete_batch(&mut self, user: &Bytes, now: Instant, replies: &mut Vec<SendReply>) {
-        let Some(recipient) = self.recipients.get_mut(user) else { return };
+    /// Lets the failed sends to `recipient` back off, once none of its sends is in flight.
+    fn schedule_retry(
+        &mut self,
+        recipient: RecipientHash,
+        now: Instant,
+        replies: &mut SendReplies,
+    ) {
         let mut pause = Duration::ZERO;
-        let mut last_reply = ChatReply::UNAVAILABLE;
-        let mut failed = Vec::new();
-        for item in recipient.in_flight.drain(..) {
-            let reply = item.reply.unwrap_or(ChatReply::UNAVAILABLE);
-            if reply.outcome() == ReplyOutcome::Retry {
-                pause = pause.max(reply.retry_after());
-                last_reply = reply;
-                failed.push(item.send);
-            } else {
-                self.pending -= 1;
-                self.pending_bytes -= item.send.body.len();
-                recipient.failing_since = None;
-                recipient.retry_backoff.reset();
+        let mut last_failure = None;
+        for pending in self.sends_to(recipient) {
+            match pending.stage {
+                SendStage::InFlight { .. } => return,
+                SendStage::Failed(reply) => {
+                    pause = pause.max(reply.retry_after());
+                    last_failure = Some(reply);
+                }
+                SendStage::Waiting | SendStage::BackingOff { .. } => {}
             }
         }
-        if failed.is_empty() {
-            if recipient.waiting.is_empty() {
-                self.recipients.remove(user);
-            } else {
-                self.ready.push_back(user.clone());
-            }
-            return;
+        let Some(last_failure) = last_failure else { return };
+        let mut sends = self.pending.iter_mut().filter(|pending| pending.recipient == recipient);
+        let Some(first) = sends.next() else { return };
+        sends.for_each(|later| later.stage = SendStage::Waiting);
+        let failures = first.failures.get_or_insert_with(|| {
+            let backoff = SeededBackoff::new(RETRY_MIN, RETRY_MAX, self.seed);
+            Box::new(FailureSeries { since: now, backoff })
+        });
+        if now.saturating_duration_since(failures.since) < SEND_RETRY_TIMEOUT {
+            first.stage = SendStage::BackingOff { until: now + failures.backoff.next(pause) };
+        } else {
+            self.hand_back(recipient, last_failure.code(), pause, now, replies);
         }
-        for send in failed.into_iter().rev() {
-            recipient.waiting.push_front(send);
-        }
-        let failing_since = *recipient.failing_since.get_or_insert(now);
-        if now.saturating_duration_since(failing_since) < SEND_RETRY_TIMEOUT {
-            let retry_at = now + recipient.retry_backoff.next(pause);
-            self.retries.insert((retry_at, user.clone()));
-            return;
-        }
-        self.hand_back(user, last_reply.code(), pause, now, replies);
     }
 
-    /// Tells the device to repeat its sends to `user`. None of them may be in flight.
+    /// Tells the device to repeat its sends to `recipient`. None of them may be in flight.
     fn hand_back(
         &mut self,
-        user: &Bytes,
+        recipient: RecipientHash,
         code: Code,
         pause: Duration,
         now: Instant,
-        replies: &mut Vec<SendReply>,
+        replies: &mut SendReplies,
     ) {
-        let Some(recipient) = self.recipients.remove(user) else { return };
+        let mut sends = Vec::new();
+        while let Some(index) = self.pending.iter().position(|it| it.recipient == recipient) {
+            sends.extend(self.remove(index));
+        }
         // These sends are older than any refused send, so the device has to repeat them first.
-        self.refused.stop_awaiting_repeat(user);
-        for send in recipient.waiting {
-            self.pending -= 1;
-            self.pending_bytes -= send.body.len();
+        sends.iter().for_each(|send| self.refused.stop_awaiting_repeat(&send.to_user));
+        for send in sends {
             let pause = pause.max(self.overload.retry_after(now));
             replies.push(self.refused.refuse(&send, code, pause, now));
         }

@@ -3,9 +3,10 @@
 //! Most connections are idle most of the time. So the size of an idle connection decides how many
 //! devices a gateway can serve.
 
-use switchboard_api::v1::DeviceRef;
-
-use super::conversation::{DeviceConversation, IdleConversation};
+use super::{
+    conversation::{DeviceConversation, IdleConversation},
+    device_name::DeviceName,
+};
 
 #[derive(Debug)]
 pub(crate) enum ConnectionState {
@@ -15,12 +16,9 @@ pub(crate) enum ConnectionState {
 
 impl ConnectionState {
     /// Returns the conversation, and restores it first if it is compacted.
-    pub(crate) fn activate(
-        &mut self,
-        device: impl FnOnce() -> DeviceRef,
-    ) -> &mut DeviceConversation {
+    pub(crate) fn activate(&mut self, device: &DeviceName) -> &mut DeviceConversation {
         if let Self::Idle(idle) = *self {
-            let resumed = DeviceConversation::resume(idle, device(), rand::random());
+            let resumed = DeviceConversation::resume(idle, device.clone(), rand::random());
             *self = Self::Active(Box::new(resumed));
         }
         match self {
@@ -53,7 +51,7 @@ mod tests {
 
     use switchboard_api::{
         device::v1::{Ack, Send, client_frame, redirect::Reason, server_frame::Frame},
-        v1::{ItemStatus, Message},
+        v1::{DeviceRef, ItemStatus, Message},
     };
 
     use super::*;
@@ -72,7 +70,7 @@ mod tests {
 
     fn new_state() -> ConnectionState {
         let session = ClaimedSession { epoch: 5, tail: 0 };
-        ConnectionState::Active(Box::new(DeviceConversation::new(device(), session, 8, 1)))
+        ConnectionState::Active(Box::new(DeviceConversation::new(&device(), session, 8, 1)))
     }
 
     fn is_idle(state: &ConnectionState) -> bool {
@@ -89,12 +87,20 @@ mod tests {
     ) -> Vec<ConversationAction> {
         let context = context_at(Instant::now());
         let mut actions = Vec::new();
-        let conversation = state.activate(device);
+        let conversation = state.activate(&DeviceName::from(&device()));
         if let Some(input) = input {
-            conversation.handle(input, &mut || None, context, &mut actions);
+            conversation.handle(input, context, &mut actions);
         }
         conversation.poll(context, &mut actions);
         state.compact();
+        actions
+    }
+
+    fn receive(state: &mut ConnectionState, frame: client_frame::Frame) -> Vec<ConversationAction> {
+        let mut actions = Vec::new();
+        let conversation = state.activate(&DeviceName::from(&device()));
+        conversation.handle_frame(frame, |_| None, context_at(Instant::now()), &mut actions);
+        actions.extend(run(state, None));
         actions
     }
 
@@ -102,11 +108,11 @@ mod tests {
         let from = Some(DeviceRef { user: "alice".into(), device: 1 });
         let message_id = vec![1; 16].into();
         let message = Message { message_id, from, seq, prev_seq, ..Message::default() };
-        ConversationInput::Push { message, receipt_to: None }
+        ConversationInput::Push { message: message.into(), receipt_to: None }
     }
 
-    fn ack(up_to_seq: u64) -> ConversationInput {
-        ConversationInput::Frame(client_frame::Frame::Ack(Ack { up_to_seq, ..<_>::default() }))
+    fn ack(up_to_seq: u64) -> client_frame::Frame {
+        client_frame::Frame::Ack(Ack { up_to_seq, ..<_>::default() })
     }
 
     #[test]
@@ -121,7 +127,7 @@ mod tests {
                 panic!("{pushed:?}")
             };
             assert!(!is_idle(&state), "the message is not acknowledged");
-            let acked = run(&mut state, Some(ack(seq)));
+            let acked = receive(&mut state, ack(seq));
             let [ConversationAction::RouteReceipts { id, .. }] = acked[..] else {
                 panic!("{acked:?}")
             };
@@ -149,8 +155,7 @@ mod tests {
         for _ in 0..2 {
             let (message_id, to_user) = (vec![2; 16].into(), "alice".into());
             let send = Send { message_id, to_user, ..Send::default() };
-            let frame = ConversationInput::Frame(client_frame::Frame::Send(send));
-            let sent = run(&mut state, Some(frame));
+            let sent = receive(&mut state, client_frame::Frame::Send(send));
             let [ConversationAction::RouteSends(sends)] = &sent[..] else { panic!("{sent:?}") };
             let id = sends[0].0;
             assert!(id > last_id && !is_idle(&state));
@@ -166,7 +171,7 @@ mod tests {
     fn a_fenced_connection_waits_for_a_notice_and_then_asks_the_device_to_reconnect() {
         let mut state = new_state();
         run(&mut state, Some(push(10, 0)));
-        let acked = run(&mut state, Some(ack(10)));
+        let acked = receive(&mut state, ack(10));
         let [ConversationAction::RouteReceipts { id, .. }] = acked[..] else { panic!("{acked:?}") };
         let durable = run(&mut state, Some(ConversationInput::ChatReplied { id, reply: STORED }));
         let [ConversationAction::Ack { id, .. }] = durable[..] else { panic!("{durable:?}") };
@@ -185,13 +190,14 @@ mod tests {
     fn a_closed_connection_does_not_delay_its_last_ack() {
         let mut state = new_state();
         run(&mut state, Some(push(10, 0)));
-        let acked = run(&mut state, Some(ack(10)));
+        let acked = receive(&mut state, ack(10));
         let [ConversationAction::RouteReceipts { id, .. }] = acked[..] else { panic!("{acked:?}") };
         let context =
             ConversationContext { ack_delay: Duration::from_secs(1), ..context_at(Instant::now()) };
-        let (conversation, mut actions) = (state.activate(device), Vec::new());
+        let conversation = state.active().unwrap();
+        let mut actions = Vec::new();
         let replied = ConversationInput::ChatReplied { id, reply: STORED };
-        conversation.handle(replied, &mut || None, context, &mut actions);
+        conversation.handle(replied, context, &mut actions);
         conversation.poll(context, &mut actions);
         assert_eq!(actions, []);
         conversation.close();

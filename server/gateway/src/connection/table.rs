@@ -75,7 +75,9 @@ impl ConnectionTable {
 
     pub(crate) fn remove(&self, connection_id: u64) {
         let mut stripe = self.stripe(connection_id).lock();
-        stripe.remove(&connection_id);
+        if let Some(connection) = stripe.remove(&connection_id) {
+            connection.mark_ended();
+        }
         if stripe.capacity() > 1_024 && stripe.len() < stripe.capacity() / 4 {
             stripe.shrink_to_fit();
         }
@@ -83,6 +85,10 @@ impl ConnectionTable {
 
     pub(crate) fn get(&self, connection_id: u64) -> Option<Arc<ConnectionHandle>> {
         self.stripe(connection_id).lock().get(&connection_id).cloned()
+    }
+
+    pub(crate) fn finder(&self) -> ConnectionFinder<'_> {
+        ConnectionFinder { table: self, last: None }
     }
 
     pub(crate) fn coarse_now(&self) -> CoarseInstant {
@@ -136,6 +142,21 @@ impl ConnectionTable {
     }
 }
 
+/// Finds the connections of a batch. Consecutive items for one connection share a look-up.
+pub(crate) struct ConnectionFinder<'a> {
+    table: &'a ConnectionTable,
+    last: Option<Arc<ConnectionHandle>>,
+}
+
+impl ConnectionFinder<'_> {
+    pub(crate) fn find(&mut self, connection_id: u64) -> Option<&ConnectionHandle> {
+        if self.last.as_ref().is_none_or(|last| last.connection_id != connection_id) {
+            self.last = self.table.get(connection_id);
+        }
+        self.last.as_deref()
+    }
+}
+
 /// Closes the connections of devices that no longer send anything, or whose login token has
 /// expired. Checks ten times in each keepalive interval, and never returns.
 ///
@@ -148,11 +169,11 @@ pub(crate) async fn close_overdue_connections(table: Arc<ConnectionTable>, keepa
         let (now, unix_ms) = (table.coarse_now(), unix_ms());
         table.for_each(|connection| {
             if connection.idle_time(now) >= timeout {
-                connection.send_event(ConnectionEvent::Close(CloseReason::DeviceGone));
+                connection.send_event(ConnectionEvent::close(CloseReason::DeviceGone));
             } else if has_expired(connection.token_expires_at_s(), unix_ms) {
                 let message = "the login token has expired: renew it in time, or log in again";
                 let reason = CloseReason::error(Code::ExpiredToken, message, Duration::ZERO);
-                connection.send_event(ConnectionEvent::Close(reason));
+                connection.send_event(ConnectionEvent::close(reason));
             }
         });
     }
@@ -182,7 +203,7 @@ mod tests {
         });
         tokio::spawn(close_overdue_connections(table, Duration::from_secs(30)));
         sleep(Duration::from_secs(4)).await;
-        let event = expired.take_events().events.pop_front().unwrap();
+        let event = expired.take_events().events.remove(0);
         let Err(CloseReason::Error(error)) = event.into_input(0) else { panic!("not closed") };
         assert_eq!(error.code(), Code::ExpiredToken);
         assert!(unlimited.take_events().events.is_empty());

@@ -126,7 +126,7 @@ fn build_cut_off_response() -> Response {
 
 fn build_response_input(id: u64, response: Response) -> ConversationInput {
     let response = KeyResponse { id, response: Some(response) };
-    ConversationInput::FrameForDevice(Frame::KeyResponse(response))
+    ConversationInput::FrameForDevice(Box::new(Frame::KeyResponse(response)))
 }
 
 /// Passes a request to the store. A device may act only for its own user, so that user replaces the

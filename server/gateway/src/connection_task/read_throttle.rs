@@ -11,6 +11,7 @@ use switchboard_api::device::v1::{
 
 use crate::{
     clock::now,
+    connection::PlainFrame,
     limits::{CHUNK_WORK, CLOSE_WORK_MAX, LOG_WRITE_WORK, WORK_STEP, WORK_UNIT_BYTES},
     user_limits::UserLimits,
 };
@@ -58,9 +59,17 @@ impl ReadThrottle {
         units
     }
 
+    pub(super) fn count_written_plain(&mut self, frame: PlainFrame<'_>) {
+        let answers = match frame {
+            PlainFrame::Accepted { .. } => 0,
+            PlainFrame::Receipt { .. } => 1,
+            PlainFrame::Deliver { .. } => 2,
+        };
+        self.expected_answers = self.expected_answers.saturating_add(answers);
+    }
+
     pub(super) fn count_written(&mut self, frame: &Response) {
         match frame {
-            Response::Deliver(_) => self.expected_answers = self.expected_answers.saturating_add(2),
             Response::Receipt(_) => self.expected_answers = self.expected_answers.saturating_add(1),
             Response::KeyResponse(response) => match response.response {
                 Some(key_response::Response::File(_)) => {}
@@ -128,8 +137,9 @@ mod tests {
         let ack = Frame::Ack(Default::default());
         let read = Frame::Read(Read { message_ids: vec!["id".into(); 100], ..Read::default() });
         let mut throttle = ReadThrottle::default();
+        let deliver = PlainFrame::Deliver { message: &Default::default(), own_copy: false };
         for _ in 0..100 {
-            throttle.count_written(&Response::Deliver(Default::default()));
+            throttle.count_written_plain(deliver);
             throttle.count_received(Some(&ack));
         }
         throttle.count_received(Some(&read));

@@ -35,8 +35,8 @@ impl ConnectionTask {
     /// Writes a signal to the device, unless the device reads too slowly.
     pub(super) fn write_signal(&mut self, signal: Signal) {
         let frame = ServerFrame { frame: Some(Frame::Signal(signal)) };
-        let has_room = self.socket.queued_bytes() < SIGNAL_WRITE_QUEUE_BYTES_MAX;
-        if has_room && self.socket.queue(&frame).is_ok() {
+        let has_room = self.io.socket.queued_bytes() < SIGNAL_WRITE_QUEUE_BYTES_MAX;
+        if has_room && self.io.socket.queue(&frame).is_ok() {
             self.gateway().metrics.signals_delivered.increment(1);
         } else {
             self.gateway().metrics.signals_dropped.increment(1);

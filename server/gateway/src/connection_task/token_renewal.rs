@@ -71,6 +71,6 @@ impl ConnectionTask {
         let token_expires_at_ms = u64::from(self.handle().token_expires_at_s()) * 1_000;
         let renewed = Frame::Renewed(Renewed { token_expires_at_ms, error });
         // If queueing fails, the connection has ended, which the task's main loop detects.
-        let _ = self.socket.queue(&ServerFrame { frame: Some(renewed) });
+        let _ = self.io.socket.queue(&ServerFrame { frame: Some(renewed) });
     }
 }

@@ -8,12 +8,12 @@
 use switchboard_api::{
     device::v1::{client_frame, server_frame::Frame},
     direct_receipt::is_direct,
-    v1::ItemStatus,
+    v1::{ItemStatus, ack_request},
 };
 use switchboard_process::traces::{TraceSpan, TraceStep, TracedItem};
 
 use crate::{
-    connection::{ConversationAction, ConversationInput},
+    connection::{ConversationInput, PlainFrame},
     limits::OPEN_SPANS_MAX,
 };
 
@@ -36,13 +36,13 @@ struct OpenSpans(Vec<(AwaitedEvent, TraceSpan)>);
 pub(super) struct ConnectionTraces(Option<Box<OpenSpans>>);
 
 impl ConnectionTraces {
-    pub(super) fn observe_input(&mut self, input: &ConversationInput) {
-        match input {
-            ConversationInput::Frame(client_frame::Frame::Send(send)) => {
+    pub(super) fn observe_frame(&mut self, frame: &client_frame::Frame) {
+        match frame {
+            client_frame::Frame::Send(send) => {
                 let message = TracedItem::for_message(&send.message_id);
                 self.begin(TraceStep::Receive, message, AwaitedEvent::SendAnswered);
             }
-            ConversationInput::Frame(client_frame::Frame::Ack(ack)) => {
+            client_frame::Frame::Ack(ack) => {
                 let is_covered = |seq| seq <= ack.up_to_seq || ack.seqs.contains(&seq);
                 while let Some((AwaitedEvent::DeviceAck(seq), item)) = self.end(
                     "OK",
@@ -53,54 +53,57 @@ impl ConnectionTraces {
                     self.begin(TraceStep::Remove, Some(item).filter(|_| !is_direct(seq)), removal);
                 }
             }
-            // After these two statuses the request is repeated.
-            ConversationInput::AckCompleted { id, status }
-                if !matches!(status, ItemStatus::Overloaded | ItemStatus::Unavailable) =>
+            _ => {}
+        }
+    }
+
+    pub(super) fn observe_input(&mut self, input: &ConversationInput) {
+        let ConversationInput::AckCompleted { id, status } = input else { return };
+        // After these two statuses the request is repeated.
+        if matches!(status, ItemStatus::Overloaded | ItemStatus::Unavailable) {
+            return;
+        }
+        let is_answered = |event, _| match event {
+            AwaitedEvent::Removal { ack_id, .. } => ack_id == Some(*id),
+            _ => false,
+        };
+        while self.end(status.as_str_name(), is_answered).is_some() {}
+    }
+
+    pub(super) fn observe_store_ack(&mut self, id: u64, item: &ack_request::Item) {
+        for (event, _) in self.0.iter_mut().flat_map(|open| &mut open.0) {
+            if let AwaitedEvent::Removal { seq, ack_id } = event
+                && (*seq <= item.up_to_seq || item.seqs.contains(seq))
             {
-                let is_answered = |event, _| match event {
-                    AwaitedEvent::Removal { ack_id, .. } => ack_id == Some(*id),
-                    _ => false,
-                };
-                while self.end(status.as_str_name(), is_answered).is_some() {}
+                *ack_id = Some(id);
             }
-            _ => {}
         }
     }
 
-    pub(super) fn observe_action(&mut self, action: &ConversationAction) {
-        match action {
-            ConversationAction::Write(frame) => self.observe_write(frame),
-            ConversationAction::Ack { id, item, .. } => {
-                for (event, _) in self.0.iter_mut().flat_map(|open| &mut open.0) {
-                    if let AwaitedEvent::Removal { seq, ack_id } = event
-                        && (*seq <= item.up_to_seq || item.seqs.contains(seq))
-                    {
-                        *ack_id = Some(*id);
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
-
-    fn observe_write(&mut self, frame: &Frame) {
+    pub(super) fn observe_plain_write(&mut self, frame: PlainFrame<'_>) {
         match frame {
-            Frame::Accepted(accepted) => {
-                let outcome = if accepted.duplicate { "DUPLICATE" } else { "OK" };
-                self.end_receive(&accepted.message_id, outcome);
+            PlainFrame::Accepted { message_id, duplicate, .. } => {
+                self.end_receive(message_id, if duplicate { "DUPLICATE" } else { "OK" });
             }
-            Frame::Error(error) => self.end_receive(&error.message_id, error.code().as_str_name()),
-            Frame::Deliver(deliver) => {
-                let Some(message) = &deliver.message else { return };
+            PlainFrame::Deliver { message, .. } => {
                 let item = TracedItem::for_message(&message.message_id);
                 self.begin(TraceStep::Deliver, item, AwaitedEvent::DeviceAck(message.seq));
             }
-            Frame::Receipt(receipt) => {
-                let item = TracedItem::for_receipt(&receipt.message_id);
-                self.begin(TraceStep::Deliver, item, AwaitedEvent::DeviceAck(receipt.seq));
-            }
+            PlainFrame::Receipt { receipt, seq } => self.begin_receipt(&receipt.message_id, seq),
+        }
+    }
+
+    pub(super) fn observe_write(&mut self, frame: &Frame) {
+        match frame {
+            Frame::Error(error) => self.end_receive(&error.message_id, error.code().as_str_name()),
+            Frame::Receipt(receipt) => self.begin_receipt(&receipt.message_id, receipt.seq),
             _ => {}
         }
+    }
+
+    fn begin_receipt(&mut self, message_id: &[u8], seq: u64) {
+        let item = TracedItem::for_receipt(message_id);
+        self.begin(TraceStep::Deliver, item, AwaitedEvent::DeviceAck(seq));
     }
 
     /// Begins a span if the item is traced. A resend continues the span that is open.

@@ -246,7 +246,7 @@ async fn claim_session(
         requested => validate::window(requested),
     };
     let session = ClaimedSession { epoch, tail: result.tail };
-    let conversation = Box::new(DeviceConversation::new(device, session, window, rand::random()));
+    let conversation = Box::new(DeviceConversation::new(&device, session, window, rand::random()));
     Ok((connection, conversation))
 }
 

@@ -140,7 +140,7 @@ impl<'a> ClusterModel<'a> {
             bounds,
             metrics: GatewayMetrics::new(),
             now: Instant::now(),
-            sender: ModelSender::connect(device_ref(&alice), 1),
+            sender: ModelSender::connect(&device_ref(&alice), 1),
             alice,
             bob: DeviceId::new(format!("bob-{run}"), 1),
             gateways: gateways.into(),

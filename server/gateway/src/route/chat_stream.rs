@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use switchboard_api::{
     limits::REQUEST_BYTES_MAX,
     v1::{
-        ConnectionChange, DeviceRef, RelayedItem, RouteRequest, RouteResponse,
+        ConnectionChange, ConnectionRef, DeviceRef, RouteRequest, RouteResponse,
         chat_service_client::ChatServiceClient,
     },
 };
@@ -23,15 +23,15 @@ use switchboard_transport::{
     Backoff, Credentials, InProcessNetwork, RequestSource, StreamService, pass_on_responses,
     run_until_ended,
 };
-use tokio::{runtime, time::sleep};
-use tokio_util::sync::CancellationToken;
+use tokio::{runtime, sync::Notify, time::sleep};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Status;
 use tracing::{debug, info};
 
 use super::{batch::RouteBatch, connect_channel, queue::RouteQueue};
 use crate::{
-    connection::ChatReply,
-    limits::{RETRY_MAX, RETRY_MIN, ROUTE_QUEUE_MAX, ROUTE_STALL_MAX},
+    connection::{ChatReply, OutgoingReceipt, ReceiptAnswer},
+    limits::{RECEIPT_ANSWER_WAIT_MAX, RETRY_MAX, RETRY_MIN, ROUTE_STALL_MAX},
     metrics::GatewayMetrics,
 };
 
@@ -50,9 +50,11 @@ pub(super) struct ChatTarget {
 pub(crate) struct ChatStream {
     source: Arc<RequestSource<RouteQueue>>,
     target: Arc<ChatTarget>,
-    /// The streams for other cells, by [`RouteBatch::lane`]. The lock is held to find or add one.
+    /// The streams for other cells, by lane. The lock is held to find or add one.
     other_lanes: Mutex<BTreeMap<Option<Lane>, Arc<Self>>>,
     is_live: AtomicBool,
+    /// Notified when the answer to a direct receipt begins to wait.
+    answer_queued: Notify,
     /// Whether the chat process has asked for reports of connects and disconnects on the open
     /// stream.
     wants_connection_reports: AtomicBool,
@@ -61,12 +63,13 @@ pub(crate) struct ChatStream {
 impl ChatStream {
     /// Creates a stream that is not connected yet. [`Self::run`] connects it.
     pub(super) fn new(target: Arc<ChatTarget>) -> Self {
-        let source = RequestSource::new(RouteQueue::new(ROUTE_QUEUE_MAX));
+        let source = RequestSource::new(RouteQueue::default());
         Self {
             source,
             target,
             other_lanes: Mutex::default(),
             is_live: AtomicBool::default(),
+            answer_queued: Notify::new(),
             wants_connection_reports: AtomicBool::default(),
         }
     }
@@ -105,15 +108,30 @@ impl ChatStream {
     }
 
     fn submit(&self, batch: RouteBatch) {
-        if let Some((status, batch)) = self.source.with_queue(|queue| queue.push(batch).err()) {
-            batch.reply(ChatReply { status, retry_after_ms: 50, ..ChatReply::UNAVAILABLE });
+        if let Err(batch) = self.source.with_queue(|queue| queue.push(batch)) {
+            batch.reply(ChatReply { retry_after_ms: 50, ..ChatReply::UNAVAILABLE });
         }
     }
 
-    /// Queues a direct receipt or its answer for another gateway. Drops it if the stream cannot
-    /// take it now.
-    pub(crate) fn relay(&self, item: RelayedItem) {
-        self.source.with_queue(|queue| queue.relay(item));
+    /// Queues a direct receipt for another gateway. Drops it if the stream cannot take it now.
+    pub(crate) fn relay_receipt(&self, receipt: OutgoingReceipt, answer_to: ConnectionRef) {
+        self.source.with_queue(|queue| queue.relay_receipt(receipt, answer_to));
+    }
+
+    /// Like [`Self::relay_receipt`], for an answer.
+    pub(crate) fn relay_answer(&self, answer: ReceiptAnswer) {
+        if self.source.with_queue(|queue| queue.relay_answer(answer)) {
+            self.answer_queued.notify_one();
+        }
+    }
+
+    /// Sends the answers that no other request has taken along in time.
+    async fn release_answers(&self) {
+        loop {
+            self.answer_queued.notified().await;
+            sleep(RECEIPT_ANSWER_WAIT_MAX).await;
+            self.source.with_queue(RouteQueue::release_answers);
+        }
     }
 
     /// Queues a report of disconnected devices. Returns false if the stream cannot take it now.
@@ -163,6 +181,9 @@ impl ChatStream {
         self.is_live.store(true, Ordering::Release);
         info!(address = self.target.address, "chat stream open");
         let overdue = self.source.response_overdue(ROUTE_STALL_MAX, RouteQueue::waiting_since);
+        // A task of its own, so that its timer does not poll the stream.
+        let this = self.clone();
+        let _releasing = AbortOnDropHandle::new(spawn(async move { this.release_answers().await }));
         run_until_ended(stream, overdue).await
     }
 
@@ -188,8 +209,6 @@ impl ChatStream {
         if response.wants_connections {
             self.wants_connection_reports.store(true, Ordering::Relaxed);
         }
-        for (pending, reply) in self.source.with_queue(|queue| queue.complete(response)) {
-            pending.reply(reply);
-        }
+        self.source.with_queue(|queue| queue.complete(response)).send();
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use switchboard_api::device::v1::{self as device, server_frame::Frame};
 use switchboard_api::v1::{
-    DeliverRequest, DeliverResponse, ItemStatus, RelayedItem,
+    DeliverRequest, DeliverResponse, ItemStatus,
     deliver_request::{AccessChanged, KeysLow, Push, Revoked},
     release_request,
 };
@@ -28,13 +28,17 @@ use super::{
 };
 use crate::{
     clock::now,
-    connection::{ConnectionEvent, ConnectionTable, ConversationInput, PushOutcome},
+    connection::{
+        ConnectionEvent, ConnectionFinder, ConnectionTable, ConversationInput, PushOutcome,
+        ReceiptAnswer,
+    },
     limits::DELIVER_RESPONSES_QUEUED_MAX,
     metrics::GatewayMetrics,
     route::ChatStreams,
     user_limits::UserLimits,
 };
 
+#[derive(Clone)]
 pub(crate) struct DeliveryServer {
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) store: Arc<StoreRequests>,
@@ -50,16 +54,29 @@ pub(crate) struct DeliveryServer {
 }
 
 impl DeliveryServer {
-    /// Lets a chat in this process hand its pushes to the connections itself.
+    /// Lets a chat in this process hand its requests to the connections itself.
     pub(crate) fn offer_pushes(self: &Arc<Self>, local: &InProcessNetwork, address: &str) {
         let server = Arc::downgrade(self);
-        local.offer(address, move |push: Push| {
-            let Some(server) = server.upgrade() else { return ItemStatus::Fenced };
-            let mut ended = Vec::new();
-            let status = handle_push(&server.connections, &server.metrics, push, &mut ended);
-            ended.into_iter().for_each(|session| server.store.try_release(session));
-            status
+        local.offer(address, move |request: DeliverRequest| match server.upgrade() {
+            Some(server) => server.answer(request),
+            None => {
+                let statuses = vec![ItemStatus::Fenced.into(); request.pushes.len()];
+                DeliverResponse { id: request.id, statuses }
+            }
         });
+    }
+
+    fn answer(&self, request: DeliverRequest) -> DeliverResponse {
+        for notice in &request.access_changed {
+            handle_access_change(&self.connections, &self.user_limits, notice);
+        }
+        let mut follow_ups = DeliveryFollowUps::default();
+        let response = handle_request(&self.connections, &self.metrics, request, &mut follow_ups);
+        for session in follow_ups.sessions_to_release {
+            self.store.try_release(session);
+        }
+        follow_ups.refusals.into_iter().for_each(|refusal| self.chat_streams.relay_answer(refusal));
+        response
     }
 
     /// Serves the streams that a chat in this process opens.
@@ -79,10 +96,7 @@ impl DeliveryServer {
         mut requests: IncomingMessages<DeliverRequest>,
         responses: DeliverResponseSender,
     ) {
-        let (connections, store) = (self.connections.clone(), self.store.clone());
-        let (metrics, stop) = (self.metrics.clone(), self.stop.clone());
-        let chat_stream_ended = self.chat_stream_ended.clone();
-        let (chat_streams, limits) = (self.chat_streams.clone(), self.user_limits.clone());
+        let server = self.clone();
         let stream = self.streams.opened();
         spawn(async move {
             // Returns whether the stream broke.
@@ -103,25 +117,17 @@ impl DeliveryServer {
                         None => return !held.send(&responses).await,
                     };
                     let is_from_chat = is_from_chat(&request);
-                    for notice in &request.access_changed {
-                        handle_access_change(&connections, &limits, notice);
-                    }
-                    let mut follow_ups = DeliveryFollowUps::default();
-                    let response = handle_request(&connections, &metrics, request, &mut follow_ups);
-                    for session in follow_ups.sessions_to_release {
-                        store.try_release(session);
-                    }
-                    follow_ups.refusals.into_iter().for_each(|item| chat_streams.relay(item));
+                    let response = server.answer(request);
                     let may_wait = held.push(response) && is_from_chat;
                     if !may_wait && !held.send(&responses).await {
                         return true;
                     }
                 }
             };
-            let is_broken = stop.run_until_cancelled(serve).await == Some(true);
+            let is_broken = server.stop.run_until_cancelled(serve).await == Some(true);
             drop(stream);
             if is_broken {
-                chat_stream_ended.notify_one();
+                server.chat_stream_ended.notify_one();
             }
         });
     }
@@ -143,7 +149,7 @@ pub(crate) struct DeliveryFollowUps {
     /// answered too late. The store still regards their devices as connected.
     pub(crate) sessions_to_release: Vec<release_request::Item>,
     /// Answers to direct receipts that no connection has taken.
-    pub(crate) refusals: Vec<RelayedItem>,
+    pub(crate) refusals: Vec<ReceiptAnswer>,
 }
 
 /// Hands pushes and notices to their connections.
@@ -175,12 +181,12 @@ pub(crate) fn handle_request(
     for signal in request.signals {
         deliver_signal(connections, metrics, signal);
     }
-    for item in request.relayed {
-        follow_ups.refusals.extend(deliver_relayed(connections, item));
+    let mut connections = connections.finder();
+    for item in &request.relayed {
+        follow_ups.refusals.extend(deliver_relayed(&mut connections, item));
     }
     let ended = &mut follow_ups.sessions_to_release;
-    let pushes = request.pushes.into_iter();
-    let statuses = pushes.map(|it| handle_push(connections, metrics, it, ended).into()).collect();
+    let statuses = handle_pushes(&mut connections, metrics, request.pushes, ended);
     DeliverResponse { id: request.id, statuses }
 }
 
@@ -200,38 +206,55 @@ fn handle_access_change(
         limits.update(connection.user(), budgets, now());
     }
     let changed = device::AccessChanged { access_version: notice.access_version };
-    connection.send_input(ConversationInput::FrameForDevice(Frame::AccessChanged(changed)));
+    let frame = Box::new(Frame::AccessChanged(changed));
+    connection.send_input(ConversationInput::FrameForDevice(frame));
 }
 
-fn handle_push(
-    connections: &ConnectionTable,
+/// Returns the status of each push.
+fn handle_pushes(
+    connections: &mut ConnectionFinder<'_>,
     metrics: &GatewayMetrics,
-    push: Push,
+    mut pushes: Vec<Push>,
     sessions_to_release: &mut Vec<release_request::Item>,
-) -> ItemStatus {
-    let (counter, status) = match queue_push(connections, push, sessions_to_release) {
-        PushOutcome::Queued => (&metrics.pushes, ItemStatus::Ok),
-        PushOutcome::Dropped => (&metrics.pushes_dropped, ItemStatus::Ok),
-        PushOutcome::Fenced => (&metrics.pushes_fenced, ItemStatus::Fenced),
-    };
-    counter.increment(1);
-    status
+) -> Vec<i32> {
+    let mut statuses = Vec::with_capacity(pushes.len());
+    let mut queued = 0;
+    for push in &mut pushes {
+        let status = match queue_push(connections, push, sessions_to_release) {
+            PushOutcome::Queued => {
+                queued += 1;
+                ItemStatus::Ok
+            }
+            PushOutcome::Dropped => {
+                metrics.pushes_dropped.increment(1);
+                ItemStatus::Ok
+            }
+            PushOutcome::Fenced => {
+                metrics.pushes_fenced.increment(1);
+                ItemStatus::Fenced
+            }
+        };
+        statuses.push(status.into());
+    }
+    metrics.pushes.increment(queued);
+    statuses
 }
 
 fn queue_push(
-    connections: &ConnectionTable,
-    push: Push,
+    connections: &mut ConnectionFinder<'_>,
+    push: &mut Push,
     sessions_to_release: &mut Vec<release_request::Item>,
 ) -> PushOutcome {
     let Push { device, connection_id, epoch, message, receipt_to } = push;
     let connection = connections
-        .get(connection_id)
+        .find(*connection_id)
         .filter(|connection| device.as_ref().is_some_and(|device| connection.is_for(device)));
     let Some(connection) = connection else {
-        sessions_to_release.push(release_request::Item { device, epoch });
+        sessions_to_release.push(release_request::Item { device: device.take(), epoch: *epoch });
         return PushOutcome::Fenced;
     };
-    message.map_or(PushOutcome::Fenced, |message| connection.push(epoch, message, receipt_to))
+    let Some(message) = message.take().map(Box::new) else { return PushOutcome::Fenced };
+    connection.push(*epoch, message, *receipt_to)
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ async fn redirect_gradually(table: &ConnectionTable, find: impl Fn(&[u8]) -> Opt
         for connection in batch.iter().filter_map(|id| table.get(*id)) {
             // The shard may have moved again.
             if let Some(redirect) = redirect_for(&connection) {
-                connection.send_event(ConnectionEvent::Close(redirect));
+                connection.send_event(ConnectionEvent::close(redirect));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Length-prefixed frames over a byte stream.
 
 use std::{
+    cell::Cell,
     future::poll_fn,
     io,
     mem::MaybeUninit,
@@ -8,15 +9,22 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use bytes::{Buf as _, BytesMut};
+use bytes::BytesMut;
+use prost::encoding::{encode_varint, encoded_len_varint};
 use switchboard_api::{
-    device::v1::{ClientFrame, ServerFrame},
-    frame::{self, Decoder},
+    device::v1::ClientFrame,
+    frame::{Decoder, FrameError},
+    limits::DEVICE_FRAME_BYTES_MAX,
 };
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
 use super::SocketError;
-use crate::limits::{CLOSE_DISCARDED_BYTES_MAX, READ_CHUNK_BYTES};
+use crate::limits::{CLOSE_DISCARDED_BYTES_MAX, READ_CHUNK_BYTES, SPARE_WRITE_BYTES_MAX};
+
+thread_local! {
+    /// The buffer that was last written whole. It has grown already, and is still in the cache.
+    static SPARE_WRITE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 #[derive(Debug)]
 pub(super) struct DelimitedSocket<S> {
@@ -30,7 +38,9 @@ pub(super) struct DelimitedSocket<S> {
 #[derive(Debug, Default)]
 struct SocketBuffers {
     read: BytesMut,
-    write: BytesMut,
+    write: Vec<u8>,
+    /// The bytes at the start of `write` that the stream has taken.
+    written: usize,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
@@ -38,12 +48,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
         Self { stream, buffers: None, bytes_read: 0, bytes_written: 0 }
     }
 
-    pub(super) fn queue(&mut self, frame: &ServerFrame) -> Result<(), SocketError> {
-        Ok(frame::encode(frame, &mut self.buffers.get_or_insert_default().write)?)
+    /// Queues the prefix of a frame, and returns the buffer to which the caller appends the frame.
+    pub(super) fn begin_frame(&mut self, length: usize) -> Result<&mut Vec<u8>, FrameError> {
+        if length > DEVICE_FRAME_BYTES_MAX {
+            return Err(FrameError::TooLarge {
+                length: length as u64,
+                max: DEVICE_FRAME_BYTES_MAX,
+            });
+        }
+        let SocketBuffers { write, written, .. } = &mut **self.buffers.get_or_insert_default();
+        if write.is_empty() {
+            *write = SPARE_WRITE_BUFFER.take();
+        } else if *written >= write.len() / 2 {
+            write.drain(..std::mem::take(written));
+        }
+        write.reserve(encoded_len_varint(length as u64) + length);
+        encode_varint(length as u64, write);
+        Ok(write)
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
-        self.buffers.as_ref().map_or(0, |buffers| buffers.write.len())
+        self.buffers.as_ref().map_or(0, |buffers| buffers.write.len() - buffers.written)
     }
 
     /// Number of bytes read from the underlying stream. The count wraps around.
@@ -70,7 +95,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<ClientFrame>, SocketError>> {
-        if let Some(SocketBuffers { read, write }) = self.buffers.as_deref_mut() {
+        if let Some(SocketBuffers { read, write, .. }) = self.buffers.as_deref_mut() {
             if let Some(frame) = Decoder::new().next(read)? {
                 return Poll::Ready(Ok(Some(frame)));
             }
@@ -89,17 +114,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
     }
 
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SocketError>> {
-        if let Some(SocketBuffers { read, write }) = self.buffers.as_deref_mut() {
-            while !write.is_empty() {
-                let count = ready!(Pin::new(&mut self.stream).poll_write(cx, write))?;
+        if let Some(SocketBuffers { read, write, written }) = self.buffers.as_deref_mut() {
+            while *written < write.len() {
+                let count = ready!(Pin::new(&mut self.stream).poll_write(cx, &write[*written..]))?;
                 if count == 0 {
                     return Poll::Ready(Err(io::Error::from(io::ErrorKind::WriteZero).into()));
                 }
-                let written = u32::try_from(count).unwrap_or(u32::MAX);
-                self.bytes_written = self.bytes_written.wrapping_add(written);
-                write.advance(count);
+                self.bytes_written = self.bytes_written.wrapping_add(count as u32);
+                *written += count;
             }
-            *write = BytesMut::new();
+            *written = 0;
+            recycle(std::mem::take(write));
             if read.is_empty() {
                 self.buffers = None;
             }
@@ -115,7 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
         let mut read = BytesMut::new();
         let count = ready!(poll_read_into(&mut self.stream, &mut read, cx))?;
         if count > 0 {
-            self.buffers = Some(Box::new(SocketBuffers { read, write: BytesMut::new() }));
+            self.buffers = Some(Box::new(SocketBuffers { read, ..SocketBuffers::default() }));
         }
         Poll::Ready(Ok(count))
     }
@@ -132,6 +157,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
             }
         }
         Ok(())
+    }
+}
+
+fn recycle(mut buffer: Vec<u8>) {
+    if (1..=SPARE_WRITE_BYTES_MAX).contains(&buffer.capacity()) {
+        buffer.clear();
+        SPARE_WRITE_BUFFER.set(buffer);
     }
 }
 

@@ -10,6 +10,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+use prost::Message as _;
 use switchboard_api::device::v1::{ClientFrame, ServerFrame};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -51,10 +52,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DeviceSocket<S> {
 
     /// Adds a frame to the write queue.
     pub(crate) fn queue(&mut self, frame: &ServerFrame) -> Result<(), SocketError> {
+        self.queue_encoded(frame.encoded_len(), |out| frame.encode_raw(out))
+    }
+
+    /// Like [`Self::queue`], for a frame of `length` bytes that `encode` appends to a buffer.
+    pub(crate) fn queue_encoded(
+        &mut self,
+        length: usize,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), SocketError> {
         match &mut self.0 {
-            Framing::Delimited(socket) => socket.queue(frame),
-            Framing::WebSocket(socket) => socket.queue(frame),
+            Framing::Delimited(socket) => encode(socket.begin_frame(length)?),
+            Framing::WebSocket(socket) => {
+                let mut bytes = Vec::with_capacity(length);
+                encode(&mut bytes);
+                socket.queue(bytes)?;
+            }
         }
+        Ok(())
     }
 
     /// Bytes queued and not written yet.

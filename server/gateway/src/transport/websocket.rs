@@ -8,11 +8,7 @@ use std::{
 
 use futures::{Sink as _, Stream as _};
 use prost::Message as _;
-use switchboard_api::{
-    device::v1::{ClientFrame, ServerFrame},
-    frame::FrameError,
-    limits::DEVICE_FRAME_BYTES_MAX,
-};
+use switchboard_api::{device::v1::ClientFrame, frame::FrameError, limits::DEVICE_FRAME_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::{
     WebSocketStream,
@@ -59,8 +55,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         }
     }
 
-    pub(super) fn queue(&mut self, frame: &ServerFrame) -> Result<(), SocketError> {
-        let bytes = frame.encode_to_vec();
+    pub(super) fn queue(&mut self, bytes: Vec<u8>) -> Result<(), SocketError> {
         self.queued_bytes += bytes.len();
         Pin::new(self.stream.as_mut()).start_send(Message::Binary(bytes.into()))?;
         self.update_queued_bytes();

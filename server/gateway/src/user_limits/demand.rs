@@ -3,12 +3,15 @@
 use bytes::Bytes;
 use prost::Message as _;
 use switchboard_api::{
-    device::v1::{client_frame::Frame, file_request::Operation, key_request::Request},
+    device::v1::{file_request::Operation, key_request::Request},
     limits::BUDGETS,
     v1::{Budget, charge_request::Recipient},
 };
 
-use crate::limits::{DEVICE_REMOVAL_CHANGES, KEY_UPLOAD_BYTES_MIN};
+use crate::{
+    connection::ChargedFrame,
+    limits::{DEVICE_REMOVAL_CHANGES, KEY_UPLOAD_BYTES_MIN},
+};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Demand {
@@ -18,19 +21,19 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
-    /// `None` for a frame that stores nothing in a mailbox.
-    pub(crate) fn of_frame(frame: &Frame) -> Option<Self> {
-        Some(match frame {
-            Frame::Send(send) => {
+    pub(crate) fn of_frame(frame: ChargedFrame<'_>) -> Self {
+        match frame {
+            ChargedFrame::Send(send) => {
                 let copies = 1 + usize::from(send.to_own_devices);
                 let demand = Self::with_recipient(&send.to_user, send.is_automatic);
                 demand
                     .and(Budget::Messages, copies)
                     .and(Budget::MessageBytes, copies * send.body.len())
             }
-            Frame::Read(read) => Self::default().and(Budget::ReadReceipts, read.message_ids.len()),
-            _ => return None,
-        })
+            ChargedFrame::Read(read) => {
+                Self::default().and(Budget::ReadReceipts, read.message_ids.len())
+            }
+        }
     }
 
     pub(crate) fn of_request(user: &[u8], request: &Request) -> Self {

@@ -1,9 +1,10 @@
 use switchboard_api::{
-    device::v1::{Read, Send, client_frame::Frame},
+    device::v1::{Read, Send},
     limits::{BUDGET_REFILL_NS, BUDGETS},
 };
 
 use super::*;
+use crate::connection::ChargedFrame;
 use crate::limits::{ACCOUNT_IDLE_MAX, BUDGET_PAUSE_MAX};
 
 const EVE: &[u8] = b"eve";
@@ -16,7 +17,7 @@ fn limits_with(change: impl FnOnce(&mut GatewayConfig)) -> (UserLimits, Instant)
 
 fn message(to: &str, bytes: usize) -> Demand {
     let (to_user, body) = (to.to_owned().into(), vec![0; bytes].into());
-    Demand::of_frame(&Frame::Send(Send { to_user, body, ..Send::default() })).unwrap()
+    Demand::of_frame(ChargedFrame::Send(&Send { to_user, body, ..Send::default() }))
 }
 
 fn budgets(debt_ns: u64, budget_factor: u32) -> charge_response::Result {
@@ -45,8 +46,8 @@ fn all_devices_of_a_user_share_a_budget_that_refills() {
 #[test]
 fn read_receipts_are_charged_by_id_and_hold_up_no_message() {
     let (limits, now) = limits_with(|it| it.budgets.read_receipts = 1_000);
-    let read = Frame::Read(Read { to_user: "bob".into(), message_ids: vec!["id".into(); 250] });
-    assert_eq!(count_admitted(&limits, now, |_| Demand::of_frame(&read).unwrap()), 4);
+    let read = Read { to_user: "bob".into(), message_ids: vec!["id".into(); 250] };
+    assert_eq!(count_admitted(&limits, now, |_| Demand::of_frame(ChargedFrame::Read(&read))), 4);
     assert_eq!(count_admitted(&limits, now, |_| message("bob", 1)), 200);
 }
 

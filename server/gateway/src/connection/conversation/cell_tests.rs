@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use switchboard_api::limits::MAILBOX_MESSAGES_MAX;
+use switchboard_api::{device::v1::client_frame, limits::MAILBOX_MESSAGES_MAX};
 use switchboard_sdk::Lane;
 
 use super::{ConversationAction::*, *};
@@ -50,7 +50,7 @@ impl TestConnection {
         let (bob, cells) =
             (DeviceRef { user: "bob".into(), device: 1 }, Arc::<TestCells>::default());
         let mut conversation =
-            DeviceConversation::new(bob, ClaimedSession { epoch: 1, tail: 0 }, 8, 1);
+            DeviceConversation::new(&bob, ClaimedSession { epoch: 1, tail: 0 }, 8, 1);
         conversation.use_cells(&cells, parks_sends);
         let (now, ack_delay) = (Instant::now(), Duration::ZERO);
         let context = ConversationContext { now, unix_ms: 1, queued_bytes: 0, ack_delay };
@@ -60,12 +60,20 @@ impl TestConnection {
 
     fn handle(&mut self, input: ConversationInput) -> Vec<ConversationAction> {
         let mut actions = Vec::new();
-        let mut charge = || {
+        self.context.unix_ms += 1;
+        self.conversation.handle(input, self.context, &mut actions);
+        self.conversation.poll(self.context, &mut actions);
+        actions
+    }
+
+    fn handle_frame(&mut self, frame: client_frame::Frame) -> Vec<ConversationAction> {
+        let mut actions = Vec::new();
+        let charge = |_: ChargedFrame<'_>| {
             self.charged_frames += 1;
             None
         };
         self.context.unix_ms += 1;
-        self.conversation.handle(input, &mut charge, self.context, &mut actions);
+        self.conversation.handle_frame(frame, charge, self.context, &mut actions);
         self.conversation.poll(self.context, &mut actions);
         actions
     }
@@ -77,12 +85,12 @@ impl TestConnection {
 
     fn send(&mut self, n: u64, to: &'static str) -> Vec<ConversationAction> {
         let send = device::Send { message_id: message_id(n), to_user: to.into(), ..<_>::default() };
-        self.handle(ConversationInput::Frame(client_frame::Frame::Send(send)))
+        self.handle_frame(client_frame::Frame::Send(send))
     }
 
     fn read(&mut self, n: u64, to: &'static str) -> Vec<ConversationAction> {
         let read = device::Read { to_user: to.into(), message_ids: vec![message_id(n)] };
-        self.handle(ConversationInput::Frame(client_frame::Frame::Read(read)))
+        self.handle_frame(client_frame::Frame::Read(read))
     }
 
     fn reply(&mut self, id: u64, status: ItemStatus) -> Vec<ConversationAction> {
@@ -94,10 +102,11 @@ impl TestConnection {
     fn receive(&mut self, seq: u64, from: &'static str) -> Vec<ConversationAction> {
         let from = Some(DeviceRef { user: from.into(), device: 1 });
         let message = Message { message_id: message_id(seq), from, seq, ..<_>::default() };
-        let pushed = self.handle(ConversationInput::Push { message, receipt_to: None });
+        let pushed =
+            self.handle(ConversationInput::Push { message: message.into(), receipt_to: None });
         assert!(matches!(pushed[..], [Write(Frame::Deliver(_))]), "{seq}: {pushed:?}");
         let ack = device::Ack { up_to_seq: seq, ..<_>::default() };
-        self.handle(ConversationInput::Frame(client_frame::Frame::Ack(ack)))
+        self.handle_frame(client_frame::Frame::Ack(ack))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Handles the frames of a device.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use switchboard_api::{
@@ -14,45 +14,41 @@ use switchboard_api::{
 use super::{
     super::{
         close_reason::CloseReason,
-        delivery::DeliveryAction,
+        delivery::DeliveryActions,
         receipt_queue::{ReceiptBatch, ReceiptPurpose},
+        send_queue::SendReplies,
     },
-    ConversationAction, ConversationContext, DeviceConversation, close_invalid,
+    ActionSink, ConversationAction, ConversationContext, DeviceConversation, close_invalid,
     outbound::hand_back_read,
-    reply_action,
+    write_replies,
 };
 use crate::limits::READ_BATCHES_PENDING_MAX;
 
+/// A frame that counts against the budgets of its user.
+#[derive(Clone, Copy)]
+pub(crate) enum ChargedFrame<'a> {
+    Send(&'a device::Send),
+    Read(&'a device::Read),
+}
+
 impl DeviceConversation {
-    pub(super) fn handle_frame(
+    /// Handles a frame after the Hello. `rate_limit_pause` returns how long the device has to wait if
+    /// it has exceeded a rate or a budget.
+    pub(crate) fn handle_frame(
         &mut self,
         frame: client_frame::Frame,
-        rate_limit_pause: &mut dyn FnMut() -> Option<Duration>,
+        rate_limit_pause: impl FnOnce(ChargedFrame<'_>) -> Option<Duration>,
         context: ConversationContext,
-        delivery_actions: &mut Vec<DeliveryAction>,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
         match frame {
             client_frame::Frame::Send(send) => {
-                self.handle_send(send, rate_limit_pause, context, actions);
+                self.handle_send(Arc::new(send), rate_limit_pause, context, actions);
             }
             client_frame::Frame::Read(read) => {
                 self.handle_read(read, rate_limit_pause, context, actions);
             }
-            client_frame::Frame::Ack(mut ack) => match validate::ack(&ack) {
-                Ok(()) => {
-                    self.acknowledge_direct_receipts(&mut ack.seqs, actions);
-                    ack.unreadable_seqs.retain(|seq| self.delivery.mark_unreadable(*seq));
-                    ack.seqs.append(&mut ack.unreadable_seqs);
-                    self.delivery.handle_ack(
-                        ack.up_to_seq,
-                        &ack.seqs,
-                        context.now,
-                        delivery_actions,
-                    );
-                }
-                Err(fault) => actions.push(close_invalid(fault.to_string())),
-            },
+            client_frame::Frame::Ack(ack) => self.handle_ack(ack, context, actions),
             client_frame::Frame::Ping(ping) => {
                 let pong = device::Pong { nonce: ping.nonce };
                 actions.push(ConversationAction::Write(Frame::Pong(pong)));
@@ -72,14 +68,31 @@ impl DeviceConversation {
         }
     }
 
+    fn handle_ack(
+        &mut self,
+        mut ack: device::Ack,
+        context: ConversationContext,
+        actions: &mut impl ActionSink,
+    ) {
+        if let Err(fault) = validate::ack(&ack) {
+            return actions.push(close_invalid(fault.to_string()));
+        }
+        self.acknowledge_direct_receipts(&mut ack.seqs, actions);
+        ack.unreadable_seqs.retain(|seq| self.delivery.mark_unreadable(*seq));
+        ack.seqs.append(&mut ack.unreadable_seqs);
+        let mut delivery_actions = DeliveryActions::new();
+        self.delivery.handle_ack(ack.up_to_seq, &ack.seqs, context.now, &mut delivery_actions);
+        self.execute(&mut delivery_actions, context, actions);
+    }
+
     fn handle_send(
         &mut self,
-        send: device::Send,
-        rate_limit_pause: &mut dyn FnMut() -> Option<Duration>,
+        send: Arc<device::Send>,
+        rate_limit_pause: impl FnOnce(ChargedFrame<'_>) -> Option<Duration>,
         context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
-        if let Err(fault) = validate::send(&self.acks.device().user, &send) {
+        if let Err(fault) = validate::send(self.acks.device().user(), &send) {
             // An error without a message id concerns the whole connection, so the connection is
             // closed.
             if send.message_id.is_empty() {
@@ -94,27 +107,27 @@ impl DeviceConversation {
                 code: code.into(),
                 message: fault.to_string(),
                 retry_after_ms: 0,
-                message_id: send.message_id,
+                message_id: send.message_id.clone(),
             })));
             return;
         }
-        let mut replies = Vec::new();
+        let mut replies = SendReplies::new();
         self.lanes.push_send(
-            &self.acks.device().user,
+            self.acks.device().user(),
             send,
-            rate_limit_pause,
+            |send| rate_limit_pause(ChargedFrame::Send(send)),
             context.now,
             &mut replies,
         );
-        actions.extend(replies.into_iter().map(reply_action));
+        write_replies(&mut replies, actions);
     }
 
     fn handle_read(
         &mut self,
         read: device::Read,
-        rate_limit_pause: &mut dyn FnMut() -> Option<Duration>,
+        rate_limit_pause: impl FnOnce(ChargedFrame<'_>) -> Option<Duration>,
         context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
         if let Err(fault) = validate::read(&read) {
             actions.push(close_invalid(fault.to_string()));
@@ -128,7 +141,11 @@ impl DeviceConversation {
         }
         let receipts = self.lanes.receipts_to(&read.to_user);
         let is_full = receipts.read_batches() >= READ_BATCHES_PENDING_MAX;
-        let pause = if is_full { Some(Duration::from_secs(1)) } else { rate_limit_pause() };
+        let pause = if is_full {
+            Some(Duration::from_secs(1))
+        } else {
+            rate_limit_pause(ChargedFrame::Read(&read))
+        };
         if let Some(pause) = pause {
             // The error names the first message; the device repeats the whole frame.
             actions.push(ConversationAction::Write(Frame::Error(Error {

@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Instant};
 use bytes::Bytes;
 use switchboard_api::device::v1::{Error, error::Code, server_frame::Frame};
 
-use super::{super::chat_reply::ChatReply, ConversationAction, DeviceConversation, reply_action};
+use super::{
+    super::{chat_reply::ChatReply, send_queue::SendReplies},
+    ActionSink, ConversationAction, DeviceConversation, write_replies,
+};
 use crate::{cell_health::CellDirectory, limits::CUT_OFF_RETRY_AFTER};
 
 impl DeviceConversation {
@@ -19,25 +22,26 @@ impl DeviceConversation {
         self.lanes.device_parks_sends = parks_sends;
     }
 
-    pub(super) fn poll_lanes(&mut self, now: Instant, actions: &mut Vec<ConversationAction>) {
+    pub(super) fn poll_lanes(&mut self, now: Instant, actions: &mut impl ActionSink) {
         self.lanes.check_cells(now);
         let hands_back = self.lanes.device_parks_sends && !self.is_closed;
         for lane in self.lanes.iter_mut() {
             if lane.is_cut_off() {
                 if hands_back {
-                    let mut replies = Vec::new();
+                    let mut replies = SendReplies::new();
                     lane.sends.hand_back_waiting(now, &mut replies);
-                    actions.extend(replies.into_iter().map(reply_action));
+                    write_replies(&mut replies, actions);
                     let reads = lane.receipts.take_waiting_reads();
                     let first_ids = reads.iter().filter_map(|batch| batch.message_ids.first());
-                    actions.extend(first_ids.map(hand_back_read));
+                    first_ids.for_each(|id| actions.push(hand_back_read(id)));
                 }
                 continue;
             }
             if !self.is_closed {
-                let mut batches = Vec::new();
-                lane.sends.next_batches(&mut self.last_request_id, now, &mut batches);
-                actions.extend(batches.into_iter().map(ConversationAction::RouteSends));
+                let batch = lane.sends.next_batch(&mut self.last_request_id, now);
+                if !batch.is_empty() {
+                    actions.push(ConversationAction::RouteSends(batch));
+                }
             }
             while let Some((id, batch)) = lane.receipts.next_batch(&mut self.last_request_id, now) {
                 actions.push(ConversationAction::RouteReceipts { id, batch });
@@ -50,11 +54,11 @@ impl DeviceConversation {
         id: u64,
         reply: ChatReply,
         now: Instant,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
-        let mut replies = Vec::new();
+        let mut replies = SendReplies::new();
         if self.lanes.iter_mut().any(|lane| lane.sends.handle_reply(id, reply, now, &mut replies)) {
-            return actions.extend(replies.into_iter().map(reply_action));
+            return write_replies(&mut replies, actions);
         }
         let completed =
             self.lanes.iter_mut().find_map(|it| it.receipts.handle_reply(id, reply, now));

@@ -3,17 +3,18 @@
 
 use bytes::Bytes;
 use switchboard_api::{
-    device::v1::{Error, ReadAccepted, Receipt, receipt::State, server_frame::Frame},
+    device::v1::{Error, ReadAccepted, receipt::State, server_frame::Frame},
     direct_receipt::is_direct,
 };
 
 use super::{
     super::{
-        direct_receipts::{AnswerAddress, OutgoingReceipt},
+        direct_receipts::{AnswerAddress, DirectReceipt, OutgoingReceipt, ReceiptAnswer},
         mailbox::DeliveredMessage,
+        plain_frame::PlainFrame,
         receipt_queue::{CompletedReceipts, ReceiptPurpose},
     },
-    ConversationAction, ConversationContext, DeviceConversation,
+    ActionSink, ConversationAction, ConversationContext, DeviceConversation,
 };
 use crate::{limits::WRITE_QUEUE_BYTES_MAX, metrics::GatewayMetrics};
 
@@ -23,7 +24,7 @@ impl DeviceConversation {
         &mut self,
         message: DeliveredMessage,
         context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
         if !self.acks.push(&message) {
             return;
@@ -31,23 +32,20 @@ impl DeviceConversation {
         let Some(to) = self.sent_receipts.destination(&message) else {
             return self.store_receipt(message, context.unix_ms);
         };
-        let by = self.acks.device();
-        let receipt = Receipt {
-            message_id: Bytes::copy_from_slice(&message.message_id),
+        let receipt = Box::new(DirectReceipt {
+            message_id: message.message_id,
             state: State::Delivered.into(),
-            by_user: by.user.clone(),
-            by_device: by.device,
+            by: self.acks.device().clone(),
             at_ms: context.unix_ms,
-            seq: 0,
-        };
-        let (device, message_seq) = (message.from.clone(), message.seq);
-        let outgoing = OutgoingReceipt { to, device, receipt, message_seq };
+        });
+        let device = message.from.clone();
+        let outgoing = OutgoingReceipt { to, device, receipt, message_seq: message.seq };
         actions.push(ConversationAction::SendDirectReceipt(outgoing));
         self.sent_receipts.push(message, context.unix_ms, context.now);
     }
 
     fn store_receipt(&mut self, message: DeliveredMessage, at_ms: u64) {
-        self.lanes.receipts_to(&message.from.user).push_delivered(message, at_ms);
+        self.lanes.receipts_to(message.from.user()).push_delivered(message, at_ms);
     }
 
     /// Handles the answer to the direct receipt of the message `seq`.
@@ -66,10 +64,10 @@ impl DeviceConversation {
     pub(super) fn poll_direct_receipts(
         &mut self,
         context: ConversationContext,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
         if self.is_closed {
-            actions.extend(self.received_receipts.take_all().map(refuse));
+            self.received_receipts.take_all().for_each(|answer_to| actions.push(refuse(answer_to)));
         }
         while let Some(sent) = self.sent_receipts.take_overdue(context.now, self.is_closed) {
             let reason = if self.is_closed { "closed" } else { "timeout" };
@@ -82,15 +80,16 @@ impl DeviceConversation {
     /// does not keep up.
     pub(super) fn write_direct_receipt(
         &mut self,
-        receipt: Receipt,
+        receipt: &DirectReceipt,
         answer_to: AnswerAddress,
         context: ConversationContext,
-    ) -> ConversationAction {
+        actions: &mut impl ActionSink,
+    ) {
         let has_session = !self.is_closed && self.fenced_close_at.is_none();
         let can_write = has_session && context.queued_bytes < WRITE_QUEUE_BYTES_MAX;
         match can_write.then(|| self.received_receipts.push(answer_to)).flatten() {
-            Some(seq) => ConversationAction::Write(Frame::Receipt(Receipt { seq, ..receipt })),
-            None => refuse(answer_to),
+            Some(seq) => actions.write_plain(PlainFrame::Receipt { receipt, seq }),
+            None => actions.push(refuse(answer_to)),
         }
     }
 
@@ -98,13 +97,12 @@ impl DeviceConversation {
     pub(super) fn acknowledge_direct_receipts(
         &mut self,
         seqs: &mut Vec<u64>,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
         for seq in seqs.extract_if(.., |seq| is_direct(*seq)) {
-            if let Some(answer_to) = self.received_receipts.take(seq) {
-                let is_acknowledged = true;
-                actions
-                    .push(ConversationAction::AnswerDirectReceipt { answer_to, is_acknowledged });
+            if let Some(to) = self.received_receipts.take(seq) {
+                let answer = ReceiptAnswer { to, is_acknowledged: true };
+                actions.push(ConversationAction::AnswerDirectReceipt(answer));
             }
         }
     }
@@ -113,7 +111,7 @@ impl DeviceConversation {
     pub(super) fn complete_receipts(
         &mut self,
         completed: CompletedReceipts,
-        actions: &mut Vec<ConversationAction>,
+        actions: &mut impl ActionSink,
     ) {
         let CompletedReceipts { purpose, message_ids, rejection } = completed;
         match purpose {
@@ -143,5 +141,5 @@ impl DeviceConversation {
 }
 
 fn refuse(answer_to: AnswerAddress) -> ConversationAction {
-    ConversationAction::AnswerDirectReceipt { answer_to, is_acknowledged: false }
+    ConversationAction::AnswerDirectReceipt(ReceiptAnswer::refusal(answer_to))
 }

@@ -16,7 +16,9 @@ impl EarlyAcks {
     /// seqs are dropped: the device acknowledges their messages again when they are delivered.
     pub(super) fn add(&mut self, up_to_seq: u64, seqs: &[u64], delivered_up_to: u64) {
         self.up_to_seq = self.up_to_seq.max(up_to_seq);
-        self.seqs = self.seqs.split_off(&delivered_up_to.saturating_add(1).max(self.up_to_seq));
+        if !self.seqs.is_empty() {
+            self.seqs = self.seqs.split_off(&delivered_up_to.saturating_add(1).max(self.up_to_seq));
+        }
         self.seqs.extend(seqs.iter().filter(|seq| **seq > delivered_up_to));
         while self.seqs.len() > EARLY_ACK_SEQS_MAX {
             self.seqs.pop_last();

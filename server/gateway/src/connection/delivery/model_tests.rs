@@ -129,13 +129,13 @@ impl DeliveryModel {
 
     fn run(&mut self, op: &DeliveryOp) {
         self.delivery.set_capacity(self.queued_bytes, 100);
-        let mut actions = Vec::new();
+        let mut actions = DeliveryActions::new();
         match op {
             DeliveryOp::StoreMessage(fate) => self.store_message(*fate, &mut actions),
             DeliveryOp::DeliverDelayedPush(index) => {
                 if !self.delayed_pushes.is_empty() {
                     let message = self.delayed_pushes.remove(index % self.delayed_pushes.len());
-                    self.delivery.handle_push(message, None, self.now, &mut actions);
+                    self.delivery.handle_push(message.into(), None, self.now, &mut actions);
                 }
             }
             DeliveryOp::ReadPage => self.read_page(),
@@ -182,7 +182,7 @@ impl DeliveryModel {
             DeliveryOp::Reconnect => self.reconnect(),
         }
         self.execute(actions);
-        let mut actions = Vec::new();
+        let mut actions = DeliveryActions::new();
         self.delivery.poll(self.now, &mut actions);
         self.execute(actions);
         assert!(self.delivery.unacked_len() <= WINDOW as usize);
@@ -190,13 +190,15 @@ impl DeliveryModel {
         assert!(wake_at.is_none_or(|at| at > self.now), "the connection's task would spin");
     }
 
-    fn store_message(&mut self, fate: PushFate, actions: &mut Vec<DeliveryAction>) {
+    fn store_message(&mut self, fate: PushFate, actions: &mut DeliveryActions) {
         let prev_seq = self.tail();
         self.position += 10;
         self.mailbox.insert(self.position, prev_seq);
         let message = message(self.position, prev_seq);
         match fate {
-            PushFate::Immediate => self.delivery.handle_push(message, None, self.now, actions),
+            PushFate::Immediate => {
+                self.delivery.handle_push(message.into(), None, self.now, actions)
+            }
             PushFate::Delayed => self.delayed_pushes.push(message),
             PushFate::Lost => {}
         }
@@ -212,7 +214,7 @@ impl DeliveryModel {
         self.page = Some(FetchedPage { messages, more: found.next().is_some(), tail: self.tail() });
     }
 
-    fn complete_fetch(&mut self, fails: bool, actions: &mut Vec<DeliveryAction>) {
+    fn complete_fetch(&mut self, fails: bool, actions: &mut DeliveryActions) {
         let Some(request) = self.fetch else { return };
         if fails {
             self.delivery.handle_fetch_failure(request.id, self.now);
@@ -224,7 +226,7 @@ impl DeliveryModel {
         (self.fetch, self.page) = (None, None);
     }
 
-    fn ack(&mut self, up_to_seq: u64, seqs: &[u64], actions: &mut Vec<DeliveryAction>) {
+    fn ack(&mut self, up_to_seq: u64, seqs: &[u64], actions: &mut DeliveryActions) {
         self.acked.extend(self.unacked.iter().filter(|seq| **seq <= up_to_seq).copied());
         self.acked.extend(seqs);
         self.unacked.retain(|seq| *seq > up_to_seq && !seqs.contains(seq));
@@ -245,7 +247,7 @@ impl DeliveryModel {
         self.pending_removals.clear();
     }
 
-    fn execute(&mut self, actions: Vec<DeliveryAction>) {
+    fn execute(&mut self, actions: DeliveryActions) {
         for action in actions {
             match action {
                 DeliveryAction::Deliver(message) => self.receive(message.seq),
@@ -253,13 +255,11 @@ impl DeliveryModel {
                     assert!(self.fetch.is_none(), "two fetches at a time");
                     self.fetch = Some(request);
                 }
-                DeliveryAction::Acknowledged(messages) => {
-                    for message in messages {
-                        let is_acked = self.acked.contains(&message.seq);
-                        assert!(is_acked, "the device has not acknowledged {}", message.seq);
-                        self.handled.insert(message.seq);
-                        self.pending_removals.push(message.seq);
-                    }
+                DeliveryAction::Acknowledged(message) => {
+                    let is_acked = self.acked.contains(&message.seq);
+                    assert!(is_acked, "the device has not acknowledged {}", message.seq);
+                    self.handled.insert(message.seq);
+                    self.pending_removals.push(message.seq);
                 }
                 DeliveryAction::BacklogDelivered => {}
             }

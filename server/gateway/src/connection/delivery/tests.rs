@@ -40,12 +40,12 @@ impl DeliveryHarness {
 
     fn run(
         &mut self,
-        input: impl FnOnce(&mut Delivery, Instant, &mut Vec<DeliveryAction>),
+        input: impl FnOnce(&mut Delivery, Instant, &mut DeliveryActions),
     ) -> Vec<DeliveryAction> {
-        let mut actions = Vec::new();
+        let mut actions = DeliveryActions::new();
         input(&mut self.delivery, self.now, &mut actions);
         self.delivery.poll(self.now, &mut actions);
-        actions
+        actions.into_vec()
     }
 
     fn poll(&mut self) -> Vec<DeliveryAction> {
@@ -61,7 +61,7 @@ impl DeliveryHarness {
 
     fn push(&mut self, seq: u64, prev_seq: u64) -> Vec<DeliveryAction> {
         self.run(|delivery, now, actions| {
-            delivery.handle_push(message(seq, prev_seq), None, now, actions)
+            delivery.handle_push(Box::new(message(seq, prev_seq)), None, now, actions)
         })
     }
 
@@ -83,13 +83,11 @@ fn delivered_seqs(actions: &[DeliveryAction]) -> Vec<u64> {
 }
 
 fn acknowledged_seqs(actions: &[DeliveryAction]) -> Vec<u64> {
-    let seqs = |action: &DeliveryAction| match action {
-        DeliveryAction::Acknowledged(messages) => {
-            messages.iter().map(|message| message.seq).collect()
-        }
-        _ => Vec::new(),
+    let seq = |action: &DeliveryAction| match action {
+        DeliveryAction::Acknowledged(message) => Some(message.seq),
+        _ => None,
     };
-    actions.iter().flat_map(seqs).collect()
+    actions.iter().filter_map(seq).collect()
 }
 
 fn fetch_request(actions: &[DeliveryAction]) -> PageRequest {

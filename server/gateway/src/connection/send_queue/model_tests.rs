@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::{
@@ -12,16 +13,16 @@ use super::{
 
 /// A device that sends its outbox in order. After a refusal, it continues from the refused message.
 struct SendModel {
-    outbox: VecDeque<Send>,
+    outbox: VecDeque<Arc<Send>>,
     /// Index of the next message to send.
     next: usize,
     /// Frames between device and gateway.
-    sends: VecDeque<Send>,
+    sends: VecDeque<Arc<Send>>,
     replies: VecDeque<SendReply>,
     queue: SendQueue,
     last_request_id: u64,
     /// Requests between gateway and chat.
-    requests: VecDeque<Vec<(u64, Send)>>,
+    requests: VecDeque<SendBatch>,
     /// The ids of the stored messages in order, by recipient.
     stored: BTreeMap<Bytes, Vec<Bytes>>,
     now: Instant,
@@ -33,7 +34,7 @@ enum SendOp {
     ReceiveSend {
         is_rate_limited: bool,
     },
-    /// Hands batches to the chat's stream. Each bit says whether the stream accepts one batch.
+    /// Hands the due sends to the chat. Each bit says whether the store takes those of one recipient.
     SubmitBatches {
         capacity_bits: u8,
     },
@@ -92,8 +93,8 @@ impl SendModel {
             SendOp::ReceiveSend { is_rate_limited } => {
                 if let Some(send) = self.sends.pop_front() {
                     let pause = is_rate_limited.then_some(Duration::from_millis(10));
-                    let mut replies = Vec::new();
-                    self.queue.push(send, || pause, self.now, &mut replies);
+                    let mut replies = SendReplies::new();
+                    self.queue.push(send, |_| pause, self.now, &mut replies);
                     self.replies.extend(replies);
                 }
             }
@@ -112,21 +113,14 @@ impl SendModel {
     }
 
     fn submit_batches(&mut self, capacity_bits: u8) {
-        let mut batches = Vec::new();
-        self.queue.next_batches(&mut self.last_request_id, self.now, &mut batches);
-        let mut request = Vec::new();
-        for (index, batch) in batches.into_iter().enumerate() {
-            if capacity_bits >> (index % 8) & 1 == 1 {
-                request.extend(batch);
-                continue;
-            }
-            let mut replies = Vec::new();
-            for (id, _) in batch {
-                let overloaded = reply(ItemStatus::Overloaded);
-                self.queue.handle_reply(id, overloaded, self.now, &mut replies);
-            }
-            self.replies.extend(replies);
+        let batch = self.queue.next_batch(&mut self.last_request_id, self.now);
+        let is_taken = |(_, send): &(u64, Arc<Send>)| capacity_bits >> send.to_user[0] & 1 == 1;
+        let (request, refused): (SendBatch, SendBatch) = batch.into_iter().partition(is_taken);
+        let mut replies = SendReplies::new();
+        for (id, _) in refused {
+            self.queue.handle_reply(id, reply(ItemStatus::Overloaded), self.now, &mut replies);
         }
+        self.replies.extend(replies);
         if !request.is_empty() {
             self.requests.push_back(request);
         }
@@ -144,7 +138,7 @@ impl SendModel {
     fn answer_request(&mut self, fails_from: Option<usize>, first_is_stored: bool) {
         let Some(request) = self.requests.pop_front() else { return };
         let mut sends_to: BTreeMap<Bytes, usize> = BTreeMap::new();
-        let mut replies = Vec::new();
+        let mut replies = SendReplies::new();
         for (id, send) in request {
             let index = sends_to.entry(send.to_user.clone()).or_default();
             let fails = fails_from.is_some_and(|from| *index >= from);
@@ -166,8 +160,8 @@ impl SendModel {
     }
 
     fn receive_reply(&mut self) {
-        let index_of = |outbox: &VecDeque<Send>, id: &Bytes| {
-            outbox.iter().position(|send| send.message_id == *id)
+        let index_of = |outbox: &VecDeque<Arc<Send>>, id: &[u8]| {
+            outbox.iter().position(|send| send.message_id == id)
         };
         match self.replies.pop_front() {
             Some(SendReply::Accepted { message_id, .. }) => {

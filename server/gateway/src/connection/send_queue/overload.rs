@@ -1,6 +1,6 @@
-//! Limits how many sends one connection passes to overloaded chats.
+//! Limits how many sends one connection passes on after the store has refused one.
 //!
-//! Without this limit, the chats would get all waiting sends again and again, and would spend their
+//! Without this limit, the store would get all waiting sends again and again, and would spend its
 //! time on refusing them.
 
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use switchboard_api::v1::ItemStatus;
 use crate::{
     connection::chat_reply::ChatReply,
     limits::{
-        RETRY_MAX, RETRY_MIN, SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX, SENDS_PENDING_LIMIT_MIN,
+        OVERLOAD_END_SENDS, RETRY_MAX, RETRY_MIN, SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX,
         SENDS_PENDING_MAX,
     },
     seeded_backoff::SeededBackoff,
@@ -24,7 +24,7 @@ pub(super) struct OverloadControl {
     paused_until: Option<Instant>,
     pause_backoff: SeededBackoff,
     /// The time at which the current overload began. Cleared when `in_flight_max` has recovered to
-    /// `SENDS_PENDING_LIMIT_MIN`.
+    /// `OVERLOAD_END_SENDS`.
     overloaded_since: Option<Instant>,
 }
 
@@ -41,11 +41,6 @@ impl OverloadControl {
     /// How many sends may be in flight.
     pub(super) fn in_flight_max(&self) -> usize {
         self.in_flight_max
-    }
-
-    /// How many unanswered sends the connection may have, including those in flight.
-    pub(super) fn pending_max(&self) -> usize {
-        self.in_flight_max.saturating_mul(4).clamp(SENDS_PENDING_LIMIT_MIN, SENDS_PENDING_MAX)
     }
 
     pub(super) fn paused_until(&self) -> Option<Instant> {
@@ -79,7 +74,7 @@ impl OverloadControl {
             }
             ItemStatus::Ok | ItemStatus::Duplicate => {
                 self.in_flight_max = (self.in_flight_max + 1).min(SENDS_PENDING_MAX);
-                if self.in_flight_max >= SENDS_PENDING_LIMIT_MIN {
+                if self.in_flight_max >= OVERLOAD_END_SENDS {
                     self.overloaded_since = None;
                 }
                 self.pause_backoff.reset();

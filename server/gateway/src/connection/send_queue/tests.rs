@@ -1,16 +1,16 @@
 //! Tests of single rules of the send queue.
 
-use super::*;
-use crate::limits::{
-    LATER_SEND_RETRY_AFTER, REPEAT_GRACE, SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX, SENDS_PENDING_MAX,
-};
+use bytes::Bytes;
 
-pub(super) fn new_send(n: u32, to: u8) -> Send {
-    Send {
+use super::*;
+use crate::limits::{LATER_SEND_RETRY_AFTER, REPEAT_GRACE, SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX};
+
+pub(super) fn new_send(n: u32, to: u8) -> Arc<Send> {
+    Arc::new(Send {
         message_id: Bytes::copy_from_slice(&u128::from(n).to_be_bytes()),
         to_user: Bytes::copy_from_slice(&[to]),
         ..Send::default()
-    }
+    })
 }
 
 pub(super) fn reply(status: ItemStatus) -> ChatReply {
@@ -19,9 +19,7 @@ pub(super) fn reply(status: ItemStatus) -> ChatReply {
 
 /// The request ids of the sends that are handed to a chat now.
 fn take_request_ids(queue: &mut SendQueue, last_id: &mut u64, now: Instant) -> Vec<u64> {
-    let mut batches = Vec::new();
-    queue.next_batches(last_id, now, &mut batches);
-    batches.into_iter().flatten().map(|(id, _)| id).collect()
+    queue.next_batch(last_id, now).into_iter().map(|(id, _)| id).collect()
 }
 
 fn error_codes(replies: &[SendReply]) -> Vec<Code> {
@@ -35,22 +33,20 @@ fn error_codes(replies: &[SendReply]) -> Vec<Code> {
 #[test]
 fn each_recipient_has_one_batch_in_flight_and_failed_sends_go_first() {
     let now = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
+    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
     for n in [1, 2] {
-        queue.push(new_send(n, 1), || None, now, &mut replies);
+        queue.push(new_send(n, 1), |_| None, now, &mut replies);
     }
-    queue.push(new_send(3, 2), || None, now, &mut replies);
+    queue.push(new_send(3, 2), |_| None, now, &mut replies);
     assert_eq!(take_request_ids(&mut queue, &mut last_id, now), [1, 2, 3]);
-    queue.push(new_send(4, 1), || None, now, &mut replies);
+    queue.push(new_send(4, 1), |_| None, now, &mut replies);
     assert!(take_request_ids(&mut queue, &mut last_id, now).is_empty());
     queue.handle_reply(1, reply(ItemStatus::Ok), now, &mut replies);
     assert!(matches!(replies[..], [SendReply::Accepted { duplicate: false, at_ms: 7, .. }]));
     queue.handle_reply(2, reply(ItemStatus::Unavailable), now, &mut replies);
     assert!(take_request_ids(&mut queue, &mut last_id, now).is_empty());
     let at = queue.wake_at().unwrap();
-    let mut batches = Vec::new();
-    queue.next_batches(&mut last_id, at, &mut batches);
-    assert_eq!(batches, [[(4, new_send(2, 1)), (5, new_send(4, 1))]]);
+    assert_eq!(queue.next_batch(&mut last_id, at), [(4, new_send(2, 1)), (5, new_send(4, 1))]);
     // A second reply to the same request is ignored.
     queue.handle_reply(2, reply(ItemStatus::Ok), at, &mut replies);
     assert_eq!(replies.len(), 1);
@@ -59,16 +55,16 @@ fn each_recipient_has_one_batch_in_flight_and_failed_sends_go_first() {
 #[test]
 fn later_sends_are_refused_until_the_refused_one_is_repeated() {
     let now = Instant::now();
-    let (mut queue, mut replies) = (SendQueue::new(1), Vec::new());
+    let (mut queue, mut replies) = (SendQueue::new(1), SendReplies::new());
     let pause = Duration::from_millis(10);
-    queue.push(new_send(1, 1), || Some(pause), now, &mut replies);
-    queue.push(new_send(2, 1), || None, now, &mut replies);
-    queue.push(new_send(3, 2), || None, now, &mut replies);
+    queue.push(new_send(1, 1), |_| Some(pause), now, &mut replies);
+    queue.push(new_send(2, 1), |_| None, now, &mut replies);
+    queue.push(new_send(3, 2), |_| None, now, &mut replies);
     assert_eq!(error_codes(&replies), [Code::RateLimited, Code::RateLimited]);
     let later = now + pause;
-    queue.push(new_send(2, 1), || None, later, &mut replies);
-    queue.push(new_send(1, 1), || None, later, &mut replies);
-    queue.push(new_send(2, 1), || None, later, &mut replies);
+    queue.push(new_send(2, 1), |_| None, later, &mut replies);
+    queue.push(new_send(1, 1), |_| None, later, &mut replies);
+    queue.push(new_send(2, 1), |_| None, later, &mut replies);
     assert_eq!(replies.len(), 3);
     assert_eq!(take_request_ids(&mut queue, &mut 0, later).len(), 3);
 }
@@ -76,10 +72,10 @@ fn later_sends_are_refused_until_the_refused_one_is_repeated() {
 #[test]
 fn a_repeat_of_a_pending_or_just_accepted_send_blocks_no_later_send() {
     let now = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
-    let limited = || Some(Duration::from_millis(10));
+    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    let limited = |_: &Send| Some(Duration::from_millis(10));
     queue.push(new_send(1, 1), limited, now, &mut replies);
-    queue.push(new_send(1, 1), || None, now, &mut replies);
+    queue.push(new_send(1, 1), |_| None, now, &mut replies);
     assert_eq!(error_codes(&replies), [Code::RateLimited]);
     // The device repeats a pending send: one reply answers both copies.
     queue.push(new_send(1, 1), limited, now, &mut replies);
@@ -90,7 +86,7 @@ fn a_repeat_of_a_pending_or_just_accepted_send_blocks_no_later_send() {
     // This repeat was written before the device received Accepted. The device will not repeat the
     // send once more.
     queue.push(new_send(1, 1), limited, now, &mut replies);
-    queue.push(new_send(2, 1), || None, now, &mut replies);
+    queue.push(new_send(2, 1), |_| None, now, &mut replies);
     assert_eq!(error_codes(&replies), [Code::RateLimited, Code::RateLimited]);
     assert_eq!(take_request_ids(&mut queue, &mut last_id, now), [2]);
     queue.handle_reply(2, reply(ItemStatus::Ok), now, &mut replies);
@@ -104,23 +100,23 @@ fn a_repeat_of_a_pending_or_just_accepted_send_blocks_no_later_send() {
 #[test]
 fn a_repeat_of_a_send_that_was_pending_for_long_blocks_no_later_send() {
     let start = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
-    queue.push(new_send(1, 1), || Some(Duration::from_millis(10)), start, &mut replies);
-    queue.push(new_send(2, 2), || None, start, &mut replies);
+    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    queue.push(new_send(1, 1), |_| Some(Duration::from_millis(10)), start, &mut replies);
+    queue.push(new_send(2, 2), |_| None, start, &mut replies);
     let late = start + 2 * REPEAT_GRACE;
     assert_eq!(take_request_ids(&mut queue, &mut last_id, late), [1]);
     queue.handle_reply(1, reply(ItemStatus::Ok), late, &mut replies);
     // The device repeated both sends before it received Accepted for the second.
-    queue.push(new_send(2, 2), || Some(Duration::from_millis(10)), late, &mut replies);
+    queue.push(new_send(2, 2), |_| Some(Duration::from_millis(10)), late, &mut replies);
     assert_eq!(queue.awaited_ids().collect::<Vec<_>>(), [&new_send(1, 1).message_id]);
 }
 
 #[test]
 fn a_device_that_never_repeats_a_refused_send_has_to_reconnect() {
     let now = Instant::now();
-    let (mut queue, mut replies) = (SendQueue::new(1), Vec::new());
-    queue.push(new_send(1, 1), || Some(Duration::ZERO), now, &mut replies);
-    queue.push(new_send(2, 1), || None, now + REPEAT_GRACE, &mut replies);
+    let (mut queue, mut replies) = (SendQueue::new(1), SendReplies::new());
+    queue.push(new_send(1, 1), |_| Some(Duration::ZERO), now, &mut replies);
+    queue.push(new_send(2, 1), |_| None, now + REPEAT_GRACE, &mut replies);
     assert_eq!(error_codes(&replies), [Code::RateLimited]);
     assert_eq!(replies.last(), Some(&SendReply::Close(Code::RateLimited)));
 }
@@ -128,9 +124,9 @@ fn a_device_that_never_repeats_a_refused_send_has_to_reconnect() {
 #[test]
 fn pending_sends_are_bounded() {
     let now = Instant::now();
-    let (mut queue, mut replies) = (SendQueue::new(1), Vec::new());
+    let (mut queue, mut replies) = (SendQueue::new(1), SendReplies::new());
     for n in 0..=u32::try_from(SENDS_PENDING_MAX).unwrap() {
-        queue.push(new_send(n, 1), || None, now, &mut replies);
+        queue.push(new_send(n, 1), |_| None, now, &mut replies);
     }
     assert_eq!(error_codes(&replies), [Code::Overloaded]);
 }
@@ -138,9 +134,9 @@ fn pending_sends_are_bounded() {
 #[test]
 fn after_long_failure_the_device_is_asked_to_retry() {
     let start = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
-    queue.push(new_send(1, 1), || None, start, &mut replies);
-    queue.push(new_send(2, 1), || None, start, &mut replies);
+    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    queue.push(new_send(1, 1), |_| None, start, &mut replies);
+    queue.push(new_send(2, 1), |_| None, start, &mut replies);
     let mut now = start;
     loop {
         for id in take_request_ids(&mut queue, &mut last_id, now) {
@@ -154,16 +150,16 @@ fn after_long_failure_the_device_is_asked_to_retry() {
     assert_eq!(error_codes(&replies), [Code::Unavailable, Code::Unavailable]);
     assert!(now - start <= SEND_RETRY_TIMEOUT + RETRY_MAX);
     // The queue is usable again.
-    queue.push(new_send(1, 1), || None, now, &mut replies);
+    queue.push(new_send(1, 1), |_| None, now, &mut replies);
     assert_eq!(take_request_ids(&mut queue, &mut last_id, now).len(), 1);
 }
 
 #[test]
 fn overloaded_chats_are_offered_one_send_at_a_time() {
     let start = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
+    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
     for n in 0..40 {
-        queue.push(new_send(n, n as u8), || None, start, &mut replies);
+        queue.push(new_send(n, n as u8), |_| None, start, &mut replies);
     }
     let offered = take_request_ids(&mut queue, &mut last_id, start);
     assert_eq!(offered.len(), 40);
@@ -185,9 +181,9 @@ fn overloaded_chats_are_offered_one_send_at_a_time() {
         now = queue.wake_at().expect("a retry").max(now);
     }
     assert!(offered > 0);
-    // The limit on pending sends is lower during an overload.
-    queue.push(new_send(99, 99), || None, now, &mut replies);
-    assert_eq!(error_codes(&replies), [Code::Overloaded]);
+    // A further send waits, and is not refused.
+    queue.push(new_send(99, 99), |_| None, now, &mut replies);
+    assert!(replies.is_empty());
     // Once chats accept sends again, each stored send allows one more in flight.
     let mut most_offered = 0;
     now += RETRY_MAX;
@@ -199,22 +195,22 @@ fn overloaded_chats_are_offered_one_send_at_a_time() {
         }
     }
     assert!(most_offered > 8, "{most_offered}");
-    assert_eq!(replies.len(), 41, "40 accepted and one refused");
+    assert_eq!((replies.len(), error_codes(&replies)), (41, vec![]));
 }
 
 #[test]
 fn the_retry_time_grows_with_the_duration_of_the_overload() {
     let start = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
-    for n in 0..20 {
-        queue.push(new_send(n, n as u8), || None, start, &mut replies);
+    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    for n in 0..SENDS_PENDING_MAX as u32 {
+        queue.push(new_send(1_000 + n, (n % 20) as u8), |_| None, start, &mut replies);
     }
     for id in take_request_ids(&mut queue, &mut last_id, start) {
         queue.handle_reply(id, reply(ItemStatus::Overloaded), start, &mut replies);
     }
     let mut retry_after = |after: Duration, n: u32| {
-        let mut replies = Vec::new();
-        queue.push(new_send(n, n as u8), || None, start + after, &mut replies);
+        let mut replies = SendReplies::new();
+        queue.push(new_send(n, n as u8), |_| None, start + after, &mut replies);
         let [SendReply::Error(error)] = &replies[..] else { panic!("{replies:?}") };
         Duration::from_millis(error.retry_after_ms)
     };

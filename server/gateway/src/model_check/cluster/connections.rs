@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use switchboard_api::{
     device::v1::{Ack, client_frame, server_frame::Frame},
     v1::{ConnectionRef, Message},
@@ -13,10 +14,7 @@ use super::{
     super::store::device_ref, ClusterModel, ModelConnection, ModelGateway,
     in_flight::InFlightMessage,
 };
-use crate::{
-    connection::{CloseReason, ConversationAction, ConversationContext, ConversationInput},
-    sessions::receipt_relay::build_receipt,
-};
+use crate::connection::{CloseReason, ConversationAction, ConversationContext, ConversationInput};
 
 impl ClusterModel<'_> {
     /// Makes the device abandon its current connection and connect to `gateway`.
@@ -49,7 +47,11 @@ impl ClusterModel<'_> {
         let up_to_seq = self.connections[index].last_seq;
         if up_to_seq > 0 {
             let ack = client_frame::Frame::Ack(Ack { up_to_seq, ..<_>::default() });
-            self.handle_input(index, ConversationInput::Frame(ack));
+            let (context, mut actions) = (self.context(), Vec::new());
+            if let Some(conversation) = &mut self.connections[index].conversation {
+                conversation.handle_frame(ack, |_| None, context, &mut actions);
+            }
+            self.execute(index, actions);
             self.process_events(index);
         }
     }
@@ -74,7 +76,7 @@ impl ClusterModel<'_> {
         let context = self.context();
         let mut actions = Vec::new();
         if let Some(conversation) = &mut self.connections[index].conversation {
-            conversation.handle(input, &mut || None, context, &mut actions);
+            conversation.handle(input, context, &mut actions);
         }
         self.execute(index, actions);
     }
@@ -93,14 +95,10 @@ impl ClusterModel<'_> {
         if !connection.is_open || connection.conversation.is_none() {
             return;
         }
-        let (pending, epoch) = (connection.handle.take_events(), connection.handle.epoch());
-        if pending.tail != 0 {
-            self.handle_input(index, ConversationInput::TailAdvanced(pending.tail));
-        }
-        for event in pending.events {
-            match event.into_input(epoch) {
-                Ok(Some(input)) => self.handle_input(index, input),
-                Ok(None) => {}
+        let epoch = connection.handle.epoch();
+        for input in connection.handle.take_events().drain_inputs(epoch) {
+            match input {
+                Ok(input) => self.handle_input(index, input),
                 Err(_) => self.close(index),
             }
             if !self.connections[index].is_open {
@@ -143,8 +141,8 @@ impl ClusterModel<'_> {
                     let (gateway_id, connection_id) =
                         (self.gateways[gateway].id, handle.connection_id);
                     let answer_to = ConnectionRef { gateway_id, incarnation, connection_id };
-                    self.in_flight
-                        .push(InFlightMessage::Relayed(build_receipt(receipt, answer_to)));
+                    let item = receipt.to_item(answer_to, Bytes::copy_from_slice);
+                    self.in_flight.push(InFlightMessage::Relayed(item));
                 }
                 ConversationAction::Close(CloseReason::Redirect { .. }) => self.close(connection),
                 other => panic!("unexpected action: {other:?}"),

@@ -61,7 +61,7 @@ impl ClusterModel<'_> {
                 self.send_input(connection, ConversationInput::ChatReplied { id, reply });
             }
             InFlightMessage::Relayed(item) => match item.to.expect("a connection").gateway_id {
-                SENDER_GATEWAY_ID => self.deliver_to_sender(item),
+                SENDER_GATEWAY_ID => self.deliver_to_sender(&item),
                 gateway_id => {
                     let request =
                         DeliverRequest { relayed: vec![item], ..DeliverRequest::default() };
@@ -115,7 +115,7 @@ impl ClusterModel<'_> {
         }
         let session = ClaimedSession { epoch: claimed.epoch, tail: claimed.tail };
         let conversation =
-            DeviceConversation::new(device_ref(&self.bob), session, WINDOW, claimed.epoch);
+            DeviceConversation::new(&device_ref(&self.bob), session, WINDOW, claimed.epoch);
         connection.conversation = Some(conversation);
         self.process_events(index);
     }

@@ -13,11 +13,9 @@ use super::{
     in_flight::InFlightMessage,
 };
 use crate::{
-    connection::{
-        ClaimedSession, ConnectionTable, ConversationAction, ConversationInput, DeviceConversation,
-    },
+    connection::{ClaimedSession, ConnectionTable, ConversationAction, DeviceConversation},
     limits::DIRECT_RECEIPT_TIMEOUT,
-    sessions::receipt_relay::{build_answer, deliver_relayed},
+    sessions::receipt_relay::deliver_relayed,
 };
 
 /// No gateway of bob has this id.
@@ -35,9 +33,9 @@ pub(super) struct ModelSender {
 
 impl ModelSender {
     /// Connects to a gateway that has just started, so each incarnation has the same connection id.
-    pub(super) fn connect(device: DeviceRef, incarnation: u64) -> Self {
+    pub(super) fn connect(device: &DeviceRef, incarnation: u64) -> Self {
         let connections = ConnectionTable::default();
-        let handle = connections.register(&device, incarnation);
+        let handle = connections.register(device, incarnation);
         handle.set_accepts_direct_receipts(true);
         let connection_id = handle.connection_id;
         let session = ClaimedSession { epoch: 1, tail: 0 };
@@ -72,7 +70,7 @@ impl ClusterModel<'_> {
     pub(super) fn restart_sender(&mut self) {
         let incarnation = self.sender.connection.incarnation + 1;
         let stored = std::mem::take(&mut self.sender.stored);
-        let restarted = ModelSender::connect(device_ref(&self.alice), incarnation);
+        let restarted = ModelSender::connect(&device_ref(&self.alice), incarnation);
         self.sender = ModelSender { stored, ..restarted };
     }
 
@@ -91,23 +89,26 @@ impl ClusterModel<'_> {
         }
     }
 
-    pub(super) fn deliver_to_sender(&mut self, item: RelayedItem) {
+    pub(super) fn deliver_to_sender(&mut self, item: &RelayedItem) {
         let ModelSender { connections, connection, .. } = &self.sender;
-        self.in_flight.extend(deliver_relayed(connections, item).map(InFlightMessage::Relayed));
+        let refusal = deliver_relayed(&mut connections.finder(), item);
+        self.in_flight.extend(refusal.map(|it| InFlightMessage::Relayed(it.to_item())));
         let handle = connections.get(connection.connection_id).expect("a connection");
-        for event in handle.take_events().events {
-            self.handle_at_sender(event.into_input(0).ok().flatten().expect("an input"));
+        for input in handle.take_events().drain_inputs(0) {
+            let (context, mut actions) = (self.context(), Vec::new());
+            self.sender.conversation.handle(input.expect("an input"), context, &mut actions);
+            self.execute_at_sender(actions);
         }
     }
 
     fn ack_at_sender(&mut self, seqs: Vec<u64>) {
         let ack = client_frame::Frame::Ack(Ack { up_to_seq: 0, seqs, ..<_>::default() });
-        self.handle_at_sender(ConversationInput::Frame(ack));
+        let (context, mut actions) = (self.context(), Vec::new());
+        self.sender.conversation.handle_frame(ack, |_| None, context, &mut actions);
+        self.execute_at_sender(actions);
     }
 
-    fn handle_at_sender(&mut self, input: ConversationInput) {
-        let (context, mut actions) = (self.context(), Vec::new());
-        self.sender.conversation.handle(input, &mut || None, context, &mut actions);
+    fn execute_at_sender(&mut self, actions: Vec<ConversationAction>) {
         for action in actions {
             match action {
                 ConversationAction::Write(Frame::Receipt(receipt)) => {
@@ -116,9 +117,8 @@ impl ClusterModel<'_> {
                         self.ack_at_sender(vec![receipt.seq]);
                     }
                 }
-                ConversationAction::AnswerDirectReceipt { answer_to, is_acknowledged } => {
-                    let answer = build_answer(answer_to, is_acknowledged);
-                    self.in_flight.push(InFlightMessage::Relayed(answer));
+                ConversationAction::AnswerDirectReceipt(answer) => {
+                    self.in_flight.push(InFlightMessage::Relayed(answer.to_item()));
                 }
                 other => panic!("unexpected action: {other:?}"),
             }
