@@ -1,6 +1,7 @@
 //! A worker process. It runs devices with the device library, which reconnects them automatically.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -21,6 +22,8 @@ use crate::{LoadError, LoginTokens};
 const WORKER_NICENESS: i32 = 15;
 /// Maximum number of concurrent initial logins.
 const LOGINS_MAX: usize = 256;
+/// Attempts to connect that begin in one turn of a worker's run queue.
+const ATTEMPTS_PER_TURN: usize = 16;
 /// Interval between reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of message ids that a device remembers to detect duplicates. In a storm, a device gets
@@ -146,19 +149,33 @@ async fn start_devices(
     devices: Arc<Mutex<Vec<Device>>>,
 ) {
     let permits = Arc::new(Semaphore::new(LOGINS_MAX));
+    let turns = Arc::new(Semaphore::new(ATTEMPTS_PER_TURN));
     let sources = SourceAddresses::for_gateways(&options.gateways);
     for (number, token) in (options.first_device..).zip(tokens) {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let user = prefixed_user(&options.user_prefix, number);
-        let (device, events) = Device::start(DeviceOptions {
-            token,
+        let device_options = DeviceOptions {
             seen_max: SEEN_MAX,
             local_address: sources.for_device(number),
             ..DeviceOptions::new(user, 1, options.gateways.clone())
-        });
+        };
+        let turns = turns.clone();
+        let take_token = move || wait_for_turn(turns.clone(), token.clone());
+        let (device, events) = Device::start_with_tokens(device_options, take_token);
         devices.lock().push(device);
         tokio::spawn(record_events(events, permit, state.clone()));
     }
+}
+
+/// Returns the token when the device may begin an attempt to connect.
+///
+/// A real device has its own processor, and sends its Hello as soon as it is connected. If all devices
+/// of a worker began at once, each would connect, and then wait for seconds behind the others. A turn
+/// does not wait for the gateway, so any number of logins may be in flight.
+async fn wait_for_turn(turns: Arc<Semaphore>, token: String) -> Result<String, Infallible> {
+    let _turn = turns.acquire().await;
+    tokio::task::yield_now().await;
+    Ok(token)
 }
 
 /// Records the events of one device. Releases the login permit once the device has logged in.
