@@ -236,9 +236,9 @@ pub(crate) const OVERLOAD_END_SENDS: usize = 16;
 pub(crate) const SEND_BYTES_PENDING_MAX: usize = 2 * 1024 * 1024;
 /// How long the gateway itself retries a failed send before it tells the device to repeat it.
 pub(crate) const SEND_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The shortest retry time for a send that was refused because chats are overloaded.
+/// The shortest retry time for a send that was refused because the store is overloaded.
 pub(crate) const SEND_RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The longest retry time for a send that was refused because chats are overloaded. The retry time
+/// The longest retry time for a send that was refused because the store is overloaded. The retry time
 /// grows with the duration of the overload.
 pub(crate) const SEND_RETRY_AFTER_MAX: Duration = Duration::from_secs(6);
 /// When a send is refused, later sends to the same recipient are refused too. This is their

@@ -10,8 +10,8 @@
 //! used. It shrinks if latency exceeds the target or the store refuses items. So the number of
 //! items in flight stays near the target latency times the store's throughput, whatever the load.
 //!
-//! The limit acts only through the windows. A gateway that ignores its window is held back by the
-//! bounds of its stream.
+//! The limit acts only through the windows. New streams and old windows can exceed it together. At
+//! `STORE_ITEMS_MAX`, streams with unanswered items are no longer read.
 //!
 //! Invariants:
 //! - `STORE_ITEMS_MIN ≤ limit ≤ STORE_ITEMS_MAX`.
@@ -81,11 +81,10 @@ impl ConcurrencyLimit {
         Self { latency_target, limit, in_flight: 0, streams: 0, window, distance: None }
     }
 
-    /// Counts a call as in flight. Returns true if the limit is now reached.
-    pub(super) fn start(&mut self, items: usize) -> bool {
+    /// Counts a call as in flight.
+    pub(super) fn start(&mut self, items: usize) {
         self.in_flight += items;
         self.window.in_flight_max = self.window.in_flight_max.max(self.in_flight);
-        self.in_flight >= self.limit()
     }
 
     /// Records a call that another cell has answered.

@@ -200,7 +200,7 @@ fn the_distance_of_a_cell_is_not_overload_but_a_queue_there_is() {
 fn the_window_of_a_full_stream_shrinks_with_the_limit() {
     let start = Instant::now();
     let mut limit = ConcurrencyLimit::new(LATENCY_TARGET, start);
-    assert!(limit.start(STORE_ITEMS_INITIAL));
+    limit.start(STORE_ITEMS_INITIAL);
     limit.complete(10, start, false, start + 3 * LATENCY_TARGET);
     assert_eq!(limit.stream_window(limit.in_flight()), STORE_ITEMS_INITIAL / 2);
 }

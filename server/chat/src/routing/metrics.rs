@@ -16,7 +16,7 @@ pub(crate) struct RoutingMetrics {
     /// Number of items in flight to the store.
     pub(super) store_items: Gauge,
     /// Items that have reached the concurrency limit.
-    pub(super) at_limit: Counter,
+    pub(super) held_back: Counter,
 }
 
 impl RoutingMetrics {
@@ -27,7 +27,7 @@ impl RoutingMetrics {
         describe_counter!("switchboard_chat_items_total", "Messages and receipts, by outcome.");
         describe_counter!(
             "switchboard_chat_held_back_total",
-            "Items that reached the limit at the store. Further ones wait in their gateways."
+            "Items that filled the window of their stream. Further ones wait in the gateway."
         );
         Self {
             sends: ItemCounters::new("send"),
@@ -35,7 +35,7 @@ impl RoutingMetrics {
             streams: gauge!("switchboard_chat_route_streams"),
             store_items_limit: gauge!("switchboard_chat_store_items_limit"),
             store_items: gauge!("switchboard_chat_store_items"),
-            at_limit: counter!("switchboard_chat_held_back_total"),
+            held_back: counter!("switchboard_chat_held_back_total"),
         }
     }
 

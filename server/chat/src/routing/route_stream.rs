@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     delivery::StoredItem,
-    limits::{STREAM_BYTES_MAX, STREAM_ITEMS_MAX},
+    limits::{STORE_ITEMS_INITIAL, STORE_ITEMS_MAX, STREAM_BYTES_MAX, STREAM_ITEMS_MAX},
 };
 
 /// A call with the outcomes of its items.
@@ -62,6 +62,7 @@ pub(super) async fn run(
         router: router.clone(),
         sends: OrderedSends::default(),
         receipts: ReceiptMerger::default(),
+        window: STORE_ITEMS_INITIAL,
         flush_at: None,
         completed,
         answers: Vec::new(),
@@ -115,6 +116,8 @@ struct RouteStream {
     lane: Lane,
     sends: OrderedSends,
     receipts: ReceiptMerger,
+    /// The window that the gateway was last told.
+    window: usize,
     /// When to flush the pending receipts to the store.
     flush_at: Option<Instant>,
     completed: mpsc::UnboundedSender<AnsweredCall>,
@@ -143,19 +146,21 @@ impl RouteStream {
         }
     }
 
-    fn window(&self) -> usize {
-        let items = self.sends.items() + self.receipts.items();
-        self.router.limits.get(self.lane).lock().stream_window(items)
+    fn unanswered_items(&self) -> usize {
+        self.sends.items() + self.receipts.items()
     }
 
-    /// Whether there are unanswered items.
     fn is_busy(&self) -> bool {
-        self.sends.items() + self.receipts.items() > 0
+        self.unanswered_items() > 0
     }
 
+    /// An idle stream always has room, because no answer would end its wait.
     fn has_room(&self) -> bool {
-        self.sends.items() + self.receipts.items() < STREAM_ITEMS_MAX
-            && self.sends.bytes() < STREAM_BYTES_MAX
+        let is_store_full = self.router.limits.get(self.lane).lock().in_flight() >= STORE_ITEMS_MAX;
+        let is_full = is_store_full
+            || self.unanswered_items() >= STREAM_ITEMS_MAX
+            || self.sends.bytes() >= STREAM_BYTES_MAX;
+        !is_full || !self.is_busy()
     }
 
     fn accept(&mut self, request: RouteRequest) -> Result<(), Status> {
@@ -187,6 +192,7 @@ impl RouteStream {
                 false
             }
         });
+        let items_before = self.unanswered_items();
         let actions = self.sends.accept(sends, failures_seen);
         self.perform(actions);
         if self.sends.has_too_many_failed_keys() {
@@ -203,6 +209,10 @@ impl RouteStream {
                 Ok(()) => self.receipts.accept(&receipts),
                 Err(error) => self.refuse(receipts.id, &error),
             }
+        }
+        if self.unanswered_items() >= self.window {
+            let accepted = self.unanswered_items().saturating_sub(items_before);
+            self.router.metrics.held_back.increment(accepted as u64);
         }
         relayed.retain(|item| validate::relayed_item(item).is_ok());
         self.router.dispatcher.relay_all(relayed);
@@ -329,10 +339,12 @@ impl RouteStream {
                 answer.retry_after_ms = wait.as_millis().max(1) as u64;
             }
         }
+        self.window =
+            self.router.limits.get(self.lane).lock().stream_window(self.unanswered_items());
         let response = RouteResponse {
             results,
             failures: self.sends.failures(),
-            in_flight_max: self.window() as u32,
+            in_flight_max: self.window as u32,
             ..Default::default()
         };
         responses.send(response).await

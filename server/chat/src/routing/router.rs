@@ -92,9 +92,7 @@ impl Router {
         let count = items.len();
         let to = items.first().and_then(|item| item.to.as_ref());
         let lane = to.map_or(Lane::HOME, |to| self.store.lane_of(&to.user));
-        if self.limits.get(lane).lock().start(count) {
-            self.metrics.at_limit.increment(count as u64);
-        }
+        self.limits.get(lane).lock().start(count);
         let spans = begin_spans(&items);
         let started_at = Instant::now();
         let router = self.clone();

@@ -51,10 +51,11 @@ fn lane_of_sends(client: &Client, sender: &[u8], to_one: &[(u64, Arc<Send>)]) ->
 }
 
 impl RouteBatch {
+    /// Each receipt counts, because each may be a write at the store.
     pub(super) fn item_count(&self) -> usize {
         match &self.items {
             RouteItems::Sends(sends) => sends.len(),
-            RouteItems::Receipts(..) => 1,
+            RouteItems::Receipts(_, batch) => batch.message_ids.len(),
         }
     }
 

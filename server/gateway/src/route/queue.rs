@@ -38,8 +38,12 @@ pub(super) struct RouteQueue {
     is_open: bool,
     /// The items in flight, by their id on the stream.
     in_flight: HashMap<u64, ItemInFlight>,
+    /// The part of the window that they use.
+    window_used: usize,
     /// The sum of their weights.
     backlog_in_flight: usize,
+    /// So many waiting items go before the next backlog. One large batch can fill a whole window.
+    items_before_backlog: usize,
     /// The id of the last send that was no backlog.
     last_fresh_id: Option<u64>,
     /// The maximum number of items in flight. `None` until a response of the chat has named it.
@@ -48,7 +52,7 @@ pub(super) struct RouteQueue {
     backlog: VecDeque<RouteBatch>,
     /// The items in `waiting` and `backlog`.
     queued_items: usize,
-    /// The batches that [`Self::drop_abandoned`] has last kept.
+    /// The batches that [`Self::drop_abandoned`] has kept, at most. They delay its next run.
     kept_batches: usize,
     /// Devices that disconnected before they got their messages, for the next request.
     disconnected: Vec<DeviceRef>,
@@ -75,6 +79,8 @@ struct ItemInFlight {
     connection: Arc<ConnectionHandle>,
     /// The id that the connection has chosen.
     request_id: u64,
+    /// 1 for a send, and 1 for each receipt of a batch.
+    window_used: usize,
     /// 0 unless it is backlog. Then 1 for each message, each KiB of a body and each receipt.
     backlog_weight: usize,
 }
@@ -130,7 +136,9 @@ impl RouteQueue {
         if !self.is_open {
             return Err(batch);
         }
-        if self.waiting.len() + self.backlog.len() >= ROUTE_ABANDONED_MAX + 2 * self.kept_batches {
+        let batches = self.waiting.len() + self.backlog.len();
+        self.kept_batches = self.kept_batches.min(batches);
+        if batches >= ROUTE_ABANDONED_MAX + 2 * self.kept_batches {
             self.drop_abandoned();
         }
         self.queued_items += batch.item_count();
@@ -208,6 +216,7 @@ impl RouteQueue {
         let mut replies = Vec::with_capacity(response.results.len());
         for result in &response.results {
             if let Some(item) = self.in_flight.remove(&result.id) {
+                self.window_used -= item.window_used;
                 self.backlog_in_flight -= item.backlog_weight;
                 let reply = ChatReply {
                     status: result.status(),
@@ -227,7 +236,7 @@ impl RouteQueue {
     }
 
     fn room_in_window(&self) -> usize {
-        self.window.unwrap_or(ROUTE_FIRST_WINDOW).saturating_sub(self.in_flight.len())
+        self.window.unwrap_or(ROUTE_FIRST_WINDOW).saturating_sub(self.window_used)
     }
 
     /// Whether the next batch is backlog. `None` if no batch may leave.
@@ -235,7 +244,8 @@ impl RouteQueue {
         let is_alone = self.last_fresh_id.is_none_or(|id| self.last_id - id > BACKLOG_ALONE_AFTER);
         let may_leave = !self.backlog.is_empty()
             && (is_alone || self.backlog_in_flight < BACKLOG_IN_FLIGHT_MAX);
-        let lacks_share = self.backlog_in_flight <= self.in_flight.len() / BACKLOG_SHARE;
+        let lacks_share = self.items_before_backlog == 0
+            && self.backlog_in_flight <= self.window_used / BACKLOG_SHARE;
         let is_backlog = may_leave && (self.waiting.is_empty() || lacks_share);
         (self.room_in_window() > 0 && (is_backlog || !self.waiting.is_empty()))
             .then_some(is_backlog)
@@ -257,11 +267,12 @@ impl RouteQueue {
         let RouteBatch { connection, receipt_to, items } = batch;
         let (user, device) = connection.user_and_device();
         let from = DeviceRef { user: self.names.share(user), device };
+        let count = batch.item_count();
         let weigh = |weight: usize| if is_backlog { weight } else { 0 };
         match items {
             RouteItems::Sends(sends) => {
                 request.sends.extend(sends.iter().map(|(id, send)| Send {
-                    id: self.register(connection, *id, weigh(1 + send.body.len() / 1024)),
+                    id: self.register(connection, *id, 1, weigh(1 + send.body.len() / 1024)),
                     from: Some(from.clone()),
                     to: Some(DeviceRef { user: send.to_user.clone(), device: send.to_device }),
                     message_id: send.message_id.clone(),
@@ -275,16 +286,23 @@ impl RouteQueue {
                     self.last_fresh_id = Some(self.last_id);
                 }
             }
-            RouteItems::Receipts(id, batch) => request.receipts.push(Receipts {
-                id: self.register(connection, *id, weigh(batch.message_ids.len())),
+            RouteItems::Receipts(id, receipts) => request.receipts.push(Receipts {
+                id: self.register(connection, *id, count, weigh(count)),
                 by: Some(from),
-                to: Some(DeviceRef { user: batch.to.0.clone(), device: batch.to.1 }),
-                state: batch.state.into(),
-                message_ids: batch.message_ids.iter().map(|id| self.names.share(id)).collect(),
-                at_ms: batch.at_ms,
+                to: Some(DeviceRef { user: receipts.to.0.clone(), device: receipts.to.1 }),
+                state: receipts.state.into(),
+                message_ids: receipts.message_ids.iter().map(|id| self.names.share(id)).collect(),
+                at_ms: receipts.at_ms,
             }),
         }
-        self.queued_items -= batch.item_count();
+        self.queued_items -= count;
+        self.items_before_backlog = if self.waiting.is_empty() {
+            0
+        } else if is_backlog {
+            count * (BACKLOG_SHARE - 1)
+        } else {
+            self.items_before_backlog.saturating_sub(count)
+        };
     }
 
     /// Adds an item in flight. Returns the id that its result will have.
@@ -292,11 +310,14 @@ impl RouteQueue {
         &mut self,
         connection: &Arc<ConnectionHandle>,
         request_id: u64,
+        window_used: usize,
         backlog_weight: usize,
     ) -> u64 {
         self.last_id += 1;
+        self.window_used += window_used;
         self.backlog_in_flight += backlog_weight;
-        let item = ItemInFlight { connection: connection.clone(), request_id, backlog_weight };
+        let connection = connection.clone();
+        let item = ItemInFlight { connection, request_id, window_used, backlog_weight };
         self.in_flight.insert(self.last_id, item);
         self.last_id
     }

@@ -8,7 +8,9 @@ use switchboard_api::{
 };
 
 use super::*;
-use crate::connection::{AnswerAddress, ConnectionEvent, ConnectionTable};
+use crate::connection::{
+    AnswerAddress, ConnectionEvent, ConnectionTable, ReceiptBatch, ReceiptPurpose,
+};
 
 fn connection() -> Arc<ConnectionHandle> {
     ConnectionTable::default().register(&DeviceRef { user: "alice".into(), device: 1 }, 1)
@@ -203,4 +205,54 @@ fn a_request_is_within_its_bounds_unless_it_is_a_single_batch() {
     let requests = std::iter::from_fn(|| queue.next_request());
     let counts: Vec<_> = requests.map(|request| request.sends.len()).collect();
     assert_eq!(counts, [6, 4, 1 + ROUTE_ITEMS_MAX / 2, ROUTE_ITEMS_MAX / 2 + 1]);
+}
+
+/// Answers all items of `request`, and names a window.
+fn complete_all(queue: &mut RouteQueue, request: &RouteRequest, window: u32) {
+    let ids = request.sends.iter().map(|it| it.id).chain(request.receipts.iter().map(|it| it.id));
+    let results = ids.map(|id| route_response::Result { id, ..Default::default() }).collect();
+    queue.complete(&RouteResponse { results, in_flight_max: window, ..Default::default() }).send();
+}
+
+#[test]
+fn backlogs_whose_batches_fill_the_window_do_not_starve_other_sends() {
+    let [calm, busy] = [connection(), connection()];
+    busy.set_busy(true);
+    let mut queue = open_queue();
+    complete_all(&mut queue, &RouteRequest::default(), 64);
+    for first in 0..1_000 {
+        queue.push(batch(&busy, 64 * first..64 * (first + 1), 1)).unwrap();
+        queue.push(batch(&calm, first..first + 1, 0)).unwrap();
+    }
+    let mut sends = Vec::new();
+    while sends.len() < 1_024 {
+        let request = queue.next_request().unwrap();
+        complete_all(&mut queue, &request, 64);
+        sends.extend(request.sends);
+    }
+    let of_backlog = sends.iter().filter(|send| !send.body.is_empty()).count();
+    assert_eq!(of_backlog, sends.len() / BACKLOG_SHARE);
+}
+
+#[test]
+fn each_receipt_of_a_batch_counts_against_the_window() {
+    let connection = connection();
+    let mut queue = open_queue();
+    complete_all(&mut queue, &RouteRequest::default(), 128);
+    for id in 0..3 {
+        let receipts = ReceiptBatch {
+            to: ("bob".into(), 1),
+            state: v1::receipt::State::Read,
+            message_ids: vec![[0; 16]; 64],
+            at_ms: 0,
+            purpose: ReceiptPurpose::ConfirmRead,
+        };
+        let items = RouteItems::Receipts(id, Box::new(receipts));
+        queue.push(RouteBatch { connection: connection.clone(), receipt_to: None, items }).unwrap();
+    }
+    let request = queue.next_request().unwrap();
+    assert_eq!(request.receipts.len(), 2);
+    assert!(queue.next_request().is_none());
+    complete_all(&mut queue, &request, 128);
+    assert_eq!(queue.next_request().unwrap().receipts.len(), 1);
 }
