@@ -129,4 +129,5 @@ soak *args:
 
 # Single operations beside their peers: just bench [--bench map].
 bench *args:
-    cargo bench --profile dist -p switchboard-benches --features peers {{args}}
+    cargo build --profile dist -p switchboard
+    BINARY="$PWD/target/dist/switchboard" cargo bench --profile dist -p switchboard-benches --features peers {{args}}

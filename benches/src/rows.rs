@@ -2,6 +2,7 @@
 //! peers are configured.
 
 mod claim_three;
+mod cluster_messages;
 mod connections;
 mod dead_gateway;
 mod drain;
@@ -59,6 +60,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C9", name: "drain", measure: drain::measure },
     ReportRow { id: "C10", name: "written-bytes", measure: write_amplification::measure },
     ReportRow { id: "C11", name: "messages", measure: end_to_end::measure },
+    ReportRow { id: "C11three", name: "messages-three-nodes", measure: cluster_messages::measure },
     ReportRow { id: "C11tls", name: "messages-tls", measure: encrypted_messages::measure },
     ReportRow { id: "C12", name: "connections", measure: connections::measure },
     ReportRow { id: "C13", name: "logins", measure: logins::measure },

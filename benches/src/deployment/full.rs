@@ -34,17 +34,27 @@ pub struct FullDeployment {
 impl FullDeployment {
     /// Starts all processes and waits until they are ready.
     pub fn start(run: &BenchRun, gateways: usize, security: DeploymentSecurity) -> Result<Self> {
-        Self::start_processes::<1>(run, gateways, security, false)
+        Self::start_processes::<1>(run, gateways, security, false, &[])
     }
 
     /// Starts a store node and one `gateway --with-chat`, and waits until they are ready.
     pub fn start_gateway_with_chat(run: &BenchRun) -> Result<Self> {
-        Self::start_processes::<1>(run, 1, DeploymentSecurity::Open, true)
+        Self::start_processes::<1>(run, 1, DeploymentSecurity::Open, true, &[])
     }
 
     /// Like [`Self::start_gateway_with_chat`], with three store nodes and TLS everywhere.
     pub fn start_replicated(run: &BenchRun) -> Result<Self> {
-        Self::start_processes::<3>(run, 1, DeploymentSecurity::AllTls, true)
+        Self::start_processes::<3>(run, 1, DeploymentSecurity::AllTls, true, &[])
+    }
+
+    /// Starts three store nodes and two gateways with their chats, all with these environment variables.
+    pub fn start_cluster(run: &BenchRun, variables: &[(&str, &str)]) -> Result<Self> {
+        Self::start_processes::<3>(run, 2, DeploymentSecurity::Open, true, variables)
+    }
+
+    /// Starts a store node, a chat and a gateway, all with these environment variables.
+    pub fn start_with_variables(run: &BenchRun, variables: &[(&str, &str)]) -> Result<Self> {
+        Self::start_processes::<1>(run, 1, DeploymentSecurity::Open, false, variables)
     }
 
     /// The certificate that devices have to trust.
@@ -57,9 +67,10 @@ impl FullDeployment {
         gateways: usize,
         security: DeploymentSecurity,
         is_chat_in_gateway: bool,
+        variables: &[(&str, &str)],
     ) -> Result<Self> {
         let files = SecurityFiles::create(run, security)?;
-        let environment = files.environment();
+        let environment = [&files.environment(), variables].concat();
         let limits = match gateways {
             // The load generator starts its own gateways and measures the defaults.
             0 => &[][..],

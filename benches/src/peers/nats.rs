@@ -6,6 +6,8 @@
 //!
 //! The client implements the part of the text protocol that publishing needs.
 
+mod devices;
+
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, BufWriter, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -17,8 +19,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
+use self::devices::{NatsDevices, REPUBLISHING};
 use super::NotInstalled;
 use super::server::{PeerProcess, free_addresses};
+use crate::chat_client::{ChatServers, ExchangeFigures, MessagePlan};
 use crate::measure::Throughput;
 use crate::run::BenchRun;
 use crate::workload::{self, mix};
@@ -63,9 +67,9 @@ pub fn measure_publishing(
         check_version()?;
     }
     let scratch = run.scratch_dir()?;
-    let servers = start_servers(scratch.path(), nodes, sync)?;
+    let servers = start_servers(scratch.path(), nodes, sync, "")?;
     let addresses: Vec<SocketAddr> = servers.iter().map(|(_, address)| *address).collect();
-    create_stream(addresses[0], nodes)?;
+    create_stream(addresses[0], nodes, r#""retention":"workqueue""#)?;
     // Warm-up, which creates files and fills caches.
     publish_from_all(&addresses, in_flight, duration / 4)?;
     let pids: Vec<u32> = servers.iter().map(|(server, _)| server.pid()).collect();
@@ -73,6 +77,18 @@ pub fn measure_publishing(
         *latencies = publish_from_all(&addresses, in_flight, duration)?;
         Ok(latencies.len() as u64)
     })
+}
+
+/// Measures devices that send each other messages through a stream with three synced replicas.
+pub(crate) fn measure_messages(run: &BenchRun, plan: MessagePlan) -> Result<ExchangeFigures> {
+    check_version()?;
+    let scratch = run.scratch_dir()?;
+    // By default, a stream refuses messages while 10,000 wait.
+    let servers = start_servers(scratch.path(), 3, SyncMode::Always, "max_buffered_msgs: 100000")?;
+    let addresses = Vec::from_iter(servers.iter().map(|(_, address)| *address));
+    create_stream(addresses[0], servers.len(), REPUBLISHING)?;
+    let pids = servers.iter().map(|(server, _)| server.pid()).collect();
+    ChatServers { addresses, pids }.measure_messages::<NatsDevices>(plan)
 }
 
 fn server_binary() -> String {
@@ -94,6 +110,7 @@ fn start_servers(
     dir: &Path,
     nodes: usize,
     sync: SyncMode,
+    jetstream_setting: &str,
 ) -> Result<Vec<(PeerProcess, SocketAddr)>> {
     let client_addresses: [SocketAddr; 3] = free_addresses()?;
     let route_addresses: [SocketAddr; 3] = free_addresses()?;
@@ -112,7 +129,7 @@ fn start_servers(
         if sync == SyncMode::Always {
             config.push_str("  sync_interval: always\n");
         }
-        config.push_str("}\n");
+        writeln!(config, "  {jetstream_setting}\n}}")?;
         let config_path = dir.join("config");
         std::fs::write(&config_path, config)?;
         let mut command = Command::new(server_binary());
@@ -123,9 +140,10 @@ fn start_servers(
     Ok(servers)
 }
 
-fn create_stream(address: SocketAddr, replicas: usize) -> Result<()> {
+/// `setting` is a further member of the JSON object that configures the stream.
+fn create_stream(address: SocketAddr, replicas: usize, setting: &str) -> Result<()> {
     let config = format!(
-        "{{\"name\":\"Q\",\"subjects\":[\"q.>\"],\"retention\":\"workqueue\",\
+        "{{\"name\":\"Q\",\"subjects\":[\"q.>\"],{setting},\
          \"storage\":\"file\",\"num_replicas\":{replicas}}}"
     );
     let started = Instant::now();

@@ -29,7 +29,7 @@ use crate::run::BenchRun;
 
 const WARM_UP_SECONDS: u64 = 2;
 const SECONDS: u64 = 4;
-const ROUNDS: u64 = 3;
+pub(super) const ROUNDS: u64 = 3;
 const DEVICES: u64 = 2_000;
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
