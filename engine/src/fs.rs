@@ -174,6 +174,13 @@ pub fn lacks_descriptors(error: &(dyn Error + 'static)) -> bool {
         && !crate::planted::NO_DESCRIPTOR_IS_FATAL.is_planted()
 }
 
+/// Whether a file cannot grow, because the disk is full or a quota is reached.
+#[doc(hidden)]
+#[must_use]
+pub fn lacks_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// Replaces a small file atomically: after a crash it has either the new or the old content.
 pub fn write_atomic(files: &dyn Files, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));

@@ -12,7 +12,7 @@ use memmap2::MmapMut;
 
 use super::limits::{FILL_BYTES, PACED_FILL_BYTES, PACED_FILL_LAG_PERCENT_MAX};
 use super::segment::SegmentFile;
-use super::segment_output::open_direct;
+use super::segment_output::{is_direct_write_refused, open_direct};
 use crate::fs::Files;
 
 /// How fast a new segment is filled with zeros.
@@ -49,7 +49,7 @@ pub(super) fn fill_with_zeros(
     let chunk = usize::try_from(file.bytes).unwrap_or(FILL_BYTES).min(FILL_BYTES);
     // Pages that are only read take no memory.
     let zeros = MmapMut::map_anon(chunk)?;
-    let output = open_direct(files, &file.path)?.unwrap_or_else(|| file.handle.clone());
+    let mut direct = open_direct(files, &file.path)?;
     let mut offset = 0;
     while offset < file.bytes {
         if is_stopped() {
@@ -59,8 +59,12 @@ pub(super) fn fill_with_zeros(
         if take_turn(offset * 100 / file.bytes) != FillPace::Full {
             left = left.min(PACED_FILL_BYTES);
         }
-        output.write_durable(zeros.get(..left).unwrap_or_default(), offset)?;
-        offset += left as u64;
+        let output = direct.as_ref().unwrap_or(&file.handle);
+        match output.write_durable(zeros.get(..left).unwrap_or_default(), offset) {
+            Ok(()) => offset += left as u64,
+            Err(error) if direct.is_some() && is_direct_write_refused(&error) => direct = None,
+            Err(error) => return Err(error),
+        }
     }
     Ok(())
 }

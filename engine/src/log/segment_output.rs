@@ -29,6 +29,10 @@ pub(super) struct SegmentOutput {
 }
 
 impl SegmentOutput {
+    fn buffered(segment: &SegmentFile) -> Self {
+        Self { handle: segment.handle.clone(), is_direct: false }
+    }
+
     /// Opens the file for direct writes if `wants_direct` is set and the file system supports them.
     /// Otherwise uses the handle of `segment`.
     pub(super) fn open(
@@ -36,7 +40,7 @@ impl SegmentOutput {
         segment: &SegmentFile,
         wants_direct: bool,
     ) -> Result<Self, FileError> {
-        let buffered = Self { handle: segment.handle.clone(), is_direct: false };
+        let buffered = Self::buffered(segment);
         if !wants_direct {
             return Ok(buffered);
         }
@@ -52,6 +56,20 @@ impl SegmentOutput {
         frame: &FrameBuffer,
         offset: u64,
     ) -> Result<Duration, FileError> {
+        match self.write_by_own_method(segment, frame, offset) {
+            Err(fault) if self.is_direct && is_direct_write_refused(&fault.error) => {
+                Self::buffered(segment).write_by_own_method(segment, frame, offset)
+            }
+            written => written,
+        }
+    }
+
+    fn write_by_own_method(
+        &self,
+        segment: &SegmentFile,
+        frame: &FrameBuffer,
+        offset: u64,
+    ) -> Result<Duration, FileError> {
         let started = now();
         let written = match planted::SKIPPED_SYNC.is_planted() {
             true => self.handle.write_at(frame.bytes(), offset),
@@ -60,6 +78,12 @@ impl SegmentOutput {
         written.map_err(|e| FileError::new("write or sync", &segment.path, e))?;
         Ok(elapsed(started))
     }
+}
+
+/// Some file systems open a file for direct writes, but refuse the writes. Nothing is written then,
+/// so a buffered write may follow.
+pub(super) fn is_direct_write_refused(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidInput
 }
 
 /// Returns `None` if the file system has no direct writes, or the process no descriptor to spare.
@@ -106,12 +130,16 @@ fn is_direct_writing_better(
     if !direct.is_direct || room < (2 * METHOD_TRIALS as u64 + 1) * METHOD_TRIAL_BYTES as u64 {
         return Ok(direct.is_direct);
     }
-    let buffered = SegmentOutput::open(files, newest, false)?;
+    let buffered = SegmentOutput::buffered(newest);
     let mut zeros = FrameBuffer::default();
     zeros.clear(METHOD_TRIAL_BYTES);
     zeros.resize(METHOD_TRIAL_BYTES);
     let time_write = |output: &SegmentOutput, place: usize| {
-        output.write(newest, &zeros, unused_from + (place * METHOD_TRIAL_BYTES) as u64)
+        output.write_by_own_method(
+            newest,
+            &zeros,
+            unused_from + (place * METHOD_TRIAL_BYTES) as u64,
+        )
     };
     // The first write after opening has extra costs, so its time is not counted.
     time_write(&buffered, 0)?;
@@ -122,8 +150,7 @@ fn is_direct_writing_better(
         let place = 1 + 2 * (direct_times.len() % METHOD_TRIALS);
         match time_write(&direct, place) {
             Ok(time) => direct_times.push(time),
-            // Some file systems open a file for direct writes, but refuse the writes.
-            Err(e) if e.error.kind() == io::ErrorKind::InvalidInput => return Ok(false),
+            Err(e) if is_direct_write_refused(&e.error) => return Ok(false),
             Err(e) => return Err(e),
         }
         buffered_times.push(time_write(&buffered, place + 1)?);

@@ -29,7 +29,7 @@ use super::newest_mark::{NewestMark, NewestMarkFile};
 use super::segment::{SegmentFile, UNFINISHED_NAME, file_name};
 use super::segment_fill::{FillPace, fill_with_zeros};
 use super::signal::ChangeSignal;
-use crate::fs::{Files, OpenMode, free_paced, lacks_descriptors};
+use crate::fs::{Files, OpenMode, free_paced, lacks_descriptors, lacks_space};
 use crate::limits::FILE_FREED_AT_ONCE_BYTES;
 use crate::planted;
 
@@ -321,7 +321,7 @@ impl SegmentPool {
                     state.requested = None;
                     state.ready = Some(file);
                 }
-                Err(error) if error.error.kind() == io::ErrorKind::StorageFull => {
+                Err(error) if lacks_space(&error.error) => {
                     state.is_disk_full = true;
                 }
                 Err(_) if is_lack => {}

@@ -4,6 +4,7 @@ use std::{io, path::PathBuf};
 
 use thiserror::Error;
 
+use crate::fs::lacks_space;
 use crate::{
     BodyError, DecodeError, GroupId, LogId, SectionError, WrongDirectory,
     limits::GENERATION_MAX,
@@ -155,9 +156,8 @@ impl CheckpointError {
     /// Whether the only cause is a full disk.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        let is_full = |error: &io::Error| error.kind() == io::ErrorKind::StorageFull;
         match self {
-            Self::Bodies(BodyError::Io { source, .. }) | Self::Write(source) => is_full(source),
+            Self::Bodies(BodyError::Io { source, .. }) | Self::Write(source) => lacks_space(source),
             Self::Log(AppendError::DiskFull { .. }) => true,
             _ => false,
         }

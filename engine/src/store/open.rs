@@ -1,6 +1,6 @@
 //! Opens and closes an embedded store.
 
-use std::{io, mem, path::Path, sync::Arc};
+use std::{mem, path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -13,6 +13,7 @@ use super::{
     threads::{StoreThreads, wake_channel},
     upkeep::StoreUpkeep,
 };
+use crate::fs::lacks_space;
 use crate::{
     CheckpointError, Command, CommandStatus, Init, Reply, Rules, Shard, ShardOptions,
     fs::{Files, ReadOnlyFiles},
@@ -177,7 +178,7 @@ impl Drop for Store {
 /// Returns `None` if the disk is full. The store then syncs each write.
 fn create_tail(files: &dyn Files, dir: &Path) -> Result<Option<MappedTail>, LogOpenError> {
     match MappedTail::create(files, dir) {
-        Err(fault) if fault.error.kind() == io::ErrorKind::StorageFull => Ok(None),
+        Err(fault) if lacks_space(&fault.error) => Ok(None),
         created => Ok(Some(created?)),
     }
 }

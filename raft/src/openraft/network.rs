@@ -20,7 +20,7 @@ use openraft::raft::{
 };
 use openraft::{ErrorSubject, ErrorVerb, OptionalSend, ToStorageResult};
 use switchboard_engine::GroupId;
-use switchboard_engine::fs::lacks_descriptors;
+use switchboard_engine::fs::{lacks_descriptors, lacks_space};
 use tokio::time::{sleep, timeout};
 
 use super::append_coalescing::{AppendMessage, CoalescedAppends};
@@ -272,10 +272,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             // A storage error would stop the group, but these errors pass.
             if let Err(error) = &file
                 && (lacks_descriptors(error)
-                    || matches!(
-                        error.kind(),
-                        io::ErrorKind::StorageFull | io::ErrorKind::Interrupted
-                    ))
+                    || lacks_space(error)
+                    || error.kind() == io::ErrorKind::Interrupted)
             {
                 tracing::warn!(group = self.factory.group, %error, "snapshot not exported yet");
                 return Err(RPCError::Unreachable(Unreachable::new(error)).into());
