@@ -24,6 +24,8 @@ const WORKER_NICENESS: i32 = 15;
 const LOGINS_MAX: usize = 256;
 /// Attempts to connect that begin in one turn of a worker's run queue.
 const ATTEMPTS_PER_TURN: usize = 16;
+/// Includes the wait for a turn, after which a device must not back off as if a gateway had failed.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of message ids that a device remembers to detect duplicates. In a storm, a device gets
@@ -156,6 +158,7 @@ async fn start_devices(
         let user = prefixed_user(&options.user_prefix, number);
         let device_options = DeviceOptions {
             seen_max: SEEN_MAX,
+            connect_timeout: CONNECT_TIMEOUT,
             local_address: sources.for_device(number),
             ..DeviceOptions::new(user, 1, options.gateways.clone())
         };
