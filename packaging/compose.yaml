@@ -27,6 +27,8 @@ x-store-client: &store-client
 
 x-store: &store
   <<: *server
+  # Without a limit, each node plans with the memory of the whole machine. Set it in `.env`.
+  mem_limit: ${SWITCHBOARD_STORE_MEMORY:-0}
   environment:
     <<: *certificate
     SWITCHBOARD_DATA: /var/lib/switchboard
@@ -35,6 +37,8 @@ x-store: &store
     SWITCHBOARD_LISTEN_RESP: 0.0.0.0:6379
     SWITCHBOARD_TLS_RESP_CERT: /run/switchboard/redis.pem
     SWITCHBOARD_TLS_RESP_KEY: /run/switchboard/redis.key
+    # API keys are passwords too.
+    SWITCHBOARD_RESP_PASSWORD_FILE: /run/switchboard/redis-password
     # For the HTTP port, which has no TLS. The gRPC port still demands certificates.
     SWITCHBOARD_INSECURE: "true"
   # One name for all nodes.
@@ -50,7 +54,6 @@ x-store: &store
     interval: 5s
     start_period: 5m
 
-# The health check of the image is that of a gateway.
 x-gateway: &gateway
   <<: *server
   environment:
@@ -74,7 +77,7 @@ x-operator: &operator
   healthcheck: { disable: true }
 
 services:
-  # Creates the authorities and the login key once, and renews the certificates at each run.
+  # Creates the authorities, the login key and the password once, and renews the certificates at each run.
   certificates:
     <<: *container
     user: root
@@ -93,6 +96,7 @@ services:
         cd /secrets/authorities
         for ca in cluster devices redis; do [ -f $$ca/ca.pem ] || switchboard cert init --dir $$ca; done
         [ -f login-key.pub ] || switchboard token key login-key
+        [ -s redis-password ] || (umask 077 && od -An -N32 -tx1 /dev/urandom | tr -d ' \n' >redis-password)
         issue() {
           switchboard cert issue "$$2" --dir "$$1" --replace "$${@:3}"
           for end in pem key; do cp "$$1/$$2.$$end" "../$$2/$$1.$$end"; done
@@ -103,7 +107,8 @@ services:
         issue devices gateway --host "gateway-1,gateway-2,$$PUBLIC_HOST"
         issue redis node --host "store-redis,store-1,store-2,store-3,localhost"
         cp login-key.pub ../gateway
-        cp login-key ../operator
+        cp redis-password ../node
+        cp login-key redis-password ../operator
         cp devices/ca.pem ../operator/devices-ca.pem
         cp redis/ca.pem ../operator/redis-ca.pem
         for role in node gateway operator; do
@@ -155,6 +160,28 @@ services:
     ports:
       - ${SWITCHBOARD_PUBLISH:-127.0.0.1}:7511:7411
       - ${SWITCHBOARD_PUBLISH:-127.0.0.1}:7513:7413/udp
+
+  # One backup a day, while COMPOSE_PROFILES has `backup`. The directory belongs on another disk.
+  backup:
+    <<: *operator
+    profiles: [backup]
+    restart: unless-stopped
+    init: true
+    volumes:
+      - operator-secrets:/run/switchboard:ro
+      - type: bind
+        source: ${SWITCHBOARD_BACKUPS:-/var/backups/switchboard}
+        target: /backup
+        bind: { create_host_path: false }
+    entrypoint: [bash, -euc]
+    command:
+      - |
+        while :; do
+          # A restart makes no further backup, which would push out an older one.
+          [ -n "$$(find /backup -maxdepth 1 -name 'switchboard-*.sbb' -mtime -1)" ] ||
+            switchboard backup create /backup --keep ${SWITCHBOARD_BACKUPS_KEPT:-7} || :
+          sleep 600
+        done
 
   # docker compose run --rm operator COMMAND…
   operator:

@@ -97,7 +97,7 @@ def exchange_file(hosts, login_key, ca):
     eventually(receive)
 
 
-def share_value(operator, hosts, name, ca):
+def share_value(operator, hosts, name, ca, password_file):
     """Writes at the Redis port of the first host, and reads at all. Clients know them as `name`."""
     flags = ["--scope", "values", "--output", "json"]
     key = json.loads(operator.run("switchboard", "key", "create", "shop", *flags))["secret"]
@@ -115,7 +115,8 @@ def share_value(operator, hosts, name, ca):
     eventually(expect, hosts[0], [f"AUTH {key}", "SET greeting hello"], ["+OK", "+OK"])
     for host in hosts:
         expect(host, ["GET greeting"], ["-NOAUTH"])
-        eventually(expect, host, [f"AUTH {key}", "GET greeting"], ["+OK", "$5", "hello"])
+        for password in key, (WORK / password_file).read_text():
+            eventually(expect, host, [f"AUTH {password}", "GET greeting"], ["+OK", "$5", "hello"])
 
 
 def check_compose():
@@ -125,7 +126,7 @@ def check_compose():
         command = service.get("entrypoint", ["switchboard"]) + service["command"]
         # The volumes with secrets lie side by side under the names that `certificates` gives them.
         mounts = {
-            volume["target"]: WORK / volume["source"].removesuffix("-secrets")
+            volume["target"]: WORK / Path(volume["source"]).name.removesuffix("-secrets")
             for volume in service["volumes"]
         }
         containers[name] = Container(name, command, service["environment"], mounts)
@@ -145,7 +146,20 @@ def check_compose():
     eventually(containers["operator"].run)
     exchange_file(gateways, "operator/login-key", "operator/devices-ca.pem")
     [alias] = services[stores[0]]["networks"]["default"]["aliases"]
-    share_value(containers["operator"], stores, alias, "operator/redis-ca.pem")
+    files = "operator/redis-ca.pem", "operator/redis-password"
+    share_value(containers["operator"], stores, alias, *files)
+    containers["backup"].start()
+
+    def check_backup():
+        assert list((WORK / "backups").glob("*.sbb"))
+
+    eventually(check_backup)
+
+
+def read_variable(source, fields):
+    if secret := source.get("secretKeyRef"):
+        return (WORK / secret["name"].replace("-", "/") / secret["key"]).read_text()
+    return fields[source["fieldRef"]["fieldPath"]]
 
 
 def create_pod(workload, index):
@@ -154,7 +168,7 @@ def create_pod(workload, index):
     [container] = pod["containers"]
     fields = {"metadata.name": name, "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
     variables = {
-        it["name"]: it.get("value") or fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
+        it["name"]: it.get("value") or read_variable(it["valueFrom"], fields)
         for it in container["env"]
     }
     command = [
@@ -185,10 +199,12 @@ def check_chart():
     for it in objects["Service"] + objects["PodDisruptionBudget"]:
         wanted = it["spec"]["selector"].get("matchLabels", it["spec"]["selector"]).items()
         assert any(wanted <= s["spec"]["template"]["metadata"]["labels"].items() for s in sets), it
+    make_secrets = Path("packaging/helm/make-secrets").resolve()
+    # The pods need the password, and the certificates need the pods' names.
+    run(make_secrets, "cell", "chat", "localhost")
     servers = [create_pod(it, index) for it in sets for index in range(it["spec"]["replicas"])]
     (init, _), (operator, _) = (create_pod(*objects[kind], 0) for kind in ("Job", "Deployment"))
     gateways = [server.host for server, spec in servers if spec["name"] == "gateway"]
-    make_secrets = Path("packaging/helm/make-secrets").resolve()
     run(make_secrets, "cell", "chat", ",".join(gateways))
     [config] = objects["ConfigMap"]
     for name, text in config["data"].items():
@@ -218,7 +234,13 @@ def check_chart():
     exchange_file(gateways, "login-key", "devices/ca.pem")
     [redis] = (it for it in objects["Service"] if it["spec"]["ports"][0]["name"] == "redis")
     stores = [server.host for server, spec in servers if spec["name"] == "store"]
-    share_value(operator, stores, f"{redis['metadata']['name']}.chat.svc", "redis/ca.pem")
+    name = f"{redis['metadata']['name']}.chat.svc"
+    share_value(operator, stores, name, "redis/ca.pem", "cell/store/redis-password")
+    [schedule] = objects["CronJob"]
+    backup, _ = create_pod({**schedule, "spec": schedule["spec"]["jobTemplate"]["spec"]}, 0)
+    backup.run()
+    backup.run()
+    assert len(list((WORK / "backups").iterdir())) == 1
 
 
 assert os.getpid() == 1, "run scripts/deployments"

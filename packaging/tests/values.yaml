@@ -15,3 +15,4 @@ gateway:
     interval_ms = 60000
   service: { quic: true }
 attachments: { claim: files }
+backup: { claim: backups, keep: 1 }

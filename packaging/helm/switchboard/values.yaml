@@ -15,13 +15,16 @@ store:
   storage: 100Gi
   # Empty: the default class. It must have `volumeBindingMode: WaitForFirstConsumer`.
   storageClass: ""
+  # Unless you set `limits.memory`, a new release takes the request as its limit, and an upgrade keeps
+  # what the nodes have. A node plans with its limit, or else with the memory of its whole machine.
   resources:
     requests: { cpu: "2", memory: 4Gi }
   tolerations: []
   # Further settings in TOML, from docs/reference/store.md.
   config: ""
 
-# The Redis protocol, at the Service RELEASE-redis. Clients need TLS and an API key.
+# The Redis protocol, at the Service RELEASE-redis. Clients need TLS, and as their password an
+# API key or the file redis-password of the stores' Secret.
 redis:
   # Needs the files redis.pem and redis.key in the stores' Secret.
   enabled: false
@@ -59,6 +62,12 @@ attachments:
     webIdentity: { roleArn: "", stsUrl: "", serviceAccount: default, audience: sts.amazonaws.com }
   # Or the name of a PersistentVolumeClaim with the mode ReadWriteMany.
   claim: ""
+
+backup:
+  # The name of a PersistentVolumeClaim that no store node uses. Empty: no backups are made.
+  claim: ""
+  schedule: "17 3 * * *"
+  keep: 7
 
 operator:
   # A pod with the operator's certificate, for `kubectl exec`.

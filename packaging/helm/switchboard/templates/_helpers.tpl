@@ -24,6 +24,22 @@ app.kubernetes.io/component: {{ last . }}
 - { name: SWITCHBOARD_STORE, value: {{ join "," $addresses | quote }} }
 {{- end }}
 
+{{/* Takes the root context and the number of a zone. An upgrade must not lower the memory of a node. */}}
+{{- define "switchboard.storeResources" -}}
+{{- $root := first . -}}
+{{- $resources := deepCopy ($root.Values.store.resources | default dict) -}}
+{{- $limit := dig "requests" "memory" "" $resources -}}
+{{- if $root.Release.IsUpgrade -}}
+{{- $running := lookup "apps/v1" "StatefulSet" $root.Release.Namespace (printf "%s-store-%d" $root.Release.Name (last .)) -}}
+{{- $container := dig "spec" "template" "spec" "containers" (list dict) $running | first -}}
+{{- $limit = dig "resources" "limits" "memory" "" $container -}}
+{{- end -}}
+{{- if $limit -}}
+{{- $resources = merge $resources (dict "limits" (dict "memory" $limit)) -}}
+{{- end -}}
+{{ toJson $resources }}
+{{- end }}
+
 {{- define "switchboard.certificateVariables" -}}
 - { name: SWITCHBOARD_CLUSTER_CA, value: /run/switchboard/ca.pem }
 - { name: SWITCHBOARD_CLUSTER_CERT, value: /run/switchboard/cluster.pem }

@@ -56,13 +56,19 @@ spec:
             - name: POD_INDEX
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
+            {{- if and ($.Values.redis).enabled (not (contains "resp_password_file" $.Values.store.config)) }}
+            # The Secret of an earlier release has no password.
+            - name: SWITCHBOARD_RESP_PASSWORD
+              valueFrom:
+                secretKeyRef: { name: {{ $.Release.Name }}-store, key: redis-password, optional: true }
+            {{- end }}
           ports:
             - { name: grpc, containerPort: 7400 }
             - { name: http, containerPort: 7401 }
             {{- if ($.Values.redis).enabled }}
             - { name: redis, containerPort: 6379 }
             {{- end }}
-          resources: {{ toJson $.Values.store.resources }}
+          resources: {{ include "switchboard.storeResources" (list $ $number) }}
           {{- include "switchboard.probes" $ | nindent 10 }}
   volumeClaimTemplates:
     - metadata: { name: data }
