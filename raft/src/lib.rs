@@ -99,7 +99,8 @@ pub use read::barrier::Consistency;
 pub use read::staleness::Staleness;
 pub use restore::{
     RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,
-    import_store, restore, restore_store_dir, restore_with_values, verify, verify_with_values,
+    import_store, restore, restore_store_dir, restore_with_api_keys, restore_with_values, verify,
+    verify_with_values,
 };
 pub use shard_of::shard_of;
 

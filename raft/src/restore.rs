@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::Membership;
+use switchboard_engine::META_GROUP;
 use switchboard_engine::backup::{BackupError, BackupReader, Manifest, Part};
 use switchboard_engine::fs::{Files, RealFiles};
 use switchboard_engine::log::{AppendError, Log, LogOpenError, LogOptions, Record};
@@ -222,9 +223,23 @@ pub fn restore(
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore_with_values(
+    open: impl FnMut() -> io::Result<Box<dyn Read>>,
+    options: &RestoreOptions,
+    on_progress: impl FnMut(u64),
+) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
+    restore_with_api_keys(open, options, on_progress, |_| {})
+}
+
+/// Like [`restore_with_values`], and calls `on_api_key` with the name of each restored API key.
+///
+/// # Errors
+/// See [`RestoreError`].
+#[doc(hidden)]
+pub fn restore_with_api_keys(
     mut open: impl FnMut() -> io::Result<Box<dyn Read>>,
     options: &RestoreOptions,
     mut on_progress: impl FnMut(u64),
+    mut on_api_key: impl FnMut(&str),
 ) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
     let dir = &options.data_dir;
     let at = |path: &Path, source| RestoreError::Directory { path: path.to_owned(), source };
@@ -250,7 +265,15 @@ pub fn restore_with_values(
     create_marker(dir).map_err(|error| at(dir, error))?;
     let files: Arc<dyn Files> = Arc::new(RealFiles);
     let log = Log::open(files.clone(), dir, LogOptions::default())?;
-    let manifest = restore_groups(&identity, &mut input, &log, &files, dir, &mut on_progress)?;
+    let manifest = restore_groups(
+        &identity,
+        &mut input,
+        &log,
+        &files,
+        dir,
+        &mut on_progress,
+        &mut on_api_key,
+    )?;
     remove_marker(dir).map_err(|error| at(dir, error))?;
     Ok((RestoredCluster { manifest, cluster_id, generation: start.generation(), groups }, values))
 }
@@ -266,7 +289,15 @@ pub fn restore_node(backup: &[u8], node: &crate::NodeOptions) -> Result<(), Rest
     let cluster_id = u128::from(start.get()).to_le_bytes();
     let identity = ClusterIdentity { node_id: node.node_id, start, cluster_id };
     let log = Log::open(node.files.clone(), &node.data_dir, node.log.clone())?;
-    restore_groups(&identity, &mut &backup[..], &log, &node.files, &node.data_dir, &mut |_| {})?;
+    restore_groups(
+        &identity,
+        &mut &backup[..],
+        &log,
+        &node.files,
+        &node.data_dir,
+        &mut |_| {},
+        &mut |_| {},
+    )?;
     Ok(())
 }
 
@@ -358,6 +389,7 @@ fn restore_groups(
     files: &Arc<dyn Files>,
     dir: &Path,
     on_progress: &mut dyn FnMut(u64),
+    on_api_key: &mut dyn FnMut(&str),
 ) -> Result<Manifest, RestoreError> {
     let index = identity.start.index();
     let mut backup = BackupReader::new(input).map_err(VerifyError::from)?;
@@ -374,6 +406,9 @@ fn restore_groups(
         on_progress(reader.bytes_read());
         reader.finish().map_err(VerifyError::from)?;
         identity.begin_log(log, part)?;
+        if part.group == META_GROUP {
+            shard.meta(|meta| meta.api_keys().for_each(|key| on_api_key(&key.name)));
+        }
     }
     let manifest = backup.manifest().clone();
     log.flush()?;

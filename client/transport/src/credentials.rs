@@ -67,6 +67,22 @@ impl Credentials {
         self.0.as_ref().map(|files| files.current().certificate.clone())
     }
 
+    /// Whether the certificate of this process is loaded from `path`.
+    #[must_use]
+    pub fn has_certificate_file(&self, path: &Path) -> bool {
+        self.0.as_ref().is_some_and(|files| files.certificate_path() == path)
+    }
+
+    /// The certificate of this process and those of the CAs that it trusts, as they were last loaded.
+    /// Reads no file. `None` for plain text.
+    #[must_use]
+    pub fn loaded_certificates(
+        &self,
+    ) -> Option<(CertificateDer<'static>, Vec<CertificateDer<'static>>)> {
+        let settings = self.0.as_ref()?.loaded();
+        Some((settings.certificate.clone(), settings.authorities.clone()))
+    }
+
     pub(crate) fn connector(&self) -> Option<TlsConnector> {
         self.0.as_ref().map(|files| TlsConnector::new(files.clone()))
     }

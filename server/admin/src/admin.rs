@@ -1,15 +1,18 @@
 //! Builds the parts that serve operators, and starts their tasks.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{future::ready, net::SocketAddr, sync::Arc};
 
 use futures::{
     TryFutureExt as _,
-    future::{BoxFuture, join_all},
+    future::{BoxFuture, join_all, try_join},
 };
-use switchboard_api::v1;
+use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_messaging::Leases;
-use switchboard_node::{Forwarder, Leaders, Replicas, StoreNode, Values, Watches};
+use switchboard_node::{
+    ClusterHistory, EventKind, Forwarder, Leaders, Replicas, StoreNode, Values, Watches,
+};
 use switchboard_service::Shutdown;
+use tokio::time::timeout;
 use tonic::Status;
 
 use crate::{
@@ -19,11 +22,14 @@ use crate::{
         api_keys::ApiKeys, cells::CellCommands, founding::PeerAnswer, members::Members,
         read_points::ReadPoints, upgrade::Upgrades,
     },
+    history::HistoryKeeper,
     inspection::{
         comparison::ReplicaComparison, mailbox_search::MailboxSearch, probe::Probes,
         shard_load::watch_shard_load, status::NodeStatuses,
     },
+    limits::STATUS_TIMEOUT,
     placement::{Placement, PlacementLock, move_steps::MoveSteps, mover::Mover},
+    view::{ClusterReports, ClusterView},
 };
 
 /// The parts that serve the operators of one node. The API passes each request to one of them; no
@@ -39,6 +45,8 @@ pub struct Admin {
     pub(crate) members: Arc<Members>,
     /// The status of this node and of the others.
     pub statuses: Arc<NodeStatuses>,
+    pub history: Arc<ClusterHistory>,
+    pub history_keeper: Arc<HistoryKeeper>,
     pub(crate) probes: Arc<Probes>,
     pub(crate) comparison: Arc<ReplicaComparison>,
     pub mailbox_search: Arc<MailboxSearch>,
@@ -72,15 +80,8 @@ impl Admin {
         let lock = PlacementLock::default();
         let read_points = ReadPoints::new(replicas, leaders, forwarder);
         let members = Members::new(replicas, peers, shutdown, founders, shards_default);
-        let statuses = NodeStatuses::new(
-            replicas,
-            peers,
-            leaders,
-            forwarder,
-            &node.values,
-            http_address,
-            node.started_at,
-        );
+        let statuses = NodeStatuses::new(node, http_address);
+        let history_keeper = HistoryKeeper::start(node, &statuses);
         let probes = Probes::new(replicas, peers);
         let comparison = ReplicaComparison::new(replicas, leaders, forwarder);
         let mailbox_search = MailboxSearch::new(replicas);
@@ -118,6 +119,8 @@ impl Admin {
             read_points,
             members,
             statuses,
+            history: node.history.clone(),
+            history_keeper,
             probes,
             comparison,
             mailbox_search,
@@ -131,6 +134,51 @@ impl Admin {
             bootstrap,
             shutdown: shutdown.clone(),
         })
+    }
+
+    /// Asks all nodes at the same time, and waits at most [`STATUS_TIMEOUT`].
+    ///
+    /// It never fails, because it is needed most when parts of the cluster are down. What the leader of
+    /// the meta group cannot tell comes from this node's replica of that group.
+    pub async fn collect_view(&self) -> ClusterView {
+        let members = self.replicas.raft().known_nodes().into_iter().map(|member| async move {
+            let status = self.statuses.poll_status(member.node_id).await;
+            self.statuses.describe_member(member, status)
+        });
+        let list = |kind: Kind| v1::ListRequest { kind: kind.into(), ..Default::default() };
+        let ask = |kind: Kind| {
+            self.forwarder
+                .ask_meta_leader(list(kind), |it| ready(Ok(self.leases.list_processes(it))))
+        };
+        let (nodes, split, moves, current) = tokio::join!(
+            join_all(members),
+            self.placement.split_progress(),
+            timeout(STATUS_TIMEOUT, self.mover.ask_for_moves()),
+            timeout(STATUS_TIMEOUT, try_join(ask(Kind::Gateway), ask(Kind::Chat))),
+        );
+        let current = current.ok().and_then(Result::ok);
+        let are_processes_current = current.is_some();
+        let list_here = |kind: Kind| self.leases.list_processes(list(kind));
+        let (gateways, chats) =
+            current.unwrap_or_else(|| (list_here(Kind::Gateway), list_here(Kind::Chat)));
+        let place = |shard| v1::ShardInfo {
+            shard,
+            replica_node_ids: self.leaders.replicas_of(shard),
+            ..Default::default()
+        };
+        ClusterView::new(&ClusterReports {
+            nodes,
+            placement: self.replicas.own_shards().into_iter().map(place).collect(),
+            moves: moves.ok().and_then(Result::ok).unwrap_or_else(|| self.mover.list_moves()).moves,
+            split,
+            processes: [gateways.gateways, chats.gateways].concat(),
+            are_processes_current,
+        })
+    }
+
+    /// Records that `caller` has written a complete backup.
+    pub fn record_backup(&self, caller: &str) {
+        self.history.record(EventKind::Backup.event("a backup is complete").by(caller));
     }
 
     /// What this node tells others about itself and its cluster.

@@ -1,6 +1,5 @@
 //! Reports on nodes and replicas. Nothing here changes the cluster.
 
-mod audit_trail;
 mod catch_ups;
 pub(crate) mod comparison;
 pub(crate) mod mailbox_search;

@@ -15,6 +15,9 @@
 //!    ▼
 //!  cluster/       members, cells, the storage format, API keys
 //!    ▼
+//!  history/       records what happens, and copies the events of other nodes
+//!  view/          the cluster at one moment and its problems, from what the nodes report
+//!    ▼
 //!  inspection/    status, probes and comparisons, which change nothing
 //! ```
 //! The parts work on those of `switchboard-node`, which does not know this crate.
@@ -28,11 +31,14 @@ pub mod backup_file;
 mod bootstrap;
 mod cluster;
 pub mod errors;
+mod history;
 mod inspection;
 pub mod limits;
+mod lists;
 mod placement;
 mod rpcs;
 mod server;
+pub mod view;
 
 pub use self::{
     admin::Admin,
@@ -40,6 +46,7 @@ pub use self::{
         api_keys::{ApiKeys, generate_api_key},
         founding,
     },
+    history::{HistoryKeeper, event_json, to_audit_record},
     inspection::{
         mailbox_search::merge_deepest,
         status::{COPIES_ALARM, NodeStatuses, replica_status},

@@ -33,10 +33,26 @@ pub const STATUS_TRAFFIC_SECONDS: usize = 5;
 /// The latencies of values in the metrics are those of this many seconds.
 pub const METRICS_TRAFFIC_SECONDS: usize = 60;
 
+/// How often the view is collected for the metrics.
+pub const METRICS_VIEW_INTERVAL: Duration = Duration::from_secs(5);
+
+// Events
+
+/// How often a node looks for events, asks the others for theirs, and at most writes its file.
+pub(crate) const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
+/// A node is lost once it has missed this many questions in a row.
+pub(crate) const MISSED_CONTACTS_MAX: u32 = 2;
+/// How often a node looks for wrong replicas. The rebuild of a small one takes less than a second.
+pub(crate) const REBUILD_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The elections within this time are one event.
+pub(crate) const ELECTIONS_MERGE_TIME: Duration = Duration::from_millis(100);
+
 // The console
 
-/// Maximum number of operators' actions that a node keeps in memory. Its log has all of its own.
+/// Maximum number of actions over HTTP in the overview's list `audit`.
 pub const AUDIT_RECORDS_MAX: usize = 32;
+/// Maximum number of events in the overview.
+pub const SHOWN_EVENTS_MAX: usize = 200;
 /// A replica that has yet to apply this many committed entries needs attention. Nodes report at
 /// different moments, so a busy replica always seems a few entries behind.
 pub const LAG_ATTENTION_ENTRIES: u64 = 1_000;
@@ -56,8 +72,6 @@ pub const FOUND_KEYS_MAX: usize = 50;
 pub const SHOWN_VALUE_BYTES_MAX: usize = 64 << 10;
 /// The console shows at most this many fields of a value.
 pub const SHOWN_FIELDS_MAX: usize = 200;
-/// An audit record has only the start of a longer key, because that may be the id of a session.
-pub const AUDITED_KEY_BYTES_MAX: usize = 24;
 
 // Members
 

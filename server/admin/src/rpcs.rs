@@ -4,12 +4,20 @@
 use std::sync::Arc;
 
 use switchboard_api::v1::{self, change_placement_request::Change};
-use switchboard_node::{Destination::MetaLeader, ResponseStream, fit_nodes, rpc_table};
-use switchboard_service::grpc::Rpc;
+use switchboard_node::{Destination::MetaLeader, EventKind, ResponseStream, fit_nodes, rpc_table};
+use switchboard_service::grpc::{Caller, Rpc};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::{admin::Admin, placement::Placement};
+use crate::{
+    admin::Admin,
+    history::{
+        requests::{self, name_caller, record_call},
+        to_audit_record,
+    },
+    limits::AUDIT_RECORDS_MAX,
+    placement::Placement,
+};
 
 rpc_table! {
     |admin: Admin, caller, request, waited|
@@ -20,7 +28,11 @@ rpc_table! {
         answer: Ok(admin.statuses.status()),
     }
     ClusterService::InitCluster for [Operator] {
-        serve: admin.bootstrap.init_cluster(request, &admin.placement).await,
+        serve: {
+            let event = requests::init_cluster(&request);
+            let call = admin.bootstrap.init_cluster(request, &admin.placement);
+            record_call(&admin.history, &caller, event, call).await
+        },
     }
     ClusterService::ListNodes for [Operator] {
         serve: {
@@ -38,13 +50,19 @@ rpc_table! {
             let request = v1::TransferLeaderRequest { shard, ..request };
             admin.replicas.check_own_shard(request.shard)?;
             let leader = admin.leaders.leader_of(request.shard).unwrap_or(admin.replicas.node_id());
-            admin.forwarder.ask_node(leader, request, |it| admin.answer_here(it)).await
+            let event = requests::transfer_leader(&request);
+            let call = admin.forwarder.ask_node(leader, request, |it| admin.answer_here(it));
+            record_call(&admin.history, &caller, event, call).await
         },
         forward: TransferLeader,
         answer: admin.move_steps.transfer_leader(request).await,
     }
     ClusterService::Upgrade for [Operator] {
-        serve: admin.upgrades.upgrade(request).await,
+        serve: {
+            let event = requests::upgrade(&request);
+            let call = admin.upgrades.upgrade(request);
+            record_call(&admin.history, &caller, event, call).await
+        },
     }
     ClusterService::CompareReplicas for [Operator] {
         serve: compare_replicas(&admin, request.shards).await,
@@ -67,32 +85,47 @@ rpc_table! {
 
     // Placement. The leader of the meta group makes each change.
     ClusterService::AddNode for [Operator] {
-        serve: admin.placement.request_change(Change::AddNode(request)).await
-            .map(|placement_version| v1::AddNodeResponse { placement_version }),
+        serve: {
+            let event = requests::add_node(&request);
+            let call = admin.placement.request_change(Change::AddNode(request));
+            let placement_version = record_call(&admin.history, &caller, event, call).await?;
+            Ok(v1::AddNodeResponse { placement_version })
+        },
     }
     ClusterService::RemoveNode for [Operator] {
-        serve: admin.placement.request_change(Change::RemoveNode(request)).await
-            .map(|placement_version| v1::RemoveNodeResponse { placement_version }),
+        serve: {
+            let event = requests::remove_node(&request);
+            let call = admin.placement.request_change(Change::RemoveNode(request));
+            let placement_version = record_call(&admin.history, &caller, event, call).await?;
+            Ok(v1::RemoveNodeResponse { placement_version })
+        },
     }
     ClusterService::DrainNode for [Operator] {
-        serve: admin.placement.request_change(Change::DrainNode(request)).await
-            .map(|placement_version| v1::DrainNodeResponse { placement_version }),
+        serve: {
+            let event = requests::drain_node(&request);
+            let call = admin.placement.request_change(Change::DrainNode(request));
+            let placement_version = record_call(&admin.history, &caller, event, call).await?;
+            Ok(v1::DrainNodeResponse { placement_version })
+        },
     }
     ClusterService::PlanRebalance for [Operator] {
         serve: admin.placement.plan_rebalance().await,
     }
     ClusterService::ApplyPlan for [Operator] {
-        serve: apply_plan(&admin, request).await,
+        serve: apply_plan(&admin, &caller, request).await,
     }
     ClusterService::MoveShard for [Operator] {
         serve: {
             let moves = request.replica.into_iter().collect();
-            apply_plan(&admin, v1::ApplyPlanRequest { moves, ..Default::default() }).await
+            apply_plan(&admin, &caller, v1::ApplyPlanRequest { moves, ..Default::default() }).await
         },
     }
     ClusterService::AbortMove for [Operator] {
-        serve: admin.placement.request_change(Change::AbortMove(request)).await
-            .map(|_| v1::AbortMoveResponse {}),
+        serve: {
+            let event = requests::abort_move(&request);
+            let call = admin.placement.request_change(Change::AbortMove(request));
+            record_call(&admin.history, &caller, event, call).await.map(|_| v1::AbortMoveResponse {})
+        },
     }
     ClusterService::ListMoves for [Operator] {
         serve: admin.mover.ask_for_moves().await
@@ -101,10 +134,18 @@ rpc_table! {
 
     // More shards for a running cluster.
     SplitService::Begin for [Operator] {
-        serve: change_split(&admin.placement, Change::BeginSplit(request)).await,
+        serve: {
+            let event = requests::begin_split(&request);
+            let call = change_split(&admin.placement, Change::BeginSplit(request));
+            record_call(&admin.history, &caller, event, call).await
+        },
     }
     SplitService::Abort for [Operator] {
-        serve: change_split(&admin.placement, Change::AbortSplit(request)).await,
+        serve: {
+            let event = EventKind::Split.event("abort the split");
+            let call = change_split(&admin.placement, Change::AbortSplit(request));
+            record_call(&admin.history, &caller, event, call).await
+        },
     }
     SplitService::Progress for [Operator] {
         serve: admin.placement.read_split_progress().await,
@@ -116,7 +157,10 @@ rpc_table! {
             if let Some(v1::change_cells_request::Change::BeginMove(it)) = &request.change {
                 admin.placement.split_for_cell_move(it).await?;
             }
-            Ok(v1::ChangeCellsResponse { lost_shards: admin.cells.change_cells(request).await? })
+            let event = requests::change_cells(&request);
+            let call = admin.cells.change_cells(request);
+            let lost_shards = record_call(&admin.history, &caller, event, call).await?;
+            Ok(v1::ChangeCellsResponse { lost_shards })
         },
     }
     CellService::List for [Operator] {
@@ -125,7 +169,11 @@ rpc_table! {
 
     // The keys of back ends.
     ApiKeyService::Create for [Operator] {
-        serve: admin.api_keys.create_api_key(request).await,
+        serve: {
+            let event = EventKind::ApiKey.event(format!("create the API key {}", request.name));
+            let call = admin.api_keys.create_api_key(request);
+            record_call(&admin.history, &caller, event, call).await
+        },
         forward: CreateApiKey,
         answer: admin.api_keys.store_api_key_hash(request).await,
     }
@@ -135,9 +183,36 @@ rpc_table! {
         answer: Ok(admin.api_keys.list_api_keys()),
     }
     ApiKeyService::Revoke for [Operator] {
+        serve: {
+            let keys = admin.api_keys.list_api_keys().keys;
+            let key = keys.iter().find(|key| key.id == request.id);
+            let name = key.map_or("that this node does not know", |key| &key.name);
+            let event = EventKind::ApiKey.event(format!("revoke the API key {name}"));
+            let call = admin.forwarder.ask_meta_leader(request, |it| admin.answer_here(it));
+            // A failure is no event: its text has the id, which may be a secret pasted by mistake.
+            let revoked = call.await?;
+            admin.history.record(event.by(name_caller(&caller)));
+            Ok(revoked)
+        },
         forward: RevokeApiKey,
         to: MetaLeader,
         answer: admin.api_keys.revoke_api_key(request).await,
+    }
+
+    // Events.
+    HistoryService::ListEvents for [Operator] {
+        serve: {
+            admin.history_keeper.refresh().await;
+            Ok(admin.history.list(0))
+        },
+        forward: Events,
+        answer: Ok(admin.history.list(request.after_revision)),
+    }
+    HistoryService::RecordBackup for [Operator] {
+        serve: {
+            admin.record_backup(name_caller(&caller));
+            Ok(v1::RecordBackupResponse {})
+        },
     }
 
     [between nodes] {
@@ -149,7 +224,7 @@ rpc_table! {
         AdvanceMove => admin.move_steps.advance_move(request).await,
         ReadPoint => admin.read_points.query_applied_index(request).await,
         // Any node answers about itself.
-        Activity => Ok(admin.statuses.recent_activity()),
+        Activity => Ok(report_activity(admin)),
         Clock => Ok(v1::ClockResponse { unix_ms: admin.replicas.clock().unix_ms() }),
         DeepestMailboxes => admin.mailbox_search.find_deepest_mailboxes(request).await,
         HandOver => Ok(admin.placement.describe_hand_over(request)),
@@ -160,6 +235,13 @@ rpc_table! {
 /// Returns the rpcs, for the gRPC server of the node.
 pub(crate) fn admin_rpcs(admin: &Arc<Admin>) -> Vec<Rpc> {
     rpcs(admin)
+}
+
+/// The consoles of earlier releases learn the actions of operators from this answer.
+fn report_activity(admin: &Admin) -> v1::ActivityResponse {
+    let actions = admin.history.newest(Some(EventKind::Console), AUDIT_RECORDS_MAX);
+    let audit = actions.into_iter().map(to_audit_record).collect();
+    v1::ActivityResponse { audit, ..admin.statuses.recent_activity() }
 }
 
 /// Each result has the number under which its shard was named.
@@ -179,6 +261,7 @@ async fn compare_replicas(
 /// Begins moves and reports their progress until all have ended.
 async fn apply_plan(
     admin: &Admin,
+    caller: &Caller,
     mut request: v1::ApplyPlanRequest,
 ) -> Result<ResponseStream<v1::MoveProgress>, Status> {
     let permit = admin.watches.acquire_watch_permit()?;
@@ -186,7 +269,9 @@ async fn apply_plan(
     admin.placement.split_for_moves(&request).await?;
     let shards = request.moves.iter().map(|replica_move| replica_move.shard).collect();
     if !is_done {
-        admin.placement.request_change(Change::BeginMoves(request)).await?;
+        let event = requests::begin_moves(&request.moves);
+        let call = admin.placement.request_change(Change::BeginMoves(request));
+        record_call(&admin.history, caller, event, call).await?;
     }
     let (progress, receiver) = mpsc::channel(1);
     let (mover, token) = (admin.mover.clone(), admin.shutdown.token());

@@ -13,6 +13,7 @@ use switchboard_process::{
     metrics::report_health,
     tasks::{spawn, spawn_until},
     tls::CredentialsError,
+    tls::report_expiry,
 };
 use switchboard_sdk::{Alarms, Client, ClientOptions, Lease, Load, Registration};
 use switchboard_transport::{InProcessNetwork, InboundStreams};
@@ -125,6 +126,9 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     let alarms = store.alarms();
     let health = report_health("chat", readiness.clone(), move || alarms.names());
     spawn_until(&stop, health);
+    let alarms = store.alarms();
+    let set_alarm = move |name, text| alarms.set(name, text);
+    spawn_until(&stop, report_expiry(credentials.clone(), None, set_alarm));
     let notifier = Notifier::start(&config.push, store.clone(), &stop)?;
     let events = EventWebhook::start(config)?;
     let gateways = store.watch_gateways(Kind::Gateway);

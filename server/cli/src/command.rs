@@ -6,6 +6,7 @@ pub(crate) mod cell;
 pub(crate) mod cert;
 pub(crate) mod chat;
 pub(crate) mod cluster;
+mod cluster_poll;
 pub(crate) mod completions;
 mod confirmation;
 mod credentials;

@@ -13,6 +13,7 @@ use switchboard_process::{
     http,
     metrics::{report_at_scrapes, report_health},
     tasks::{spawn_tracked, spawn_until},
+    tls::report_expiry,
 };
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 use switchboard_transport::InProcessNetwork;
@@ -114,7 +115,8 @@ fn launch(
     pages: http::Router,
 ) -> Result<GatewayServer, GatewayStartError> {
     let tokens = Arc::new(TokenChecker::new(&config, token_verifier)?);
-    let listeners = Listeners::bind(&config)?;
+    let credentials = config.credentials.load()?;
+    let listeners = Listeners::bind(&config, &credentials)?;
     let grpc_listener = bind("listen", config.listen)?;
     let http_listener = bind("http", config.http)?;
     let grpc_address = grpc_listener.local_addr()?;
@@ -123,7 +125,6 @@ fn launch(
 
     let advertise = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
     let name = config.name.clone().unwrap_or_else(|| format!("gateway@{advertise}"));
-    let credentials = config.credentials.load()?;
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
     let options = ClientOptions::default()
         .with_credentials(accepted.credentials.clone())
@@ -135,6 +136,10 @@ fn launch(
     let readiness = Readiness::new();
     let http_address = http::serve(http_listener, &readiness, pages, &shutdown)?;
     addresses.push(("gateway-http", http_address));
+    let alarms = client.alarms();
+    let set_alarm = move |name, text| alarms.set(name, text);
+    let of_devices = listeners.identity.clone();
+    spawn_until(&stop, report_expiry(accepted.credentials.clone(), of_devices, set_alarm));
     let alarms = client.alarms();
     spawn_until(&stop, report_health("gateway", readiness.clone(), move || alarms.names()));
 

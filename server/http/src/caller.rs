@@ -41,19 +41,25 @@ pub enum ApiCaller {
 }
 
 impl ApiCaller {
-    pub(crate) fn key_id(&self) -> Option<String> {
+    pub fn key_id(&self) -> Option<String> {
         match self {
             Self::Key(key) => Some(key.id()),
             Self::Local(_) => None,
         }
     }
 
-    /// Names the caller for the audit trail.
-    pub fn describe(&self, replicas: &Replicas) -> String {
+    /// Names the caller in an event.
+    pub fn name(&self, replicas: &Replicas) -> String {
         match self {
-            Self::Key(key) => format!("{} (key {})", api_key_name(replicas, key), key.id()),
+            Self::Key(key) => api_key_name(replicas, key),
             Self::Local(_) => "local user".to_owned(),
         }
+    }
+
+    /// The name, and the id of the key.
+    pub fn describe(&self, replicas: &Replicas) -> String {
+        let name = self.name(replicas);
+        self.key_id().map_or(name.clone(), |id| format!("{name} (key {id})"))
     }
 
     /// The names of the scopes that the caller may use.

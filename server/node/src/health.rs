@@ -13,6 +13,7 @@ mod replicas;
 
 use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use switchboard_engine::{CellPhase, META_GROUP};
 use switchboard_raft::{HealthFinding, Sickness};
 use switchboard_service::Readiness;
@@ -35,6 +36,8 @@ pub struct NodeHealth {
     leaders: Arc<Leaders>,
     holder: Arc<CallHolder>,
     service: watch::Sender<ServiceState>,
+    /// When the Redis port has last been full, and its limit.
+    last_full_port: Mutex<Option<(Instant, usize)>>,
 }
 
 /// Whether clients should use this node.
@@ -60,6 +63,23 @@ impl NodeHealth {
             leaders: leaders.clone(),
             holder: holder.clone(),
             service: watch::Sender::new(ServiceState::Starting),
+            last_full_port: Mutex::default(),
+        })
+    }
+
+    /// Records that the Redis port has refused a client, because it has `connections_max`.
+    pub fn note_full_port(&self, connections_max: usize) {
+        *self.last_full_port.lock() = Some((Instant::now(), connections_max));
+    }
+
+    /// The text of an alarm, if the Redis port has lately refused a client.
+    pub fn explain_full_port(&self) -> Option<String> {
+        let (refused_at, connections_max) = (*self.last_full_port.lock())?;
+        (refused_at.elapsed() < limits::CONNECTIONS_ALARM_TIME).then(|| {
+            format!(
+                "the Redis port has reached its {connections_max} connections, and refuses further \
+                 ones: look for a leak with `CLIENT LIST`, or add nodes"
+            )
         })
     }
 

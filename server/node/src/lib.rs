@@ -7,6 +7,7 @@
 //!    ▼
 //!  health.rs       whether the node is ready, or out of service
 //!    ▼
+//!  history.rs      the last events of the cluster
 //!  values/         the key-value store, in the types of the engine
 //!    ▼
 //!  cluster/        the replicas here, the other nodes, and which of them answers
@@ -25,6 +26,7 @@ mod cluster;
 pub mod errors;
 mod grpc;
 mod health;
+mod history;
 mod latencies;
 pub mod limits;
 mod responses;
@@ -66,6 +68,7 @@ pub use self::{
         values::serve_writes,
     },
     health::{NodeHealth, describe_alarm},
+    history::{ClusterHistory, EventKind, HistoryFileError, NewEvent},
     responses::{
         ResponseStream, StreamSender, end_with_error, end_with_shutdown_error, fit_nodes,
         fit_processes, spawn_stream,

@@ -181,3 +181,18 @@ const _: () =
 pub(crate) const UPDATE_TURN_FIRST: Duration = Duration::from_millis(100);
 /// The longest turn of an update, and the longest wait for one.
 pub(crate) const UPDATE_TURN_MAX: Duration = Duration::from_secs(1);
+
+// Events
+
+/// Maximum number of events in the history of a cluster.
+pub const EVENTS_MAX: usize = 1_000;
+/// An event is merged with an equal one that has last happened within this time.
+pub(crate) const EVENT_MERGE_TIME: Duration = Duration::from_secs(60 * 60);
+/// The repeats of an event are logged at most this often.
+pub(crate) const EVENT_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// Each text of an event is cut to this many characters.
+pub(crate) const EVENT_TEXT_CHARS_MAX: usize = 400;
+/// Maximum size of the file of events.
+pub(crate) const EVENTS_FILE_BYTES_MAX: usize = 16 << 20;
+/// The alarm about refused connections lasts this long after the last one.
+pub(crate) const CONNECTIONS_ALARM_TIME: Duration = Duration::from_secs(60);

@@ -24,6 +24,7 @@ use crate::{
         watches::Watches,
     },
     health::NodeHealth,
+    history::ClusterHistory,
     values::Values,
 };
 
@@ -37,6 +38,7 @@ pub struct StoreNode {
     pub values: Arc<Values>,
     pub(crate) memory: Arc<MemoryWatch>,
     pub health: Arc<NodeHealth>,
+    pub history: Arc<ClusterHistory>,
     pub client_news: Arc<ClientNews>,
     pub(crate) shard_map: Arc<ShardMap>,
     /// Ends the tasks and calls of all parts.
@@ -87,6 +89,10 @@ impl StoreNode {
             forwarder: Forwarder::new(&replicas, &peers, &leaders, &holder),
             values,
             health,
+            history: ClusterHistory::new(
+                replicas.node_id(),
+                replicas.raft().options().clock.clone(),
+            ),
             client_news,
             memory,
             peers,

@@ -36,7 +36,7 @@ pub mod tls;
 pub mod traces;
 pub mod url;
 
-pub use announce::{announce, ready};
+pub use announce::{announce, notify_service_manager, ready};
 pub use base64_text::decode_base64;
 pub use file_changes::FileChanges;
 pub use signals::shut_down_on_signals;

@@ -9,15 +9,18 @@
 
 mod authority;
 mod credential_files;
+mod expiry_alarm;
 mod identity;
 
 pub use authority::{
     CertificateAuthority, CertificateError, CertificateRequest, IssuedCertificate,
 };
 pub use credential_files::CredentialFiles;
-pub use identity::Identity;
+pub use expiry_alarm::report_expiry;
+pub use identity::{Identity, ReloadError};
 pub use switchboard_service::{
-    CertificateRole, CredentialsError, ProcessCertificate, UnknownRoleError, is_wrong_content,
+    CertificateDates, CertificateRole, CredentialsError, ProcessCertificate, UnknownRoleError,
+    is_wrong_content,
 };
 pub use switchboard_transport::{CertificateFileError as IdentityError, Credentials};
 

@@ -190,8 +190,8 @@ const COMMANDS: &[RespCommand] = &[
     ("scan", -2, NoKey, Database(|s, a| scan::scan(&mut s.plan, &a[0], &a[1..]))),
     ("keys", 2, NoKey, Database(|s, a| scan::list_all(&mut s.plan, &a[0]))),
     ("dbsize", 1, NoKey, Database(|s, _| scan::count_keys(&mut s.plan))),
-    ("flushdb", -1, NoKey, Database(|s, a| scan::flush(&mut s.plan, false, a))),
-    ("flushall", -1, NoKey, Database(|s, a| scan::flush(&mut s.plan, true, a))),
+    ("flushdb", -1, NoKey, Database(|s, a| scan::flush(s, false, a))),
+    ("flushall", -1, NoKey, Database(|s, a| scan::flush(s, true, a))),
 
     ("ping", -1, NoKey, Keyless(RespSession::ping, |_, a| ping_from_script(a))),
     ("echo", 2, NoKey, Keyless(|s, a| s.plan.reply(&echo(a)), |_, a| Ok(echo(a)))),

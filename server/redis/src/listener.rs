@@ -1,15 +1,16 @@
 //! Accepts the connections of Redis clients.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{collections::VecDeque, io, net::SocketAddr, sync::Arc};
 
 use switchboard_node::StoreNode;
 use switchboard_process::{event_loops, tls::Identity};
 use tokio::{
-    io::AsyncWriteExt as _,
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     commands, connection, limits,
@@ -79,17 +80,25 @@ impl RespListener {
             stats,
         );
         server.store.shutdown.spawn_until_triggered(close_during_outages(server.clone()));
+        let mut refusals = VecDeque::new();
         for id in 1.. {
             let event_loop = event_loops::pick();
             let accepted = event_loops::accept_for(&event_loop, self.listener.accept()).await;
-            let Ok((mut socket, address)) = accepted else {
+            let Ok((socket, address)) = accepted else {
                 sleep(limits::RETRY_AFTER).await;
                 continue;
             };
             if server.clients.count() >= connections_max {
                 server.totals.rejected_connections.add(1);
-                // The buffer of a new socket is empty, so this does not wait for the client.
-                let _ = socket.write_all(b"-ERR max number of clients reached\r\n").await;
+                server.store.health.note_full_port(connections_max);
+                // The oldest gives way, so that silent clients cannot keep a health check waiting.
+                if refusals.len() >= limits::RESP_REFUSALS_MAX {
+                    refusals.pop_front();
+                }
+                let refusal = refuse(socket, tls.clone(), explain_refusal(&server));
+                let refusal =
+                    event_loop.spawn(async { timeout(limits::RESP_CLOSE_WAIT, refusal).await });
+                refusals.push_back(AbortOnDropHandle::new(refusal));
                 continue;
             }
             server.totals.connections.add(1);
@@ -117,6 +126,31 @@ impl RespListener {
             });
         }
     }
+}
+
+/// The health check of a balancer accepts a node that is only full, so that its clients stay.
+fn explain_refusal(server: &RespServer) -> &'static str {
+    match server.store.health.explain_failed_check() {
+        None => "-ERR max number of clients reached\r\n",
+        Some(_) => "-TRYAGAIN this node is full and out of service\r\n",
+    }
+}
+
+async fn refuse(socket: TcpStream, tls: Option<TlsAcceptor>, reply: &str) -> io::Result<()> {
+    match tls {
+        Some(tls) => reply_and_close(Box::pin(tls.accept(socket)).await?, reply).await,
+        None => reply_and_close(socket, reply).await,
+    }
+}
+
+async fn reply_and_close(
+    mut socket: impl AsyncRead + AsyncWrite + Unpin,
+    reply: &str,
+) -> io::Result<()> {
+    socket.write_all(reply.as_bytes()).await?;
+    socket.shutdown().await?;
+    // Closing with unread commands would reset the connection, and could lose the reply.
+    tokio::io::copy(&mut socket, &mut tokio::io::sink()).await.map(drop)
 }
 
 /// Clients open a new connection only if theirs breaks. That is how they get to another node.

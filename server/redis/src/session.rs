@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_engine::ValueKey;
-use switchboard_node::{Scope, ValidApiKey, check_api_key, has_api_key, may_lack_api_key};
+use switchboard_node::{
+    Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, may_lack_api_key,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -137,6 +139,17 @@ impl RespSession {
 
     pub(crate) fn is_logged_in(&self) -> bool {
         !self.server().needs_key || self.api_key.is_some() || self.has_password
+    }
+
+    /// Names the client in an event.
+    pub(crate) fn describe_client(&self) -> String {
+        let address = self.client.address.ip();
+        match &self.api_key {
+            Some(key) => {
+                format!("{} at {address}", api_key_name(&self.server().store.replicas, key))
+            }
+            None => format!("Redis client at {address}"),
+        }
     }
 
     pub(crate) fn no_login() -> RespError {

@@ -10,6 +10,7 @@
 #![allow(missing_docs, reason = "no stable API, and many names say all")]
 
 mod bind;
+mod certificate_dates;
 mod credentials_error;
 pub mod event_loops;
 pub mod grpc;
@@ -24,6 +25,7 @@ pub mod traces;
 
 pub use self::{
     bind::{BindError, bind, is_host_port},
+    certificate_dates::{CertificateDates, explain_nearest_expiry, format_date, unix_seconds},
     credentials_error::{CredentialsError, is_wrong_content},
     process_certificate::ProcessCertificate,
     readiness::Readiness,

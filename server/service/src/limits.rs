@@ -39,6 +39,8 @@ pub const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often the log warns about a certificate that expires soon.
 pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// A certificate raises an alarm this long before its end, or in the last quarter of a shorter life.
+pub const EXPIRY_ALARM_SECONDS: i64 = 30 * 24 * 3600;
 
 /// Maximum number of concurrent streams on one HTTP/2 connection, unless a server has its own
 /// limit.

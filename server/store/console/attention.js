@@ -33,6 +33,7 @@ export function showAttention({ attention, tolerance, store, nodes, shards, gate
     `${reachable} of ${formatCount(nodes.length, "node")} up`,
     `${formatNumber(led)} of ${formatCount(shards.length, "shard")} led`,
     ...(store.has_messenger ? ofMessenger : []),
+    store.last_backup_ms !== null && `last backup ${formatTime(store.last_backup_ms)}`,
     moves.length > 0 && `${formatCount(moves.length, "replica")} moving`,
   ];
   const spans = totals.filter(Boolean).map((total) => element("span", {}, total));

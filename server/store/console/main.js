@@ -8,7 +8,7 @@ import { setUpKeys } from "./keys.js";
 import { isLoginShown, setUpLogin, showLogin, showLoginButtons } from "./login.js";
 import { showMoves } from "./moves.js";
 import { showNodes } from "./nodes.js";
-import { showAudit, showProcesses, showShards } from "./tables.js";
+import { showEvents, showProcesses, showShards } from "./tables.js";
 import { refreshMailboxes, setUpUsers } from "./users.js";
 
 const POLL_PAUSE_MS = 1_000;
@@ -25,7 +25,7 @@ function show() {
   showCharts(overview);
   showNodes(overview);
   showMoves(overview);
-  showAudit(overview);
+  showEvents(overview);
   showShards(overview);
   const { has_messenger } = overview.store;
   for (const part of document.querySelectorAll(".messenger")) part.hidden = !has_messenger;

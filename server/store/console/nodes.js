@@ -1,6 +1,6 @@
 /** The cluster as a picture: zones contain nodes, and a node has a tile for each shard. */
 import { actionButton, element, find, hint, update } from "./dom.js";
-import { formatBytes, formatCount, formatDuration, formatNumber } from "./format.js";
+import { formatBytes, formatCount, formatDuration, formatNumber, formatTime } from "./format.js";
 
 /** Up to this many shards, each has a numbered tile at the same place in every node. */
 const NUMBERED_SHARDS_MAX = 64;
@@ -55,6 +55,18 @@ function badges(node, metaLeader) {
   return shown.map(([, kind, text]) => element(`span.badge.${kind}`, {}, text));
 }
 
+/** Free disk, memory and the first end of a certificate; for a silent node, its last answer. */
+function describeSurroundings(node) {
+  if (!node.reachable) return node.last_contact_ms && `last seen ${formatTime(node.last_contact_ms)}`;
+  const ends = node.certificates.map((certificate) => certificate.expires_at_ms);
+  const parts = [
+    node.disk_free_bytes !== null && `${formatBytes(node.disk_free_bytes)} free`,
+    node.memory_used_bytes !== null && `memory ${formatBytes(node.memory_used_bytes)}`,
+    ends.length > 0 && `certificate until ${formatTime(Math.min(...ends))}`,
+  ];
+  return parts.filter(Boolean).join(" · ");
+}
+
 function nodeCard(node, { nodes, shards, meta_leader }, movesByShard) {
   const id = node.node;
   const replicas = shards.flatMap((shard) => replicaOn(shard, id) ?? []);
@@ -72,6 +84,7 @@ function nodeCard(node, { nodes, shards, meta_leader }, movesByShard) {
     element(isNumbered ? "div.tiles" : "div.tiles.dense", {}, tiles),
     element("p", {}, count, node.reachable && ` · leads ${leads} · lag ${formatNumber(lag)}`),
     hint(node.reachable && `log ${formatBytes(node.log_bytes)} · version ${node.version}`),
+    hint(describeSurroundings(node)),
     // Every action needs a second node.
     nodes.length > 1 &&
       element(

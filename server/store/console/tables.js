@@ -1,4 +1,4 @@
-/** Gateways and chat processes, the shards, and the audit trail. */
+/** Gateways and chat processes, the shards, and the events. */
 import { actionButton, element, find, hint, table, update } from "./dom.js";
 import { formatBytes, formatNumber, formatTime } from "./format.js";
 import { LAG_ATTENTION_ENTRIES } from "./nodes.js";
@@ -27,16 +27,26 @@ export function showProcesses({ gateways, chats, meta_leader }) {
   );
 }
 
-/** One line of the audit trail. */
+/** An action that was carried out. */
 export const auditLine = ({ at_ms, caller, node, summary, error }) => [
   element("p", {}, summary, error && element("span.critical", {}, ` failed: ${error}`)),
   hint(formatTime(at_ms), " · ", element("bdi", {}, caller), ` · at node ${node}`),
 ];
 
-export function showAudit({ audit }) {
-  const items = audit.map((record) => element("li", {}, auditLine(record)));
-  const list = element("ul.rows.scroller", { tabindex: 0, "aria-label": "Actions" }, items);
-  update(find("audit"), items.length > 0 ? list : hint("No action has been taken here yet."));
+function eventLine({ at_ms, first_at_ms, count, kind, node, text, caller, error }) {
+  const failure = error && element("span.critical", {}, ` failed: ${error}`);
+  const repeats = count > 1 && ` · ${formatNumber(count)} times since ${formatTime(first_at_ms)}`;
+  const who = caller && [" · ", element("bdi", {}, caller)];
+  return [
+    element("p", {}, text, failure),
+    hint(formatTime(at_ms), ` · ${kind}`, who, ` · at node ${node}`, repeats),
+  ];
+}
+
+export function showEvents({ events }) {
+  const items = events.map((event) => element("li", {}, eventLine(event)));
+  const list = element("ul.rows.scroller", { tabindex: 0, "aria-label": "The newest first" }, items);
+  update(find("events"), items.length > 0 ? list : hint("Nothing has happened yet."));
 }
 
 /** The highest lag of a shard's replicas. Missing answers and a missing leader count as more. */

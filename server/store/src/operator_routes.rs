@@ -1,10 +1,8 @@
 //! The operators' routes of the HTTP API, which the console uses too.
 
 mod actions;
-mod attention;
 mod audit;
 mod cluster;
-mod cluster_view;
 mod keys;
 mod mailboxes;
 mod overview;

@@ -17,7 +17,7 @@ use switchboard_process::{
     bind,
     grpc::{AcceptedCallers, with_reflection},
     http,
-    tls::Identity,
+    tls::{Credentials, Identity},
 };
 use switchboard_raft::NodeOptions;
 use switchboard_redis::{RespListener, RespPasswords, StepOrder};
@@ -31,6 +31,7 @@ use crate::{
     limits,
     node_metrics::report_metrics,
     operator_routes,
+    view_metrics::report_view,
 };
 
 /// The clock and the disk that a store uses, and extra HTTP routes to serve. Tests and simulations
@@ -96,11 +97,17 @@ async fn launch(
     let grpc_listener = bind("listen", config.listen)?;
     let http_listener = bind("http", config.http)?;
     let http_address = http_listener.local_addr().map_err(StoreStartError::cannot_serve)?;
-    let resp = config.listen_resp.map(|address| open_resp(address, &config)).transpose()?;
+    let options = build_options(&config, &environment, http_address)?;
+    let identity = load_resp_identity(&config, &options.accepted.credentials)?;
+    let resp = config.listen_resp.map(|address| open_resp(address, &config, identity.clone()));
+    let resp = resp.transpose()?;
     // What is counted before the recorder is installed is lost.
     switchboard_process::metrics::recorder();
-    let options = build_options(&config, &environment, http_address)?;
     let mut server = start_node(options, grpc_listener).await?;
+    if let Some(identity) = identity {
+        let dates = Box::new(move || identity.dates("tls_resp_cert"));
+        server.admin().statuses.watch_redis_certificate(dates);
+    }
     switchboard_redis::enable_executors(server.node());
     let founder = ClusterFounder::new(server.admin(), &config);
     server.node().shutdown.spawn_until_triggered(founder.run(server.has_founded_alone()));
@@ -165,6 +172,7 @@ fn serve_http(
     let statuses = &server.admin().statuses;
     let metrics = report_metrics(server.admin().clone(), server.readiness().clone());
     node.shutdown.spawn_until_triggered(metrics);
+    node.shutdown.spawn_until_triggered(report_view(server.admin().clone()));
     let operator_routes = operator_routes::bind_routes(server.admin());
     let api = http_router(&node.values, server.messaging(), local_access, operator_routes);
     let pages = console::router(statuses.clone()).merge(api.merge(further_pages));
@@ -179,10 +187,21 @@ fn serve_resp(server: &mut StoreServer, listener: Option<RespListener>) -> io::R
     Ok(())
 }
 
-fn open_resp(address: SocketAddr, config: &StoreConfig) -> Result<RespListener, StoreStartError> {
-    let listener = bind("listen_resp", address)?;
+fn load_resp_identity(
+    config: &StoreConfig,
+    credentials: &Credentials,
+) -> Result<Option<Arc<Identity>>, StoreStartError> {
     let files = config.tls_resp_cert.as_ref().zip(config.tls_resp_key.as_ref());
-    let identity = files.map(|(cert, key)| Identity::load(cert, key)).transpose()?;
+    let files = files.filter(|_| config.listen_resp.is_some());
+    Ok(files.map(|(cert, key)| Identity::load_beside(cert, key, credentials)).transpose()?)
+}
+
+fn open_resp(
+    address: SocketAddr,
+    config: &StoreConfig,
+    identity: Option<Arc<Identity>>,
+) -> Result<RespListener, StoreStartError> {
+    let listener = bind("listen_resp", address)?;
     // Without certificates, the gRPC port gives every local process the values anyway.
     let needs_key = !address.ip().is_loopback() || config.credentials.are_set();
     let order = match config.resp_order {

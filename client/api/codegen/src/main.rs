@@ -14,7 +14,7 @@ use std::{
 use prost::Message as _;
 use protox::prost_reflect::DescriptorPool;
 
-const PROTO_FILES: [&str; 18] = [
+const PROTO_FILES: [&str; 19] = [
     "switchboard/v1/session.proto",
     "switchboard/v1/gateway.proto",
     "switchboard/v1/mailbox.proto",
@@ -32,6 +32,7 @@ const PROTO_FILES: [&str; 18] = [
     "switchboard/v1/gateway_event.proto",
     "switchboard/v1/split.proto",
     "switchboard/v1/cell.proto",
+    "switchboard/v1/history.proto",
     "switchboard/device/v1/device.proto",
 ];
 

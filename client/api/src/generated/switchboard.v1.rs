@@ -3859,6 +3859,34 @@ pub struct StatusResponse {
     /// The replicas that are far behind in the groups that this node leads.
     #[prost(message, repeated, tag = "30")]
     pub catch_ups: ::prost::alloc::vec::Vec<CatchUpStatus>,
+    /// The names of those alarms that mean that clients are refused.
+    #[prost(string, repeated, tag = "31")]
+    pub refusing_alarm_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Unset in the status of a release before 0.6.0.
+    #[prost(uint64, optional, tag = "32")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
+    /// The memory of the process, and of its machine or container. 0: unknown.
+    #[prost(uint64, tag = "33")]
+    pub memory_used_bytes: u64,
+    #[prost(uint64, tag = "34")]
+    pub memory_total_bytes: u64,
+    #[prost(message, repeated, tag = "35")]
+    pub certificates: ::prost::alloc::vec::Vec<CertificateStatus>,
+    /// The newest complete backup that this node knows of, Unix milliseconds. 0: none.
+    #[prost(uint64, tag = "36")]
+    pub last_backup_ms: u64,
+}
+/// A certificate that a node uses.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateStatus {
+    /// The setting that names its file.
+    #[prost(string, tag = "1")]
+    pub setting: ::prost::alloc::string::String,
+    /// Unix milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub valid_from_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub expires_at_ms: u64,
 }
 /// How far a replica has come that catches up with its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3976,6 +4004,9 @@ pub mod list_nodes_response {
         /// The node is a voter of the meta group, as far as the answering node knows.
         #[prost(bool, tag = "6")]
         pub meta_voter: bool,
+        /// When the answering node has last heard from this one, Unix milliseconds. 0: not since its start.
+        #[prost(uint64, tag = "7")]
+        pub last_contact_ms: u64,
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6332,6 +6363,413 @@ pub mod api_key_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "switchboard.v1.ApiKeyService";
     impl<T> tonic::server::NamedService for ApiKeyServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListEventsRequest {
+    /// Between nodes: only what has changed since the response with this revision.
+    #[prost(uint64, tag = "1")]
+    pub after_revision: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListEventsResponse {
+    /// The oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterEvent {
+    /// The node that has recorded the event, and has it in its log.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// `election`, `contact`, `alarm`, `rebuild`, `member`, `move`, `split`, `backup`, `flush`,
+    /// `api_key`, `upgrade`, `cell` or `console`. Later releases may add kinds.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    /// Who has asked for it. Empty if the cluster has acted by itself.
+    #[prost(string, tag = "4")]
+    pub caller: ::prost::alloc::string::String,
+    /// Set if the caller has used an API key.
+    #[prost(string, tag = "5")]
+    pub api_key_id: ::prost::alloc::string::String,
+    /// Why a request has failed. Empty otherwise.
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+    /// Repeats are merged. These are the Unix milliseconds of the first and the last one.
+    #[prost(uint64, tag = "7")]
+    pub first_at_ms: u64,
+    #[prost(uint64, tag = "8")]
+    pub at_ms: u64,
+    #[prost(uint64, tag = "9")]
+    pub count: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordBackupRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordBackupResponse {}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod history_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// What has happened in a cluster.
+    #[derive(Debug, Clone)]
+    pub struct HistoryServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl HistoryServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> HistoryServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> HistoryServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            HistoryServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the last thousand events, from this node and from all others that answer.
+        pub async fn list_events(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListEventsResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.HistoryService/ListEvents";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Records that the caller has written a complete backup.
+        pub async fn record_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordBackupResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.HistoryService/RecordBackup";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod history_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with HistoryServiceServer.
+    #[async_trait]
+    pub trait HistoryService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the last thousand events, from this node and from all others that answer.
+        async fn list_events(
+            &self,
+            request: tonic::Request<super::ListEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListEventsResponse>,
+            tonic::Status,
+        >;
+        /// Records that the caller has written a complete backup.
+        async fn record_backup(
+            &self,
+            request: tonic::Request<super::RecordBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordBackupResponse>,
+            tonic::Status,
+        >;
+    }
+    /// What has happened in a cluster.
+    #[derive(Debug)]
+    pub struct HistoryServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> HistoryServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for HistoryServiceServer<T>
+    where
+        T: HistoryService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.HistoryService/ListEvents" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListEventsSvc<T: HistoryService>(pub Arc<T>);
+                    impl<
+                        T: HistoryService,
+                    > tonic::server::UnaryService<super::ListEventsRequest>
+                    for ListEventsSvc<T> {
+                        type Response = super::ListEventsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListEventsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as HistoryService>::list_events(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListEventsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.HistoryService/RecordBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordBackupSvc<T: HistoryService>(pub Arc<T>);
+                    impl<
+                        T: HistoryService,
+                    > tonic::server::UnaryService<super::RecordBackupRequest>
+                    for RecordBackupSvc<T> {
+                        type Response = super::RecordBackupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecordBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as HistoryService>::record_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for HistoryServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.HistoryService";
+    impl<T> tonic::server::NamedService for HistoryServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -9936,7 +10374,7 @@ pub struct ForwardedCall {
     pub waited_ms: u32,
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -10053,6 +10491,8 @@ pub mod forwarded_call {
         Memory(super::MemoryRequest),
         #[prost(message, tag = "100")]
         ReportedEntries(super::ReportedEntriesRequest),
+        #[prost(message, tag = "101")]
+        Events(super::ListEventsRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -10628,7 +11068,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -10745,6 +11185,8 @@ pub mod forwarded_answer {
         Memory(super::MemoryResponse),
         #[prost(message, tag = "100")]
         ReportedEntries(super::ReportedEntriesResponse),
+        #[prost(message, tag = "101")]
+        Events(super::ListEventsResponse),
     }
 }
 /// A gRPC status.
@@ -14404,6 +14846,10 @@ pub mod methods {
             List(Single v1::ListApiKeysRequest) -> Single v1::ListApiKeysResponse;
             Revoke(Single v1::RevokeApiKeyRequest) -> Single v1::RevokeApiKeyResponse;
         }
+        HistoryService {
+            ListEvents(Single v1::ListEventsRequest) -> Single v1::ListEventsResponse;
+            RecordBackup(Single v1::RecordBackupRequest) -> Single v1::RecordBackupResponse;
+        }
         KeyService {
             Publish(Single v1::PublishKeysRequest) -> Single v1::PublishKeysResponse;
             Claim(Single v1::ClaimKeysRequest) -> Single v1::ClaimKeysResponse;
@@ -14539,6 +14985,8 @@ pub mod methods {
         v1::ListApiKeysResponse,
         v1::ListCellsRequest,
         v1::ListCellsResponse,
+        v1::ListEventsRequest,
+        v1::ListEventsResponse,
         v1::ListMovesRequest,
         v1::ListMovesResponse,
         v1::ListNamespacesRequest,
@@ -14566,6 +15014,8 @@ pub mod methods {
         v1::PublishKeysResponse,
         v1::PurgeRequest,
         v1::PurgeResponse,
+        v1::RecordBackupRequest,
+        v1::RecordBackupResponse,
         v1::RegisterRequest,
         v1::RegisterResponse,
         v1::ReleaseRequest,
@@ -14675,5 +15125,6 @@ pub mod methods {
         CountSubscriptions(v1::CountSubscriptionsRequest) -> v1::CountSubscriptionsResponse;
         Memory(v1::MemoryRequest) -> v1::MemoryResponse;
         ReportedEntries(v1::ReportedEntriesRequest) -> v1::ReportedEntriesResponse;
+        Events(v1::ListEventsRequest) -> v1::ListEventsResponse;
     }
 }

@@ -2,7 +2,7 @@
 
 use switchboard_api::v1::{
     self,
-    methods::{ApiKeyService, CellService, ClusterService, SplitService},
+    methods::{ApiKeyService, CellService, ClusterService, HistoryService, SplitService},
 };
 
 use super::Client;
@@ -165,6 +165,12 @@ impl Client {
     pub async fn split_progress(&self) -> Result<v1::SplitProgress, Error> {
         let request = v1::SplitProgressRequest {};
         self.core.call_any_node(SplitService::Progress, AfterFailure, request).await
+    }
+
+    /// Returns the last thousand events of the cluster, the oldest first.
+    pub async fn list_events(&self) -> Result<Vec<v1::ClusterEvent>, Error> {
+        let request = v1::ListEventsRequest::default();
+        Ok(self.core.call_any_node(HistoryService::ListEvents, AfterFailure, request).await?.events)
     }
 
     /// Creates a key for the HTTP API. The key can be read only in the response to this call.

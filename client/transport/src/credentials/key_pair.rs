@@ -99,7 +99,9 @@ pub(super) fn read_authorities(path: &Path) -> Result<Arc<RootCertStore>, Certif
     Ok(Arc::new(authorities))
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateFileError> {
+pub(super) fn read_certificates(
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, CertificateFileError> {
     CertificateDer::pem_slice_iter(&read(path)?)
         .collect::<Result<Vec<_>, _>>()
         .and_then(|chain| if chain.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(chain) })

@@ -17,7 +17,7 @@ use rustls::{
 use tracing::{info, warn};
 
 use super::{
-    key_pair::{CertificateFileError, read_authorities, read_key_pair},
+    key_pair::{CertificateFileError, read_authorities, read_certificates, read_key_pair},
     provider::crypto_provider,
 };
 use crate::text_file::hash_file_content;
@@ -47,6 +47,7 @@ pub(super) struct TlsSettings {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
     pub(super) certificate: CertificateDer<'static>,
+    pub(super) authorities: Vec<CertificateDer<'static>>,
 }
 
 impl TlsFiles {
@@ -69,6 +70,10 @@ impl TlsFiles {
 
     pub(super) fn certificate_path(&self) -> &Path {
         &self.certificate
+    }
+
+    pub(super) fn loaded(&self) -> Arc<TlsSettings> {
+        self.loaded.lock().settings.clone()
     }
 
     /// Returns the current settings. Loads the files again if they have changed. Each call reads
@@ -102,10 +107,13 @@ impl TlsSettings {
     ) -> Result<Self, CertificateFileError> {
         let authorities = read_authorities(authorities_path)?;
         let pair = Arc::new(read_key_pair(certificate_path, key_path)?);
-        Self::new(&authorities, &pair).map_err(|source| CertificateFileError::Refused {
-            certificate: certificate_path.to_owned(),
-            authorities: authorities_path.to_owned(),
-            source,
+        let of_authorities = read_certificates(authorities_path)?;
+        Self::new(&authorities, of_authorities, &pair).map_err(|source| {
+            CertificateFileError::Refused {
+                certificate: certificate_path.to_owned(),
+                authorities: authorities_path.to_owned(),
+                source,
+            }
         })
     }
 
@@ -114,6 +122,7 @@ impl TlsSettings {
     /// days.
     fn new(
         authorities: &Arc<RootCertStore>,
+        of_authorities: Vec<CertificateDer<'static>>,
         pair: &Arc<CertifiedKey>,
     ) -> Result<Self, rustls::Error> {
         let verifier =
@@ -139,6 +148,11 @@ impl TlsSettings {
         client.alpn_protocols = vec![HTTP2.to_vec()];
         client.resumption = Resumption::disabled();
         let certificate = certificate.clone();
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), certificate })
+        Ok(Self {
+            client: Arc::new(client),
+            server: Arc::new(server),
+            certificate,
+            authorities: of_authorities,
+        })
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write as _},
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -38,11 +39,16 @@ impl PartialFile {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists"));
         }
         let temporary = target.with_added_extension("partial");
-        let file = File::options().write(true).create(true).truncate(false).open(&temporary)?;
+        // A backup has the secrets of all sessions.
+        let mut options = File::options();
+        options.write(true).create(true).truncate(false).mode(0o600);
+        let file = options.open(&temporary)?;
         // Not every file system has locks, so only a lock that is held is an error.
         if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
             return Err(io::Error::other("another backup is writing this file"));
         }
+        // The file may be left from an earlier release. Not every file system has permissions.
+        let _ = file.set_permissions(fs::Permissions::from_mode(0o600));
         Ok(Self { file, temporary, target })
     }
 

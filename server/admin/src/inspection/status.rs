@@ -1,30 +1,36 @@
 //! The status of this node, of the other nodes, and of the shards on them.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     future::ready,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Instant,
 };
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use switchboard_api::v1::{self, list_nodes_response, list_shards_response as list};
 use switchboard_engine::{NodeInfo, NodeState, ShardRange};
 use switchboard_node::{
-    Forwarder, Leaders, PeerNodes, Replicas, Values, describe_alarm, hex, node_infos,
+    ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, PeerNodes, Replicas, StoreNode,
+    Values, describe_alarm, hex, node_infos,
 };
 use switchboard_raft::NodeId;
+use switchboard_service::{CertificateDates, explain_nearest_expiry, unix_seconds};
 use tonic::Status;
 
-use super::{audit_trail::AuditTrail, catch_ups::list_catch_ups};
+use super::catch_ups::list_catch_ups;
 use crate::limits;
 
 /// The name of the alarm that a shard has fewer replicas than the nodes allow.
 pub const COPIES_ALARM: &str = "copies";
+
+/// Returns the dates of the certificate that a port serves now.
+type CertificateSource = Box<dyn Fn() -> Option<CertificateDates> + Send + Sync>;
 
 /// Reports the status of this node, and collects the statuses of the others.
 pub struct NodeStatuses {
@@ -33,7 +39,11 @@ pub struct NodeStatuses {
     leaders: Arc<Leaders>,
     forwarder: Arc<Forwarder>,
     values: Arc<Values>,
-    audit: AuditTrail,
+    health: Arc<NodeHealth>,
+    history: Arc<ClusterHistory>,
+    redis_certificate: OnceLock<CertificateSource>,
+    /// When each node has last answered this one, in Unix milliseconds.
+    contacts: Mutex<BTreeMap<NodeId, u64>>,
     http_address: Option<SocketAddr>,
     started_at: Instant,
     has_single_setting: AtomicBool,
@@ -42,24 +52,19 @@ pub struct NodeStatuses {
 }
 
 impl NodeStatuses {
-    pub(crate) fn new(
-        replicas: &Arc<Replicas>,
-        peers: &Arc<PeerNodes>,
-        leaders: &Arc<Leaders>,
-        forwarder: &Arc<Forwarder>,
-        values: &Arc<Values>,
-        http_address: Option<SocketAddr>,
-        started_at: Instant,
-    ) -> Arc<Self> {
+    pub(crate) fn new(node: &StoreNode, http_address: Option<SocketAddr>) -> Arc<Self> {
         Arc::new(Self {
-            replicas: replicas.clone(),
-            peers: peers.clone(),
-            leaders: leaders.clone(),
-            forwarder: forwarder.clone(),
-            values: values.clone(),
-            audit: AuditTrail::default(),
+            replicas: node.replicas.clone(),
+            peers: node.peers.clone(),
+            leaders: node.leaders.clone(),
+            forwarder: node.forwarder.clone(),
+            values: node.values.clone(),
+            health: node.health.clone(),
+            history: node.history.clone(),
+            redis_certificate: OnceLock::new(),
+            contacts: Mutex::default(),
             http_address,
-            started_at,
+            started_at: node.started_at,
             has_single_setting: AtomicBool::new(false),
             split_advice: AtomicU32::new(0),
         })
@@ -74,14 +79,28 @@ impl NodeStatuses {
         self.split_advice.store(shards.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// The latest actions of operators.
-    pub fn audit(&self) -> &AuditTrail {
-        &self.audit
+    /// Adds the certificate of the Redis port to the status and the alarms.
+    pub fn watch_redis_certificate(&self, source: CertificateSource) {
+        // A node has one Redis port.
+        let _ = self.redis_certificate.set(source);
+    }
+
+    fn certificates(&self) -> Vec<CertificateDates> {
+        let mut certificates = CertificateDates::of_credentials(self.peers.credentials());
+        certificates.extend(self.redis_certificate.get().and_then(|source| source()));
+        certificates
+    }
+
+    pub(crate) fn note_contact(&self, node: NodeId) {
+        self.contacts.lock().insert(node, self.replicas.clock().unix_ms());
     }
 
     /// Asks `node` for its status.
     async fn ask_status(&self, node: NodeId) -> Result<v1::StatusResponse, Status> {
-        self.forwarder.ask_node(node, v1::StatusRequest {}, |_| ready(Ok(self.status()))).await
+        let here = |_| ready(Ok(self.status()));
+        let status = self.forwarder.ask_node(node, v1::StatusRequest {}, here).await?;
+        self.note_contact(node);
+        Ok(status)
     }
 
     /// The status of this node and of its replicas.
@@ -118,6 +137,17 @@ impl NodeStatuses {
         let log = self.replicas.raft().log().stats();
         let formats = self.replicas.raft().formats();
         let alarms = self.alarms();
+        let certificates = self.certificates();
+        let means_refusals = |name: &&str| match *name {
+            "memory" => self.values.refuses_for_memory(),
+            "certificate" => certificates.iter().any(|it| it.has_expired(unix_seconds())),
+            "cell" => self.replicas.explain_idle_cell().is_some(),
+            "connections" => true,
+            _ => false,
+        };
+        let refusing = alarms.iter().map(|(name, _)| *name).filter(means_refusals);
+        let (memory_used_bytes, memory_total_bytes) = self.values.memory_usage();
+        let last_backup = self.history.newest(Some(EventKind::Backup), 1).pop();
         v1::StatusResponse {
             node_id: self.replicas.node_id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -132,6 +162,12 @@ impl NodeStatuses {
             format_newest: formats.newest,
             format_active: self.replicas.active_format(),
             meta_leader_node_id: self.replicas.meta().leader().unwrap_or(0),
+            refusing_alarm_names: refusing.map(str::to_owned).collect(),
+            disk_free_bytes: Some(log.space.free_bytes),
+            memory_used_bytes,
+            memory_total_bytes,
+            certificates: certificates.iter().map(describe_certificate).collect(),
+            last_backup_ms: last_backup.map_or(0, |event| event.at_ms),
             alarm_names: alarms.iter().map(|(name, _)| (*name).to_owned()).collect(),
             alarms: alarms.into_iter().map(|(_, text)| text).collect(),
             value_memory_bytes_max: self.values.memory_bytes_max(),
@@ -148,6 +184,9 @@ impl NodeStatuses {
         alarms.extend(self.replicas.raft().health().iter().filter_map(describe_alarm));
         alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
         alarms.extend(self.values.memory_alarms());
+        alarms.extend(self.health.explain_full_port().map(|text| ("connections", text)));
+        let expiry = explain_nearest_expiry(&self.certificates(), unix_seconds());
+        alarms.extend(expiry.map(|text| ("certificate", text)));
         alarms.extend(self.explain_missing_copies().map(|text| (COPIES_ALARM, text)));
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
             let text = "this node has other members, but still the setting `single`, with which it \
@@ -252,14 +291,14 @@ impl NodeStatuses {
             state: state.into(),
             zone: role.zone,
             returning,
+            last_contact_ms: self.contacts.lock().get(&node_id).copied().unwrap_or(0),
             meta_voter: self.replicas.meta().status().voters.contains(&node_id),
         }
     }
 
-    /// The rates and latencies of this node, and the actions of operators that it knows of.
+    /// The rates and latencies of this node.
     pub fn recent_activity(&self) -> v1::ActivityResponse {
         v1::ActivityResponse {
-            audit: self.audit.records(),
             http_address: self.http_address.map(|it| it.to_string()).unwrap_or_default(),
             value_traffic: self.values.traffic().list_seconds(),
             ..self.replicas.activity().report(Instant::now())
@@ -285,14 +324,7 @@ impl NodeStatuses {
 
     /// Lists every shard, with the status reported by each node that hosts one of its replicas.
     pub async fn list_shards(&self) -> v1::ListShardsResponse {
-        self.describe_shards(&self.list_nodes().await.nodes)
-    }
-
-    /// Lists every shard, with what `nodes` have reported of their replicas.
-    pub fn describe_shards(
-        &self,
-        nodes: &[v1::list_nodes_response::Node],
-    ) -> v1::ListShardsResponse {
+        let nodes = self.list_nodes().await.nodes;
         let status_of = |node: NodeId, shard: u32| {
             let node = nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == node))?;
             replica_status(node, shard)
@@ -341,6 +373,15 @@ impl NodeStatuses {
             status.is_none_or(|status| status.disk_almost_full).then_some(member.node_id)
         });
         join_all(nodes).await.into_iter().flatten().collect()
+    }
+}
+
+fn describe_certificate(dates: &CertificateDates) -> v1::CertificateStatus {
+    let to_ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000);
+    v1::CertificateStatus {
+        setting: dates.setting.to_owned(),
+        valid_from_ms: to_ms(dates.valid_from),
+        expires_at_ms: to_ms(dates.expires_at),
     }
 }
 

@@ -1,4 +1,6 @@
-//! `cert init|issue`: a private certificate authority, and certificates that it signs.
+//! `cert init|issue|renew`: a private certificate authority, and certificates that it signs.
+
+mod renew;
 
 use std::path::PathBuf;
 
@@ -21,6 +23,7 @@ use switchboard_process::tls::{
   switchboard cert issue chat-1 --role chat --host 10.0.0.5
   switchboard cert issue gateway-1 --host 10.0.0.6,gateway.example.org
   switchboard cert issue admin --role operator
+  switchboard cert renew
 
 Then start each process with its own certificate, here the first store:
   switchboard store --data ./store-data --listen 10.0.0.1:7400 \\
@@ -29,6 +32,7 @@ Then start each process with its own certificate, here the first store:
 pub(crate) enum CertCommand {
     Init(CertInitArgs),
     Issue(CertIssueArgs),
+    Renew(renew::CertRenewArgs),
 }
 
 /// Create a CA: clients need DIR/ca.pem to trust it; keep DIR/ca.key secret
@@ -50,30 +54,26 @@ pub(crate) struct CertInitArgs {
 
 /// Issue a certificate with its private key: DIR/NAME.pem and DIR/NAME.key
 ///
-/// To renew a certificate, issue it again with --replace. Servers reload changed files, and open
-/// connections continue.
+/// With --replace, the roles, hosts and days of the present certificate stay unless you name others.
+/// `cert renew` renews all certificates. Servers reload changed files, and open connections continue.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard cert issue gateway-1 --dir ./certs \\
       --host gateway.example.org,10.0.0.6
   switchboard cert issue store-1 --role node --host 10.0.0.1
-  switchboard cert issue store-1 --role node --host 10.0.0.1 --replace")]
+  switchboard cert issue store-1 --replace")]
 pub(crate) struct CertIssueArgs {
     /// Name of the process or person; also used for the files
     name: String,
     /// Directory of the CA; the new certificate and its key are written there too
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
-    /// Roles of the holder: node, gateway, chat, application or operator
-    #[arg(long, value_name = "R[,R]", value_delimiter = ',', default_value = "gateway")]
+    /// Roles of the holder: node, gateway, chat, application or operator [default: gateway]
+    #[arg(long, value_name = "R[,R]", value_delimiter = ',')]
     role: Vec<CertificateRole>,
-    /// Host names and IP addresses at which others connect to the process
-    #[arg(
-        long,
-        value_name = "H[,H]",
-        value_delimiter = ',',
-        default_value = "localhost,127.0.0.1,::1"
-    )]
+    /// Host names and IP addresses at which others connect to the process [default:
+    /// localhost,127.0.0.1,::1]
+    #[arg(long, value_name = "H[,H]", value_delimiter = ',')]
     host: Vec<String>,
     /// Days for which the certificate is valid [default: 365 for a gateway, 90 for other roles]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
@@ -94,9 +94,24 @@ struct WrittenCertificate {
     days: u32,
 }
 
+impl WrittenCertificate {
+    const COLUMNS: [&str; 4] = ["certificate", "private key", "hosts", "days"];
+
+    fn new(request: CertificateRequest, certificate: PathBuf, key: PathBuf) -> Self {
+        let CertificateRequest { name, roles, hosts, days } = request;
+        let role = Some(Vec::from_iter(roles.iter().map(|role| role.as_str())).join(","));
+        Self { name, certificate, key, role, hosts, days }
+    }
+
+    fn to_row(&self) -> [String; 4] {
+        row![self.certificate.display(), self.key.display(), self.hosts.join(", "), self.days]
+    }
+}
+
 impl CertCommand {
     pub(crate) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let (written, help) = match self {
+            CertCommand::Renew(renew) => return renew.run(output),
             CertCommand::Init(init) => {
                 (init.run(), "use this CA with `cert issue`, or create another one with --dir")
             }
@@ -108,13 +123,7 @@ impl CertCommand {
             CertificateError::Exists { .. } => CommandError::new(error).with_help(help),
             _ => CommandError::new(error),
         })?;
-        let row = row![
-            written.certificate.display(),
-            written.key.display(),
-            written.hosts.join(", "),
-            written.days
-        ];
-        output.print_row(&written, ["certificate", "private key", "hosts", "days"], row)
+        output.print_row(&written, WrittenCertificate::COLUMNS, written.to_row())
     }
 }
 
@@ -133,29 +142,45 @@ impl CertInitArgs {
 }
 
 impl CertIssueArgs {
-    fn run(self) -> Result<WrittenCertificate, CertificateError> {
-        // A gateway may also present this certificate to devices. The log does not warn before a
-        // certificate for devices expires, so gateway certificates are valid for longer.
-        let days_default = if self.role == [CertificateRole::Gateway] { 365 } else { 90 };
-        let request = CertificateRequest {
-            name: self.name,
-            roles: self.role,
-            hosts: self.host,
-            days: self.days.unwrap_or(days_default),
+    /// The certificate that `--replace` replaces. In a folder of `cluster prepare`, that of a node lies
+    /// beside the authority's folder.
+    fn find_replaced(&self) -> Result<Option<CertificateRequest>, CertificateError> {
+        let file = format!("{}.pem", self.name);
+        let places = [self.dir.join(&file), self.dir.join("..").join(&self.name).join(&file)];
+        let Some(path) = places.iter().find(|path| self.replace && path.exists()) else {
+            return Ok(None);
         };
+        match CertificateRequest::for_renewal(path) {
+            Err(_) if !self.role.is_empty() && !self.host.is_empty() => Ok(None),
+            known => Ok(Some(known?).filter(|known| !known.roles.is_empty())),
+        }
+    }
+
+    fn build_request(&self) -> Result<CertificateRequest, CertificateError> {
+        let replaced = self.find_replaced()?;
+        let roles = match &replaced {
+            _ if !self.role.is_empty() => self.role.clone(),
+            Some(replaced) => replaced.roles.clone(),
+            None => vec![CertificateRole::Gateway],
+        };
+        let hosts = match &replaced {
+            _ if !self.host.is_empty() => self.host.clone(),
+            Some(replaced) => replaced.hosts.clone(),
+            None => ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into(),
+        };
+        // A gateway may also present this certificate to devices.
+        let days_default = if roles == [CertificateRole::Gateway] { 365 } else { 90 };
+        let days = self.days.or(replaced.map(|it| it.days)).unwrap_or(days_default);
+        Ok(CertificateRequest { name: self.name.clone(), roles, hosts, days })
+    }
+
+    fn run(self) -> Result<WrittenCertificate, CertificateError> {
+        let request = self.build_request()?;
         let issued = CertificateAuthority::open(&self.dir)?.issue(&request)?;
         let (certificate, key) = match self.replace {
             true => issued.replace(&self.dir, &request.name)?,
             false => issued.save(&self.dir, &request.name)?,
         };
-        let roles: Vec<_> = request.roles.iter().map(|role| role.as_str()).collect();
-        Ok(WrittenCertificate {
-            name: request.name,
-            certificate,
-            key,
-            role: Some(roles.join(",")),
-            hosts: request.hosts,
-            days: request.days,
-        })
+        Ok(WrittenCertificate::new(request, certificate, key))
     }
 }

@@ -1,22 +1,19 @@
-//! `cluster prepare|init|status|check|upgrade`
+//! `cluster prepare|init|status|events|check|upgrade`
 
 mod check;
+mod events;
 mod prepare;
+mod status;
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use switchboard_api::v1;
-use switchboard_output::{CommandError, OutputFormat, object, row, table, with_alarms};
-use switchboard_store::{config::parse_peer, summary::StoreSummary};
+use switchboard_output::{CommandError, OutputFormat, object, row, table};
+use switchboard_store::config::parse_peer;
 
-use super::{
-    gateway_ctl::{RegisteredProcess, list_processes},
-    node::{NodeStatus, build_node_table, list_nodes},
-    store_client::StoreArgs,
-    store_figures::describe_store,
-};
+use super::store_client::StoreArgs;
 
 /// Timeout for creating a cluster. It is long, because members are added to one shard at a time.
 const INIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,11 +26,13 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(120);
   switchboard cluster init --store 10.0.0.1:7400 \\
       --peers 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
   switchboard cluster status
+  switchboard cluster events
   switchboard cluster check perf")]
 pub(crate) enum ClusterCommand {
     Prepare(prepare::ClusterPrepareArgs),
     Init(ClusterInitArgs),
-    Status(ClusterStatusArgs),
+    Status(status::ClusterStatusArgs),
+    Events(events::ClusterEventsArgs),
     #[command(subcommand)]
     Check(check::CheckCommand),
     Upgrade(ClusterUpgradeArgs),
@@ -70,34 +69,11 @@ pub(crate) struct ClusterInitArgs {
     store: StoreArgs,
 }
 
-/// Show how many nodes may fail, the figures of the store, all nodes, and the problems that an
-/// operator must correct; fails if a node is unreachable or a shard has no leader
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  switchboard cluster status
-  switchboard cluster status --store 10.0.0.2:7400 --output json")]
-pub(crate) struct ClusterStatusArgs {
-    #[command(flatten)]
-    store: StoreArgs,
-}
-
 #[derive(Debug, Serialize)]
 struct CreatedCluster {
     cluster_id: String,
     shards: u32,
     nodes: usize,
-}
-
-#[derive(Debug, Serialize)]
-struct ClusterStatus {
-    #[serde(flatten)]
-    store: StoreSummary,
-    shards: usize,
-    shards_without_leader: Vec<u32>,
-    nodes_unreachable: Vec<u64>,
-    nodes: Vec<NodeStatus>,
-    /// Problems that an operator must correct, each with the name of its process.
-    alarms: Vec<String>,
 }
 
 impl ClusterCommand {
@@ -106,6 +82,7 @@ impl ClusterCommand {
             ClusterCommand::Prepare(prepare) => prepare.run(output),
             ClusterCommand::Init(init) => init.run(output).await,
             ClusterCommand::Status(status) => status.run(output).await,
+            ClusterCommand::Events(events) => events.run(output).await,
             ClusterCommand::Check(check) => check.run(output).await,
             ClusterCommand::Upgrade(upgrade) => upgrade.run(output).await,
         }
@@ -134,52 +111,6 @@ impl ClusterInitArgs {
         let created = CreatedCluster { cluster_id, shards, nodes };
         let row = row![created.cluster_id, created.nodes, created.shards];
         output.print_row(&created, ["cluster", "nodes", "shards"], row)
-    }
-}
-
-impl ClusterStatusArgs {
-    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect_to_majority().await?;
-        let (nodes, store) = list_nodes(&client).await?;
-        let shards = client.list_shards().await?;
-        let leaderless = shards.iter().filter(|shard| shard.leader_node_id == 0);
-        let unreachable = nodes.iter().filter(|node| !node.reachable);
-        let of_node = |node: &NodeStatus| {
-            let id = node.node_id;
-            node.alarms.iter().map(move |alarm| format!("node {id}: {alarm}")).collect::<Vec<_>>()
-        };
-        // Gateways and chats cannot be listed while the meta group has no leader.
-        let processes = list_processes(&client, false).await.unwrap_or_default();
-        let of_processes = processes.iter().flat_map(RegisteredProcess::format_alarms);
-        let status = ClusterStatus {
-            store,
-            shards: shards.len(),
-            shards_without_leader: leaderless.map(|shard| shard.shard).collect(),
-            nodes_unreachable: unreachable.map(|node| node.node_id).collect(),
-            alarms: nodes.iter().flat_map(of_node).chain(of_processes).collect(),
-            nodes,
-        };
-        output.print(&status, |status| {
-            let table = build_node_table(&status.nodes, status.store.has_messenger);
-            let nodes = with_alarms(&table, status.alarms.iter().cloned());
-            let text = format!("{}\n{nodes}", describe_store(&status.store));
-            let catch_ups = status.nodes.iter().flat_map(|node| &node.catch_ups);
-            catch_ups.fold(text, |text, catch_up| format!("{text}\n{catch_up}"))
-        })?;
-        match status.faults().as_slice() {
-            [] => Ok(()),
-            faults => Err(CommandError::new(format!("cluster degraded: {}", faults.join("; ")))),
-        }
-    }
-}
-
-impl ClusterStatus {
-    fn faults(&self) -> Vec<String> {
-        let (nodes, shards) = (&self.nodes_unreachable, &self.shards_without_leader);
-        let unreachable = (!nodes.is_empty()).then(|| format!("unreachable nodes: {nodes:?}"));
-        let leaderless =
-            (!shards.is_empty()).then(|| format!("shards without a leader: {shards:?}"));
-        [unreachable, leaderless].into_iter().flatten().collect()
     }
 }
 

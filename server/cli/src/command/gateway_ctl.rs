@@ -112,7 +112,7 @@ impl RegisteredProcess {
     }
 
     /// Formats each alarm together with the name of its process.
-    pub(super) fn format_alarms(&self) -> impl Iterator<Item = String> {
+    fn format_alarms(&self) -> impl Iterator<Item = String> {
         self.alarms.iter().map(|alarm| format!("{} `{}`: {alarm}", self.kind, self.name))
     }
 }

@@ -6,14 +6,14 @@ mod membership;
 
 use clap::{Args, Subcommand};
 use comfy_table::Table;
-use serde::Serialize;
-use switchboard_api::v1::{NodeState, ShardInfo, StatusResponse, list_nodes_response};
-use switchboard_output::format::format_option;
+use serde_json::{Value, json};
+use switchboard_api::v1::ShardInfo;
+use switchboard_output::format::{format_bytes, format_minute, format_option};
 use switchboard_output::{CommandError, OutputFormat, row, table};
-use switchboard_sdk::Client;
-use switchboard_store::summary::{StoreSummary, find_node_fault};
+use switchboard_store::view::{ClusterView, NodeView};
 
-use super::store_client::StoreArgs;
+pub(super) use self::catch_up::ReplicaCatchUp;
+use super::{cluster_poll::ClusterState, store_client::StoreArgs};
 
 /// List, add, drain and remove store nodes
 #[derive(Debug, Subcommand)]
@@ -39,46 +39,14 @@ pub(crate) struct NodeListArgs {
     store: StoreArgs,
 }
 
-/// A node of the cluster. Figures that the node reports itself are `None` if it does not answer.
-#[derive(Debug, Serialize)]
-pub(super) struct NodeStatus {
-    pub(super) node_id: u64,
-    address: String,
-    pub(super) reachable: bool,
-    /// `active`, `draining` or `removed`.
-    state: &'static str,
-    /// Why the cluster cannot rely on the node.
-    fault: Option<&'static str>,
-    /// Whether the node lost its disk and the cluster is still removing its old replicas.
-    returning: bool,
-    /// Whether the node votes in the meta group.
-    meta_voter: bool,
-    /// May be empty.
-    zone: String,
-    version: Option<String>,
-    disk_id: Option<String>,
-    /// Whether only the reserved disk space is left.
-    disk_almost_full: Option<bool>,
-    uptime_ms: Option<u64>,
-    /// Number of replicas according to the placement.
-    pub(super) replicas: usize,
-    leads: Option<usize>,
-    keys: Option<u64>,
-    messages: Option<u64>,
-    log_bytes: Option<u64>,
-    /// Problems of the node that an operator must correct.
-    pub(super) alarms: Vec<String>,
-    /// The replicas on other nodes that catch up with a leader on this one.
-    pub(super) catch_ups: Vec<catch_up::ReplicaCatchUp>,
-}
-
 impl NodeCommand {
     pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         match self {
             NodeCommand::List(list) => {
                 let client = list.store.connect_to_majority().await?;
-                let (nodes, store) = list_nodes(&client).await?;
-                output.print(&nodes, |nodes| build_node_table(nodes, store.has_messenger))
+                let view = ClusterState::fetch(&client).await?.into_view(None, Vec::new());
+                let nodes = Vec::from_iter(view.nodes.iter().map(node_json));
+                output.print(&nodes, |_| build_node_table(&view))
             }
             NodeCommand::Add(add) => add.run(output).await,
             NodeCommand::Remove(remove) => remove.run(output).await,
@@ -87,96 +55,64 @@ impl NodeCommand {
     }
 }
 
-pub(super) async fn list_nodes(
-    client: &Client,
-) -> Result<(Vec<NodeStatus>, StoreSummary), CommandError> {
-    let responses = tokio::try_join!(client.list_nodes(), client.shard_map());
-    let (nodes, map) = responses?;
-    let store = StoreSummary::new(&nodes, &map.placement);
-    Ok((nodes.into_iter().map(|node| NodeStatus::new(node, &map.placement)).collect(), store))
-}
-
 /// The number of replicas that the placement assigns to a node.
 pub(super) fn count_replicas(node_id: u64, placement: &[ShardInfo]) -> usize {
     placement.iter().filter(|shard| shard.replica_node_ids.contains(&node_id)).count()
 }
 
-impl NodeStatus {
-    fn new(node: list_nodes_response::Node, placement: &[ShardInfo]) -> NodeStatus {
-        let state = state_name(node.state());
-        let fault = find_node_fault(&node);
-        let (info, status) = (node.node.unwrap_or_default(), node.status);
-        let status = status.as_ref();
-        let leads = |status: &StatusResponse| {
-            status.shards.iter().filter(|shard| shard.leader_node_id == info.node_id).count()
-        };
-        let messages =
-            |status: &StatusResponse| status.shards.iter().map(|shard| shard.messages).sum();
-        NodeStatus {
-            node_id: info.node_id,
-            reachable: status.is_some(),
-            state,
-            fault,
-            returning: node.returning,
-            meta_voter: node.meta_voter,
-            zone: node.zone,
-            leads: status.map(leads),
-            replicas: count_replicas(info.node_id, placement),
-            keys: status.map(|status| status.shards.iter().map(|shard| shard.values).sum()),
-            messages: status.map(messages),
-            version: status.map(|status| status.version.clone()),
-            disk_id: status.map(|status| status.disk_id.clone()),
-            disk_almost_full: status.map(|status| status.disk_almost_full),
-            uptime_ms: status.map(|status| status.uptime_ms),
-            log_bytes: status.map(|status| status.log_bytes),
-            alarms: status.map(|status| status.alarms.clone()).unwrap_or_default(),
-            catch_ups: status
-                .iter()
-                .flat_map(|it| &it.catch_ups)
-                .map(catch_up::ReplicaCatchUp::new)
-                .collect(),
-            address: info.address,
-        }
-    }
-
-    fn format_state(&self) -> String {
-        format_state(self.state, self.fault)
-    }
+/// The node's view, with the keys of `node list`. What a silent node would report itself is `null`.
+pub(super) fn node_json(node: &NodeView) -> Value {
+    let if_reachable = |value: Value| if node.reachable { value } else { Value::Null };
+    let mut object = json!(node);
+    object["node_id"] = node.node.into();
+    object["disk_id"] = if_reachable(json!(node.report.disk_id));
+    object["disk_almost_full"] = if_reachable(json!(node.disk_almost_full));
+    object["leads"] = if_reachable(json!(node.leads));
+    object["keys"] = json!(count_keys(node));
+    object["messages"] = json!(count_messages(node));
+    object["catch_ups"] =
+        node.report.catch_ups.iter().map(|it| json!(ReplicaCatchUp::new(it))).collect();
+    object
 }
 
-pub(super) fn state_name(state: NodeState) -> &'static str {
-    match state {
-        NodeState::NodeActive => "active",
-        NodeState::NodeDraining => "draining",
-        NodeState::NodeRemoved => "removed",
-    }
+fn count_keys(node: &NodeView) -> Option<u64> {
+    node.reachable.then(|| node.report.shards.iter().map(|shard| shard.values).sum())
 }
 
-/// The state of a node, followed by its fault.
-pub(super) fn format_state(state: &str, fault: Option<&str>) -> String {
-    fault.map_or_else(|| state.to_owned(), |fault| format!("{state}, {fault}"))
+fn count_messages(node: &NodeView) -> Option<u64> {
+    node.reachable.then(|| node.report.shards.iter().map(|shard| shard.messages).sum())
 }
 
-pub(super) fn build_node_table(nodes: &[NodeStatus], has_messenger: bool) -> Table {
+pub(super) fn build_node_table(view: &ClusterView) -> Table {
+    let has_messenger = view.store.has_messenger;
+    let has_certificates = view.nodes.iter().any(|node| !node.certificates.is_empty());
     let mut columns =
         vec!["node", "address", "zone", "state", "version", "leads", "replicas", "keys"];
     columns.extend(has_messenger.then_some("messages"));
-    columns.extend(["log", "up"]);
+    columns.extend(["log", "up", "free disk", "memory"]);
+    columns.extend(has_certificates.then_some("certificate ends"));
     let mut table = table(columns);
-    for node in nodes {
+    for node in &view.nodes {
         let mut cells = Vec::from(row![
-            node.node_id,
+            node.node,
             node.address,
             node.zone,
             node.format_state(),
             format_option(node.version.as_ref()),
-            format_option(node.leads),
+            format_option(node.reachable.then_some(node.leads)),
             node.replicas,
-            format_option(node.keys),
+            format_option(count_keys(node)),
         ]);
-        cells.extend(has_messenger.then(|| format_option(node.messages)));
+        cells.extend(has_messenger.then(|| format_option(count_messages(node))));
         cells.push(format_option(node.log_bytes.map(|bytes| format!("{} MiB", bytes >> 20))));
-        cells.push(format_option(node.uptime_ms.map(|ms| format!("{} s", ms / 1_000))));
+        let last_seen = node.last_contact_ms.map(|ms| format!("until {}", format_minute(ms)));
+        cells.push(format_option(
+            node.uptime_ms.map(|ms| format!("{} s", ms / 1_000)).or(last_seen),
+        ));
+        cells.push(format_option(node.disk_free_bytes.map(format_bytes)));
+        cells.push(format_option(node.memory_used_bytes.map(format_bytes)));
+        let first_end = node.certificates.iter().map(|it| it.expires_at_ms).min();
+        cells.extend(has_certificates.then(|| format_option(first_end.map(format_minute))));
         table.add_row(cells);
     }
     table
@@ -184,7 +120,15 @@ pub(super) fn build_node_table(nodes: &[NodeStatus], has_messenger: bool) -> Tab
 
 #[cfg(test)]
 mod tests {
+    use switchboard_api::v1::{NodeInfo, NodeState, StatusResponse, list_nodes_response};
+
     use super::*;
+
+    fn view_of(node: &list_nodes_response::Node) -> ClusterView {
+        let placement = vec![ShardInfo { replica_node_ids: vec![1, 2], ..Default::default() }];
+        let cluster = ClusterState { nodes: vec![node.clone()], placement, ..Default::default() };
+        cluster.into_view(None, Vec::new())
+    }
 
     #[test]
     fn the_state_includes_the_fault() {
@@ -192,8 +136,7 @@ mod tests {
             state: NodeState::NodeDraining.into(),
             ..Default::default()
         };
-        let format =
-            |node: &list_nodes_response::Node| NodeStatus::new(node.clone(), &[]).format_state();
+        let format = |node: &list_nodes_response::Node| view_of(node).nodes[0].format_state();
         assert_eq!(format(&node), "draining, unreachable");
         node.status = Some(StatusResponse { disk_almost_full: true, ..Default::default() });
         assert_eq!(format(&node), "draining, disk almost full");
@@ -205,12 +148,13 @@ mod tests {
 
     #[test]
     fn an_unreachable_node_has_replicas_and_no_figures_of_its_own() {
-        let info = Some(switchboard_api::v1::NodeInfo { node_id: 2, ..Default::default() });
-        let node = list_nodes_response::Node { node: info, ..Default::default() };
-        let shard = ShardInfo { replica_node_ids: vec![1, 2], ..Default::default() };
-        let unreachable = NodeStatus::new(node, &[shard]);
-        assert_eq!((unreachable.replicas, unreachable.log_bytes), (1, None));
-        let text = build_node_table(&[unreachable], true).to_string();
+        let node = Some(NodeInfo { node_id: 2, ..Default::default() });
+        let view =
+            view_of(&list_nodes_response::Node { node, last_contact_ms: 1, ..Default::default() });
+        let json = node_json(&view.nodes[0]);
+        assert_eq!((&json["replicas"], &json["log_bytes"]), (&1.into(), &Value::Null));
+        let text = build_node_table(&view).to_string();
         assert!(text.contains(" - ") && !text.contains("0 MiB"), "{text}");
+        assert!(text.contains("until 1970-01-01 00:00 UTC"), "{text}");
     }
 }

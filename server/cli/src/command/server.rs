@@ -230,6 +230,7 @@ pub(crate) async fn run_server<S: RunningServer>(
     let mut server = started?;
     on_start(&server.addresses());
     announce_addresses(&server);
+    switchboard_process::notify_service_manager();
     let serve = async {
         if let Err(reason) = server.ready_or_refused().await {
             return reason;

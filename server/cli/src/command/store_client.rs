@@ -110,11 +110,20 @@ impl StoreArgs {
         Ok(client)
     }
 
-    /// Returns the error to show if no node answers. If only one address is given, the error says
-    /// why the connection failed.
+    /// Returns the error to show if no node answers. It says why, if only one address is given or a
+    /// certificate has expired.
     async fn no_answer_error(&self, credentials: &Credentials) -> CommandError {
-        let error = match channel(self.first_address(), credentials).await {
-            Err(error) if self.store.len() == 1 => error,
+        let attempts = join_all(self.store.iter().map(|address| channel(address, credentials)));
+        let mut errors = Vec::from_iter(attempts.await.into_iter().filter_map(Result::err));
+        if let Some(at) = errors.iter().position(|it| it.message().contains("certificate expired"))
+        {
+            return errors.swap_remove(at).with_help(
+                "the certificate of this node has expired: renew it with `switchboard cert renew`, \
+                 and copy it to the node, which needs no restart",
+            );
+        }
+        let error = match errors.pop() {
+            Some(error) if self.store.len() == 1 => error,
             _ => CommandError::new(no_answer_message(&self.store.join(", "))),
         };
         error.with_help(

@@ -49,3 +49,15 @@ pub(super) fn format_rate(rate: Option<&f64>) -> String {
         Some(rate) => format!("{rate:.0}"),
     }
 }
+
+/// Formats a duration in its two largest units, such as hours and minutes.
+pub(super) fn format_duration(ms: u64) -> String {
+    let seconds = ms / 1_000;
+    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
+    match (days, hours, minutes) {
+        (0, 0, 0) => format!("{seconds} s"),
+        (0, 0, _) => format!("{minutes} min {} s", seconds % 60),
+        (0, _, _) => format!("{hours} h {minutes} min"),
+        (_, _, _) => format!("{days} d {hours} h"),
+    }
+}

@@ -10,7 +10,6 @@
 //! All figures come from the store; none is estimated.
 
 mod panes;
-mod poll;
 mod print;
 mod rates;
 mod sample;

@@ -3,7 +3,10 @@
 use std::{io, net::SocketAddr, sync::Arc};
 
 use rustls::ServerConfig;
-use switchboard_process::{BindError, bind, tls::Identity};
+use switchboard_process::{
+    BindError, bind,
+    tls::{Credentials, Identity},
+};
 use tokio::net::TcpListener;
 
 use super::quic;
@@ -38,9 +41,14 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn bind(config: &GatewayConfig) -> Result<Self, GatewayStartError> {
+    pub(crate) fn bind(
+        config: &GatewayConfig,
+        credentials: &Credentials,
+    ) -> Result<Self, GatewayStartError> {
         let identity = match (&config.tls_cert, &config.tls_key) {
-            (Some(certificate), Some(key)) => Some(Identity::load(certificate, key)?),
+            (Some(certificate), Some(key)) => {
+                Some(Identity::load_beside(certificate, key, credentials)?)
+            }
             _ => None,
         };
         let mut tcp = Vec::new();

@@ -101,6 +101,12 @@ impl MemoryWatch {
         *self.allowance.lock()
     }
 
+    /// The bytes that this process uses, and those of its machine. 0 stands for unknown.
+    pub(crate) fn usage(&self) -> (u64, u64) {
+        let own = self.known.lock().own;
+        (own.resident_bytes, own.machine_bytes.unwrap_or(0))
+    }
+
     /// The answer to the poll of another node.
     pub(crate) fn report(&self) -> v1::MemoryResponse {
         let known = self.known.lock();

@@ -65,6 +65,18 @@ impl Values {
         }
     }
 
+    /// The bytes that this process uses, and those of its machine. 0 stands for unknown.
+    pub fn memory_usage(&self) -> (u64, u64) {
+        self.memory.usage()
+    }
+
+    /// Whether writes are refused for lack of memory, or lately were.
+    pub fn refuses_for_memory(&self) -> bool {
+        let refusal = *self.last_memory_refusal.lock();
+        self.memory.allowance().is_exhausted
+            || refusal.is_some_and(|at| at.elapsed() < VALUE_MEMORY_ALARM_TIME)
+    }
+
     /// The names and texts of the alarms about memory.
     pub fn memory_alarms(&self) -> impl Iterator<Item = (&'static str, String)> {
         let at_limit = self.explain_memory_limit().map(|text| ("memory", text));

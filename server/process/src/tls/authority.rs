@@ -6,18 +6,22 @@
 use std::{
     fs,
     io::{self, Write as _},
+    net::IpAddr,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _, SanType,
 };
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use switchboard_service::{format_date, unix_seconds};
 use switchboard_transport::read_pem_file;
 use time::{Duration, OffsetDateTime};
+use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer as _};
 
-use super::CertificateRole;
+use super::{CertificateRole, ProcessCertificate};
 
 /// A certificate becomes valid this long before it is issued, so that machines with a slow clock
 /// accept it.
@@ -37,6 +41,28 @@ pub enum CertificateError {
     NoAuthority {
         /// The directory.
         dir: PathBuf,
+    },
+    /// The authority's key and certificate do not belong together.
+    #[error(
+        "ca.key in {dir} belongs to no certificate in ca.pem: put the key of that authority there"
+    )]
+    ForeignKey {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// Clients would refuse what the authority signs.
+    #[error("the authority in {dir} has expired on {}: replace the authority", format_date(*.expires_at))]
+    AuthorityExpired {
+        /// The directory.
+        dir: PathBuf,
+        /// Unix seconds.
+        expires_at: i64,
+    },
+    /// A file does not contain a certificate.
+    #[error("{path} is not a certificate in PEM")]
+    NoCertificate {
+        /// The file.
+        path: PathBuf,
     },
     /// A file cannot be read or written.
     #[error("cannot access {path}: {source}")]
@@ -65,6 +91,48 @@ pub struct CertificateRequest {
     pub hosts: Vec<String>,
     /// How long the certificate is valid, in days.
     pub days: u32,
+}
+
+impl CertificateRequest {
+    /// The request that renews the certificate in `path`, with its name, roles, hosts and days.
+    ///
+    /// # Errors
+    /// See [`CertificateError`].
+    pub fn for_renewal(path: &Path) -> Result<Self, CertificateError> {
+        let invalid = || CertificateError::NoCertificate { path: path.to_owned() };
+        let der = read_certificates(path)?.into_iter().next().ok_or_else(invalid)?;
+        let known = ProcessCertificate::read(&der).ok_or_else(invalid)?;
+        let (_, certificate) = X509Certificate::from_der(&der).map_err(|_| invalid())?;
+        let names = certificate.subject_alternative_name().map_err(|_| invalid())?;
+        let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(read_host);
+        let days = Duration::seconds(known.expires_at - known.valid_from).whole_days();
+        Ok(Self {
+            name: known.name,
+            roles: known.roles,
+            hosts: hosts.collect(),
+            days: u32::try_from(days).unwrap_or(0).max(1),
+        })
+    }
+}
+
+fn read_host(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            Some(address.ok()?.to_string())
+        }
+        _ => None,
+    }
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    let text = read_pem_file(path).map_err(|source| file_error(path, source))?;
+    let certificates =
+        CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let certificates = certificates.ok().filter(|it| !it.is_empty());
+    certificates.ok_or_else(|| CertificateError::NoCertificate { path: path.to_owned() })
 }
 
 /// A certificate and its private key, in PEM.
@@ -114,7 +182,7 @@ impl CertificateAuthority {
         Ok(Self { issuer: Issuer::new(params, pair), certificate })
     }
 
-    /// Opens the authority in `dir`.
+    /// Opens the authority in `dir`. If `ca.pem` has several, it is the one that owns `ca.key`.
     ///
     /// # Errors
     /// See [`CertificateError`].
@@ -123,10 +191,22 @@ impl CertificateAuthority {
         if !certificate.exists() || !key.exists() {
             return Err(CertificateError::NoAuthority { dir: dir.to_owned() });
         }
-        let read = |path: &Path| read_pem_file(path).map_err(|source| file_error(path, source));
-        let pair = KeyPair::from_pem(&read(&key)?)?;
-        let issuer = Issuer::from_ca_cert_pem(&read(&certificate)?, pair)?;
-        Ok(Self { issuer, certificate })
+        let key_pem = read_pem_file(&key).map_err(|source| file_error(&key, source))?;
+        let pair = KeyPair::from_pem(&key_pem)?;
+        let authorities = read_certificates(&certificate)?;
+        let of_key = authorities.iter().filter_map(|der| {
+            let (_, parsed) = X509Certificate::from_der(der).ok()?;
+            let owns_key = *parsed.public_key().subject_public_key.data == *pair.der_bytes();
+            owns_key.then(|| (parsed.validity().not_after.timestamp(), der))
+        });
+        let dir = dir.to_owned();
+        let Some((expires_at, der)) = of_key.max_by_key(|(expires_at, _)| *expires_at) else {
+            return Err(CertificateError::ForeignKey { dir });
+        };
+        if expires_at < unix_seconds() {
+            return Err(CertificateError::AuthorityExpired { dir, expires_at });
+        }
+        Ok(Self { issuer: Issuer::from_ca_cert_der(der, pair)?, certificate })
     }
 
     /// Returns the path of the CA certificate, which clients have to trust.

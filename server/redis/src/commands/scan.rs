@@ -9,7 +9,7 @@ use switchboard_engine::{
     ValueKey, ValueKind,
     limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
 };
-use switchboard_node::{ListedValue, ShardScan, StoreNode, key_in_scope};
+use switchboard_node::{EventKind, ListedValue, NewEvent, ShardScan, StoreNode, key_in_scope};
 
 use crate::{
     RespError, RespReply, glob,
@@ -18,6 +18,7 @@ use crate::{
     replies::parse_number,
     results::{RespResult, name_kind},
     server::namespace_of_database,
+    session::RespSession,
 };
 
 const BUCKETS: u64 = VALUE_BUCKETS as u64;
@@ -165,7 +166,9 @@ async fn add_counts(store: &StoreNode, all: &ValueKey) -> RespResult {
     Ok(RespReply::Integer(count.cast_signed()))
 }
 
-pub(super) fn flush(plan: &mut CommandPlan, is_all: bool, options: &[Bytes]) -> RespResult<()> {
+pub(super) fn flush(session: &mut RespSession, is_all: bool, options: &[Bytes]) -> RespResult<()> {
+    let caller = session.describe_client();
+    let plan = &mut session.plan;
     let is_mode = |it: &Bytes| matches!(&it.to_ascii_lowercase()[..], b"sync" | b"async");
     if options.len() > 1 || !options.iter().all(is_mode) {
         return Err(RespError::SYNTAX);
@@ -175,9 +178,17 @@ pub(super) fn flush(plan: &mut CommandPlan, is_all: bool, options: &[Bytes]) -> 
     } else {
         vec![namespace_of_database(plan.database.into())]
     };
+    let text = if is_all {
+        "FLUSHALL: empty all databases".to_owned()
+    } else {
+        format!("FLUSHDB: empty database {}", plan.database)
+    };
     let store = plan.server.store.clone();
     plan.run_on_database(Box::pin(async move {
-        store.values.flush(&namespaces).await?;
+        let flushed = store.values.flush(&namespaces).await;
+        let error = flushed.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        store.history.record(NewEvent { error, ..EventKind::Flush.event(text).by(caller) });
+        flushed?;
         Ok(RespReply::OK)
     }))
 }

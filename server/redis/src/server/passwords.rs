@@ -18,6 +18,7 @@ use crate::limits::{RESP_PASSWORD_CHECK_INTERVAL, RESP_PASSWORDS_MAX};
 
 /// It is no setting, so that no printed configuration and no error about one can show its value.
 const PASSWORD_VARIABLE: &str = "SWITCHBOARD_RESP_PASSWORD";
+const FILE_SETTING: &str = "`resp_password_file`";
 
 /// Why the passwords cannot be used. No error contains a password, or a path that could be one.
 #[derive(Debug, thiserror::Error)]
@@ -69,14 +70,16 @@ impl RespPasswords {
     /// # Errors
     /// See [`RespPasswordError`].
     pub fn load(file: Option<&Path>) -> Result<Option<Self>, RespPasswordError> {
-        let hashes = match (file, std::env::var_os(PASSWORD_VARIABLE)) {
+        let (origin, text) = match (file, std::env::var_os(PASSWORD_VARIABLE)) {
             (None, None) => return Ok(None),
-            (Some(file), None) => read_file(file)?,
+            (Some(file), None) => (FILE_SETTING, read_file(file)?),
             (None, Some(text)) => {
-                hash_lines(PASSWORD_VARIABLE, text.to_str().ok_or(RespPasswordError::NotUnicode)?)?
+                (PASSWORD_VARIABLE, text.into_string().map_err(|_| RespPasswordError::NotUnicode)?)
             }
             (Some(_), Some(_)) => return Err(RespPasswordError::TwoSources),
         };
+        let hashes = hash_lines(origin, &text)?;
+        warn_of_stray_spaces(origin, &text);
         let file = file.map(Path::to_owned);
         Ok(Some(Self { file, hashes: hashes.into(), guesses: Mutex::default() }))
     }
@@ -107,9 +110,11 @@ impl RespPasswords {
             let Ok(read) = tokio::task::spawn_blocking(move || read_file(&file)).await else {
                 return;
             };
+            let read = read.and_then(|text| Ok((hash_lines(FILE_SETTING, &text)?, text)));
             let is_usable = read.is_ok();
             match read {
-                Ok(hashes) if hashes != *self.hashes.lock() => {
+                Ok((hashes, text)) if hashes != *self.hashes.lock() => {
+                    warn_of_stray_spaces(FILE_SETTING, &text);
                     tracing::info!(count = hashes.len(), "loaded new passwords for the Redis port");
                     *self.hashes.lock() = hashes;
                 }
@@ -123,11 +128,19 @@ impl RespPasswords {
     }
 }
 
-fn read_file(file: &Path) -> Result<Vec<PasswordHash>, RespPasswordError> {
-    hash_lines(
-        "`resp_password_file`",
-        &read_text_file(file).map_err(RespPasswordError::Unreadable)?,
-    )
+fn read_file(file: &Path) -> Result<String, RespPasswordError> {
+    read_text_file(file).map_err(RespPasswordError::Unreadable)
+}
+
+fn warn_of_stray_spaces(origin: &str, text: &str) {
+    for (number, line) in (1..).zip(text.lines()) {
+        if !line.trim().is_empty() && line.trim() != line {
+            tracing::warn!(
+                "line {number} of {origin} begins or ends with a space, a tab or CR, which is part \
+                 of the password"
+            );
+        }
+    }
 }
 
 /// Spaces within a line belong to its password.

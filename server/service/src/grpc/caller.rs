@@ -70,6 +70,12 @@ impl Caller {
         Self { certificate: Some(Arc::new(certificate)), ..Self::trusted() }
     }
 
+    /// The name in the caller's certificate.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.certificate.as_ref().map(|certificate| certificate.name.as_str())
+    }
+
     /// A trusted caller has every role.
     #[must_use]
     pub fn has_role(&self, role: CertificateRole) -> bool {

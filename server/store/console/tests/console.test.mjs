@@ -119,10 +119,10 @@ test("under another name the console needs a key, whose scopes limit it", async 
   await remote.page.reload();
   const plan = await remote.carryOut(remote.get("button", "Step down: node 2"));
   assert.match(plan, /Step node 2 down as leader.*node 2 → node [13]/s);
-  const audit = local.get("region", "Audit");
-  await local.expect(audit, /Step node 2 down.*anna \(key \w+\) · at node 3/s);
-  const id = /anna \(key (\w+)/.exec(await audit.innerText())[1];
-  const logged = new RegExp(`operator action.*anna \\(key ${id}\\).*Step node 2 down`);
+  const audit = local.get("region", "Events");
+  await local.expect(audit, /Step node 2 down.*console · anna · at node 3/s);
+  const id = /(\w{16})\W+anna/.exec(await switchboard("key", "list"))[1];
+  const logged = /Step node 2 down.*event="console".*caller="anna"/;
   await eventually(async () => assert.match(await readFile("store-3.err", "utf8"), logged));
 
   await switchboard("key", "revoke", id);
@@ -159,7 +159,7 @@ test("a rebalance does what its plan has shown", async () => {
   const replicas = local.tiles(4, "leader|follower");
   await eventually(async () => assert.deepEqual(await replicas.allInnerTexts(), planned.sort()));
   await local.get("region", "Moves").waitFor({ state: "hidden" });
-  await local.expect(local.get("region", "Audit"), /Rebalance the cluster.*local user/s);
+  await local.expect(local.get("region", "Events"), /Rebalance the cluster.*local user/s);
 
   const drain = local.get("button", "Drain: node 4");
   await eventually(async () => {
@@ -178,7 +178,7 @@ test("the console stays useful while nodes die", async () => {
   const [second, third, last] = [1, 2, 3, 4].filter((id) => id !== leader);
   await local.page.close();
   const survivor = await Console.open(browser, node(last).url);
-  await survivor.expect(survivor.get("region", "Audit"), /Rebalance the cluster/);
+  await survivor.expect(survivor.get("region", "Events"), /Rebalance the cluster/);
 
   node(leader).signal("SIGKILL");
   await survivor.waitForHeading(`Node ${leader} does not answer`);
@@ -208,7 +208,7 @@ test("the console stays useful while nodes die", async () => {
   await survivor.waitForHeading("No majority for shards 0, 1, 2 and 3");
   await survivor.waitForHeading("The meta group has no leader");
   await survivor.expect(survivor.get("region", "Gateways and chats"), /Connections are unknown/);
-  await survivor.expect(survivor.get("region", "Audit"), /Rebalance the cluster/);
+  await survivor.expect(survivor.get("region", "Events"), /Rebalance the cluster/);
   await survivor.checkAccessibility();
   await survivor.get("button", "Rebalance").click();
   await survivor.expect(survivor.dialog, /The meta group has no leader/);

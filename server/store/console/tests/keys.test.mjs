@@ -65,8 +65,8 @@ test("on a phone, keys and values stay text, and a look and a deletion are audit
   await phone.get("button", "Close").tap();
   await phone.expect(phone.get("region", "Keys"), /\b0 keys/);
   await local.expect(
-    local.get("region", "Audit"),
-    /Delete key "<img.*Show the value of key "<img/s,
+    local.get("region", "Events"),
+    /Delete the key with SHA-256 (\w+).*Show the value of the key with SHA-256 \1/s,
   );
   await phone.page.close();
 });

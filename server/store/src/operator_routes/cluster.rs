@@ -3,58 +3,46 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use switchboard_admin::Admin;
-use switchboard_api::v1::{self, register_request::Kind};
+use switchboard_admin::{
+    Admin,
+    view::{NodeView, ProcessView, ShardView, find_problems},
+};
 use switchboard_http::ApiResult;
 
-use super::cluster_view::ask_for_processes;
-
 pub(super) async fn describe(admin: Arc<Admin>) -> ApiResult {
-    let (nodes, shards, gateways, chats) = tokio::join!(
-        admin.statuses.list_nodes(),
-        admin.statuses.list_shards(),
-        ask_for_processes(&admin, Kind::Gateway),
-        ask_for_processes(&admin, Kind::Chat),
-    );
-    let (nodes, shards) = (nodes.nodes, shards.shards);
-    let is_healthy = admin.replicas.shard_count().is_some()
-        && admin.replicas.explain_idle_cell().is_none()
-        && shards.iter().all(|shard| shard.leader_node_id != 0)
-        && nodes.iter().all(|node| node.status.is_some());
+    let view = admin.collect_view().await;
+    let has_failure = find_problems(&view).iter().any(|problem| problem.is_failure);
     Ok(json!({
-        "healthy": is_healthy,
-        "nodes": nodes.iter().map(node_json).collect::<Vec<_>>(),
-        "shards": shards.iter().map(shard_json).collect::<Vec<_>>(),
-        "gateways": gateways?.gateways.iter().map(process_json).collect::<Vec<_>>(),
-        "chats": chats?.gateways.iter().map(process_json).collect::<Vec<_>>(),
+        "healthy": !has_failure && admin.replicas.explain_idle_cell().is_none(),
+        "nodes": view.nodes.iter().map(node_json).collect::<Vec<_>>(),
+        "shards": view.shards.iter().map(shard_json).collect::<Vec<_>>(),
+        "gateways": view.gateways.iter().map(process_json).collect::<Vec<_>>(),
+        "chats": view.chats.iter().map(process_json).collect::<Vec<_>>(),
     }))
 }
 
-fn node_json(node: &v1::list_nodes_response::Node) -> Value {
-    let info = node.node.clone().unwrap_or_default();
-    let status = node.status.as_ref();
+fn node_json(node: &NodeView) -> Value {
     json!({
-        "node": info.node_id,
-        "address": info.address,
-        "reachable": status.is_some(),
+        "node": node.node,
+        "address": node.address,
+        "reachable": node.reachable,
         "zone": node.zone,
-        "version": status.map(|status| &status.version),
-        "disk_almost_full": status.is_some_and(|status| status.disk_almost_full),
-        "alarms": status.map(|status| status.alarms.as_slice()).unwrap_or_default(),
+        "version": node.version,
+        "disk_almost_full": node.disk_almost_full,
+        "alarms": node.alarms,
     })
 }
 
-fn shard_json(shard: &v1::list_shards_response::Shard) -> Value {
-    let leader = Some(shard.leader_node_id).filter(|node| *node != 0);
-    let replicas: Vec<_> = shard.replicas.iter().map(|replica| replica.node_id).collect();
-    json!({ "shard": shard.shard, "leader": leader, "replicas": replicas })
+fn shard_json(shard: &ShardView) -> Value {
+    let replicas: Vec<_> = shard.replicas.iter().map(|replica| replica.node).collect();
+    json!({ "shard": shard.shard, "leader": shard.leader, "replicas": replicas })
 }
 
-fn process_json(process: &v1::GatewayInfo) -> Value {
+fn process_json(process: &ProcessView) -> Value {
     json!({
         "name": process.name,
         "address": process.address,
-        "connections": process.connections,
+        "connections": process.connections.unwrap_or(0),
         "alarms": process.alarms,
     })
 }

@@ -20,9 +20,7 @@ use switchboard_node::{DataSelection, ValueCallError, ValueView, hex};
 use tonic::Status;
 
 use super::audit::{audit_json, run_audited};
-use crate::limits::{
-    AUDITED_KEY_BYTES_MAX, FOUND_KEYS_MAX, SHOWN_FIELDS_MAX, SHOWN_VALUE_BYTES_MAX,
-};
+use crate::limits::{FOUND_KEYS_MAX, SHOWN_FIELDS_MAX, SHOWN_VALUE_BYTES_MAX};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -148,20 +146,8 @@ fn insert_fields(object: &mut Map<String, Value>, kind: ValueKind, fields: &Fiel
     is_complete
 }
 
-/// Names a key in printable ASCII. The hash lets an auditor recognize a key that is cut short.
+/// A key may be the id of a session, so an event has only the start of its hash.
 fn name_for_audit(key: &ValueKey) -> String {
-    let (user, namespace, name) = key.parts();
-    let mut text = if name.len() <= AUDITED_KEY_BYTES_MAX {
-        format!("key \"{}\"", name.escape_ascii())
-    } else {
-        let hash = hex(&digest::digest(&digest::SHA256, name).as_ref()[..8]);
-        let start = name[..AUDITED_KEY_BYTES_MAX / 2].escape_ascii();
-        format!("key \"{start}...\" (SHA-256 {hash}...)")
-    };
-    for (words, part) in [("in namespace", namespace), ("of user", user)] {
-        if !part.is_empty() {
-            text += &format!(" {words} \"{}\"", part.escape_ascii());
-        }
-    }
-    text
+    let hash = hex(&digest::digest(&digest::SHA256, key.key()).as_ref()[..8]);
+    format!("the key with SHA-256 {hash}...")
 }

@@ -9,15 +9,13 @@ use switchboard_api::v1::{self, deepest_mailboxes_response::Mailbox};
 use switchboard_http::{ApiResult, insert_user};
 use switchboard_raft::NodeId;
 
-use super::cluster_view::ClusterView;
-
 pub(super) async fn list_deepest(admin: Arc<Admin>) -> ApiResult {
     Ok(admin.mailbox_search.reuse_or(search(&admin)).await)
 }
 
 /// Searches one replica of each shard, and merges the results.
 async fn search(admin: &Admin) -> Value {
-    let view = ClusterView::collect(admin).await;
+    let view = admin.collect_view().await;
     let mut shards_by_node = BTreeMap::<NodeId, Vec<u32>>::new();
     for shard in &view.shards {
         if let Some(node) = shard.reporting_node {

@@ -4,28 +4,33 @@ use std::{future::ready, net::SocketAddr, sync::Arc};
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use switchboard_admin::Admin;
+use switchboard_admin::{Admin, event_json, to_audit_record, view::find_problems};
 use switchboard_api::v1;
 use switchboard_engine::NodeInfo;
 use switchboard_http::{ApiRequest, ApiResult};
+use switchboard_node::EventKind;
 use tokio::time::timeout;
 
-use super::{attention, audit::audit_json, cluster_view::ClusterView};
+use super::audit::audit_json;
 use crate::limits;
 
 pub(super) async fn describe(admin: Arc<Admin>, request: ApiRequest) -> ApiResult {
     let members = admin.replicas.raft().known_nodes();
     let activity = join_all(members.iter().map(|member| poll_activity(&admin, member)));
-    let (view, activity) = tokio::join!(ClusterView::collect(&admin), activity);
+    let (view, activity, ()) =
+        tokio::join!(admin.collect_view(), activity, admin.history_keeper.refresh());
     let mut overview = json!(view);
     overview["node"] = admin.replicas.node_id().into();
     overview["now_ms"] = admin.replicas.clock().unix_ms().into();
     overview["caller"] = request.caller.describe(&admin.replicas).into();
     overview["scopes"] = request.caller.scope_names().into();
     overview["tolerance"] = view.store.describe_tolerance().into();
-    overview["attention"] = json!(attention::find_items(&view));
+    overview["attention"] = json!(find_problems(&view));
     overview["activity"] = activity.into_iter().flatten().collect();
-    overview["audit"] = admin.statuses.audit().records().iter().map(audit_json).collect();
+    let actions = admin.history.newest(Some(EventKind::Console), limits::AUDIT_RECORDS_MAX);
+    overview["audit"] = actions.into_iter().map(|it| audit_json(&to_audit_record(it))).collect();
+    let events = admin.history.newest(None, limits::SHOWN_EVENTS_MAX);
+    overview["events"] = events.iter().map(event_json).collect();
     Ok(overview)
 }
 
@@ -34,7 +39,6 @@ async fn poll_activity(admin: &Admin, member: &NodeInfo) -> Option<Value> {
     let answer_here = |_| ready(Ok(admin.statuses.recent_activity()));
     let answer = admin.forwarder.ask_node(member.node_id, v1::ActivityRequest {}, answer_here);
     let activity = timeout(limits::STATUS_TIMEOUT, answer).await.ok()?.ok()?;
-    admin.statuses.audit().merge(activity.audit);
     let series = |figure: fn(&v1::ValueTraffic) -> u64| {
         Vec::from_iter(activity.value_traffic.iter().map(figure))
     };

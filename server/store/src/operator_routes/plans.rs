@@ -8,7 +8,10 @@ use std::{collections::BTreeMap, num::NonZeroU64};
 use aws_lc_rs::digest;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use switchboard_admin::{Admin, errors, replica_move};
+use switchboard_admin::{
+    Admin, errors, replica_move,
+    view::{ClusterView, ShardView},
+};
 use switchboard_api::v1::{
     self, ApplyPlanRequest, BeginSplitRequest, change_placement_request::Change,
 };
@@ -17,7 +20,6 @@ use switchboard_node::hex;
 use switchboard_raft::NodeId;
 use tonic::Status;
 
-use super::cluster_view::{ClusterView, ShardView};
 use crate::limits;
 
 /// What an operator asks for.
@@ -83,7 +85,7 @@ impl ActionPlan {
             let caught_up = tokio::time::timeout(limits::STATUS_TIMEOUT, caught_up).await;
             caught_up.map_err(|_| errors::not_yet("the meta group has no leader"))??;
         }
-        let view = ClusterView::collect(admin).await;
+        let view = admin.collect_view().await;
         match action {
             OperatorAction::Rebalance {} => plan_rebalance(admin.placement.plan_rebalance().await?),
             OperatorAction::Drain { node } => {

@@ -372,9 +372,10 @@ async fn keys_are_found_by_prefix_and_each_look_and_deletion_is_audited() {
     assert_eq!(call("show", json!({ "key": "" }), "ShownValue").await["text"], "of the empty key");
 
     let audit = wait_for_overview(&store, |_| true).await["audit"].to_string();
-    assert!(audit.contains(r#"Delete key \"session:\\xff\\n\""#), "{audit}");
+    let hash = switchboard_store::hex(&switchboard_store::hash_key(secret)[..8]);
+    assert!(audit.contains(&format!("Show the value of the key with SHA-256 {hash}")), "{audit}");
     assert!(
-        audit.contains("Show the value of key \\\"session:0123...") && !audit.contains(secret),
+        audit.contains("Delete the key with SHA-256") && !audit.contains("session:"),
         "{audit}"
     );
     store.server.shutdown().await;

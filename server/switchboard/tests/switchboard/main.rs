@@ -10,7 +10,10 @@ mod directories;
 mod encrypted_devices;
 mod encrypted_kills;
 mod encrypted_traffic;
+mod events;
 mod failover;
+#[cfg(target_os = "linux")]
+mod file_systems;
 mod files;
 mod home_redirects;
 mod key_service;

@@ -437,7 +437,12 @@ fn a_back_end_revokes_and_erases_users_while_the_leader_is_dead() {
     for (request, count) in
         [("POST /v1/users/alice/revoke", "sessions"), ("DELETE /v1/users/alice", "devices")]
     {
-        let (leader, _) = query_leader_and_applied_indexes(&all);
+        let mut leader = 0;
+        // A node that has just restarted knows no leader yet.
+        wait_until("a leader is known", || {
+            (leader, _) = query_leader_and_applied_indexes(&all);
+            leader != 0
+        });
         // Nodes have the ids 1 to 3, so this is the index of another node.
         let other = stores[leader % stores.len()].arg("--http");
         stores[leader - 1].kill().unwrap();

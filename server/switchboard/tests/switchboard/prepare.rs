@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use switchboard_harness::{TestProcess, free_address, wait_until};
+use switchboard_process::tls::{CertificateRequest, CertificateRole, Identity};
 
 use crate::dev::parse_json;
-use crate::support::{binary, command, run, start_process, text};
+use crate::support::{binary, command, run, run_successfully, start_process, text};
 
 /// Returns the addresses of the nodes.
 fn prepare(out: &Path, count: usize) -> Vec<String> {
@@ -162,4 +163,137 @@ fn a_single_node_gets_its_keys_only_once() {
     node.restart().unwrap();
     node.wait_ready().unwrap();
     assert!(has_keys(1) && !founding.exists());
+}
+
+fn prepare_with_names(out: &Path) -> String {
+    let out = out.display().to_string();
+    let flags =
+        ["--node=1=a.example.org,2=10.0.0.2", "--balancer=lb.example.org", "--data=/srv/data"];
+    run_successfully([&["cluster", "prepare", "--out", &out], &flags[..]].concat());
+    out
+}
+
+#[test]
+fn the_balancer_outlasts_a_full_node_a_failing_name_server_a_reload_and_silence() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare_with_names(dir.path());
+    let config = fs::read_to_string(dir.path().join("haproxy/haproxy.cfg")).unwrap();
+    for line in [
+        "expect rstring \"[+]PONG|-ERR max number of clients\"",
+        "hold other 24d",
+        "hold refused 24d",
+        "server node-1-fixed a.example.org:6379 init-addr libc,none backup",
+        "hard-stop-after 30s",
+        "clitcpka-idle 180s",
+    ] {
+        assert!(config.contains(line), "{line} is missing:\n{config}");
+    }
+}
+
+#[test]
+fn a_renewal_keeps_roles_hosts_and_days_and_needs_the_key_of_the_authority() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = prepare_with_names(dir.path());
+    let operator = format!("{out}/operator");
+    let before = read_files(dir.path());
+    run_successfully(["cert", "renew", "--dir", &out]);
+    run_successfully(["cert", "issue", "node-1", "--dir", &operator, "--replace"]);
+    for file in ["node-1/node-1.pem", "operator/node-1.pem"] {
+        let renewed = CertificateRequest::for_renewal(&dir.path().join(file)).unwrap();
+        assert_eq!((renewed.roles, renewed.days), (vec![CertificateRole::Node], 365));
+        assert_eq!(renewed.hosts, ["a.example.org", "lb.example.org"]);
+    }
+    let after = read_files(dir.path());
+    assert_eq!(before.iter().filter(|(path, text)| after[*path] != **text).count(), 6);
+
+    let other = tempfile::tempdir().unwrap();
+    run_successfully(["cert", "init", "--dir", other.path().to_str().unwrap()]);
+    fs::copy(other.path().join("ca.pem"), format!("{operator}/ca.pem")).unwrap();
+    let before = read_files(dir.path());
+    for words in ["cert renew", "cert issue node-1 --replace"] {
+        let refused = command(words.split(' ')).args(["--dir", &operator]).output().unwrap();
+        assert!(text(&refused.stderr).contains("belongs to no certificate in ca.pem"), "{words}");
+    }
+    assert_eq!(read_files(dir.path()), before);
+}
+
+#[test]
+fn a_further_node_takes_over_the_settings_and_a_clash_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = prepare_with_names(dir.path());
+    run_successfully(["cluster", "prepare", "--out", &out, "--add", "3=10.0.0.3"]);
+    let files = read_files(dir.path());
+    let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
+    assert!(read("node-3/store.toml").contains("data = \"/srv/data\""));
+    assert!(!read("node-3/store.toml").contains("peers"));
+    assert!(read("operator/env").contains("10.0.0.2:7400,10.0.0.3:7400"));
+    let config = read("haproxy/haproxy.cfg");
+    let kept =
+        Vec::from_iter(config.lines().filter(|line| !line.contains("server node-3 10.0.0.3:")));
+    assert_eq!(kept, Vec::from_iter(read("haproxy/haproxy.cfg.old").lines()));
+    assert_eq!(config.lines().count(), kept.len() + 2);
+    let certificate =
+        CertificateRequest::for_renewal(&dir.path().join("node-3/node-3.pem")).unwrap();
+    assert_eq!(certificate.hosts, ["10.0.0.3", "lb.example.org"]);
+    for clash in ["3=10.0.0.4", "4=10.0.0.3"] {
+        let refused = run(["cluster", "prepare", "--out", &out, "--add", clash]);
+        assert_eq!(refused.status.code(), Some(2), "{clash}");
+        assert_eq!(read_files(dir.path()), files);
+    }
+}
+
+/// Gives node 1 a certificate that began a year ago, and ends after `days_left`.
+fn age_certificate(out: &Path, days_left: i64) -> [PathBuf; 2] {
+    let read = |name: &str| fs::read_to_string(out.join(name)).unwrap();
+    let authority = rcgen::KeyPair::from_pem(&read("operator/ca.key")).unwrap();
+    let authority = rcgen::Issuer::from_ca_cert_pem(&read("operator/ca.pem"), authority).unwrap();
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params
+        .subject_alt_names
+        .push(rcgen::SanType::URI(CertificateRole::Node.uri().try_into().unwrap()));
+    params.not_before = time::OffsetDateTime::now_utc() - time::Duration::days(365);
+    params.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(days_left);
+    let pair = rcgen::KeyPair::generate().unwrap();
+    let files = ["node-1/node-1.pem", "node-1/node-1.key"].map(|name| out.join(name));
+    fs::write(&files[0], params.signed_by(&pair, &authority).unwrap().pem()).unwrap();
+    fs::write(&files[1], pair.serialize_pem()).unwrap();
+    files
+}
+
+#[test]
+fn the_status_names_a_certificate_that_ends_soon_until_it_is_renewed() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path(), 1);
+    age_certificate(dir.path(), 2);
+    let mut node = start_node(dir.path(), 1);
+    node.wait_ready().unwrap();
+    let status = || operate(dir.path(), "cluster status");
+    let warned = status();
+    assert!(warned.status.success(), "{}", text(&warned.stderr));
+    assert!(
+        text(&warned.stdout)
+            .contains("alarm: node 1: the certificate in `cluster_cert` expires on")
+    );
+    run_successfully(["cert", "renew", "--dir", dir.path().to_str().unwrap()]);
+    node.signal(switchboard_harness::Signal::HUP).unwrap();
+    wait_until("the alarm has ended", || !text(&status().stdout).contains("the certificate in"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_names_the_expired_certificate_of_a_node() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path(), 1);
+    let [certificate, key] = age_certificate(dir.path(), -1);
+    let config = Identity::load(&certificate, &key).unwrap().server_config(&[b"h2"]).unwrap();
+    let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let line =
+        format!("cluster status --store {},{}", free_address(), listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            tokio::spawn(acceptor.accept(socket));
+        }
+    });
+    let errors = text(&operate(dir.path(), &line).stderr);
+    assert!(errors.contains("certificate expired") && errors.contains("cert renew"), "{errors}");
 }

@@ -1,43 +1,59 @@
 //! `backup create FILE`
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use indicatif::ProgressBar;
-use switchboard_api::v1::{self, cluster_service_client::ClusterServiceClient};
-use switchboard_output::format::format_id;
-use switchboard_output::{CommandError, OutputFormat, object, row};
+use switchboard_api::v1::{
+    self, cluster_service_client::ClusterServiceClient,
+    history_service_client::HistoryServiceClient,
+};
+use switchboard_engine::{Clock as _, SystemClock};
+use switchboard_output::format::{format_id, format_time};
+use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, object, row};
 use switchboard_store::backup_file::{
     BackupClient, BackupSource, BackupSources, BackupStream, create_backup,
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::new_progress_bar;
 use crate::command::store_client::{StoreArgs, channel};
+
+/// With `--keep`, a file is named like `switchboard-20270301-140500-123.sbb`.
+const DATED_PREFIX: &str = "switchboard-";
+const DATED_SUFFIX: &str = ".sbb";
 
 /// Back up a running cluster to a file
 ///
 /// The backup contains everything that was acknowledged before this command. The data comes from
 /// the replicas of the node given by --store, after they have caught up with their leaders. Shards
 /// without a replica on this node are read from other nodes. Choose a node that leads few shards.
-/// Until the file is complete, its name ends in .partial.
+/// Until the file is complete, its name ends in .partial. Only its owner can read it.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard backup create /backup/monday.sbb
   switchboard backup create /backup/monday.sbb --store 10.0.0.3:7400 \\
-      --output json")]
+      --output json
+  switchboard backup create /backup --keep 7")]
 pub(crate) struct BackupCreateArgs {
-    /// File to create; must not exist
+    /// File to create, which must not exist; with --keep, its directory
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Name the file by the time, and afterwards delete all but the newest N such files
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
     #[command(flatten)]
     store: StoreArgs,
 }
 
 impl BackupCreateArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let file = self.file.display().to_string();
-        if self.file.exists() {
+        let path = match self.keep {
+            Some(_) => self.file.join(name_by_time(SystemClock.unix_ms())),
+            None => self.file.clone(),
+        };
+        let file = path.display().to_string();
+        if path.exists() {
             return Err(CommandError::new(format!("{file} already exists"))
                 .with_help("choose another file, or remove this one"));
         }
@@ -45,9 +61,13 @@ impl BackupCreateArgs {
         self.store.member_channel().await?;
         let bar = new_progress_bar(None).with_message("backing up");
         let client = OperatorBackup { store: self.store, bar };
-        let created = create_backup(&client, &self.file).await;
+        let created = create_backup(&client, &path).await;
         client.bar.finish_and_clear();
         let (manifest, bytes) = created.map_err(CommandError::new)?;
+        client.record_backup().await;
+        if let Some(keep) = self.keep {
+            remove_older_backups(&self.file, &path, keep as usize)?;
+        }
         let (cluster_id, shards) = (format_id(&manifest.cluster_id), manifest.shards);
         let row = row![file, shards, bytes];
         let created = object! { file, cluster_id, shards, bytes };
@@ -55,10 +75,58 @@ impl BackupCreateArgs {
     }
 }
 
+fn name_by_time(unix_ms: u64) -> String {
+    let time = format_time(unix_ms).replace(['-', ':'], "").replace([' ', '.'], "-");
+    format!("{DATED_PREFIX}{}{DATED_SUFFIX}", time.trim_end_matches("-UTC"))
+}
+
+/// Keeps `newest`, even if the clock has gone back. Also removes what killed runs have left.
+fn remove_older_backups(dir: &Path, newest: &Path, keep: usize) -> Result<(), CommandError> {
+    let is_dated = |name: &str| {
+        let time = name.strip_prefix(DATED_PREFIX).and_then(|it| it.strip_suffix(DATED_SUFFIX));
+        let is_time = |time: &str| time.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+        name.len() == name_by_time(1).len() && time.is_some_and(is_time)
+    };
+    let mut complete = Vec::new();
+    let mut abandoned = Vec::new();
+    for entry in std::fs::read_dir(dir).context(format_args!("cannot read {}", dir.display()))? {
+        let path = entry.context(format_args!("cannot read {}", dir.display()))?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if is_dated(&name) && path != newest {
+            complete.push(path);
+        } else if name.strip_suffix(".partial").is_some_and(is_dated) && !is_locked(&path) {
+            abandoned.push(path);
+        }
+    }
+    complete.sort();
+    for path in complete.iter().rev().skip(keep - 1).chain(&abandoned) {
+        std::fs::remove_file(path).context(format_args!("cannot remove {}", path.display()))?;
+    }
+    Ok(())
+}
+
+fn is_locked(path: &Path) -> bool {
+    !std::fs::File::open(path).is_ok_and(|file| file.try_lock().is_ok())
+}
+
 /// Reaches the nodes with the rights of an operator.
 struct OperatorBackup {
     store: StoreArgs,
     bar: ProgressBar,
+}
+
+impl OperatorBackup {
+    /// Tells the cluster of the complete file. A node of an earlier release keeps no events.
+    async fn record_backup(&self) {
+        let Ok((channel, _)) = self.store.member_channel().await else { return };
+        let recorded =
+            HistoryServiceClient::new(channel).record_backup(v1::RecordBackupRequest {}).await;
+        if let Err(status) = recorded
+            && status.code() != Code::Unimplemented
+        {
+            self.warn(&format!("the cluster has not recorded this backup: {}", status.message()));
+        }
+    }
 }
 
 impl BackupClient for OperatorBackup {

@@ -67,10 +67,12 @@ impl BackupRestoreArgs {
             bar.set_message(if times_opened == 1 { "verifying" } else { "restoring" });
             open_backup(&self.file, &bar)
         };
+        let mut api_keys = Vec::new();
         let restored = if self.file.is_dir() {
             switchboard_store::restore_store_dir(&self.file, &options)
         } else {
-            switchboard_store::restore_with_values(open, &options, |_| {})
+            let on_api_key = |name: &str| api_keys.push(name.to_owned());
+            switchboard_store::restore_with_api_keys(open, &options, |_| {}, on_api_key)
         };
         bar.finish_and_clear();
         let (restored, values) = restored.map_err(|error| {
@@ -100,7 +102,11 @@ impl BackupRestoreArgs {
             "restored with generation {generation}; start the node with `switchboard store --data \
              {data} --node-id {node_id} --single`. {advice}"
         );
+        api_keys.sort();
+        let of_keys = describe_api_keys(&api_keys, created_at_ms);
+        let of_keys = if is_cluster { format!("{of_keys}\n") } else { String::new() };
         let result = object! {
+            api_keys,
             data,
             node_id,
             cluster_id: format_id(&restored.cluster_id),
@@ -110,6 +116,15 @@ impl BackupRestoreArgs {
             values: values.values().sum::<u64>(),
             groups,
         };
-        output.print(&result, |_| format!("{table}\n{next_step}"))
+        output.print(&result, |_| format!("{table}\n{of_keys}{next_step}"))
     }
+}
+
+fn describe_api_keys(names: &[String], backup_ms: u64) -> String {
+    let date = format_time(backup_ms);
+    let restored = match names {
+        [] => "the backup has no API key".to_owned(),
+        _ => format!("these API keys work, even if they were revoked later: {}", names.join(", ")),
+    };
+    format!("{restored}. API keys that were created after {date} are gone")
 }

@@ -19,7 +19,7 @@ pub(crate) struct ReplicaCatchUp {
 }
 
 impl ReplicaCatchUp {
-    pub(super) fn new(status: &CatchUpStatus) -> Self {
+    pub(crate) fn new(status: &CatchUpStatus) -> Self {
         let CatchUpStatus { node_id, shard, snapshot_bytes, sent_bytes, entries_behind, .. } =
             *status;
         let (size, sent) = (snapshot_bytes.div_ceil(1 << 20), sent_bytes >> 20);

@@ -5,7 +5,7 @@ use switchboard_output::format::{format_bytes, format_node, format_option};
 use super::rates::ApplyRates;
 use super::sample::{ClusterSample, NodeSample, ProcessSample, ShardSample};
 use crate::command::moves::MoveStatus;
-use crate::command::store_figures::format_rate;
+use crate::command::store_figures::{format_duration, format_rate};
 
 /// A part of the view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,11 +69,11 @@ fn build_nodes_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneC
         header.extend(["sessions led", "messages led"]);
     }
     header.extend(rates.map(|_| "entries/s"));
-    header.extend(["log", "up", "zone", "address"]);
+    header.extend(["log", "up", "zone", "address", "free disk", "memory"]);
     let row = |node: &NodeSample| {
         let mut cells = vec![
             node.node_id.to_string(),
-            node.format_state(),
+            node.state_and_fault.clone(),
             node.leads.to_string(),
             node.replicas.to_string(),
             format_rate(Some(&node.traffic.reads_per_second)),
@@ -89,6 +89,8 @@ fn build_nodes_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneC
             format_option(node.uptime_ms.map(format_duration)),
             node.zone.clone(),
             node.address.clone(),
+            format_option(node.disk_free_bytes.map(format_bytes)),
+            format_option(node.memory_used_bytes.map(format_bytes)),
         ]);
         let style = match (node.reachable, node.fault) {
             (false, _) => RowStyle::Stale,
@@ -182,18 +184,6 @@ fn build_moves_pane(sample: &ClusterSample) -> PaneContent {
     PaneContent {
         header: vec!["shard", "from -> to", "step", "entry", "snapshot", "stalled"],
         rows,
-    }
-}
-
-/// Formats a duration in its two largest units, such as hours and minutes.
-pub(super) fn format_duration(ms: u64) -> String {
-    let seconds = ms / 1_000;
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds} s"),
-        (0, 0, _) => format!("{minutes} min {} s", seconds % 60),
-        (0, _, _) => format!("{hours} h {minutes} min"),
-        (_, _, _) => format!("{days} d {hours} h"),
     }
 }
 

@@ -3,11 +3,10 @@
 use comfy_table::Table;
 use switchboard_output::format::format_bytes;
 use switchboard_output::{CommandError, OutputFormat, row, table};
-use tokio::time::Instant;
 
 use super::panes::Pane;
-use super::poll::poll;
 use super::sample::ClusterSample;
+use crate::command::cluster_poll::poll_once;
 use crate::command::store_client::StoreArgs;
 use crate::command::store_figures::describe_store;
 
@@ -17,7 +16,7 @@ pub(super) async fn print_sample(
     output: OutputFormat,
 ) -> Result<(), CommandError> {
     let client = store.connect_to_majority().await?;
-    let sample = ClusterSample::new(poll(&client, Instant::now()).await);
+    let sample = ClusterSample::new(poll_once(&client).await);
     if let Some(error) = &sample.faults.store {
         return Err(CommandError::new(error.clone()));
     }

@@ -1,4 +1,4 @@
-//! One sample of a cluster.
+//! One sample of a cluster: its view, with the last figures of what does not answer.
 //!
 //! Sessions and messages of a shard are counted once, as its leader reports them. Without a leader,
 //! the figures come from the replica that has applied the most entries. If no replica of a shard
@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
-use switchboard_api::v1::{self, list_nodes_response};
-use switchboard_store::summary::{StoreSummary, TrafficRates, find_node_fault};
+use switchboard_api::v1;
+use switchboard_store::summary::{StoreSummary, TrafficRates};
+use switchboard_store::view::{ClusterView, NodeView, Severity, ShardView, find_problems};
 
 pub(super) use self::totals::ClusterTotals;
-use super::poll::{ClusterState, PollResult};
+use crate::command::cluster_poll::PollResult;
 use crate::command::gateway_ctl::kind_name;
 use crate::command::moves::MoveStatus;
-use crate::command::node;
 
 /// Everything that `top` shows.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -33,6 +33,9 @@ pub(super) struct ClusterSample {
     pub(super) moves: Option<Vec<MoveStatus>>,
     pub(super) totals: ClusterTotals,
     pub(super) faults: SampleFaults,
+    /// The problems of the view, apart from notices.
+    #[serde(skip)]
+    problems: Vec<String>,
 }
 
 /// The errors of the requests that failed in this sample.
@@ -51,6 +54,8 @@ pub(super) struct NodeSample {
     pub(super) zone: String,
     /// `active`, `draining` or `removed`.
     pub(super) state: &'static str,
+    #[serde(skip)]
+    pub(super) state_and_fault: String,
     pub(super) reachable: bool,
     /// Why the cluster cannot rely on the node.
     pub(super) fault: Option<&'static str>,
@@ -64,6 +69,8 @@ pub(super) struct NodeSample {
     pub(super) sessions_led: u64,
     pub(super) messages_led: u64,
     pub(super) log_bytes: Option<u64>,
+    pub(super) disk_free_bytes: Option<u64>,
+    pub(super) memory_used_bytes: Option<u64>,
     pub(super) disk_almost_full: Option<bool>,
     pub(super) uptime_ms: Option<u64>,
     pub(super) version: Option<String>,
@@ -124,8 +131,8 @@ impl ClusterSample {
     /// Builds the next sample from `result`. Values that `result` lacks are carried over from
     /// `self`.
     pub(super) fn next(&self, result: PollResult) -> ClusterSample {
-        let mut next = match result.cluster {
-            Ok(state) => self.with_cluster_state(&state, result.at),
+        let mut next = match result.to_view() {
+            Ok(view) => self.with_view(view, result.at),
             Err(error) => {
                 let faults = SampleFaults { store: Some(error), ..SampleFaults::default() };
                 ClusterSample { faults, ..self.clone() }
@@ -141,19 +148,13 @@ impl ClusterSample {
             Ok(moves) => next.moves = Some(moves.iter().map(MoveStatus::from).collect()),
             Err(error) => next.faults.moves = Some(error),
         }
-        // Nodes of an earlier release do not say whether a messenger has run.
-        next.store.has_messenger |= next.gateways.as_ref().is_some_and(|all| !all.is_empty());
         next.totals = ClusterTotals::new(&next);
         next
     }
 
-    fn with_cluster_state(&self, state: &ClusterState, at: Duration) -> ClusterSample {
-        let shards = state.placement.iter().map(|info| ShardSample::new(info, &state.nodes, at));
-        let mut shards: Vec<ShardSample> = shards.collect();
-        shards.sort_by_key(|shard| shard.shard);
-        let nodes = state.nodes.iter().map(|node| NodeSample::new(node, state, &shards, at));
-        let mut nodes: Vec<NodeSample> = nodes.collect();
-        nodes.sort_by_key(|node| node.node_id);
+    fn with_view(&self, view: ClusterView, at: Duration) -> ClusterSample {
+        let mut shards = Vec::from_iter(view.shards.iter().map(|it| ShardSample::new(it, at)));
+        let mut nodes = Vec::from_iter(view.nodes.iter().map(|it| NodeSample::new(it, &view, at)));
         for node in nodes.iter_mut().filter(|node| !node.reachable) {
             if let Some(last) = self.nodes.iter().find(|last| last.node_id == node.node_id) {
                 node.copy_last_figures(last);
@@ -166,42 +167,46 @@ impl ClusterSample {
             }
         }
         let (gateways, moves) = (self.gateways.clone(), self.moves.clone());
-        let store = StoreSummary::new(&state.nodes, &state.placement);
-        ClusterSample { store, nodes, shards, gateways, moves, ..ClusterSample::default() }
+        let problems =
+            find_problems(&view).into_iter().filter(|it| it.severity != Severity::Notice);
+        let problems = problems.map(|problem| problem.line).collect();
+        ClusterSample {
+            store: view.store,
+            nodes,
+            shards,
+            gateways,
+            moves,
+            problems,
+            ..ClusterSample::default()
+        }
     }
 }
 
 impl NodeSample {
-    fn new(
-        node: &list_nodes_response::Node,
-        cluster: &ClusterState,
-        shards: &[ShardSample],
-        at: Duration,
-    ) -> NodeSample {
-        let state = node::state_name(node.state());
-        let info = node.node.clone().unwrap_or_default();
-        let status = node.status.as_ref();
-        let replicas = status.iter().flat_map(|status| &status.shards);
-        let led_shards = || shards.iter().filter(|shard| shard.leader == info.node_id);
+    fn new(node: &NodeView, view: &ClusterView, at: Duration) -> NodeSample {
+        let led_shards = || view.shards.iter().filter(|shard| shard.leader == Some(node.node));
         NodeSample {
-            node_id: info.node_id,
+            node_id: node.node,
+            address: node.address.clone(),
             zone: node.zone.clone(),
-            state,
-            reachable: node.status.is_some(),
-            fault: find_node_fault(node),
-            traffic: TrafficRates::of_nodes([node]),
+            state: node.state,
+            state_and_fault: node.format_state(),
+            reachable: node.reachable,
+            fault: node.fault,
+            traffic: node.traffic,
             returning: node.returning,
-            leads: led_shards().count(),
-            replicas: node::count_replicas(info.node_id, &cluster.placement),
+            leads: node.leads,
+            replicas: node.replicas,
             sessions_led: led_shards().map(|shard| shard.sessions).sum(),
             messages_led: led_shards().map(|shard| shard.messages).sum(),
-            log_bytes: status.map(|status| status.log_bytes),
-            disk_almost_full: status.map(|status| status.disk_almost_full),
-            uptime_ms: status.map(|status| status.uptime_ms),
-            applied: replicas.map(|replica| (replica.shard, replica.applied_index)).collect(),
-            version: status.map(|status| status.version.clone()),
-            alarms: status.map(|status| status.alarms.clone()).unwrap_or_default(),
-            address: info.address,
+            log_bytes: node.log_bytes,
+            disk_free_bytes: node.disk_free_bytes,
+            memory_used_bytes: node.memory_used_bytes,
+            disk_almost_full: node.reachable.then_some(node.disk_almost_full),
+            uptime_ms: node.uptime_ms,
+            applied: node.report.shards.iter().map(|it| (it.shard, it.applied_index)).collect(),
+            version: node.version.clone(),
+            alarms: node.alarms.clone(),
             at,
         }
     }
@@ -213,6 +218,7 @@ impl NodeSample {
             address: std::mem::take(&mut self.address),
             zone: std::mem::take(&mut self.zone),
             state: self.state,
+            state_and_fault: std::mem::take(&mut self.state_and_fault),
             reachable: false,
             fault: self.fault,
             returning: self.returning,
@@ -220,50 +226,26 @@ impl NodeSample {
             ..last.clone()
         };
     }
-
-    pub(super) fn format_state(&self) -> String {
-        node::format_state(self.state, self.fault)
-    }
 }
 
 impl ShardSample {
-    fn new(info: &v1::ShardInfo, nodes: &[list_nodes_response::Node], at: Duration) -> ShardSample {
-        let report = |node: &list_nodes_response::Node| {
-            let node_id = node.node.as_ref()?.node_id;
-            let mut shards = node.status.as_ref()?.shards.iter();
-            let status = shards.find(|status| status.shard == info.shard)?;
-            info.replica_node_ids.contains(&node_id).then_some((node_id, *status))
-        };
-        let reports: Vec<(u64, v1::ShardStatus)> = nodes.iter().filter_map(report).collect();
-        let replicas = info.replica_node_ids.len();
-        // A term has at most one leader. A replica in an older term does not know the current
-        // leader.
-        let newest = reports.iter().map(|(_, status)| (status.term, status.leader_node_id)).max();
-        let newest_leader = newest.map_or(0, |(_, leader)| leader);
-        // Replicas still report the last leader after it has lost its majority.
-        let has_majority = 2 * reports.len() > replicas;
-        let leader = reports.iter().find(|(node, _)| *node == newest_leader && has_majority);
-        let most_applied = || reports.iter().max_by_key(|(_, status)| status.applied_index);
-        let Some((reporting_node, status)) = leader.or_else(most_applied) else {
-            return ShardSample { shard: info.shard, replicas, at, ..ShardSample::default() };
-        };
-        let committed = reports.iter().map(|(_, status)| status.committed_index).max();
-        let slowest = reports.iter().map(|(_, status)| status.applied_index).min();
+    fn new(shard: &ShardView, at: Duration) -> ShardSample {
+        let lags = || shard.replicas.iter().filter_map(|replica| replica.lag);
         ShardSample {
-            shard: info.shard,
-            leader: leader.map_or(0, |(node, _)| *node),
-            term: status.term,
-            committed_index: status.committed_index,
-            applied_index: status.applied_index,
-            lag: committed.unwrap_or(0).saturating_sub(slowest.unwrap_or(0)),
-            keys: status.values,
-            memory_bytes: status.value_memory_bytes,
-            sessions: status.sessions,
-            messages: status.messages,
-            message_bytes: status.message_bytes,
-            replicas,
-            replicas_reachable: reports.len(),
-            reporting_node: *reporting_node,
+            shard: shard.shard,
+            leader: shard.leader.unwrap_or(0),
+            term: shard.term,
+            committed_index: shard.report.committed_index,
+            applied_index: shard.report.applied_index,
+            lag: lags().max().unwrap_or(0),
+            keys: shard.keys,
+            memory_bytes: shard.report.value_memory_bytes,
+            sessions: shard.sessions,
+            messages: shard.messages,
+            message_bytes: shard.message_bytes,
+            replicas: shard.replicas.len(),
+            replicas_reachable: lags().count(),
+            reporting_node: shard.reporting_node.unwrap_or(0),
             at,
         }
     }

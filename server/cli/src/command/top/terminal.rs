@@ -13,8 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 use tokio_util::sync::CancellationToken;
 
-use super::poll::{NODES_TIMEOUT, PollResult, poll_repeatedly};
 use super::view::{KeyAction, View};
+use crate::command::cluster_poll::{NODES_TIMEOUT, PollResult, poll_repeatedly};
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
 
 /// How long to wait for a key before the view is drawn again.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use switchboard_api::v1::{self, list_nodes_response};
 
-use super::poll::{ClusterState, PollResult};
+use crate::command::cluster_poll::{ClusterState, PollResult};
 
 /// A node for tests.
 #[derive(Debug, Clone)]
@@ -60,12 +60,14 @@ impl TestNode {
             uptime_ms: self.up_ms,
             log_bytes: 64 << 20,
             shards: vec![shard(0), shard(1)],
+            meta_leader_node_id: self.leader,
             ..v1::StatusResponse::default()
         };
         let address = format!("10.0.0.{}:7400", self.id);
         list_nodes_response::Node {
             node: Some(v1::NodeInfo { node_id: self.id, address }),
             status: (!self.is_silent).then_some(status),
+            meta_voter: true,
             zone: format!("rack-{}", self.id),
             ..list_nodes_response::Node::default()
         }
@@ -93,6 +95,7 @@ pub(super) fn poll_result(at_s: u64, nodes: &[TestNode]) -> PollResult {
         cluster: Ok(ClusterState {
             nodes: nodes.iter().map(TestNode::to_response).collect(),
             placement: vec![shard(0), shard(1)],
+            ..ClusterState::default()
         }),
         gateways: Ok(vec![gateway]),
         moves: Ok(vec![stalled_move]),

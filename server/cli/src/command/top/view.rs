@@ -20,9 +20,9 @@ use ratatui::style::Style;
 use ratatui::text::Line;
 
 use super::panes::Pane;
-use super::poll::PollResult;
 use super::rates::{ApplyRates, compute_apply_rates};
 use super::sample::ClusterSample;
+use crate::command::cluster_poll::PollResult;
 
 /// Lines of a pane above its rows: the title and the column names.
 const PANE_HEADER_LINES: u16 = 2;

@@ -1,7 +1,7 @@
 use tonic_types::StatusExt as _;
 
 use super::*;
-use crate::operator_routes::cluster_view::MoveView;
+use switchboard_admin::view::MoveView;
 
 fn refusal_reason(planned: Result<ActionPlan, Status>) -> String {
     planned.unwrap_err().get_error_details().error_info().unwrap().reason.clone()

@@ -1,8 +1,11 @@
 //! The hosts and ports on the command line of `cluster prepare`.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZero;
 use std::str::FromStr;
+
+use switchboard_output::CommandError;
 
 /// The ports of a node for gRPC, HTTP and the Redis protocol.
 const DEFAULT_PORTS: [u16; 3] = [7400, 7401, REDIS_PORT];
@@ -128,10 +131,42 @@ impl PreparedNode {
         self.address.port.map_or(DEFAULT_PORTS, |port| [port, port + 1, port + 2])
     }
 
+    /// The node whose Redis port is at the address of this one.
+    pub(super) fn with_redis_address(mut self) -> Self {
+        let redis = self.address.port.filter(|port| *port != REDIS_PORT);
+        self.address.port = redis.map(|port| port.saturating_sub(2));
+        self
+    }
+
     pub(super) fn grpc_address(&self) -> String {
         let [grpc, ..] = self.ports();
         self.address.with_port(grpc)
     }
+}
+
+/// Refuses nodes that share an id, a port or a data directory.
+pub(super) fn check_distinct(
+    nodes: &[PreparedNode],
+    has_one_data_dir: bool,
+) -> Result<(), CommandError> {
+    let (mut ids, mut sockets) = (BTreeSet::new(), BTreeSet::new());
+    for node in nodes {
+        if !ids.insert(node.id) {
+            return Err(CommandError::usage(format!("two nodes have the id {}", node.id)));
+        }
+        let machine = node.address.machine();
+        if let Some(port) = node.ports().into_iter().find(|port| !sockets.insert((machine, *port)))
+        {
+            let error =
+                CommandError::usage(format!("two nodes need port {port} of {}", node.host()));
+            return Err(error.with_help("give nodes on one host ports that differ by at least 3"));
+        }
+    }
+    let machines = BTreeSet::from_iter(nodes.iter().map(|node| node.address.machine()));
+    if has_one_data_dir && machines.len() < ids.len() {
+        return Err(CommandError::usage("nodes on one host cannot share --data: leave it out"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

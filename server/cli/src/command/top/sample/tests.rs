@@ -30,8 +30,8 @@ fn without_a_leader_the_replica_that_has_applied_most_counts() {
     assert_eq!((sample.totals.shards_with_leader, sample.totals.messages), (0, 180));
     assert_eq!((sample.shards[1].reporting_node, sample.shards[1].replicas_reachable), (2, 2));
     let alarms = sample.totals.alarms.join("\n");
-    assert!(alarms.contains("node 1: unreachable"), "{alarms}");
-    assert!(alarms.contains("shard 0: no leader"), "{alarms}");
+    assert!(alarms.contains("Node 1 does not answer"), "{alarms}");
+    assert!(alarms.contains("No leader for shards 0 and 1"), "{alarms}");
 }
 
 #[test]

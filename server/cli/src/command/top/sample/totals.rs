@@ -3,7 +3,6 @@
 use serde::Serialize;
 
 use super::{ClusterSample, ProcessSample};
-use crate::command::moves::MoveStatus;
 
 /// Cluster-wide totals, computed from the nodes and processes that answered.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -46,28 +45,14 @@ impl ClusterTotals {
     }
 }
 
+/// The problems of the cluster, and what this sample lacks.
 fn alarms(sample: &ClusterSample) -> Vec<String> {
-    let members = sample.nodes.iter().filter(|node| node.state != "removed");
-    let nodes = members.filter_map(|node| Some(format!("node {}: {}", node.node_id, node.fault?)));
-    let shards = sample.shards.iter().filter(|shard| shard.leader == 0);
-    let shards = shards.map(|shard| match shard.replicas_reachable {
-        0 => format!("shard {}: no replica answers, so totals exclude it", shard.shard),
-        _ => format!("shard {}: no leader", shard.shard),
-    });
-    let is_stalled = |status: &&MoveStatus| !status.stalled.is_empty();
-    let moves = sample.moves.iter().flatten().filter(is_stalled);
-    let moves = moves.map(|stalled| format!("{} is stalled: {}", stalled.replica, stalled.stalled));
+    let silent = sample.shards.iter().filter(|shard| shard.replicas_reachable == 0);
+    let uncounted =
+        silent.map(|it| format!("shard {}: no replica answers, so totals exclude it", it.shard));
     let faults = [("gateways", &sample.faults.gateways), ("moves", &sample.faults.moves)];
     let unknown = faults
         .into_iter()
         .filter_map(|(what, fault)| Some(format!("cannot list {what}: {}", fault.as_deref()?)));
-    let of_nodes = sample.nodes.iter().flat_map(|node| {
-        node.alarms.iter().map(move |alarm| format!("node {}: {alarm}", node.node_id))
-    });
-    let of_processes = sample.gateways.iter().flatten().flat_map(|process| {
-        let ProcessSample { kind, name, alarms, .. } = process;
-        alarms.iter().map(move |alarm| format!("{kind} `{name}`: {alarm}"))
-    });
-    let faults = nodes.chain(shards).chain(moves).chain(unknown);
-    faults.chain(of_nodes).chain(of_processes).collect()
+    sample.problems.iter().cloned().chain(uncounted).chain(unknown).collect()
 }

@@ -7,8 +7,7 @@ use ratatui::text::{Line, Span, Text};
 use switchboard_output::format::format_bytes;
 
 use super::View;
-use crate::command::store_figures::{format_rate, list_store_figures};
-use crate::command::top::panes::format_duration;
+use crate::command::store_figures::{format_duration, format_rate, list_store_figures};
 use crate::command::top::sample::ClusterTotals;
 
 /// The totals, and one line of alarms. Figures that do not fit are left out.

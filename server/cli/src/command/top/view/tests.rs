@@ -73,7 +73,7 @@ fn all_parts_are_shown() {
         "1234",
         "1 -> 4",
         "node 4 does not answer",
-        "alarm: shard 1: 1 -> 4 is stalled",
+        "alarm: Moving shard 1 has stalled",
         "q quit",
         "space pause",
     ] {
@@ -172,7 +172,7 @@ fn a_silent_node_is_dimmed_and_causes_an_alarm() {
     let mut view = view_of([first, poll_result(2, &nodes)]);
     let text = draw_text(&mut view, 120, 40);
     assert!(text.contains("nodes up 2/3") && text.contains("active, unreachable"), "{text}");
-    assert!(text.contains("alarm: node 3: unreachable"), "{text}");
+    assert!(text.contains("alarm: Node 3 does not answer"), "{text}");
     assert!(text.contains("2/3") && text.contains("shards led 2/2"), "{text}");
     assert!(is_dim(&mut view, "active, unreachable"));
     assert!(!is_dim(&mut view, "rack-1"));

@@ -2,10 +2,9 @@
 //! console all begin with these.
 
 use serde::Serialize;
-use switchboard_admin::replica_status;
 use switchboard_api::v1::{self, catch_up_status::Phase, list_nodes_response::Node};
 
-use crate::limits::LAG_ATTENTION_ENTRIES;
+use crate::{inspection::status::replica_status, limits::LAG_ATTENTION_ENTRIES};
 
 /// The alarms of a node that answers but cannot be relied on, each with its description.
 const SICKNESSES: &[(&str, &str)] = &[
@@ -34,6 +33,8 @@ pub struct StoreSummary {
     pub traffic: TrafficRates,
     /// True if a gateway or chat process has run, or a message was stored.
     pub has_messenger: bool,
+    /// When the newest complete backup was made. `None` if no node knows of one.
+    pub last_backup_ms: Option<u64>,
 }
 
 /// The traffic of the last few seconds. Field names are JSON keys.
@@ -88,6 +89,10 @@ impl StoreSummary {
             memory_bytes_max: limits.min().unwrap_or(0),
             traffic: TrafficRates::of_nodes(nodes),
             has_messenger: statuses().any(|status| status.has_messenger),
+            last_backup_ms: statuses()
+                .map(|status| status.last_backup_ms)
+                .filter(|it| *it > 0)
+                .max(),
             ..Self::default()
         };
         for shard in placement {

@@ -1,16 +1,16 @@
 use super::*;
-use crate::operator_routes::cluster_view::MoveView;
+use crate::view::MoveView;
 
 /// Also checks that the manual has the section of each item.
 fn problems(view: &ClusterView) -> Vec<String> {
-    let describe = |item: AttentionItem| {
+    let describe = |item: ClusterProblem| {
         let (page, anchor) = item.manual.split_once('#').unwrap();
         let page = format!("{}/../../{page}", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(page).unwrap().to_lowercase();
         assert!(text.contains(&format!("# {}\n", anchor.replace('-', " "))), "{}", item.manual);
         format!("{:?}: {}", item.severity, item.problem)
     };
-    find_items(view).into_iter().map(describe).collect()
+    find_problems(view).into_iter().map(describe).collect()
 }
 
 #[test]
@@ -32,9 +32,9 @@ fn gateways_are_missed_only_where_a_messenger_has_run() {
 fn missing_copies_are_made_by_a_rebalance() {
     let mut view = ClusterView::for_test(3);
     view.nodes[0].alarms.push("1 of 3".to_owned());
-    view.nodes[0].alarm_names.push(COPIES_ALARM.to_owned());
+    view.nodes[0].report.alarm_names.push(COPIES_ALARM.to_owned());
     assert_eq!(problems(&view), ["Warning: Copies are missing"]);
-    assert_eq!(find_items(&view)[0].action, Some(OperatorAction::Rebalance {}));
+    assert_eq!(find_problems(&view)[0].action, Some(RemedyAction::Rebalance));
 }
 
 #[test]
@@ -53,13 +53,15 @@ fn an_election_differs_from_a_lost_majority() {
         "Critical: The meta group has no leader",
     ];
     assert_eq!(problems(&view)[..2], stopped);
-    assert!(find_items(&view)[..2].iter().all(|item| item.remedy.contains("Start nodes 1 and 3.")));
+    assert!(
+        find_problems(&view)[..2].iter().all(|item| item.remedy.contains("Start nodes 1 and 3."))
+    );
 }
 
 #[test]
 fn the_most_urgent_comes_first() {
     let mut view = ClusterView::for_test(3);
-    view.nodes.iter_mut().for_each(|node| node.reads_newer_format = true);
+    view.nodes.iter_mut().for_each(|node| node.report.format_newest = 1);
     view.nodes[0].returning = true;
     view.shards[1].replicas[0].lag = Some(LAG_ATTENTION_ENTRIES - 1);
     view.shards[1].replicas[1].lag = Some(LAG_ATTENTION_ENTRIES);
@@ -86,7 +88,7 @@ fn an_empty_node_is_to_be_filled_or_removed_once_nothing_moves() {
     let mut view = ClusterView::for_test(5);
     view.nodes[4].draining = true;
     assert_eq!(problems(&view), ["Notice: Node 4 has no replicas", "Notice: Node 5 is drained"]);
-    assert_eq!(find_items(&view)[0].action, Some(OperatorAction::Rebalance {}));
+    assert_eq!(find_problems(&view)[0].action, Some(RemedyAction::Rebalance));
     view.moves.push(MoveView::default());
     assert_eq!(problems(&view), [""; 0]);
 }
@@ -107,4 +109,31 @@ fn a_long_list_is_cut_short() {
     assert_eq!(list_ids("node", 1..2), "node 1");
     assert_eq!(list_ids("shard", 0..8), "shards 0, 1, 2, 3, 4, 5, 6 and 7");
     assert_eq!(list_ids("shard", 0..4096), "shards 0, 1, 2, 3, 4, 5, 6 and 4089 more");
+}
+
+#[test]
+fn a_check_fails_if_clients_are_refused_a_node_is_lost_or_a_replica_is_wrong() {
+    let fails = |view: &ClusterView| find_problems(view).iter().any(|it| it.is_failure);
+    for (name, refuses, expected) in [
+        ("memory", false, false),
+        ("memory", true, true),
+        ("certificate", false, false),
+        ("certificate", true, true),
+        ("link_cut", false, false),
+        ("damaged", false, true),
+        ("replicas_differ", false, true),
+    ] {
+        let mut view = ClusterView::for_test(3);
+        view.nodes[1].alarms.push("text".to_owned());
+        view.nodes[1].report.alarm_names.push(name.to_owned());
+        view.nodes[1].report.refusing_alarm_names.extend(refuses.then(|| name.to_owned()));
+        assert_eq!(fails(&view), expected, "{name}");
+        assert_eq!(find_problems(&view)[0].line, "node 2: text");
+    }
+    let mut view = ClusterView::for_test(3);
+    view.gateways[0].alarms.push("the certificate has expired, so new connections fail".to_owned());
+    assert!(fails(&view));
+    let mut view = ClusterView::for_test(4);
+    view.lose_node(4);
+    assert!(fails(&view));
 }

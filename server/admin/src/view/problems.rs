@@ -4,22 +4,34 @@
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, fmt::Display};
+use std::collections::BTreeSet;
 
 use serde::Serialize;
-use switchboard_admin::COPIES_ALARM;
 use switchboard_api::v1::SplitProgress;
 
 use super::{
-    cluster_view::{ClusterView, NodeView, ShardView, is_majority},
-    plans::OperatorAction,
+    cluster::{ClusterView, ShardView, is_majority},
+    node::NodeView,
 };
-use crate::limits::{LAG_ATTENTION_ENTRIES, LISTED_IDS_MAX, REPLICAS_PER_SHARD};
+use crate::{
+    inspection::status::COPIES_ALARM,
+    limits::{LAG_ATTENTION_ENTRIES, REPLICAS_PER_SHARD},
+    lists::list_ids,
+};
+
+/// The alarms of a node that cannot serve, or has a wrong replica.
+const FAILURE_ALARMS: [&str; 5] =
+    ["disk_stalled", "cut_off", "damaged", "diverged", "replicas_differ"];
+
+/// Gateways, chat processes and nodes of earlier releases send only the text of an alarm. These words
+/// in it mean that clients are refused.
+const REFUSAL_WORDS: [&str; 4] =
+    ["so new connections fail", "writes are refused", "so values cannot grow", "no chat process"];
 
 /// The most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Severity {
+pub enum Severity {
     /// Users are not served.
     Critical,
     /// Users are served, but the next fault may end that.
@@ -28,28 +40,50 @@ pub(super) enum Severity {
     Notice,
 }
 
+/// Field names are JSON keys.
 #[derive(Debug, Serialize)]
-pub(super) struct AttentionItem {
-    severity: Severity,
-    problem: String,
+pub struct ClusterProblem {
+    pub severity: Severity,
+    /// True if clients are refused, a node is lost, or a replica is wrong. Checks fail then.
+    pub is_failure: bool,
+    pub problem: String,
     /// Commands are between backticks.
-    remedy: String,
+    pub remedy: String,
     /// The section of the manual that has the details.
     manual: String,
-    /// The remedy as an action, if there is one.
-    action: Option<OperatorAction>,
+    /// The remedy as an action of the console, if there is one.
+    action: Option<RemedyAction>,
+    /// The problem and its remedy in one line.
+    #[serde(skip)]
+    pub line: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum RemedyAction {
+    Rebalance,
+    AbortSplit,
 }
 
 impl Severity {
     /// `section` is a page in `docs/operations/`, with the anchor of a heading.
-    fn item(self, problem: String, remedy: impl Into<String>, section: &str) -> AttentionItem {
-        let manual = format!("docs/operations/{section}");
-        AttentionItem { severity: self, problem, remedy: remedy.into(), manual, action: None }
+    fn item(self, problem: String, remedy: impl Into<String>, section: &str) -> ClusterProblem {
+        let remedy = remedy.into();
+        ClusterProblem {
+            severity: self,
+            is_failure: self == Self::Critical,
+            line: format!("{problem}. {remedy}"),
+            problem,
+            remedy,
+            manual: format!("docs/operations/{section}"),
+            action: None,
+        }
     }
 }
 
 /// Returns the most urgent first.
-pub(super) fn find_items(view: &ClusterView) -> Vec<AttentionItem> {
+#[must_use]
+pub fn find_problems(view: &ClusterView) -> Vec<ClusterProblem> {
     if view.shards.is_empty() && view.split.shards == 0 {
         let problem = "This node does not belong to a cluster yet".to_owned();
         let remedy = "Create one with `switchboard cluster init`, or add this node to one with \
@@ -59,16 +93,17 @@ pub(super) fn find_items(view: &ClusterView) -> Vec<AttentionItem> {
     let mut items = Vec::new();
     check_shard_leaders(view, &mut items);
     check_meta_leader(view, &mut items);
-    for node in &view.nodes {
+    for node in view.nodes.iter().filter(|node| node.state != "removed") {
         check_node_faults(view, node, &mut items);
+        check_node_alarms(view, node, &mut items);
         check_node_placement(view, node, &mut items);
     }
     check_moves(view, &mut items);
     check_split(view, &mut items);
-    if view.store.has_messenger {
+    if view.store.has_messenger && view.are_processes_current {
         check_processes(view, &mut items);
     }
-    if view.nodes.iter().all(|node| node.reads_newer_format) {
+    if view.nodes.iter().all(NodeView::reads_newer_format) {
         let problem = "All nodes can read a newer storage format".to_owned();
         let remedy = "Once you need no way back, run `switchboard cluster upgrade`.";
         items.push(Severity::Notice.item(problem, remedy, "upgrade.md#upgrade-to-a-new-release"));
@@ -77,7 +112,7 @@ pub(super) fn find_items(view: &ClusterView) -> Vec<AttentionItem> {
     items
 }
 
-fn check_shard_leaders(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+fn check_shard_leaders(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     let leaderless = view.shards.iter().filter(|shard| shard.leader.is_none());
     let (electing, stopped): (Vec<&ShardView>, Vec<_>) = leaderless.partition(|s| s.has_majority());
     let list_shards = |shards: &[&ShardView]| list_ids("shard", shards.iter().map(|s| s.shard));
@@ -87,7 +122,7 @@ fn check_shard_leaders(view: &ClusterView, items: &mut Vec<AttentionItem>) {
         let problem = format!("No majority for {}", list_shards(&stopped));
         let remedy = format!(
             "Their data can be neither read nor written. Start {}. If they are running, this node \
-             is cut off: open the console of another one.",
+             is cut off: ask another one.",
             list_ids("node", down.into_iter())
         );
         items.push(Severity::Critical.item(
@@ -104,7 +139,7 @@ fn check_shard_leaders(view: &ClusterView, items: &mut Vec<AttentionItem>) {
     }
 }
 
-fn check_meta_leader(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+fn check_meta_leader(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     if view.meta_leader.is_some() {
         return;
     }
@@ -125,7 +160,7 @@ fn check_meta_leader(view: &ClusterView, items: &mut Vec<AttentionItem>) {
     });
 }
 
-fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<AttentionItem>) {
+fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<ClusterProblem>) {
     let id = node.node;
     if !node.reachable {
         let problem = format!("Node {id} does not answer");
@@ -133,7 +168,8 @@ fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<Attent
             "Start it again. If it cannot return, add a node, drain this one, and run \
              `switchboard node remove {id}`."
         );
-        items.push(Severity::Warning.item(problem, remedy, "store-failures.md#a-node-has-died"));
+        let item = Severity::Warning.item(problem, remedy, "store-failures.md#a-node-has-died");
+        items.push(ClusterProblem { is_failure: true, ..item });
     }
     if node.disk_almost_full {
         let problem = format!("The disk of node {id} is almost full");
@@ -158,20 +194,29 @@ fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<Attent
                       network with `switchboard cluster check perf`.";
         items.push(Severity::Warning.item(problem, remedy, "store-failures.md#a-disk-is-slow"));
     }
+}
+
+fn check_node_alarms(view: &ClusterView, node: &NodeView, items: &mut Vec<ClusterProblem>) {
     for (at, alarm) in node.alarms.iter().enumerate() {
-        items.push(if node.alarm_names.get(at).is_some_and(|name| name == COPIES_ALARM) {
-            let problem = "Copies are missing".to_owned();
-            let item = Severity::Warning.item(problem, alarm, "resize.md#rebalance");
-            let action = view.moves.is_empty().then_some(OperatorAction::Rebalance {});
-            AttentionItem { action, ..item }
-        } else {
-            alarm_item(&format!("Node {id}"), alarm)
-        });
+        // A node of an earlier release does not name its alarms.
+        let name = node.report.alarm_names.get(at).map_or("", String::as_str);
+        let mut item =
+            alarm_item(&format!("Node {}", node.node), &format!("node {}", node.node), alarm);
+        if name == COPIES_ALARM {
+            item.problem = "Copies are missing".to_owned();
+            item.manual = "docs/operations/resize.md#rebalance".to_owned();
+            item.action = view.moves.is_empty().then_some(RemedyAction::Rebalance);
+        } else if node.report.refusing_alarm_names.iter().any(|refusing| refusing == name) {
+            item.problem = format!("Node {} refuses clients", node.node);
+            item.severity = Severity::Critical;
+        }
+        item.is_failure |= item.severity == Severity::Critical || FAILURE_ALARMS.contains(&name);
+        items.push(item);
     }
 }
 
 /// Finds the next step for a node that was added or drained.
-fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<AttentionItem>) {
+fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<ClusterProblem>) {
     let id = node.node;
     if view.replicas_on(id).next().is_some() || !view.moves.is_empty() {
         return;
@@ -185,7 +230,7 @@ fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<Att
         let problem = format!("Node {id} has no replicas");
         let remedy = "A rebalance gives it its share.";
         let item = Severity::Notice.item(problem, remedy, "resize.md#add-nodes");
-        items.push(AttentionItem { action: Some(OperatorAction::Rebalance {}), ..item });
+        items.push(ClusterProblem { action: Some(RemedyAction::Rebalance), ..item });
     } else if node.reachable
         && view.shards.iter().all(|it| it.replicas.len() >= REPLICAS_PER_SHARD)
         // If a node has failed or is draining, this one may be its replacement and needs no split.
@@ -198,7 +243,7 @@ fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<Att
 }
 
 /// Reports the stalled moves, once for each reason.
-fn check_moves(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+fn check_moves(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     let reasons: BTreeSet<_> = view.moves.iter().filter_map(|m| m.stalled.as_ref()).collect();
     for reason in reasons {
         let stalled = view.moves.iter().filter(|moving| moving.stalled.as_ref() == Some(reason));
@@ -210,7 +255,7 @@ fn check_moves(view: &ClusterView, items: &mut Vec<AttentionItem>) {
     }
 }
 
-fn check_split(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+fn check_split(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     let SplitProgress { shards, to, hand_overs_left: left @ 1.., failures, .. } = &view.split
     else {
         return;
@@ -224,13 +269,11 @@ fn check_split(view: &ClusterView, items: &mut Vec<AttentionItem>) {
         ),
         failures => Severity::Warning.item(problem, failures, "split.md#failures"),
     };
-    items.push(AttentionItem {
-        action: (to > shards).then_some(OperatorAction::AbortSplit {}),
-        ..item
-    });
+    items
+        .push(ClusterProblem { action: (to > shards).then_some(RemedyAction::AbortSplit), ..item });
 }
 
-fn check_processes(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+fn check_processes(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     for (title, command, processes) in
         [("Gateway", "gateway", &view.gateways), ("Chat process", "chat", &view.chats)]
     {
@@ -244,26 +287,15 @@ fn check_processes(view: &ClusterView, items: &mut Vec<AttentionItem>) {
         }
         for process in processes {
             let source = format!("{title} {}", process.name);
-            items.extend(process.alarms.iter().map(|alarm| alarm_item(&source, alarm)));
+            let label = format!("{command} `{}`", process.name);
+            items.extend(process.alarms.iter().map(|alarm| alarm_item(&source, &label, alarm)));
         }
     }
 }
 
-/// The text of an alarm contains its remedy.
-fn alarm_item(source: &str, alarm: &str) -> AttentionItem {
-    Severity::Warning.item(format!("{source} has an alarm"), alarm, "inspect.md#alarms")
-}
-
-/// Writes `node 1`, `nodes 1, 2 and 3`, or `nodes 1, 2, … and 20 more`.
-fn list_ids(noun: &str, ids: impl Iterator<Item = impl Display>) -> String {
-    let mut ids: Vec<String> = ids.map(|id| id.to_string()).collect();
-    if ids.len() > LISTED_IDS_MAX {
-        let rest = ids.split_off(LISTED_IDS_MAX - 1);
-        ids.push(format!("{} more", rest.len()));
-    }
-    match ids.as_slice() {
-        [] => format!("the other {noun}s"),
-        [only] => format!("{noun} {only}"),
-        [first @ .., last] => format!("{noun}s {} and {last}", first.join(", ")),
-    }
+/// The text of an alarm contains its remedy. `label` names the `source` in a line.
+fn alarm_item(source: &str, label: &str, alarm: &str) -> ClusterProblem {
+    let item = Severity::Warning.item(format!("{source} has an alarm"), alarm, "inspect.md#alarms");
+    let is_failure = REFUSAL_WORDS.iter().any(|words| alarm.contains(words));
+    ClusterProblem { line: format!("{label}: {alarm}"), is_failure, ..item }
 }

@@ -1,0 +1,19 @@
+//! The one view of a cluster, and its one list of problems.
+//!
+//! ```text
+//!  each node's status ─▶ ClusterReports ─▶ ClusterView ─▶ find_problems
+//! ```
+//! Both steps are pure. A node collects the reports for its console and its metrics, and the command
+//! line for `cluster status` and `top`.
+
+mod cluster;
+mod node;
+mod problems;
+pub mod summary;
+mod test_views;
+
+pub use self::{
+    cluster::{ClusterReports, ClusterView, MoveView, ProcessView, ReplicaLag, ShardView},
+    node::{CertificateView, NodeView},
+    problems::{ClusterProblem, RemedyAction, Severity, find_problems},
+};

@@ -1,0 +1,163 @@
+//! The events of a cluster, the exit code of its status, and its backups.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::{fs::PermissionsExt as _, net::UnixDatagram};
+use std::{fs, path::Path, process::Command};
+
+use serde_json::Value;
+use switchboard_harness::{TestProcess, wait_until};
+
+use crate::dev::parse_json;
+use crate::support::{binary, command, run, run_successfully, spawn, start_cluster, text};
+
+pub(crate) fn single_store_args(data: &Path) -> Vec<String> {
+    let flags = "store --single --listen 127.0.0.1:0 --http 127.0.0.1:0 --listen-resp 127.0.0.1:0";
+    let data = format!("--data={}", data.display());
+    flags.split(' ').map(str::to_owned).chain([data]).collect()
+}
+
+pub(crate) fn start_ready(command: Command) -> TestProcess {
+    let mut node = spawn(command);
+    node.wait_ready().unwrap();
+    node
+}
+
+/// Sends one command on a new connection, and returns all replies.
+pub(crate) fn ask_redis(node: &TestProcess, words: &[&str]) -> String {
+    let mut socket = TcpStream::connect(node.address("store-resp").unwrap()).unwrap();
+    let mut request = format!("*{}\r\n", words.len());
+    words.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
+    socket.write_all(format!("{request}QUIT\r\n").as_bytes()).unwrap();
+    let mut replies = String::new();
+    socket.read_to_string(&mut replies).unwrap();
+    replies
+}
+
+fn store_flag(node: &TestProcess) -> String {
+    format!("--store={}", node.address("store-grpc").unwrap())
+}
+
+fn list_events(node: &TestProcess) -> Vec<Value> {
+    let output = run(["cluster", "events", "--output=json", &store_flag(node)]);
+    let events = output.status.success().then(|| parse_json(&text(&output.stdout)));
+    events.and_then(|it| it.as_array().cloned()).unwrap_or_default()
+}
+
+fn has_event(node: &TestProcess, start: &str) -> bool {
+    list_events(node).iter().any(|event| event["text"].as_str().unwrap().starts_with(start))
+}
+
+#[test]
+fn lost_nodes_are_events_and_lines_in_the_log_also_without_a_majority() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = start_cluster(dir.path(), 1);
+    let through_first = store_flag(&nodes[0]);
+    wait_until("a key is made", || run(["key", "create", "shop", &through_first]).status.success());
+    wait_until("node 3 has the event", || has_event(&nodes[2], "create the API key shop"));
+    nodes[0].kill().unwrap();
+    wait_until("node 1 is lost", || has_event(&nodes[2], "node 1 at"));
+    nodes[1].wait_for_message("does not answer");
+    wait_until("another node leads", || {
+        ["node 2 leads shard 0", "node 3 leads shard 0"].iter().any(|it| has_event(&nodes[2], it))
+    });
+    nodes[1].kill().unwrap();
+    wait_until("node 2 is lost", || has_event(&nodes[2], "node 2 at"));
+    assert!(has_event(&nodes[2], "create the API key shop"), "it outlives node 1");
+}
+
+#[test]
+fn events_survive_a_restart_and_a_loop_of_flushes_is_one_event() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = start_ready(command(single_store_args(dir.path())));
+    ask_redis(&node, &["SET", "secret-key", "secret-value"]);
+    for _ in 0..20 {
+        ask_redis(&node, &["FLUSHDB"]);
+    }
+    node.wait_for_message("FLUSHDB: empty database 0");
+    node.terminate().unwrap();
+    let node = start_ready(command(single_store_args(dir.path())));
+    let events = list_events(&node);
+    let flushes = Vec::from_iter(events.iter().filter(|event| event["kind"] == "flush"));
+    assert_eq!(flushes.len(), 1, "{events:?}");
+    assert_eq!(flushes[0]["count"], 20);
+    assert_eq!(flushes[0]["caller"], "Redis client at 127.0.0.1");
+    assert!(!format!("{events:?}").contains("secret"));
+}
+
+#[test]
+fn the_status_fails_while_writes_are_refused_for_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = command(single_store_args(dir.path()));
+    store.env("SWITCHBOARD_LIMITS__VALUE_MEMORY_BYTES_MAX", "1048576");
+    let node = start_ready(store);
+    let status = ["cluster", "status", &store_flag(&node)];
+    run_successfully(status);
+    let value = "v".repeat(4_000);
+    let mut keys = 0..;
+    while !ask_redis(&node, &["SET", &keys.next().unwrap().to_string(), &value]).starts_with("-OOM")
+    {
+    }
+    let output = run(status);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(text(&output.stderr).contains("writes are refused"), "{}", text(&output.stderr));
+}
+
+#[test]
+fn a_full_redis_port_refuses_only_further_clients_and_fails_the_status() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -n 256 && exec \"$@\"", "sh"]).arg(binary().path());
+    limited.args(single_store_args(dir.path()));
+    let node = start_ready(limited);
+    let connect = |_| TcpStream::connect(node.address("store-resp").unwrap()).unwrap();
+    // Many more than 128, and all of them silent.
+    let mut clients = Vec::from_iter((0..200).map(connect));
+    assert_eq!(ask_redis(&node, &["PING"]), "-ERR max number of clients reached\r\n");
+    clients[0].write_all(b"PING\r\n").unwrap();
+    let mut reply = [0; 5];
+    clients[0].read_exact(&mut reply).unwrap();
+    assert_eq!(&reply, b"+PONG");
+    let output = run(["cluster", "status", &store_flag(&node)]);
+    assert!(text(&output.stderr).contains("its 128 connections"), "{}", text(&output.stderr));
+}
+
+#[test]
+fn scheduled_backups_are_private_bounded_and_known_to_the_status() {
+    let [data, backups] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let node = start_ready(command(single_store_args(&data.path().join("node"))));
+    let store = store_flag(&node);
+    let status = ["cluster", "status", &store];
+    assert!(run_successfully(status).contains("last backup: none"));
+    run_successfully(["key", "create", "shop", &store]);
+    let foreign = backups.path().join("switchboard-monday.sbb");
+    fs::write(&foreign, "").unwrap();
+    fs::write(backups.path().join("switchboard-20200101-000000-000.sbb.partial"), "").unwrap();
+    let create =
+        ["backup", "create", backups.path().to_str().unwrap(), "--keep=2", "--output=json", &store];
+    let files = [(); 3]
+        .map(|()| parse_json(&run_successfully(create))["file"].as_str().unwrap().to_owned());
+    assert_eq!(files.each_ref().map(|it| Path::new(it).exists()), [false, true, true]);
+    assert!(foreign.exists() && fs::read_dir(backups.path()).unwrap().count() == 3);
+    assert_eq!(fs::metadata(&files[2]).unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(run_successfully(status).contains(" ago"));
+
+    let restored = format!("--data={}", data.path().join("restored").display());
+    let said = run_successfully(["backup", "restore", &files[2], &restored]);
+    assert!(said.contains("revoked later: shop. API keys that were created after"), "{said}");
+}
+
+#[test]
+fn a_node_tells_its_service_manager_when_it_listens_and_warns_of_a_stray_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let [socket, password] = ["notify", "password"].map(|name| dir.path().join(name));
+    let manager = UnixDatagram::bind(&socket).unwrap();
+    fs::write(&password, "secret \n").unwrap();
+    let mut store = command(single_store_args(&dir.path().join("data")));
+    store.env("NOTIFY_SOCKET", socket).env("SWITCHBOARD_RESP_PASSWORD_FILE", password);
+    let node = start_ready(store);
+    let mut message = [0; 16];
+    let length = manager.recv(&mut message).unwrap();
+    assert_eq!(&message[..length], b"READY=1");
+    node.wait_for_message("line 1 of `resp_password_file` begins or ends with a space");
+}
