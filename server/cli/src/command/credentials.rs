@@ -41,7 +41,14 @@ impl FromArgMatches for CredentialArgs {
 impl CredentialArgs {
     /// Loads the certificate and key files, if any are given.
     pub(crate) fn load(&self) -> Result<Credentials, CommandError> {
-        self.0.load().map_err(|error| CommandError::usage(error.to_string()))
+        self.0.load().map_err(|error| {
+            let error = CommandError::usage(error.to_string());
+            if is_about_expiry(&error) {
+                error.with_help("`switchboard cert renew --dir DIR` renews all certificates")
+            } else {
+                error
+            }
+        })
     }
 
     /// Converts these options back to command-line flags, for a child process.
@@ -55,6 +62,11 @@ impl CredentialArgs {
         let given = flags.into_iter().filter_map(|(flag, file)| Some((flag, file.as_ref()?)));
         given.flat_map(|(flag, file)| [flag.to_owned(), file.display().to_string()]).collect()
     }
+}
+
+/// The cause reaches a command only as the text of rustls.
+pub(super) fn is_about_expiry(error: &CommandError) -> bool {
+    error.message().contains("certificate expired")
 }
 
 /// Checks that the certificate, if there is one, has all of these roles. Without these roles, the

@@ -13,7 +13,7 @@ use switchboard_sdk::{Client, ClientOptions, Credentials};
 use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, transport::Channel};
 
-use super::credentials::CredentialArgs;
+use super::credentials::{CredentialArgs, is_about_expiry};
 use crate::limits::MAJORITY_SEARCH_TIMEOUT;
 
 /// How long a command waits for a connection, and for each answer.
@@ -115,8 +115,7 @@ impl StoreArgs {
     async fn no_answer_error(&self, credentials: &Credentials) -> CommandError {
         let attempts = join_all(self.store.iter().map(|address| channel(address, credentials)));
         let mut errors = Vec::from_iter(attempts.await.into_iter().filter_map(Result::err));
-        if let Some(at) = errors.iter().position(|it| it.message().contains("certificate expired"))
-        {
+        if let Some(at) = errors.iter().position(is_about_expiry) {
             return errors.swap_remove(at).with_help(
                 "the certificate of this node has expired: renew it with `switchboard cert renew`, \
                  and copy it to the node, which needs no restart",

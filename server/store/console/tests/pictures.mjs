@@ -57,6 +57,8 @@ try {
   await save(dark, "failover");
   await phone.waitForHeading("The cluster needs attention");
   await save(phone, "phone");
+  await dark.expect(dark.get("region", "Events"), /node 2 at \S+ does not answer/);
+  await save(dark, "events", true);
 } finally {
   for (const stop of stopVisits) stop();
   await browser.close();
