@@ -11,6 +11,7 @@ pub mod cell;
 mod check;
 pub mod device_keys;
 mod entry;
+mod intent;
 pub mod mailbox;
 pub mod meta;
 pub mod placement;
@@ -32,6 +33,7 @@ pub use cell::{CellCommand, CellGateways};
 pub use device_keys::{ClaimKey, EnqueueForDevices, PublishKeys, SetDeviceList, SetListedDevices};
 pub(crate) use entry::set_command_count;
 pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};
+pub use intent::PlacementIntent;
 pub use mailbox::{Ack, Enqueue, MessageKind, Purge, RecordHead, RecordRef};
 pub use meta::{EndIncarnation, GatewayKind, InitCluster, RaiseFormat, RegisterGateway, SetNode};
 pub use placement::{
@@ -166,6 +168,8 @@ commands! {
         stores: c.writes.iter().any(WriteValue::stores_data);
     /// Tells a shard before its hand-over that the cluster places values by their hash tags.
     6 UseHashTags;
+    /// Replaces what the controller has been asked to do.
+    62 SetIntent(c: PlacementIntent);
 }
 
 impl Command {

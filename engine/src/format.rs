@@ -20,11 +20,12 @@
 //! | | `WriteBatch`, the compact count of the values' memory |
 //! | | hashes, sets, values above 512 KiB, flushes |
 //! | 7 | `StepEffects`, `UseHashTags`, sorted sets, keys above 1 KiB |
+//! | 8 | `SetIntent` |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
 /// The newest format that this build reads.
-pub const FORMAT_NEWEST: u32 = 7;
+pub const FORMAT_NEWEST: u32 = 8;
 /// The first format with push tokens of more than 512 bytes and with `ForgetPushToken`.
 pub const FORMAT_PUSH_TOKENS: u32 = 2;
 /// The first format in which receipts have the same limits as content. In earlier formats, the
@@ -77,6 +78,8 @@ pub const FORMAT_HASH_TAGS: u32 = 7;
 pub const FORMAT_SORTED_SETS: u32 = 7;
 /// The first format with keys above [`SHORT_KEY_BYTES_MAX`](crate::limits::SHORT_KEY_BYTES_MAX).
 pub const FORMAT_LONG_KEYS: u32 = 7;
+/// The first format with [`PlacementIntent`](crate::PlacementIntent).
+pub const FORMAT_INTENT: u32 = 8;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

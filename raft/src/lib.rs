@@ -34,6 +34,7 @@
 //! | `background` | ticks, checkpoints, scrubs, clock exchange, failures |
 //! | `openraft` | the adapter: log, state machine, network, wire format |
 //! | `restore` | creates a data directory from a backup |
+//! | `salvage` | saves the last copy: from a stopped node, and before a rebuild |
 //! | `tasks` | spawns and joins tasks, and runs blocking work |
 //!
 //! The body of an `async fn` is compiled again in each crate that awaits it. So a public `async fn`
@@ -70,6 +71,7 @@ mod read;
 mod replica_health;
 mod replicas;
 mod restore;
+mod salvage;
 mod shard_of;
 #[cfg(feature = "simulation")]
 pub mod simulation;
@@ -102,6 +104,7 @@ pub use restore::{
     import_store, restore, restore_store_dir, restore_with_api_keys, restore_with_values, verify,
     verify_with_values,
 };
+pub use salvage::{SalvageError, SalvagedBackup, salvage};
 pub use shard_of::shard_of;
 
 pub use crate::openraft::apply_notifier::AppliedEntry;

@@ -164,6 +164,13 @@ impl Node {
         self.parts.health.view().findings.clone()
     }
 
+    /// The folder in which this node has set replicas aside, until an operator deletes them. They have
+    /// committed entries that the majority has lost. [`salvage`](crate::salvage()) reads the folder.
+    #[must_use]
+    pub fn set_aside_folder(&self) -> Option<std::path::PathBuf> {
+        self.parts.set_aside.find_folder()
+    }
+
     /// The answer to a peer's [`Transport::ask_health`](crate::Transport::ask_health).
     #[must_use]
     pub fn health_report(&self) -> Bytes {

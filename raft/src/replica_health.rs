@@ -43,6 +43,10 @@ pub(crate) struct ReplicaHealth {
     wrong_voters: Mutex<Vec<NodeId>>,
     /// The replica has diverged until the shard's count of imports reaches this number.
     whole_from_import: AtomicU64,
+    /// The value of `whole_from_import` when this replica was last found to have entries that the
+    /// majority lacks, and the value when these were last set aside.
+    sole_copy_at: AtomicU64,
+    set_aside_at: AtomicU64,
     hash_interval_ms: u64,
     /// False if the group has no other replica. Then no hash is computed.
     has_peers: AtomicBool,
@@ -65,6 +69,8 @@ impl ReplicaHealth {
             has_other_majority: false.into(),
             wrong_voters: Mutex::default(),
             whole_from_import: 0.into(),
+            sole_copy_at: 0.into(),
+            set_aside_at: 0.into(),
             hash_interval_ms: u64::try_from(hash_interval.as_millis()).unwrap_or(u64::MAX).max(1),
             has_peers: false.into(),
             digest: Arc::default(),
@@ -91,6 +97,21 @@ impl ReplicaHealth {
 
     pub(crate) fn mark_diverged(&self) {
         self.whole_from_import.store(self.shard.import_count() + 1, Ordering::Relaxed);
+    }
+
+    /// Like [`Self::mark_diverged`], for a replica that may have committed entries which no other has.
+    pub(crate) fn mark_sole_copy(&self) {
+        self.sole_copy_at.store(self.shard.import_count() + 1, Ordering::Relaxed);
+        self.mark_diverged();
+    }
+
+    /// Whether a snapshot would overwrite the only copy of committed entries.
+    pub(crate) fn awaits_set_aside(&self) -> bool {
+        self.set_aside_at.load(Ordering::Relaxed) < self.sole_copy_at.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_set_aside(&self) {
+        self.set_aside_at.store(self.sole_copy_at.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     pub(crate) fn is_wrong(&self) -> bool {

@@ -72,6 +72,7 @@ impl Command {
             Self::BeginMoves(c) => check_at_most(c.moves.len(), SHARDS_MAX as usize),
             Self::NoteMove(c) => check_at_most(c.stalled.len(), STALLED_BYTES_MAX),
             Self::Cell(c) => c.is_valid().then_some(()).ok_or(CommandStatus::Invalid),
+            Self::SetIntent(c) => c.is_valid().then_some(()).ok_or(CommandStatus::Invalid),
             Self::AddApiKey(c) => check_text(&c.name, NAME_BYTES_MAX),
             Self::Init(_)
             | Self::SetRules(_)
@@ -160,6 +161,7 @@ impl Command {
             Self::HandOver(c) => c.encoded_len(),
             Self::Split(_) => SplitCommand::BYTES,
             Self::Cell(c) => c.encoded_len(),
+            Self::SetIntent(c) => c.encoded_len(),
         }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) enum LogUse {
     Store,
     /// Opening changes no file. The log must be [stepped](WriterMode::Stepped), and appends stay in
     /// memory.
-    ReadOnlyStore,
+    ReadOnly,
 }
 
 /// How frames are written; see `docs/design/storage.md`.

@@ -113,7 +113,7 @@ pub(super) fn open<E: From<LogOpenError>>(
         }
     };
     let mut directory = LogDirectory::new(&*files, dir, disk_id);
-    if log_use == LogUse::ReadOnlyStore {
+    if log_use == LogUse::ReadOnly {
         directory = directory.read_only().with_threads();
     } else if options.writer == WriterMode::Thread {
         directory = directory.with_threads();

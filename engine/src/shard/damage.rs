@@ -158,7 +158,8 @@ impl Shard {
     /// Remembers the error of a read that was not repeated, if it means that a body is lost.
     pub(super) fn note_failed_read(&self, error: &FetchError) {
         let file = match error {
-            FetchError::Log(error) => error.damaged_file(),
+            // A rebuild mends the shard, but no log opens while it has the damaged segment.
+            FetchError::Log(error) => error.damaged_file().filter(|_| self.log.note_damage(error)),
             FetchError::Bodies(BodyError::Damaged { path, .. }) => Some(path.as_path()),
             FetchError::Bodies(BodyError::Io { doing, path, source }) => {
                 let is_lost = *doing == "read" || source.kind() == io::ErrorKind::NotFound;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::{CheckpointError, ImportError, Shard, export};
 use crate::{
-    CheckpointMeta, GroupId, LogId, Position, ShardRange, ShardStats, ValueStats,
+    CheckpointMeta, GroupId, LogId, MetaState, Position, ShardRange, ShardStats, ValueStats,
     codec::ByteReader,
     state::{GroupHeader, MessageLocation, ReplicatedState, StateSnapshot},
     storage::{
@@ -107,6 +107,21 @@ impl Shard {
             reader::read_state(group, input, |_| Ok(()), |_, _, _| Ok(MessageLocation::Expired))?;
         let values = state.values.table.lock().stats();
         Ok((ExportHeader::from_group_header(&state.header()), state.stats(), values))
+    }
+
+    /// Verifies an export like [`Self::verify_export`]. Returns its header, the Unix time of its last
+    /// entry in milliseconds, and its meta state, which is empty for a shard.
+    ///
+    /// # Errors
+    /// See [`ImportError`].
+    pub fn describe_export(
+        group: GroupId,
+        input: &mut dyn Read,
+    ) -> Result<(ExportHeader, u64, Arc<MetaState>), ImportError> {
+        let state =
+            reader::read_state(group, input, |_| Ok(()), |_, _, _| Ok(MessageLocation::Expired))?;
+        let unix_ms = state.calendar().to_unix_ms(state.log_time_ms());
+        Ok((ExportHeader::from_group_header(&state.header()), unix_ms, state.meta()))
     }
 
     /// Replaces the whole state with an export of the same group and makes the new state durable.

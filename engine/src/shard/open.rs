@@ -19,8 +19,8 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{CheckpointError, CurrentSessionIndex, Shard, ShardOpenError, ShardOptions};
 use crate::{
-    CheckpointMeta, GroupId,
-    fs::Files,
+    CheckpointMeta, GroupId, LogId,
+    fs::{Files, ReadOnlyFiles},
     limits::REPLAY_READ_BYTES,
     log::{GroupState, Log},
     planted,
@@ -96,7 +96,27 @@ impl Shard {
             checkpoint_file_bytes: file_bytes.map_err(directory)?.into(),
         };
         shard.remove_leftover_files(newest).map_err(directory)?;
-        shard.state().values.replay(|| shard.replay_log())?;
+        let committed = shard.log.group_state(group).committed;
+        shard.state().values.replay(|| shard.replay_log(committed))?;
+        Ok(shard)
+    }
+
+    /// Like [`Self::open`], but changes no file, and applies all entries of the log. The commit mark is
+    /// saved late, so acknowledged entries may lie beyond it. The last ones may never have been
+    /// committed, so the shard must not serve.
+    ///
+    /// # Errors
+    /// See [`ShardOpenError`].
+    pub fn open_with_whole_log(
+        log: Log,
+        files: Arc<dyn Files>,
+        data_dir: &Path,
+        group: GroupId,
+    ) -> Result<Self, ShardOpenError> {
+        let files = Arc::new(ReadOnlyFiles(files));
+        let shard = Self::open(log, files, data_dir, group, ShardOptions::default())?;
+        let last = shard.log.group_state(group).last;
+        shard.state().values.replay(|| shard.replay_log(last))?;
         Ok(shard)
     }
 
@@ -113,9 +133,9 @@ impl Shard {
         self.body_files.remove_unused(&self.body_file_usage.lock()).map_err(io::Error::other)
     }
 
-    fn replay_log(&self) -> Result<(), ShardOpenError> {
+    fn replay_log(&self, upto: Option<LogId>) -> Result<(), ShardOpenError> {
         let log_state = self.log.group_state(self.group);
-        let Some(committed) = log_state.committed else { return Ok(()) };
+        let Some(committed) = upto else { return Ok(()) };
         let Some(mut next) = self.first_entry_to_replay(&log_state)? else { return Ok(()) };
         let end = committed.index.saturating_add(1);
         while next < end {

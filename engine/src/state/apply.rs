@@ -316,6 +316,7 @@ impl ReplicatedState {
             | Command::AddApiKey(_)
             | Command::Split(_)
             | Command::Cell(_)
+            | Command::SetIntent(_)
             | Command::RemoveApiKey(_) => command.build_refusal(CommandStatus::Invalid),
         };
         if has_corrections && let Reply::Enqueued(it) = &mut reply {

@@ -15,9 +15,9 @@ use thiserror::Error;
 use super::checkpoint;
 use crate::{
     GroupId,
-    fs::Files,
+    fs::{Files, ReadOnlyFiles},
     group_of_shard,
-    log::{self, FileError, GroupStates, Log, LogOpenError, LogOptions, LogUse},
+    log::{self, FileError, GroupStates, Log, LogOpenError, LogOptions, LogUse, WriterMode},
 };
 
 /// The only group of an embedded store.
@@ -153,6 +153,17 @@ pub fn open_node_log<E: From<LogOpenError> + From<WrongDirectory>>(
     accepted: &[DirectoryKind],
 ) -> Result<Log, E> {
     open_log(LogUse::Node, files, dir, options, accepted)
+}
+
+/// Opens the log of a stopped node without changing any file.
+pub fn open_node_log_read_only<E: From<LogOpenError> + From<WrongDirectory>>(
+    files: &Arc<dyn Files>,
+    dir: &Path,
+) -> Result<Log, E> {
+    DirectoryKind::read(&**files, dir)?.require(dir, &[DirectoryKind::Node])?;
+    let files: Arc<dyn Files> = Arc::new(ReadOnlyFiles(Arc::clone(files)));
+    let options = LogOptions { writer: WriterMode::Stepped, ..LogOptions::default() };
+    open_log(LogUse::ReadOnly, &files, dir, options, &[DirectoryKind::Node])
 }
 
 /// Checks the kind while the directory is locked, and before the first write.

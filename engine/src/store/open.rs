@@ -190,7 +190,7 @@ pub(super) fn open_shard(
     accepted: &[DirectoryKind],
 ) -> Result<(Log, Arc<Shard>), StoreOpenError> {
     let (files, writes) = (&options.files, mode != CommitMode::ReadOnly);
-    let log_use = if writes { LogUse::Store } else { LogUse::ReadOnlyStore };
+    let log_use = if writes { LogUse::Store } else { LogUse::ReadOnly };
     let log = open_log::<StoreOpenError>(log_use, files, dir, options.log.clone(), accepted)?;
     let first = log.group_state(GROUP).last.map_or(1, |last| last.index + 1);
     if let Some(entries) = MappedTail::read_entries(&**files, dir, &log, first)? {

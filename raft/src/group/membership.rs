@@ -207,15 +207,19 @@ impl Group {
     /// and every voter knows that `node` is not a member.
     pub(crate) fn may_drop_replica(&self, node: NodeId) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            if self.barrier(Consistency::Linearizable).await.is_err() {
-                return false;
-            }
-            let Ok(members) = self.read_members().await else { return false };
-            members.is_committed
-                && !members.is_joint
-                && !members.nodes.contains(&node)
-                && self.voters_without_entry(&members.voters, members.changed_at).is_empty()
+            self.confirm_removal(node).await.is_some_and(|members| {
+                self.voters_without_entry(&members.voters, members.changed_at).is_empty()
+            })
         })
+    }
+
+    /// Returns the members if a majority has just confirmed that this replica leads, and that `node`
+    /// is none of them.
+    pub(crate) async fn confirm_removal(&self, node: NodeId) -> Option<LatestMembership> {
+        self.barrier(Consistency::Linearizable).await.ok()?;
+        let members = self.read_members().await.ok()?;
+        let has_left = members.is_committed && !members.is_joint && !members.nodes.contains(&node);
+        has_left.then_some(members)
     }
 
     /// Proposes the change that `plan` returns for the current members, if any.

@@ -163,7 +163,7 @@ impl Group {
         if !self.is_behind() {
             return Err(ReceiveError::Stopped);
         }
-        self.health.mark_diverged();
+        self.health.mark_sole_copy();
         Ok(AppendResponse::HigherVote(RaftVote::new(vote_parts(leader).0 + 1, self.node_id)))
     }
 
@@ -174,7 +174,7 @@ impl Group {
         let differs = self.is_contradicted(vote_parts(&rpc.vote).0, ids)
             && !planted_bugs::COMMITTED_ENTRIES_GO.is_planted();
         if differs {
-            self.health.mark_diverged();
+            self.health.mark_sole_copy();
         }
         differs
     }
@@ -228,11 +228,12 @@ impl Group {
     /// A replica that has diverged takes only a snapshot that replaces all its entries.
     fn check_snapshot_fits(&self, vote: &RaftVote, at: Option<LogId>) -> Result<(), ReceiveError> {
         if self.is_contradicted(vote_parts(vote).0, at.into_iter()) {
-            self.health.mark_diverged();
+            self.health.mark_sole_copy();
         }
         let is_early =
             self.health.has_diverged() && at.is_none_or(|at| at.index <= self.last_index());
-        if is_early || self.health.is_stalled_alone() || self.knows_rival_of(vote) {
+        let must_wait = self.health.awaits_set_aside() || self.health.is_stalled_alone();
+        if is_early || must_wait || self.knows_rival_of(vote) {
             Err(ReceiveError::Stopped)
         } else {
             Ok(())

@@ -131,7 +131,10 @@ impl GroupTable {
             for (shard, id) in meta.shard_groups().filter(|it| !is_waiting && meta.serves(it.0)) {
                 by_shard.resize(shard as usize, None);
                 let predecessor = by_shard.last().filter(|_| meta.is_pending_successor(id));
-                by_shard.push(groups.by_id.get(&id).cloned().or_else(|| predecessor?.clone()));
+                let replica = groups.by_id.get(&id).cloned().or_else(|| predecessor?.clone());
+                // A replica that has moved away may stay on the disk for long, and gets no entries.
+                let is_placed = meta.placement().may_have_replica(shard, self.meta.node_id());
+                by_shard.push(replica.filter(|_| is_placed));
             }
             by_shard.resize(meta.shards() as usize, None);
         });

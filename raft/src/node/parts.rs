@@ -34,6 +34,7 @@ use crate::replicas::disk_replacement::DiskReplacement;
 use crate::replicas::placement::PlacementFollower;
 use crate::replicas::{leadership, rebuild, relief};
 use crate::restore::is_restore_unfinished;
+use crate::salvage::SetAsideCopies;
 use crate::tasks;
 
 /// The parts of a running node. No part or task refers to this struct, so it is dropped with the
@@ -48,6 +49,7 @@ pub(super) struct NodeParts {
     pub(super) cells: CellService,
     pub(super) disk_reports: Arc<DiskReports>,
     pub(super) health: Arc<HealthBoard>,
+    pub(super) set_aside: Arc<SetAsideCopies>,
     /// Set by the failure watch.
     pub(super) failure: watch::Sender<Option<NodeFailure>>,
     tasks: BackgroundTasks,
@@ -96,6 +98,7 @@ impl NodeParts {
             ),
             disk_reports: DiskReports::new(local.clone(), groups.clone()),
             health: Arc::default(),
+            set_aside: SetAsideCopies::new(local.clone()),
             failure: watch::Sender::new(None),
             tasks: BackgroundTasks::default(),
             hand_overs,
@@ -117,6 +120,7 @@ impl NodeParts {
         });
         tasks.spawn(|stop| relief::run(groups.clone(), health.clone(), stop));
         tasks.spawn(|stop| rebuild::run(groups.clone(), health.clone(), stop));
+        tasks.spawn(|stop| self.set_aside.clone().run(groups.clone(), stop));
         tasks.spawn(|stop| scrubber::run(local.clone(), groups.clone(), stop));
     }
 

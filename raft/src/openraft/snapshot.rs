@@ -83,8 +83,8 @@ impl SnapshotDir {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let (files, path) = (self.files.clone(), self.dir.join(format!("{number:08}{SUFFIX}")));
         let handle = files.open(&path, OpenMode::CreateNew)?;
-        let progress = Arc::<FileProgress>::default();
-        let writer = FileStream { handle, position: 0, progress: progress.clone() };
+        let writer = FileStream::new(handle);
+        let progress = writer.progress.clone();
         let file = SnapshotFile(Arc::new(TemporaryFile { files, path, number, progress }));
         Ok(PartialSnapshot { file, writer })
     }
@@ -252,10 +252,16 @@ impl SnapshotData {
 }
 
 /// Sequential reads and writes on a file handle.
-struct FileStream {
+pub(crate) struct FileStream {
     handle: Arc<dyn FileHandle>,
     position: u64,
     progress: Arc<FileProgress>,
+}
+
+impl FileStream {
+    pub(crate) fn new(handle: Arc<dyn FileHandle>) -> Self {
+        Self { handle, position: 0, progress: Arc::default() }
+    }
 }
 
 impl Read for FileStream {

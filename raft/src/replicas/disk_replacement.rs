@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use switchboard_engine::command::ReadmitNode;
-use switchboard_engine::{Command, CommandStatus, META_GROUP, MetaState, Reply};
+use switchboard_engine::{Command, CommandStatus, MetaState, Reply};
 use tokio_util::sync::CancellationToken;
 
 use super::placement::DropCheck;
@@ -49,7 +49,8 @@ impl DiskReplacement {
                 () = tokio::time::sleep(DISK_REPLACEMENT_INTERVAL) => {}
             }
             let groups = self.groups.all();
-            let led = groups.iter().filter(|group| group.is_leader()).map(|group| async {
+            let led = groups.iter().filter(|it| it.is_leader() && !it.is_cut_off_leader());
+            let led = led.map(|group| async {
                 finish_abandoned_voter_change(group).await;
                 self.remove_lost_disks(group).await;
             });
@@ -123,10 +124,20 @@ impl DiskReplacement {
         }
     }
 
+    /// Only the node's own shards count, because it creates no replica of another one.
+    ///
+    /// A voter of the meta group need not know of the removal. If it does not, it does not know the
+    /// new disk either, and cannot reach it.
     async fn has_left_every_group(&self, node: NodeId) -> bool {
-        let shards: Vec<_> =
-            self.groups.read_meta(|meta| meta.shard_groups().map(|it| it.1).collect());
-        for group in std::iter::once(META_GROUP).chain(shards) {
+        if self.groups.meta().confirm_removal(node).await.is_none() {
+            return false;
+        }
+        let own_groups: Vec<_> = self.groups.read_meta(|meta| {
+            let own =
+                meta.shard_groups().filter(|it| meta.placement().may_have_replica(it.0, node));
+            own.map(|(_, group)| group).collect()
+        });
+        for group in own_groups {
             if !DropCheck::new(&self.local, &self.groups).is_replica_unneeded(group, node).await {
                 tracing::debug!(group, node, "group still depends on a lost disk");
                 return false;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use switchboard_engine::log::{Log, Record};
 use switchboard_engine::owner::STORE_GROUP;
 use switchboard_engine::{GroupId, META_GROUP, MetaState, Shard};
@@ -93,8 +94,13 @@ impl PlacementFollower {
                 false
             });
         }
-        for id in to_drop {
-            is_complete &= self.drop_replica_if_unneeded(id).await;
+        self.groups.update_shard_table();
+        // The groups are asked together, so that one with a dead voter delays no other.
+        let check = DropCheck::new(&self.local, &self.groups);
+        let asked = to_drop.iter().map(|id| check.is_replica_unneeded(*id, self.local.id()));
+        let answers = join_all(asked).await;
+        for (id, is_unneeded) in to_drop.into_iter().zip(answers) {
+            is_complete &= is_unneeded && self.stop_and_drop_replica(id).await;
         }
         self.groups.update_shard_table();
         is_complete
@@ -181,19 +187,22 @@ impl PlacementFollower {
 
     /// Drops the replica of a group if the group's leader confirms that no voter depends on it.
     /// Returns whether it was dropped.
-    ///
-    /// The leader is asked twice. The first request avoids disturbing a replica that is still
-    /// needed. Before the second request, this replica stops accepting requests. So it cannot vote
-    /// or store entries after the leader's answer.
+    #[cfg(feature = "simulation")]
     pub(crate) async fn drop_replica_if_unneeded(&self, id: GroupId) -> bool {
+        let check = DropCheck::new(&self.local, &self.groups);
+        check.is_replica_unneeded(id, self.local.id()).await && self.stop_and_drop_replica(id).await
+    }
+
+    /// Drops a replica that its leader has called unneeded. Returns whether it was dropped.
+    ///
+    /// The replica stops accepting requests, and then the leader is asked again. So the replica cannot
+    /// vote or store entries after the answer that counts.
+    async fn stop_and_drop_replica(&self, id: GroupId) -> bool {
         debug_assert_ne!(id, META_GROUP, "every node replicates the meta group");
         let writer = self.groups.lock().await;
         let (node_id, Some(group)) = (self.local.id(), self.groups.get(id)) else { return false };
         let check = DropCheck::new(&self.local, &self.groups);
         let others = check.list_possible_leaders(Some(&group)).await;
-        if !check.is_drop_confirmed(id, node_id, &others).await {
-            return false;
-        }
         group.set_leaving(true);
         writer.remove(id);
         if !check.is_drop_confirmed(id, node_id, &others).await {
@@ -304,10 +313,13 @@ impl<'a> DropCheck<'a> {
             let request = PeerRequest::MayDropReplica { node };
             self.local.transport().call(*other, id, request, Some(DROP_REPLICA_WAIT_MAX))
         });
-        let responses = join_all(asked).await;
-        responses.iter().any(|response| {
-            matches!(response, Ok(PeerResponse::MayDropReplica { is_certain: true }))
-        })
+        let mut responses = FuturesUnordered::from_iter(asked);
+        while let Some(response) = responses.next().await {
+            if matches!(response, Ok(PeerResponse::MayDropReplica { is_certain: true })) {
+                return true;
+            }
+        }
+        false
     }
 }
 

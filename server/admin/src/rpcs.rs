@@ -129,7 +129,7 @@ rpc_table! {
     }
     ClusterService::ListMoves for [Operator] {
         serve: admin.mover.ask_for_moves().await
-            .map(|response| v1::ListMovesResponse { moves: response.moves }),
+            .map(|response| v1::ListMovesResponse { moves: response.moves, ..Default::default() }),
     }
 
     // More shards for a running cluster.

@@ -24,7 +24,12 @@ use tokio::{
 
 use self::replicas::is_full_replica;
 use crate::{
-    cluster::{holding::CallHolder, leaders::Leaders, peers::PeerNodes, replicas::Replicas},
+    cluster::{
+        holding::CallHolder,
+        leaders::Leaders,
+        peers::{PeerNodes, identity::AddressClaim},
+        replicas::Replicas,
+    },
     limits,
 };
 
@@ -81,6 +86,13 @@ impl NodeHealth {
                  ones: look for a leak with `CLIENT LIST`, or add nodes"
             )
         })
+    }
+
+    /// Whether this node has a restored backup, while a running cluster calls it as a member. It would
+    /// serve sessions that have ended there.
+    pub fn is_restored_beside_cluster(&self) -> bool {
+        self.peers.address_claim() == Some(AddressClaim::Member)
+            && self.replicas.meta().shard().last_position().generation() > 0
     }
 
     /// Why this node is out of service, if it is.
@@ -198,6 +210,11 @@ impl NodeHealth {
         }
         if self.replicas.raft().has_old_disk() {
             return Some("it runs on an older copy of its disk".to_owned());
+        }
+        if self.is_restored_beside_cluster() {
+            return Some(
+                "it has a restored backup, but a running cluster knows its address".to_owned(),
+            );
         }
         let (findings, grace) = (self.replicas.raft().health(), self.replicas.leaderless_max());
         let is_link =

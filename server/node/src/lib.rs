@@ -42,6 +42,7 @@ pub use self::{
         forwarding::{Forwarder, PendingAnswer, RpcTable, held_request::HoldRule},
         holding::{AttemptVerdict, CallHolder, Destination, LeaderCall, PendingOutcomes, Reach},
         leaders::Leaders,
+        memory_watch::estimate_memory,
         peers::{
             PeerNodes,
             handshake::{HandshakeError, PROTOCOL, reported_formats},

@@ -78,7 +78,7 @@ pub(crate) const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(250)
 
 /// Bytes of keys and values up to which the writes of several clients share a batch.
 pub const VALUE_BATCH_BYTES_MAX: usize = 512 << 10;
-/// The values of a shard raise an alarm from this part of their memory limit on.
+/// The values of a node raise an alarm from this part of their memory limit on.
 pub(crate) const VALUE_MEMORY_ALARM_PERCENT: u64 = 90;
 /// So does a write that was refused for lack of memory, for this time.
 pub(crate) const VALUE_MEMORY_ALARM_TIME: Duration = Duration::from_secs(60);
@@ -103,8 +103,16 @@ pub const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a node asks the others for their memory, and how long it waits for them.
 pub(crate) const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between these polls while a shard has little room, and has neighbours on other nodes.
+pub(crate) const MEMORY_TIGHT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A shard has little room if it may grow by less than this.
+pub(crate) const MEMORY_TIGHT_BYTES: i64 = 128 << 20;
+/// While a shard has little room, its share lasts for this time, multiplied by the number of shards.
+pub(crate) const MEMORY_TIGHT_SHARE_AGE: Duration = Duration::from_micros(50);
+/// This last part of a node's limit is shared out equally among its shards.
+pub(crate) const MEMORY_SHARED_OUT_DIVISOR: u64 = 10;
 /// A node that uses more of its memory raises an alarm, and values stop growing.
-pub(crate) const MEMORY_FULL_PERCENT: u64 = 90;
+pub const MEMORY_FULL_PERCENT: u64 = 90;
 /// Values that take less than this part of the memory are not the cause of a shortage.
 pub(crate) const MEMORY_VALUES_MIN_DIVISOR: u64 = 8;
 /// A node raises an alarm once it would use more of its memory during a split.

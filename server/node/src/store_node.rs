@@ -61,17 +61,9 @@ impl StoreNode {
         let leaders = Leaders::new(&replicas, &peers);
         let shard_map = ShardMap::new(&replicas, &leaders, &shutdown);
         let watches = Watches::new(&replicas, &peers, &leaders, &shutdown);
-        let memory = MemoryWatch::new(&replicas, &peers, machine);
+        let memory = MemoryWatch::new(&replicas, &peers, machine, value_memory_bytes_max);
         let holder = CallHolder::new(&replicas, &leaders);
-        let values = Values::new(
-            &replicas,
-            &peers,
-            &leaders,
-            &holder,
-            &watches,
-            &memory,
-            value_memory_bytes_max,
-        );
+        let values = Values::new(&replicas, &peers, &leaders, &holder, &watches, &memory);
         let client_news = ClientNews::new(&replicas, &peers);
         let health = NodeHealth::new(&replicas, &peers, &leaders, &holder);
 

@@ -57,8 +57,6 @@ pub struct Values {
     holder: Arc<CallHolder>,
     watches: Arc<Watches>,
     memory: Arc<MemoryWatch>,
-    /// The configured limit for all shards together, or 0.
-    configured_bytes_max: u64,
     request_ids: RequestIdPool,
     open_batches: write_batches::OpenBatches,
     turns: turns::LeaderTurns,
@@ -79,7 +77,6 @@ impl Values {
         holder: &Arc<CallHolder>,
         watches: &Arc<Watches>,
         memory: &Arc<MemoryWatch>,
-        configured_bytes_max: u64,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
@@ -88,7 +85,6 @@ impl Values {
             holder: holder.clone(),
             watches: watches.clone(),
             memory: memory.clone(),
-            configured_bytes_max,
             request_ids: RequestIdPool::default(),
             open_batches: Mutex::default(),
             turns: turns::LeaderTurns::default(),

@@ -3590,6 +3590,9 @@ pub struct DrainNodeRequest {
     pub node_id: u64,
     #[prost(bool, tag = "2")]
     pub undo: bool,
+    /// Move the replicas although a target lacks memory or disk space, or one zone gets a majority.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainNodeResponse {
@@ -3597,7 +3600,11 @@ pub struct DrainNodeResponse {
     pub placement_version: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PlanRebalanceRequest {}
+pub struct PlanRebalanceRequest {
+    /// As in DrainNodeRequest.
+    #[prost(bool, tag = "1")]
+    pub force: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PlanRebalanceResponse {
     /// The plan is valid only for this version of the placement.
@@ -3626,6 +3633,13 @@ pub struct ApplyPlanRequest {
     /// Fail with NEEDS_SPLIT, instead of splitting a cluster that has the default number of shards.
     #[prost(bool, tag = "3")]
     pub refuse_split: bool,
+    /// As in DrainNodeRequest.
+    #[prost(bool, tag = "4")]
+    pub force: bool,
+    /// The moves are the first ones of a rebalance. The cluster then goes on until it is even, also if
+    /// the placement has changed since the plan. A release before 0.6.0 makes only these moves.
+    #[prost(bool, tag = "5")]
+    pub rebalance: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveShardRequest {
@@ -3636,6 +3650,9 @@ pub struct MoveShardRequest {
 pub struct AbortMoveRequest {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
+    /// Every abort ends a rebalance. With this, it aborts no move.
+    #[prost(bool, tag = "2")]
+    pub ends_only_rebalance: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortMoveResponse {}
@@ -3645,6 +3662,12 @@ pub struct ListMovesRequest {}
 pub struct ListMovesResponse {
     #[prost(message, repeated, tag = "1")]
     pub moves: ::prost::alloc::vec::Vec<MoveInfo>,
+    /// A rebalance has begun and not ended.
+    #[prost(bool, tag = "2")]
+    pub is_rebalancing: bool,
+    /// Why replicas of draining or lost nodes cannot move, one sentence each.
+    #[prost(string, repeated, tag = "3")]
+    pub obstacles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbeRequest {
@@ -3774,6 +3797,9 @@ pub struct ShardStatus {
     /// An estimate of what a new replica has to copy: values, users and messages.
     #[prost(uint64, tag = "20")]
     pub data_bytes: u64,
+    /// An estimate of the memory that a replica needs.
+    #[prost(uint64, tag = "21")]
+    pub memory_bytes: u64,
 }
 /// What the clients of one node have done with values in some seconds, by any protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3847,7 +3873,7 @@ pub struct StatusResponse {
     /// The name of each of these alarms, as in the metric `switchboard_alarm`.
     #[prost(string, repeated, tag = "26")]
     pub alarm_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The limit for the values of all shards together.
+    /// The limit for the values of all shards together, if the shards are equally large.
     #[prost(uint64, tag = "27")]
     pub value_memory_bytes_max: u64,
     /// Of the last few seconds.
@@ -3875,6 +3901,12 @@ pub struct StatusResponse {
     /// The newest complete backup that this node knows of, Unix milliseconds. 0: none.
     #[prost(uint64, tag = "36")]
     pub last_backup_ms: u64,
+    /// The limit for the values of the replicas on this node. 0: a release before 0.6.0.
+    #[prost(uint64, tag = "37")]
+    pub node_value_bytes_max: u64,
+    /// The part of the free disk space that new data must not use.
+    #[prost(uint64, tag = "38")]
+    pub disk_reserve_bytes: u64,
 }
 /// A certificate that a node uses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4642,7 +4674,7 @@ pub mod cluster_service_client {
             let request = request.into_request().map(client::OutgoingRequests::single);
             client::open_stream(&mut self.inner, path, request).await
         }
-        /// Undoes a move. Possible until the voters of the shard have changed.
+        /// Undoes a move. Possible until the voters of the shard change, and later if the target has failed.
         pub async fn abort_move(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortMoveRequest>,
@@ -4845,7 +4877,7 @@ pub mod cluster_service_server {
             &self,
             request: tonic::Request<super::MoveShardRequest>,
         ) -> std::result::Result<tonic::Response<Self::MoveShardStream>, tonic::Status>;
-        /// Undoes a move. Possible until the voters of the shard have changed.
+        /// Undoes a move. Possible until the voters of the shard change, and later if the target has failed.
         async fn abort_move(
             &self,
             request: tonic::Request<super::AbortMoveRequest>,
@@ -7933,7 +7965,8 @@ pub struct BeginSplitRequest {
     /// Only check that the split is possible.
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
-    /// Split although some recent steps of Redis clients would then be refused.
+    /// Split although some recent steps of Redis clients would then be refused, or a node lacks the
+    /// memory or the disk space for the copy of a shard.
     #[prost(bool, tag = "3")]
     pub force: bool,
 }
@@ -10793,6 +10826,8 @@ pub struct MemoryResponse {
     /// The answering node has no memory for further values.
     #[prost(bool, tag = "2")]
     pub is_exhausted: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<memory_response::Replica>,
 }
 /// Nested message and enum types in `MemoryResponse`.
 pub mod memory_response {
@@ -10803,6 +10838,16 @@ pub mod memory_response {
         pub node_id: u64,
         #[prost(uint64, tag = "2")]
         pub memory_bytes: u64,
+        /// The limit for the values of its replicas. 0: a release before 0.6.0.
+        #[prost(uint64, tag = "3")]
+        pub value_bytes_max: u64,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Replica {
+        #[prost(uint32, tag = "1")]
+        pub group: u32,
+        #[prost(uint64, tag = "2")]
+        pub value_bytes: u64,
     }
 }
 /// Each batch gets one result.
@@ -10899,6 +10944,11 @@ pub struct MovesRequest {}
 pub struct MovesResponse {
     #[prost(message, repeated, tag = "1")]
     pub moves: ::prost::alloc::vec::Vec<MoveInfo>,
+    /// As in ListMovesResponse.
+    #[prost(bool, tag = "2")]
+    pub is_rebalancing: bool,
+    #[prost(string, repeated, tag = "3")]
+    pub obstacles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Sent to the leader of the meta group.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -95,7 +95,7 @@ impl Client {
     /// Marks a node to be drained of its replicas, or removes this mark if `undo` is set. Returns
     /// the new placement version.
     pub async fn drain_node(&self, node_id: u64, undo: bool) -> Result<u64, Error> {
-        let request = v1::DrainNodeRequest { node_id, undo };
+        let request = v1::DrainNodeRequest { node_id, undo, ..Default::default() };
         Ok(self
             .core
             .call_any_node(ClusterService::DrainNode, AfterFailure, request)
@@ -105,7 +105,7 @@ impl Client {
 
     /// Plans the moves that would balance the cluster. The plan is valid for one placement version.
     pub async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Error> {
-        let request = v1::PlanRebalanceRequest {};
+        let request = v1::PlanRebalanceRequest::default();
         self.core.call_any_node(ClusterService::PlanRebalance, AfterFailure, request).await
     }
 
@@ -122,7 +122,7 @@ impl Client {
 
     /// Starts to undo the move of a shard. This is possible until the shard's voters have changed.
     pub async fn abort_move(&self, shard: u32) -> Result<(), Error> {
-        let request = v1::AbortMoveRequest { shard };
+        let request = v1::AbortMoveRequest { shard, ..Default::default() };
         self.core.call_any_node(ClusterService::AbortMove, IfNotExecuted, request).await.map(drop)
     }
 

@@ -39,7 +39,7 @@ pub(super) fn start(
         retired,
     } = recovered;
     let truncated_bytes = original_bytes.map(|_| newest.bytes);
-    let writes = log_use != LogUse::ReadOnlyStore;
+    let writes = log_use != LogUse::ReadOnly;
     if writes {
         if let Some(bytes) = original_bytes {
             restore_size(&mut newest, bytes)?;

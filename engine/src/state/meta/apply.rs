@@ -55,6 +55,7 @@ impl ReplicatedState {
             Command::EndMove(c) => Reply::Done(meta.placement.end_move(c.shard, c.id, c.end)),
             Command::Split(c) => Reply::Done(meta.apply_split(*c)),
             Command::Cell(c) => Reply::Done(meta.apply_cell(c)),
+            Command::SetIntent(c) => Reply::Done(meta.set_intent(c)),
             Command::Init(_)
             | Command::HandOver(_)
             | Command::SetRules(_)

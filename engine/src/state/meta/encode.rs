@@ -10,7 +10,7 @@ use crate::{
     KeyRouting,
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_count},
     command::{
-        GatewayKind, MoveStep, NodeState, ReplicaMove,
+        GatewayKind, MoveStep, NodeState, PlacementIntent, ReplicaMove,
         placement::{decode_nodes, encode_nodes},
     },
     limits::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, STALLED_BYTES_MAX, ZONE_BYTES_MAX},
@@ -18,6 +18,8 @@ use crate::{
 
 /// Format version of the placement.
 const PLACEMENT_VERSION: u8 = 1;
+/// The version of a placement whose intent is not empty.
+const PLACEMENT_WITH_INTENT_VERSION: u8 = 2;
 /// Format version of the API keys.
 const API_KEYS_VERSION: u8 = 1;
 
@@ -162,7 +164,8 @@ pub(super) fn encode_placement(out: &mut BytesMut, placement: &Placement) {
 }
 
 fn put_placement(out: &mut BytesMut, placement: &Placement) {
-    out.put_u8(PLACEMENT_VERSION);
+    let has_intent = placement.intent != PlacementIntent::default();
+    out.put_u8(if has_intent { PLACEMENT_WITH_INTENT_VERSION } else { PLACEMENT_VERSION });
     out.put_u64_le(placement.version);
     put_count(out, placement.roles.len());
     for (node_id, role) in &placement.roles {
@@ -190,6 +193,9 @@ fn put_placement(out: &mut BytesMut, placement: &Placement) {
         out.put_u64_le(*node_id);
         out.put_slice(disk_id);
     }
+    if has_intent {
+        placement.intent.encode(out);
+    }
 }
 
 pub(super) fn decode_placement(reader: &mut ByteReader) -> Result<Placement, DecodeError> {
@@ -197,7 +203,11 @@ pub(super) fn decode_placement(reader: &mut ByteReader) -> Result<Placement, Dec
     if reader.remaining() == 0 {
         return Ok(placement);
     }
-    reader.version("placement", PLACEMENT_VERSION)?;
+    let version = reader.u8()?;
+    if ![PLACEMENT_VERSION, PLACEMENT_WITH_INTENT_VERSION].contains(&version) {
+        let known = PLACEMENT_WITH_INTENT_VERSION;
+        return Err(DecodeError::Version { what: "placement", found: version, known });
+    }
     placement.version = reader.u64()?;
     for _ in 0..reader.count(8 + 1 + 2)? {
         let node_id = reader.u64()?;
@@ -222,6 +232,9 @@ pub(super) fn decode_placement(reader: &mut ByteReader) -> Result<Placement, Dec
     }
     for _ in 0..reader.count(8 + 16)? {
         placement.returning.insert(reader.u64()?, reader.array()?);
+    }
+    if version == PLACEMENT_WITH_INTENT_VERSION {
+        placement.intent = PlacementIntent::decode(reader)?;
     }
     Ok(placement)
 }

@@ -2,7 +2,10 @@
 
 use super::{MetaState, NodeRole};
 use crate::{
-    command::{BeginMoves, NodeState, ReadmitNode, SetNode, SetNodeState, SetPlacement},
+    FORMAT_INTENT,
+    command::{
+        BeginMoves, NodeState, PlacementIntent, ReadmitNode, SetNode, SetNodeState, SetPlacement,
+    },
     limits::NODES_MAX,
     reply::CommandStatus,
 };
@@ -104,6 +107,14 @@ impl MetaState {
             return CommandStatus::Invalid;
         }
         self.placement.set_placement(command.shard, &command.replicas)
+    }
+
+    pub(super) fn set_intent(&mut self, intent: &PlacementIntent) -> CommandStatus {
+        if self.format < FORMAT_INTENT {
+            return CommandStatus::Invalid;
+        }
+        self.placement.intent.clone_from(intent);
+        CommandStatus::Ok
     }
 
     pub(super) fn begin_moves(

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    command::{MoveStep, NodeState, ReplicaMove},
+    command::{MoveStep, NodeState, PlacementIntent, ReplicaMove},
     reply::CommandStatus,
 };
 
@@ -53,6 +53,7 @@ pub struct Placement {
     pub(super) moves: BTreeMap<u32, ActiveMove>,
     /// Nodes that lost their disk, with the id of the disk that they return with.
     pub(super) returning: BTreeMap<u64, [u8; 16]>,
+    pub(super) intent: PlacementIntent,
 }
 
 impl Placement {
@@ -60,6 +61,12 @@ impl Placement {
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
+    }
+
+    /// What the controller has been asked to do. Empty before [`FORMAT_INTENT`](crate::FORMAT_INTENT).
+    #[must_use]
+    pub fn intent(&self) -> &PlacementIntent {
+        &self.intent
     }
 
     /// The role of a node. A node without a recorded role is active.

@@ -157,6 +157,9 @@ impl MetaState {
         let halves = (0..2 * self.shards())
             .filter_map(|shard| Some((shard, self.placement.replicas(shard / 2)?.to_vec())));
         self.placement.replicas = halves.collect();
+        let to_spread = &mut self.placement.intent.shards_to_spread;
+        let existing = to_spread.iter().filter(|shard| **shard < SHARDS_MAX / 2);
+        *to_spread = existing.flat_map(|shard| [2 * shard, 2 * shard + 1]).collect();
         self.cluster.iter_mut().for_each(|cluster| cluster.shards *= 2);
         self.doublings += 1;
         self.double_cell_map();

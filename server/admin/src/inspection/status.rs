@@ -17,7 +17,7 @@ use switchboard_api::v1::{self, list_nodes_response, list_shards_response as lis
 use switchboard_engine::{NodeInfo, NodeState, ShardRange};
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, PeerNodes, Replicas, StoreNode,
-    Values, describe_alarm, hex, node_infos,
+    Values, describe_alarm, estimate_memory, hex, node_infos,
 };
 use switchboard_raft::NodeId;
 use switchboard_service::{CertificateDates, explain_nearest_expiry, unix_seconds};
@@ -109,8 +109,9 @@ impl NodeStatuses {
             let (raft, mut state) = (group.status(), group.shard().stats());
             let mut values = group.shard().value_stats();
             let mut data_bytes = group.shard().live_bytes();
+            let mut memory_bytes = estimate_memory(&group);
             if self.replicas.shares_replica(shard, &group) {
-                (values.values, values.memory_bytes, data_bytes) = (0, 0, 0);
+                (values.values, values.memory_bytes, data_bytes, memory_bytes) = (0, 0, 0, 0);
                 (state.users, state.sessions, state.messages, state.message_bytes) = (0, 0, 0, 0);
             }
             v1::ShardStatus {
@@ -131,6 +132,7 @@ impl NodeStatuses {
                 values: values.values,
                 value_memory_bytes: values.memory_bytes,
                 data_bytes,
+                memory_bytes,
             }
         });
         let shards = shards.collect();
@@ -142,6 +144,7 @@ impl NodeStatuses {
             "memory" => self.values.refuses_for_memory(),
             "certificate" => certificates.iter().any(|it| it.has_expired(unix_seconds())),
             "cell" => self.replicas.explain_idle_cell().is_some(),
+            "claimed" => self.health.is_restored_beside_cluster(),
             "connections" => true,
             _ => false,
         };
@@ -164,6 +167,7 @@ impl NodeStatuses {
             meta_leader_node_id: self.replicas.meta().leader().unwrap_or(0),
             refusing_alarm_names: refusing.map(str::to_owned).collect(),
             disk_free_bytes: Some(log.space.free_bytes),
+            disk_reserve_bytes: log.space.reserve_bytes,
             memory_used_bytes,
             memory_total_bytes,
             certificates: certificates.iter().map(describe_certificate).collect(),
@@ -171,6 +175,7 @@ impl NodeStatuses {
             alarm_names: alarms.iter().map(|(name, _)| (*name).to_owned()).collect(),
             alarms: alarms.into_iter().map(|(_, text)| text).collect(),
             value_memory_bytes_max: self.values.memory_bytes_max(),
+            node_value_bytes_max: self.values.own_memory_bytes_max(),
             value_traffic: Some(self.values.traffic().sum_of_last(limits::STATUS_TRAFFIC_SECONDS)),
             has_messenger: self.replicas.read_meta(|meta| meta.gateways().next().is_some()),
             catch_ups: list_catch_ups(&self.replicas),
@@ -199,6 +204,14 @@ impl NodeStatuses {
                  and run `switchboard node add {node_id} {address} --lost-disk`"
             );
             alarms.push(("old_disk", text));
+        }
+        if let Some(folder) = self.replicas.raft().set_aside_folder() {
+            let text = format!(
+                "this node has set aside writes that the other nodes have lost: save them with \
+                 `switchboard backup create FILE --from {}`, and then delete that folder",
+                folder.display()
+            );
+            alarms.push(("set_aside", text));
         }
         if let to @ 1.. = self.split_advice.load(Ordering::Relaxed) {
             let text = format!(

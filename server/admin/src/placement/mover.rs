@@ -116,7 +116,7 @@ impl Mover {
                 snapshot_bytes: progress.snapshot_bytes,
             }
         };
-        v1::MovesResponse { moves: moves.into_iter().map(info).collect() }
+        v1::MovesResponse { moves: moves.into_iter().map(info).collect(), ..Default::default() }
     }
 
     /// The moves that can continue. A move waits while its destination is being readmitted after a
@@ -283,7 +283,7 @@ impl Mover {
         let moves_total = u32::try_from(shards.len()).unwrap_or(u32::MAX);
         loop {
             // An error means that the meta group has no leader at the moment. The moves continue.
-            if let Ok(v1::MovesResponse { mut moves }) = self.ask_for_moves().await {
+            if let Ok(v1::MovesResponse { mut moves, .. }) = self.ask_for_moves().await {
                 moves.retain(|moving| {
                     moving.replica.is_some_and(|replica| shards.contains(&replica.shard))
                 });

@@ -143,7 +143,7 @@ impl Placement {
     /// Marks a node as draining, or as active again. The mover moves the replicas of draining nodes
     /// to other nodes.
     pub(super) async fn drain_node(&self, request: v1::DrainNodeRequest) -> Result<(), Status> {
-        let v1::DrainNodeRequest { node_id, undo } = request;
+        let v1::DrainNodeRequest { node_id, undo, .. } = request;
         self.check_member(node_id)?;
         if !undo {
             self.plan_drain(node_id).await?;

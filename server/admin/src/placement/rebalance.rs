@@ -97,8 +97,12 @@ impl Placement {
             // A node that restarts is an obstacle only for a moment.
             return obstacles.first().map_or(Ok(None), |it| Err(crate::errors::not_yet(it)));
         }
-        let request =
-            v1::ApplyPlanRequest { placement_version, moves: moves.clone(), refuse_split: true };
+        let request = v1::ApplyPlanRequest {
+            placement_version,
+            moves: moves.clone(),
+            refuse_split: true,
+            ..Default::default()
+        };
         self.request_change(Change::BeginMoves(request)).await?;
         Ok(Some(moves))
     }

@@ -1,19 +1,26 @@
 //! Watches the real memory of this node and of the others (`docs/design/values.md`).
 //!
-//! The result is the default limit for values, and whether values may grow at all. Only a leader uses
+//! The result is the limit for the values of each shard, and whether values may grow at all. Only a leader uses
 //! it, and puts its decision into the log. So replicas agree even while their nodes know different
 //! figures.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use switchboard_api::v1::{self, memory_response::Machine};
-use switchboard_engine::{MachineMemory, MetaState, limits::VALUE_MEMORY_BYTES_MAX};
-use switchboard_raft::NodeId;
+use switchboard_api::v1::{
+    self,
+    memory_response::{Machine, Replica},
+};
+use switchboard_engine::{GroupId, HandOverPhase, MachineMemory, limits::VALUE_MEMORY_BYTES_MAX};
+use switchboard_raft::{Group, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{peers::PeerNodes, replicas::Replicas};
+use super::{
+    memory_shares::{GroupUsage, MemoryShares, NodeMemoryLimit, list_holdings},
+    peers::PeerNodes,
+    replicas::Replicas,
+};
 use crate::limits;
 
 /// The memory of this node at one moment.
@@ -52,19 +59,22 @@ impl MemorySample {
 }
 
 /// What the memory of all nodes allows.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct MemoryAllowance {
-    /// The default limit for the values of all shards together.
-    pub(crate) default_bytes_max: u64,
+    pub(crate) shares: Arc<MemoryShares>,
     /// A node with replicas has no memory for further values.
     pub(crate) is_exhausted: bool,
+    /// When a write needs new shares. `None` if they last until the next sample.
+    expires_at: Option<Instant>,
 }
 
 #[derive(Default)]
 struct KnownMemory {
     own: MemorySample,
     /// The memory of each node, as last heard. A node that is down has to fit its replicas later.
-    machine_bytes: BTreeMap<NodeId, u64>,
+    machines: BTreeMap<NodeId, Machine>,
+    /// The values of the groups on other nodes, as last heard.
+    reported_bytes: BTreeMap<GroupId, u64>,
     /// The other nodes that were exhausted at the last poll.
     exhausted: Vec<NodeId>,
 }
@@ -73,6 +83,8 @@ pub(crate) struct MemoryWatch {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     machine: MachineMemory,
+    /// The configured limit for the values of all shards together, or 0.
+    pub(crate) configured_bytes_max: u64,
     /// Neither lock is held during I/O, or together with the other.
     known: Mutex<KnownMemory>,
     allowance: Mutex<MemoryAllowance>,
@@ -83,22 +95,50 @@ impl MemoryWatch {
         replicas: &Arc<Replicas>,
         peers: &Arc<PeerNodes>,
         machine: MachineMemory,
+        configured_bytes_max: u64,
     ) -> Arc<Self> {
-        let allowance =
-            MemoryAllowance { default_bytes_max: VALUE_MEMORY_BYTES_MAX, is_exhausted: false };
+        let shares = Arc::new(MemoryShares::undivided(VALUE_MEMORY_BYTES_MAX));
         let watch = Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
             machine,
+            configured_bytes_max,
             known: Mutex::default(),
-            allowance: Mutex::new(allowance),
+            allowance: Mutex::new(MemoryAllowance {
+                shares,
+                is_exhausted: false,
+                expires_at: None,
+            }),
         };
         watch.sample_own_memory();
         Arc::new(watch)
     }
 
     pub(crate) fn allowance(&self) -> MemoryAllowance {
-        *self.allowance.lock()
+        let allowance = self.allowance.lock().clone();
+        let has_expired = allowance.expires_at.is_some_and(|at| at <= Instant::now());
+        if has_expired { self.divide_memory() } else { allowance }
+    }
+
+    /// The limit for the values of all replicas on this node.
+    pub(crate) fn own_bytes_max(&self) -> u64 {
+        self.choose_limit(self.known.lock().own.machine_bytes).bytes_max
+    }
+
+    /// The limit of a node with this memory, if it has the settings of this one.
+    fn choose_limit(&self, machine_bytes: Option<u64>) -> NodeMemoryLimit {
+        let default_bytes =
+            machine_bytes.map_or(VALUE_MEMORY_BYTES_MAX, MachineMemory::share_for_values);
+        let bytes_max = match self.configured_bytes_max {
+            0 => default_bytes,
+            configured => configured,
+        };
+        NodeMemoryLimit { bytes_max, default_bytes }
+    }
+
+    /// Whether the values of this node, or those of the cluster, have almost reached their limit.
+    pub(crate) fn is_near_limit(&self) -> bool {
+        self.divide_memory().shares.is_near_limit(self.replicas.node_id())
     }
 
     /// The bytes that this process uses, and those of its machine. 0 stands for unknown.
@@ -109,10 +149,14 @@ impl MemoryWatch {
 
     /// The answer to the poll of another node.
     pub(crate) fn report(&self) -> v1::MemoryResponse {
+        let describe = |group: &Arc<Group>| Replica {
+            group: group.id(),
+            value_bytes: measure_values(group).counted_bytes(),
+        };
+        let replicas = self.replicas.shard_replicas().iter().map(describe).collect();
         let known = self.known.lock();
-        let machine = |(&node_id, &memory_bytes)| Machine { node_id, memory_bytes };
-        let machines = known.machine_bytes.iter().map(machine).collect();
-        v1::MemoryResponse { machines, is_exhausted: known.own.is_exhausted() }
+        let machines = known.machines.values().copied().collect();
+        v1::MemoryResponse { machines, is_exhausted: known.own.is_exhausted(), replicas }
     }
 
     /// The name and the text of an alarm, if the memory of this node is short.
@@ -146,10 +190,19 @@ impl MemoryWatch {
         let poll = async {
             loop {
                 self.poll_other_nodes().await;
-                sleep(limits::MEMORY_POLL_INTERVAL).await;
+                sleep(self.choose_poll_interval()).await;
             }
         };
         tokio::join!(sample, poll, self.defragment_when_due());
+    }
+
+    fn choose_poll_interval(&self) -> Duration {
+        let has_all_shards = self.replicas.shard_table().iter().all(Option::is_some);
+        if self.allowance.lock().shares.is_tight && !has_all_shards {
+            limits::MEMORY_TIGHT_POLL_INTERVAL
+        } else {
+            limits::MEMORY_POLL_INTERVAL
+        }
     }
 
     fn sample_own_memory(&self) {
@@ -159,28 +212,57 @@ impl MemoryWatch {
             ..MemorySample::default()
         };
         for replica in self.replicas.shard_replicas() {
-            let value_bytes = replica.shard().value_stats().memory_bytes;
-            own.value_bytes += value_bytes;
-            // Only its checkpoint tells the size of a shard with messages.
-            let shard_bytes = value_bytes.max(replica.shard().checkpoint_file_bytes());
-            own.largest_shard_bytes = own.largest_shard_bytes.max(shard_bytes);
+            own.value_bytes += replica.shard().value_stats().memory_bytes;
+            own.largest_shard_bytes = own.largest_shard_bytes.max(estimate_memory(&replica));
         }
-        let own_id = self.replicas.node_id();
-        let (shards, counts) = self.replicas.read_meta(|it| (it.shards(), count_replicas(it)));
+        let own_machine = Machine {
+            node_id: self.replicas.node_id(),
+            memory_bytes: own.machine_bytes.unwrap_or(0),
+            value_bytes_max: self.choose_limit(own.machine_bytes).bytes_max,
+        };
         let mut known = self.known.lock();
         known.own = own;
-        known.machine_bytes.extend(own.machine_bytes.map(|bytes| (own_id, bytes)));
-        let limit_of = |(node, count): (&NodeId, &u32)| {
-            Some(default_limit(*known.machine_bytes.get(node)?, *count, shards))
-        };
-        let lowest = counts.iter().filter_map(limit_of).min();
-        let own_limit = || own.machine_bytes.map(|bytes| default_limit(bytes, 1, 1));
-        let allowance = MemoryAllowance {
-            default_bytes_max: lowest.or_else(own_limit).unwrap_or(VALUE_MEMORY_BYTES_MAX),
-            is_exhausted: own.is_exhausted() || !known.exhausted.is_empty(),
-        };
+        // A release before 0.6.0 would take a memory of 0 for true.
+        known.machines.extend(own.machine_bytes.map(|_| (own_machine.node_id, own_machine)));
         drop(known);
-        *self.allowance.lock() = allowance;
+        self.divide_memory();
+    }
+
+    fn divide_memory(&self) -> MemoryAllowance {
+        let (shards, holdings) = self.replicas.read_meta(|it| (it.shards(), list_holdings(it)));
+        let known = self.known.lock();
+        let is_exhausted = known.own.is_exhausted() || !known.exhausted.is_empty();
+        let own_limit = self.choose_limit(known.own.machine_bytes);
+        let limit_of = |machine: &Machine| {
+            let assumed = self.choose_limit(Some(machine.memory_bytes));
+            match machine.value_bytes_max {
+                0 => assumed,
+                bytes_max => NodeMemoryLimit { bytes_max, ..assumed },
+            }
+        };
+        let mut node_limits =
+            BTreeMap::from_iter(known.machines.iter().map(|(id, it)| (*id, limit_of(it))));
+        node_limits.insert(self.replicas.node_id(), own_limit);
+        let to_usage = |(&group, &bytes)| (group, GroupUsage { bytes, has_both_halves: false });
+        let mut usage = BTreeMap::from_iter(known.reported_bytes.iter().map(to_usage));
+        drop(known);
+        // A replica that is being filled does not show the size of its shard yet.
+        let whole = self.replicas.shard_replicas().into_iter().filter(|group| !group.is_new());
+        usage.extend(whole.map(|group| (group.id(), measure_values(&group))));
+
+        let is_configured = self.configured_bytes_max != 0;
+        let shares = MemoryShares::divide(
+            own_limit.bytes_max,
+            is_configured,
+            &node_limits,
+            &holdings,
+            &usage,
+        );
+        let age_max = limits::MEMORY_TIGHT_SHARE_AGE * shards;
+        let expires_at = shares.is_tight.then(|| Instant::now() + age_max);
+        let allowance = MemoryAllowance { shares: Arc::new(shares), is_exhausted, expires_at };
+        self.allowance.lock().clone_from(&allowance);
+        allowance
     }
 
     async fn poll_other_nodes(&self) {
@@ -195,16 +277,22 @@ impl MemoryWatch {
         let responses = join_all(polls).await;
         let mut known = self.known.lock();
         known.exhausted.clear();
+        let mut reported_bytes = BTreeMap::new();
         for (node, response) in responses.into_iter().flatten() {
             known.exhausted.extend(response.is_exhausted.then_some(node));
-            for Machine { node_id, memory_bytes } in response.machines {
+            for machine in response.machines {
                 // What a node says of another one may be older than what this node has heard.
-                if node_id == node || !known.machine_bytes.contains_key(&node_id) {
-                    known.machine_bytes.insert(node_id, memory_bytes);
+                if machine.node_id == node || !known.machines.contains_key(&machine.node_id) {
+                    known.machines.insert(machine.node_id, machine);
                 }
             }
+            for Replica { group, value_bytes } in response.replicas {
+                let largest = reported_bytes.entry(group).or_insert(value_bytes);
+                *largest = value_bytes.max(*largest);
+            }
         }
-        known.machine_bytes.retain(|node, _| members.iter().any(|it| it.node_id == *node));
+        known.reported_bytes.extend(reported_bytes);
+        known.machines.retain(|node, _| members.iter().any(|it| it.node_id == *node));
     }
 
     /// Frees the memory that removed values have left between the others. Does not return.
@@ -231,22 +319,18 @@ impl MemoryWatch {
     }
 }
 
-/// How many replicas of shards each node has, or is about to get.
-fn count_replicas(meta: &MetaState) -> BTreeMap<NodeId, u32> {
-    let placement = meta.placement();
-    let placed =
-        (0..meta.shards()).filter_map(|shard| placement.replicas(shard)).flatten().copied();
-    let mut counts = BTreeMap::new();
-    for node in placed.chain(placement.moves().map(|it| it.replica.to)) {
-        *counts.entry(node).or_default() += 1;
+fn measure_values(group: &Group) -> GroupUsage {
+    let hand_over = group.shard().hand_over().filter(|it| !it.is_move());
+    GroupUsage {
+        bytes: group.shard().value_stats().memory_bytes,
+        has_both_halves: hand_over.is_some_and(|it| it.phase != HandOverPhase::Copying),
     }
-    counts
 }
 
-/// The limit for all `shards` with which a machine holds its `replicas` of them.
-fn default_limit(machine_bytes: u64, replicas: u32, shards: u32) -> u64 {
-    let value_bytes = MachineMemory::share_for_values(machine_bytes);
-    (value_bytes / u64::from(replicas)).saturating_mul(shards.into())
+/// The memory that a replica needs. Only its checkpoint tells the size of a shard with messages.
+#[must_use]
+pub fn estimate_memory(replica: &Group) -> u64 {
+    replica.shard().value_stats().memory_bytes.max(replica.shard().checkpoint_file_bytes())
 }
 
 #[cfg(test)]
@@ -262,14 +346,6 @@ mod tests {
             value_bytes: value_mib * MIB,
             largest_shard_bytes: value_mib * MIB,
         }
-    }
-
-    #[test]
-    fn the_default_limit_grows_as_the_share_of_a_node_shrinks() {
-        assert_eq!(default_limit(1_128 * MIB, 1, 1), 660 * MIB);
-        assert_eq!(default_limit(1_128 * MIB, 16, 16), 660 * MIB);
-        assert_eq!(default_limit(1_128 * MIB, 8, 16), 1_320 * MIB);
-        assert_eq!(default_limit(100 * MIB, 1, 1), 33 * MIB);
     }
 
     #[test]

@@ -1,55 +1,55 @@
-//! Divides the memory limit of the values among the shards, and says when it is reached.
+//! Gives each write the memory limit of its shard, and says when a limit is reached.
 
 use std::time::Instant;
 
-use switchboard_engine::{Command, FORMAT_COMPACT_VALUES, MetaState, ValueOutcome, ValueReply};
+use switchboard_engine::{
+    Command, FORMAT_COMPACT_VALUES, GroupId, META_GROUP, ValueOutcome, ValueReply,
+};
+use switchboard_raft::shard_of;
 
 use super::{Values, error::ValueResult};
-use crate::limits::{VALUE_MEMORY_ALARM_PERCENT, VALUE_MEMORY_ALARM_TIME};
+use crate::{cluster::memory_watch::MemoryAllowance, limits::VALUE_MEMORY_ALARM_TIME};
 
-/// The memory that the values of one shard may take.
-pub(super) struct ShardMemoryLimit {
-    pub(super) bytes_max: u64,
-    /// See [`switchboard_engine::WriteValue::counts_compactly`].
-    counts_compactly: bool,
-}
-
-impl ShardMemoryLimit {
-    pub(super) fn set_on(&self, command: &mut Command) {
-        let writes = match command {
-            Command::WriteValue(write) => std::slice::from_mut(write),
-            Command::WriteBatch(batch) => &mut batch.writes,
-            _ => return,
-        };
-        for write in writes {
-            write.memory_bytes_max = self.bytes_max;
-            write.counts_compactly = self.counts_compactly;
-        }
+impl MemoryAllowance {
+    /// The memory that the values of a group may take.
+    pub(super) fn bytes_max(&self, group: GroupId) -> u64 {
+        // A limit of 0 still lets writes succeed that need no more memory.
+        if self.is_exhausted { 0 } else { self.shares.bytes_max(group) }
     }
 }
 
 impl Values {
-    /// The memory that the values of all shards together may take.
+    /// The memory that the values of all shards together may take, if the shards are equally large.
     pub fn memory_bytes_max(&self) -> u64 {
-        match self.configured_bytes_max {
-            0 => self.memory.allowance().default_bytes_max,
-            configured => configured,
+        self.memory.allowance().shares.total_bytes_max
+    }
+
+    /// The memory that the values of the replicas on this node may take.
+    pub fn own_memory_bytes_max(&self) -> u64 {
+        self.memory.own_bytes_max()
+    }
+
+    /// Returns a function that sets the memory limit in the writes of a command.
+    pub(super) fn memory_limiter(&self) -> impl Fn(&mut Command) {
+        let allowance = self.memory.allowance();
+        let shards = self.replicas.shard_table();
+        let counts_compactly = self.replicas.active_format() >= FORMAT_COMPACT_VALUES;
+        move |command| {
+            let count = (shards.len() as u32).max(1);
+            let shard = self.replicas.route_command(command).map(|key| shard_of(key, count));
+            let group = shard.and_then(|shard| shards.get(shard as usize)?.as_ref());
+            // A command without a replica here is refused, unless the replica arrives meanwhile.
+            let bytes_max = allowance.bytes_max(group.map_or(META_GROUP, |group| group.id()));
+            let writes = match command {
+                Command::WriteValue(write) => std::slice::from_mut(write),
+                Command::WriteBatch(batch) => &mut batch.writes,
+                _ => return,
+            };
+            for write in writes {
+                write.memory_bytes_max = bytes_max;
+                write.counts_compactly = counts_compactly;
+            }
         }
-    }
-
-    fn shard_part_bytes(&self, meta: &MetaState) -> u64 {
-        // During a split, a group still has the values of two shards.
-        let groups = meta.split().map_or(meta.shards(), |it| it.range.shards());
-        self.memory_bytes_max() / u64::from(groups.max(1))
-    }
-
-    pub(super) fn shard_memory_limit(&self) -> ShardMemoryLimit {
-        // A limit of 0 still lets writes succeed that need no more memory.
-        let is_exhausted = self.memory.allowance().is_exhausted;
-        self.replicas.read_meta(|meta| ShardMemoryLimit {
-            bytes_max: if is_exhausted { 0 } else { self.shard_part_bytes(meta) },
-            counts_compactly: meta.format() >= FORMAT_COMPACT_VALUES,
-        })
     }
 
     pub(super) fn note_memory_refusals(&self, results: &[ValueResult<ValueReply>]) {
@@ -83,25 +83,22 @@ impl Values {
         at_limit.into_iter().chain(self.memory.alarm())
     }
 
-    /// The text of an alarm, if a shard on this node is at its memory limit or close to it.
+    /// The text of an alarm, if values are at a memory limit or close to it.
     fn explain_memory_limit(&self) -> Option<String> {
-        let part_bytes = self.replicas.read_meta(|meta| self.shard_part_bytes(meta));
-        let alarm_bytes = part_bytes / 100 * VALUE_MEMORY_ALARM_PERCENT;
-        let replicas = self.replicas.shard_replicas();
         // The node that is exhausted explains the refusals that it causes.
         let refusal = *self.last_memory_refusal.lock();
         let refusal = refusal.filter(|_| !self.memory.allowance().is_exhausted);
         let state = if refusal.is_some_and(|at| at.elapsed() < VALUE_MEMORY_ALARM_TIME) {
-            "have reached their part of `limits.value_memory_bytes_max`, and writes are refused"
-        } else if replicas.iter().any(|it| it.shard().value_stats().memory_bytes > alarm_bytes) {
-            "have almost reached their part of `limits.value_memory_bytes_max`"
+            "have reached `limits.value_memory_bytes_max`, and writes are refused"
+        } else if self.memory.is_near_limit() {
+            "have almost reached `limits.value_memory_bytes_max`"
         } else {
             return None;
         };
-        let remedy = match self.configured_bytes_max {
+        let remedy = match self.memory.configured_bytes_max {
             0 => "give the smallest node more memory",
             _ => "raise the limit",
         };
-        Some(format!("the values of a shard {state}: delete some, or {remedy}"))
+        Some(format!("the values {state}: delete some, or {remedy}"))
     }
 }

@@ -166,7 +166,7 @@ impl Values {
         steps: Arc<dyn ClientSteps>,
         tickets: StepTickets,
     ) -> impl Future<Output = (StepAnswer, StepCounts)> + use<> {
-        let memory_bytes_max = self.shard_memory_limit().bytes_max;
+        let memory_bytes_max = self.memory.allowance().bytes_max(group.id());
         let request = StepRequest { steps: steps.clone(), tickets, memory_bytes_max };
         let values = self.clone();
         group.run_steps(request).map(move |mut answer| {

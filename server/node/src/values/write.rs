@@ -177,11 +177,11 @@ impl Values {
     fn propose_writes(&self, commands: Vec<Command>) -> PendingResults<'_, ValueReply> {
         let turns = commands.iter().filter_map(|command| self.turns.take_for_write(command));
         let turns = Vec::from_iter(turns);
-        let limit = self.shard_memory_limit();
+        let set_memory_limit = self.memory_limiter();
         let prepare = |mut command: Command| {
             // The caller may be in a cell with a newer format.
             self.check_format_supports(&command)?;
-            limit.set_on(&mut command);
+            set_memory_limit(&mut command);
             Ok(command)
         };
         let proposal = BatchProposal::propose(&self.replicas, commands.into_iter().map(prepare));

@@ -68,7 +68,9 @@ pub(super) async fn execute(admin: Arc<Admin>, request: ApiRequest) -> ApiResult
 
 /// Returns when leaderships have been transferred, or when moves have been recorded.
 async fn carry_out(admin: &Admin, action: OperatorAction, plan: &ActionPlan) -> Result<(), Status> {
-    let drain = |node_id, undo| Change::DrainNode(v1::DrainNodeRequest { node_id, undo });
+    let drain = |node_id, undo| {
+        Change::DrainNode(v1::DrainNodeRequest { node_id, undo, ..Default::default() })
+    };
     let change = match action {
         OperatorAction::StepDown { node, .. } => {
             return transfer_leaders(admin, node, plan.transfers.clone()).await;
@@ -79,7 +81,9 @@ async fn carry_out(admin: &Admin, action: OperatorAction, plan: &ActionPlan) -> 
         OperatorAction::AbortSplit {} => Change::AbortSplit(v1::AbortSplitRequest {}),
         OperatorAction::Drain { node } => drain(node, false),
         OperatorAction::StopDrain { node } => drain(node, true),
-        OperatorAction::AbortMove { shard } => Change::AbortMove(v1::AbortMoveRequest { shard }),
+        OperatorAction::AbortMove { shard } => {
+            Change::AbortMove(v1::AbortMoveRequest { shard, ..Default::default() })
+        }
         OperatorAction::Move { .. } => Change::BeginMoves(plan.first_round.clone()),
         OperatorAction::Rebalance {} => {
             let begun = plan.first_round.moves.clone();

@@ -150,7 +150,8 @@ fn plan_rebalance(planned: v1::PlanRebalanceResponse) -> Result<ActionPlan, Stat
         return Err(nothing_to_do(remarks.join("; ")));
     }
     let mut plan = ActionPlan::of_moves("Rebalance the cluster".to_owned(), &all);
-    plan.first_round = ApplyPlanRequest { placement_version, moves, refuse_split: true };
+    plan.first_round =
+        ApplyPlanRequest { placement_version, moves, refuse_split: true, ..Default::default() };
     plan.notes.extend(remarks);
     Ok(plan)
 }

@@ -289,7 +289,7 @@ async fn a_new_id_at_the_address_of_a_dead_node_replaces_that_node() {
     let dead = listed.nodes.iter().find(|it| it.node.as_ref().unwrap().node_id == 3);
     assert_eq!(dead.unwrap().status, None);
 
-    let drain = v1::DrainNodeRequest { node_id: 3, undo: false };
+    let drain = v1::DrainNodeRequest { node_id: 3, undo: false, ..Default::default() };
     wait_until("the drain begins", async || cluster.drain_node(drain).await.is_ok()).await;
     let remove = v1::RemoveNodeRequest { node_id: 3 };
     wait_until("the node is removed", async || cluster.remove_node(remove).await.is_ok()).await;

@@ -125,8 +125,9 @@ async fn plan_moves(store: &mut TestStore, moves: usize) -> v1::PlanRebalanceRes
     let mut cluster = store.cluster.clone();
     let mut plan = v1::PlanRebalanceResponse::default();
     wait_until("a complete plan", async || {
-        let response =
-            retry_unavailable(async || cluster.plan_rebalance(v1::PlanRebalanceRequest {}).await);
+        let response = retry_unavailable(async || {
+            cluster.plan_rebalance(v1::PlanRebalanceRequest::default()).await
+        });
         plan = response.await.into_inner();
         plan.moves.len() == moves
     })
@@ -272,7 +273,7 @@ async fn a_node_that_gets_a_replica_continues_to_forward_to_the_leader() {
 async fn a_node_is_drained_under_load_and_removed() {
     let mut nodes = TestStores::start().await;
     let mut cluster = nodes.stores[1].cluster.clone();
-    let drain = v1::DrainNodeRequest { node_id: 1, undo: false };
+    let drain = v1::DrainNodeRequest { node_id: 1, undo: false, ..Default::default() };
     let refusal = expect_refusal(async || cluster.drain_node(drain).await).await;
     assert_error(&refusal, Code::FailedPrecondition, "NOWHERE_TO_GO", false);
     let refusal =
@@ -339,7 +340,7 @@ async fn one_of_two_nodes_can_be_removed() {
         nodes.dirs.remove(1);
         // The meta group still accepts changes.
         retry_unavailable(async || {
-            let drain = v1::DrainNodeRequest { node_id: 1, undo: true };
+            let drain = v1::DrainNodeRequest { node_id: 1, undo: true, ..Default::default() };
             cluster.drain_node(drain).await
         })
         .await;
@@ -356,7 +357,12 @@ async fn moves_continue_when_the_leader_of_the_meta_group_restarts() {
     let plan = plan_moves(&mut nodes.stores[3], 3).await;
     let v1::PlanRebalanceResponse { placement_version, moves, .. } = plan;
     assert_eq!(moves.iter().map(|one| one.to_node_id).collect::<Vec<_>>(), [4; 3]);
-    let request = v1::ApplyPlanRequest { placement_version, moves, refuse_split: false };
+    let request = v1::ApplyPlanRequest {
+        placement_version,
+        moves,
+        refuse_split: false,
+        ..Default::default()
+    };
     let mut cluster = nodes.stores[3].cluster.clone();
     let progress = retry_unavailable(async || cluster.apply_plan(request.clone()).await).await;
     // Node 4, which streams the progress, keeps running: it has no vote in the meta group yet, so
@@ -395,11 +401,16 @@ async fn a_move_to_a_node_that_is_down_stalls_and_can_be_aborted() {
         moves.len() == 1 && moves[0].stalled == "node 4 does not answer"
     })
     .await;
-    retry_unavailable(async || cluster.abort_move(v1::AbortMoveRequest { shard: 2 }).await).await;
+    retry_unavailable(async || {
+        cluster.abort_move(v1::AbortMoveRequest { shard: 2, ..Default::default() }).await
+    })
+    .await;
     wait_for_end(progress).await;
     wait_for_replicas(store, 2, |replicas| replicas == [1, 2, 3]).await;
-    let refusal =
-        expect_refusal(async || cluster.abort_move(v1::AbortMoveRequest { shard: 2 }).await).await;
+    let refusal = expect_refusal(async || {
+        cluster.abort_move(v1::AbortMoveRequest { shard: 2, ..Default::default() }).await
+    })
+    .await;
     assert_error(&refusal, Code::FailedPrecondition, "NO_MOVE", false);
     nodes.assert_equal_replicas().await;
     nodes.shutdown().await;
@@ -422,8 +433,10 @@ async fn a_node_with_an_almost_full_disk_gets_no_replicas() {
     })
     .await;
     let mut cluster = store.cluster.clone();
-    let plan =
-        retry_unavailable(async || cluster.plan_rebalance(v1::PlanRebalanceRequest {}).await).await;
+    let plan = retry_unavailable(async || {
+        cluster.plan_rebalance(v1::PlanRebalanceRequest::default()).await
+    })
+    .await;
     assert_eq!(plan.into_inner().moves, []);
 
     let request = v1::MoveShardRequest { replica: Some(replica_move(1, 2, 4)) };
@@ -554,14 +567,14 @@ async fn a_plan_of_any_node_includes_every_acknowledged_change() {
     let mut before = 0;
     for round in 0..20 {
         let mut cluster = nodes.stores[0].cluster.clone();
-        let drain = v1::DrainNodeRequest { node_id: 4, undo: round % 2 == 1 };
+        let drain = v1::DrainNodeRequest { node_id: 4, undo: round % 2 == 1, ..Default::default() };
         let drained =
             retry_unavailable(async || cluster.drain_node(drain).await).await.into_inner();
         assert!(drained.placement_version > before);
         before = drained.placement_version;
         for store in &mut nodes.stores {
             let mut cluster = store.cluster.clone();
-            let request = v1::PlanRebalanceRequest {};
+            let request = v1::PlanRebalanceRequest::default();
             let plan = retry_unavailable(async || cluster.plan_rebalance(request).await)
                 .await
                 .into_inner();

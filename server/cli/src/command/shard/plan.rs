@@ -138,7 +138,12 @@ pub(super) async fn execute_moves(
     if !moves.is_empty() {
         begin_move(|refuse_split| {
             let moves = moves.iter().copied().map(v1::ReplicaMove::from).collect();
-            client.apply_plan(v1::ApplyPlanRequest { placement_version, moves, refuse_split })
+            client.apply_plan(v1::ApplyPlanRequest {
+                placement_version,
+                moves,
+                refuse_split,
+                ..Default::default()
+            })
         })
         .await?;
     }

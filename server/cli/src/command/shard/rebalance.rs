@@ -160,7 +160,12 @@ async fn execute(
 async fn begin_round(client: &Client, plan: &v1::PlanRebalanceResponse) -> Result<bool, Error> {
     let (placement_version, moves) = (plan.placement_version, plan.moves.clone());
     match client
-        .apply_plan(v1::ApplyPlanRequest { placement_version, moves, refuse_split: true })
+        .apply_plan(v1::ApplyPlanRequest {
+            placement_version,
+            moves,
+            refuse_split: true,
+            ..Default::default()
+        })
         .await
     {
         Err(Error::Rejected { reason, .. }) if reason == "PLACEMENT_MOVED_ON" => Ok(false),
