@@ -5,9 +5,10 @@ use bytes::Bytes;
 use switchboard_engine::{
     AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, BudgetCharge, ClaimKey,
     ClaimWithToken, Command, DeviceId, EndIncarnation, Enqueue, EnqueueForDevices, EnqueueFromUser,
-    EntryBuilder, EntryReader, Erase, ForgetPushToken, GatewayKind, Init, InitCluster, PublishKeys,
-    Purge, PushError, RaiseFormat, RegisterGateway, Release, RemoveApiKey, Revoke, Rules,
-    SetDeviceList, SetNode, SetPlacement, Sweep, Unregister, ValueBatch, ValueOperation,
+    EntryBuilder, EntryReader, Erase, ForgetPushToken, GatewayKind, Init, InitCluster,
+    PlacementIntent, PublishKeys, Purge, PushError, RaiseFormat, RegisterGateway, Release,
+    RemoveApiKey, Revoke, Rules, SetDeviceList, SetNode, SetPlacement, Sweep, Unregister,
+    ValueBatch, ValueOperation,
     command::{DecodedCommand, ENTRY_HEAD_BYTES, RecordHead},
     limits::SMALL_VALUE_BYTES_MAX,
 };
@@ -176,5 +177,9 @@ fn build_meta_entry() -> Vec<u8> {
     push(Command::RaiseFormat(RaiseFormat { to: 2 }));
     push(Command::AddApiKey(AddApiKey { sha256: [4; 32], scopes: 1, name: "shop".into() }));
     push(Command::RemoveApiKey(RemoveApiKey { id: [4; 8] }));
+    let mut intent = PlacementIntent::default();
+    intent.forced_drains = [1, 2].into();
+    intent.shards_to_spread = [0, 3].into();
+    push(Command::SetIntent(intent));
     builder.finish().to_vec()
 }

@@ -7,9 +7,9 @@ use switchboard_engine::{
     Ack, AddApiKey, BeginMoves, Claim, ClaimKey, ClaimWithToken, Command, DeviceId, EndIncarnation,
     EndMove, Enqueue, EnqueueForDevices, EntryBuilder, EntryReader, Erase, ForgetPushToken,
     GatewayKind, HandOverCommand, Init, InitCluster, MessageKind, MoveEnd, MoveStep, NodeState,
-    NoteMove, PublishKeys, Purge, RaiseFormat, ReadmitNode, RegisterGateway, Release, RemoveApiKey,
-    ReplicaMove, Revoke, Rules, SetDeviceList, SetNode, SetNodeState, SetPlacement, ShardRange,
-    SplitCommand, Sweep, Unregister,
+    NoteMove, PlacementIntent, PublishKeys, Purge, RaiseFormat, ReadmitNode, RegisterGateway,
+    Release, RemoveApiKey, ReplicaMove, Revoke, Rules, SetDeviceList, SetNode, SetNodeState,
+    SetPlacement, ShardRange, SplitCommand, Sweep, Unregister,
 };
 
 fn any_device() -> impl Strategy<Value = DeviceId> {
@@ -179,6 +179,13 @@ fn any_placement_command() -> impl Strategy<Value = Command> {
         ),
         (any::<u32>(), any::<u64>()).prop_map(|(shard, id)| {
             Command::EndMove(EndMove { shard, id, end: MoveEnd::Aborted })
+        }),
+        any::<([bool; 2], [u64; 3], Option<u32>)>().prop_map(|(flags, nodes, shard)| {
+            let mut intent = PlacementIntent::default();
+            [intent.is_rebalancing, intent.is_rebalance_forced] = flags;
+            intent.forced_drains.extend(nodes);
+            intent.shards_to_spread.extend(shard);
+            Command::SetIntent(intent)
         }),
     ]
 }

@@ -5,9 +5,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ClaimKey, Command, EntryBuilder, Erase, GatewayKind, HandOverCommand, InitCluster, META_GROUP,
-    MessageKind, PublishKeys, RaiseFormat, RegisterGateway, Revoke, Rules, SetDeviceList, SetNode,
-    Shard, ShardOptions, ShardRange, SplitCommand, fs::write_atomic,
+    ClaimKey, Command, EntryBuilder, Erase, FORMAT_INTENT, GatewayKind, HandOverCommand,
+    InitCluster, META_GROUP, MessageKind, PlacementIntent, PublishKeys, RaiseFormat,
+    RegisterGateway, Revoke, Rules, SetDeviceList, SetNode, Shard, ShardOptions, ShardRange,
+    SplitCommand, fs::write_atomic,
 };
 
 use super::support::{
@@ -351,4 +352,32 @@ fn the_bytes_of_steps_and_hash_tags_are_stable() {
     let other = TestReplica::new(2, ShardOptions::default());
     other.shard.import(&mut &export[..]).expect("import");
     assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn an_intent_needs_its_format_and_its_bytes_are_stable() {
+    let mut intent = PlacementIntent::default();
+    intent.is_rebalancing = true;
+    intent.forced_drains = [2, 5].into();
+    intent.shards_to_spread = [0].into();
+    let command = Command::SetIntent(intent.clone());
+    let read_intent = |it: &TestReplica| it.shard.meta(|meta| meta.placement().intent().clone());
+    let (meta, mut driver) = super::splits::create_cluster();
+    for (to, expected) in
+        [(FORMAT_INTENT - 1, &PlacementIntent::default()), (FORMAT_INTENT, &intent)]
+    {
+        driver.propose(&[&meta], &[Command::RaiseFormat(RaiseFormat { to }), command.clone()]);
+        assert_eq!(read_intent(&meta), *expected);
+    }
+
+    let mut entry = EntryBuilder::new(START_MS);
+    entry.push(&command).expect("room");
+    let mut bytes = entry.finish().to_vec();
+    let export_start = bytes.len();
+    meta.shard.export(&mut bytes).expect("export");
+    assert_golden("intent-v8.hex", &bytes, include_str!("golden/intent-v8.hex"));
+    let copy = TestReplica::of_group(2, META_GROUP);
+    copy.shard.import(&mut &bytes[export_start..]).expect("import");
+    assert_eq!(read_intent(&copy), intent);
+    assert_eq!(copy.shard.state_hash(), meta.shard.state_hash());
 }
