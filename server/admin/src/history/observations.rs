@@ -8,7 +8,7 @@ use std::{
 use switchboard_engine::{GroupId, META_GROUP, MetaState};
 use switchboard_node::{ClusterHistory, EventKind, NewEvent, Replicas};
 use switchboard_raft::{NodeId, Sickness};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     inspection::status::NodeStatuses,
@@ -35,21 +35,22 @@ async fn record_elections(history: &ClusterHistory, replicas: &Replicas) {
     let mut led = BTreeSet::<GroupId>::new();
     let node = replicas.node_id();
     loop {
-        let groups = replicas.raft().groups();
-        let now_led =
-            BTreeSet::from_iter(groups.iter().filter(|it| it.is_leader()).map(|it| it.id()));
+        let shards = replicas.local_shards();
+        let groups = shards.iter().map(|(_, group)| group).chain([replicas.meta()]);
+        let now_led = BTreeSet::from_iter(groups.filter(|it| it.is_leader()).map(|it| it.id()));
         let is_won = |group: GroupId| now_led.contains(&group) && !led.contains(&group);
         if is_won(META_GROUP) {
             history.record(EventKind::Election.event(format!("node {node} leads the meta group")));
         }
-        let shards = replicas.local_shards().into_iter().filter(|(_, group)| is_won(group.id()));
+        let shards = shards.into_iter().filter(|(_, group)| is_won(group.id()));
         let shards = Vec::from_iter(shards.map(|(shard, _)| shard));
         if !shards.is_empty() {
             let shards = list_ids("shard", shards.into_iter());
             history.record(EventKind::Election.event(format!("node {node} leads {shards}")));
         }
         led = now_led;
-        if roles.changed().await.is_err() {
+        // A group may get its leader before this node knows its shard.
+        if let Ok(Err(_)) = timeout(HISTORY_INTERVAL, roles.changed()).await {
             return;
         }
         sleep(ELECTIONS_MERGE_TIME).await;

@@ -17,7 +17,7 @@ use super::credentials::{CredentialArgs, is_about_expiry};
 use crate::limits::MAJORITY_SEARCH_TIMEOUT;
 
 /// How long a command waits for a connection, and for each answer.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Options of commands that connect to the store.
 #[derive(Debug, Clone, Args)]
@@ -39,6 +39,11 @@ impl StoreArgs {
     /// The value of `--store`.
     pub(crate) fn addresses(&self) -> String {
         self.store.join(",")
+    }
+
+    /// The address, if `--store` has exactly one.
+    pub(crate) fn only_address(&self) -> Option<&str> {
+        (self.store.len() == 1).then(|| self.first_address())
     }
 
     /// The first address.

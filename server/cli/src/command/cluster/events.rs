@@ -9,7 +9,7 @@ use switchboard_output::{CommandError, OutputFormat, row, table};
 use switchboard_sdk::Client;
 use switchboard_store::event_json;
 
-use crate::command::store_client::{StoreArgs, channel};
+use crate::command::store_client::{CALL_TIMEOUT, StoreArgs, channel};
 
 /// List the last thousand events of the cluster, the oldest first: elections, lost nodes, alarms,
 /// and what operators have done; works without a majority
@@ -25,12 +25,7 @@ pub(crate) struct ClusterEventsArgs {
 impl ClusterEventsArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
-        let events = match client.list_events().await {
-            Ok(events) => events,
-            Err(error) => ask_each_node(&client).await.ok_or_else(|| {
-                CommandError::from(error).with_help("nodes keep events from release 0.6.0 on")
-            })?,
-        };
+        let events = list_events(&client, self.store.only_address()).await?;
         output.print(&Vec::from_iter(events.iter().map(event_json)), |_| {
             let mut table = table(["when", "node", "kind", "who", "event"]);
             for event in &events {
@@ -42,16 +37,39 @@ impl ClusterEventsArgs {
     }
 }
 
+/// Each node has its own list. So a node that the operator names is asked itself, and keeps all that it
+/// has shown. The client would choose any node.
+async fn list_events(
+    client: &Client,
+    address: Option<&str>,
+) -> Result<Vec<ClusterEvent>, CommandError> {
+    if let Some(address) = address
+        && let Some(events) = ask_node(client, address).await
+    {
+        return Ok(events);
+    }
+    match client.list_events().await {
+        Ok(events) => Ok(events),
+        Err(error) => ask_each_node(client).await.ok_or_else(|| {
+            CommandError::from(error).with_help("nodes keep events from release 0.6.0 on")
+        }),
+    }
+}
+
 /// During an upgrade, only some nodes have events.
 async fn ask_each_node(client: &Client) -> Option<Vec<ClusterEvent>> {
     for node in client.shard_map().await.ok()?.nodes {
-        let Ok(channel) = channel(&node.address, client.credentials()).await else { continue };
-        let mut history = HistoryServiceClient::new(channel);
-        if let Ok(response) = history.list_events(ListEventsRequest::default()).await {
-            return Some(response.into_inner().events);
+        if let Some(events) = ask_node(client, &node.address).await {
+            return Some(events);
         }
     }
     None
+}
+
+async fn ask_node(client: &Client, address: &str) -> Option<Vec<ClusterEvent>> {
+    let mut history = HistoryServiceClient::new(channel(address, client.credentials()).await.ok()?);
+    let response = history.list_events(ListEventsRequest::default());
+    Some(tokio::time::timeout(CALL_TIMEOUT, response).await.ok()?.ok()?.into_inner().events)
 }
 
 fn describe(event: &ClusterEvent) -> String {
