@@ -187,7 +187,7 @@ settings! {
         /// drops only messages of the same sender.
         pub mailbox_drop_oldest: bool = Rules::default().drop_oldest,
         /// The memory that all values of the cluster may take, counted once for all replicas; at
-        /// least 1 MiB. Each shard gets an equal part, and refuses to grow beyond it. Give all
+        /// least 1 MiB. A shard may use what the others do not, if its nodes can hold it. Give all
         /// nodes the same value. 0 means as much as the smallest machine or container can hold.
         pub value_memory_bytes_max: u64,
         /// Maximum number of queued commands per shard. Further commands are refused (OVERLOADED).

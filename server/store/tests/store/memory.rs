@@ -2,6 +2,7 @@
 
 use std::{fs, path::Path};
 
+use switchboard_api::v1::{BeginSplitRequest, split_service_client::SplitServiceClient};
 use switchboard_store::{Environment, StoreConfig};
 use tempfile::TempDir;
 
@@ -9,7 +10,7 @@ use crate::{
     cluster::TestStores,
     harness::{TestStore, config, member_config, start_in},
     resp_client::RespClient,
-    retries::wait_until,
+    retries::{retry_unavailable, wait_until},
 };
 
 /// The default limit in a container of 10 MiB.
@@ -152,4 +153,38 @@ async fn all_nodes_follow_the_smallest_one_also_while_it_is_down() {
     nodes.stores.push(containers[1].start(configs[1].clone()).await);
     wait_for_limit(&nodes.stores[1], is_small).await;
     nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_split_the_keys_of_one_tag_may_fill_the_limit_but_not_exceed_it() {
+    const LIMIT: usize = 2 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = one_shard(dir.path());
+    config.limits.value_memory_bytes_max = LIMIT as u64;
+    let store = start_in(Environment::default(), config).await.unwrap();
+    let mut client = RespClient::connect(&store).await;
+    let set_tagged = |key| set(format!("{{shop}}:{key}"));
+    let mut stored = LIMIT / 4 / VALUE_BYTES;
+    assert!(client.pipeline((0..stored).map(set_tagged)).await.iter().all(|it| it == "OK"));
+
+    let request = BeginSplitRequest { to: 8, ..Default::default() };
+    let mut splits = SplitServiceClient::new(store.channel.clone());
+    retry_unavailable(async || splits.begin(request).await).await;
+    let replicas = &store.server.node().replicas;
+    let has_ended = || replicas.shard_count() == Some(8) && replicas.active_split().is_none();
+    wait_until("the split has ended", async || has_ended()).await;
+
+    while stored < LIMIT / VALUE_BYTES * 9 / 10 {
+        wait_until("room", async || client.call(&set_tagged(stored)).await == "OK").await;
+        stored += 1;
+    }
+    for key in 0..200 {
+        stored += usize::from(client.call(&set(key)).await == "OK");
+    }
+    assert!(stored <= LIMIT / VALUE_BYTES, "{stored}");
+    wait_for_alarm(&store, "memory", "raise the limit").await;
+    let status = store.server.admin().statuses.status();
+    assert_eq!([status.value_memory_bytes_max, status.node_value_bytes_max], [LIMIT as u64; 2]);
+    assert!(status.shards.iter().any(|shard| shard.memory_bytes > LIMIT as u64 / 2));
+    store.server.shutdown().await;
 }
