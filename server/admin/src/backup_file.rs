@@ -12,6 +12,7 @@ use std::{
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use futures::{TryStreamExt as _, stream::BoxStream};
@@ -19,7 +20,9 @@ use switchboard_api::v1::{self, backup_response::Content};
 use switchboard_engine::{
     GroupId, LogId, META_GROUP,
     backup::{Manifest, Part},
+    fs::{Files, RealFiles},
 };
+pub use switchboard_raft::{SalvageError, SalvagedBackup};
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tonic::Status;
 
@@ -87,6 +90,16 @@ pub async fn create_backup(
         (Err(reason), _) => Err(BackupFileError::Cluster { reason }),
         (Ok(manifest), written) => Ok((manifest, written.map_err(file_error)?)),
     }
+}
+
+/// Like [`create_backup`], but reads the directories of stopped nodes. Blocks the calling thread.
+pub fn salvage_backup(
+    dirs: &[PathBuf],
+    path: &Path,
+) -> Result<(SalvagedBackup, u64), SalvageError> {
+    let files: Arc<dyn Files> = Arc::new(RealFiles);
+    PartialFile::create(path.to_owned())?
+        .write_with(|out| switchboard_raft::salvage(&files, dirs, out))
 }
 
 /// A backup does not say which shard a group has, because splits renumber the shards.

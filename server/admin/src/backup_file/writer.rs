@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, BufWriter, Write as _},
+    io::{self, BufWriter, Write},
     os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
@@ -49,16 +49,28 @@ impl PartialFile {
         }
         // The file may be left from an earlier release. Not every file system has permissions.
         let _ = file.set_permissions(fs::Permissions::from_mode(0o600));
+        file.set_len(0)?;
         Ok(Self { file, temporary, target })
     }
 
     /// Returns the size of the file. Fails if `pieces` closes before the end.
     pub(super) fn write(self, pieces: Receiver<BackupPiece>) -> io::Result<u64> {
-        write_pieces(&self.file, pieces)?;
+        self.write_with(|out| write_pieces(out, pieces)).map(|((), bytes)| bytes)
+    }
+
+    /// Returns the result of `fill`, and the size of the file.
+    pub(super) fn write_with<T, E: From<io::Error>>(
+        self,
+        fill: impl FnOnce(&mut dyn Write) -> Result<T, E>,
+    ) -> Result<(T, u64), E> {
+        let mut out = BufWriter::with_capacity(BACKUP_CHUNK_BYTES, &self.file);
+        let filled = fill(&mut out)?;
+        out.flush()?;
+        self.file.sync_all()?;
         fs::rename(&self.temporary, &self.target)?;
         let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());
         RealFiles.sync_dir(parent.unwrap_or(Path::new(".")))?;
-        Ok(self.file.metadata()?.len())
+        Ok((filled, self.file.metadata()?.len()))
     }
 }
 
@@ -68,14 +80,12 @@ impl Drop for PartialFile {
     }
 }
 
-fn write_pieces(file: &File, mut pieces: Receiver<BackupPiece>) -> io::Result<()> {
+fn write_pieces(out: &mut dyn Write, mut pieces: Receiver<BackupPiece>) -> io::Result<()> {
     let incomplete = || io::Error::other("the backup is incomplete");
     let Some(BackupPiece::Manifest { manifest, cell_groups }) = pieces.blocking_recv() else {
         return Err(incomplete());
     };
-    file.set_len(0)?;
-    let mut out = BufWriter::with_capacity(BACKUP_CHUNK_BYTES, file);
-    let mut writer = BackupWriter::with_groups(&mut out, &manifest, &cell_groups)?;
+    let mut writer = BackupWriter::with_groups(out, &manifest, &cell_groups)?;
     loop {
         match pieces.blocking_recv() {
             Some(BackupPiece::Part(part)) => writer.begin_part(&part)?,
@@ -86,6 +96,5 @@ fn write_pieces(file: &File, mut pieces: Receiver<BackupPiece>) -> io::Result<()
         }
     }
     writer.finish()?;
-    out.flush()?;
-    file.sync_all()
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! The events of a cluster, the exit code of its status, and its backups.
 
-use std::io::{Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::{fs::PermissionsExt as _, net::UnixDatagram};
 use std::{fs, path::Path, process::Command};
@@ -25,13 +25,17 @@ pub(crate) fn start_ready(command: Command) -> TestProcess {
 
 /// Sends one command on a new connection, and returns all replies.
 pub(crate) fn ask_redis(node: &TestProcess, words: &[&str]) -> String {
-    let mut socket = TcpStream::connect(node.address("store-resp").unwrap()).unwrap();
+    try_redis(node, words).unwrap()
+}
+
+pub(crate) fn try_redis(node: &TestProcess, words: &[&str]) -> io::Result<String> {
+    let mut socket = TcpStream::connect(node.address("store-resp").unwrap())?;
     let mut request = format!("*{}\r\n", words.len());
     words.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
-    socket.write_all(format!("{request}QUIT\r\n").as_bytes()).unwrap();
+    socket.write_all(format!("{request}QUIT\r\n").as_bytes())?;
     let mut replies = String::new();
-    socket.read_to_string(&mut replies).unwrap();
-    replies
+    socket.read_to_string(&mut replies)?;
+    Ok(replies)
 }
 
 fn store_flag(node: &TestProcess) -> String {

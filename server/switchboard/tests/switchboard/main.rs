@@ -17,6 +17,7 @@ mod file_systems;
 mod files;
 mod home_redirects;
 mod key_service;
+mod last_copies;
 mod linearizability;
 mod memory;
 mod operators;

@@ -16,14 +16,14 @@ use switchboard_store::backup_file::{
 };
 use tonic::{Code, Status};
 
-use super::new_progress_bar;
+use super::{new_progress_bar, salvage::back_up_directories};
 use crate::command::store_client::{StoreArgs, channel};
 
 /// With `--keep`, a file is named like `switchboard-20270301-140500-123.sbb`.
 const DATED_PREFIX: &str = "switchboard-";
 const DATED_SUFFIX: &str = ".sbb";
 
-/// Back up a running cluster to a file
+/// Back up a running cluster, or what stopped nodes have, to a file
 ///
 /// The backup contains everything that was acknowledged before this command. The data comes from
 /// the replicas of the node given by --store, after they have caught up with their leaders. Shards
@@ -34,7 +34,8 @@ const DATED_SUFFIX: &str = ".sbb";
   switchboard backup create /backup/monday.sbb
   switchboard backup create /backup/monday.sbb --store 10.0.0.3:7400 \\
       --output json
-  switchboard backup create /backup --keep 7")]
+  switchboard backup create /backup --keep 7
+  switchboard backup create /backup/last.sbb --from ./store-data")]
 pub(crate) struct BackupCreateArgs {
     /// File to create, which must not exist; with --keep, its directory
     #[arg(value_name = "FILE")]
@@ -42,6 +43,10 @@ pub(crate) struct BackupCreateArgs {
     /// Name the file by the time, and afterwards delete all but the newest N such files
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
+    /// Read the data directory of a stopped node, or a node's folder set-aside, instead of a running
+    /// cluster; repeat it if no node has all shards
+    #[arg(long, value_name = "DIR", conflicts_with = "keep")]
+    from: Vec<PathBuf>,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -56,6 +61,9 @@ impl BackupCreateArgs {
         if path.exists() {
             return Err(CommandError::new(format!("{file} already exists"))
                 .with_help("choose another file, or remove this one"));
+        }
+        if !self.from.is_empty() {
+            return back_up_directories(&self.from, &path, output);
         }
         // A wrong address or certificate has an exit code and a help of its own.
         self.store.member_channel().await?;
