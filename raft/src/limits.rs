@@ -244,6 +244,8 @@ pub const BOOTSTRAP_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Pause before the bootstrap retries a change of members, for example because another one was in
 /// progress.
 pub const MEMBERSHIP_RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The copies that a shard should have, if the cluster has as many nodes.
+pub const REPLICAS_PER_SHARD: usize = 3;
 /// How long a change of members may wait for a majority to confirm it.
 pub const MEMBERSHIP_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a leader waits for a replica to confirm that it may vote.

@@ -135,7 +135,8 @@ impl Group {
     }
 
     /// Whether a node's replica responds and may vote.
-    pub(crate) async fn can_peer_vote(&self, node: NodeId) -> bool {
+    #[doc(hidden)]
+    pub async fn can_peer_vote(&self, node: NodeId) -> bool {
         let request = PeerRequest::IsNewReplica;
         let response = self.transport.call(node, self.id(), request, Some(NEW_REPLICA_WAIT_MAX));
         matches!(response.await, Ok(PeerResponse::IsNewReplica { is_new: false }))
@@ -159,6 +160,23 @@ impl Group {
             members.is_joint.then(next_voters)
         })
         .await
+    }
+
+    /// Completes an unfinished change of the voters, and returns them. Fails unless they are committed,
+    /// and a majority has just confirmed that this replica leads.
+    #[doc(hidden)]
+    pub fn confirm_voters(&self) -> BoxFuture<'_, Result<BTreeSet<NodeId>, MembershipError>> {
+        Box::pin(async move {
+            self.finish_voter_change().await?;
+            Ok(self.confirm_members().await?.voters)
+        })
+    }
+
+    async fn confirm_members(&self) -> Result<LatestMembership, MembershipError> {
+        self.barrier(Consistency::Linearizable).await.map_err(|_| MembershipError::NoQuorum)?;
+        let members = self.read_members().await?;
+        let is_settled = members.is_committed && !members.is_joint;
+        is_settled.then_some(members).ok_or(MembershipError::InProgress)
     }
 
     /// How far a member's replica has caught up. `None` if this replica does not lead, or the node
@@ -216,10 +234,7 @@ impl Group {
     /// Returns the members if a majority has just confirmed that this replica leads, and that `node`
     /// is none of them.
     pub(crate) async fn confirm_removal(&self, node: NodeId) -> Option<LatestMembership> {
-        self.barrier(Consistency::Linearizable).await.ok()?;
-        let members = self.read_members().await.ok()?;
-        let has_left = members.is_committed && !members.is_joint && !members.nodes.contains(&node);
-        has_left.then_some(members)
+        self.confirm_members().await.ok().filter(|members| !members.nodes.contains(&node))
     }
 
     /// Proposes the change that `plan` returns for the current members, if any.

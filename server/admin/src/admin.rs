@@ -1,12 +1,13 @@
 //! Builds the parts that serve operators, and starts their tasks.
 
-use std::{future::ready, net::SocketAddr, sync::Arc};
+use std::{future::ready, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{
     TryFutureExt as _,
     future::{BoxFuture, join_all, try_join},
 };
 use switchboard_api::v1::{self, register_request::Kind};
+use switchboard_controller::Controller;
 use switchboard_messaging::Leases;
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, Replicas, StoreNode, Values, Watches,
@@ -28,7 +29,7 @@ use crate::{
         shard_load::watch_shard_load, status::NodeStatuses,
     },
     limits::STATUS_TIMEOUT,
-    placement::{Placement, PlacementLock, move_steps::MoveSteps, mover::Mover},
+    placement::{Placement, PlacementLock, host::ServerHost, move_steps::MoveSteps},
     view::{ClusterReports, ClusterView},
 };
 
@@ -57,7 +58,6 @@ pub struct Admin {
     pub api_keys: Arc<ApiKeys>,
     pub move_steps: Arc<MoveSteps>,
     pub placement: Arc<Placement>,
-    pub mover: Arc<Mover>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub shutdown: Shutdown,
 }
@@ -75,6 +75,7 @@ impl Admin {
         http_address: Option<SocketAddr>,
         shards_default: u32,
         founders: Vec<v1::NodeInfo>,
+        replace_after: Duration,
     ) -> Arc<Self> {
         let StoreNode { peers, replicas, leaders, forwarder, watches, shutdown, .. } = node;
         let lock = PlacementLock::default();
@@ -90,22 +91,16 @@ impl Admin {
         let upgrades = Upgrades::new(replicas, forwarder, &read_points, &statuses);
         let api_keys = ApiKeys::new(replicas, forwarder);
         let move_steps = MoveSteps::new(replicas);
-        let placement = Placement::new(
-            replicas,
-            &node.values,
-            forwarder,
-            &read_points,
-            &members,
-            &statuses,
-            &lock,
-        );
-        let mover = Mover::new(replicas, leaders, forwarder, &statuses, &move_steps, &lock);
+        let host = ServerHost::new(node, &statuses, &move_steps);
+        let controller =
+            Controller::new(replicas.raft().clone(), host, replace_after, lock.clone());
+        let placement = Placement::new(node, &read_points, &members, &statuses, &controller, &lock);
         let bootstrap = Bootstrap::new(replicas, peers, &members, &upgrades, &lock, shards_default);
 
         shutdown.spawn(members.clone().follow_membership());
         shutdown.spawn_until_triggered(members.clone().refresh_membership());
         shutdown.spawn_until_triggered(members.clone().keep_cells_connected());
-        shutdown.spawn_until_triggered(mover.clone().run(shutdown.clone()));
+        shutdown.spawn_until_triggered(controller.run());
 
         shutdown.spawn_until_triggered(watch_shard_load(replicas.clone(), statuses.clone()));
 
@@ -130,7 +125,6 @@ impl Admin {
             api_keys,
             move_steps,
             placement,
-            mover,
             bootstrap,
             shutdown: shutdown.clone(),
         })
@@ -153,7 +147,7 @@ impl Admin {
         let (nodes, split, moves, current) = tokio::join!(
             join_all(members),
             self.placement.split_progress(),
-            timeout(STATUS_TIMEOUT, self.mover.ask_for_moves()),
+            timeout(STATUS_TIMEOUT, self.placement.ask_for_moves()),
             timeout(STATUS_TIMEOUT, try_join(ask(Kind::Gateway), ask(Kind::Chat))),
         );
         let current = current.ok().and_then(Result::ok);
@@ -169,7 +163,11 @@ impl Admin {
         ClusterView::new(&ClusterReports {
             nodes,
             placement: self.replicas.own_shards().into_iter().map(place).collect(),
-            moves: moves.ok().and_then(Result::ok).unwrap_or_else(|| self.mover.list_moves()).moves,
+            moves: moves
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or_else(|| self.placement.list_moves())
+                .moves,
             split,
             processes: [gateways.gateways, chats.gateways].concat(),
             are_processes_current,

@@ -1,5 +1,6 @@
 //! The gRPC statuses of operators' calls.
 
+use switchboard_controller::PlacementError;
 pub use switchboard_node::errors::{
     cell_busy, check_applied, format_too_old, from_barrier_error, from_handshake_error, internal,
     invalid_peer_message, invalid_request, no_leader, not_initialized, not_yet, placement_refused,
@@ -146,16 +147,19 @@ pub(crate) fn outdated_plan(planned_for: u64) -> Status {
     status(Code::FailedPrecondition, "PLACEMENT_MOVED_ON", message, None)
 }
 
+pub(crate) fn from_placement_error(error: PlacementError) -> Status {
+    match error {
+        PlacementError::NotYet(condition) => not_yet(&condition),
+        refusal => placement_refused(refusal.reason(), refusal.to_string()),
+    }
+}
+
 pub fn no_move(shard: u32) -> Status {
-    placement_refused("NO_MOVE", format!("shard {shard} is not being moved"))
+    from_placement_error(PlacementError::NoMove { shard })
 }
 
 pub fn too_late_to_abort(shard: u32) -> Status {
-    let message = format!(
-        "the voters of shard {shard} are already changing, so the move cannot be aborted: move the \
-         replica back when the move has ended"
-    );
-    placement_refused("TOO_LATE", message)
+    from_placement_error(PlacementError::TooLate { shard })
 }
 
 pub(crate) fn from_transfer_error(error: &TransferError) -> Status {

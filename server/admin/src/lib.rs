@@ -11,7 +11,7 @@
 //!    ▼
 //!  bootstrap.rs   creates a cluster
 //!  backup.rs      exports and verifies replicas
-//!  placement/     where replicas are, and how they move and split
+//!  placement/     requests for moves and splits; runs `switchboard-controller`
 //!    ▼
 //!  cluster/       members, cells, the storage format, API keys
 //!    ▼
@@ -34,7 +34,6 @@ pub mod errors;
 mod history;
 mod inspection;
 pub mod limits;
-mod lists;
 mod placement;
 mod rpcs;
 mod server;

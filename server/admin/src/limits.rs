@@ -2,16 +2,11 @@
 
 use std::time::Duration;
 
-pub use switchboard_node::limits::REPLICAS_PER_SHARD;
+pub use switchboard_controller::limits::*;
 pub(crate) use switchboard_node::limits::{
     CELL_LINK_CHECK_INTERVAL, FORWARD_TIMEOUT, PEER_CONNECT_TIMEOUT, PEER_DIAL_PAUSE,
     PEER_PING_INTERVAL, PEER_PING_TIMEOUT, READY_CHECK_INTERVAL, RETRY_AFTER,
 };
-
-// Plans
-
-/// A rebalance that the console has begun ends if it cannot plan or begin moves for this long.
-pub(crate) const REBALANCE_RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
 // The number of shards
 
@@ -56,8 +51,6 @@ pub const SHOWN_EVENTS_MAX: usize = 200;
 /// A replica that has yet to apply this many committed entries needs attention. Nodes report at
 /// different moments, so a busy replica always seems a few entries behind.
 pub const LAG_ATTENTION_ENTRIES: u64 = 1_000;
-/// Maximum number of nodes or shards that one sentence lists. The rest is counted.
-pub const LISTED_IDS_MAX: usize = 8;
 /// Maximum number of leadership transfers in flight when a node steps down.
 pub const TRANSFERS_AT_ONCE_MAX: usize = 64;
 /// Number of mailboxes in the list of the deepest.
@@ -88,27 +81,6 @@ pub const MEMBERSHIP_REFRESH_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long nodes with new addresses may take to elect a leader and record the addresses.
 pub(crate) const NEW_ADDRESSES_TIMEOUT: Duration = Duration::from_secs(60);
-
-// Placement
-
-/// How often the mover checks each move.
-pub const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum number of concurrent moves in the whole cluster. Each move reads a shard on one node and
-/// writes it on another.
-pub const MOVES_AT_ONCE_MAX: usize = 4;
-/// A new replica gets a snapshot instead of a log that is longer than this.
-pub(crate) const REPLAY_BYTES_MAX: u64 = 8 << 20;
-/// A learner may become a voter once it lags by at most this many entries. That is roughly the
-/// number of entries in flight.
-pub const CATCH_UP_ENTRIES_MAX: u64 = 64;
-/// During a move, a replica may take over leadership if it lags by at most this many entries.
-pub const HAND_OVER_ENTRIES_MAX: u64 = switchboard_raft::limits::BALANCE_ENTRIES_BEHIND_MAX;
-/// A move without progress for this time is reported as stalled.
-pub const MOVE_STALLED_AFTER: Duration = Duration::from_secs(10);
-/// A move that is blocked for a known reason is reported as stalled after this time.
-pub const MOVE_BLOCKED_AFTER: Duration = Duration::from_secs(2);
-/// Maximum number of voters in the meta group. The other nodes are learners.
-pub const META_VOTERS_MAX: usize = 5;
 
 // Operators' calls
 

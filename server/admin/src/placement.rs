@@ -5,39 +5,35 @@
 //!  an operator's change ─▶ Placement ─┬─ nodes.rs    nodes are added, drained, removed
 //!                                     ├─ splits.rs   splits begin and are aborted
 //!                                     └─ moves.rs    moves begin and are aborted
-//!  planner.rs        chooses moves that balance the cluster
-//!  rebalance.rs      plans all rounds of such moves, and begins one after the other
-//!  mover.rs          carries moves out, on the leader of the meta group
+//!  rebalance.rs      plans all rounds of a rebalance
+//!  progress.rs       lists the moves
+//!  host.rs           serves `switchboard-controller`, which carries the changes out
 //!  move_steps.rs     takes one step of a move, on the leader of the shard
-//!  meta_voters.rs    chooses the nodes that vote in the meta group
 //! ```
 
 pub(crate) mod default_shards;
-mod meta_voters;
+pub(crate) mod host;
 pub(crate) mod move_steps;
-pub(crate) mod mover;
 pub(crate) mod moves;
 mod nodes;
-mod planner;
+mod progress;
 mod rebalance;
 mod splits;
 
 use std::sync::Arc;
 
 use switchboard_api::v1::{self, change_placement_request::Change};
-use switchboard_node::{Forwarder, Replicas, Values};
+use switchboard_controller::Controller;
+pub(crate) use switchboard_controller::PlacementLock;
+use switchboard_node::{Forwarder, Replicas, StoreNode, Values};
 use switchboard_raft::Consistency;
 use tonic::Status;
 
-use self::meta_voters::MetaVoters;
 use crate::{
     cluster::{members::Members, read_points::ReadPoints},
     errors,
     inspection::status::NodeStatuses,
 };
-
-/// Held while a cluster is bootstrapped, and while its members or its placement are changed.
-pub(crate) type PlacementLock = Arc<tokio::sync::Mutex<()>>;
 
 /// Checks and records the changes of placement that operators request.
 pub struct Placement {
@@ -47,28 +43,27 @@ pub struct Placement {
     read_points: Arc<ReadPoints>,
     members: Arc<Members>,
     statuses: Arc<NodeStatuses>,
-    meta_voters: Arc<MetaVoters>,
+    controller: Arc<Controller>,
     lock: PlacementLock,
 }
 
 impl Placement {
     pub(crate) fn new(
-        replicas: &Arc<Replicas>,
-        values: &Arc<Values>,
-        forwarder: &Arc<Forwarder>,
+        node: &StoreNode,
         read_points: &Arc<ReadPoints>,
         members: &Arc<Members>,
         statuses: &Arc<NodeStatuses>,
+        controller: &Arc<Controller>,
         lock: &PlacementLock,
     ) -> Arc<Self> {
         Arc::new(Self {
-            replicas: replicas.clone(),
-            values: values.clone(),
-            forwarder: forwarder.clone(),
+            replicas: node.replicas.clone(),
+            values: node.values.clone(),
+            forwarder: node.forwarder.clone(),
             read_points: read_points.clone(),
             members: members.clone(),
             statuses: statuses.clone(),
-            meta_voters: MetaVoters::new(replicas, statuses),
+            controller: controller.clone(),
             lock: lock.clone(),
         })
     }
@@ -97,7 +92,7 @@ impl Placement {
             Some(Change::RemoveNode(request)) => self.remove_node(request.node_id).await?,
             Some(Change::DrainNode(request)) => self.drain_node(request).await?,
             Some(Change::BeginMoves(request)) => self.begin_moves(request).await?,
-            Some(Change::AbortMove(request)) => self.abort_move(request.shard).await?,
+            Some(Change::AbortMove(request)) => self.abort_move(request).await?,
             Some(Change::BeginSplit(request)) => self.begin_split(request).await?,
             Some(Change::AbortSplit(_)) => self.abort_split().await?,
             None => {

@@ -109,7 +109,7 @@ rpc_table! {
         },
     }
     ClusterService::PlanRebalance for [Operator] {
-        serve: admin.placement.plan_rebalance().await,
+        serve: admin.placement.plan_rebalance(request.force).await,
     }
     ClusterService::ApplyPlan for [Operator] {
         serve: apply_plan(&admin, &caller, request).await,
@@ -128,8 +128,11 @@ rpc_table! {
         },
     }
     ClusterService::ListMoves for [Operator] {
-        serve: admin.mover.ask_for_moves().await
-            .map(|response| v1::ListMovesResponse { moves: response.moves, ..Default::default() }),
+        serve: {
+            let v1::MovesResponse { moves, is_rebalancing, obstacles } =
+                admin.placement.ask_for_moves().await?;
+            Ok(v1::ListMovesResponse { moves, is_rebalancing, obstacles })
+        },
     }
 
     // More shards for a running cluster.
@@ -218,7 +221,7 @@ rpc_table! {
     [between nodes] {
         // The leader of the meta group answers.
         ChangePlacement => admin.placement.change_placement(request).await,
-        Moves => Ok(admin.mover.list_moves()),
+        Moves => Ok(admin.placement.list_moves()),
         RaiseFormat => admin.upgrades.raise_format(request).await,
         // The leader of a shard answers.
         AdvanceMove => admin.move_steps.advance_move(request).await,
@@ -269,14 +272,15 @@ async fn apply_plan(
     admin.placement.split_for_moves(&request).await?;
     let shards = request.moves.iter().map(|replica_move| replica_move.shard).collect();
     if !is_done {
-        let event = requests::begin_moves(&request.moves);
+        let event = requests::begin_moves(&request);
         let call = admin.placement.request_change(Change::BeginMoves(request));
         record_call(&admin.history, caller, event, call).await?;
     }
     let (progress, receiver) = mpsc::channel(1);
-    let (mover, token) = (admin.mover.clone(), admin.shutdown.token());
+    let placement = admin.placement.clone();
+    let token = admin.shutdown.token();
     admin.shutdown.spawn(async move {
-        mover.serve_move_progress(shards, progress, token).await;
+        placement.serve_move_progress(shards, progress, token).await;
         drop(permit);
     });
     Ok(ResponseStream::new(receiver))

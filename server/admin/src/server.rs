@@ -75,8 +75,14 @@ async fn launch(
     let store = StoreNode::start(node, peers, machine, config.value_memory_bytes_max);
     let messaging = Messaging::start(&store, config.messaging);
     let founders = config.founders.clone();
-    let admin =
-        Admin::start(&store, &messaging.leases, config.http_address, config.shards, founders);
+    let admin = Admin::start(
+        &store,
+        &messaging.leases,
+        config.http_address,
+        config.shards,
+        founders,
+        config.replace_after,
+    );
     if config.single {
         admin.statuses.note_single_setting();
     }

@@ -14,6 +14,16 @@ pub(crate) const REVOCATION_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command that has met a cut-off node waits for the answers of the other nodes.
 pub(crate) const MAJORITY_SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a command polls the progress of moves.
+pub(crate) const MOVES_POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Such a command gives up if no node answers for this long.
+pub(crate) const MOVES_NO_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// It also gives up if nothing moves for this long, while the controller names an obstacle.
+pub(crate) const MOVES_BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
+/// A move counts as undone if its replica has not moved, and the move is missing from more than
+/// this many polls in a row. One poll is not enough, because nodes learn at different times that a
+/// move has ended and where the replica is.
+pub(crate) const MOVES_UNLISTED_POLLS_MAX: u32 = 4;
 /// How long `shard rebalance` waits for the cluster to spread its leaders after the last move.
 pub(crate) const LEADER_BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use switchboard_api::limits;
 use switchboard_engine::limits::MEMORY_FOR_VALUES_PERCENT;
+pub use switchboard_raft::limits::REPLICAS_PER_SHARD;
 
 // Calls
 
@@ -30,8 +31,6 @@ pub const HTTP2_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 /// It is at least this many election timeouts.
 pub(crate) const LEADERLESS_ELECTION_TIMEOUTS: u32 = 4;
-/// A plan adds replicas to a shard until it has this many.
-pub const REPLICAS_PER_SHARD: usize = 3;
 /// How often a starting node checks whether every shard has a leader.
 pub const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a node that was ready checks whether every shard still has a leader.

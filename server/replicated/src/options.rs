@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use switchboard_admin::ServerOptions;
+use switchboard_admin::{
+    ServerOptions,
+    limits::{REPLACE_AFTER, REPLACE_AFTER_MIN},
+};
 use switchboard_api::{limits::SHARDS_MAX, v1::NodeInfo};
 use switchboard_raft::limits::{ELECTION_TIMEOUT, ELECTION_TIMEOUT_LONGEST};
 use switchboard_service::is_host_port;
@@ -35,6 +38,7 @@ pub struct ClusterOptions {
     credentials: Option<[PathBuf; 3]>,
     shards: u32,
     election_timeout: Duration,
+    replace_after: Duration,
     memory_bytes_max: Option<u64>,
 }
 
@@ -62,6 +66,7 @@ impl ClusterOptions {
             credentials: None,
             shards: 0,
             election_timeout: ELECTION_TIMEOUT,
+            replace_after: REPLACE_AFTER,
             memory_bytes_max: None,
         }
     }
@@ -120,6 +125,12 @@ impl ClusterOptions {
         Self { election_timeout: timeout, ..self }
     }
 
+    /// How long a node may be silent before its replicas are copied to other nodes; at least 1 s. Zero
+    /// turns that off. Give all nodes the same time. Default: 15 minutes.
+    pub fn replace_after(self, silence: Duration) -> Self {
+        Self { replace_after: silence, ..self }
+    }
+
     /// Lets the start fail if the cluster does not serve this long after the directory was opened.
     /// Default: it waits, and logs every 5 s what it waits for.
     pub fn start_timeout(self, timeout: Duration) -> Self {
@@ -142,6 +153,7 @@ impl ClusterOptions {
         config.single = self.peers.len() == 1 && !self.is_joining;
         config.shards = self.shards;
         config.value_memory_bytes_max = self.memory_bytes_max.unwrap_or(0);
+        config.replace_after = self.replace_after;
         config.raft.election_timeout = self.election_timeout;
         config.raft.log.segment_bytes = SEGMENT_BYTES;
         if own.port() != 0 {
@@ -175,6 +187,11 @@ impl ClusterOptions {
         } else if !(ELECTION_TIMEOUT..=ELECTION_TIMEOUT_LONGEST).contains(&self.election_timeout) {
             let range = format!("from {ELECTION_TIMEOUT:?} to {ELECTION_TIMEOUT_LONGEST:?}");
             ("election_timeout", format!("{:?} is not {range}", self.election_timeout))
+        } else if !self.replace_after.is_zero() && self.replace_after < REPLACE_AFTER_MIN {
+            (
+                "replace_after",
+                format!("{:?} is less than {REPLACE_AFTER_MIN:?}", self.replace_after),
+            )
         } else {
             self.peers.iter().try_for_each(|peer| self.check_peer(peer))?;
             match find_socket(&self.address()) {

@@ -14,7 +14,7 @@ const STEPS = {
 
 export function describeNodes({ from, to }) {
   if (from === null) return `new on node ${to}`;
-  return to === null ? `off node ${from}` : `node ${from} → node ${to}`;
+  return to ? `node ${from} → node ${to}` : `off node ${from}`;
 }
 
 /** Returns how much of the data the new replica has, from 0 to 1, and that as text. */

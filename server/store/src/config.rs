@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
+use switchboard_admin::limits::{REPLACE_AFTER, REPLACE_AFTER_MIN};
 use switchboard_api::{limits as contract, v1, validate};
 use switchboard_engine::{AccessPolicy, Formats, Rules};
 use switchboard_http::decode_hex;
@@ -105,6 +106,10 @@ settings! {
         /// after about three times this. Raise it if machines pause for long. Slow disks need no
         /// higher value: the timeout grows while syncs are slow.
         pub election_timeout_ms: u64 = switchboard_raft::limits::ELECTION_TIMEOUT.as_millis() as u64,
+        /// How long a node may be silent before its replicas are copied to other nodes, ms; at least
+        /// 1,000. 0 turns that off. Give all nodes the same value.
+        #[flag(value = "MS")]
+        pub replace_after_ms: u64 = REPLACE_AFTER.as_millis() as u64,
         /// The size of a log segment; 4 MiB to 256 MiB.
         pub segment_bytes: u64 = 64 << 20,
         /// Who may write to users who have no policy of their own: `everybody` or `allowed_only`.
@@ -319,6 +324,9 @@ impl Config for StoreConfig {
         faults.check_range("lease_ms", self.lease_ms, contract::LEASE_MS_MIN, 600_000);
         faults.check_range("logins_per_second", self.logins_per_second, 0, 1_000_000);
         faults.check_range("election_timeout_ms", self.election_timeout_ms, 250, 2_000);
+        let is_too_soon =
+            (1..REPLACE_AFTER_MIN.as_millis()).contains(&self.replace_after_ms.into());
+        faults.check(!is_too_soon, "replace_after_ms", "must be 0, or at least 1000");
         faults.check_range("checkpoint_bytes", self.checkpoint_bytes, 1 << 20, 16 << 30);
         faults.check_range("log_bytes_max", self.log_bytes_max, 16 << 20, 1 << 40);
         faults.check_range(

@@ -150,6 +150,7 @@ fn build_options(
         founding_wait: environment.founding_wait,
         value_memory_bytes_max: config.limits.value_memory_bytes_max,
         system_root: environment.system_root.clone(),
+        replace_after: Duration::from_millis(config.replace_after_ms),
         messaging: MessagingOptions {
             lease: Duration::from_millis(config.lease_ms),
             logins_per_second: config.logins_per_second,

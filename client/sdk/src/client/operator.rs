@@ -95,7 +95,11 @@ impl Client {
     /// Marks a node to be drained of its replicas, or removes this mark if `undo` is set. Returns
     /// the new placement version.
     pub async fn drain_node(&self, node_id: u64, undo: bool) -> Result<u64, Error> {
-        let request = v1::DrainNodeRequest { node_id, undo, ..Default::default() };
+        self.drain_node_with(v1::DrainNodeRequest { node_id, undo, force: false }).await
+    }
+
+    /// Like [`Self::drain_node`], with all options.
+    pub async fn drain_node_with(&self, request: v1::DrainNodeRequest) -> Result<u64, Error> {
         Ok(self
             .core
             .call_any_node(ClusterService::DrainNode, AfterFailure, request)
@@ -105,7 +109,14 @@ impl Client {
 
     /// Plans the moves that would balance the cluster. The plan is valid for one placement version.
     pub async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Error> {
-        let request = v1::PlanRebalanceRequest::default();
+        self.plan_rebalance_with(v1::PlanRebalanceRequest::default()).await
+    }
+
+    /// Like [`Self::plan_rebalance`], with all options.
+    pub async fn plan_rebalance_with(
+        &self,
+        request: v1::PlanRebalanceRequest,
+    ) -> Result<v1::PlanRebalanceResponse, Error> {
         self.core.call_any_node(ClusterService::PlanRebalance, AfterFailure, request).await
     }
 
@@ -120,16 +131,29 @@ impl Client {
             .map(drop)
     }
 
-    /// Starts to undo the move of a shard. This is possible until the shard's voters have changed.
+    /// Starts to undo the move of a shard, and ends a rebalance. This is possible until the shard's
+    /// voters change, and later if the target has failed.
     pub async fn abort_move(&self, shard: u32) -> Result<(), Error> {
         let request = v1::AbortMoveRequest { shard, ..Default::default() };
         self.core.call_any_node(ClusterService::AbortMove, IfNotExecuted, request).await.map(drop)
     }
 
+    /// Ends a rebalance. The moves that have begun continue.
+    pub async fn end_rebalance(&self) -> Result<(), Error> {
+        // A release before 0.6.0 would abort the move of the named shard.
+        let request = v1::AbortMoveRequest { shard: u32::MAX, ends_only_rebalance: true };
+        self.core.call_any_node(ClusterService::AbortMove, AfterFailure, request).await.map(drop)
+    }
+
     /// Lists the moves in progress.
     pub async fn list_moves(&self) -> Result<Vec<v1::MoveInfo>, Error> {
+        Ok(self.placement_progress().await?.moves)
+    }
+
+    /// Lists the moves in progress, and says whether a rebalance goes on and why replicas cannot move.
+    pub async fn placement_progress(&self) -> Result<v1::ListMovesResponse, Error> {
         let request = v1::ListMovesRequest {};
-        Ok(self.core.call_any_node(ClusterService::ListMoves, AfterFailure, request).await?.moves)
+        self.core.call_any_node(ClusterService::ListMoves, AfterFailure, request).await
     }
 
     /// See `CellService.Change`.

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use switchboard_engine::GroupId;
 use switchboard_engine::fs::sim::Random;
 use switchboard_raft::{
-    HandOverProgress, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
+    HandOverProgress, Node, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
     TransportError,
 };
 use tokio::sync::oneshot;
@@ -29,6 +29,9 @@ use crate::sim::slow_link::{SlowLink, SlowLinks};
 
 /// Identifies the call that a response belongs to.
 pub type CallId = u64;
+
+/// Work that one node asks of another.
+pub type NodeJob = Box<dyn FnOnce(Node) -> BoxFuture<'static, ()> + Send>;
 
 /// A message in flight.
 pub enum SimMessage {
@@ -90,6 +93,12 @@ pub enum SimMessage {
         report: Option<Bytes>,
         answer: oneshot::Sender<Option<Bytes>>,
     },
+    /// A call of the controller. It fails at once if it is lost.
+    Job {
+        from: NodeId,
+        to: NodeId,
+        job: NodeJob,
+    },
     ClientRequest {
         to: NodeId,
         request: ClientRequest,
@@ -111,6 +120,7 @@ impl SimMessage {
             | Self::Cell { from, to, .. }
             | Self::DiskReport { from, to, .. }
             | Self::Health { from, to, .. }
+            | Self::Job { from, to, .. }
             | Self::SnapshotInstalled { from, to, .. } => Some((*from, *to)),
             Self::ClientRequest { .. } | Self::ClientResponse { .. } => None,
         }
@@ -127,6 +137,7 @@ impl SimMessage {
             | Self::Cell { .. }
             | Self::DiskReport { .. }
             | Self::Health { .. }
+            | Self::Job { .. }
             | Self::ClientRequest { .. }
             | Self::ClientResponse { .. } => None,
         }
@@ -159,6 +170,7 @@ impl SimMessage {
             Self::Cell { from, to, content, .. } => format!("{from}>{to} cell {}", content.len()),
             Self::DiskReport { from, to, .. } => format!("{from}>{to} disk report"),
             Self::Health { from, to, .. } => format!("{from}>{to} health"),
+            Self::Job { from, to, .. } => format!("{from}>{to} job"),
             Self::ClientRequest { to, request } => format!("client>{to} {request:?}"),
             Self::ClientResponse { from, response } => format!("{from}>client {response:?}"),
         }

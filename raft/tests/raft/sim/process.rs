@@ -100,6 +100,11 @@ impl NodeProcess {
         }
     }
 
+    /// From now on, a start creates only the replicas that the placement names.
+    pub fn follow_placement(&mut self) {
+        self.groups.clear();
+    }
+
     pub fn is_up(&self) -> bool {
         self.running.is_some()
     }

@@ -39,6 +39,7 @@ mod lost_majority;
 mod message_delivery;
 mod old_disk;
 mod phases;
+mod placement;
 mod restores;
 mod sick_nodes;
 mod slow_disks;

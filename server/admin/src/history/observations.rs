@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use switchboard_controller::list_ids;
 use switchboard_engine::{GroupId, META_GROUP, MetaState};
 use switchboard_node::{ClusterHistory, EventKind, NewEvent, Replicas};
 use switchboard_raft::{NodeId, Sickness};
@@ -13,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use crate::{
     inspection::status::NodeStatuses,
     limits::{ELECTIONS_MERGE_TIME, HISTORY_INTERVAL, REBUILD_CHECK_INTERVAL},
-    lists::list_ids,
 };
 
 /// Does not return.

@@ -1,11 +1,10 @@
 //! The requests of operators as events. A request that changes nothing has none.
 
 use switchboard_api::v1::{self, change_cells_request::Change};
+use switchboard_controller::list_ids;
 use switchboard_node::{ClusterHistory, EventKind, NewEvent};
 use switchboard_service::grpc::Caller;
 use tonic::Status;
-
-use crate::lists::list_ids;
 
 /// Records `event` when `call` has ended, or when its caller has left before that.
 pub(crate) async fn record_call<T>(
@@ -73,8 +72,10 @@ pub(crate) fn transfer_leader(request: &v1::TransferLeaderRequest) -> NewEvent {
     EventKind::Election.event(format!("give the lead of shard {shard} to node {to_node_id}"))
 }
 
-pub(crate) fn begin_moves(moves: &[v1::ReplicaMove]) -> Option<NewEvent> {
+pub(crate) fn begin_moves(request: &v1::ApplyPlanRequest) -> Option<NewEvent> {
+    let moves = request.moves.as_slice();
     let text = match moves {
+        _ if request.rebalance => "rebalance the cluster".to_owned(),
         [] => return None,
         [v1::ReplicaMove { shard, from_node_id: 0, to_node_id }] => {
             format!("copy shard {shard} to node {to_node_id}")
@@ -91,6 +92,9 @@ pub(crate) fn begin_moves(moves: &[v1::ReplicaMove]) -> Option<NewEvent> {
 }
 
 pub(crate) fn abort_move(request: &v1::AbortMoveRequest) -> NewEvent {
+    if request.ends_only_rebalance {
+        return EventKind::Move.event("end the rebalance");
+    }
     EventKind::Move.event(format!("abort the move of shard {}", request.shard))
 }
 

@@ -1,7 +1,7 @@
 //! The status of this node, of the other nodes, and of the shards on them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     future::ready,
     net::SocketAddr,
     sync::{
@@ -49,6 +49,8 @@ pub struct NodeStatuses {
     has_single_setting: AtomicBool,
     /// The number of shards that would suit the load; 0 if the present one does.
     split_advice: AtomicU32,
+    /// What the controller cannot do. Empty unless this node leads the meta group.
+    placement_obstacles: Mutex<Vec<String>>,
 }
 
 impl NodeStatuses {
@@ -67,6 +69,7 @@ impl NodeStatuses {
             started_at: node.started_at,
             has_single_setting: AtomicBool::new(false),
             split_advice: AtomicU32::new(0),
+            placement_obstacles: Mutex::default(),
         })
     }
 
@@ -77,6 +80,10 @@ impl NodeStatuses {
 
     pub(super) fn set_split_advice(&self, shards: Option<u32>) {
         self.split_advice.store(shards.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_placement_obstacles(&self, obstacles: Vec<String>) {
+        *self.placement_obstacles.lock() = obstacles;
     }
 
     /// Adds the certificate of the Redis port to the status and the alarms.
@@ -193,6 +200,7 @@ impl NodeStatuses {
         let expiry = explain_nearest_expiry(&self.certificates(), unix_seconds());
         alarms.extend(expiry.map(|text| ("certificate", text)));
         alarms.extend(self.explain_missing_copies().map(|text| (COPIES_ALARM, text)));
+        alarms.extend(self.placement_obstacles.lock().iter().map(|it| ("placement", it.clone())));
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
             let text = "this node has other members, but still the setting `single`, with which it \
                         may found a second cluster if it loses its disk: remove it and restart";
@@ -324,17 +332,6 @@ impl NodeStatuses {
         tokio::time::timeout(limits::STATUS_TIMEOUT, status).await.ok()?.ok()
     }
 
-    /// Polls the given nodes and returns those that do not respond in time.
-    pub(crate) async fn find_unresponsive(
-        &self,
-        nodes: impl IntoIterator<Item = NodeId>,
-    ) -> BTreeSet<NodeId> {
-        let unresponsive = nodes
-            .into_iter()
-            .map(|node| async move { self.poll_status(node).await.is_none().then_some(node) });
-        join_all(unresponsive).await.into_iter().flatten().collect()
-    }
-
     /// Lists every shard, with the status reported by each node that hosts one of its replicas.
     pub async fn list_shards(&self) -> v1::ListShardsResponse {
         let nodes = self.list_nodes().await.nodes;
@@ -377,15 +374,6 @@ impl NodeStatuses {
             }
         });
         v1::ListShardsResponse { shards: shards.collect() }
-    }
-
-    /// The nodes that cannot take a replica: their disk is almost full, or they do not answer.
-    pub(crate) async fn find_nodes_without_room(&self) -> BTreeSet<NodeId> {
-        let nodes = self.replicas.raft().known_nodes().into_iter().map(|member| async move {
-            let status = self.poll_status(member.node_id).await;
-            status.is_none_or(|status| status.disk_almost_full).then_some(member.node_id)
-        });
-        join_all(nodes).await.into_iter().flatten().collect()
     }
 }
 

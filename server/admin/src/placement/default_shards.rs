@@ -82,7 +82,7 @@ impl Placement {
                 shard: self.containing_shard(it.shard),
                 ..replica_move(*it)
             });
-            self.check_moves(&Vec::from_iter(whole)).await?;
+            self.check_moves(&Vec::from_iter(whole), request.force).await?;
             self.begin_default_split(request.refuse_split).await?;
         }
         self.wait_for_default_split().await

@@ -1,20 +1,14 @@
-//! Takes one step of a move, on the leader of the shard. The state of the group shows which steps
-//! are done, so a call can be repeated.
+//! What the leader of a shard does for the controller and for operators, in terms of the protocol.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
-use switchboard_api::v1::{self, MoveStep};
+use switchboard_api::v1;
+use switchboard_controller::{MoveStepReport, MoveStepRequest, take_move_step};
+use switchboard_engine::{MoveStep, ReplicaMove};
 use switchboard_node::Replicas;
-use switchboard_raft::{CatchUpPhase, CatchUpProgress, Group, MembershipError, NodeId};
 use tonic::Status;
 
-use crate::{
-    errors,
-    limits::{CATCH_UP_ENTRIES_MAX, HAND_OVER_ENTRIES_MAX, REPLAY_BYTES_MAX},
-};
-
-/// The state of the move after a step, or the reason why the step is blocked.
-type StepResult = Result<v1::AdvanceMoveResponse, String>;
+use crate::errors;
 
 /// Changes the voters and the leader of a shard that this node leads.
 pub struct MoveSteps {
@@ -35,131 +29,8 @@ impl MoveSteps {
         let group = self.replicas.shard_replica(request.shard);
         let group = group.filter(|group| group.is_leader());
         let group = group.ok_or_else(|| errors::no_leader(request.shard))?;
-        let step = if request.abort {
-            self.undo_move(&group, request.to_node_id).await
-        } else {
-            self.take_next_step(&group, &request).await
-        };
-        let blocked = |blocked| v1::AdvanceMoveResponse {
-            blocked,
-            step: request.allowed,
-            ..Default::default()
-        };
-        Ok(step.unwrap_or_else(blocked))
-    }
-
-    async fn take_next_step(
-        &self,
-        group: &Arc<Group>,
-        request: &v1::AdvanceMoveRequest,
-    ) -> StepResult {
-        let v1::AdvanceMoveRequest { from_node_id: from, to_node_id: to, .. } = *request;
-        let allowed = request.allowed();
-        let voters: BTreeSet<NodeId> = group.status().voters.into_iter().collect();
-        if to != 0 && !voters.contains(&to) {
-            return self.add_replica(group, allowed, to, voters).await;
-        }
-        if from != 0 && voters.contains(&from) {
-            return self.remove_replica(group, allowed, from, to, voters).await;
-        }
-        // Completes an interrupted voter change, if there is one.
-        group.finish_voter_change().await.map_err(|error| error.to_string())?;
-        let unaware = group.voters_without_latest_membership();
-        if !unaware.is_empty() {
-            let blocked = format!("nodes {unaware:?} have not received the new list of replicas");
-            return Ok(v1::AdvanceMoveResponse {
-                blocked,
-                ..response_at_step(MoveStep::MoveRemoving)
-            });
-        }
-        Ok(v1::AdvanceMoveResponse { done: true, ..response_at_step(MoveStep::MoveRemoving) })
-    }
-
-    /// Replicates to the new replica until it has nearly caught up, then promotes it to voter.
-    async fn add_replica(
-        &self,
-        group: &Arc<Group>,
-        allowed: MoveStep,
-        to: NodeId,
-        mut voters: BTreeSet<NodeId>,
-    ) -> StepResult {
-        let Some(progress) = group.replication_progress(to) else {
-            group.limit_replay(REPLAY_BYTES_MAX).await;
-            group.add_learner(to).await.map_err(|error| error.to_string())?;
-            return Ok(response_at_step(MoveStep::MoveCatchingUp));
-        };
-        if !progress.is_near(CATCH_UP_ENTRIES_MAX) {
-            let is_snapshot = |it: &CatchUpProgress| it.node == to && it.phase != CatchUpPhase::Log;
-            let snapshot = group.catch_ups().into_iter().find(is_snapshot);
-            return Ok(v1::AdvanceMoveResponse {
-                matched_index: progress.matched.unwrap_or(0),
-                last_index: progress.last,
-                snapshot_bytes: snapshot.map_or(0, |it| it.sent_bytes),
-                ..response_at_step(MoveStep::MoveCatchingUp)
-            });
-        }
-        if allowed < MoveStep::MoveChanging {
-            return Ok(response_at_step(MoveStep::MoveChanging));
-        }
-        voters.insert(to);
-        match group.change_voters(&voters).await {
-            Ok(()) => Ok(response_at_step(MoveStep::MoveHandingOver)),
-            Err(MembershipError::TooNew { .. }) => Ok(response_at_step(MoveStep::MoveCatchingUp)),
-            Err(error) => Err(error.to_string()),
-        }
-    }
-
-    /// Removes the old replica. If the old replica is the leader, it first transfers the
-    /// leadership, which is faster than an election.
-    async fn remove_replica(
-        &self,
-        group: &Group,
-        allowed: MoveStep,
-        from: NodeId,
-        to: NodeId,
-        mut voters: BTreeSet<NodeId>,
-    ) -> StepResult {
-        voters.remove(&from);
-        let is_leader = from == self.replicas.node_id();
-        let next = if is_leader { MoveStep::MoveHandingOver } else { MoveStep::MoveRemoving };
-        if allowed < next {
-            return Ok(response_at_step(next));
-        }
-        if is_leader {
-            transfer_leadership(group, to, &voters).await?;
-            return Ok(response_at_step(MoveStep::MoveRemoving));
-        }
-        let is_current = |node: &NodeId| {
-            group
-                .replication_progress(*node)
-                .is_some_and(|progress| progress.is_near(CATCH_UP_ENTRIES_MAX))
-        };
-        let (current, behind): (Vec<NodeId>, Vec<NodeId>) =
-            voters.iter().copied().partition(is_current);
-        if current.len() <= voters.len() / 2 {
-            return Err(format!(
-                "nodes {behind:?} lack too many entries to continue without node {from}"
-            ));
-        }
-        group.change_voters(&voters).await.map_err(|error| error.to_string())?;
-        Ok(response_at_step(MoveStep::MoveRemoving))
-    }
-
-    /// Removes the new replica, which is usually a learner. It is a voter if its node lost its disk
-    /// and was readmitted meanwhile.
-    async fn undo_move(&self, group: &Group, to: NodeId) -> StepResult {
-        let mut voters: BTreeSet<NodeId> = group.status().voters.into_iter().collect();
-        let undone = match to {
-            0 => Ok(()),
-            _ if !voters.remove(&to) => group.remove_learner(to).await,
-            _ if to == self.replicas.node_id() => {
-                transfer_leadership(group, 0, &voters).await?;
-                return Ok(response_at_step(MoveStep::MoveCatchingUp));
-            }
-            _ => group.change_voters(&voters).await,
-        };
-        undone.map_err(|error| error.to_string())?;
-        Ok(v1::AdvanceMoveResponse { done: true, ..response_at_step(MoveStep::MoveCatchingUp) })
+        let report = take_move_step(&group, self.replicas.node_id(), step_request(request)).await;
+        Ok(step_report_message(report))
     }
 
     /// Transfers the leadership of a shard that this node leads.
@@ -178,29 +49,63 @@ impl MoveSteps {
     }
 }
 
-/// Transfers the leadership of a shard to the preferred node. If that node lags too far behind,
-/// chooses the most up-to-date voter instead. The shard accepts no writes until the new leader has
-/// all entries.
-async fn transfer_leadership(
-    group: &Group,
-    preferred: NodeId,
-    voters: &BTreeSet<NodeId>,
-) -> Result<(), String> {
-    let missing_entries = |node: &NodeId| match group.replication_progress(*node) {
-        Some(progress) if progress.matched.is_some() => progress.behind(),
-        _ => u64::MAX,
-    };
-    let is_preferred_ready =
-        voters.contains(&preferred) && missing_entries(&preferred) <= HAND_OVER_ENTRIES_MAX;
-    let best = if is_preferred_ready {
-        Some(preferred)
-    } else {
-        voters.iter().copied().min_by_key(|node| (missing_entries(node), *node))
-    };
-    let best = best.ok_or_else(|| "the shard has no other replica".to_owned())?;
-    group.transfer_leader(best).await.map_err(|error| error.to_string())
+fn step_request(message: v1::AdvanceMoveRequest) -> MoveStepRequest {
+    let v1::AdvanceMoveRequest { shard, from_node_id: from, to_node_id: to, .. } = message;
+    MoveStepRequest {
+        replica: ReplicaMove { shard, from, to },
+        allowed: move_step(message.allowed()),
+        is_undo: message.abort,
+    }
 }
 
-fn response_at_step(step: MoveStep) -> v1::AdvanceMoveResponse {
-    v1::AdvanceMoveResponse { step: step.into(), ..Default::default() }
+pub(super) fn step_request_message(request: MoveStepRequest) -> v1::AdvanceMoveRequest {
+    v1::AdvanceMoveRequest {
+        shard: request.replica.shard,
+        from_node_id: request.replica.from,
+        to_node_id: request.replica.to,
+        allowed: move_step_message(request.allowed).into(),
+        abort: request.is_undo,
+    }
+}
+
+pub(super) fn step_report(message: v1::AdvanceMoveResponse) -> MoveStepReport {
+    MoveStepReport {
+        step: move_step(message.step()),
+        has_ended: message.done,
+        matched_index: message.matched_index,
+        last_index: message.last_index,
+        snapshot_bytes: message.snapshot_bytes,
+        blocked: message.blocked,
+    }
+}
+
+fn step_report_message(report: MoveStepReport) -> v1::AdvanceMoveResponse {
+    v1::AdvanceMoveResponse {
+        step: move_step_message(report.step).into(),
+        done: report.has_ended,
+        matched_index: report.matched_index,
+        last_index: report.last_index,
+        snapshot_bytes: report.snapshot_bytes,
+        blocked: report.blocked,
+    }
+}
+
+fn move_step(step: v1::MoveStep) -> MoveStep {
+    match step {
+        v1::MoveStep::MoveWaiting => MoveStep::Waiting,
+        v1::MoveStep::MoveCatchingUp => MoveStep::CatchingUp,
+        v1::MoveStep::MoveChanging => MoveStep::Changing,
+        v1::MoveStep::MoveHandingOver => MoveStep::HandingOver,
+        v1::MoveStep::MoveRemoving => MoveStep::Removing,
+    }
+}
+
+pub(super) fn move_step_message(step: MoveStep) -> v1::MoveStep {
+    match step {
+        MoveStep::Waiting => v1::MoveStep::MoveWaiting,
+        MoveStep::CatchingUp => v1::MoveStep::MoveCatchingUp,
+        MoveStep::Changing => v1::MoveStep::MoveChanging,
+        MoveStep::HandingOver => v1::MoveStep::MoveHandingOver,
+        MoveStep::Removing => v1::MoveStep::MoveRemoving,
+    }
 }

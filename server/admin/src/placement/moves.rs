@@ -1,26 +1,33 @@
 //! Beginning and aborting moves of replicas, on the leader of the meta group.
 
-use std::collections::BTreeSet;
-
 use switchboard_api::v1;
-use switchboard_engine::{
-    BeginMoves, Command, CommandStatus, EndMove, MoveEnd, ReplicaMove, Reply,
-};
-use switchboard_raft::NodeId;
+use switchboard_controller::{PlacementView, checks};
+use switchboard_engine::{BeginMoves, Command, CommandStatus, ReplicaMove, Reply};
 use tonic::Status;
 
 use super::Placement;
-use crate::errors;
+use crate::errors::{self, from_placement_error};
 
 impl Placement {
     pub(super) async fn begin_moves(&self, request: v1::ApplyPlanRequest) -> Result<(), Status> {
-        let v1::ApplyPlanRequest { placement_version, moves, .. } = request;
+        let v1::ApplyPlanRequest { placement_version, moves, force, rebalance, .. } = request;
+        if rebalance {
+            if self.replicas.active_split().is_some() {
+                return Err(errors::split_under_way());
+            }
+            return self.controller.begin_rebalance(force).await.map_err(from_placement_error);
+        }
         let moves: Vec<ReplicaMove> = moves.into_iter().map(replica_move).collect();
         let current = self.replicas.read_meta(|meta| meta.placement().version());
         if placement_version != 0 && placement_version != current {
             return Err(errors::outdated_plan(placement_version));
         }
-        self.check_moves(&moves).await?;
+        let view = self.check_moves(&moves, force).await?;
+        // A single move may be one step of several that an operator has in mind.
+        let is_plan = placement_version != 0;
+        if is_plan && !force {
+            checks::check_zones(&view, &moves).map_err(from_placement_error)?;
+        }
         let begin = Command::BeginMoves(BeginMoves { placement_version, moves });
         match self.replicas.propose_meta(begin).await? {
             Reply::Done(CommandStatus::Ok) => Ok(()),
@@ -33,8 +40,12 @@ impl Placement {
         }
     }
 
-    /// Refuses moves that are impossible, or that would stop a shard.
-    pub async fn check_moves(&self, moves: &[ReplicaMove]) -> Result<(), Status> {
+    /// Refuses moves that are impossible, or that would stop a shard. Returns the view that allows them.
+    pub async fn check_moves(
+        &self,
+        moves: &[ReplicaMove],
+        is_forced: bool,
+    ) -> Result<PlacementView, Status> {
         let is_pinned = |it: &ReplicaMove| self.replicas.read_meta(|meta| meta.is_pinned(it.shard));
         if self.replicas.active_split().is_some() || moves.iter().any(is_pinned) {
             self.replicas.check_no_hand_over()?;
@@ -43,7 +54,12 @@ impl Placement {
             self.replicas.check_own_shard(replica_move.shard)?;
             self.check_move(*replica_move)?;
         }
-        self.check_majorities(moves).await
+        let view = self.controller.observe().await;
+        checks::check_majorities(&view, moves).map_err(from_placement_error)?;
+        if !is_forced {
+            checks::check_room(&view, moves).map_err(from_placement_error)?;
+        }
+        Ok(view)
     }
 
     /// Makes the same checks as the engine, but returns an error that names the reason.
@@ -77,42 +93,13 @@ impl Placement {
         })
     }
 
-    /// Refuses moves that would leave a shard without a majority of responsive replicas.
-    async fn check_majorities(&self, moves: &[ReplicaMove]) -> Result<(), Status> {
-        let replicas_after = |replica_move: &ReplicaMove| {
-            self.replicas.read_meta(|meta| {
-                let replicas = meta.placement().replicas(replica_move.shard).unwrap_or_default();
-                let staying = replicas.iter().copied().filter(|node| *node != replica_move.from);
-                let to = (replica_move.to != 0).then_some(replica_move.to);
-                staying.chain(to).collect::<Vec<NodeId>>()
-            })
+    pub(super) async fn abort_move(&self, request: v1::AbortMoveRequest) -> Result<(), Status> {
+        let aborted = if request.ends_only_rebalance {
+            self.controller.end_rebalance().await
+        } else {
+            self.controller.abort_move(request.shard).await
         };
-        let after: Vec<_> = moves.iter().map(|moving| (moving, replicas_after(moving))).collect();
-        let nodes: BTreeSet<NodeId> = after.iter().flat_map(|(_, nodes)| nodes).copied().collect();
-        let unresponsive = self.statuses.find_unresponsive(nodes).await;
-        for (ReplicaMove { shard, .. }, nodes) in after {
-            let down: Vec<_> = nodes.iter().filter(|node| unresponsive.contains(node)).collect();
-            if nodes.len() - down.len() <= nodes.len() / 2 {
-                let message = format!(
-                    "shard {shard} would have replicas on nodes {nodes:?}, of which {down:?} do \
-                     not answer, so it would have no majority and accept no writes: restart those \
-                     nodes first"
-                );
-                return Err(errors::placement_refused("NO_MAJORITY", message));
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) async fn abort_move(&self, shard: u32) -> Result<(), Status> {
-        let id =
-            self.replicas.read_meta(|meta| meta.placement().move_of(shard).map(|moving| moving.id));
-        let id = id.ok_or_else(|| errors::no_move(shard))?;
-        let abort = Command::EndMove(EndMove { shard, id, end: MoveEnd::Abort });
-        match self.replicas.propose_meta(abort).await? {
-            Reply::Done(CommandStatus::Ok) => Ok(()),
-            _ => Err(errors::too_late_to_abort(shard)),
-        }
+        aborted.map_err(from_placement_error)
     }
 }
 

@@ -1,15 +1,16 @@
 //! Adding, draining and removing nodes, on the leader of the meta group.
 
 use switchboard_api::v1;
+use switchboard_controller::checks;
 use switchboard_engine::{
-    Command, CommandStatus, NodeInfo, NodeRole, NodeState, ReadmitNode, ReplicaMove, Reply,
-    SetNode, SetNodeState,
+    Command, CommandStatus, NodeInfo, NodeState, ReadmitNode, ReplicaMove, Reply, SetNode,
+    SetNodeState,
 };
 use switchboard_node::{HandshakeError, Membership, reported_formats};
 use switchboard_raft::NodeId;
 use tonic::Status;
 
-use super::{Placement, planner};
+use super::Placement;
 use crate::{cluster::members::identified_member, errors};
 
 impl Placement {
@@ -108,25 +109,18 @@ impl Placement {
 
     /// Removes a node that has no replicas.
     pub(super) async fn remove_node(&self, node_id: NodeId) -> Result<(), Status> {
-        let (is_member, NodeRole { state, zone }, shards, nodes) =
-            self.replicas.read_meta(|meta| {
-                let is_member = meta.nodes().any(|n| n.node_id == node_id);
-                let placement = meta.placement();
-                let (role, shards) = (placement.role(node_id), placement.shards_on(node_id));
-                (is_member, role, shards, meta.nodes().count())
-            });
+        let state = self.replicas.read_meta(|meta| meta.placement().role(node_id).state);
         // Removing a node again succeeds, because a client repeats the request if the response was
         // lost.
         if state == NodeState::Removed {
             return Ok(());
         }
-        if !is_member {
-            return Err(errors::unknown_node(node_id));
-        }
-        if nodes == 1 {
+        self.check_member(node_id)?;
+        if self.replicas.read_meta(|meta| meta.nodes().count()) == 1 {
             let message = format!("node {node_id} is the last one: all data would be lost");
             return Err(errors::placement_refused("LAST_NODE", message));
         }
+        let shards = self.replicas.read_meta(|meta| meta.placement().shards_on(node_id));
         if !shards.is_empty() {
             let message = format!(
                 "node {node_id} has replicas of {} shards ({shards:?}), and each shard would lose \
@@ -135,24 +129,19 @@ impl Placement {
             );
             return Err(errors::placement_refused("HAS_REPLICAS", message));
         }
-        self.meta_voters.remove_meta_voter(node_id).await?;
-        let role = SetNodeState { node_id, state: NodeState::Removed, zone };
-        self.replicas.change_meta(Command::SetNodeState(role)).await
+        self.controller.remove_node(node_id).await.map_err(errors::from_placement_error)
     }
 
-    /// Marks a node as draining, or as active again. The mover moves the replicas of draining nodes
-    /// to other nodes.
+    /// Marks a node as draining, or as active again. The controller empties draining nodes.
     pub(super) async fn drain_node(&self, request: v1::DrainNodeRequest) -> Result<(), Status> {
-        let v1::DrainNodeRequest { node_id, undo, .. } = request;
+        let v1::DrainNodeRequest { node_id, undo, force } = request;
         self.check_member(node_id)?;
-        if !undo {
-            self.plan_drain(node_id).await?;
-        }
-        let zone = self.replicas.read_meta(|meta| meta.placement().role(node_id).zone);
-        let state = if undo { NodeState::Active } else { NodeState::Draining };
-        self.replicas
-            .change_meta(Command::SetNodeState(SetNodeState { node_id, state, zone }))
-            .await
+        let changed = if undo {
+            self.controller.end_drain(node_id).await
+        } else {
+            self.controller.begin_drain(node_id, force).await
+        };
+        changed.map_err(errors::from_placement_error)
     }
 
     /// Refuses a node that does not belong to the cluster.
@@ -162,29 +151,10 @@ impl Placement {
         if is_member { Ok(()) } else { Err(errors::unknown_node(node_id)) }
     }
 
-    /// Plans the moves that a drain of a member would begin with. Fails if some of its replicas
-    /// have nowhere to go.
+    /// Plans the moves that empty a member. Fails if some of its replicas have nowhere to go.
     pub async fn plan_drain(&self, node_id: NodeId) -> Result<Vec<ReplicaMove>, Status> {
-        let without_room = self.statuses.find_nodes_without_room().await;
-        let (mut nodes, mut shards) =
-            self.replicas.read_meta(|meta| planner::collect_input(meta, &without_room));
-        for node in &mut nodes {
-            node.keeps_replicas &= node.node_id != node_id;
-        }
-        let mut moves = planner::plan_drains(&nodes, &shards);
-        moves.retain(|planned| planned.from == node_id);
-        shards.retain(|shard| shard.replicas.contains(&node_id));
-        let stuck = planner::stuck_shards(&nodes, &shards);
-        if !stuck.is_empty() {
-            let message = format!(
-                "no other node can take the replicas of {} shards ({stuck:?}): each replica of a \
-                 shard needs a node of its own that answers and has free disk space. Add a node \
-                 first with `switchboard node add`",
-                stuck.len()
-            );
-            return Err(errors::placement_refused("NOWHERE_TO_GO", message));
-        }
-        Ok(moves)
+        let view = self.controller.observe().await;
+        checks::plan_drain(view, node_id, false).map_err(errors::from_placement_error)
     }
 
     /// Identifies a node that is to be added, and checks that it can join this cluster.

@@ -1,6 +1,7 @@
 //! Begins and aborts splits, and tells their progress. The replication layer carries them out.
 
 use switchboard_api::v1::{self, change_placement_request::Change};
+use switchboard_controller::checks;
 use switchboard_engine::{
     Command, FORMAT_SPLITS, MetaState, ShardRange, SplitCommand, limits::SHARDS_MAX,
 };
@@ -39,6 +40,10 @@ impl Placement {
         }
         if self.replicas.active_split().is_none() {
             self.replicas.check_no_hand_over()?;
+        }
+        if to > shards && self.replicas.active_split().is_none() && !request.force {
+            let view = self.controller.observe().await;
+            checks::check_split(&view).map_err(errors::from_placement_error)?;
         }
         if request.dry_run {
             return Ok(());

@@ -13,7 +13,7 @@ use switchboard_service::grpc::{AcceptedCallers, GrpcServer};
 use switchboard_transport::InProcessNetwork;
 
 use super::error::StoreStartError;
-use crate::limits::FOUNDING_WAIT;
+use crate::limits::{FOUNDING_WAIT, REPLACE_AFTER};
 
 pub struct ServerOptions {
     /// The start sets the transport and the runtimes. With an empty address, the node advertises the
@@ -34,6 +34,8 @@ pub struct ServerOptions {
     pub value_memory_bytes_max: u64,
     /// The folder with `proc` and `sys`, where the node reads its memory.
     pub system_root: PathBuf,
+    /// How long a node may be silent before its replicas are copied to others. Zero: forever.
+    pub replace_after: Duration,
     pub messaging: MessagingOptions,
     /// Where gateways and chats in the same process find the node.
     pub local: InProcessNetwork,
@@ -55,6 +57,7 @@ impl ServerOptions {
             founding_wait: Some(FOUNDING_WAIT),
             value_memory_bytes_max: 0,
             system_root: "/".into(),
+            replace_after: REPLACE_AFTER,
             messaging: MessagingOptions::default(),
             local: InProcessNetwork::default(),
             http_address: None,

@@ -4,10 +4,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use switchboard_api::v1::SplitProgress;
+use switchboard_controller::{find_majority_zone, list_ids};
 
 use super::{
     cluster::{ClusterView, ShardView, is_majority},
@@ -16,7 +17,6 @@ use super::{
 use crate::{
     inspection::status::COPIES_ALARM,
     limits::{LAG_ATTENTION_ENTRIES, REPLICAS_PER_SHARD},
-    lists::list_ids,
 };
 
 /// The alarms of a node that cannot serve, or has a wrong replica.
@@ -99,6 +99,7 @@ pub fn find_problems(view: &ClusterView) -> Vec<ClusterProblem> {
         check_node_placement(view, node, &mut items);
     }
     check_moves(view, &mut items);
+    check_zones(view, &mut items);
     check_split(view, &mut items);
     if view.store.has_messenger && view.are_processes_current {
         check_processes(view, &mut items);
@@ -252,6 +253,29 @@ fn check_moves(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
         let remedy = "A move continues when the cause is gone. Until its voters change, you can \
                       abort it and choose another node.";
         items.push(Severity::Warning.item(problem, remedy, "resize.md#a-move-is-stalled"));
+    }
+}
+
+/// With fewer than three zones, one of them always has a majority.
+fn check_zones(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
+    let zones = BTreeSet::from_iter(view.nodes.iter().map(|node| node.zone.as_str()));
+    if zones.len() < REPLICAS_PER_SHARD {
+        return;
+    }
+    let mut shards_by_zone = BTreeMap::<&str, Vec<u32>>::new();
+    for shard in view.shards.iter().filter(|shard| view.move_of(shard.shard).is_none()) {
+        let nodes = shard.replicas.iter().filter_map(|replica| view.node(replica.node));
+        if let Some(zone) = find_majority_zone(&Vec::from_iter(nodes.map(|it| it.zone.as_str()))) {
+            shards_by_zone.entry(zone).or_default().push(shard.shard);
+        }
+    }
+    for (zone, shards) in shards_by_zone {
+        let shards = list_ids("shard", shards.iter());
+        let problem = format!("The loss of zone {} would stop {shards}", zone.escape_debug());
+        let remedy = "Once three zones have a sound node, `switchboard shard rebalance` spreads \
+                      the replicas.";
+        let item = Severity::Warning.item(problem, remedy, "resize.md#rebalance");
+        items.push(ClusterProblem { action: Some(RemedyAction::Rebalance), ..item });
     }
 }
 

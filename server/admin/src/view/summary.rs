@@ -123,9 +123,12 @@ pub fn find_node_fault(node: &Node) -> Option<&'static str> {
         return Some("replicas of its lost disk are being removed");
     }
     let Some(status) = &node.status else { return Some("unreachable") };
+    status.disk_almost_full.then_some("disk almost full").or(find_sickness(status))
+}
+
+pub(crate) fn find_sickness(status: &v1::StatusResponse) -> Option<&'static str> {
     let is_raised = |name: &str| status.alarm_names.iter().any(|raised| raised == name);
-    let sickness = SICKNESSES.iter().find(|(name, _)| is_raised(name)).map(|(_, text)| *text);
-    status.disk_almost_full.then_some("disk almost full").or(sickness)
+    SICKNESSES.iter().find(|(name, _)| is_raised(name)).map(|(_, text)| *text)
 }
 
 /// True if a leader reports that the replica of `node_id` is too far behind to take part in commits.

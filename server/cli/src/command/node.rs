@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 use switchboard_api::v1::ShardInfo;
 use switchboard_output::format::{format_bytes, format_minute, format_option};
 use switchboard_output::{CommandError, OutputFormat, row, table};
+use switchboard_process::telemetry;
+use switchboard_sdk::Client;
 use switchboard_store::view::{ClusterView, NodeView};
 
 pub(super) use self::catch_up::ReplicaCatchUp;
@@ -58,6 +60,13 @@ impl NodeCommand {
 /// The number of replicas that the placement assigns to a node.
 pub(super) fn count_replicas(node_id: u64, placement: &[ShardInfo]) -> usize {
     placement.iter().filter(|shard| shard.replica_node_ids.contains(&node_id)).count()
+}
+
+/// Says on standard error what the controller cannot do. The request itself has succeeded.
+async fn print_obstacles(client: &Client) {
+    for obstacle in client.placement_progress().await.unwrap_or_default().obstacles {
+        telemetry::print(&format!("warning: {obstacle}"));
+    }
 }
 
 /// The node's view, with the keys of `node list`. What a silent node would report itself is `null`.

@@ -68,9 +68,8 @@ pub(super) async fn execute(admin: Arc<Admin>, request: ApiRequest) -> ApiResult
 
 /// Returns when leaderships have been transferred, or when moves have been recorded.
 async fn carry_out(admin: &Admin, action: OperatorAction, plan: &ActionPlan) -> Result<(), Status> {
-    let drain = |node_id, undo| {
-        Change::DrainNode(v1::DrainNodeRequest { node_id, undo, ..Default::default() })
-    };
+    let drain =
+        |node_id, undo| Change::DrainNode(v1::DrainNodeRequest { node_id, undo, force: false });
     let change = match action {
         OperatorAction::StepDown { node, .. } => {
             return transfer_leaders(admin, node, plan.transfers.clone()).await;
@@ -84,17 +83,8 @@ async fn carry_out(admin: &Admin, action: OperatorAction, plan: &ActionPlan) -> 
         OperatorAction::AbortMove { shard } => {
             Change::AbortMove(v1::AbortMoveRequest { shard, ..Default::default() })
         }
-        OperatorAction::Move { .. } => Change::BeginMoves(plan.first_round.clone()),
-        OperatorAction::Rebalance {} => {
-            let begun = plan.first_round.moves.clone();
-            if !begun.is_empty() {
-                admin
-                    .placement
-                    .request_change(Change::BeginMoves(plan.first_round.clone()))
-                    .await?;
-            }
-            admin.shutdown.spawn_until_triggered(admin.placement.clone().continue_rebalance(begun));
-            return Ok(());
+        OperatorAction::Move { .. } | OperatorAction::Rebalance {} => {
+            Change::BeginMoves(plan.first_round.clone())
         }
     };
     admin.placement.request_change(change).await.map(|_| ())

@@ -87,7 +87,9 @@ impl ActionPlan {
         }
         let view = admin.collect_view().await;
         match action {
-            OperatorAction::Rebalance {} => plan_rebalance(admin.placement.plan_rebalance().await?),
+            OperatorAction::Rebalance {} => {
+                plan_rebalance(admin.placement.plan_rebalance(false).await?)
+            }
             OperatorAction::Drain { node } => {
                 admin.placement.check_member(node)?;
                 let moves = admin.placement.plan_drain(node).await?;
@@ -100,7 +102,7 @@ impl ActionPlan {
             }
             OperatorAction::Move { shard, from, to } => {
                 let moving = ReplicaMove { shard, from: from.map_or(0, u64::from), to: to.get() };
-                admin.placement.check_moves(&[moving]).await?;
+                admin.placement.check_moves(&[moving], false).await?;
                 plan_move(&view, moving)
             }
             OperatorAction::Split {} => plan_split(admin, &view).await,
@@ -150,8 +152,13 @@ fn plan_rebalance(planned: v1::PlanRebalanceResponse) -> Result<ActionPlan, Stat
         return Err(nothing_to_do(remarks.join("; ")));
     }
     let mut plan = ActionPlan::of_moves("Rebalance the cluster".to_owned(), &all);
-    plan.first_round =
-        ApplyPlanRequest { placement_version, moves, refuse_split: true, ..Default::default() };
+    plan.first_round = ApplyPlanRequest {
+        placement_version,
+        moves,
+        refuse_split: true,
+        rebalance: true,
+        force: false,
+    };
     plan.notes.extend(remarks);
     Ok(plan)
 }

@@ -453,6 +453,24 @@ async fn a_node_with_an_almost_full_disk_gets_no_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_drain_passes_over_a_node_whose_disk_hangs() {
+    let mut nodes = TestStores::start().await;
+    let disk = GatedFiles::default();
+    add_node_on(&mut nodes, 4, Arc::new(disk.clone())).await;
+    add_node(&mut nodes, 5).await;
+    let blocked = disk.block_syncs();
+    let mut cluster = nodes.stores[0].cluster.clone();
+    let drain = v1::DrainNodeRequest { node_id: 3, ..Default::default() };
+    retry_unavailable(async || cluster.drain_node(drain).await).await;
+    // The hang is not known yet, so some moves go to node 4 first.
+    for shard in 0..4 {
+        wait_for_replicas(&mut nodes.stores[0], shard, |replicas| replicas == [1, 2, 5]).await;
+    }
+    drop(blocked);
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_replicas_answers_every_request() {
     let mut nodes = start_with_spare_node().await;
     let gateway = nodes.stores[0].register("gateway-1", Kind::Gateway).await;

@@ -4,6 +4,7 @@
 mod abuse;
 mod bench_values;
 mod blocking;
+mod controller;
 mod conversations;
 mod dev;
 mod directories;

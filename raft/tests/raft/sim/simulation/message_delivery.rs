@@ -113,6 +113,12 @@ impl Simulation {
                 let report = Some(node.health_report());
                 network.send(SimMessage::Health { from: to, to: from, report, answer });
             }
+            SimMessage::Job { to, job, .. } => {
+                let process = &self.processes[to as usize - 1];
+                if let Some(node) = process.node() {
+                    process.spawn(job(node));
+                }
+            }
             SimMessage::ClientRequest { to, request } => {
                 let process = &self.processes[to as usize - 1];
                 let (client, number) = (request.client, request.number);

@@ -36,7 +36,7 @@ impl Simulation {
         self.check_values()
     }
 
-    fn record_cluster(&mut self) -> CheckResult {
+    pub(super) fn record_cluster(&mut self) -> CheckResult {
         let init =
             Command::InitCluster(InitCluster { cluster_id: [1; 16], shards: 2, generation: 0 });
         let nodes = self.processes.iter().map(|process| {

@@ -137,3 +137,17 @@ fn a_check_fails_if_clients_are_refused_a_node_is_lost_or_a_replica_is_wrong() {
     view.lose_node(4);
     assert!(fails(&view));
 }
+
+#[test]
+fn a_zone_with_most_replicas_is_a_warning_if_there_are_three_zones() {
+    let list_problems = |zones: [&str; 4]| {
+        let mut view = ClusterView::for_test(4);
+        view.nodes.iter_mut().zip(zones).for_each(|(node, zone)| node.zone = zone.to_owned());
+        let problems = find_problems(&view).into_iter().map(|item| item.problem);
+        Vec::from_iter(problems.filter(|problem| problem.contains("zone")))
+    };
+    let expected = "The loss of zone a would stop shards 0, 1, 2 and 3";
+    assert_eq!(list_problems(["a", "a", "b", "c"]), [expected]);
+    assert_eq!(list_problems(["a", "a", "b", "b"]), [""; 0]);
+    assert_eq!(list_problems(["a", "b", "c", "a"]), [""; 0]);
+}

@@ -76,15 +76,6 @@ impl MoveProgress {
         MoveProgress { display, total, ended: 0, shard_bytes: shard_bytes(&nodes) }
     }
 
-    /// Sets how many of its `initial` replicas a draining node still has.
-    pub(super) fn set_remaining(&mut self, remaining: usize, initial: usize) {
-        self.total = initial;
-        if let ProgressDisplay::Bars { total, .. } = &self.display {
-            total.set_length(initial as u64);
-            total.set_position(initial.saturating_sub(remaining) as u64);
-        }
-    }
-
     /// Shows the state of moves in progress.
     pub(super) fn update<'a>(
         &mut self,
@@ -127,7 +118,7 @@ impl MoveProgress {
     }
 
     /// Removes the bars from the terminal before the result is printed.
-    pub(in crate::command) fn clear(&self) {
+    pub(super) fn clear(&self) {
         if let ProgressDisplay::Bars { total, moves, .. } = &self.display {
             moves.values().for_each(ProgressBar::finish_and_clear);
             total.finish_and_clear();

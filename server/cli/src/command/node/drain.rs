@@ -3,9 +3,11 @@
 use std::time::Instant;
 
 use clap::Args;
+use switchboard_api::v1::DrainNodeRequest;
 use switchboard_output::{CommandError, OutputFormat, object, print_json_line, print_line, row};
 
-use crate::command::moves::{MoveProgress, follow_node_drain};
+use super::{count_replicas, print_obstacles};
+use crate::command::moves::{MoveProgress, PlacementGoal};
 use crate::command::store_client::StoreArgs;
 
 /// Move all replicas of a node to other nodes, so that it can be removed
@@ -28,6 +30,9 @@ pub(crate) struct NodeDrainArgs {
     /// Show the moves until the node is empty
     #[arg(long)]
     wait: bool,
+    /// Move replicas although a target lacks memory or disk space, or one zone gets a majority
+    #[arg(long, conflicts_with = "undo")]
+    force: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -36,14 +41,19 @@ impl NodeDrainArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let started = Instant::now();
         let client = self.store.connect_to_majority().await?;
-        let placement_version = client.drain_node(self.id, self.undo).await?;
+        let replicas = count_replicas(self.id, &client.shard_map().await?.placement);
+        let request = DrainNodeRequest { node_id: self.id, undo: self.undo, force: self.force };
+        let placement_version = client.drain_node_with(request).await?;
         let mut state = if self.undo { "active" } else { "draining" };
         let (mut moved, mut seconds) = (None, None);
         if self.wait {
-            let progress = MoveProgress::new(&client, output, 0).await;
-            moved = Some(follow_node_drain(&client, self.id, progress).await?);
+            let mut progress = MoveProgress::new(&client, output, replicas).await;
+            PlacementGoal::Drain(self.id).follow(&client, &mut progress).await?;
+            moved = Some(replicas);
             seconds = Some(started.elapsed().as_secs_f64());
             state = "empty";
+        } else {
+            print_obstacles(&client).await;
         }
         let node_id = self.id;
         let placement_version_str = placement_version.to_string();

@@ -4,7 +4,8 @@ use clap::Args;
 use switchboard_api::v1::NodeInfo;
 use switchboard_output::{CommandError, OutputFormat, object, row, table};
 
-use super::count_replicas;
+use super::{count_replicas, print_obstacles};
+use crate::command::moves::{MoveProgress, PlacementGoal};
 use crate::command::store_client::StoreArgs;
 
 /// Add a new store node to the cluster; `shard rebalance` then gives it replicas
@@ -12,7 +13,7 @@ use crate::command::store_client::StoreArgs;
 #[command(after_help = "Examples:
   switchboard node add 4 10.0.0.4:7400
   switchboard node add 4 10.0.0.4:7400 --zone rack-b
-  switchboard node add 4 10.0.0.4:7400 --lost-disk
+  switchboard node add 4 10.0.0.4:7400 --lost-disk --wait
 
 The node must be running on an empty data directory: `switchboard store --data DIR --node-id 4`.
 The id of a removed node cannot be used again. Replicas of a shard are placed in different zones
@@ -29,6 +30,9 @@ pub(crate) struct NodeAddArgs {
     /// Confirm that this member has lost its data and restarts with an empty directory
     #[arg(long)]
     lost_disk: bool,
+    /// Show the moves until the node has its replicas back
+    #[arg(long, requires = "lost_disk")]
+    wait: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -58,10 +62,18 @@ impl NodeAddArgs {
         let state = if is_member { "updated" } else { "added" };
         let node = NodeInfo { node_id: self.id, address: self.address };
         let placement_version = client.add_node(node, &self.zone, self.lost_disk).await?;
-        let next_step = if self.lost_disk {
+        let replicas = count_replicas(self.id, &map.placement);
+        if self.wait {
+            // Progress goes to standard error, so that the result stays one JSON object.
+            let mut progress = MoveProgress::new(&client, OutputFormat::Table, replicas).await;
+            PlacementGoal::Readmission(self.id).follow(&client, &mut progress).await?;
+        } else if self.lost_disk {
+            print_obstacles(&client).await;
+        }
+        let next_step = if self.lost_disk && replicas > 0 && !self.wait {
             "\nthe node copies its replicas from other nodes; `switchboard shard list` shows the \
              progress"
-        } else if count_replicas(self.id, &map.placement) == 0 {
+        } else if replicas == 0 {
             "\nthe node has no replicas yet; `switchboard shard rebalance` gives it its share\n\
              if it replaces a failed node, run `switchboard node drain FAILED_ID --wait` instead"
         } else {

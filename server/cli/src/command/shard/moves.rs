@@ -27,18 +27,22 @@ pub(crate) struct ShardMoveArgs {
     /// Node that gets the replica
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     to: u64,
+    /// Move the replica although the target lacks memory or disk space
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
 
-/// Undo moves whose voters have not changed yet
+/// Undo moves whose voters have not changed yet, and end a rebalance
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard shard abort 3
   switchboard shard abort                  all moves that can still be undone
 
-A move whose voters are changing continues; move the replica back afterwards. To stop the moves
-of a drain, run `switchboard node drain ID --undo`. Exit code 1 if a move continues.")]
+A move whose voters are changing continues, unless its target has failed; move the replica back
+afterwards. To stop the moves of a drain, run `switchboard node drain ID --undo`. Exit code 1 if a
+move continues.")]
 pub(crate) struct ShardAbortArgs {
     /// Number of the shard [default: all shards with a move]
     shard: Option<u32>,
@@ -48,7 +52,7 @@ pub(crate) struct ShardAbortArgs {
 
 impl ShardMoveArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let ShardMoveArgs { shard, from, to, store } = self;
+        let ShardMoveArgs { shard, from, to, force, store } = self;
         let from = from.unwrap_or(0);
         if from == to {
             return Err(CommandError::usage(format!(
@@ -56,7 +60,7 @@ impl ShardMoveArgs {
             )));
         }
         let client = store.connect_to_majority().await?;
-        execute_moves(&client, 0, &[PlannedMove { shard, from, to }], output).await
+        execute_moves(&client, 0, &[PlannedMove { shard, from, to }], force, output).await
     }
 }
 
@@ -66,6 +70,9 @@ impl ShardAbortArgs {
         let shards = match self.shard {
             Some(shard) => vec![shard],
             None => {
+                if client.placement_progress().await?.is_rebalancing {
+                    client.end_rebalance().await?;
+                }
                 let moves = client.list_moves().await?;
                 moves.iter().map(|info| PlannedMove::from(info).shard).collect()
             }

@@ -16,7 +16,7 @@ use switchboard_transport::text_from_bytes;
 
 use crate::command::confirmation::begin_move;
 use crate::command::moves::{
-    EndedMoves, MoveProgress, PlannedMove, build_move_table, follow_moves, shard_bytes,
+    EndedMoves, MoveProgress, PlacementGoal, PlannedMove, build_move_table, shard_bytes,
 };
 use crate::command::store_client::StoreArgs;
 use crate::limits::PLAN_BYTES_MAX;
@@ -35,6 +35,9 @@ pub(crate) struct ShardPlanArgs {
     /// File to write the plan to, for `shard apply`
     #[arg(long, value_name = "PLAN")]
     output_file: Option<PathBuf>,
+    /// Plan moves although a target lacks memory or disk space, or one zone gets a majority
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -51,6 +54,9 @@ voters have not changed.")]
 pub(crate) struct ShardApplyArgs {
     /// File written by `shard plan --output-file`
     plan: PathBuf,
+    /// Move replicas although a target lacks memory or disk space, or one zone gets a majority
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -66,7 +72,8 @@ struct MovePlan {
 impl ShardPlanArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
-        let response = client.plan_rebalance().await?;
+        let response =
+            client.plan_rebalance_with(v1::PlanRebalanceRequest { force: self.force }).await?;
         let plan = MovePlan {
             placement_version: response.placement_version,
             moves: response.moves.iter().copied().map(PlannedMove::from).collect(),
@@ -122,7 +129,7 @@ impl ShardApplyArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let plan = MovePlan::read(&self.plan)?;
         let client = self.store.connect_to_majority().await?;
-        execute_moves(&client, plan.placement_version, &plan.moves, output).await
+        execute_moves(&client, plan.placement_version, &plan.moves, self.force, output).await
     }
 }
 
@@ -132,6 +139,7 @@ pub(super) async fn execute_moves(
     client: &Client,
     placement_version: u64,
     moves: &[PlannedMove],
+    force: bool,
     output: OutputFormat,
 ) -> Result<(), CommandError> {
     let started = Instant::now();
@@ -142,14 +150,15 @@ pub(super) async fn execute_moves(
                 placement_version,
                 moves,
                 refuse_split,
-                ..Default::default()
+                force,
+                rebalance: false,
             })
         })
         .await?;
     }
     let mut progress = MoveProgress::new(client, output, moves.len()).await;
-    let EndedMoves { done, undone } = follow_moves(client, moves, &mut progress).await?;
-    progress.clear();
+    let EndedMoves { done, undone } =
+        PlacementGoal::Moves(moves).follow(client, &mut progress).await?;
     let seconds = started.elapsed().as_secs_f64();
     let executed = object! { event: "end", done: done.len(), undone: undone.len(), seconds };
     match output {
@@ -164,7 +173,8 @@ pub(super) async fn execute_moves(
         return Ok(());
     }
     let undone: Vec<String> = undone.iter().map(ToString::to_string).collect();
-    Err(CommandError::new(format!("moves undone by another command: {}", undone.join(", "))))
+    let error = CommandError::new(format!("moves were undone: {}", undone.join(", ")));
+    Err(error.with_help("`switchboard cluster events` says why"))
 }
 
 impl MovePlan {

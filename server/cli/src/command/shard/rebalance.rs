@@ -1,7 +1,4 @@
-//! `shard rebalance`: plans and executes moves until the cluster is even.
-//!
-//! The command keeps no state. Each round is planned from the placement, so a repeat goes on where
-//! an interrupted command has stopped.
+//! `shard rebalance`: shows the plan, asks the controller to carry it out, and shows the progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
@@ -9,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use switchboard_api::v1::{self, list_nodes_response};
+use switchboard_engine::FORMAT_INTENT;
 use switchboard_output::format::format_bytes;
 use switchboard_output::{CommandError, OutputFormat, object, print_json_line, print_line};
 use switchboard_process::telemetry;
@@ -19,16 +17,15 @@ use switchboard_store::summary::{StoreSummary, find_node_fault};
 use super::plan::list_remarks;
 use crate::command::confirmation::ask_yes_or_no;
 use crate::command::moves::{
-    FailureTolerance, MoveProgress, PlannedMove, build_move_table, follow_moves, shard_bytes,
+    MoveProgress, PlacementGoal, PlannedMove, ask_patiently, build_move_table, shard_bytes,
 };
 use crate::command::node::count_replicas;
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
-use crate::limits::LEADER_BALANCE_TIMEOUT;
+use crate::limits::{LEADER_BALANCE_TIMEOUT, MOVES_POLL_INTERVAL};
 
-const POLL_PAUSE: Duration = Duration::from_millis(300);
 const REPEAT_HELP: &str = "repeat `switchboard shard rebalance` to go on";
 
-/// Make missing copies, empty drained nodes, and even out replicas, zones and leaders
+/// Make missing copies, remove surplus ones, empty drained nodes, and even out replicas, zones and leaders
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard shard rebalance --dry-run
@@ -36,8 +33,8 @@ const REPEAT_HELP: &str = "repeat `switchboard shard rebalance` to go on";
   switchboard shard rebalance --yes --output json     one JSON object per progress event
 
 The command shows all moves with their sizes, and asks. The cluster serves requests meanwhile.
-After Ctrl-C, the moves that have begun continue, and a repeat does the rest. It never splits a
-shard. Exit code 1 if the cluster is not even at the end.")]
+After Ctrl-C, the cluster goes on; `shard abort` stops it. A rebalance never splits a shard.
+Exit code 1 if the cluster is not even at the end.")]
 pub(crate) struct ShardRebalanceArgs {
     /// Begin the moves without asking
     #[arg(long)]
@@ -45,6 +42,9 @@ pub(crate) struct ShardRebalanceArgs {
     /// Show the moves and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Move replicas although a target lacks memory or disk space, or one zone gets a majority
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -56,28 +56,22 @@ struct RebalanceState {
     plan: v1::PlanRebalanceResponse,
     nodes: Vec<list_nodes_response::Node>,
     placement: Vec<v1::ShardInfo>,
+    format: u32,
 }
 
 impl ShardRebalanceArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
-        let mut state = RebalanceState::fetch(&client).await?;
+        let mut state = RebalanceState::fetch(&client, self.force).await?;
+        state.print_plan(output)?;
         if self.dry_run {
-            return state.print_plan(output);
+            return Ok(());
         }
         let started = Instant::now();
         let mut moved = 0;
-        loop {
-            state.print_plan(output)?;
-            if state.list_moves().is_empty() {
-                break;
-            }
+        if !state.list_moves().is_empty() {
             self.confirm()?;
-            (state, moved) = until_ctrl_c(execute(&client, state, moved, output)).await?;
-            if state.list_moves().is_empty() {
-                break;
-            }
-            telemetry::print("the cluster has changed, so the rest of the plan is different");
+            (state, moved) = self.execute(&client, state, output).await?;
         }
         if !state.plan.obstacles.is_empty() {
             let message = format!("the cluster is not even: {}", state.plan.obstacles.join("; "));
@@ -89,8 +83,40 @@ impl ShardRebalanceArgs {
                  with `switchboard node drain ID`",
             ));
         }
-        let state = until_ctrl_c(wait_for_leaders(&client, state)).await?;
+        let state = tokio::select! {
+            state = wait_for_leaders(&client, state) => state?,
+            () = wait_for_ctrl_c() => return Err(CommandError::new("interrupted; the replicas are even")),
+        };
         print_end(&state, moved, started.elapsed(), output)
+    }
+
+    /// Returns the state at the end, and the number of completed moves.
+    async fn execute(
+        &self,
+        client: &Client,
+        mut state: RebalanceState,
+        output: OutputFormat,
+    ) -> Result<(RebalanceState, usize), CommandError> {
+        let mut progress = MoveProgress::new(client, output, state.list_moves().len()).await;
+        let mut moved = 0;
+        loop {
+            ask_patiently(async || request_rebalance(client, &state.plan, self.force).await)
+                .await?;
+            let planned = state.list_moves();
+            let ended = PlacementGoal::Rebalance(&planned).follow(client, &mut progress).await?;
+            moved += ended.done.len();
+            state = ask_patiently(async || RebalanceState::fetch(client, self.force).await).await?;
+            if state.list_moves().is_empty() {
+                return Ok((state, moved));
+            }
+            // Before `cluster upgrade`, the meta group cannot store the request.
+            let may_be_forgotten = state.format < FORMAT_INTENT && ended.undone.is_empty();
+            if !may_be_forgotten {
+                let message =
+                    "the rebalance has ended early: `switchboard cluster events` says why";
+                return Err(CommandError::new(message).with_help(REPEAT_HELP));
+            }
+        }
     }
 
     fn confirm(&self) -> Result<(), CommandError> {
@@ -108,68 +134,22 @@ impl ShardRebalanceArgs {
     }
 }
 
-async fn until_ctrl_c<T>(
-    work: impl Future<Output = Result<T, CommandError>>,
-) -> Result<T, CommandError> {
-    tokio::select! {
-        biased;
-        () = wait_for_ctrl_c() => {
-            Err(CommandError::new("interrupted; the moves that have begun continue").with_help(REPEAT_HELP))
-        }
-        result = work => result,
-    }
-}
-
-/// Executes the moves of `state`, round after round. Returns when none is left, or when the next
-/// round has a move that was not shown. Adds the completed moves to `moved`.
-async fn execute(
+/// A leader of a release before 0.6.0 makes only the first moves, and none if the plan is outdated.
+async fn request_rebalance(
     client: &Client,
-    mut state: RebalanceState,
-    mut moved: usize,
-    output: OutputFormat,
-) -> Result<(RebalanceState, usize), CommandError> {
-    let shown = state.list_moves();
-    let mut progress = MoveProgress::new(client, output, shown.len()).await;
-    let shown = BTreeSet::from_iter(shown);
-    let mut tolerance = FailureTolerance::new();
-    loop {
-        let next = Vec::from_iter(state.plan.moves.iter().copied().map(PlannedMove::from));
-        let round = if !state.running.is_empty() {
-            state.running.clone()
-        } else if next.is_empty() || !next.iter().all(|planned| shown.contains(planned)) {
-            progress.clear();
-            return Ok((state, moved));
-        } else if tolerance.check(begin_round(client, &state.plan).await)? == Some(true) {
-            next
-        } else {
-            tokio::time::sleep(POLL_PAUSE).await;
-            Vec::new()
-        };
-        let ended = follow_moves(client, &round, &mut progress).await?;
-        moved += ended.done.len();
-        if let Some(undone) = ended.undone.first() {
-            progress.clear();
-            let error = CommandError::new(format!("another command has undone a move: {undone}"));
-            return Err(error.with_help(REPEAT_HELP));
-        }
-        state = RebalanceState::fetch_patiently(client).await?;
-    }
-}
-
-/// Returns false if other moves have begun since the plan was made.
-async fn begin_round(client: &Client, plan: &v1::PlanRebalanceResponse) -> Result<bool, Error> {
-    let (placement_version, moves) = (plan.placement_version, plan.moves.clone());
-    match client
-        .apply_plan(v1::ApplyPlanRequest {
-            placement_version,
-            moves,
-            refuse_split: true,
-            ..Default::default()
-        })
-        .await
-    {
-        Err(Error::Rejected { reason, .. }) if reason == "PLACEMENT_MOVED_ON" => Ok(false),
-        begun => begun.map(|()| true),
+    plan: &v1::PlanRebalanceResponse,
+    force: bool,
+) -> Result<(), Error> {
+    let request = v1::ApplyPlanRequest {
+        placement_version: plan.placement_version,
+        moves: plan.moves.clone(),
+        refuse_split: true,
+        force,
+        rebalance: true,
+    };
+    match client.apply_plan(request).await {
+        Err(Error::Rejected { reason, .. }) if reason == "PLACEMENT_MOVED_ON" => Ok(()),
+        requested => requested,
     }
 }
 
@@ -190,8 +170,8 @@ async fn wait_for_leaders(
         if std::mem::replace(&mut shown, uneven) != uneven {
             telemetry::print(&format!("waiting: {uneven}"));
         }
-        tokio::time::sleep(POLL_PAUSE).await;
-        state = RebalanceState::fetch_patiently(client).await?;
+        tokio::time::sleep(MOVES_POLL_INTERVAL).await;
+        state = ask_patiently(async || RebalanceState::fetch(client, false).await).await?;
     }
     Ok(state)
 }
@@ -216,25 +196,14 @@ fn print_end(
 }
 
 impl RebalanceState {
-    async fn fetch(client: &Client) -> Result<Self, Error> {
+    async fn fetch(client: &Client, force: bool) -> Result<Self, Error> {
         // In this order, a move that ends meanwhile is listed although it is done, and none is missed.
         let mut running = client.list_moves().await?;
-        let plan = client.plan_rebalance().await?;
+        let plan = client.plan_rebalance_with(v1::PlanRebalanceRequest { force }).await?;
         running.extend(client.list_moves().await?);
         let running = Vec::from_iter(BTreeSet::from_iter(running.iter().map(PlannedMove::from)));
         let (nodes, map) = tokio::try_join!(client.list_nodes(), client.shard_map())?;
-        Ok(Self { running, plan, nodes, placement: map.placement })
-    }
-
-    /// Outlasts an election and the restart of a node.
-    async fn fetch_patiently(client: &Client) -> Result<Self, CommandError> {
-        let mut tolerance = FailureTolerance::new();
-        loop {
-            if let Some(state) = tolerance.check(Self::fetch(client).await)? {
-                return Ok(state);
-            }
-            tokio::time::sleep(POLL_PAUSE).await;
-        }
+        Ok(Self { running, plan, nodes, placement: map.placement, format: map.format_active })
     }
 
     fn list_moves(&self) -> Vec<PlannedMove> {

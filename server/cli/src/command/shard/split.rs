@@ -32,7 +32,8 @@ pub(crate) struct ShardSplitArgs {
     /// Show the plan and change nothing
     #[arg(long, requires = "to")]
     dry_run: bool,
-    /// Split although recent scripts or transactions of Redis clients would then be refused
+    /// Split although recent scripts or transactions of Redis clients would then be refused, or a node
+    /// lacks the memory or the disk space
     #[arg(long, requires = "to")]
     force: bool,
     /// End the running split with the number of shards that the cluster has now

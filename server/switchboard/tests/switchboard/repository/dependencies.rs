@@ -9,6 +9,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-engine", &[]),
     ("switchboard-raft", &["engine"]),
+    ("switchboard-controller", &["engine", "raft"]),
     ("switchboard-api", &[]),
     ("switchboard-core", &["api"]),
     ("switchboard-transport", &[]),
@@ -27,7 +28,17 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-http", &["api", "engine", "messaging", "node", "process", "transport", "wire"]),
     (
         "switchboard-admin",
-        &["api", "engine", "messaging", "node", "raft", "service", "transport", "wire"],
+        &[
+            "api",
+            "controller",
+            "engine",
+            "messaging",
+            "node",
+            "raft",
+            "service",
+            "transport",
+            "wire",
+        ],
     ),
     (
         "switchboard-store",

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use crate::limits::LISTED_IDS_MAX;
 
 /// Writes `node 1`, `nodes 1, 2 and 3`, or `nodes 1, 2, … and 20 more`.
-pub(crate) fn list_ids(noun: &str, ids: impl Iterator<Item = impl Display>) -> String {
+pub fn list_ids(noun: &str, ids: impl Iterator<Item = impl Display>) -> String {
     let mut ids: Vec<String> = ids.map(|id| id.to_string()).collect();
     if ids.len() > LISTED_IDS_MAX {
         let rest = ids.split_off(LISTED_IDS_MAX - 1);

@@ -1,0 +1,127 @@
+use std::time::Duration;
+
+use super::*;
+use crate::{
+    limits::REPLACE_AFTER,
+    test_views::{LOST_SECONDS, cluster, moved},
+};
+
+const WAIT: MoveAction = MoveAction::Wait(NodeFault::Silent);
+const UNDO: MoveAction = MoveAction::Undo(NodeFault::Silent);
+
+fn first_action(view: &PlacementView) -> MoveAction {
+    decide(view).actions[0].1
+}
+
+#[test]
+fn a_silent_node_is_replaced_after_the_delay_unless_that_is_zero() {
+    let mut view = cluster(&[""; 4], 1, &[1, 2, 3]);
+    view.silence(3, LOST_SECONDS - 1);
+    assert_eq!(decide(&view).new_moves, []);
+    view.silence(3, LOST_SECONDS);
+    assert_eq!(decide(&view).new_moves, [moved(0, 3, 4)]);
+    view.mark_lost_nodes(Duration::ZERO);
+    assert_eq!(decide(&view).new_moves, []);
+}
+
+#[test]
+fn many_silent_nodes_are_an_alarm_until_an_operator_drains_one() {
+    let mut view = cluster(&[""; 5], 2, &[1, 2, 4]);
+    view.shard(1).replicas = vec![1, 2, 5];
+    view.silence(4, LOST_SECONDS);
+    view.silence(5, LOST_SECONDS - 1);
+    let decision = decide(&view);
+    assert_eq!(decision.new_moves, []);
+    assert!(decision.obstacles[0].starts_with("nodes 4 and 5 are silent together"));
+    view.node(5).is_draining = true;
+    view.mark_lost_nodes(REPLACE_AFTER);
+    assert_eq!(decide(&view).new_moves, [moved(0, 4, 3), moved(1, 5, 3)]);
+}
+
+#[test]
+fn a_sound_shard_is_mended_beside_a_lost_one() {
+    let mut view = cluster(&[""; 5], 2, &[1, 2, 4]);
+    view.shard(1).replicas = vec![1, 4, 5];
+    view.node(4).fault = Some(NodeFault::Returning);
+    view.silence(5, 1);
+    assert_eq!(decide(&view).new_moves, [], "node 5 may be restarting");
+    view.silence(5, 60);
+    let decision = decide(&view);
+    assert_eq!(decision.new_moves, [moved(0, 4, 3)]);
+    assert!(decision.obstacles[0].contains("shard 1 from node 4: no majority"));
+}
+
+#[test]
+fn a_missing_copy_comes_before_zones_and_moves_on_when_its_zone_is_back() {
+    let mut view = cluster(&["a", "b", "c", "a"], 1, &[1, 2, 3]);
+    view.silence(3, LOST_SECONDS);
+    let decision = decide(&view);
+    assert_eq!(decision.new_moves, [moved(0, 3, 4)]);
+
+    let mut view = cluster(&["a", "b", "c", "a"], 1, &[1, 2, 4]);
+    assert_eq!(decide(&view).new_moves, [], "an operator may have chosen this placement");
+    view.intent = decision.intent;
+    assert_eq!(decide(&view).new_moves, [moved(0, 4, 3)]);
+    view.shard(0).replicas = vec![1, 2, 3];
+    assert_eq!(decide(&view).intent, PlacementIntent::default());
+}
+
+#[test]
+fn a_move_waits_for_its_target_only_while_that_does_no_harm() {
+    let stalled = |step, seconds| {
+        let mut view = cluster(&[""; 5], 1, &[1, 2, 3]);
+        view.begin(moved(0, 1, 4), step);
+        view.silence(4, seconds);
+        view
+    };
+    assert_eq!(first_action(&stalled(MoveStep::Changing, 1)), WAIT);
+    assert_eq!(first_action(&stalled(MoveStep::Changing, 60)), UNDO);
+    assert_eq!(first_action(&stalled(MoveStep::CatchingUp, 60)), WAIT);
+    assert_eq!(first_action(&stalled(MoveStep::CatchingUp, LOST_SECONDS)), UNDO);
+    for drained in [1, 2, 4] {
+        let mut view = stalled(MoveStep::CatchingUp, 60);
+        view.node(drained).is_draining = true;
+        assert_eq!(first_action(&view), UNDO);
+    }
+}
+
+#[test]
+fn the_copy_for_a_readmitted_node_that_dies_goes_elsewhere_if_it_can() {
+    let mut view = cluster(&[""; 3], 1, &[1, 2]);
+    view.begin(moved(0, 0, 3), MoveStep::CatchingUp);
+    view.silence(3, LOST_SECONDS);
+    assert_eq!(first_action(&view), WAIT);
+    view.nodes.insert(4, PlacementNode::default());
+    assert_eq!(first_action(&view), UNDO);
+    view.shard(0).moving = None;
+    assert_eq!(decide(&view).new_moves, [moved(0, 0, 4)]);
+}
+
+#[test]
+fn the_weakest_shard_goes_first_and_stalled_moves_delay_no_others() {
+    let mut view = cluster(&[""; 5], 10, &[1, 2, 3]);
+    for shard in 0..10 {
+        view.begin(moved(shard, 1, 4), MoveStep::Waiting);
+    }
+    assert_eq!(decide(&view).actions.len(), MOVES_AT_ONCE_MAX);
+    view.begin(moved(0, 1, 4), MoveStep::CatchingUp).stalled = "no progress".to_owned();
+    view.begin(moved(1, 1, 4), MoveStep::Changing);
+    view.begin(moved(2, 1, 4), MoveStep::Waiting).stalled = "no progress".to_owned();
+    view.shard(9).replicas = vec![1, 2, 5];
+    view.silence(5, 1);
+    let shards = decide(&view).actions.into_iter().map(|(moving, _)| moving.replica.shard);
+    assert_eq!(Vec::from_iter(shards), [0, 1, 9, 3, 4]);
+}
+
+#[test]
+fn a_rebalance_outlasts_a_split_and_a_restart_and_then_ends() {
+    let mut view = cluster(&[""; 4], 2, &[1, 2, 3]);
+    view.intent.is_rebalancing = true;
+    view.shards.values_mut().for_each(|shard| shard.is_pinned = true);
+    let decision = decide(&view);
+    assert!(decision.new_moves.is_empty() && decision.intent.is_rebalancing);
+    view.silence(4, 1);
+    assert!(decide(&view).intent.is_rebalancing);
+    view.silence(4, 60);
+    assert!(!decide(&view).intent.is_rebalancing);
+}

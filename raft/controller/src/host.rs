@@ -1,0 +1,40 @@
+//! What the controller needs from the server or the simulation in which it runs.
+
+use std::collections::BTreeMap;
+
+use futures::future::BoxFuture;
+use switchboard_raft::NodeId;
+
+use crate::{
+    capacity::ResourceBytes,
+    move_steps::{MoveStepReport, MoveStepRequest},
+    view::NodeFault,
+};
+
+/// What a node says of itself.
+#[derive(Clone, Debug, Default)]
+pub struct NodeReport {
+    pub fault: Option<NodeFault>,
+    pub limits: ResourceBytes,
+    /// The size of each replica on the node, by shard.
+    pub replicas: BTreeMap<u32, ResourceBytes>,
+}
+
+/// Each call must end within seconds, also if a node never answers.
+pub trait ControllerHost: Send + Sync {
+    /// Returns `None` if the node does not answer.
+    fn poll_node(&self, node: NodeId) -> BoxFuture<'_, Option<NodeReport>>;
+
+    /// Has the leader of the shard call [`take_move_step`](crate::take_move_step). The error says why
+    /// it was not reached.
+    fn ask_shard_leader(
+        &self,
+        request: MoveStepRequest,
+    ) -> BoxFuture<'_, Result<MoveStepReport, String>>;
+
+    /// Tells operators what the controller has done without being asked.
+    fn record_event(&self, text: String);
+
+    /// Replaces the list of what the controller cannot do, one sentence each.
+    fn report_obstacles(&self, obstacles: Vec<String>);
+}

@@ -1,0 +1,263 @@
+//! Plans which replicas move, as a pure function of the view.
+//!
+//! The goals, in this order: no copy is missing; draining nodes are empty; no copy is surplus; the replicas
+//! of a shard are in as many zones as possible; all nodes have the same number of replicas. Each move
+//! improves one goal and harms no earlier one, so planning terminates. A round has at most one move for
+//! each shard.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use switchboard_engine::ReplicaMove;
+use switchboard_raft::NodeId;
+
+use crate::{
+    error::PlacementError,
+    layout::ReplicaLayout,
+    limits::REPLICAS_PER_SHARD,
+    lists::list_ids,
+    view::{NodeFault, PlacementNode, PlacementView},
+};
+
+/// The moves that can begin together.
+#[derive(Default)]
+pub(crate) struct MoveRound {
+    pub(crate) moves: Vec<ReplicaMove>,
+    /// The shards that these moves give a majority in one zone, for lack of a better node.
+    pub(crate) shards_to_spread: Vec<u32>,
+    /// Why replicas cannot leave a draining or lost node, once for each node and kind of cause.
+    pub(crate) obstacles: Vec<PlacementError>,
+}
+
+pub(crate) fn plan_round(view: &PlacementView) -> MoveRound {
+    let idle = view.shards.iter().filter(|(_, shard)| shard.moving.is_none());
+    let mut planner = RoundPlanner {
+        view,
+        layout: ReplicaLayout::new(view),
+        unplanned: idle.map(|(shard, _)| *shard).collect(),
+        is_forced: view.intent.is_rebalancing && view.intent.is_rebalance_forced,
+        round: MoveRound::default(),
+    };
+    // A rebalance goes round by round, so it makes the moves that the operator has seen.
+    let is_round_over = view.moves().all(|moving| !moving.stalled.is_empty());
+    let is_rebalancing = view.intent.is_rebalancing && is_round_over;
+
+    planner.empty_nodes(|node| node.fault.is_some());
+    planner.add_missing_copies(is_rebalancing);
+    let is_balancing = is_rebalancing && planner.round.moves.is_empty();
+    planner.empty_nodes(|node| node.fault.is_none());
+    if is_balancing {
+        planner.remove_surplus_copies();
+    }
+    planner
+        .spread_over_zones(|shard| is_balancing || view.intent.shards_to_spread.contains(&shard));
+    if is_balancing {
+        planner.balance_counts();
+    }
+    planner.round
+}
+
+/// Plans all rounds until nothing is left to do. Also returns the view at the end.
+pub(crate) fn plan_rounds(view: &PlacementView) -> (Vec<Vec<ReplicaMove>>, PlacementView) {
+    let mut view = view.clone();
+    let mut rounds = Vec::new();
+    loop {
+        let moves = plan_round(&view).moves;
+        if moves.is_empty() && view.moves().next().is_none() {
+            return (rounds, view);
+        }
+        view = finish_moves(&view, &moves);
+        rounds.push(moves);
+    }
+}
+
+/// The view after the recorded moves and these further ones.
+fn finish_moves(view: &PlacementView, moves: &[ReplicaMove]) -> PlacementView {
+    let mut layout = ReplicaLayout::new(view);
+    moves.iter().for_each(|moved| layout.add_move(*moved));
+    let mut after = view.clone();
+    for (shard, placed) in &mut after.shards {
+        placed.replicas = layout.nodes_of(*shard).to_vec();
+        placed.moving = None;
+    }
+    after
+}
+
+struct RoundPlanner<'a> {
+    view: &'a PlacementView,
+    layout: ReplicaLayout<'a>,
+    /// The shards without a recorded or planned move.
+    unplanned: BTreeSet<u32>,
+    /// True during a rebalance that ignores the room and the zones of targets.
+    is_forced: bool,
+    round: MoveRound,
+}
+
+impl RoundPlanner<'_> {
+    fn add_move(&mut self, moved: ReplicaMove) {
+        if self.layout.find_new_majority_zone(moved).is_some() {
+            self.round.shards_to_spread.push(moved.shard);
+        }
+        self.layout.add_move(moved);
+        self.unplanned.remove(&moved.shard);
+        self.round.moves.push(moved);
+    }
+
+    fn list_movable_shards(&self) -> Vec<u32> {
+        let has_majority = |shard: &u32| self.view.has_majority(self.layout.nodes_of(*shard));
+        self.unplanned.iter().copied().filter(has_majority).collect()
+    }
+
+    /// The replicas that may move for the sake of zones or balance. While a shard has a failed replica,
+    /// its sound ones stay.
+    fn list_sources(&self, shard: u32) -> Vec<NodeId> {
+        let nodes = self.layout.nodes_of(shard);
+        let failed = Vec::from_iter(nodes.iter().copied().filter(|it| !self.view.is_sound(*it)));
+        if failed.is_empty() { nodes.to_vec() } else { failed }
+    }
+
+    /// Empties those of the draining and lost nodes that are selected.
+    fn empty_nodes(&mut self, is_selected: fn(&PlacementNode) -> bool) {
+        for (id, node) in &self.view.nodes {
+            if !node.keeps_replicas() && is_selected(node) {
+                self.empty_node(*id);
+            }
+        }
+    }
+
+    fn empty_node(&mut self, node: NodeId) {
+        let mut stuck = BTreeMap::new();
+        for (shard, _) in self.view.shards_on(node) {
+            if !self.unplanned.contains(shard) {
+                continue;
+            }
+            match self.plan_departure(*shard, node) {
+                Ok(moved) => self.add_move(moved),
+                Err(cause) => {
+                    let (_, shards) = stuck.entry(cause.reason()).or_insert((cause, Vec::new()));
+                    shards.push(*shard);
+                }
+            }
+        }
+        for (cause, shards) in stuck.into_values() {
+            let shards = list_ids("shard", shards.iter());
+            let cause = Box::new(cause);
+            self.round.obstacles.push(PlacementError::CannotLeave { node, shards, cause });
+        }
+    }
+
+    fn plan_departure(&self, shard: u32, from: NodeId) -> Result<ReplicaMove, PlacementError> {
+        if !self.view.has_majority(self.layout.nodes_of(shard)) {
+            return Err(PlacementError::NoMajority);
+        }
+        let removal = ReplicaMove { shard, from, to: 0 };
+        let is_surplus = self.is_surplus(removal);
+        if is_surplus && self.layout.check_zones(removal).is_ok() {
+            return Ok(removal);
+        }
+        let is_forced = self.is_forced || self.view.intent.forced_drains.contains(&from);
+        let moved = match self.layout.choose_target(shard, from, is_forced) {
+            Err(_) if is_surplus => removal,
+            chosen => chosen?,
+        };
+        if !is_forced {
+            self.layout.check_zones(moved)?;
+        }
+        Ok(moved)
+    }
+
+    fn is_surplus(&self, removal: ReplicaMove) -> bool {
+        let others = self.layout.nodes_after(removal);
+        let is_useful = self.view.answers(removal.from);
+        let copies = if is_useful { self.view.count_sound(&others) } else { others.len() };
+        copies >= REPLICAS_PER_SHARD
+    }
+
+    /// A cluster that has grown gets its copies only on request. But a shard may also lack its third copy
+    /// because the node that was to get it has failed.
+    fn add_missing_copies(&mut self, is_requested: bool) {
+        let nodes = || self.view.nodes.values();
+        let wanted = nodes().filter(|node| node.keeps_replicas()).count().min(REPLICAS_PER_SHARD);
+        let has_lost_node = nodes().any(|node| match node.fault {
+            Some(NodeFault::Returning) => true,
+            Some(_) => !node.keeps_replicas(),
+            None => false,
+        });
+        if !is_requested && !has_lost_node {
+            return;
+        }
+        let copies_min = if is_requested { 1 } else { REPLICAS_PER_SHARD - 1 };
+        for shard in self.list_movable_shards() {
+            if (copies_min..wanted).contains(&self.layout.nodes_of(shard).len())
+                && let Ok(moved) = self.layout.choose_target(shard, 0, self.is_forced)
+            {
+                self.add_move(moved);
+            }
+        }
+    }
+
+    /// Prefers the move that gives most zones, and then the one from the fullest node.
+    fn choose_best(&self, moves: impl Iterator<Item = ReplicaMove>) -> Option<ReplicaMove> {
+        moves.max_by_key(|it| {
+            (self.layout.count_gained_zones(*it), self.layout.replica_count(it.from))
+        })
+    }
+
+    fn remove_surplus_copies(&mut self) {
+        for shard in self.list_movable_shards() {
+            let sources = self.list_sources(shard).into_iter();
+            let removals = sources.map(|from| ReplicaMove { shard, from, to: 0 });
+            if let Some(removal) = self.choose_best(removals.filter(|it| self.is_surplus(*it))) {
+                self.add_move(removal);
+            }
+        }
+    }
+
+    fn spread_over_zones(&mut self, is_selected: impl Fn(u32) -> bool) {
+        for shard in self.list_movable_shards().into_iter().filter(|shard| is_selected(*shard)) {
+            let find_move = |from| self.layout.choose_target(shard, from, self.is_forced).ok();
+            let best = self.choose_best(self.list_sources(shard).into_iter().filter_map(find_move));
+            if let Some(moved) = best.filter(|it| self.layout.count_gained_zones(*it) > 0) {
+                self.add_move(moved);
+            }
+        }
+    }
+
+    /// The loop terminates, because each move reduces the sum of the squared replica counts.
+    fn balance_counts(&mut self) {
+        let mut movable = self.list_movable_shards();
+        while let Some(moved) = self.find_balancing_move(&movable) {
+            movable.retain(|shard| *shard != moved.shard);
+            self.add_move(moved);
+        }
+    }
+
+    /// Finds a move between the nodes whose replica counts differ most.
+    fn find_balancing_move(&self, shards: &[u32]) -> Option<ReplicaMove> {
+        let sources = || self.view.nodes.keys().copied().filter(|it| self.view.keeps_replicas(*it));
+        let targets = || sources().filter(|node| self.view.is_sound(*node));
+        let pairs = sources().flat_map(|from| targets().map(move |to| (from, to)));
+        let difference = |(from, to): &(NodeId, NodeId)| {
+            self.layout.replica_count(*from).saturating_sub(self.layout.replica_count(*to))
+        };
+        let mut pairs = Vec::from_iter(pairs.filter(|pair| difference(pair) > 1));
+        pairs.sort_by_key(|pair| Reverse(difference(pair)));
+        pairs.into_iter().find_map(|(from, to)| {
+            let mut moves = shards.iter().map(|&shard| ReplicaMove { shard, from, to });
+            moves.find(|moved| self.can_balance_by(*moved))
+        })
+    }
+
+    fn can_balance_by(&self, moved: ReplicaMove) -> bool {
+        let ReplicaMove { shard, from, to } = moved;
+        !self.layout.nodes_of(shard).contains(&to)
+            && self.list_sources(shard).contains(&from)
+            && self.layout.count_gained_zones(moved) >= 0
+            && (self.is_forced || self.layout.find_shortage(shard, to).is_none())
+    }
+}

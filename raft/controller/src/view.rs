@@ -1,0 +1,170 @@
+//! The placement at one moment: all that a decision may depend on.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use switchboard_engine::{ActiveMove, PlacementIntent};
+use switchboard_raft::NodeId;
+
+use crate::{
+    capacity::ResourceBytes,
+    limits::{BRIEF_FAULT_MAX, SILENT_NODES_DIVISOR},
+    planted_bugs,
+};
+
+/// Why the cluster cannot rely on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeFault {
+    Silent,
+    /// The node has lost its disk, and is not readmitted yet.
+    Returning,
+    DiskFull,
+    /// With the name of the sickness.
+    Sick(&'static str),
+}
+
+impl NodeFault {
+    pub(crate) fn describe(self, node: NodeId) -> String {
+        match self {
+            Self::Silent => format!("node {node} does not answer"),
+            Self::Returning => format!("node {node} has lost its disk"),
+            Self::DiskFull => format!("the disk of node {node} is almost full"),
+            Self::Sick(name) => format!("node {node} is sick ({name})"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PlacementNode {
+    /// Empty if unknown. Such a node counts as a zone of its own.
+    pub(crate) zone: String,
+    pub(crate) is_draining: bool,
+    pub(crate) fault: Option<NodeFault>,
+    pub(crate) faulty_for: Duration,
+    pub(crate) silent_for: Duration,
+    /// The node's replicas are replaced without a command. See [`PlacementView::mark_lost_nodes`].
+    pub(crate) is_lost: bool,
+    pub(crate) limits: ResourceBytes,
+}
+
+impl PlacementNode {
+    pub(crate) fn keeps_replicas(&self) -> bool {
+        !self.is_draining && !self.is_lost
+    }
+
+    pub(crate) fn has_brief_fault(&self) -> bool {
+        self.fault.is_some() && self.faulty_for < BRIEF_FAULT_MAX
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PlacementShard {
+    pub(crate) replicas: Vec<NodeId>,
+    pub(crate) moving: Option<ActiveMove>,
+    /// A split or a move between cells needs the replicas to stay where they are.
+    pub(crate) is_pinned: bool,
+    pub(crate) size: ResourceBytes,
+}
+
+/// The members and the shards of this cell.
+#[derive(Clone, Debug, Default)]
+pub struct PlacementView {
+    pub version: u64,
+    pub(crate) intent: PlacementIntent,
+    pub(crate) nodes: BTreeMap<NodeId, PlacementNode>,
+    pub(crate) shards: BTreeMap<u32, PlacementShard>,
+    /// The silent nodes, if they are too many to be replaced.
+    pub(crate) suspected_partition: Vec<NodeId>,
+}
+
+impl PlacementView {
+    /// Decides whose replicas are replaced. A `replace_after` of zero waits for silent nodes forever.
+    pub(crate) fn mark_lost_nodes(&mut self, replace_after: Duration) {
+        let is_enabled = !replace_after.is_zero() && !planted_bugs::LOST_COPIES_STAY.is_planted();
+        let is_overdue = |node: &NodeId| is_enabled && self.nodes[node].silent_for >= replace_after;
+        let ids = || self.nodes.keys().copied();
+
+        // A drain or a report of a lost disk explains a silence.
+        let is_unexplained = |node: &NodeId| {
+            self.fault(*node) == Some(NodeFault::Silent)
+                && !self.nodes[node].is_draining
+                && self.shards_on(*node).next().is_some()
+        };
+        let silent = Vec::from_iter(ids().filter(is_unexplained));
+        let are_too_many = silent.len() > (self.nodes.len() / SILENT_NODES_DIVISOR).max(1);
+        let must_wait = are_too_many && silent.iter().any(is_overdue);
+
+        // A readmission needs each shard of the node, so one stopped shard would hold up the others.
+        let cannot_return = |node: &NodeId| {
+            self.fault(*node) == Some(NodeFault::Returning)
+                && self.shards_on(*node).any(|(_, shard)| self.has_stopped(shard))
+        };
+        let is_lost = |node: &NodeId| (is_overdue(node) && !must_wait) || cannot_return(node);
+        let lost = Vec::from_iter(ids().filter(is_lost));
+
+        for (id, node) in &mut self.nodes {
+            node.is_lost = lost.contains(id);
+        }
+        self.suspected_partition = if must_wait { silent } else { Vec::new() };
+    }
+
+    /// Whether a shard lacks its majority for longer than a restart takes.
+    fn has_stopped(&self, shard: &PlacementShard) -> bool {
+        let may_be_restarting = |node: &NodeId| {
+            self.fault(*node) == Some(NodeFault::Silent)
+                && self.nodes.get(node).is_some_and(PlacementNode::has_brief_fault)
+        };
+        !self.has_majority(&shard.replicas) && !shard.replicas.iter().any(may_be_restarting)
+    }
+
+    pub(crate) fn fault(&self, node: NodeId) -> Option<NodeFault> {
+        self.nodes.get(&node).map_or(Some(NodeFault::Silent), |node| node.fault)
+    }
+
+    pub(crate) fn is_sound(&self, node: NodeId) -> bool {
+        self.fault(node).is_none()
+    }
+
+    pub(crate) fn answers(&self, node: NodeId) -> bool {
+        !matches!(self.fault(node), Some(NodeFault::Silent | NodeFault::Returning))
+    }
+
+    pub(crate) fn keeps_replicas(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(PlacementNode::keeps_replicas)
+    }
+
+    pub(crate) fn count_sound(&self, nodes: &[NodeId]) -> usize {
+        nodes.iter().filter(|node| self.is_sound(**node)).count()
+    }
+
+    /// Whether more than half of these nodes answer.
+    pub(crate) fn has_majority(&self, nodes: &[NodeId]) -> bool {
+        nodes.iter().filter(|node| self.answers(**node)).count() * 2 > nodes.len()
+    }
+
+    pub(crate) fn zone(&self, node: NodeId) -> &str {
+        self.nodes.get(&node).map_or("", |node| &node.zone)
+    }
+
+    pub(crate) fn majority_zone(&self, nodes: &[NodeId]) -> Option<&str> {
+        find_majority_zone(&Vec::from_iter(nodes.iter().map(|node| self.zone(*node))))
+    }
+
+    pub(crate) fn shards_on(&self, node: NodeId) -> impl Iterator<Item = (&u32, &PlacementShard)> {
+        self.shards.iter().filter(move |(_, shard)| shard.replicas.contains(&node))
+    }
+
+    pub(crate) fn moves(&self) -> impl Iterator<Item = &ActiveMove> {
+        self.shards.values().filter_map(|shard| shard.moving.as_ref())
+    }
+}
+
+/// The named zone that has several of a shard's replicas, and more than half. `zones` has one name for
+/// each replica.
+#[must_use]
+pub fn find_majority_zone<'a>(zones: &[&'a str]) -> Option<&'a str> {
+    let has_majority = |zone: &&str| {
+        let count = zones.iter().filter(|other| *other == zone).count();
+        count > 1 && count * 2 > zones.len()
+    };
+    zones.iter().copied().filter(|zone| !zone.is_empty()).find(has_majority)
+}

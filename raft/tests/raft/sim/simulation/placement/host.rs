@@ -1,0 +1,84 @@
+//! Connects a controller to the simulated network.
+
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use switchboard_controller::{
+    ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ResourceBytes,
+    take_move_step,
+};
+use switchboard_raft::{Node, NodeId};
+use tokio::sync::oneshot;
+
+use crate::sim::network::{NodeJob, SimMessage, SimNetwork};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The spare node that would be chosen first.
+pub(super) const UNFIT_NODE: NodeId = 4;
+const REPLICA_SIZE: ResourceBytes = ResourceBytes { values: 100, memory: 100, disk: 100 };
+
+/// What [`UNFIT_NODE`] reports of itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unfitness {
+    Small,
+    Sick,
+}
+
+pub(super) struct SimHost {
+    pub(super) node: Node,
+    pub(super) network: SimNetwork,
+    pub(super) unfitness: Option<Unfitness>,
+}
+
+impl SimHost {
+    async fn call<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        to: NodeId,
+        answer: impl FnOnce(Node) -> F + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        let job: NodeJob =
+            Box::new(|node| Box::pin(async move { drop(sender.send(answer(node).await)) }));
+        self.network.send(SimMessage::Job { from: self.node.node_id(), to, job });
+        tokio::time::timeout(CALL_TIMEOUT, receiver).await.ok()?.ok()
+    }
+}
+
+impl ControllerHost for SimHost {
+    fn poll_node(&self, id: NodeId) -> BoxFuture<'_, Option<NodeReport>> {
+        let unfitness = self.unfitness.filter(|_| id == UNFIT_NODE);
+        Box::pin(self.call(id, move |node| async move {
+            let mut report = NodeReport::default();
+            for (shard, replica) in (0..).zip(node.shard_table().iter()) {
+                report.replicas.extend(replica.as_ref().map(|_| (shard, REPLICA_SIZE)));
+            }
+            match unfitness {
+                Some(Unfitness::Small) => report.limits.values = REPLICA_SIZE.values / 2,
+                Some(Unfitness::Sick) => report.fault = Some(NodeFault::Sick("disk stalled")),
+                None => {}
+            }
+            report
+        }))
+    }
+
+    /// Every node that believes that it leads gets the request.
+    fn ask_shard_leader(
+        &self,
+        request: MoveStepRequest,
+    ) -> BoxFuture<'_, Result<MoveStepReport, String>> {
+        let take_step = move |node: Node| async move {
+            let group = node.shard_table().get(request.replica.shard as usize)?.clone();
+            let group = group.filter(|group| group.is_leader())?;
+            Some(take_move_step(&group, node.node_id(), request).await)
+        };
+        Box::pin(async move {
+            let members = self.node.known_nodes();
+            let answers = join_all(members.iter().map(|it| self.call(it.node_id, take_step))).await;
+            answers.into_iter().find_map(Option::flatten).ok_or_else(|| "no leader".to_owned())
+        })
+    }
+
+    fn record_event(&self, _: String) {}
+
+    fn report_obstacles(&self, _: Vec<String>) {}
+}
