@@ -25,7 +25,9 @@ use switchboard_api::v1::{
 };
 use switchboard_engine::{GroupId, planted::PlantedBug};
 use switchboard_node::{Leaders, PeerNodes, Replicas, StreamSender, end_with_error};
+use switchboard_raft::AppliedEntry;
 use switchboard_service::{Shutdown, grpc::Patience};
+use tokio::sync::broadcast::Receiver;
 
 use self::log::SessionEventLog;
 use super::locate::Locator;
@@ -44,6 +46,8 @@ pub(crate) struct SessionEvents {
     log: SessionEventLog,
     /// The groups whose events another node is sending. The lock is held for one access.
     remote_sources: Mutex<BTreeSet<GroupId>>,
+    /// The entries of the meta group whose events are not in the log yet. Locked before the log.
+    unlogged_meta_entries: Mutex<Option<Receiver<Arc<AppliedEntry>>>>,
     /// The first watcher starts the tasks that add events to the log.
     start_sources: Once,
 }
@@ -64,6 +68,7 @@ impl SessionEvents {
             shutdown: shutdown.clone(),
             log: SessionEventLog::new(replicas.node_id(), replicas.clock().unix_ms()),
             remote_sources: Mutex::default(),
+            unlogged_meta_entries: Mutex::default(),
             start_sources: Once::new(),
         })
     }

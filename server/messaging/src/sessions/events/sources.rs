@@ -17,7 +17,10 @@ use switchboard_node::ResponseStream;
 use switchboard_raft::{AppliedEntry, Group, shard_of};
 use tokio::{
     sync::{
-        broadcast::{Receiver, error::RecvError},
+        broadcast::{
+            Receiver,
+            error::{RecvError, TryRecvError},
+        },
         mpsc,
     },
     time::{sleep, timeout},
@@ -32,7 +35,8 @@ impl SessionEvents {
     /// Starts the tasks that add the events of the meta group and of every shard to the event log.
     pub(super) fn follow_all(self: &Arc<Self>) {
         let meta = ReplicaEvents::subscribe(self.replicas.meta());
-        self.spawn(self.clone().follow_entries(meta));
+        *self.unlogged_meta_entries.lock() = Some(meta.entries.resubscribe());
+        self.spawn(self.clone().follow_meta(meta));
         // The subscriptions begin before the first watcher looks up its sessions, so that no event
         // is missed.
         let groups = self.list_groups();
@@ -98,12 +102,41 @@ impl SessionEvents {
         }
     }
 
+    async fn follow_meta(self: Arc<Self>, mut entries: ReplicaEvents) {
+        loop {
+            match entries.next().await {
+                ReplicaUpdate::Events(_) => self.log_meta_events(),
+                ReplicaUpdate::Gap => self.log.compact(),
+                ReplicaUpdate::Removed => return,
+            }
+        }
+    }
+
+    fn log_meta_events(&self) {
+        let mut unlogged = self.unlogged_meta_entries.lock();
+        let Some(entries) = unlogged.as_mut() else { return };
+        loop {
+            match entries.try_recv().map(|entry| events_of(&entry)) {
+                Ok(events) if events.is_empty() => {}
+                Ok(events) => self.log.push(events),
+                Err(TryRecvError::Lagged(_)) => self.log.compact(),
+                Err(TryRecvError::Empty | TryRecvError::Closed) => return,
+            }
+        }
+    }
+
+    /// The end of an incarnation comes before the releases that it causes, so its sessions are EXPIRED.
+    fn log_shard_events(&self, events: impl IntoIterator<Item = WatchResponse>) {
+        self.log_meta_events();
+        self.log.push(events);
+    }
+
     /// Adds a local replica's events to the event log until the replica is removed.
     async fn follow_entries(self: Arc<Self>, mut entries: ReplicaEvents) {
         loop {
             match entries.next().await {
                 ReplicaUpdate::Events(events) if events.is_empty() => {}
-                ReplicaUpdate::Events(events) => self.log.push(events),
+                ReplicaUpdate::Events(events) => self.log_shard_events(events),
                 ReplicaUpdate::Gap => self.log.compact(),
                 ReplicaUpdate::Removed => return,
             }
@@ -150,7 +183,7 @@ impl SessionEvents {
         while let Some(event) = events.message().await? {
             match Change::try_from(event.change) {
                 Ok(Change::Compacted) => self.log.compact(),
-                Ok(_) => self.log.push([event]),
+                Ok(_) => self.log_shard_events([event]),
                 Err(error) => return Err(errors::invalid_peer_message(&error)),
             }
         }
