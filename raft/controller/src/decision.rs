@@ -7,7 +7,7 @@ use switchboard_engine::{ActiveMove, MoveStep, PlacementIntent, ReplicaMove};
 
 use crate::{
     layout::ReplicaLayout,
-    limits::MOVES_AT_ONCE_MAX,
+    limits::{MOVES_AT_ONCE_MAX, REBALANCE_WAIT_MAX},
     lists::list_ids,
     planner::{MoveRound, plan_round},
     view::{NodeFault, PlacementNode, PlacementShard, PlacementView},
@@ -53,7 +53,7 @@ pub(crate) fn decide(view: &PlacementView) -> ControllerDecision {
 fn update_intent(view: &PlacementView, round: &MoveRound) -> PlacementIntent {
     let mut intent = view.intent.clone();
     let has_work = !round.moves.is_empty() || view.moves().next().is_some();
-    intent.is_rebalancing &= has_work || view.nodes.values().any(PlacementNode::has_brief_fault);
+    intent.is_rebalancing = intent.is_rebalancing && (has_work || may_get_work(view));
     intent.is_rebalance_forced &= intent.is_rebalancing;
     intent.forced_drains.retain(|node| view.nodes.get(node).is_some_and(|it| it.is_draining));
     let may_need_spreading = |shard: &PlacementShard| {
@@ -63,6 +63,17 @@ fn update_intent(view: &PlacementView, round: &MoveRound) -> PlacementIntent {
     let unpinned = round.shards_to_spread.iter().filter(|shard| !view.shards[shard].is_pinned);
     intent.shards_to_spread.extend(unpinned);
     intent
+}
+
+/// Whether a rebalance waits for a node that may be restarting.
+fn may_get_work(view: &PlacementView) -> bool {
+    let mut recovered = view.clone();
+    for node in recovered.nodes.values_mut().filter(|it| it.faulty_for < REBALANCE_WAIT_MAX) {
+        node.fault = None;
+    }
+    let awaits_target = |moved: &ReplicaMove| moved.to != 0 && !view.is_sound(moved.to);
+    view.nodes.values().any(PlacementNode::has_brief_fault)
+        || plan_round(&recovered).moves.iter().any(awaits_target)
 }
 
 /// At most [`MOVES_AT_ONCE_MAX`] moves copy data, those of the weakest shards first. A move that makes no

@@ -16,6 +16,8 @@ pub const REPLACE_AFTER_MIN: Duration = NODE_POLL_PAUSE;
 pub(crate) const SILENT_NODES_DIVISOR: usize = 3;
 /// A shorter fault of a node undoes no move, and ends no rebalance.
 pub const BRIEF_FAULT_MAX: Duration = Duration::from_secs(10);
+/// How long a rebalance waits for a failed node that would get replicas.
+pub(crate) const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
 /// A new replica must leave one in this many bytes of each resource free.
 pub(crate) const HEADROOM_DIVISOR: u64 = 20;
 /// Maximum number of voters in the meta group. The other nodes are learners.

@@ -120,7 +120,7 @@ fn a_rebalance_outlasts_a_split_and_a_restart_and_then_ends() {
     view.shards.values_mut().for_each(|shard| shard.is_pinned = true);
     let decision = decide(&view);
     assert!(decision.new_moves.is_empty() && decision.intent.is_rebalancing);
-    view.silence(4, 1);
+    view.silence(4, 59);
     assert!(decide(&view).intent.is_rebalancing);
     view.silence(4, 60);
     assert!(!decide(&view).intent.is_rebalancing);

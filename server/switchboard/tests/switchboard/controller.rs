@@ -1,6 +1,7 @@
 //! The controller keeps the replicas where they belong, with real processes of which some die for good.
 
 use std::collections::BTreeMap;
+use std::process::{Output, Stdio};
 
 use serde_json::Value;
 use switchboard_harness::{TestProcess, wait_until};
@@ -9,7 +10,7 @@ use tempfile::TempDir;
 use crate::dev::parse_json;
 use crate::events::ask_redis;
 use crate::support::{
-    run, server_binary, start_cluster_with_settings, start_process, text, write_store_config,
+    command, run, server_binary, start_cluster_with_settings, text, write_store_config,
 };
 
 const KEYS: [&str; 4] = ["ann", "bob", "carol", "dave"];
@@ -35,14 +36,13 @@ impl MortalCluster {
         cluster
     }
 
-    /// Starts a node on an empty disk, and adds it. Returns the warnings of the command.
-    fn add(&mut self, id: u64, settings: &str, flags: &str) -> String {
+    /// Starts a node on an empty disk, and adds it.
+    fn add(&mut self, id: u64, settings: &str, flags: &str) {
         let home = tempfile::tempdir_in(self.dir.path()).unwrap().keep();
         let config = ["--config", &write_store_config(settings, &home)];
         let node = server_binary("store").start_store(id, &home.join("data"), &config).unwrap();
-        let output = self.succeed(&format!("node add {id} {} {flags}", node.arg("--listen")));
+        self.must(&format!("node add {id} {} {flags}", node.arg("--listen")));
         self.nodes.insert(id, node);
-        text(&output.stderr)
     }
 
     fn set_zones(&self, zones: &[&str]) {
@@ -68,7 +68,7 @@ impl MortalCluster {
     }
 
     /// Repeats a command until it succeeds, because a busy node may seem to be down.
-    fn succeed(&self, line: &str) -> std::process::Output {
+    fn succeed(&self, line: &str) -> Output {
         let mut last = None;
         wait_until(line, || last.insert(run(self.args(line))).status.success());
         last.unwrap()
@@ -101,6 +101,23 @@ impl MortalCluster {
             replicas.into_iter().flatten().map(|it| it["node_id"].as_u64().unwrap()).collect()
         };
         self.list("shard").iter().map(nodes_of).collect()
+    }
+
+    /// Runs a command, again if it is refused, and kills it once a replica moves.
+    fn interrupt_at_first_move(&self, line: &str) {
+        let before = self.placement();
+        let start = || {
+            command(self.args(line)).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+        };
+        let mut running = start();
+        wait_until("a move has begun", || {
+            if running.try_wait().unwrap().is_some() {
+                running = start();
+            }
+            self.placement() != before
+        });
+        running.kill().unwrap();
+        running.wait().unwrap();
     }
 
     fn wait_for_all_shards_on(&self, nodes: &[u64]) {
@@ -153,8 +170,7 @@ fn a_dead_node_blocks_no_move_no_drain_and_no_split() {
 #[test]
 fn a_target_that_dies_during_a_move_can_be_drained_and_removed() {
     let mut cluster = MortalCluster::start(4, 1, "");
-    let _command = start_process(cluster.args("shard move 0 --from 1 --to 4"));
-    wait_until("the move has begun", || cluster.placement() != [[1, 2, 3]]);
+    cluster.interrupt_at_first_move("shard move 0 --from 1 --to 4");
     cluster.kill(4);
     cluster.must("node drain 4 --wait");
     cluster.must("node remove 4");
@@ -167,16 +183,9 @@ fn a_rebalance_outlasts_its_command_and_a_restart_of_all_nodes() {
     let mut cluster = MortalCluster::start(5, 2, "");
     cluster.set_zones(&["a", "a", "a", "b", "c"]);
     cluster.wait_for_output("shard plan", "more moves are needed");
-    let mut command = start_process(cluster.args("shard rebalance --yes"));
-    wait_until("a move has begun", || cluster.placement() != [[1, 2, 3]; 2]);
-    command.kill().unwrap();
+    cluster.interrupt_at_first_move("shard rebalance --yes");
     cluster.nodes.values_mut().for_each(|node| node.kill().unwrap());
-    // The targets start first, because a rebalance does not wait long for a node.
-    for id in [4, 5, 1, 2, 3] {
-        let node = cluster.nodes.get_mut(&id).unwrap();
-        node.respawn().unwrap();
-        node.wait_listening(2).unwrap();
-    }
+    cluster.nodes.values_mut().for_each(|node| node.respawn().unwrap());
     wait_until("each shard is in three zones", || {
         cluster.placement().iter().all(|nodes| nodes.contains(&4) && nodes.contains(&5))
     });
@@ -191,8 +200,10 @@ fn a_sound_shard_is_mended_beside_one_that_has_lost_two_disks() {
     cluster.kill(4);
     cluster.kill(5);
     cluster.add(4, "", "--lost-disk");
+    cluster.add(5, "", "--lost-disk");
+    let report = format!("node add 5 {} --lost-disk", cluster.nodes[&5].arg("--listen"));
     wait_until("the command names the lost shard", || {
-        cluster.add(5, "", "--lost-disk").contains("shard 1 from node 5: no majority")
+        text(&cluster.succeed(&report).stderr).contains("shard 1 from node 5: no majority")
     });
     wait_until("shard 0 has three copies", || cluster.placement()[0] == [1, 2, 3]);
 }

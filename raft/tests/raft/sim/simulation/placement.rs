@@ -33,6 +33,12 @@ fn list_members(meta: &MetaState) -> Vec<NodeId> {
 
 impl ControlledCluster<'_> {
     fn run_phases(&mut self) -> CheckResult {
+        let spares = UNFIT_NODE..UNFIT_NODE + self.sim.random.below(4);
+        // The first round starts the nodes, and the second adds them.
+        for _ in 0..2 {
+            spares.clone().for_each(|node| self.add(node));
+            self.pause()?;
+        }
         let end_ms = self.sim.now_ms() + self.sim.config.fault_ms;
         while self.sim.now_ms() < end_ms {
             if self.sim.random.one_in(100) {
@@ -53,6 +59,10 @@ impl ControlledCluster<'_> {
         self.repair("three sound copies", Self::rebalance)?;
         self.sim.recover()?;
         check_history(&self.sim.history).map(drop)
+    }
+
+    fn pause(&mut self) -> CheckResult {
+        (0..OPERATOR_PAUSE_MS).try_for_each(|_| self.step(false))
     }
 
     fn pick(&mut self, nodes: &[NodeId]) -> NodeId {
@@ -117,7 +127,7 @@ impl ControlledCluster<'_> {
         work: fn(&mut Self, &MetaState) -> bool,
     ) -> CheckResult {
         for _ in 0..REPAIR_MS_MAX / OPERATOR_PAUSE_MS {
-            (0..OPERATOR_PAUSE_MS).try_for_each(|_| self.step(false))?;
+            self.pause()?;
             if self.meta().is_some_and(|meta| work(self, &meta)) {
                 return Ok(());
             }
