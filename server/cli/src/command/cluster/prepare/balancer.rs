@@ -56,7 +56,6 @@ impl BalancerConfig {
     /// Reads what this or an earlier release has written. Fails with what the text lacks.
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
         let lines = || text.lines().map(str::trim);
-        let mut binds = lines().filter_map(|line| line.strip_prefix("bind ")).map(str::to_owned);
         let login = lines().find_map(|line| line.strip_prefix("tcp-check send \"AUTH "));
         let password = login.and_then(|it| it.split_once('\\')).ok_or("a check with `AUTH`")?.0;
         let mut nodes = Vec::<PreparedNode>::new();
@@ -79,8 +78,10 @@ impl BalancerConfig {
         if nodes.is_empty() {
             return Err("a line `server node-N`");
         }
-        let redis_bind = binds.next().ok_or("a line `bind`")?;
-        Ok(Self { nodes, redis_bind, grpc_bind: binds.next(), password: password.to_owned() })
+        let redis_bind =
+            find_bind(text, "switchboard").ok_or("a `bind` in `listen switchboard`")?;
+        let grpc_bind = find_bind(text, "switchboard-grpc");
+        Ok(Self { nodes, redis_bind, grpc_bind, password: password.to_owned() })
     }
 
     pub(super) fn render(&self) -> String {
@@ -148,6 +149,13 @@ listen switchboard-grpc
     }
 }
 
+/// The first address after `listen NAME`. An operator may have added other sections and addresses.
+fn find_bind(text: &str, name: &str) -> Option<String> {
+    let is_heading = |line: &str| line.split_whitespace().take(2).eq(["listen", name]);
+    let mut section = text.lines().skip_while(|line| !is_heading(line));
+    section.find_map(|line| line.trim().strip_prefix("bind ")).map(str::to_owned)
+}
+
 fn has_name(node: &PreparedNode) -> bool {
     node.host().parse::<IpAddr>().is_err()
 }
@@ -163,5 +171,15 @@ mod tests {
         let text = BalancerConfig::new(&nodes, &"lb:9000".parse().unwrap(), "sb_1").render();
         assert_eq!(BalancerConfig::parse(&text).unwrap().render(), text);
         assert_eq!(BalancerConfig::parse("").err(), Some("a check with `AUTH`"));
+    }
+
+    #[test]
+    fn an_added_section_or_address_moves_no_port() {
+        let nodes: [PreparedNode; 1] = ["1=10.0.0.1".parse().unwrap()];
+        let text = BalancerConfig::new(&nodes, &"lb:9000".parse().unwrap(), "sb_1").render();
+        let edited = text
+            .replace("listen switchboard\n", "listen stats\n    bind :8404\nlisten switchboard\n")
+            .replace(":9000\n", ":9000\n    bind [::1]:9000\n");
+        assert_eq!(BalancerConfig::parse(&edited).unwrap().render(), text);
     }
 }
