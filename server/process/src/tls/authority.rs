@@ -7,7 +7,7 @@ use std::{
     fs,
     io::{self, Write as _},
     net::IpAddr,
-    os::unix::fs::OpenOptionsExt as _,
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, lchown},
     path::{Path, PathBuf},
 };
 
@@ -192,7 +192,9 @@ impl CertificateAuthority {
             return Err(CertificateError::NoAuthority { dir: dir.to_owned() });
         }
         let key_pem = read_pem_file(&key).map_err(|source| file_error(&key, source))?;
-        let pair = KeyPair::from_pem(&key_pem)?;
+        let pair = KeyPair::from_pem(&key_pem).map_err(|_| {
+            file_error(&key, io::Error::other("not a supported private key in PEM"))
+        })?;
         let authorities = read_certificates(&certificate)?;
         let of_key = authorities.iter().filter_map(|der| {
             let (_, parsed) = X509Certificate::from_der(der).ok()?;
@@ -270,6 +272,11 @@ impl IssuedCertificate {
         {
             let temporary = path.with_extension(format!("new-{}", std::process::id()));
             write_new(&temporary, text, mode)?;
+            if let Ok(replaced) = fs::metadata(path) {
+                // A server must still read its key after root has renewed it. Other users may not
+                // give files away, and become the owner.
+                let _ = lchown(&temporary, Some(replaced.uid()), Some(replaced.gid()));
+            }
             fs::rename(&temporary, path).map_err(|source| file_error(path, source))?;
         }
         Ok((certificate, key))
@@ -355,6 +362,28 @@ mod tests {
             assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
         }
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4, "no temporary file is left");
+    }
+
+    #[test]
+    fn a_key_that_root_replaces_keeps_its_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = CertificateAuthority::create(dir.path(), "CA", 10).unwrap();
+        let issued = authority.issue(&request("gw")).unwrap();
+        let (_, key) = issued.save(dir.path(), "gw").unwrap();
+        if lchown(&key, Some(1234), None).is_err() {
+            return; // Not root.
+        }
+        issued.replace(dir.path(), "gw").unwrap();
+        assert_eq!(fs::metadata(key).unwrap().uid(), 1234);
+    }
+
+    #[test]
+    fn a_damaged_key_of_the_authority_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        CertificateAuthority::create(dir.path(), "CA", 10).unwrap();
+        fs::write(dir.path().join("ca.key"), "damaged").unwrap();
+        let error = CertificateAuthority::open(dir.path()).err().unwrap();
+        assert!(error.to_string().contains("ca.key"), "{error}");
     }
 
     #[test]

@@ -218,6 +218,16 @@ fn a_renewal_keeps_roles_hosts_and_days_and_needs_the_key_of_the_authority() {
 }
 
 #[test]
+fn a_renewal_includes_a_node_whose_key_was_moved_to_its_machine() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = prepare_with_names(dir.path());
+    let key = dir.path().join("node-2/node-2.key");
+    fs::remove_file(&key).unwrap();
+    run_successfully(["cert", "renew", "--dir", &out]);
+    assert!(Identity::load(&key.with_extension("pem"), &key).is_ok());
+}
+
+#[test]
 fn a_further_node_takes_over_the_settings_and_a_clash_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let out = prepare_with_names(dir.path());

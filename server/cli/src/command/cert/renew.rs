@@ -78,11 +78,13 @@ impl CertRenewArgs {
     }
 }
 
-/// The names that have both `NAME.pem` and `NAME.key`, apart from the authority.
+/// The names that have both `NAME.pem` and `NAME.key`, apart from the authority. The certificate
+/// that a folder is named for needs no key, which may have been moved to its machine.
 fn list_key_pairs(folder: &Path) -> Result<Vec<String>, CommandError> {
     let name_of_pair = |path: PathBuf| {
         let name = path.file_name()?.to_str()?.strip_suffix(".pem")?;
-        (name != "ca" && path.with_extension("key").exists()).then(|| name.to_owned())
+        let is_pair = path.with_extension("key").exists() || folder.ends_with(name);
+        (name != "ca" && is_pair).then(|| name.to_owned())
     };
     Ok(list_directory(folder)?.into_iter().filter_map(name_of_pair).collect())
 }
