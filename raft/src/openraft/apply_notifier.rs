@@ -89,18 +89,50 @@ impl ApplyNotifier {
             Some((stamp_ms, _)) => self.log_time.raise_floor(stamp_ms),
             None => {}
         }
-        self.applied.send_replace(Some(log_id));
-        let Some((stamp_ms, commands)) = stamped else { return };
-        if self.entries.receiver_count() > 0 {
+        if let Some((stamp_ms, commands)) = stamped
+            && self.entries.receiver_count() > 0
+        {
             let entry = AppliedEntry { log_id, stamp_ms, commands, replies: replies.clone() };
             // An error means that the last subscriber has left meanwhile.
             let _ = self.entries.send(Arc::new(entry));
         }
+        // This comes last, because some subscribers read their entries only when the log id changes.
+        self.applied.send_replace(Some(log_id));
     }
 
     /// Notifies waiters that a snapshot has replaced the state.
     pub(super) fn notify_snapshot(&self, applied: Option<LogId>, log_time_ms: u64) {
         self.log_time.observe(log_time_ms);
         self.applied.send_replace(applied);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{thread, time::Duration};
+
+    use switchboard_engine::{EntryBuilder, ManualClock};
+
+    use super::*;
+    use crate::time::clocks::ClusterClocks;
+
+    #[test]
+    fn subscribers_have_an_entry_before_its_log_id_wakes_them() {
+        let clock = Arc::new(ManualClock::at_unix_ms(1_000));
+        let log_time = Arc::new(LogTime::new(Arc::new(ClusterClocks::without_peers(clock)), 0));
+        let notifier = ApplyNotifier::new(log_time, None, None);
+        let entries = notifier.subscribe();
+        let applied = notifier.watch_applied();
+        let payload = EntryPayload::Commands(EntryBuilder::new(1_000).finish());
+        thread::scope(|scope| {
+            // The log id cannot change while it is borrowed.
+            let _borrowed = applied.borrow();
+            scope.spawn(|| notifier.notify_entry(LogId::new(1, 1), payload, &Replies::default()));
+            let has_arrived = (0..10_000).any(|_| {
+                thread::sleep(Duration::from_millis(1));
+                !entries.is_empty()
+            });
+            assert!(has_arrived);
+        });
     }
 }
