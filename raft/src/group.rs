@@ -209,8 +209,11 @@ impl Group {
     /// [is withdrawn](Self::is_withdrawn) never names itself.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        let leader = self.raft.metrics().borrow_watched().current_leader;
-        leader.filter(|leader| *leader != self.node_id || !self.is_withdrawn())
+        let openraft::RaftMetrics { current_leader: leader, state, .. } =
+            *self.raft.metrics().borrow_watched();
+        // A leader that has completed its own removal never hears of its successor.
+        let has_stepped_down = || self.is_withdrawn() || state == openraft::ServerState::Learner;
+        leader.filter(|leader| *leader != self.node_id || !has_stepped_down())
     }
 
     /// Whether this replica believes that it leads.

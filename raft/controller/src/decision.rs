@@ -45,8 +45,13 @@ pub(crate) fn decide(view: &PlacementView) -> ControllerDecision {
             list_ids("node", view.suspected_partition.iter())
         ));
     }
-    let mut new_moves = round.moves;
-    new_moves.retain(|moved| !view.shards[&moved.shard].is_pinned);
+    let (pinned, new_moves): (Vec<_>, Vec<_>) =
+        round.moves.into_iter().partition(|moved| view.shards[&moved.shard].is_pinned);
+    if pinned.iter().any(|moved| !view.answers(moved.from)) {
+        let text = "missing copies wait for a split or a move between cells. If that makes no progress, \
+                    abort it";
+        obstacles.push(text.to_owned());
+    }
     ControllerDecision { actions: choose_actions(view), new_moves, intent, obstacles }
 }
 

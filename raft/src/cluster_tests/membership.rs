@@ -380,3 +380,13 @@ async fn a_leader_completes_an_unfinished_change_of_voters() {
     wait_until("the new voters decide alone", || leader.status().voters == voters).await;
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_has_removed_itself_no_longer_claims_the_lead() {
+    let cluster = LocalCluster::start_nodes(3).await.bootstrap(3).await;
+    let leader = cluster.wait_for_leader(GROUP).await;
+    let others = (1..=3).filter(|node| *node != leader.node_id()).collect();
+    change_voters(&cluster, &others).await;
+    wait_until("the old leader has stepped down", || !leader.is_leader()).await;
+    cluster.shutdown().await;
+}

@@ -190,6 +190,7 @@ impl Backups {
             return groups.into_iter().map(|id| self.replicas.local_group(id)).collect();
         }
         let mut all = self.replicas.raft().groups();
+        all.retain(|group| self.replicas.placed_group(group.id()).is_some());
         all.sort_by_key(|group| (group.id() == META_GROUP, group.id()));
         Ok(all)
     }

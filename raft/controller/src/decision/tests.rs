@@ -125,3 +125,12 @@ fn a_rebalance_outlasts_a_split_and_a_restart_and_then_ends() {
     view.silence(4, 60);
     assert!(!decide(&view).intent.is_rebalancing);
 }
+
+#[test]
+fn a_lost_copy_that_waits_for_a_split_is_an_obstacle() {
+    let mut view = cluster(&[""; 4], 1, &[1, 2, 3]);
+    view.shard(0).is_pinned = true;
+    view.silence(3, LOST_SECONDS);
+    let decision = decide(&view);
+    assert!(decision.new_moves.is_empty() && decision.obstacles[0].contains("split"));
+}

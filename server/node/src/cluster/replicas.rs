@@ -348,7 +348,19 @@ impl Replicas {
 
     /// This node's replica of a group.
     pub fn local_group(&self, id: GroupId) -> Result<Arc<Group>, Status> {
-        self.raft.group(id).ok_or_else(|| errors::no_replica(self.node_id(), id))
+        self.placed_group(id).ok_or_else(|| errors::no_replica(self.node_id(), id))
+    }
+
+    /// This node's replica of a group, unless it has moved away. Such a replica gets no entries, and stays
+    /// on the disk for as long as another voter is down.
+    pub fn placed_group(&self, id: GroupId) -> Option<Arc<Group>> {
+        let replica = self.raft.group(id)?;
+        let has_moved_away = self.read_meta(|meta| {
+            let shard = meta.shard_groups().find(|(_, group)| *group == id);
+            shard
+                .is_some_and(|(shard, _)| !meta.placement().may_have_replica(shard, self.node_id()))
+        });
+        (!has_moved_away).then_some(replica)
     }
 
     /// Fails if the cluster's format predates access lists, budgets and reports.

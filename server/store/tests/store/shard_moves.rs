@@ -452,6 +452,34 @@ async fn a_node_with_an_almost_full_disk_gets_no_replicas() {
     nodes.shutdown().await;
 }
 
+/// The old replica stays on node 1, because node 3 does not learn of the move.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_passes_over_a_replica_that_has_moved_away_beside_a_dead_voter() {
+    let mut nodes = start_with_spare_node().await;
+    let request = WatchRequest { users: vec![b"ann".to_vec().into()], ..Default::default() };
+    let mut sessions = nodes.stores[0].sessions.clone();
+    let mut watch = async || {
+        retry_unavailable(async || sessions.watch(request.clone()).await).await.into_inner()
+    };
+    let mut events = watch().await;
+    nodes.stores.remove(2).server.shutdown().await;
+    move_shard(&mut nodes.stores[0], replica_move(shard_of(b"ann", 4), 1, 4)).await;
+    let gateway = nodes.stores[0].register("gateway-1", Kind::Gateway).await;
+    let mut connection = 0;
+    wait_until("the watch reports a claim", async || {
+        connection += 1;
+        nodes.stores[1].claim(gateway, device("ann", 1), connection).await;
+        match tokio::time::timeout(Duration::from_secs(1), events.message()).await {
+            Ok(Ok(Some(event))) => return event.change() == Change::Claimed,
+            Ok(_) => events = watch().await,
+            Err(_) => {}
+        }
+        false
+    })
+    .await;
+    nodes.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_passes_over_a_node_whose_disk_hangs() {
     let mut nodes = TestStores::start().await;

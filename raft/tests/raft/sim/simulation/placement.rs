@@ -215,10 +215,10 @@ fn planted_bugs_of_the_controller_are_found() {
     let stuck = ["replacement without a command", "removal of dead nodes"];
     for (bug, known_seed, invariants) in [
         (planted_bugs::MOVE_WAITS_FOR_ALL_VOTERS, 1, &stuck[..]),
-        (planted_bugs::LATE_MOVE_STAYS, 1, &stuck),
-        (planted_bugs::TARGET_WITHOUT_ROOM, 1, &["fit targets"]),
+        (planted_bugs::LATE_MOVE_STAYS, 12, &stuck),
+        (planted_bugs::TARGET_WITHOUT_ROOM, 4, &["fit targets"]),
         (planted_bugs::SICK_TARGET, 1, &["fit targets"]),
-        (planted_bugs::LOST_COPIES_STAY, 1, &stuck[..1]),
+        (planted_bugs::LOST_COPIES_STAY, 2, &stuck[..1]),
     ] {
         let _guard = bug.plant();
         assert_some_seed_finds(bug, known_seed, 1..=SEEDS_MAX, |seed| {

@@ -41,7 +41,7 @@ impl SessionEvents {
         // is missed.
         let groups = self.list_groups();
         for id in groups.iter().copied() {
-            let entries = self.replicas.raft().group(id).as_ref().and_then(ReplicaEvents::of_voter);
+            let entries = self.replicas.placed_group(id).as_ref().and_then(ReplicaEvents::of_voter);
             self.spawn(self.clone().follow_shard(id, entries));
         }
         self.spawn(self.clone().follow_new_groups(groups));
@@ -82,12 +82,12 @@ impl SessionEvents {
     async fn follow_shard(self: Arc<Self>, id: GroupId, mut entries: Option<ReplicaEvents>) {
         while self.list_groups().contains(&id) {
             let subscribe = || {
-                let entries = ReplicaEvents::of_voter(&self.replicas.raft().group(id)?)?;
+                let entries = ReplicaEvents::of_voter(&self.replicas.placed_group(id)?)?;
                 self.log.compact();
                 Some(entries)
             };
             match entries.take().or_else(subscribe) {
-                Some(entries) => self.clone().follow_entries(entries).await,
+                Some(entries) => self.clone().follow_entries(id, entries).await,
                 None => {
                     let followed = self.follow_remote_shard(id).await;
                     self.remote_sources.lock().remove(&id);
@@ -131,9 +131,15 @@ impl SessionEvents {
         self.log.push(events);
     }
 
-    /// Adds a local replica's events to the event log until the replica is removed.
-    async fn follow_entries(self: Arc<Self>, mut entries: ReplicaEvents) {
+    /// Adds a local replica's events to the event log until the replica has moved away.
+    async fn follow_entries(self: Arc<Self>, id: GroupId, mut entries: ReplicaEvents) {
+        let mut checked_version = None;
         loop {
+            let version = self.replicas.read_meta(|meta| meta.placement().version());
+            let has_changed = checked_version.replace(version) != Some(version);
+            if has_changed && self.replicas.placed_group(id).is_none() {
+                return;
+            }
             match entries.next().await {
                 ReplicaUpdate::Events(events) if events.is_empty() => {}
                 ReplicaUpdate::Events(events) => self.log_shard_events(events),
@@ -197,7 +203,7 @@ impl SessionEvents {
         &self,
         shard: u32,
     ) -> Result<ResponseStream<WatchResponse>, Status> {
-        let group = self.replicas.raft().group(group_of_shard(shard));
+        let group = self.replicas.placed_group(group_of_shard(shard));
         let group = group.filter(|group| group.id() != META_GROUP);
         let entries = group.as_ref().and_then(ReplicaEvents::of_voter);
         let mut entries = entries.ok_or_else(|| errors::no_leader(shard))?;
