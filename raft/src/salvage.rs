@@ -61,6 +61,18 @@ pub enum SalvageError {
         /// The shards.
         shards: Vec<u32>,
     },
+    /// A shard was set aside more than once, and each copy has writes that the others lack.
+    #[error(
+        "{} has several copies of group {group}: make one backup from each, with the other files \
+         `{group}-*` moved away",
+        path.display()
+    )]
+    SeveralCopies {
+        /// The group.
+        group: GroupId,
+        /// The folder.
+        path: PathBuf,
+    },
     /// The groups overlap or leave a gap.
     #[error("shards were being split or moved to another cell: restore an earlier backup")]
     HandOverUnderWay,

@@ -36,7 +36,10 @@ pub fn plan_rebalance(mut view: PlacementView, is_forced: bool) -> RebalancePlan
 fn explain_unfit_targets(end: &PlacementView) -> Vec<String> {
     let mut ideal = end.clone();
     ideal.intent.is_rebalance_forced = true;
-    ideal.nodes.values_mut().for_each(|node| node.fault = None);
+    for node in ideal.nodes.values_mut() {
+        node.fault = None;
+        node.is_lost = false;
+    }
     let (blocked, _) = plan_rounds(&ideal);
     let layout = ReplicaLayout::new(end);
     let explain = |ReplicaMove { shard, to, .. }| {

@@ -3,11 +3,15 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use switchboard_engine::{ActiveMove, MoveStep, PlacementIntent, ReplicaMove};
+use switchboard_raft::NodeId;
 
 use crate::{
-    layout::ReplicaLayout,
-    limits::{MOVES_AT_ONCE_MAX, REBALANCE_WAIT_MAX},
+    error::PlacementError,
+    layout::{ReplicaLayout, apply_move},
+    limits::{MOVES_AT_ONCE_MAX, REBALANCE_WAIT_MAX, REPLICAS_PER_SHARD},
     lists::list_ids,
     planner::{MoveRound, plan_round},
     view::{NodeFault, PlacementNode, PlacementShard, PlacementView},
@@ -19,9 +23,9 @@ pub(crate) enum MoveAction {
     /// Takes its next step, which is a step back if it has been aborted.
     Advance,
     /// Its target has this fault, and may recover.
-    Wait(NodeFault),
-    /// Its target has this fault, and the shard cannot wait.
-    Undo(NodeFault),
+    Wait(NodeId, NodeFault),
+    /// A node that the move relies on has this fault, and the shard cannot wait.
+    Undo(NodeId, NodeFault),
 }
 
 pub(crate) struct ControllerDecision {
@@ -52,7 +56,9 @@ pub(crate) fn decide(view: &PlacementView) -> ControllerDecision {
                     abort it";
         obstacles.push(text.to_owned());
     }
-    ControllerDecision { actions: choose_actions(view), new_moves, intent, obstacles }
+    let actions = choose_actions(view);
+    obstacles.extend(explain_stuck_moves(view, &actions));
+    ControllerDecision { actions, new_moves, intent, obstacles }
 }
 
 fn update_intent(view: &PlacementView, round: &MoveRound) -> PlacementIntent {
@@ -115,26 +121,56 @@ fn choose_action(
     moving: &ActiveMove,
 ) -> MoveAction {
     let ReplicaMove { shard, from, to } = moving.replica;
-    let target = view.nodes.get(&to).filter(|_| !moving.aborting);
-    let Some(target @ &PlacementNode { fault: Some(fault), .. }) = target else {
+    let replicas = &view.shards[&shard].replicas;
+    if moving.aborting {
+        return MoveAction::Advance;
+    }
+    if to == 0 {
+        return choose_removal_action(view, moving.replica);
+    }
+    let Some(target @ &PlacementNode { fault: Some(fault), .. }) = view.nodes.get(&to) else {
         return MoveAction::Advance;
     };
-    let needs_other_move = view.shards[&shard]
-        .replicas
-        .iter()
-        .any(|node| !view.keeps_replicas(*node) || view.fault(*node) == Some(NodeFault::Returning));
+    let needs_other_move = replicas.iter().any(|node| view.gives_up_replicas(*node));
+    let cannot_wait = target.is_lost || view.intent.is_rebalancing || needs_other_move;
     let must_undo = if target.is_draining {
         true
     } else if target.has_brief_fault() && !target.is_lost {
         false
-    } else if view.intent.is_rebalancing || needs_other_move {
-        true
-    } else if from == 0 {
-        // Only this move records that the shard is to get a further copy.
-        target.is_lost && layout.choose_target(shard, from, false).is_ok()
+    } else if from == 0 && replicas.len() < REPLICAS_PER_SHARD {
+        // Only this move records that a copy is missing.
+        cannot_wait && layout.choose_target(shard, from, false).is_ok()
     } else {
-        // An operator has chosen the target, so the move waits while that does no harm.
-        target.is_lost || moving.step >= MoveStep::Changing
+        // A target that an operator has chosen may return, so the move waits while that does no harm.
+        cannot_wait || moving.step >= MoveStep::Changing
     };
-    if must_undo { MoveAction::Undo(fault) } else { MoveAction::Wait(fault) }
+    if must_undo { MoveAction::Undo(to, fault) } else { MoveAction::Wait(to, fault) }
+}
+
+/// A surplus copy is needed again if another one has failed since the plan.
+fn choose_removal_action(view: &PlacementView, removal: ReplicaMove) -> MoveAction {
+    let others = apply_move(&view.shards[&removal.shard].replicas, removal);
+    let is_needed = others.len() >= REPLICAS_PER_SHARD && !view.is_surplus(removal.from, &others);
+    let undo = others.iter().find_map(|node| Some(MoveAction::Undo(*node, view.fault(*node)?)));
+    undo.filter(|_| is_needed).unwrap_or(MoveAction::Advance)
+}
+
+/// Names the recorded moves that neither end nor are undone by themselves.
+fn explain_stuck_moves(view: &PlacementView, actions: &[(ActiveMove, MoveAction)]) -> Vec<String> {
+    let mut shards_by_cause = BTreeMap::<String, Vec<u32>>::new();
+    for (moving, action) in actions {
+        let ReplicaMove { shard, from, .. } = moving.replica;
+        let cause = match *action {
+            _ if view.has_stopped(&view.shards[&shard]) => PlacementError::NoMajority.to_string(),
+            MoveAction::Wait(to, fault) if from == 0 && !view.nodes[&to].has_brief_fault() => {
+                format!("{}. Mend that node, or drain it", fault.describe(to))
+            }
+            _ => continue,
+        };
+        shards_by_cause.entry(cause).or_default().push(shard);
+    }
+    let explain = |(cause, shards): (String, Vec<u32>)| {
+        format!("{} cannot move: {cause}", list_ids("shard", shards.iter()))
+    };
+    shards_by_cause.into_iter().map(explain).collect()
 }

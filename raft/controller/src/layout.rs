@@ -119,14 +119,15 @@ impl<'a> ReplicaLayout<'a> {
             Some(NodeFault::Sick(_)) => planted_bugs::SICK_TARGET.is_planted(),
             fault => fault.is_none(),
         };
-        let mut first_shortage = None;
+        let mut best_without_room = None;
         for moved in self.rank_moves(shard, from).into_iter().filter(|it| is_sound(it.to)) {
-            match self.find_shortage(shard, moved.to).filter(|_| !is_forced) {
-                Some(shortage) => first_shortage = first_shortage.or(Some(shortage)),
+            match self.find_shortage(shard, moved.to) {
+                Some(shortage) => best_without_room = best_without_room.or(Some((moved, shortage))),
                 None => return Ok(moved),
             }
         }
-        Err(first_shortage.map_or(PlacementError::NoTarget, PlacementError::NoRoom))
+        let (moved, shortage) = best_without_room.ok_or(PlacementError::NoTarget)?;
+        if is_forced { Ok(moved) } else { Err(PlacementError::NoRoom(shortage)) }
     }
 
     /// The zone that gets most replicas of a shard through this move.

@@ -80,6 +80,7 @@ fn plan_voters(
         zone: view.zone(*node).to_owned(),
         votes: voters.contains(node),
         answers: view.answers(*node),
+        is_sound: view.is_sound(*node),
     };
     let chosen = choose_voters(nodes.iter().map(describe).collect());
     // The group would tolerate fewer failures if a dead voter stayed while a live one left.
@@ -122,6 +123,7 @@ struct VoterCandidate {
     zone: String,
     votes: bool,
     answers: bool,
+    is_sound: bool,
 }
 
 impl VoterCandidate {
@@ -139,7 +141,9 @@ fn choose_voters(mut candidates: Vec<VoterCandidate>) -> BTreeSet<NodeId> {
     };
     let mut chosen = Vec::with_capacity(count);
     for _ in 0..count {
-        candidates.sort_by_key(|it| (it.count_in_zone(&chosen), !it.votes, !it.answers, it.node));
+        candidates.sort_by_key(|it| {
+            (it.count_in_zone(&chosen), !it.votes, !it.answers, !it.is_sound, it.node)
+        });
         chosen.push(candidates.remove(0));
     }
     let is_spread = |voters: &[VoterCandidate]| {
@@ -157,7 +161,13 @@ mod tests {
     use crate::test_views::{LOST_SECONDS, cluster};
 
     fn candidate(node: NodeId, zone: &str, voters: &[NodeId]) -> VoterCandidate {
-        VoterCandidate { node, zone: zone.into(), votes: voters.contains(&node), answers: true }
+        VoterCandidate {
+            node,
+            zone: zone.into(),
+            votes: voters.contains(&node),
+            answers: true,
+            is_sound: true,
+        }
     }
 
     #[test]
@@ -201,6 +211,14 @@ mod tests {
         view.silence(3, LOST_SECONDS);
         assert_eq!(plan_voters(&view, &voters, |_| false), None);
         assert_eq!(plan_voters(&view, &voters, |_| true), Some([1, 2, 4].into()));
+    }
+
+    #[test]
+    fn a_sick_voter_is_the_first_to_lose_its_vote() {
+        let mut view = cluster(&[""; 5], 1, &[1, 2, 3]);
+        view.silence(5, LOST_SECONDS);
+        view.node(1).fault = Some(NodeFault::Sick("disk stalled"));
+        assert_eq!(plan_voters(&view, &(1..=5).collect(), |_| true), Some([2, 3, 4].into()));
     }
 
     #[test]

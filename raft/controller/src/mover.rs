@@ -36,15 +36,15 @@ impl Mover {
 
     /// A failure is left to the controller's next round.
     pub(crate) async fn act(&self, moving: ActiveMove, action: MoveAction) {
-        let ReplicaMove { shard, to, .. } = moving.replica;
+        let shard = moving.replica.shard;
         let result = match action {
             MoveAction::Advance => self.advance(moving).await,
-            MoveAction::Wait(fault) => {
-                let report = MoveStepReport::blocked_at(moving.step, fault.describe(to));
+            MoveAction::Wait(node, fault) => {
+                let report = MoveStepReport::blocked_at(moving.step, fault.describe(node));
                 self.record(&moving, &report).await
             }
-            MoveAction::Undo(fault) => self.undo(&moving).await.inspect(|()| {
-                let cause = fault.describe(to);
+            MoveAction::Undo(node, fault) => self.undo(&moving).await.inspect(|()| {
+                let cause = fault.describe(node);
                 self.host.record_event(format!("the move of shard {shard} is undone: {cause}"));
             }),
         };

@@ -21,7 +21,7 @@ use crate::{
     layout::ReplicaLayout,
     limits::REPLICAS_PER_SHARD,
     lists::list_ids,
-    view::{NodeFault, PlacementNode, PlacementView},
+    view::{PlacementNode, PlacementView},
 };
 
 /// The moves that can begin together.
@@ -172,23 +172,16 @@ impl RoundPlanner<'_> {
     }
 
     fn is_surplus(&self, removal: ReplicaMove) -> bool {
-        let others = self.layout.nodes_after(removal);
-        let is_useful = self.view.answers(removal.from);
-        let copies = if is_useful { self.view.count_sound(&others) } else { others.len() };
-        copies >= REPLICAS_PER_SHARD
+        self.view.is_surplus(removal.from, &self.layout.nodes_after(removal))
     }
 
-    /// A cluster that has grown gets its copies only on request. But a shard may also lack its third copy
-    /// because the node that was to get it has failed.
+    /// A cluster that has grown gets its copies only on request. But while a node gives up its replicas, a
+    /// shard may lack its third copy because the move to a failed target was undone.
     fn add_missing_copies(&mut self, is_requested: bool) {
-        let nodes = || self.view.nodes.values();
-        let wanted = nodes().filter(|node| node.keeps_replicas()).count().min(REPLICAS_PER_SHARD);
-        let has_lost_node = nodes().any(|node| match node.fault {
-            Some(NodeFault::Returning) => true,
-            Some(_) => !node.keeps_replicas(),
-            None => false,
-        });
-        if !is_requested && !has_lost_node {
+        let nodes = || self.view.nodes.keys().copied();
+        let wanted =
+            nodes().filter(|it| self.view.keeps_replicas(*it)).count().min(REPLICAS_PER_SHARD);
+        if !is_requested && !nodes().any(|node| self.view.gives_up_replicas(node)) {
             return;
         }
         let copies_min = if is_requested { 1 } else { REPLICAS_PER_SHARD - 1 };

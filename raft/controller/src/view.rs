@@ -7,7 +7,7 @@ use switchboard_raft::NodeId;
 
 use crate::{
     capacity::ResourceBytes,
-    limits::{BRIEF_FAULT_MAX, SILENT_NODES_DIVISOR},
+    limits::{BRIEF_FAULT_MAX, REPLICAS_PER_SHARD, SILENT_NODES_DIVISOR},
     planted_bugs,
 };
 
@@ -108,7 +108,7 @@ impl PlacementView {
     }
 
     /// Whether a shard lacks its majority for longer than a restart takes.
-    fn has_stopped(&self, shard: &PlacementShard) -> bool {
+    pub(crate) fn has_stopped(&self, shard: &PlacementShard) -> bool {
         let may_be_restarting = |node: &NodeId| {
             self.fault(*node) == Some(NodeFault::Silent)
                 && self.nodes.get(node).is_some_and(PlacementNode::has_brief_fault)
@@ -130,6 +130,17 @@ impl PlacementView {
 
     pub(crate) fn keeps_replicas(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(PlacementNode::keeps_replicas)
+    }
+
+    /// True for a node that is draining or lost, or has lost its disk.
+    pub(crate) fn gives_up_replicas(&self, node: NodeId) -> bool {
+        !self.keeps_replicas(node) || self.fault(node) == Some(NodeFault::Returning)
+    }
+
+    /// Whether a shard with replicas on `others` can do without the one on `node`.
+    pub(crate) fn is_surplus(&self, node: NodeId, others: &[NodeId]) -> bool {
+        let copies = if self.answers(node) { self.count_sound(others) } else { others.len() };
+        copies >= REPLICAS_PER_SHARD
     }
 
     pub(crate) fn count_sound(&self, nodes: &[NodeId]) -> usize {

@@ -201,6 +201,9 @@ impl PlacementFollower {
         debug_assert_ne!(id, META_GROUP, "every node replicates the meta group");
         let writer = self.groups.lock().await;
         let (node_id, Some(group)) = (self.local.id(), self.groups.get(id)) else { return false };
+        if group.health().awaits_set_aside() {
+            return false;
+        }
         let check = DropCheck::new(&self.local, &self.groups);
         let others = check.list_possible_leaders(Some(&group)).await;
         group.set_leaving(true);

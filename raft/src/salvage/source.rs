@@ -1,6 +1,6 @@
 //! One directory that a salvage reads: that of a stopped node, or a folder of copies that were set aside.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,8 +41,13 @@ impl SalvageSource {
     pub(super) fn open(files: &Arc<dyn Files>, dir: &Path) -> Result<Self, SalvageError> {
         let names = files.list(dir).unwrap_or_default();
         let mut copies = Vec::from_iter(names.iter().filter_map(|it| set_aside::parse_name(it)));
-        // Of several copies of a group, the map keeps the last.
+        // Of several copies of the meta group, the map keeps the last.
         copies.sort_unstable();
+        let mut seen = BTreeSet::new();
+        let mut groups = copies.iter().map(|(group, _)| *group);
+        if let Some(group) = groups.find(|group| *group != META_GROUP && !seen.insert(*group)) {
+            return Err(SalvageError::SeveralCopies { group, path: dir.to_owned() });
+        }
         let mut source = Self {
             files: files.clone(),
             dir: dir.to_owned(),

@@ -6,8 +6,8 @@ use crate::{
     test_views::{LOST_SECONDS, cluster, moved},
 };
 
-const WAIT: MoveAction = MoveAction::Wait(NodeFault::Silent);
-const UNDO: MoveAction = MoveAction::Undo(NodeFault::Silent);
+const WAIT: MoveAction = MoveAction::Wait(4, NodeFault::Silent);
+const UNDO: MoveAction = MoveAction::Undo(4, NodeFault::Silent);
 
 fn first_action(view: &PlacementView) -> MoveAction {
     decide(view).actions[0].1
@@ -87,14 +87,44 @@ fn a_move_waits_for_its_target_only_while_that_does_no_harm() {
 
 #[test]
 fn the_copy_for_a_readmitted_node_that_dies_goes_elsewhere_if_it_can() {
-    let mut view = cluster(&[""; 3], 1, &[1, 2]);
-    view.begin(moved(0, 0, 3), MoveStep::CatchingUp);
-    view.silence(3, LOST_SECONDS);
+    let mut view = cluster(&[""; 4], 1, &[1, 2]);
+    let spare = view.nodes.remove(&3).unwrap();
+    view.begin(moved(0, 0, 4), MoveStep::CatchingUp);
+    view.silence(4, LOST_SECONDS);
+    view.intent.is_rebalancing = true;
     assert_eq!(first_action(&view), WAIT);
-    view.nodes.insert(4, PlacementNode::default());
+    assert!(decide(&view).obstacles[0].starts_with("shard 0 cannot move: node 4 does not answer"));
+    view.intent.is_rebalancing = false;
+    view.nodes.insert(3, spare);
     assert_eq!(first_action(&view), UNDO);
     view.shard(0).moving = None;
-    assert_eq!(decide(&view).new_moves, [moved(0, 0, 4)]);
+    assert_eq!(decide(&view).new_moves, [moved(0, 0, 3)]);
+}
+
+#[test]
+fn a_missing_copy_comes_before_a_drain() {
+    let mut view = cluster(&[""; 4], 1, &[1, 2]);
+    view.node(1).is_draining = true;
+    view.silence(4, 60);
+    assert_eq!(decide(&view).new_moves, [moved(0, 0, 3)]);
+}
+
+#[test]
+fn a_surplus_copy_stays_if_another_one_fails_before_its_removal() {
+    let mut view = cluster(&[""; 4], 1, &[1, 2, 3, 4]);
+    view.begin(moved(0, 1, 0), MoveStep::Waiting);
+    assert_eq!(first_action(&view), MoveAction::Advance);
+    view.silence(4, 1);
+    assert_eq!(first_action(&view), UNDO);
+}
+
+#[test]
+fn a_moving_shard_without_a_majority_is_an_obstacle() {
+    let mut view = cluster(&[""; 5], 1, &[1, 2, 3]);
+    view.begin(moved(0, 1, 4), MoveStep::CatchingUp);
+    view.silence(2, 60);
+    view.silence(3, 60);
+    assert!(decide(&view).obstacles[0].starts_with("shard 0 cannot move: no majority"));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use crate::{
     capacity::ResourceBytes,
     checks::{check_room, check_split, check_zones, plan_drain, plan_rebalance},
     test_views::{cluster, moved},
+    view::NodeFault,
 };
 
 const MIB: u64 = 1 << 20;
@@ -102,6 +103,14 @@ fn a_node_gets_only_the_replicas_for_which_it_has_room() {
         assert_eq!(plan_drain(view.clone(), 1, true).unwrap().len(), 4);
         assert_eq!(plan_rebalance(view, true).rounds.concat().len(), 3);
     }
+}
+
+#[test]
+fn a_forced_drain_still_prefers_a_node_with_room() {
+    let mut view = cluster(&[""; 5], 1, &[1, 2, 3]);
+    view.shard(0).size.disk = 100;
+    view.node(4).limits.disk = 50;
+    assert_eq!(plan_drain(view, 1, true).unwrap(), [moved(0, 1, 5)]);
 }
 
 #[test]

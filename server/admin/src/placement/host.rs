@@ -7,6 +7,7 @@ use switchboard_api::v1;
 use switchboard_controller::{
     ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ResourceBytes,
 };
+use switchboard_engine::{FORMAT_INTENT, MoveStep};
 use switchboard_node::{ClusterHistory, EventKind, Forwarder, Leaders, StoreNode};
 use switchboard_raft::NodeId;
 
@@ -51,6 +52,18 @@ impl ControllerHost for ServerHost {
             let Some(leader) = self.leaders.leader_of(shard) else {
                 return Err(format!("no majority of the replicas of shard {shard} answers"));
             };
+            // An earlier release would remove the new voter even after the old one has left.
+            if request.is_undo && request.allowed >= MoveStep::Changing {
+                match self.statuses.poll_status(leader).await {
+                    Some(status) if status.format_newest >= FORMAT_INTENT => {}
+                    Some(_) => {
+                        return Err(format!(
+                            "node {leader}, the leader, cannot undo this move: upgrade it"
+                        ));
+                    }
+                    None => return Err(format!("node {leader}, the leader, does not answer")),
+                }
+            }
             let answer_here = |it| self.move_steps.advance_move(it);
             let asked = self.forwarder.ask_node(leader, step_request_message(request), answer_here);
             asked.await.map(step_report).map_err(|status| {

@@ -257,3 +257,17 @@ fn a_backup_that_is_restored_into_a_member_does_not_serve_while_its_cluster_runs
     drop((second, third));
     expect_reply(&restored, "GET session", "$5\r\nalice");
 }
+
+#[test]
+fn a_backup_leaves_out_no_copy_that_was_set_aside_without_a_word() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["1-2-30.export", "1-5-70.export"] {
+        std::fs::write(dir.path().join(name), "").unwrap();
+    }
+    let out = tempfile::tempdir().unwrap();
+    let file = out.path().join("backup.sbb");
+    let output =
+        run(["backup", "create", file.to_str().unwrap(), "--from", dir.path().to_str().unwrap()]);
+    assert!(text(&output.stderr).contains("several copies of group 1"), "{output:?}");
+    assert!(!file.exists());
+}

@@ -102,6 +102,7 @@ impl ShardRebalanceArgs {
         loop {
             ask_patiently(async || request_rebalance(client, &state.plan, self.force).await)
                 .await?;
+            let controller = state.find_controller();
             let planned = state.list_moves();
             let ended = PlacementGoal::Rebalance(&planned).follow(client, &mut progress).await?;
             moved += ended.done.len();
@@ -109,9 +110,9 @@ impl ShardRebalanceArgs {
             if state.list_moves().is_empty() {
                 return Ok((state, moved));
             }
-            // Before `cluster upgrade`, the meta group cannot store the request.
-            let may_be_forgotten = state.format < FORMAT_INTENT && ended.undone.is_empty();
-            if !may_be_forgotten {
+            // Before `cluster upgrade`, only the memory of the controller has the request.
+            let has_same_controller = controller.is_some() && controller == state.find_controller();
+            if state.format >= FORMAT_INTENT || has_same_controller || !ended.undone.is_empty() {
                 let message =
                     "the rebalance has ended early: `switchboard cluster events` says why";
                 return Err(CommandError::new(message).with_help(REPEAT_HELP));
@@ -204,6 +205,14 @@ impl RebalanceState {
         let running = Vec::from_iter(BTreeSet::from_iter(running.iter().map(PlannedMove::from)));
         let (nodes, map) = tokio::try_join!(client.list_nodes(), client.shard_map())?;
         Ok(Self { running, plan, nodes, placement: map.placement, format: map.format_active })
+    }
+
+    /// The leader of the meta group. `None` if a node of a release without the controller may have got
+    /// the request.
+    fn find_controller(&self) -> Option<u64> {
+        let statuses = || self.nodes.iter().filter_map(|node| node.status.as_ref());
+        let leader = statuses().find(|it| it.meta_leader_node_id == it.node_id)?;
+        statuses().all(|it| it.format_newest >= FORMAT_INTENT).then_some(leader.node_id)
     }
 
     fn list_moves(&self) -> Vec<PlannedMove> {
