@@ -215,7 +215,7 @@ impl Leases {
             let meta = self.replicas.meta();
             let is_leader = meta.is_leader() && !meta.is_cut_off_leader();
             if was_paused || (is_leader && !was_leader) {
-                self.table.clear();
+                self.table.extend_all(now);
             }
             (last_check, last_check_at, was_leader) = (Instant::now(), now, is_leader);
             if is_leader {

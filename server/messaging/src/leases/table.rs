@@ -85,10 +85,14 @@ impl LeaseTable {
         })
     }
 
-    /// Removes all leases, so that every live incarnation gets a full lease again. Called after an
+    /// Gives every live incarnation a full lease again, and keeps the recent reports. Called after an
     /// election or a pause of this process, when renewals may have been missed.
-    pub(crate) fn clear(&self) {
-        self.leases.lock().clear();
+    pub(crate) fn extend_all(&self, now: Duration) {
+        let mut leases = self.leases.lock();
+        leases.retain(|_, lease| !lease.is_expired && lease.expires_at > now);
+        for lease in leases.values_mut() {
+            lease.expires_at = now.saturating_add(self.duration);
+        }
     }
 
     /// Returns the live incarnations whose lease has expired, and marks them as expired. Removes
@@ -134,6 +138,18 @@ mod tests {
         let (left, report) = leases.time_left(INCARNATION, NOW + Duration::from_secs(4));
         assert_eq!((left, report.connections), (Duration::from_secs(6), 3));
         assert_eq!(leases.time_left(INCARNATION, NOW + 2 * LEASE).0, Duration::ZERO);
+    }
+
+    #[test]
+    fn a_new_leader_keeps_the_report_that_it_has_just_received() {
+        let leases = LeaseTable::new(LEASE);
+        let report = ProcessReport { connections: 3, ..ProcessReport::default() };
+        leases.renew(INCARNATION, report, NOW).expect("renewed");
+        for (now, connections) in [(NOW + LEASE / 2, 3), (NOW + 3 * LEASE, 0)] {
+            leases.extend_all(now);
+            let (left, report) = leases.time_left(INCARNATION, now);
+            assert_eq!((left, report.connections), (LEASE, connections));
+        }
     }
 
     #[test]
