@@ -24,7 +24,7 @@ pub struct MoveStepRequest {
 pub struct MoveStepReport {
     /// The current or next step.
     pub step: MoveStep,
-    /// The move is complete if `step` is the last one, and else completely undone.
+    /// The move is complete if `step` is the last one, and else its target has left the group.
     pub has_ended: bool,
     /// The last log index known to be on the new replica, and the last one of the shard.
     pub matched_index: u64,
@@ -47,6 +47,11 @@ impl MoveStepReport {
 
     pub(crate) fn is_complete(&self) -> bool {
         self.has_ended && self.step == MoveStep::Removing
+    }
+
+    /// True if the move is undone, but its source has no vote either.
+    pub(crate) fn lacks_both_replicas(&self) -> bool {
+        self.has_ended && self.step == MoveStep::HandingOver
     }
 }
 
@@ -160,7 +165,7 @@ impl MovingShard<'_> {
     }
 
     async fn remove_new_replica(mut self) -> StepResult {
-        let to = self.request.replica.to;
+        let ReplicaMove { from, to, .. } = self.request.replica;
         if !self.voters.remove(&to) {
             self.group.remove_learner(to).await?;
         } else if to == self.leader {
@@ -169,7 +174,9 @@ impl MovingShard<'_> {
         } else {
             self.group.change_voters(&self.voters).await?;
         }
-        Ok(MoveStepReport { has_ended: true, ..MoveStepReport::at(MoveStep::CatchingUp) })
+        let lacks_source = from != 0 && !self.voters.contains(&from);
+        let step = if lacks_source { MoveStep::HandingOver } else { MoveStep::CatchingUp };
+        Ok(MoveStepReport { has_ended: true, ..MoveStepReport::at(step) })
     }
 
     fn count_missing_entries(&self, node: NodeId) -> u64 {

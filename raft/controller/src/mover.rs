@@ -11,7 +11,7 @@ use std::sync::Arc;
 use switchboard_engine::{
     ActiveMove, BeginMoves, Command, EndMove, MoveEnd, MoveStep, NoteMove, ReplicaMove,
 };
-use switchboard_raft::Group;
+use switchboard_raft::{Group, NodeId};
 
 use crate::{
     decision::MoveAction,
@@ -77,7 +77,12 @@ impl Mover {
         let shard = moving.replica.shard;
         let report = self.ask_for_step(moving, true).await;
         if report.has_ended && !report.is_complete() {
-            return self.record_reversal(moving).await;
+            let source = if report.lacks_both_replicas() { 0 } else { moving.replica.from };
+            self.record_reversal(moving, source).await?;
+            return match self.find_move(shard) {
+                Some(opposite) => self.advance(opposite).await,
+                None => Ok(()),
+            };
         }
         self.record(moving, &report).await?;
         Err(if report.is_complete() {
@@ -88,9 +93,13 @@ impl Mover {
     }
 
     /// The meta group aborts no move that has reached its change of voters. So the move is recorded as
-    /// done, together with the opposite move, which finds its work done.
-    async fn record_reversal(&self, moving: &ActiveMove) -> Result<(), PlacementError> {
-        let ReplicaMove { shard, from: source, to: target } = moving.replica;
+    /// done, together with the opposite move, which finds its work done. With `source` 0, that is a removal.
+    async fn record_reversal(
+        &self,
+        moving: &ActiveMove,
+        source: NodeId,
+    ) -> Result<(), PlacementError> {
+        let ReplicaMove { shard, to: target, .. } = moving.replica;
         let move_to = |to| {
             let moves = vec![ReplicaMove { shard, from: target, to }];
             Command::BeginMoves(BeginMoves { placement_version: 0, moves })
@@ -99,10 +108,7 @@ impl Mover {
         let commands = vec![end_move(moving, MoveEnd::Done), move_to(source), move_to(0)];
         commit(&self.meta, commands).await?;
         self.progress.remove(moving);
-        match self.find_move(shard) {
-            Some(opposite) => self.advance(opposite).await,
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     async fn ask_for_step(&self, moving: &ActiveMove, is_undo: bool) -> MoveStepReport {
@@ -116,7 +122,12 @@ impl Mover {
         moving: &ActiveMove,
         report: &MoveStepReport,
     ) -> Result<(), PlacementError> {
-        let shard = moving.replica.shard;
+        let ReplicaMove { shard, from, .. } = moving.replica;
+        // The placement must not keep a source without a vote, unless a readmission gives that back.
+        let is_returning = self.meta.shard().meta(|meta| meta.placement().is_returning(from));
+        if report.lacks_both_replicas() && !is_returning {
+            return self.record_reversal(moving, 0).await;
+        }
         if report.has_ended {
             let end = if report.is_complete() { MoveEnd::Done } else { MoveEnd::Aborted };
             commit(&self.meta, vec![end_move(moving, end)]).await?;

@@ -64,7 +64,10 @@ pub(crate) async fn update_peers(
     for (group, group_members) in groups.iter().zip(reported) {
         // A stopped group reports no members.
         let group_members = group_members.unwrap_or_default();
-        group.log_time().set_members(&group_members);
+        // A majority of the voters can commit, so it must not wait for the clocks of dead learners.
+        let voters = group.status().voters;
+        let counted = if voters.contains(&node_id) { &voters } else { &group_members };
+        group.log_time().set_members(counted);
         members.extend(group_members);
     }
     if members.is_empty() {

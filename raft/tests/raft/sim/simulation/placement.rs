@@ -210,6 +210,21 @@ fn each_shard_ends_with_three_sound_copies_whichever_node_dies() {
     }
 }
 
+fn assert_seed_passes(seed: u64) {
+    let config = SimConfig { seed, fault_ms: FAULT_MS, fault_mix: FaultMix::Even };
+    assert_eq!(run_with_controller(config), Ok(()));
+}
+
+#[test]
+fn restarted_voters_commit_without_the_clocks_of_dead_learners() {
+    assert_seed_passes(1608);
+}
+
+#[test]
+fn a_move_that_loses_both_its_replicas_leaves_neither_in_the_placement() {
+    assert_seed_passes(1330);
+}
+
 #[test]
 fn planted_bugs_of_the_controller_are_found() {
     let stuck = ["replacement without a command", "removal of dead nodes"];
