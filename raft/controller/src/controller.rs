@@ -9,14 +9,17 @@ use switchboard_engine::{
     PlacementIntent, ReplicaMove, SetNodeState, SetPlacement,
 };
 use switchboard_raft::{Consistency, Node, NodeId};
-use tokio::{task::JoinSet, time::sleep};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 
 use crate::{
     checks,
     decision::decide,
     error::PlacementError,
     host::ControllerHost,
-    limits::{MOVE_CHECK_INTERVAL, NODE_POLL_PAUSE},
+    limits::{BRIEF_FAULT_MAX, MOVE_CHECK_INTERVAL, NODE_POLL_PAUSE},
     lists::list_ids,
     meta_voters,
     move_steps::MoveStepReport,
@@ -74,9 +77,13 @@ impl Controller {
         };
         let take_rounds = async {
             let mut move_tasks = JoinSet::new();
+            let mut confirmed_at = Instant::now();
             loop {
                 sleep(MOVE_CHECK_INTERVAL).await;
                 while move_tasks.try_join_next().is_some() {}
+                if !self.confirm_leadership(&mut confirmed_at).await {
+                    continue;
+                }
                 if let Err(error) = self.take_round(&mut move_tasks).await {
                     tracing::debug!(%error, "round of the controller not finished");
                 }
@@ -85,17 +92,26 @@ impl Controller {
         join(poll_nodes, take_rounds).await;
     }
 
-    async fn take_round(&self, move_tasks: &mut JoinSet<()>) -> Result<(), PlacementError> {
+    /// A leader keeps what it has seen through a short loss of its majority. Otherwise a busy cluster would
+    /// count a silence anew again and again.
+    async fn confirm_leadership(&self, confirmed_at: &mut Instant) -> bool {
         let meta = self.node.meta();
+        if meta.is_leader() && meta.barrier(Consistency::Lease).await.is_ok() {
+            *confirmed_at = Instant::now();
+            return true;
+        }
         if !meta.is_leader() {
             *self.unsaved_intent.lock() = PlacementIntent::default();
         }
-        if !meta.is_leader() || meta.barrier(Consistency::Lease).await.is_err() {
+        if !meta.is_leader() || confirmed_at.elapsed() > BRIEF_FAULT_MAX {
             *self.observer.lock() = NodeObserver::default();
             self.mover.progress.clear();
             self.host.report_obstacles(Vec::new());
-            return Ok(());
         }
+        false
+    }
+
+    async fn take_round(&self, move_tasks: &mut JoinSet<()>) -> Result<(), PlacementError> {
         let placement = self.lock.try_lock();
         let view = match self.latest_view() {
             Some(view) => view,

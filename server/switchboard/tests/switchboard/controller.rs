@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::process::{Output, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
 use switchboard_harness::{TestProcess, wait_until};
@@ -15,18 +16,23 @@ use crate::support::{
 
 const KEYS: [&str; 4] = ["ann", "bob", "carol", "dave"];
 
+/// One cluster runs at a time, because twenty unoptimized nodes starve each other on a small machine.
+static CLUSTER_TURN: Mutex<()> = Mutex::new(());
+
 struct MortalCluster {
     /// The running nodes.
     nodes: BTreeMap<u64, TestProcess>,
     dir: TempDir,
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl MortalCluster {
     /// Nodes 1 to 3 have all replicas, and the others none.
     fn start(node_count: u64, shards: u32, settings: &str) -> Self {
+        let _turn = CLUSTER_TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let dir = tempfile::tempdir().unwrap();
         let nodes = (1..).zip(start_cluster_with_settings(settings, dir.path(), shards)).collect();
-        let mut cluster = Self { nodes, dir };
+        let mut cluster = Self { nodes, dir, _turn };
         for id in 4..=node_count {
             cluster.add(id, settings, "");
         }
