@@ -13,6 +13,7 @@ mod busy_meter;
 mod chat_reply;
 mod close_reason;
 mod conversation;
+mod deferral;
 mod delivery;
 mod device_name;
 mod direct_receipts;
@@ -35,6 +36,7 @@ pub(crate) use self::{
         ActionSink, ChargedFrame, ConversationAction, ConversationContext, ConversationInput,
         DeviceConversation,
     },
+    deferral::{Deferral, DeferredEvents},
     device_name::DeviceName,
     direct_receipts::{AnswerAddress, DirectReceipt, OutgoingReceipt, ReceiptAnswer},
     handle::{CoarseInstant, ConnectionHandle, PushOutcome},

@@ -26,10 +26,14 @@ use crate::{
     clock::{now, unix_ms},
     connection::{
         BusyMeter, CloseReason, CoarseInstant, ConnectionHandle, ConnectionState,
-        ConversationContext, DeviceConversation, PendingEvents, WriteStallDetector,
+        ConversationContext, Deferral, DeferredEvents, DeviceConversation, PendingEvents,
+        WriteStallDetector,
     },
     gateway::{Gateway, RegisteredConnection},
-    limits::{CLOSE_TIMEOUT, FINAL_ACKS_TIMEOUT, FRAMES_PER_TURN_MAX, WRITE_QUEUE_BYTES_MAX},
+    limits::{
+        CLOSE_TIMEOUT, FINAL_ACKS_TIMEOUT, FRAMES_PER_TURN_MAX, READ_CHUNK_BYTES,
+        WRITE_QUEUE_BYTES_MAX,
+    },
     metrics::GatewayMetrics,
     transport::{DeviceSocket, SocketError},
     user_limits::Demand,
@@ -45,6 +49,8 @@ struct ConnectionTask {
     timer: Option<Pin<Box<Sleep>>>,
     write_stall: WriteStallDetector,
     is_renewing_token: bool,
+    /// The end of the current [`Deferral`].
+    deferred_until: Option<CoarseInstant>,
 }
 
 /// Spawns the task that serves a device after its login. Drops `guard` when the connection ends.
@@ -66,6 +72,7 @@ pub(crate) fn spawn(
         timer: None,
         write_stall: WriteStallDetector::default(),
         is_renewing_token: false,
+        deferred_until: None,
     };
     let serving = gateway.tasks.track_future(async move {
         let Err(reason) = task.serve().await;
@@ -119,6 +126,7 @@ impl ConnectionTask {
     /// necessary.
     async fn finish(mut self, reason: CloseReason) {
         let (applies_acks, releases) = (reason.keeps_session_valid(), reason.releases_session());
+        self.handle().defer(DeferredEvents::None);
         self.close_conversation();
         self.io.throttle.count_close(self.state.active().map_or(0, |it| it.unacked_bytes()));
         self.poll_throttle();
@@ -161,11 +169,24 @@ impl ConnectionTask {
     /// there is more to do, the connection queues for another turn.
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Result<(), CloseReason> {
         let context = self.context();
-        if self.handle().is_busy() {
+        if self.handle().is_busy() || self.busy_meter.sends_often() {
             self.count_items(0, self.gateway().connections.to_coarse(context.now));
         }
+        let mut deferral = self.find_remaining_deferral(context.now);
+        if deferral.events == DeferredEvents::Pushes {
+            self.set_timer(deferral.ends_at(context.now), cx);
+            return Ok(());
+        }
+        let bytes_before = self.io.socket.bytes_read();
         let read = self.read_frames(context, cx)?;
-        let pushes_due_at = self.process_events(context, cx)?;
+        let pushes_due_at = if deferral.events == DeferredEvents::None {
+            let read_bytes = self.io.socket.bytes_read().wrapping_sub(bytes_before);
+            deferral = self.begin_deferral(read.is_pending(), read_bytes, context.now);
+            self.process_events(context, cx)?
+        } else {
+            self.poll_conversation(context)?;
+            None
+        };
         let was_full = self.is_write_queue_full();
         if self.io.socket.queued_bytes() > 0
             && let Poll::Ready(Err(error)) = self.io.socket.poll_flush(cx)
@@ -179,8 +200,33 @@ impl ConnectionTask {
         }
         let stall_at = self.write_stall_at(context.now)?;
         let wake_at = self.state.active().and_then(|conversation| conversation.wake_at());
-        self.set_timer([wake_at, stall_at, read_at, pushes_due_at].into_iter().flatten().min(), cx);
+        let deadlines = [wake_at, stall_at, read_at, pushes_due_at, deferral.ends_at(context.now)];
+        self.set_timer(deadlines.into_iter().flatten().min(), cx);
         Ok(())
+    }
+
+    /// A deferral ends early if an event has woken the task.
+    fn find_remaining_deferral(&self, now: Instant) -> Deferral {
+        let Some(until) = self.deferred_until else { return Deferral::default() };
+        let duration = until.duration_since(self.gateway().connections.to_coarse(now));
+        let events =
+            if duration.is_zero() { DeferredEvents::None } else { self.handle().deferred_events() };
+        Deferral { events, duration }
+    }
+
+    /// Only small turns gain from being joined. After a turn without work, nothing is deferred.
+    fn begin_deferral(&mut self, has_read_all: bool, read_bytes: u32, now: Instant) -> Deferral {
+        let is_small_turn = self.busy_meter.sends_often()
+            && has_read_all
+            && read_bytes < READ_CHUNK_BYTES as u32
+            && (read_bytes > 0 || self.handle().has_events());
+        let stream = self.io.chat_stream.as_ref().filter(|_| is_small_turn);
+        let deferral =
+            stream.map(|it| Deferral::for_route_delay(it.delay(now))).unwrap_or_default();
+        self.handle().defer(deferral.events);
+        self.deferred_until =
+            deferral.ends_at(now).map(|at| self.gateway().connections.to_coarse(at));
+        deferral
     }
 
     fn is_write_queue_full(&self) -> bool {
@@ -243,6 +289,11 @@ impl ConnectionTask {
                 self.complete_renewal(checked);
             }
         }
+        self.poll_conversation(context)?;
+        Ok(pushes_due_at)
+    }
+
+    fn poll_conversation(&mut self, context: ConversationContext) -> Result<(), CloseReason> {
         if let Some(conversation) = self.state.active() {
             let context = with_queued_bytes(context, &self.io);
             let mut executor = ActionExecutor::new(&mut self.io, &self.registration);
@@ -251,7 +302,7 @@ impl ConnectionTask {
             executor.check_open()?;
         }
         self.state.compact();
-        Ok(pushes_due_at)
+        Ok(())
     }
 
     /// Handles frames until the socket has no more, and then returns `Pending`. Stops earlier after

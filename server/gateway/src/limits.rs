@@ -120,6 +120,18 @@ pub(crate) const BUSY_DEBT_MS_MAX: u32 = 2 * CALM_BURST * CALM_INTERVAL_MS;
 /// Maximum number of pushes queued for a connection's task. Further pushes are dropped, and the
 /// task fetches their messages.
 pub(crate) const PUSHES_QUEUED_MAX: usize = 128;
+/// While sends take longer than this, the confirmations of a frequent sender wait for its next turn.
+pub(crate) const CONGESTED_DELAY_MIN: Duration = Duration::from_millis(20);
+/// While sends take this long, its pushes wait too.
+pub(crate) const DEFERRED_PUSHES_DELAY_MIN: Duration = Duration::from_millis(250);
+/// That turn comes within this multiple of the delay beyond [`CONGESTED_DELAY_MIN`].
+pub(crate) const DEFERRAL_FACTOR: u32 = 8;
+/// The longest deferral. A direct receipt and its answer may each wait this long.
+pub(crate) const DEFERRAL_MAX: Duration = Duration::from_millis(200);
+/// So many events are worth a turn in any case.
+pub(crate) const DEFERRED_EVENTS_MAX: usize = 32;
+const _: () = assert!(DEFERRED_EVENTS_MAX < PUSHES_QUEUED_MAX);
+const _: () = assert!(4 * DEFERRAL_MAX.as_millis() < DIRECT_RECEIPT_TIMEOUT.as_millis());
 /// Idle timeout of a connection, in tenths of the keepalive interval.
 pub(crate) const IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE: u32 = 25;
 /// A device must read at least this much within `write_stall_ms` while more is queued for it.

@@ -13,6 +13,7 @@
 
 mod batch;
 mod chat_stream;
+mod congestion;
 mod queue;
 
 use std::{collections::HashMap, sync::Arc};

@@ -17,6 +17,11 @@ impl BusyMeter {
         Self { debt_ms: 0, updated_at: now }
     }
 
+    /// True if the connection is ahead of the calm rate by more than one item.
+    pub(crate) fn sends_often(&self) -> bool {
+        self.debt_ms > CALM_INTERVAL_MS
+    }
+
     /// Adds `items` of work to the debt, and returns whether the connection is busy. A busy connection
     /// stays busy until its debt is zero. Otherwise it would become calm just by waiting for its turn.
     pub(crate) fn count(&mut self, items: u32, was_busy: bool, now: CoarseInstant) -> bool {

@@ -5,7 +5,7 @@
 
 use std::{
     num::NonZeroU32,
-    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
     task::Waker,
     time::{Duration, Instant},
 };
@@ -20,11 +20,13 @@ use switchboard_api::{
 use super::{
     close_reason::CloseReason,
     conversation::ConversationInput,
+    deferral::DeferredEvents,
     device_name::DeviceName,
     direct_receipts::{AnswerAddress, DirectReceipt},
     pending_events::{ConnectionEvent, PendingEvents, QueuedPush},
 };
 use crate::{
+    limits::DEFERRED_EVENTS_MAX,
     limits::SIGNALS_PER_CONNECTION_MAX,
     tokens::{TokenGrant, TokenRefusal},
 };
@@ -64,6 +66,8 @@ pub(crate) enum PushOutcome {
 pub(crate) struct ConnectionHandle {
     /// Many tasks add events and one takes them; each holds the lock for a few instructions.
     inbox: Mutex<Inbox>,
+    /// A [`DeferredEvents`]. The lock of `inbox` orders it with the events.
+    deferred: AtomicU8,
     is_busy: AtomicBool,
     accepts_direct_receipts: AtomicBool,
     accepts_signals: AtomicBool,
@@ -110,6 +114,7 @@ impl ConnectionHandle {
             accepts_home_redirect: AtomicBool::new(false),
             accepts_signals: AtomicBool::new(false),
             accepts_direct_receipts: AtomicBool::new(false),
+            deferred: AtomicU8::new(DeferredEvents::None as u8),
             is_busy: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
             inbox: Mutex::default(),
@@ -210,8 +215,22 @@ impl ConnectionHandle {
 
     /// Changes the pending events, and wakes the task of the connection.
     fn notify<R>(&self, change: impl FnOnce(&mut PendingEvents) -> R) -> R {
+        self.notify_unless_deferred(None, change)
+    }
+
+    /// Like [`Self::notify`], but lets the task sleep while it defers events of this `kind`.
+    fn notify_unless_deferred<R>(
+        &self,
+        kind: Option<DeferredEvents>,
+        change: impl FnOnce(&mut PendingEvents) -> R,
+    ) -> R {
         let mut inbox = self.inbox.lock();
-        let (result, task) = (change(inbox.pending.get_or_insert_default()), inbox.task.take());
+        let pending = inbox.pending.get_or_insert_default();
+        let result = change(pending);
+        let is_deferred = kind
+            .is_some_and(|kind| kind as u8 <= self.deferred.load(Ordering::Relaxed))
+            && pending.events.len() + pending.pushes.len() < DEFERRED_EVENTS_MAX;
+        let task = if is_deferred { None } else { inbox.task.take() };
         drop(inbox);
         if let Some(task) = task {
             task.wake();
@@ -229,11 +248,21 @@ impl ConnectionHandle {
     }
 
     pub(crate) fn send_input(&self, input: ConversationInput) {
-        self.notify(|pending| pending.events.push(ConnectionEvent::Input(input)));
+        let is_confirmation = matches!(
+            input,
+            ConversationInput::AckCompleted { .. }
+                | ConversationInput::DirectReceiptAnswered { .. }
+        );
+        let kind = is_confirmation.then_some(DeferredEvents::Confirmations);
+        self.notify_unless_deferred(kind, |pending| {
+            pending.events.push(ConnectionEvent::Input(input))
+        });
     }
 
-    pub(crate) fn send_inputs(&self, inputs: impl Iterator<Item = ConversationInput>) {
-        self.notify(|pending| pending.events.extend(inputs.map(ConnectionEvent::Input)));
+    pub(crate) fn send_chat_replies(&self, inputs: impl Iterator<Item = ConversationInput>) {
+        self.notify_unless_deferred(Some(DeferredEvents::Confirmations), |pending| {
+            pending.events.extend(inputs.map(ConnectionEvent::Input))
+        });
     }
 
     /// Queues a pushed message for the session `epoch`.
@@ -247,7 +276,7 @@ impl ConnectionHandle {
         if current != 0 && current != epoch {
             return PushOutcome::Fenced;
         }
-        self.notify(|pending| {
+        self.notify_unless_deferred(Some(DeferredEvents::Pushes), |pending| {
             if pending.is_closed {
                 return PushOutcome::Fenced;
             }
@@ -276,7 +305,7 @@ impl ConnectionHandle {
         receipt: Box<DirectReceipt>,
         answer_to: AnswerAddress,
     ) -> bool {
-        self.notify(|pending| {
+        self.notify_unless_deferred(Some(DeferredEvents::Confirmations), |pending| {
             if pending.is_closed || pending.is_full() {
                 return false;
             }
@@ -324,6 +353,24 @@ impl ConnectionHandle {
     /// Tells the connection the result of checking a token that its device has sent.
     pub(crate) fn complete_token_check(&self, result: Result<TokenGrant, TokenRefusal>) {
         self.notify(|pending| pending.checked_token = Some(result));
+    }
+
+    pub(crate) fn has_events(&self) -> bool {
+        self.inbox.lock().pending.is_some()
+    }
+
+    /// What [`Self::defer`] has set, unless an event has woken the task since.
+    pub(crate) fn deferred_events(&self) -> DeferredEvents {
+        let is_asleep = self.inbox.lock().task.is_some();
+        let level = self.deferred.load(Ordering::Relaxed);
+        let mut levels = [DeferredEvents::Confirmations, DeferredEvents::Pushes].into_iter();
+        levels.find(|it| is_asleep && *it as u8 == level).unwrap_or_default()
+    }
+
+    /// Sets which events do not wake the task. Call it before [`Self::take_due_events`], which then takes
+    /// those that were deferred until now.
+    pub(crate) fn defer(&self, events: DeferredEvents) {
+        self.deferred.store(events as u8, Ordering::Relaxed);
     }
 
     /// Takes all events except early pushes, and has the next event wake `task`. Also returns the time
@@ -381,6 +428,31 @@ mod tests {
         assert_eq!(at(wrap + 500).duration_since(at(wrap - 500)), Duration::from_secs(1));
         assert_eq!(at(wrap - 500).duration_since(at(wrap + 500)), Duration::ZERO);
         assert_eq!(at(0), at(1), "zero is not a valid time");
+    }
+
+    #[test]
+    fn deferred_events_wake_the_task_only_when_they_are_many() {
+        let handle = handle(&DeviceRef::default());
+        let wakes = |deferred, send: &dyn Fn()| {
+            handle.defer(deferred);
+            handle.take_due_events(Instant::now(), Waker::noop());
+            send();
+            handle.inbox.lock().task.is_none()
+        };
+        let confirm = || {
+            handle.send_input(ConversationInput::DirectReceiptAnswered {
+                message_seq: 1,
+                is_acknowledged: true,
+            })
+        };
+        let push = || assert_eq!(handle.push(1, message(1), None), PushOutcome::Queued);
+        assert!(wakes(DeferredEvents::None, &confirm));
+        assert!(!wakes(DeferredEvents::Confirmations, &confirm));
+        assert!(wakes(DeferredEvents::Confirmations, &push));
+        assert!(!wakes(DeferredEvents::Pushes, &push));
+        assert!(wakes(DeferredEvents::Pushes, &|| (0..DEFERRED_EVENTS_MAX).for_each(|_| push())));
+        assert!(wakes(DeferredEvents::Pushes, &|| handle
+            .send_event(ConnectionEvent::Revoked { epoch: 1 })));
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(super) struct ConnectionIo {
     pub(super) throttle: ReadThrottle,
     pub(super) traces: ConnectionTraces,
     /// The stream to a chat. The connection uses the same stream until the stream ends.
-    chat_stream: Option<Arc<ChatStream>>,
+    pub(super) chat_stream: Option<Arc<ChatStream>>,
 }
 
 impl ConnectionIo {

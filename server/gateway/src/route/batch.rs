@@ -71,7 +71,7 @@ impl RouteBatch {
         let replied = |id: u64| ConversationInput::ChatReplied { id, reply };
         match &self.items {
             RouteItems::Sends(sends) => {
-                self.connection.send_inputs(sends.iter().map(|(id, _)| replied(*id)));
+                self.connection.send_chat_replies(sends.iter().map(|(id, _)| replied(*id)));
             }
             RouteItems::Receipts(id, _) => self.connection.send_input(replied(*id)),
         }

@@ -7,6 +7,7 @@ use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
 };
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use parking_lot::Mutex;
@@ -28,8 +29,9 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Status;
 use tracing::{debug, info};
 
-use super::{batch::RouteBatch, connect_channel, queue::RouteQueue};
+use super::{batch::RouteBatch, congestion::RouteDelay, connect_channel, queue::RouteQueue};
 use crate::{
+    clock::now,
     connection::{ChatReply, OutgoingReceipt, ReceiptAnswer},
     limits::{RECEIPT_ANSWER_WAIT_MAX, RETRY_MAX, RETRY_MIN, ROUTE_STALL_MAX},
     metrics::GatewayMetrics,
@@ -53,6 +55,7 @@ pub(crate) struct ChatStream {
     /// The streams for other cells, by lane. The lock is held to find or add one.
     other_lanes: Mutex<BTreeMap<Option<Lane>, Arc<Self>>>,
     is_live: AtomicBool,
+    delay: RouteDelay,
     /// Notified when the answer to a direct receipt begins to wait.
     answer_queued: Notify,
     /// Whether the chat process has asked for reports of connects and disconnects on the open
@@ -69,6 +72,7 @@ impl ChatStream {
             target,
             other_lanes: Mutex::default(),
             is_live: AtomicBool::default(),
+            delay: RouteDelay::new(now()),
             answer_queued: Notify::new(),
             wants_connection_reports: AtomicBool::default(),
         }
@@ -76,6 +80,11 @@ impl ChatStream {
 
     pub(crate) fn is_live(&self) -> bool {
         self.is_live.load(Ordering::Acquire)
+    }
+
+    /// How long sends have lately taken, with their wait in the queue.
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
+        self.delay.get(now)
     }
 
     pub(super) fn local_loop(&self) -> Option<runtime::Id> {
@@ -209,6 +218,13 @@ impl ChatStream {
         if response.wants_connections {
             self.wants_connection_reports.store(true, Ordering::Relaxed);
         }
-        self.source.with_queue(|queue| queue.complete(response)).send();
+        let replies = self.source.with_queue(|queue| {
+            let replies = queue.complete(response);
+            if let Some(delay) = queue.measured_delay() {
+                self.delay.set(delay, now());
+            }
+            replies
+        });
+        replies.send();
     }
 }

@@ -11,7 +11,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
@@ -23,7 +23,9 @@ use switchboard_transport::RequestQueue;
 use tokio::time::Instant;
 
 use super::batch::{RouteBatch, RouteItems};
+use super::congestion::DelayProbe;
 use crate::{
+    clock::now,
     connection::{ChatReply, ConnectionHandle, ConversationInput, OutgoingReceipt, ReceiptAnswer},
     limits::{
         BACKLOG_ALONE_AFTER, BACKLOG_IN_FLIGHT_MAX, BACKLOG_SHARE, RELAYED_QUEUED_MAX,
@@ -72,6 +74,9 @@ pub(super) struct RouteQueue {
     /// The time at which the wait for the next response began: at the last response, or at the
     /// first request after an idle period. `None` while no item is in flight.
     waiting_since: Option<Instant>,
+    /// `None` while no item is unanswered.
+    probe: Option<DelayProbe>,
+    measured_delay: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -113,7 +118,7 @@ impl RouteReplies {
                 id: item.request_id,
                 reply: *reply,
             });
-            replies[0].0.connection.send_inputs(inputs);
+            replies[0].0.connection.send_chat_replies(inputs);
         }
     }
 }
@@ -214,6 +219,7 @@ impl RouteQueue {
             window => window as usize,
         });
         let mut replies = Vec::with_capacity(response.results.len());
+        let used_before = self.window_used;
         for result in &response.results {
             if let Some(item) = self.in_flight.remove(&result.id) {
                 self.window_used -= item.window_used;
@@ -227,7 +233,22 @@ impl RouteQueue {
             }
         }
         self.waiting_since = (!self.in_flight.is_empty()).then(Instant::now);
+        self.measure_delay(used_before - self.window_used);
         RouteReplies(replies)
+    }
+
+    fn measure_delay(&mut self, answered: usize) {
+        let now = now();
+        let unanswered = self.queued_items + self.window_used;
+        self.measured_delay = self.probe.as_mut().and_then(|it| it.count_answers(answered, now));
+        if self.measured_delay.is_some() || self.probe.is_none() || unanswered == 0 {
+            self.probe = DelayProbe::begin(unanswered, now);
+        }
+    }
+
+    /// How long sends take, if the last response has ended a measurement.
+    pub(super) fn measured_delay(&self) -> Option<Duration> {
+        self.measured_delay
     }
 
     /// Returns when the wait for the next response began. `None` while no item is in flight.

@@ -1,0 +1,66 @@
+//! Lets the events of a frequent sender share one turn while the store is congested.
+//!
+//! A turn costs a write to the socket, and brings a read. Under overload, sends wait for the store
+//! anyway. If their results wait too, fewer turns carry more frames, and the queues get shorter.
+
+use std::time::{Duration, Instant};
+
+use crate::limits::{
+    CONGESTED_DELAY_MIN, DEFERRAL_FACTOR, DEFERRAL_MAX, DEFERRED_PUSHES_DELAY_MIN,
+};
+
+/// Which events do not wake a connection. Each level includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum DeferredEvents {
+    #[default]
+    None,
+    /// The results of sends and acknowledgements, direct receipts, and their answers.
+    Confirmations,
+    /// Also pushes. The frames of the device wait too.
+    Pushes,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Deferral {
+    pub(crate) events: DeferredEvents,
+    /// The connection takes its next turn after this time at the latest.
+    pub(crate) duration: Duration,
+}
+
+impl Deferral {
+    pub(crate) fn ends_at(self, now: Instant) -> Option<Instant> {
+        (self.events != DeferredEvents::None).then(|| now + self.duration)
+    }
+
+    /// `delay` is how long sends take at the moment.
+    pub(crate) fn for_route_delay(delay: Duration) -> Self {
+        let excess = delay.saturating_sub(CONGESTED_DELAY_MIN);
+        let events = if excess.is_zero() {
+            DeferredEvents::None
+        } else if delay < DEFERRED_PUSHES_DELAY_MIN {
+            DeferredEvents::Confirmations
+        } else {
+            DeferredEvents::Pushes
+        };
+        Self { events, duration: DEFERRAL_MAX.min(excess * DEFERRAL_FACTOR) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_deferred_while_the_store_keeps_up() {
+        assert_eq!(Deferral::for_route_delay(CONGESTED_DELAY_MIN), Deferral::default());
+    }
+
+    #[test]
+    fn a_push_waits_for_less_than_its_send_has() {
+        for delay in (0..2_000).map(Duration::from_millis) {
+            let deferral = Deferral::for_route_delay(delay);
+            assert!(deferral.events != DeferredEvents::Pushes || deferral.duration < delay);
+        }
+    }
+}
