@@ -6,6 +6,7 @@ mod cluster_messages;
 mod connections;
 mod dead_gateway;
 mod drain;
+mod embedded_background;
 mod encrypted_messages;
 mod end_to_end;
 mod enqueue_one;
@@ -68,6 +69,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C15", name: "dead-gateway", measure: dead_gateway::measure },
     ReportRow { id: "C16", name: "shard-move", measure: rebalance::measure },
     ReportRow { id: "C19", name: "embedded", measure: values_embedded::measure },
+    ReportRow { id: "C19bg", name: "embedded-background", measure: embedded_background::measure },
     ReportRow { id: "C19x10", name: "embedded-large", measure: values_embedded::measure_many },
     ReportRow { id: "C20", name: "redis-benchmark", measure: values_redis::measure },
     ReportRow { id: "C20lib", name: "hashes-and-scripts", measure: values_libraries::measure },
@@ -97,6 +99,7 @@ pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
         "sessions-fill" => print_figures(arguments, values_size::fill),
         "sessions-open" => print_figures(arguments, values_size::open),
         "values-embedded" => print_figures(arguments, values_embedded::run_probe),
+        "embedded-background" => print_figures(arguments, embedded_background::run_probe),
         "mailbox-memory" => print_figures(arguments, mailbox_memory::measure_shard),
         "key-memory" => print_figures(arguments, mailbox_memory::measure_keys),
         compare::PROBE => print_figures(arguments, compare::run_load),

@@ -57,11 +57,9 @@ impl StoreCluster {
         node.wait_ready().map(drop)
     }
 
-    /// Moves a replica between nodes and waits until the move is complete.
-    pub fn move_replica(&self, shard: u32, from: u64, to: u64) -> Result<()> {
-        let line =
-            format!("shard move {shard} --from {from} --to {to} --store {}", self.addresses());
-        self.binary.run(line.split(' ')).map(drop)
+    /// Runs a command of the binary on the cluster. Spaces separate its arguments.
+    pub fn run_command(&self, line: &str) -> Result<()> {
+        self.binary.run(line.split(' ').chain(["--store", &self.addresses()])).map(drop)
     }
 
     /// Kills and restarts the node that leads the most shards, `kills` times.

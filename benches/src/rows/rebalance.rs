@@ -1,79 +1,126 @@
-//! C16: moving a shard between nodes under load, as clients see it.
+//! C16: what clients feel of a move, a rebalance and a split.
 //!
-//! The cluster has four store nodes and 16 shards. At first, three of the nodes hold all replicas.
-//! An open loop sends 50,000 messages of 256 bytes per second. The first run has no moves.
-//! During the second run, `switchboard shard move` moves a replica from one node to another and back, again and again.
+//! Three nodes with the default settings hold 100,000 or 1,000,000 keys or waiting messages of 256 bytes.
+//! Web servers send 600 GETs and SETs a second, over six connections to all three. Meanwhile a replica
+//! moves to a fourth node, the leader is drained and the cluster rebalanced, and the shard splits in two.
+//! A step is measured for at least three seconds. The p99 at rest is the median of three such spans.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+mod traffic;
 
-use anyhow::{Result, anyhow};
-use serde_json::Value;
+use std::time::{Duration, Instant};
 
-use crate::deployment::{BenchReport, StoreCluster};
+use anyhow::Result;
+
+use self::traffic::{AnsweredRequest, SteadyTraffic, fill_keys};
+use super::values_redis::RESP_SETTINGS;
+use crate::deployment::StoreCluster;
 use crate::entry::{ReportEntry, cost};
+use crate::measure::{median, percentile};
 use crate::run::BenchRun;
+use crate::slow_disk::SlowDisk;
 
-const SECONDS: u64 = 15;
-const SHARDS: u32 = 16;
-const MESSAGES_PER_SECOND: &str = "50000";
-/// Long enough for every node to become a shard leader and to create its log segments.
-const WARM_UP_SECONDS: u64 = 8;
-const MOVED_SHARD: u32 = 0;
-const FIRST_NODE: u64 = 1;
-const NEW_NODE: u64 = 4;
+const SPAN_SECONDS: u64 = 3;
+const KEYS_BESIDE_MESSAGES: u64 = 10_000;
+const FILLED_MESSAGES_PER_SECOND: u64 = 25_000;
+const P99_FACTOR_MAX: f64 = 3.0;
+const PAUSE_MS_MAX: f64 = 150.0;
+
+/// The name and the commands of each step.
+const STEPS: [(&str, &[&str]); 3] = [
+    ("move", &["shard move 0 --from 3 --to 4"]),
+    ("rebalance", &["node drain 1", "shard rebalance --yes"]),
+    ("split", &["shard split --to 2 --force"]),
+];
+
+struct StoredData {
+    id: &'static str,
+    size: u64,
+    has_messages: bool,
+    has_slow_disk: bool,
+}
+
+const VARIANTS: [StoredData; 5] = [
+    StoredData { id: "few", size: 100_000, has_messages: false, has_slow_disk: false },
+    StoredData { id: "keys", size: 1_000_000, has_messages: false, has_slow_disk: false },
+    StoredData { id: "messages", size: 1_000_000, has_messages: true, has_slow_disk: false },
+    StoredData { id: "slow_keys", size: 1_000_000, has_messages: false, has_slow_disk: true },
+    StoredData { id: "slow_messages", size: 1_000_000, has_messages: true, has_slow_disk: true },
+];
+
+struct MeasuredSpan {
+    began_at: Instant,
+    ended_at: Instant,
+    /// How long the commands took.
+    seconds: f64,
+}
+
+impl MeasuredSpan {
+    fn of(run: &BenchRun, cluster: &StoreCluster, commands: &[&str]) -> Result<Self> {
+        let began_at = Instant::now();
+        commands.iter().try_for_each(|line| cluster.run_command(line))?;
+        let duration = began_at.elapsed();
+        let duration_min = Duration::from_secs(run.scaled_seconds(SPAN_SECONDS));
+        std::thread::sleep(duration_min.saturating_sub(duration));
+        Ok(Self { began_at, ended_at: Instant::now(), seconds: duration.as_secs_f64() })
+    }
+
+    fn latency_ms(&self, requests: &[AnsweredRequest], quantile: f64) -> f64 {
+        let own = requests.iter().filter(|it| (self.began_at..self.ended_at).contains(&it.due_at));
+        percentile(&mut Vec::from_iter(own.map(|it| it.latency)), quantile).as_secs_f64() * 1e3
+    }
+}
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    let (seconds, warm_up) = (run.scaled_seconds(SECONDS), WARM_UP_SECONDS);
-    let (seconds, warm_up) = (seconds.to_string(), warm_up.to_string());
-    let load =
-        ["enqueue", "--rate", MESSAGES_PER_SECOND, "--seconds", &seconds, "--warmup", &warm_up];
-    let mut cluster = StoreCluster::start::<3>(run, SHARDS)?;
+    let entries: Result<Vec<_>> = VARIANTS.iter().map(|data| measure_steps(run, data)).collect();
+    Ok(entries?.concat())
+}
+
+fn measure_steps(run: &BenchRun, data: &StoredData) -> Result<Vec<ReportEntry>> {
+    let kind = if data.has_messages { "messages" } else { "keys" };
+    let disk = if data.has_slow_disk { ", slow disk" } else { "" };
+    let name = format!("{} {kind}{disk}", run.scaled(data.size));
+    run.print_progress(format_args!("C16: {name}"));
+    let slow_disk = data.has_slow_disk.then(|| SlowDisk::compile(run)).transpose()?;
+    let settings = Vec::from_iter(slow_disk.iter().map(SlowDisk::variable).chain(RESP_SETTINGS));
+    let mut cluster = StoreCluster::start_with_settings::<3>(run, 1, &settings)?;
+    let addresses = cluster.resp_addresses()?;
+    let keys = fill(&cluster, run.scaled(data.size), data.has_messages)?;
     cluster.add_node(run)?;
-    run.print_progress("C16: without moves");
-    let calm = cluster.bench(&load)?;
-    run.print_progress("C16: with moves");
-    let is_over = AtomicBool::new(false);
-    let (with_moves, moves) = std::thread::scope(|scope| {
-        let moves = scope.spawn(|| move_until(&cluster, &is_over));
-        let report = cluster.bench(&load);
-        is_over.store(true, Ordering::Release);
-        (report, moves.join())
-    });
-    let moves = moves.map_err(|_| anyhow!("the thread that moves the shard panicked"))??;
-    Ok(build_report_entries(&calm, &with_moves?, moves))
-}
 
-/// Moves a replica back and forth until the load is over, and returns the number of moves.
-fn move_until(cluster: &StoreCluster, is_over: &AtomicBool) -> Result<u32> {
-    std::thread::sleep(Duration::from_secs(WARM_UP_SECONDS));
-    let (mut from, mut to) = (FIRST_NODE, NEW_NODE);
-    let mut moves = 0;
-    while !is_over.load(Ordering::Acquire) {
-        cluster.move_replica(MOVED_SHARD, from, to)?;
-        (from, to) = (to, from);
-        moves += 1;
+    let traffic = SteadyTraffic::start(&addresses.repeat(2), keys)?;
+    let rest = || MeasuredSpan::of(run, &cluster, &[]);
+    let [_warm_up, rests @ ..] = [rest()?, rest()?, rest()?, rest()?];
+    let steps = STEPS.iter().map(|(_, commands)| MeasuredSpan::of(run, &cluster, commands));
+    let steps = steps.collect::<Result<Vec<_>>>()?;
+    let requests = traffic.stop()?;
+
+    let rest_p99 = median(&mut rests.map(|span| span.latency_ms(&requests, 0.99)));
+    let mut entries = Vec::new();
+    for ((step, _), span) in STEPS.iter().zip(&steps) {
+        let description = format!("{name}: p99 during a {step} of {:.0} s", span.seconds);
+        let p99 = span.latency_ms(&requests, 0.99);
+        let entry = cost(&format!("C16.{}.{step}", data.id), description, p99, "ms");
+        entries.push(entry.baseline("at rest", rest_p99).target_times_peer(P99_FACTOR_MAX));
     }
-    Ok(moves)
+    let pause = steps.iter().map(|span| span.latency_ms(&requests, 1.0)).fold(0.0, f64::max);
+    let description = format!("{name}: the longest wait");
+    entries.push(
+        cost(&format!("C16.{}.pause", data.id), description, pause, "ms").target(PAUSE_MS_MAX),
+    );
+    Ok(entries)
 }
 
-fn build_report_entries(
-    calm: &BenchReport,
-    with_moves: &BenchReport,
-    moves: u32,
-) -> Vec<ReportEntry> {
-    let refused = with_moves.0["refused"].as_object().into_iter().flat_map(|by| by.values());
-    let refused: f64 = refused.filter_map(Value::as_f64).sum();
-    let failed =
-        refused + with_moves.number("calls_unanswered") + with_moves.number("calls_missed");
-    let (p99, calm_p99) = (with_moves.number("latency_ms.p99"), calm.number("latency_ms.p99"));
-    let (max, calm_max) = (with_moves.number("latency_ms.max"), calm.number("latency_ms.max"));
-    let during = format!("latency of a batch during {moves} moves of a shard, p99");
-    vec![
-        cost("C16.p99", during, p99, "ms").target(3.0 * calm_p99),
-        cost("C16.calm", "latency without moves, p99", calm_p99, "ms"),
-        cost("C16.max", "slowest batch during the moves", max, "ms"),
-        cost("C16.calm_max", "slowest batch without moves", calm_max, "ms"),
-        cost("C16.refused", "messages failed meanwhile", failed, "").target(0.0),
-    ]
+/// Returns the number of keys.
+fn fill(cluster: &StoreCluster, size: u64, has_messages: bool) -> Result<u64> {
+    let keys = if has_messages { KEYS_BESIDE_MESSAGES } else { size };
+    fill_keys(cluster.resp_addresses()?[0], keys)?;
+    if has_messages {
+        let seconds = size.div_ceil(FILLED_MESSAGES_PER_SECOND);
+        let users = size / 10;
+        cluster.run_command(&format!(
+            "bench enqueue --rate {FILLED_MESSAGES_PER_SECOND} --seconds {seconds} --warmup 0 \
+             --users {users} --size 256 --ttl 3600 --quiet"
+        ))?;
+    }
+    Ok(keys)
 }
