@@ -31,8 +31,8 @@ pub use access::{
 pub use api_key::{AddApiKey, ApiKeyId, RemoveApiKey};
 pub use cell::{CellCommand, CellGateways};
 pub use device_keys::{ClaimKey, EnqueueForDevices, PublishKeys, SetDeviceList, SetListedDevices};
-pub(crate) use entry::set_command_count;
 pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};
+pub(crate) use entry::{copy_as_paced, read_stamp_ms, set_command_count};
 pub use intent::PlacementIntent;
 pub use mailbox::{Ack, Enqueue, MessageKind, Purge, RecordHead, RecordRef};
 pub use meta::{EndIncarnation, GatewayKind, InitCluster, RaiseFormat, RegisterGateway, SetNode};

@@ -20,7 +20,7 @@
 //! | | `WriteBatch`, the compact count of the values' memory |
 //! | | hashes, sets, values above 512 KiB, flushes |
 //! | 7 | `StepEffects`, `UseHashTags`, sorted sets, keys above 1 KiB |
-//! | 8 | `SetIntent` |
+//! | 8 | `SetIntent`; a trim goes by names, in pieces that the leader chooses |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -80,6 +80,8 @@ pub const FORMAT_SORTED_SETS: u32 = 7;
 pub const FORMAT_LONG_KEYS: u32 = 7;
 /// The first format with [`PlacementIntent`](crate::PlacementIntent).
 pub const FORMAT_INTENT: u32 = 8;
+/// From this format on, the leader chooses how much each step of a trim visits.
+pub(crate) const FORMAT_SMALL_TRIMS: u32 = 8;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

@@ -31,7 +31,7 @@ use bytes::Bytes;
 pub(crate) use read_only::ReadOnlyFiles;
 pub use real::RealFiles;
 
-use crate::limits::FILE_SYNC_BYTES;
+use crate::budget::{disk_piece_bytes, pause_if_due};
 
 #[allow(deprecated)]
 pub use crate::deprecated::fs::write_whole;
@@ -209,19 +209,34 @@ pub fn read_whole(files: &dyn Files, path: &Path, bytes_max: usize) -> io::Resul
     Ok(bytes)
 }
 
-/// Writes the next part of a large file, and syncs it after each [`FILE_SYNC_BYTES`].
-pub(crate) fn write_paced(file: &dyn FileHandle, bytes: &[u8], offset: u64) -> io::Result<()> {
-    file.write_at(bytes, offset)?;
-    let end = offset.saturating_add(bytes.len() as u64);
-    if end / FILE_SYNC_BYTES > offset / FILE_SYNC_BYTES { file.sync_data() } else { Ok(()) }
+/// Writes the next part of a large file, and syncs it after each piece of the thread's job.
+#[doc(hidden)]
+pub fn write_paced(file: &dyn FileHandle, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let piece_end = (offset + 1).next_multiple_of(disk_piece_bytes());
+        let (part, rest) = bytes.split_at(bytes.len().min((piece_end - offset) as usize));
+        file.write_at(part, offset)?;
+        offset += part.len() as u64;
+        bytes = rest;
+        if offset == piece_end {
+            file.sync_data()?;
+        }
+        pause_if_due();
+    }
+    Ok(())
 }
 
-/// Frees the space of a removed file in parts. A disk that is told of a freed GiB at once stalls the log
-/// for 100 ms or more. No part of the file may be mapped.
+/// Frees the space of a removed file, in pieces of the thread's job. No part of the file may be mapped.
 #[doc(hidden)]
 pub fn free_paced(file: &dyn FileHandle) -> io::Result<()> {
-    let parts = if file.is_removed() { file.size()? / FILE_SYNC_BYTES } else { 0 };
-    (0..parts).rev().try_for_each(|part| file.set_size(part * FILE_SYNC_BYTES))
+    let mut size = if file.is_removed() { file.size()? } else { 0 };
+    while size > 0 {
+        let piece_bytes = disk_piece_bytes();
+        size = (size - 1) / piece_bytes * piece_bytes;
+        file.set_size(size)?;
+        pause_if_due();
+    }
+    Ok(())
 }
 
 /// Reads or writes a file as a stream, from its start.
@@ -238,6 +253,7 @@ impl FileCursor {
 
 impl Read for FileCursor {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        pause_if_due();
         let read = self.handle.read_at(bytes, self.offset)?;
         self.offset = self.offset.saturating_add(read as u64);
         Ok(read)

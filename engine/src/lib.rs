@@ -22,6 +22,7 @@
 // | `log` | the append log, which all groups of a process share |
 // | `storage` | the files beside the log: checkpoints, message bodies, message ids, backups |
 // | `shard` | one group: its state with its part of the log and its files |
+// | `budget` | how background work yields to clients |
 // | `compaction` | when the space of deleted data is given back |
 // | `store` | the embedded library: one shard, with group commit for calling threads |
 // | `fs` | the file system, real or simulated |
@@ -34,6 +35,8 @@
 
 #![deny(unsafe_code)]
 
+#[doc(hidden)]
+pub mod budget;
 mod cell_map;
 mod clock;
 #[doc(hidden)]

@@ -3,6 +3,8 @@
 //! Limits that an operator can change are replicated in the `Rules` of a shard. This file has their
 //! defaults and ranges.
 
+use std::time::Duration;
+
 #[doc(inline)]
 #[allow(deprecated)]
 pub use crate::deprecated::limits::*;
@@ -169,6 +171,8 @@ pub const BATCH_BYTES_MAX: usize = VALUE_BYTES_MAX;
 pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 /// A paced entry frees nothing at its start, but this many expired values before each command.
 pub(crate) const EXPIRED_VALUES_PER_PACED_COMMAND: usize = 8;
+/// The ticks in one piece of a backlog of expired values, while there are clients.
+pub(crate) const EXPIRY_PIECE_TICKS: usize = 16;
 
 /// A snapshot yields the records that were replaced meanwhile once they have this part of the values'
 /// memory.
@@ -197,7 +201,7 @@ pub const VALUE_PAGE_MAX: usize = 1_024;
 pub(crate) const CLEARED_AT_ONCE: usize = 192;
 const _: () = assert!(CLEARED_AT_ONCE * VALUE_KEY_BYTES_MAX <= BATCH_BYTES_MAX);
 /// An update loses its turn after holding it for one or two of these intervals while others wait.
-pub(crate) const UPDATE_STALL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+pub(crate) const UPDATE_STALL_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many conflicts, an update makes the other writes of its key wait.
 pub(crate) const UPDATE_CONFLICTS_MAX: u32 = 2;
 /// A sliding read renews at most this often while other writes keep shortening the lifetime.
@@ -217,17 +221,17 @@ pub(crate) const ITERATOR_PAGE_MAX: usize = 256;
 /// Maximum number of changes that wait for a watch of the embedded store.
 pub(crate) const WATCH_CHANGES_MAX: usize = 16_384;
 /// How often a waiting watch of the embedded store looks for expired values.
-pub(crate) const WATCH_EXPIRY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+pub(crate) const WATCH_EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Size of the log's mapped tail. A power cut never loses more than this.
 pub(crate) const MAPPED_TAIL_BYTES: usize = 2 * 1024 * 1024;
 /// The size that release 0.3.0 gave the mapped tail.
 pub(crate) const OLD_MAPPED_TAIL_BYTES: usize = 4 * 1024 * 1024;
 /// Mapped writes share a log entry up to this length.
 pub(crate) const OPEN_ENTRY_BYTES_MAX: usize = 128 * 1024;
-/// A mapped write joins a paced entry only while this much is left of its memory limit.
+/// A write joins a paced entry only while this much is left of its memory limit.
 pub(crate) const PACED_WRITE_MEMORY_MARGIN: u64 = 1024 * 1024;
 /// How long an open entry waits for further writes before the log syncs it.
-pub(crate) const OPEN_ENTRY_WAIT: std::time::Duration = std::time::Duration::from_millis(1);
+pub(crate) const OPEN_ENTRY_WAIT: Duration = Duration::from_millis(1);
 /// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
 pub(crate) const SPACE_CHECK_BYTES: usize = 256 * 1024;
 /// If a disk has at least this much free space, that figure is cached for [`AMPLE_SPACE_INTERVAL`].
@@ -235,7 +239,7 @@ pub(crate) const SPACE_CHECK_BYTES: usize = 256 * 1024;
 #[cfg(unix)]
 pub(crate) const AMPLE_SPACE_BYTES: u64 = 4 << 30;
 #[cfg(unix)]
-pub(crate) const AMPLE_SPACE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
+pub(crate) const AMPLE_SPACE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A shard's users are divided into this many buckets. Expiry and sweeps visit the buckets in order
 /// on all replicas, so changing this number requires a new format.
@@ -284,12 +288,12 @@ pub const EMBEDDED_GATEWAY_ID: u32 = u32::MAX;
 pub const STORE_CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// How often a store checks its files, and decides whether a compaction is due.
-pub const UPKEEP_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+pub const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Time from the opening of a store to its first compaction. No file says when the last one was.
-pub const COMPACTION_AFTER_OPEN: std::time::Duration = std::time::Duration::from_secs(10 * 60);
+pub const COMPACTION_AFTER_OPEN: Duration = Duration::from_secs(10 * 60);
 /// Longest time between two compactions of a store that changes. It is half of the 24 hours within
 /// which deleted data leaves all files, so that a slow compaction keeps that promise too.
-pub const COMPACTION_INTERVAL: std::time::Duration = std::time::Duration::from_secs(12 * 60 * 60);
+pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(12 * 60 * 60);
 /// While the disk has space, a compaction waits until it was worthwhile for this many
 /// [`UPKEEP_INTERVAL`]s in a row. More deletes are likely to follow.
 pub const COMPACTION_DELAY_ROUNDS: u32 = 5;
@@ -310,8 +314,11 @@ pub const SHARDS_MAX: u32 = 4_096;
 pub const CELLS_MAX: usize = 256;
 /// Bytes of the map of cells, and of the list of one cell's gateways.
 pub(crate) const CELL_COMMAND_BYTES_MAX: usize = ENTRY_BYTES_MAX / 2;
-/// After a split, one command trims buckets until it has visited this many users and values.
+/// Before format 8, one step of a trim takes buckets until it has visited this many users and values.
 pub(crate) const TRIM_RECORDS_MAX: usize = 4_096;
+/// The users or values that one step of a trim visits while there are clients, and while there are none.
+pub(crate) const TRIM_PIECE_RECORDS: u16 = 256;
+pub(crate) const HURRIED_TRIM_PIECE_RECORDS: u16 = 4_096;
 /// Maximum number of nodes.
 pub const NODES_MAX: usize = 256;
 /// Maximum length of a zone name.
@@ -368,11 +375,6 @@ pub const BODY_FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const LOAD_THREADS_MAX: usize = 8;
 /// Maximum number of body files per group.
 pub const BODY_FILES_MAX: usize = 100_000;
-/// A checkpoint or a body file is synced after this many bytes. A sync of the log waits for all that the
-/// disk has been given, so one sync at the end would stall it.
-pub(crate) const FILE_SYNC_BYTES: u64 = 4 * 1024 * 1024;
-/// A larger checkpoint or segment is freed in parts when it is removed.
-pub(crate) const FILE_FREED_AT_ONCE_BYTES: u64 = 32 * 1024 * 1024;
 /// Approximate length of one write to a checkpoint, body file or id file.
 pub const FILE_WRITE_BYTES: usize = 1024 * 1024;
 /// Body files below this size are small. The next checkpoint merges them if there are more than
@@ -382,6 +384,29 @@ pub const BODY_FILE_SMALL_BYTES: u64 = 1024 * 1024;
 pub const BODY_FILES_SMALL_MAX: usize = 64;
 /// Bytes of log entries that a replay reads per batch.
 pub const REPLAY_READ_BYTES: usize = 4 * 1024 * 1024;
+
+/// A background job looks for clients after working this long.
+pub(crate) const BACKGROUND_PIECE: Duration = Duration::from_micros(200);
+/// A pause is this many times as long as the piece before it.
+pub(crate) const BACKGROUND_PAUSE_FACTOR: u32 = 3;
+/// The longest pause for one piece. A longer piece has mostly waited.
+pub(crate) const BACKGROUND_PAUSE_MAX: Duration = Duration::from_millis(4);
+/// A job may pause at least until the log has grown by this much.
+pub(crate) const BACKGROUND_LOG_BYTES_MIN: u64 = 256 * 1024 * 1024;
+/// After this time without a client, background work stops pausing.
+pub(crate) const CLIENT_SILENCE: Duration = Duration::from_millis(100);
+/// Background work hurries while less than this multiple of the disk's reserve is free.
+pub(crate) const FILLING_DISK_RESERVES: u64 = 2;
+/// A job reads the clock once for this many records.
+pub(crate) const RECORDS_PER_CLOCK_READ: u32 = 64;
+/// The bytes of a large file that are synced or freed at once, while its job yields and while it does
+/// not. A sync of the log waits for all that the disk has been given.
+pub(crate) const DISK_PIECE_BYTES: u64 = 256 * 1024;
+pub(crate) const HURRIED_DISK_PIECE_BYTES: u64 = 2 * 1024 * 1024;
+/// Removed files that wait to be freed. Each takes a descriptor.
+pub(crate) const REMOVED_FILES_MAX: usize = 128;
+/// An export pins this many entries under one lock of the log's index.
+pub(crate) const PINNED_ENTRIES_PER_PIECE: u64 = 1_024;
 
 const _: () = {
     assert!(VALUE_BYTES_MAX + COMMAND_BYTES_MAX < LONG_ENTRY_BYTES_MAX);

@@ -93,6 +93,7 @@ use self::index::GroupIndex;
 use self::segment_pool::NextSegmentStatus;
 use self::shared::LogShared;
 use self::writer::FrameWriter;
+use crate::budget::BackgroundBudget;
 #[allow(deprecated)]
 pub use crate::deprecated::log::{Done, Fault};
 use crate::fs::{FileLock, Files};
@@ -178,6 +179,13 @@ impl Log {
 
     fn shared(&self) -> &LogShared {
         &self.handle.shared
+    }
+
+    /// The budget of all background work in the log's directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn budget(&self) -> &Arc<BackgroundBudget> {
+        &self.shared().budget
     }
 
     /// The disk id, which was assigned when the log was created.

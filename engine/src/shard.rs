@@ -26,6 +26,7 @@ mod compact;
 mod current_session_index;
 mod damage;
 mod error;
+mod expiry;
 mod export;
 mod fetch;
 mod import;
@@ -50,8 +51,10 @@ use self::{
 };
 use crate::{
     ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, HandOver,
-    LogId, MailboxStat, MetaState, PublishedKeyStatus, Reply, RevokedSessions, Rules,
-    SessionRecord, ShardRange, ShardStats, UserPresence,
+    HandOverCommand, LogId, META_GROUP, MailboxStat, MetaState, PublishedKeyStatus, Reply,
+    RevokedSessions, Rules, SessionRecord, ShardRange, ShardStats, UserPresence,
+    budget::{BackgroundBudget, JobGuard, Urgency},
+    limits::{HURRIED_TRIM_PIECE_RECORDS, TRIM_PIECE_RECORDS, TRIM_RECORDS_MAX},
     log::Log,
     state::{DeviceSessions, ReplicatedState, StateSnapshot},
     storage::{
@@ -83,6 +86,8 @@ pub struct ShardOptions {
 pub struct Shard {
     group: GroupId,
     log: Log,
+    /// That of `log`. Each read uses it.
+    budget: Arc<BackgroundBudget>,
     options: ShardOptions,
     /// An import replaces the state.
     state: ArcSwap<ReplicatedState>,
@@ -118,7 +123,10 @@ impl std::fmt::Debug for Shard {
 }
 
 /// The state of a shard as of one entry, from [`Shard::begin_state_hash`].
-pub struct PendingStateHash(StateSnapshot);
+pub struct PendingStateHash {
+    snapshot: StateSnapshot,
+    budget: Arc<BackgroundBudget>,
+}
 
 impl std::fmt::Debug for PendingStateHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -130,7 +138,8 @@ impl PendingStateHash {
     /// Returns what [`Shard::state_hash`] would have returned. Blocks the calling thread.
     #[must_use]
     pub fn finish(self) -> (LogId, u128) {
-        (self.0.header.applied.unwrap_or_default(), self.0.hash())
+        let _job = self.budget.begin_job(Urgency::Normal, 0);
+        (self.snapshot.header.applied.unwrap_or_default(), self.snapshot.hash())
     }
 }
 
@@ -145,7 +154,18 @@ impl Shard {
     /// See [`ApplyError`]. After an error, the state is unchanged.
     pub fn apply(&self, at: LogId, payload: &EntryPayload) -> Result<Vec<Reply>, ApplyError> {
         let _guard = self.apply_lock.lock();
-        self.state.load().apply(at, payload)
+        let replies = self.state.load().apply(at, payload)?;
+        // Ticks and the steps of a hand-over get only a status.
+        if self.group != META_GROUP && replies.iter().any(|reply| !matches!(reply, Reply::Done(_)))
+        {
+            self.budget.note_client();
+        }
+        Ok(replies)
+    }
+
+    /// Makes the work of this thread a job on the shard's data; see [`BackgroundBudget::begin_job`].
+    pub fn begin_job(&self, urgency: Urgency) -> JobGuard {
+        self.budget.begin_job(urgency, self.live_bytes())
     }
 
     /// The group of this shard.
@@ -193,7 +213,7 @@ impl Shard {
     /// The shard's active format, raised by [`Command::RaiseFormat`](crate::Command).
     #[must_use]
     pub fn format(&self) -> u32 {
-        self.state().header().format.into()
+        self.state.load().format()
     }
 
     /// Returns the sessions that still exist although their login tokens have been revoked. `after`
@@ -237,6 +257,7 @@ impl Shard {
 
     /// Like [`Self::locate_each`], but allocates nothing for users with up to two devices.
     pub fn locate_devices(&self, users: &[&[u8]], mut on_located: impl FnMut(DeviceSessions)) {
+        self.budget.note_client();
         self.state().locate_devices(users, |_, devices| on_located(devices));
     }
 
@@ -368,7 +389,7 @@ impl Shard {
     /// Fixes the state to be hashed, and returns at once. Further entries can be applied meanwhile.
     #[must_use]
     pub fn begin_state_hash(&self) -> PendingStateHash {
-        PendingStateHash(self.snapshot())
+        PendingStateHash { snapshot: self.snapshot(), budget: self.budget.clone() }
     }
 
     /// Describes the newest durable checkpoint.
@@ -414,8 +435,22 @@ impl Shard {
     /// Returns what [`Self::state_hash`] of a true copy in the group `successor` returns.
     #[must_use]
     pub fn state_hash_for(&self, successor: GroupId) -> (LogId, u128) {
-        let mut snapshot = self.snapshot();
-        snapshot.header.group = successor;
-        PendingStateHash(snapshot).finish()
+        let mut pending = self.begin_state_hash();
+        pending.snapshot.header.group = successor;
+        pending.finish()
+    }
+
+    /// The next step of the trim of hand-over `id`, and how many pieces of the budget it counts for.
+    #[must_use]
+    pub fn plan_trim(&self, id: u64) -> (HandOverCommand, u32) {
+        if !self.state.load().has_small_trims() {
+            return (
+                HandOverCommand::Trim(id),
+                TRIM_RECORDS_MAX as u32 / u32::from(TRIM_PIECE_RECORDS),
+            );
+        }
+        let has_clients = self.budget.should_yield(Urgency::Normal);
+        let records = if has_clients { TRIM_PIECE_RECORDS } else { HURRIED_TRIM_PIECE_RECORDS };
+        (HandOverCommand::TrimPiece(id, records), 1)
     }
 }

@@ -29,6 +29,7 @@ use std::{
 };
 
 use crate::{
+    budget::BackgroundBudget,
     fs::Files,
     log::{FileError, LogOpenError, missing_disk_id, read_disk_id},
 };
@@ -85,4 +86,23 @@ pub(crate) fn remove_files(
         has_removed = true;
     }
     if has_removed { files.sync_dir(dir) } else { Ok(()) }
+}
+
+/// Durably removes files of `dir` that are not mapped. The budget frees the space of large ones.
+fn remove_and_free(
+    files: &dyn Files,
+    dir: &Path,
+    paths: &[PathBuf],
+    budget: &Arc<BackgroundBudget>,
+) -> io::Result<()> {
+    let mut held = Vec::new();
+    for path in paths {
+        held.extend(budget.hold_file(files, path));
+        files.remove(path)?;
+    }
+    if !paths.is_empty() {
+        files.sync_dir(dir)?;
+    }
+    held.into_iter().for_each(|file| budget.free_later(file));
+    Ok(())
 }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, sleep};
+use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::{BACKLOG_TICK_INTERVAL, TICK_INTERVAL};
+use crate::group::Group;
+use crate::limits::TICK_INTERVAL;
 use crate::local_node::GroupTable;
 use crate::tasks;
 
@@ -64,16 +65,20 @@ impl Drop for BackgroundTasks {
 pub(crate) async fn propose_ticks(groups: Arc<GroupTable>, stop: CancellationToken) {
     let mut interval = tokio::time::interval(TICK_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut with_backlog = Vec::new();
+    let mut with_backlog: Vec<Arc<Group>> = Vec::new();
     loop {
-        let due = tokio::select! {
+        let free_backlogs = async {
+            tasks::join_all(with_backlog.iter().map(|group| group.free_expired())).await;
+            std::future::pending().await
+        };
+        tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            _ = interval.tick() => groups.all(),
-            () = sleep(BACKLOG_TICK_INTERVAL), if !with_backlog.is_empty() => with_backlog,
-        };
-        with_backlog = Vec::new();
-        for group in due {
+            _ = interval.tick() => {}
+            () = free_backlogs => {}
+        }
+        with_backlog.clear();
+        for group in groups.all() {
             group.check_date();
             if group.tick_if_due() && group.shard().has_expiry_backlog(group.log_time_now_ms()) {
                 with_backlog.push(group);

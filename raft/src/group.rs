@@ -50,6 +50,7 @@ use crate::read::barrier::ReadBarrier;
 use crate::read::staleness::FollowerFreshness;
 use crate::replica_health::ReplicaHealth;
 
+mod background_work;
 mod catch_up;
 pub(crate) mod checkpoint;
 mod health;
@@ -186,23 +187,6 @@ impl Group {
 
     pub(crate) fn hand_over_phase(&self) -> Option<HandOverPhase> {
         self.shard.hand_over().map(|it| it.phase)
-    }
-
-    /// Moves all values to new allocations; see `Shard::defragment_values`.
-    ///
-    /// It runs on the replica's event loop in short steps, because an allocator frees a page sooner
-    /// for the thread that has filled it.
-    pub async fn defragment_values(&self) {
-        let shard = Arc::downgrade(&self.shard);
-        let steps = self.runtime.spawn(async move {
-            let mut cursor = 0;
-            while let Some(next) = shard.upgrade().and_then(|it| it.defragment_values(cursor)) {
-                cursor = next;
-                tokio::task::yield_now().await;
-            }
-        });
-        // The task fails only if its runtime ends.
-        drop(steps.await);
     }
 
     /// The node that leads the group, as far as this replica knows. One that

@@ -68,12 +68,8 @@ pub(crate) const DAMAGED_ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(100
 pub(crate) const HASH_INTERVAL: Duration = Duration::from_secs(600);
 /// The shortest pause between two scrubs.
 pub(crate) const SCRUB_INTERVAL: Duration = Duration::from_secs(600);
-/// The pause is at least this many times as long as the last scrub.
-pub(crate) const SCRUB_PAUSE_FACTOR: u32 = 10;
-/// How fast a scrub reads.
-pub(crate) const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
-/// A scrub sleeps in steps of this length, so it ends soon after the node stops.
-pub(crate) const SCRUB_SLEEP: Duration = Duration::from_millis(50);
+/// The pause is longer if the scrubs would read more than this on average.
+pub(crate) const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
 
 // Proposals
 
@@ -139,6 +135,8 @@ pub const APPLY_READ_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of entries in one append. `APPEND_BYTES_MAX` is reached first, except for tiny
 /// entries.
 pub const APPEND_ENTRIES_MAX: u64 = 1_024;
+/// The entries that a leader sends in one append.
+pub(crate) const CATCH_UP_PIECE_ENTRIES: u64 = 256;
 /// Appends in flight to one follower, for each group.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 4;
 /// An append without entries only announces a commit, and is held back for this long. An append
@@ -157,11 +155,12 @@ pub const APPLIED_EVENTS_MAX: usize = 1_024;
 
 /// Buffer size for reading and writing snapshot files.
 pub const SNAPSHOT_BUFFER_BYTES: usize = 256 << 10;
-/// A snapshot file is synced after this many bytes, although it need not be durable. Otherwise the
-/// system would write gigabytes at once, and the log's syncs would wait for them.
-pub(crate) const SNAPSHOT_SYNC_BYTES: u64 = 4 << 20;
-/// A larger snapshot file is freed by a thread of its own, because that may take seconds.
-pub(crate) const SNAPSHOT_FREED_AT_ONCE_BYTES: u64 = 32 << 20;
+/// How far the writer of a streamed snapshot may be ahead of its reader.
+pub(crate) const SNAPSHOT_AHEAD_BYTES: u64 = 1 << 20;
+/// A streamed export keeps this much of what was read. A broken connection loses less.
+pub(crate) const SNAPSHOT_KEPT_BYTES: u64 = 8 << 20;
+/// How often the thread of a stream checks, while it waits, whether its shard is closed.
+pub(crate) const SNAPSHOT_CANCEL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause before a leader looks again whether it is connected to a follower.
 pub(crate) const DISCONNECTED_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -216,8 +215,6 @@ pub const FAILURE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a leader checks whether messages are due to expire. Two ticks of a group are at least
 /// this far apart.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause between the ticks of a shard with more expired values than one tick frees.
-pub(crate) const BACKLOG_TICK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub use switchboard_engine::limits::{
     CLOCK_DRIFT_MAX_PART, CLOCK_JUMP_MAX_MS, LEAP_FOLLOWED_MS_MAX, STAMP_PACE_MIN_MS,
@@ -254,6 +251,8 @@ pub const NEW_REPLICA_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const DROP_REPLICA_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause between two steps of a hand-over.
 pub(crate) const HAND_OVER_STEP_PAUSE: Duration = Duration::from_millis(10);
+/// The steps of a trim that a leader proposes before it looks at its other groups.
+pub(crate) const TRIM_STEPS_PER_ROUND: usize = 32;
 /// How often an idle node looks for a hand-over that an aborted split has left behind.
 pub(crate) const HAND_OVER_IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// A hand-over goes on without a node that does not tell its progress within this time.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use switchboard_engine::budget::Urgency;
 use switchboard_engine::log::Log;
 use switchboard_engine::{CellMap, Formats, GroupId, NodeInfo};
 use tokio::sync::watch;
@@ -229,6 +230,16 @@ impl Node {
     /// calling thread, and so do writes to the file.
     pub fn begin_snapshot(&self) -> std::io::Result<PartialSnapshot> {
         self.parts.opener.snapshots().create_partial()
+    }
+
+    /// Like [`Self::begin_snapshot`]. An empty replica loads the bytes as they arrive, without a file.
+    #[doc(hidden)]
+    pub fn begin_snapshot_for(
+        &self,
+        group: &Group,
+        urgency: Urgency,
+    ) -> std::io::Result<PartialSnapshot> {
+        self.parts.opener.snapshots().receive(group.shard(), urgency)
     }
 
     /// Creates a cluster that has `shards` shards and consists of this node alone.

@@ -86,13 +86,13 @@ pub(crate) async fn run_or_panic<T: Send + 'static>(
     }
 }
 
-/// Pauses blocking work. A simulation has only one thread, so there it returns at once.
-pub(crate) fn sleep_blocking(duration: std::time::Duration) {
+/// False in a simulation, where no thread can wait for another.
+pub(crate) fn has_threads() -> bool {
     #[cfg(feature = "simulation")]
     if crate::simulation::is_running() {
-        return;
+        return false;
     }
-    std::thread::sleep(duration);
+    true
 }
 
 /// The number of blocking tasks to run at the same time.

@@ -132,6 +132,14 @@ impl EntryBuilder {
     }
 }
 
+pub(crate) fn read_stamp_ms(entry: &[u8]) -> Option<u64> {
+    entry.get(1..)?.first_chunk().copied().map(u64::from_le_bytes)
+}
+
+pub(crate) fn copy_as_paced(entry: &[u8]) -> Bytes {
+    [&[PACED_VERSION], entry.get(1..).unwrap_or_default()].concat().into()
+}
+
 pub(crate) fn set_command_count(entry: &mut [u8], count: u16) {
     if let Some(field) = entry.get_mut(COUNT_OFFSET..ENTRY_HEAD_BYTES) {
         field.copy_from_slice(&count.to_le_bytes());

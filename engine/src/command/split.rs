@@ -38,6 +38,8 @@ pub enum HandOverCommand {
     Seal(u64),
     /// Removes some of the data that belongs to the other half.
     Trim(u64),
+    /// Like `Trim`, but visits about this many users or values. It needs format 8.
+    TrimPiece(u64, u16),
 }
 
 impl SplitCommand {
@@ -70,7 +72,11 @@ impl SplitCommand {
 
 impl HandOverCommand {
     pub(super) fn encoded_len(&self) -> usize {
-        1 + if matches!(self, Self::Begin(_) | Self::BeginMove(_)) { 4 } else { 8 }
+        1 + match self {
+            Self::Begin(_) | Self::BeginMove(_) => 4,
+            Self::Abort(_) | Self::Seal(_) | Self::Trim(_) => 8,
+            Self::TrimPiece(..) => 8 + 2,
+        }
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -82,6 +88,11 @@ impl HandOverCommand {
             Self::BeginMove(successor) => {
                 out.put_u8(5);
                 return out.put_u32_le(successor);
+            }
+            Self::TrimPiece(id, records) => {
+                out.put_u8(6);
+                out.put_u64_le(id);
+                return out.put_u16_le(records);
             }
             Self::Abort(id) => (2, id),
             Self::Seal(id) => (3, id),
@@ -99,6 +110,7 @@ impl HandOverCommand {
             3 => Self::Seal(reader.u64()?),
             4 => Self::Trim(reader.u64()?),
             5 => Self::BeginMove(reader.u32()?),
+            6 => Self::TrimPiece(reader.u64()?, reader.u16()?),
             tag => return Err(DecodeError::Tag { what: "step of a hand-over", tag, at }),
         })
     }

@@ -269,7 +269,8 @@ mod tests {
     fn a_removed_file_is_freed_in_parts_unless_a_copy_has_a_hard_link_to_it() {
         let dir = tempfile::tempdir().unwrap();
         let paths = ["file", "link"].map(|name| dir.path().join(name));
-        let (file, bytes) = (create_file(&paths[0], b""), 2 * crate::limits::FILE_SYNC_BYTES);
+        let (file, bytes) =
+            (create_file(&paths[0], b""), 2 * crate::limits::HURRIED_DISK_PIECE_BYTES);
         file.set_size(bytes).unwrap();
         fs::hard_link(&paths[0], &paths[1]).unwrap();
         for (path, size) in paths.iter().zip([bytes, 0]) {

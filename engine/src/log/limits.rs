@@ -58,6 +58,8 @@ pub(super) const PACED_FILL_LAG_PERCENT_MAX: u64 = 25;
 pub(super) const PACED_FILL_PAUSE: std::time::Duration = std::time::Duration::from_millis(8);
 /// The log counts as in use for this many parts after a frame.
 pub(super) const PACED_FILL_PARTS: u8 = 16;
+/// A compaction stops pausing between its zeros when the active segment is this full.
+pub(super) const PACED_WIPE_ACTIVE_PERCENT_MAX: u64 = 90;
 /// Bytes that recovery reads at once.
 pub const SCAN_BYTES: usize = 1024 * 1024;
 /// Maximum number of threads that check segments during recovery.

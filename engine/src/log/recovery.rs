@@ -48,6 +48,7 @@ use super::segment_pool::SegmentPool;
 use super::shared::LogShared;
 use super::writer::FrameWriter;
 use crate::GroupId;
+use crate::budget::BackgroundBudget;
 use crate::fs::Files;
 
 pub(crate) type GroupStates = BTreeMap<GroupId, GroupState>;
@@ -101,7 +102,8 @@ pub(super) fn open<E: From<LogOpenError>>(
     let mark = NewestMark::read(&*files, dir).map_err(LogOpenError::from)?;
     let first_bytes = if log_use == LogUse::Node { u64::MAX } else { FIRST_SEGMENT_BYTES };
     let sizes = first_bytes.min(options.segment_bytes)..=options.segment_bytes;
-    let segment_pool = SegmentPool::new(files.clone(), dir, sizes, reserved_bytes, mark);
+    let budget = Arc::new(BackgroundBudget::new(options.writer == WriterMode::Stepped));
+    let segment_pool = SegmentPool::new(files.clone(), dir, sizes, reserved_bytes, mark, budget);
     let disk_id = match read_disk_id(&*files, dir)? {
         Some(id) if options.disk_id.is_some_and(|expected| expected != id) => {
             return Err(LogOpenError::DiskId { dir: dir.to_path_buf() }.into());

@@ -23,14 +23,15 @@ use parking_lot::Mutex;
 
 use super::error::FileError;
 use super::limits::{
-    AMPLE_SEGMENTS, AMPLE_SPARES_MAX, FULL_RETRY_MS, PACED_FILL_PARTS, PACED_FILL_PAUSE, SPARES_MAX,
+    AMPLE_SEGMENTS, AMPLE_SPARES_MAX, FULL_RETRY_MS, PACED_FILL_PARTS, PACED_FILL_PAUSE,
+    PACED_WIPE_ACTIVE_PERCENT_MAX, SPARES_MAX,
 };
 use super::newest_mark::{NewestMark, NewestMarkFile};
 use super::segment::{SegmentFile, UNFINISHED_NAME, file_name};
 use super::segment_fill::{FillPace, fill_with_zeros};
 use super::signal::ChangeSignal;
-use crate::fs::{Files, OpenMode, free_paced, lacks_descriptors, lacks_space};
-use crate::limits::FILE_FREED_AT_ONCE_BYTES;
+use crate::budget::{BackgroundBudget, Urgency, is_job_yielding, pause_if_due};
+use crate::fs::{Files, OpenMode, lacks_descriptors, lacks_space};
 use crate::planted;
 
 #[derive(Default)]
@@ -96,6 +97,7 @@ pub(super) struct SegmentPool {
     /// Bytes that must stay free on the disk after a new segment was made.
     reserved_bytes: u64,
     pub(super) mark: NewestMarkFile,
+    pub(super) budget: Arc<BackgroundBudget>,
     /// Whether the last attempt to prepare a segment found no file descriptor.
     lacks_descriptors: AtomicBool,
     /// How many further parts of a new segment are filled slowly.
@@ -114,6 +116,7 @@ impl SegmentPool {
         sizes: RangeInclusive<u64>,
         reserved_bytes: u64,
         mark: Option<NewestMark>,
+        budget: Arc<BackgroundBudget>,
     ) -> Self {
         Self {
             mark: NewestMarkFile::new(files.clone(), dir, mark),
@@ -122,6 +125,7 @@ impl SegmentPool {
             next_bytes: (*sizes.start()).into(),
             sizes,
             reserved_bytes,
+            budget,
             lacks_descriptors: AtomicBool::new(false),
             paced_parts: AtomicU8::new(0),
             active_percent: AtomicU64::new(0),
@@ -168,10 +172,7 @@ impl SegmentPool {
         if let Some(error) = &state.error {
             return NextSegment::Failed(error.clone());
         }
-        self.active_percent.store(0, Ordering::Relaxed);
-        if state.ready.is_none() {
-            self.paced_parts.store(0, Ordering::Relaxed);
-        }
+        self.active_percent.store(if state.ready.is_some() { 0 } else { 100 }, Ordering::Relaxed);
         state.ready.take().map_or(NextSegment::Pending, NextSegment::Ready)
     }
 
@@ -409,13 +410,22 @@ impl SegmentPool {
     /// Sleeps first if that pace needs a pause.
     fn take_turn(&self, filled_percent: u64) -> FillPace {
         let take_part = |parts: u8| parts.checked_sub(1);
-        if self.paced_parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_part).is_err() {
+        let is_log_idle =
+            self.paced_parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_part).is_err();
+        let has_clients = self.budget.should_yield(Urgency::Normal);
+        if is_log_idle && !has_clients {
             return FillPace::Full;
         }
         let active_percent = self.active_percent.load(Ordering::Relaxed);
+        // A compaction wipes a segment as a job of the budget, while the active segment has room.
+        if active_percent < PACED_WIPE_ACTIVE_PERCENT_MAX && is_job_yielding() {
+            pause_if_due();
+            return FillPace::Steady;
+        }
         let pace = FillPace::for_progress(filled_percent, active_percent);
         let mut state = self.state.lock();
-        if pace == FillPace::Slow && !state.is_wiping && !state.is_awaited {
+        let is_awaited = state.is_wiping || state.is_awaited;
+        if pace == FillPace::Slow && (has_clients || !is_awaited) {
             self.changed.wait_for(&mut state, PACED_FILL_PAUSE);
         }
         pace
@@ -448,18 +458,26 @@ impl SegmentPool {
             let below = if state.ready.is_some() { state.renewed_from } else { 0 };
             state.retired.extract_if(.., |file| file.sequence < below).collect()
         };
-        // A reader keeps a removed file readable.
-        outdated.iter().for_each(|file| self.remove(file));
+        for file in outdated {
+            match Arc::try_unwrap(file) {
+                Ok(unused) => self.remove_and_free(unused),
+                // A reader keeps a removed file readable.
+                Err(used) => self.remove(&used),
+            }
+        }
         let is_ample = |free| free >= AMPLE_SEGMENTS * self.sizes.end() + self.reserved_bytes;
         let has_ample_space = self.files.space_free(&self.dir).is_ok_and(is_ample);
         let spares_max = if has_ample_space { AMPLE_SPARES_MAX } else { SPARES_MAX };
         while self.retired_count() > spares_max {
             let Some(unused) = self.take_unused() else { return };
-            self.remove(&unused);
-            // A crash must not bring back the name of a shortened file.
-            if unused.bytes > FILE_FREED_AT_ONCE_BYTES && self.sync_dir().is_ok() {
-                let _ = free_paced(&*unused.handle);
-            }
+            self.remove_and_free(unused);
+        }
+    }
+
+    fn remove_and_free(&self, unused: SegmentFile) {
+        self.remove(&unused);
+        if self.budget.frees_in_pieces(&unused.handle) && self.sync_dir().is_ok() {
+            self.budget.free_later(unused.handle);
         }
     }
 

@@ -14,6 +14,7 @@ use super::index::LogIndex;
 use super::options::{LogOptions, WriterMode};
 use super::segment_pool::SegmentPool;
 use super::signal::ChangeSignal;
+use crate::budget::BackgroundBudget;
 use crate::fs::{FileLock, Files};
 
 pub(super) struct LogShared {
@@ -29,6 +30,7 @@ pub(super) struct LogShared {
     /// Wakes the writer's thread after a change of the queue.
     pub(super) queue_changed: ChangeSignal,
     pub(super) segment_pool: SegmentPool,
+    pub(super) budget: Arc<BackgroundBudget>,
     /// Size of the newest segment file, if recovery found it truncated.
     pub(super) truncated_bytes: Option<u64>,
     /// See [`Log::reserve_for_checkpoint`](super::Log::reserve_for_checkpoint).

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use super::segment_pool::NextSegmentStatus;
 use super::shared::LogShared;
 use crate::GroupId;
+use crate::limits::FILLING_DISK_RESERVES;
 
 /// How full the disk is, and therefore which writes are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,6 +102,8 @@ pub(super) fn measure_space(shared: &LogShared) -> Space {
     } else {
         SpaceLevel::Ample
     };
+    let is_filling = free_bytes / FILLING_DISK_RESERVES < reserve_bytes;
+    shared.budget.set_disk_filling(is_filling || level == SpaceLevel::Full);
     Space { free_bytes, reserve_bytes, level }
 }
 

@@ -20,6 +20,7 @@ use super::options::WriterMode;
 use super::recovery::{DISK_ID_NAME, LOCK_NAME, write_disk_id};
 use super::segment::{file_name, list_sequences};
 use super::segment_pool::NextSegmentStatus;
+use crate::budget::Urgency;
 
 impl Log {
     /// From now on keeps a file that names the newest segment, so that opening notices if that
@@ -185,6 +186,7 @@ impl Log {
     /// the calling thread.
     #[must_use]
     pub fn begin_renewal(&self) -> bool {
+        let _job = self.budget().begin_job(Urgency::Normal, 0);
         let (shared, pool) = (self.shared(), &self.shared().segment_pool);
         shared.retry_segment_if_stepped();
         self.wait_for_pool();

@@ -182,6 +182,7 @@ impl FrameWriter {
         let crc = frame.finish(kind, place, durable_until, self.last_frame_crc, seed);
         let written = self.output.write(&self.active.file, &buffer, self.end);
         self.end += buffer.len() as u64;
+        shared.budget.note_logged(buffer.len() as u64);
         self.reuse_buffer(buffer);
         shared.counters.note_write(written?);
         if !planted::WRONG_CHAIN.is_planted() {

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     CheckpointMeta, LogId,
+    budget::{Urgency, pause_if_due},
     limits::{BODY_FILE_SMALL_BYTES, BODY_FILES_SMALL_MAX},
     log::Record,
     planted,
@@ -58,6 +59,7 @@ impl Shard {
         body_files_to_rewrite: BTreeSet<u32>,
         sizes: &BodyFileSizes,
     ) -> Result<LogId, CheckpointError> {
+        let _job = self.begin_job(Urgency::Normal);
         // The checkpoint now uses the space that was reserved for it.
         self.log.reserve_for_checkpoint(0);
         let (snapshot, live_bytes) = {
@@ -82,9 +84,11 @@ impl Shard {
         // The loop consumes `relocations`, so that their memory is freed bucket by bucket.
         for relocations in std::mem::take(&mut written.users.relocations) {
             relocations.apply_to(&state);
+            pause_if_due();
         }
         for moved in &written.users.moved_values {
             state.values.table.lock().relocate(moved);
+            pause_if_due();
         }
         *self.checkpoint_meta.write() = Some(CheckpointMeta { at, membership });
         self.checkpoint_live_bytes.store(live_bytes, Ordering::Relaxed);
@@ -149,8 +153,8 @@ impl Shard {
     pub(super) fn remove_failed_checkpoint(&self) {
         if !self.checkpoint_files.has_unadopted() {
             self.checkpoint_files.remove_temporary();
-            let _ = self.id_files.remove_unused();
-            let _ = self.body_files.remove_unused(&self.body_file_usage.lock());
+            let _ = self.id_files.remove_unused(&self.budget);
+            let _ = self.body_files.remove_unused(&self.body_file_usage.lock(), &self.budget);
         }
     }
 
@@ -190,8 +194,8 @@ impl Shard {
     /// Removes the files that the adopted checkpoint at `index` does not need.
     pub(super) fn remove_replaced_files(&self, index: u64) -> Result<(), CheckpointError> {
         self.checkpoint_file_bytes.store(self.checkpoint_files.size(index)?, Ordering::Relaxed);
-        self.checkpoint_files.remove_below(index)?;
-        self.id_files.remove_unused()?;
-        Ok(self.body_files.remove_unused(&self.body_file_usage.lock())?)
+        self.checkpoint_files.remove_below(index, &self.budget)?;
+        self.id_files.remove_unused(&self.budget)?;
+        Ok(self.body_files.remove_unused(&self.body_file_usage.lock(), &self.budget)?)
     }
 }

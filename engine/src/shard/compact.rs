@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use super::{CheckpointError, Shard};
 use crate::{
+    budget::Urgency,
     limits::{COMPACTION_PASSES_MAX, USER_BUCKETS},
     planted,
     storage::body_files::BodyFileUsage,
@@ -20,6 +21,7 @@ impl Shard {
     /// # Errors
     /// As for [`Self::checkpoint`].
     pub fn compact(&self) -> Result<bool, CheckpointError> {
+        let _job = self.begin_job(Urgency::Normal);
         let mut first_new_file = None;
         for pass in 0..COMPACTION_PASSES_MAX {
             let _guard = self.checkpoint_lock.lock();

@@ -21,7 +21,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{ExportError, FetchError, Shard, fetch::PinnedBody};
 use crate::{
     Position,
-    limits::{FILE_WRITE_BYTES, USER_BUCKETS, USERS_SECTION_BYTES},
+    budget::{Urgency, count_record, pause_if_due},
+    limits::{FILE_WRITE_BYTES, PINNED_ENTRIES_PER_PIECE, USER_BUCKETS, USERS_SECTION_BYTES},
     state::{MessageLocation, QueuedMessage, StateSnapshot, encode_user},
     storage::{
         sections::{FileKind, SectionWriter},
@@ -54,7 +55,11 @@ impl Shard {
 
     /// Like [`Self::export`], but checkpoints go on while `out` is slow. The files that they
     /// replace keep their disk space until the export ends.
-    pub(crate) fn export_beside_checkpoints(&self, out: &mut dyn Write) -> Result<(), ExportError> {
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::export`].
+    pub fn export_beside_checkpoints(&self, out: &mut dyn Write) -> Result<(), ExportError> {
         let guard = self.checkpoint_lock.lock();
         // The snapshot keeps the present locations of its bodies, also after a checkpoint moves them.
         let snapshot = self.snapshot();
@@ -66,8 +71,15 @@ impl Shard {
     /// The caller must hold `checkpoint_lock`.
     fn pin_all_bodies(&self) -> Result<PinnedBodies, FetchError> {
         let mut pinned = PinnedBodies::default();
-        for entry in self.log.pin_entries(self.group, 0..u64::MAX, usize::MAX)? {
-            pinned.entries.insert(entry.log_id().index, PinnedBody::InLog(entry));
+        // The bodies of earlier entries are in body files.
+        let first = self.checkpoint_meta().map_or(0, |checkpoint| checkpoint.at.index + 1);
+        let last = self.applied().unwrap_or_default().index;
+        for start in (first..=last).step_by(PINNED_ENTRIES_PER_PIECE as usize) {
+            let piece = start..start + PINNED_ENTRIES_PER_PIECE;
+            for entry in self.log.pin_entries(self.group, piece, usize::MAX)? {
+                pinned.entries.insert(entry.log_id().index, PinnedBody::InLog(entry));
+            }
+            pause_if_due();
         }
         let numbers: Vec<u32> = self.body_file_usage.lock().files().collect();
         for number in numbers {
@@ -85,6 +97,7 @@ impl Shard {
         pinned: &PinnedBodies,
         out: &mut dyn Write,
     ) -> Result<(), ExportError> {
+        let _job = self.begin_job(Urgency::Normal);
         self.write_export(snapshot, pinned, out).inspect_err(|error| {
             if let ExportError::Message(error) = error {
                 self.note_failed_read(error);
@@ -153,6 +166,7 @@ impl Shard {
     ) -> Result<(), ExportError> {
         let mut records = BytesMut::new();
         for message in messages {
+            count_record();
             let record = match pinned.find(message.location()) {
                 Some(body) => self.read_record(message, body)?,
                 None => self.read_record(message, &self.pin_body(message)?)?,

@@ -11,10 +11,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 
 use super::{CheckpointError, ImportError, Shard, export};
 use crate::{
     CheckpointMeta, GroupId, LogId, MetaState, Position, ShardRange, ShardStats, ValueStats,
+    budget::Urgency,
     codec::ByteReader,
     state::{GroupHeader, MessageLocation, ReplicatedState, StateSnapshot},
     storage::{
@@ -54,6 +56,38 @@ pub struct Restoration {
     pub membership: Bytes,
     /// The id of the new cluster.
     pub cluster_id: [u8; 16],
+}
+
+/// An export that is loaded, but not in use. Dropping it removes its files, unless it was adopted.
+#[derive(Debug)]
+pub struct PendingImport<'a> {
+    shard: &'a Shard,
+    state: Arc<ReplicatedState>,
+    _excludes_checkpoints: MutexGuard<'a, ()>,
+}
+
+impl PendingImport<'_> {
+    /// The header of the export.
+    #[must_use]
+    pub fn header(&self) -> ExportHeader {
+        ExportHeader::from_group_header(&self.state.header())
+    }
+
+    /// Makes the state durable, and replaces that of the shard.
+    ///
+    /// # Errors
+    ///
+    /// See [`ImportError`]. The call can be repeated.
+    pub fn adopt(&self) -> Result<(), ImportError> {
+        let _guard = self.shard.apply_lock.lock();
+        self.shard.replace_state(&self.state)
+    }
+}
+
+impl Drop for PendingImport<'_> {
+    fn drop(&mut self) {
+        self.shard.remove_failed_checkpoint();
+    }
 }
 
 impl Shard {
@@ -134,6 +168,19 @@ impl Shard {
         self.import_with(self.group, input, |_| Ok(()))
     }
 
+    /// The first half of [`Self::import`]: reads an export, and leaves the present state in use.
+    ///
+    /// # Errors
+    ///
+    /// See [`ImportError`].
+    pub fn begin_import(&self, input: &mut dyn Read) -> Result<PendingImport<'_>, ImportError> {
+        let guard = self.checkpoint_lock.lock();
+        self.check_not_being_removed()?;
+        let state = self.read_state_and_bodies(self.group, input, || ());
+        let state = state.inspect_err(|_| self.remove_failed_checkpoint())?;
+        Ok(PendingImport { shard: self, state: Arc::new(state), _excludes_checkpoints: guard })
+    }
+
     /// Like [`Self::import`], but frees the present state first, so that the shard is never in memory
     /// twice. Meanwhile the shard has applied nothing, and its [range](Self::range) is empty.
     ///
@@ -151,7 +198,7 @@ impl Shard {
             self.swap_state(Arc::new(ReplicatedState::new(header)));
         };
         let state = self.read_state_and_bodies(self.group, input, free_state);
-        let imported = state.and_then(|state| self.replace_state(state));
+        let imported = state.and_then(|state| self.replace_state(&Arc::new(state)));
         imported.inspect_err(|_| self.remove_failed_checkpoint())
     }
 
@@ -255,10 +302,11 @@ impl Shard {
         input: &mut dyn Read,
         prepare: impl FnOnce(&ReplicatedState) -> Result<(), ImportError>,
     ) -> Result<(), ImportError> {
+        let _job = self.begin_job(Urgency::Normal);
         let imported = self.read_state_and_bodies(exporter, input, || ()).and_then(|state| {
             prepare(&state)?;
             let _guard = self.apply_lock.lock();
-            self.replace_state(state)
+            self.replace_state(&Arc::new(state))
         });
         imported.inspect_err(|_| self.remove_failed_checkpoint())
     }
@@ -306,15 +354,14 @@ impl Shard {
     ///
     /// The caller must hold `apply_lock`. Otherwise an entry could be applied after the check below,
     /// and would be lost when the state is replaced.
-    fn replace_state(&self, state: ReplicatedState) -> Result<(), ImportError> {
-        let state = Arc::new(state);
-        let snapshot = StateSnapshot::new(&state);
+    fn replace_state(&self, state: &Arc<ReplicatedState>) -> Result<(), ImportError> {
+        let snapshot = StateSnapshot::new(state);
         let at = snapshot.header.applied.ok_or(CheckpointError::Empty)?;
         self.check_not_behind(Some(at))?;
         let written = self.write_checkpoint(&snapshot, at, BTreeSet::new(), true)?;
         let membership = snapshot.header.membership.clone();
         drop(snapshot);
-        self.swap_state(Arc::clone(&state));
+        self.swap_state(Arc::clone(state));
         self.imports.fetch_add(1, Ordering::Relaxed);
         *self.checkpoint_meta.write() = Some(CheckpointMeta { at, membership });
         self.checkpoint_live_bytes.store(state.stored_bytes(), Ordering::Relaxed);

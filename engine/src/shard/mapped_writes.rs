@@ -18,7 +18,7 @@ use parking_lot::MutexGuard;
 use super::{Shard, mapped_tail::MappedTail};
 use crate::{
     ApplyError, Command, EntryBuilder, EntryPayload, LogId, Position, Reply,
-    limits::{OPEN_ENTRY_BYTES_MAX, PACED_WRITE_MEMORY_MARGIN},
+    limits::OPEN_ENTRY_BYTES_MAX,
     log::{AppendError, Record},
 };
 
@@ -110,17 +110,14 @@ impl Shard {
         if !may_grow {
             self.close_entry(writer);
         }
+        if matches!(reply, Reply::Value(_)) {
+            self.budget.note_client();
+        }
         if open.is_paced {
             // Ticks follow each other without a pause, and would overtake a write that waits.
             MutexGuard::unlock_fair(guard);
         }
         Ok(reply)
-    }
-
-    /// False near the memory limit, where a write may need the memory of many expired values.
-    fn may_pace(&self, command: &Command) -> bool {
-        let needed_bytes = self.value_stats().memory_bytes + PACED_WRITE_MEMORY_MARGIN;
-        command.value_writes().iter().all(|write| needed_bytes <= write.memory_bytes_max)
     }
 
     /// Returns the entry, and the place of the command in it.

@@ -77,6 +77,7 @@ impl Shard {
 
         let shard = Self {
             group,
+            budget: log.budget().clone(),
             log,
             options,
             checkpoint_live_bytes: state.stored_bytes().into(),
@@ -128,9 +129,11 @@ impl Shard {
         if newest.is_some() && !planted::EARLY_REMOVAL.is_planted() {
             self.checkpoint_files.sync_dir()?;
         }
-        self.checkpoint_files.remove_below(newest.unwrap_or(0))?;
-        self.id_files.remove_unused()?;
-        self.body_files.remove_unused(&self.body_file_usage.lock()).map_err(io::Error::other)
+        self.checkpoint_files.remove_below(newest.unwrap_or(0), &self.budget)?;
+        self.id_files.remove_unused(&self.budget)?;
+        self.body_files
+            .remove_unused(&self.body_file_usage.lock(), &self.budget)
+            .map_err(io::Error::other)
     }
 
     fn replay_log(&self, upto: Option<LogId>) -> Result<(), ShardOpenError> {
@@ -168,24 +171,46 @@ impl Shard {
 }
 
 impl Shard {
-    /// Waits for a running checkpoint or import, and refuses later checkpoints and imports. Call it
+    /// Ends a running checkpoint or import, and refuses later checkpoints and imports. Call it
     /// before the group is dropped from the log: a checkpoint record after the drop would belong to
     /// the next replica of the group on this node. Blocks the calling thread.
     pub fn begin_removal(&self) {
-        let _guard = self.checkpoint_lock.lock();
-        self.is_being_removed.store(true, Ordering::Release);
+        self.cancel_checkpoints();
+        drop(self.checkpoint_lock.lock());
     }
 
-    /// Like [`Self::begin_removal`], but lets a running checkpoint fail instead of waiting for it.
+    /// Like [`Self::begin_removal`], but does not wait until a running checkpoint has failed.
     /// Call it before a shutdown, because the checkpoint of a large shard takes minutes.
     pub fn cancel_checkpoints(&self) {
         self.is_being_removed.store(true, Ordering::Release);
     }
 
+    /// True after [`Self::begin_removal`] or [`Self::cancel_checkpoints`].
+    #[must_use]
+    pub fn is_closing(&self) -> bool {
+        self.is_being_removed.load(Ordering::Acquire)
+    }
+
     /// Fails once `begin_removal` has been called. The caller must hold `checkpoint_lock`.
     pub(super) fn check_not_being_removed(&self) -> Result<(), CheckpointError> {
-        let is_being_removed = self.is_being_removed.load(Ordering::Acquire);
-        if is_being_removed { Err(CheckpointError::Ended) } else { Ok(()) }
+        if self.is_closing() { Err(CheckpointError::Ended) } else { Ok(()) }
+    }
+
+    /// Like [`Self::remove_files`], for a shard that is still open. Their space, and later the shard's
+    /// memory, are freed within the budget.
+    ///
+    /// # Errors
+    ///
+    /// The system's error for the first file that cannot be removed.
+    pub fn remove_own_files(&self) -> io::Result<()> {
+        self.state().values.free_within(&self.budget);
+        self.body_files
+            .remove_unused(&BodyFileUsage::default(), &self.budget)
+            .map_err(io::Error::other)?;
+        self.id_files.set_in_use(Vec::new());
+        self.id_files.remove_unused(&self.budget)?;
+        self.checkpoint_files.remove_temporary();
+        self.checkpoint_files.remove_below(u64::MAX, &self.budget)
     }
 
     /// Removes all checkpoints, body files and id files of a group. First drop the group from the

@@ -14,6 +14,7 @@ use foldhash::fast::FixedState;
 
 use super::{CheckpointError, Shard};
 use crate::{
+    budget::count_record,
     limits::{USER_BUCKETS, USERS_SECTION_BYTES},
     state::{
         MessageLocation, QueuedMessage, ReplicatedState, StateSnapshot, encode_user, put_location,
@@ -146,6 +147,7 @@ impl<'a> SnapshotWriter<'a> {
         let mut locations_by_seq = HashMap::<u64, MessageLocation, FixedState>::default();
         let mut relocated = Vec::new();
         for EncodedMessage { location_offset, message, may_have_copies } in messages {
+            count_record();
             let location_of_copy = locations_by_seq.get(&message.seq).copied();
             let location = match location_of_copy {
                 // Several devices may have a copy of this message. If the record has to move, it

@@ -20,6 +20,7 @@ impl Shard {
     #[must_use]
     #[inline]
     pub fn find_value(&self, key: &ValueKey) -> Option<ValueInfo> {
+        self.budget.note_client();
         self.state.load().values.get(key)
     }
 

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     CommandStatus, FORMAT_DATES, GroupId, HandOverCommand, KeyRouting, ShardRange, ValueKey,
+    format::FORMAT_SMALL_TRIMS,
     limits::{SHARDS_MAX, TRIM_RECORDS_MAX, USER_BUCKETS, VALUE_BUCKETS},
 };
 
@@ -39,6 +40,14 @@ impl ReplicatedState {
 
     pub(crate) fn hand_over(&self) -> Option<HandOver> {
         self.header.read().hand_over
+    }
+
+    pub(crate) fn format(&self) -> u32 {
+        self.header.read().format.into()
+    }
+
+    pub(crate) fn has_small_trims(&self) -> bool {
+        self.format() >= FORMAT_SMALL_TRIMS
     }
 
     pub(super) fn is_unsealed_copy(&self) -> bool {
@@ -70,6 +79,7 @@ impl ReplicatedState {
 
     #[inline(never)]
     pub(super) fn apply_hand_over(&self, command: HandOverCommand, position: u64) -> CommandStatus {
+        use HandOverCommand::{Trim, TrimPiece};
         use HandOverPhase::{Copying, Sealed, Trimming};
         let (group, mut own) = (self.header.read().group, self.range());
         let is_own = move |range| [ShardRange::ALL, range].contains(&own);
@@ -100,14 +110,19 @@ impl ReplicatedState {
                     && u32::from(header.format) >= FORMAT_DATES;
                 Some(HandOver { phase: Sealed, ..it })
             }
-            (HandOverCommand::Trim(id), Some(it)) if it.id == id => match it.phase {
+            (Trim(id) | TrimPiece(id, _), Some(it)) if it.id == id => match it.phase {
                 Copying => return CommandStatus::Fenced,
                 _ if own == ShardRange::NONE => return CommandStatus::Fenced,
                 _ if it.is_move() => None,
                 // Readers learn of the new phase before the first user is gone.
                 Sealed => Some(HandOver { phase: Trimming(0), ..it }),
                 Trimming(first) => {
-                    self.trim(first, own).map(|next| HandOver { phase: Trimming(next), ..it })
+                    let records_max = match command {
+                        TrimPiece(_, records) => usize::from(records).max(1),
+                        _ => TRIM_RECORDS_MAX,
+                    };
+                    let next = self.trim(first, records_max, position);
+                    next.map(|next| HandOver { phase: Trimming(next), ..it })
                 }
             },
             _ => return CommandStatus::Fenced,
@@ -118,12 +133,14 @@ impl ReplicatedState {
         CommandStatus::Ok
     }
 
-    /// Removes what lies outside of `own`, from bucket `first` on. Returns the next bucket, if any.
-    fn trim(&self, first: u16, own: ShardRange) -> Option<u16> {
+    /// Removes what lies outside of the range, from bucket `first` on. Returns the next bucket, if any.
+    fn trim(&self, first: u16, records_max: usize, position: u64) -> Option<u16> {
+        let own = self.range();
+        let has_small_trims = self.has_small_trims();
         let routing = self.key_routing();
         let mut visited = 0;
         for bucket in usize::from(first)..USER_BUCKETS {
-            if visited >= TRIM_RECORDS_MAX {
+            if visited >= records_max {
                 return Some(bucket as u16);
             }
             self.users.write_bucket(
@@ -136,8 +153,15 @@ impl ReplicatedState {
                     }
                 },
             );
-            visited += self.values.table.lock().trim_bucket(bucket, own, routing);
+            if !has_small_trims {
+                visited += self.values.table.lock().trim_bucket(bucket, own, routing);
+            }
             self.access.write().trim_bucket(bucket, own);
+        }
+        if has_small_trims
+            && !self.values.table.lock().trim_next(records_max, own, routing, position)
+        {
+            return Some(USER_BUCKETS as u16);
         }
         self.access.write().trim_reports(own);
         Arc::make_mut(&mut self.revocations.write()).trim(own);

@@ -58,7 +58,8 @@ pub enum HandOverPhase {
     Copying,
     /// Each group serves its half, and still has the data of the other.
     Sealed,
-    /// The other half is removed from this many buckets.
+    /// The other half is removed from this many buckets. From format 8 on, the values follow after the
+    /// last bucket.
     Trimming(u16),
 }
 

@@ -25,6 +25,7 @@ use super::{
     },
     meta::encode_meta,
 };
+use crate::budget::pause_if_due;
 use crate::limits::USER_BUCKETS;
 
 /// The state of a group as of one entry. Each bucket can be visited once.
@@ -65,6 +66,7 @@ impl StateSnapshot {
     ///
     /// The bucket is locked during most of these calls, so `visit` should be short.
     pub(crate) fn visit(&self, bucket: usize, mut visit: impl FnMut(&[u8], &UserRecord)) {
+        pause_if_due();
         let mut copies = None;
         self.state.users.read_bucket(bucket, |users| {
             copies = self.copies.take_bucket(bucket);

@@ -32,6 +32,7 @@ mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
+mod trim;
 mod watchers;
 mod write;
 
@@ -44,6 +45,7 @@ use parking_lot::Mutex;
 
 use self::{index::ValueIndex, table::ValueTable};
 use crate::{
+    budget::BackgroundBudget,
     limits::VALUE_PAGE_MAX,
     value::{NameRange, ValueInfo, ValueKey, ValueRecord},
 };
@@ -102,6 +104,11 @@ impl ValueState {
             order.rebuild(cells);
         }
         result
+    }
+
+    /// Lets the records be freed within `budget` when the state is dropped.
+    pub(crate) fn free_within(&self, budget: &Arc<BackgroundBudget>) {
+        self.index.cells.freeing_budget.get_or_init(|| Arc::clone(budget));
     }
 
     pub(super) fn set_date_offset(&self, offset_ms: i64) {

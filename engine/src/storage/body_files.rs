@@ -29,7 +29,7 @@ use std::{
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use thiserror::Error;
 
 use self::{
@@ -39,6 +39,7 @@ use self::{
 use super::list_numbers;
 use crate::{
     GroupId,
+    budget::BackgroundBudget,
     fs::{FileHandle, Files, OpenMode, map::FileMap},
     limits::BODY_FILES_MAX,
 };
@@ -93,6 +94,8 @@ pub(crate) struct BodyFiles {
     group: GroupId,
     /// This lock is held only to look up or insert a memory map, or to assign a file number.
     maps: Mutex<FileMaps>,
+    /// Held for reading while a file is opened and its map is not in `maps` yet.
+    mapping: RwLock<()>,
     last_block: LastBlock,
 }
 
@@ -114,7 +117,14 @@ impl BodyFiles {
             list_numbers(&*files, &dir, SUFFIX).map_err(BodyError::io("list", &dir))?;
         let next_number = numbers.last().map_or(1, |last| last.saturating_add(1));
         let maps = Mutex::new(FileMaps { by_number: HashMap::default(), next_number });
-        Ok(Self { files, dir, group, maps, last_block: LastBlock::default() })
+        Ok(Self {
+            files,
+            dir,
+            group,
+            maps,
+            mapping: RwLock::new(()),
+            last_block: LastBlock::default(),
+        })
     }
 
     /// The numbers of all files, ascending.
@@ -140,13 +150,13 @@ impl BodyFiles {
         if let Some(mapped) = self.maps.lock().by_number.get(&number) {
             return Ok(mapped.clone());
         }
+        let _mapping = self.mapping.read();
         let path = self.path(number);
         let file = self.files.open(&path, OpenMode::Read).map_err(BodyError::io("open", &path))?;
         let map = file.map().map_err(BodyError::io("map", &path))?;
         let mapped = MappedBodyFile::new(number, FileMap::new(map), self.group);
         let mapped = Arc::new(mapped.map_err(|error| self.to_body_error(error, number, 0))?);
-        self.maps.lock().by_number.insert(number, mapped.clone());
-        Ok(mapped)
+        Ok(self.maps.lock().by_number.entry(number).or_insert(mapped).clone())
     }
 
     /// Reads a record, and verifies its CRC.
@@ -220,18 +230,35 @@ impl BodyFiles {
     }
 
     /// Removes every file that no queued message refers to.
-    pub(crate) fn remove_unused(&self, usage: &BodyFileUsage) -> Result<(), BodyError> {
+    pub(crate) fn remove_unused(
+        &self,
+        usage: &BodyFileUsage,
+        budget: &Arc<BackgroundBudget>,
+    ) -> Result<(), BodyError> {
         let mut has_removed = false;
         for number in self.list_file_numbers()? {
             if usage.contains(number) {
                 continue;
             }
             let path = self.path(number);
+            let held = budget.hold_file(&*self.files, &path);
             self.files.remove(&path).map_err(BodyError::io("remove", &path))?;
-            self.maps.lock().by_number.remove(&number);
+            let is_unmapped = self.unmap_removed(number);
+            if let Some(file) = held.filter(|_| is_unmapped) {
+                self.sync_dir()?;
+                budget.free_later(file);
+            }
             has_removed = true;
         }
         if has_removed { self.sync_dir() } else { Ok(()) }
+    }
+
+    /// Drops the map of a removed file. Returns false if a reader still has it.
+    fn unmap_removed(&self, number: u32) -> bool {
+        // A reader may have opened the file before its removal, and not have listed its map yet.
+        drop(self.mapping.write());
+        let map = self.maps.lock().by_number.remove(&number);
+        map.is_none_or(|map| Arc::into_inner(map).is_some())
     }
 
     /// Creates a file and returns its number, path and handle.

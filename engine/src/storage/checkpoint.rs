@@ -33,14 +33,15 @@ use bytes::{Bytes, BytesMut};
 use super::{
     body_files::BodyFileUsage,
     id_files::{IdFile, IdFiles},
-    remove_files,
+    remove_and_free, remove_files,
     sections::{FileKind, SectionError, SectionIndex, SectionWriter},
     state_sections::StateLoadError,
 };
 use crate::{
     GroupId, LogId,
-    fs::{FileCursor, Files, OpenMode, free_paced},
-    limits::{FILE_FREED_AT_ONCE_BYTES, FILE_WRITE_BYTES},
+    budget::BackgroundBudget,
+    fs::{FileCursor, Files, OpenMode},
+    limits::FILE_WRITE_BYTES,
     planted,
     state::{DedupWindow, ReplicatedState, encode_dedup_index, encode_user_count},
 };
@@ -175,19 +176,14 @@ impl CheckpointFiles {
     }
 
     /// Removes the group's checkpoints below a log index.
-    pub(crate) fn remove_below(&self, index: u64) -> io::Result<()> {
-        for older in self.list_log_indexes()?.into_iter().filter(|found| *found < index) {
-            let path = self.path(older);
-            let is_large = self.size(older).is_ok_and(|size| size > FILE_FREED_AT_ONCE_BYTES);
-            let file = is_large.then(|| self.files.open(&path, OpenMode::Write).ok()).flatten();
-            self.files.remove(&path)?;
-            if let Some(file) = file {
-                // A crash must not bring back the name of a shortened file. After an error, closing
-                // the file frees the rest.
-                let _ = self.sync_dir().and_then(|()| free_paced(&*file));
-            }
-        }
-        Ok(())
+    pub(crate) fn remove_below(
+        &self,
+        index: u64,
+        budget: &Arc<BackgroundBudget>,
+    ) -> io::Result<()> {
+        let older = self.list_log_indexes()?.into_iter().filter(|found| *found < index);
+        let paths = Vec::from_iter(older.map(|index| self.path(index)));
+        remove_and_free(&*self.files, &self.dir, &paths, budget)
     }
 }
 

@@ -27,12 +27,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::{
-    list_numbers,
+    list_numbers, remove_and_free,
     sections::{FileKind, SectionError, SectionReader, SectionWriter},
     state_sections::StateLoadError,
 };
 use crate::{
     DecodeError, GroupId,
+    budget::BackgroundBudget,
     codec::ByteReader,
     fs::{FileCursor, Files, OpenMode},
     limits::{FILE_WRITE_BYTES, ID_FILE_SECTION_IDS, ID_FILES_MAX},
@@ -229,14 +230,12 @@ impl IdFiles {
     }
 
     /// Removes the files that the newest checkpoint does not refer to.
-    pub(crate) fn remove_unused(&self) -> io::Result<()> {
+    pub(crate) fn remove_unused(&self, budget: &Arc<BackgroundBudget>) -> io::Result<()> {
         let in_use: Vec<u64> = self.catalog.lock().in_use.iter().map(|file| file.number).collect();
         let numbers: Vec<u64> = list_numbers(&*self.files, &self.dir, SUFFIX)?;
-        let unused: Vec<u64> = numbers.into_iter().filter(|n| !in_use.contains(n)).collect();
-        for number in &unused {
-            self.files.remove(&self.path(*number))?;
-        }
-        if unused.is_empty() { Ok(()) } else { self.files.sync_dir(&self.dir) }
+        let unused = numbers.into_iter().filter(|number| !in_use.contains(number));
+        let paths = Vec::from_iter(unused.map(|number| self.path(number)));
+        remove_and_free(&*self.files, &self.dir, &paths, budget)
     }
 }
 

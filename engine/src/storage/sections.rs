@@ -23,6 +23,7 @@ use thiserror::Error;
 
 pub(crate) use index::{SectionHead, SectionIndex};
 
+use crate::budget::pause_if_due;
 use crate::limits::{SECTION_BYTES_MAX, SECTION_SPLIT_BYTES};
 
 const VERSION: u8 = 1;
@@ -108,6 +109,7 @@ impl<'a> SectionWriter<'a> {
                 format!("section of {len} bytes exceeds the limit of {SECTION_BYTES_MAX}");
             return Err(io::Error::other(message));
         }
+        pause_if_due();
         let len = u32::try_from(payload.len()).map_err(io::Error::other)?;
         self.out.write_all(&[kind])?;
         self.out.write_all(&len.to_le_bytes())?;
@@ -155,6 +157,7 @@ impl<'a> SectionReader<'a> {
     /// Reads the next section, and returns its kind and payload. Returns `None` after the end
     /// section.
     pub(crate) fn next(&mut self) -> Result<Option<(u8, Bytes)>, SectionError> {
+        pause_if_due();
         let at = self.offset;
         let damaged = |reason| SectionError::Damaged { at, reason };
         let [kind, l0, l1, l2, l3, c0, c1, c2, c3]: [u8; HEAD_BYTES] = self.read_array()?;

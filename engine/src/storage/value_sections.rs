@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{sections::SectionWriter, state_sections::StateLoadError};
 use crate::{
+    budget::count_record,
     codec::ByteReader,
     limits::VALUES_SECTION_BYTES,
     state::{MessageLocation, ReplicatedState, ValueSnapshot},
@@ -59,6 +60,7 @@ pub(crate) fn decode_values<E: From<StateLoadError>>(
 ) -> Result<(), E> {
     let (reader, last_position) = (&mut ByteReader::new(payload), state.header().last_position());
     while reader.remaining() > 0 {
+        count_record();
         let decoded = ValueRecord::decode(reader);
         let mut record = decoded.map_err(|source| StateLoadError::Decode { at, source })?;
         if let Some(location) = record.location() {

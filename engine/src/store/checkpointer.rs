@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::{CommitMode, GROUP, Options};
 use crate::{
     CheckpointError, Clock, Shard,
+    budget::Urgency,
     log::{AppendError, Log, Space, SpaceLevel},
 };
 
@@ -93,6 +94,8 @@ impl StoreCheckpointer {
         // the space is free before the next write.
         let is_long = log_bytes >= BACKGROUND_LOG_BYTES_MIN && self.check_reserve().is_ok();
         if !((self.runs_in_background || is_long) && self.start_thread()) {
+            // A caller waits for this checkpoint.
+            let _job = self.job.shard.begin_job(Urgency::High);
             self.job.run();
             self.update_reserve();
         }
@@ -114,6 +117,7 @@ impl StoreCheckpointer {
     /// process that exits without closing the store ends a checkpoint in the background.
     pub(super) fn catch_up(&self) {
         if self.log.retained_bytes(GROUP) >= self.due_bytes() && !self.may_postpone() {
+            let _job = self.job.shard.begin_job(Urgency::High);
             self.job.run();
             // The purged segments must be gone before this process exits too.
             self.log.wait_for_pool();
@@ -174,6 +178,7 @@ impl StoreCheckpointer {
 
 impl Drop for StoreCheckpointer {
     fn drop(&mut self) {
+        let _hurry = self.log.budget().hurry();
         // The thread keeps the directory locked.
         drop(self.thread.get_mut().take().map(JoinHandle::join));
     }

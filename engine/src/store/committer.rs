@@ -253,8 +253,11 @@ impl Committer {
         }
         while !calls.is_empty() {
             let mut counts = Vec::new();
-            match self.commit_entry(|now_ms| take_entry(now_ms, &mut calls, &mut counts, &self.log))
-            {
+            let build_entry = |now_ms| {
+                let entry = take_entry(now_ms, &mut calls, &mut counts, &self.log);
+                self.shard.pace_expiry(entry)
+            };
+            match self.commit_entry(build_entry) {
                 Ok(replies) => {
                     let mut replies = replies.into_iter();
                     for (call, count) in calls.iter_mut().zip(counts) {
@@ -430,8 +433,8 @@ impl Committer {
         let is_due = since_last_entry >= Duration::from_secs(1)
             && self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms);
         if self.shard.has_expiry_backlog(now_ms) {
-            // This tick removes hundreds of values, so it may use the room for removals.
-            self.commit(vec![Command::Tick])?;
+            // These ticks remove many values, so they may use the room for removals.
+            self.commit(self.shard.list_expiry_ticks())?;
         } else if is_due {
             self.tick_if_room()?;
         }

@@ -6,7 +6,10 @@ use std::{path::Path, sync::Arc};
 use parking_lot::Mutex;
 
 use super::{Options, committer::Committer, file_watch::FileWatch, memory_limit::ValueMemoryLimit};
-use crate::{CheckpointError, CompactionSchedule, MachineMemory, Shard};
+use crate::{
+    CheckpointError, CompactionSchedule, MachineMemory, Shard,
+    budget::{Urgency, pause_if_due},
+};
 
 #[derive(Debug)]
 pub(super) struct StoreUpkeep {
@@ -61,7 +64,9 @@ impl StoreUpkeep {
     /// One tick frees a bounded number of values. If a tick fails, so do the callers' writes, and
     /// they get the error.
     fn free_expired(&self, is_stopping: impl Fn() -> bool) {
+        let _job = self.shard.begin_job(Urgency::Normal);
         loop {
+            pause_if_due();
             let live_bytes = self.shard.live_bytes();
             let has_failed = self.committer.free_some_expired().is_err();
             if has_failed || self.shard.live_bytes() >= live_bytes || is_stopping() {

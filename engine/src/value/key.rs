@@ -19,6 +19,8 @@ use crate::{
 const REPLY_MARK: u8 = u8::MAX;
 /// Begins the name of the mark of a flush. Its scope follows.
 const FLUSH_MARK: u8 = REPLY_MARK - 1;
+/// The whole name of the mark of a trim.
+const TRIM_MARK: u8 = FLUSH_MARK - 1;
 /// A name of up to this length needs no allocation.
 const INLINE_BYTES: usize = 40;
 
@@ -163,9 +165,13 @@ impl ValueKey {
         name.strip_prefix(&[FLUSH_MARK]).map(|scope| Self::join(&[scope]))
     }
 
-    /// Whether a record is a remembered reply or the mark of a flush.
+    pub(crate) fn of_trim() -> Self {
+        Self::join(&[&[TRIM_MARK]])
+    }
+
+    /// Whether a record is a remembered reply, or the mark of a flush or a trim.
     pub(crate) fn is_reserved(name: &[u8]) -> bool {
-        name.first() >= Some(&FLUSH_MARK)
+        name.first() >= Some(&TRIM_MARK)
     }
 
     /// The prefix of the values that belong to no user, in all namespaces.

@@ -2,6 +2,7 @@
 
 use std::{ops::Range, panic::resume_unwind, thread};
 
+use crate::budget::is_job_yielding;
 use crate::limits::LOAD_THREADS_MAX;
 
 /// Less work is not worth a thread.
@@ -15,7 +16,7 @@ pub(crate) fn map_parts<T: Send>(
     work: impl Fn(Range<usize>) -> T + Sync,
 ) -> Vec<T> {
     let useful = count.saturating_mul(records_each) / RECORDS_PER_THREAD_MIN;
-    if useful < 2 {
+    if useful < 2 || is_job_yielding() {
         return vec![work(0..count)];
     }
     let cores = thread::available_parallelism().map_or(1, usize::from);

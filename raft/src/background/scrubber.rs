@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use switchboard_engine::budget::Urgency;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::{SCRUB_BYTES_PER_SECOND, SCRUB_PAUSE_FACTOR, SCRUB_SLEEP};
+use crate::limits::SCRUB_BYTES_PER_SECOND;
 use crate::local_node::{GroupTable, LocalNode};
 use crate::tasks;
 
@@ -15,34 +16,44 @@ pub(crate) async fn run(local: Arc<LocalNode>, groups: Arc<GroupTable>, stop: Ca
     let interval = local.options().scrub_interval;
     let mut pause = interval;
     while stop.run_until_cancelled(sleep(pause)).await.is_some() {
-        let started = Instant::now();
-        let (log, mut pace) = (local.log().clone(), pace_until(stop.clone()));
-        if let Err(error) = tasks::run_or_panic(move || log.scrub(&mut pace)).await {
+        let log = local.log().clone();
+        let (result, mut bytes) = scrub(&local, &stop, move |on_read| log.scrub(on_read)).await;
+        if let Err(error) = result {
             tracing::debug!(%error, "log was not scrubbed");
         }
         for group in groups.all().into_iter().take_while(|_| !stop.is_cancelled()) {
-            let (id, shard, mut pace) =
-                (group.id(), group.shard().clone(), pace_until(stop.clone()));
-            match tasks::run_or_panic(move || shard.scrub(&mut pace)).await {
+            let id = group.id();
+            let shard = group.shard().clone();
+            let (result, shard_bytes) =
+                scrub(&local, &stop, move |on_read| shard.scrub(on_read)).await;
+            bytes += shard_bytes;
+            match result {
                 Ok(mended) => mended.iter().for_each(|damage| {
                     tracing::warn!(group = id, damage, "damaged file was written again");
                 }),
                 Err(error) => tracing::warn!(group = id, %error, "damaged file was not mended"),
             }
         }
-        pause = interval.max(started.elapsed() * SCRUB_PAUSE_FACTOR);
+        pause = interval.max(Duration::from_secs(bytes / SCRUB_BYTES_PER_SECOND));
     }
 }
 
-/// Returns a function that sleeps for the bytes that were read, and says whether to go on.
-fn pace_until(stop: CancellationToken) -> impl FnMut(u64) -> bool + Send {
-    let mut owed = Duration::ZERO;
-    move |bytes| {
-        owed += Duration::from_secs_f64(bytes as f64 / SCRUB_BYTES_PER_SECOND as f64);
-        while owed >= SCRUB_SLEEP && !stop.is_cancelled() {
-            tasks::sleep_blocking(SCRUB_SLEEP);
-            owed -= SCRUB_SLEEP;
-        }
-        !stop.is_cancelled()
-    }
+/// Runs `verify` as a job of the budget, until the node stops. Also returns the bytes that it has read.
+async fn scrub<T: Send + 'static>(
+    local: &LocalNode,
+    stop: &CancellationToken,
+    verify: impl FnOnce(&mut dyn FnMut(u64) -> bool) -> T + Send + 'static,
+) -> (T, u64) {
+    let budget = local.log().budget().clone();
+    let stop = stop.clone();
+    tasks::run_or_panic(move || {
+        let _job = budget.begin_job(Urgency::Low, u64::MAX);
+        let mut total_bytes = 0;
+        let result = verify(&mut |bytes| {
+            total_bytes += bytes;
+            !stop.is_cancelled()
+        });
+        (result, total_bytes)
+    })
+    .await
 }

@@ -107,6 +107,7 @@ impl Group {
             log_users.token(),
         );
         let catch_ups = CatchUps::default();
+        let catch_ups_of_machine = machine.catch_ups.clone();
         let election_pause = store.election_pause();
         let network = NetworkFactory {
             transport: transport.clone(),
@@ -123,11 +124,18 @@ impl Group {
             .await
             .map(|raft| GroupRaft::new(raft, parts.timing))
             .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
+        catch_ups_of_machine.get_or_init(|| catch_ups.clone());
         tasks::spawn(announce_role_changes(raft.clone(), role_changes.clone()));
         let applied = notifier.watch_applied();
         let entry_gate = Arc::new(tokio::sync::Mutex::new(()));
         let gate = entry_gate.clone();
-        let sink = RaftEntrySink { raft: raft.clone(), log: log.clone(), group: id, applied, gate };
+        let sink = RaftEntrySink {
+            raft: raft.clone(),
+            log: log.clone(),
+            shard: shard.clone(),
+            applied,
+            gate,
+        };
         let proposer_task = tasks::spawn(proposer.clone().run(sink));
         let lease_barrier = ReadBarrier::by_lease(raft.clone());
         let leader = ShardLeader {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, future::BoxFuture};
+use switchboard_engine::budget::{Urgency, pause_if_due};
 use switchboard_engine::log::{AppendError, Log, ReadError, Record};
 use switchboard_engine::{
     ApplyError, Command, DecodeError, EntryPayload, EntryReader, GroupId, HandOverPhase,
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::NodeOpenError;
 use crate::group::Group;
-use crate::limits::{APPEND_BYTES_MAX, HAND_OVER_STEP_PAUSE};
+use crate::limits::HAND_OVER_STEP_PAUSE;
 use crate::local_node::{GroupOpener, GroupTable, LocalNode};
 use crate::openraft::codec::encode_vote;
 use crate::openraft::config::ELECTION_TIMEOUT_MIN;
@@ -114,7 +115,9 @@ impl CopyInstaller {
                 (is_sole && meta.cells()?.is_decided(id))
                     .then(|| Position::clamped(meta.version()).generation())
             });
+            let budget = self.local.log().budget().clone();
             tasks::run_or_panic(move || {
+                let _job = budget.begin_job(Urgency::Normal, file.size());
                 copy.import_predecessor(
                     Shard::read_export_group(&mut file.reader()?)?,
                     generation,
@@ -192,10 +195,11 @@ pub(super) fn read_committed(
     group: GroupId,
     after: u64,
     end: LogId,
+    bytes_max: usize,
 ) -> Result<Vec<(LogId, EntryPayload)>, ShardCopyError> {
     // If `end` came with a snapshot, the log may hold entries that were never committed.
     let is_committed = log.log_id_at(group, end.index) == Some(end);
-    let entries = log.read(group, after + 1..end.index + 1, APPEND_BYTES_MAX)?;
+    let entries = log.read(group, after + 1..end.index + 1, bytes_max)?;
     let is_complete = is_committed && entries.first().is_some_and(|(at, _)| at.index == after + 1);
     is_complete.then_some(entries).ok_or(ShardCopyError::Outdated)
 }
@@ -209,6 +213,7 @@ pub(super) fn apply_entries(
 ) -> Result<(), ShardCopyError> {
     let (group, mut records) = (copy.group(), Vec::new());
     for (log_id, payload) in entries {
+        pause_if_due();
         let is_skipped = skips_users && !has_hand_over_step(&payload);
         copy.apply(log_id, if is_skipped { &EntryPayload::Blank } else { &payload })?;
         records.push(Record::Entry { group, log_id, payload });

@@ -127,8 +127,8 @@ impl CopySource {
         tasks::run_or_panic(move || {
             let mut out = BytesMut::from(&end.index.to_le_bytes()[..]);
             if first <= end.index {
-                let entries =
-                    super::copy::read_committed(&log, id, after, end).map_err(io::Error::other)?;
+                let entries = super::copy::read_committed(&log, id, after, end, APPEND_BYTES_MAX)
+                    .map_err(io::Error::other)?;
                 entries
                     .into_iter()
                     .take(CELL_ENTRIES_MAX)

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::departure::CopySource;
 use super::monitor::{HandOverMonitor, are_copies_ready, has_working_majority};
 use crate::group::Group;
+use crate::limits::TRIM_STEPS_PER_ROUND;
 use crate::local_node::GroupTable;
 use crate::tasks::join_all;
 
@@ -51,6 +52,9 @@ impl StepProposer {
                 }
                 Some(it) if it.is_move() => Command::HandOver(self.choose_move_step(group)?),
                 None if own_turn.is_none() => Command::HandOver(self.choose_move_step(group)?),
+                Some(it) if matches!(it.phase, HandOverPhase::Trimming(_)) => {
+                    return trim(group, it.id).await;
+                }
                 Some(it) => Command::HandOver(self.choose_step(group, it, own_turn).await?),
                 None => {
                     let range = own_turn.filter(|range| group.shard().range().covers(*range))?;
@@ -144,4 +148,14 @@ impl StepProposer {
     fn is_doubled(&self, range: ShardRange) -> bool {
         self.groups.shard_count() > Some(range.shards())
     }
+}
+
+/// Frees some of the other half. It returns after a while, so that other groups get their steps.
+async fn trim(group: &Group, id: u64) -> Option<()> {
+    for _ in 0..TRIM_STEPS_PER_ROUND {
+        group.shard().hand_over().filter(|it| it.id == id)?;
+        let (command, pieces) = group.shard().plan_trim(id);
+        group.propose_pieces(vec![Command::HandOver(command)], pieces).await.then_some(())?;
+    }
+    Some(())
 }

@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use switchboard_engine::budget::{Urgency, pause_if_due};
 use switchboard_engine::log::Log;
 use switchboard_engine::{GroupId, HandOverPhase, LogId, Shard};
 use tokio::time::sleep;
@@ -20,9 +21,8 @@ use super::copy::{self, CopyInstaller, ShardCopyError, is_copying};
 use super::monitor::HandOverMonitor;
 use crate::error::NodeOpenError;
 use crate::group::Group;
-use crate::limits::HAND_OVER_RETRY_PAUSE;
+use crate::limits::{HAND_OVER_RETRY_PAUSE, SNAPSHOT_BUFFER_BYTES};
 use crate::local_node::{GroupTable, LocalNode};
-use crate::openraft::snapshot::SnapshotData;
 use crate::openraft::transport::HandOverProgress;
 use crate::{planted_bugs, tasks};
 
@@ -129,8 +129,12 @@ impl ShardCopier {
         let (source, hand_over) = (predecessor.shard(), predecessor.shard().hand_over());
         self.installer
             .check_room(2 * (source.stats().message_bytes + source.checkpoint_file_bytes()))?;
-        let dir = self.installer.snapshots().clone();
-        let file = SnapshotData::Live { shard: source.clone(), dir }.into_file().await?;
+        let snapshots = self.installer.snapshots();
+        let file = if tasks::has_threads() {
+            snapshots.stream(source.clone(), Urgency::Normal).await?
+        } else {
+            snapshots.export(source.clone(), drop).await?
+        };
         self.installer.check_room(file.size())?;
         let is_still_due = || {
             source.hand_over() == hand_over
@@ -169,6 +173,7 @@ impl ShardCopier {
 /// Compares the state hashes of the copy and its predecessor. A late node may find the predecessor
 /// sealed. The two states then differ by design, and are not compared.
 fn verify(log: &Log, predecessor: &Shard, copy: &Shard) -> Result<(), ShardCopyError> {
+    let _job = copy.begin_job(Urgency::Normal);
     copy::begin_log(log, copy)?;
     let (at, hash) = predecessor.state_hash_for(copy.group());
     follow(log, predecessor.group(), copy, at, false)?;
@@ -187,7 +192,9 @@ fn follow(
     skips_users: bool,
 ) -> Result<(), ShardCopyError> {
     while let Some(last) = copy.applied().filter(|at| *at < end && is_copying(copy)) {
-        let entries = copy::read_committed(log, predecessor, last.index, end)?;
+        pause_if_due();
+        let entries =
+            copy::read_committed(log, predecessor, last.index, end, SNAPSHOT_BUFFER_BYTES)?;
         copy::apply_entries(log, copy, entries, skips_users)?;
     }
     Ok(())

@@ -173,11 +173,15 @@ impl NodeParts {
     /// Stops the tasks, then the groups, and syncs the log.
     pub(super) fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            let _hurry = self.local.log().budget().hurry();
             // The log has all that a cancelled checkpoint would have had.
             self.groups.all().iter().for_each(|group| group.shard().cancel_checkpoints());
             self.tasks.stop().await;
             let groups = self.groups.all();
             tasks::join_all(groups.iter().map(|group| group.shutdown())).await;
+            // A task may have added a group since the first call.
+            groups.iter().for_each(|group| group.shard().cancel_checkpoints());
+            self.opener.snapshots().wait_for_streams().await;
             let (log, groups) = (self.local.log().clone(), self.groups.clone());
             let close = move || log.flush().inspect(|()| mark_newest_segment(&log, &groups));
             match tasks::run_blocking(close).await {
@@ -235,8 +239,9 @@ async fn open_files(options: NodeOptions) -> Result<(Arc<LocalNode>, SnapshotDir
                 "newest log segment was truncated outside of this program, behind its last frame"
             );
         }
-        let snapshots = SnapshotDir::open(options.files.clone(), &options.data_dir)
-            .map_err(NodeOpenError::Snapshots)?;
+        let snapshots =
+            SnapshotDir::open(options.files.clone(), &options.data_dir, log.budget().clone())
+                .map_err(NodeOpenError::Snapshots)?;
         let NodeOptions { node_id, files, data_dir, .. } = options.clone();
         let disk_history = DiskHistory::open(node_id, log.clone(), files, data_dir)?;
         Ok((Arc::new(LocalNode::new(options, log, disk_history, import_id)), snapshots))

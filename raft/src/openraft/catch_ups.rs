@@ -23,9 +23,9 @@ use crate::limits::{CATCH_UP_ABSENCE_MAX, CATCH_UP_LOG_FACTOR, CATCH_UP_TIME_MAX
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CatchUpPhase {
-    /// The leader writes a snapshot file.
+    /// The leader begins a snapshot.
     Export,
-    /// The leader sends that file.
+    /// The leader sends it.
     Transfer,
     /// The follower loads it.
     Install,
@@ -42,7 +42,7 @@ pub struct CatchUpProgress {
     pub node: NodeId,
     /// What happens at the moment.
     pub phase: CatchUpPhase,
-    /// The size of the snapshot file so far; 0 if the follower has needed none.
+    /// The size of the snapshot, as far as it is known; 0 if the follower has needed none.
     pub snapshot_bytes: u64,
     /// How much of that file is sent.
     pub sent_bytes: u64,
@@ -106,7 +106,7 @@ impl FollowerCatchUp {
         let has_caught_up = goal.is_some() && follower.matched >= goal;
         let excess_max = match self.phase {
             CatchUpPhase::Export => u64::MAX,
-            _ => self.progress.written_bytes().saturating_mul(CATCH_UP_LOG_FACTOR),
+            _ => self.progress.size().saturating_mul(CATCH_UP_LOG_FACTOR),
         };
         self.may_keep_log = log.has_room
             && log.excess_bytes <= excess_max
@@ -161,6 +161,13 @@ impl CatchUps {
         followers.contains_key(&node)
     }
 
+    /// An entry that the next transfer to any follower includes, whether it resumes or exports again.
+    pub(super) fn find_included_entry(&self, applied: Option<LogId>) -> Option<LogId> {
+        let followers = self.0.lock();
+        let unsent = followers.values().filter_map(|it| it.unsent.as_ref());
+        unsent.map(SnapshotFile::known_last_entry).fold(applied, Ord::min)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().is_empty()
     }
@@ -200,7 +207,7 @@ impl CatchUps {
     pub(crate) fn progress_of(&self, node: NodeId) -> Option<CatchUpProgress> {
         let followers = self.0.lock();
         let catch_up = followers.get(&node)?;
-        let snapshot_bytes = catch_up.progress.written_bytes();
+        let snapshot_bytes = catch_up.progress.size();
         let sent_bytes = catch_up.progress.read_bytes();
         let phase = match catch_up.phase {
             CatchUpPhase::Transfer if sent_bytes == snapshot_bytes => CatchUpPhase::Install,

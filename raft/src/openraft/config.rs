@@ -103,10 +103,8 @@ pub(crate) fn raft_config(
         enable_leader_restore: Some(false),
         // A reader checks the lease on its own task, without a message to openraft's core.
         enable_local_lease_read: Some(true),
-        // The log reader bounds each message by bytes, and entries are large: a proposer fills them
-        // up to 1 MiB. A low count would only slow down a follower that catches up on small
-        // entries.
-        max_payload_entries: limits::APPEND_ENTRIES_MAX,
+        // The log reader also bounds each message by bytes.
+        max_payload_entries: limits::CATCH_UP_PIECE_ENTRIES,
         // The engine's checkpoint is the snapshot. The checkpointer schedules checkpoints by the
         // number of bytes written.
         snapshot_policy: SnapshotPolicy::Never,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
-use switchboard_engine::{GroupId, LogId, log::Log};
+use switchboard_engine::{FORMAT_STEPS, LogId, Shard, log::Log};
 use tokio::sync::{Mutex, oneshot, watch};
 
 use super::GroupRaft;
@@ -17,7 +17,7 @@ use crate::propose::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
 pub(crate) struct RaftEntrySink {
     pub(crate) raft: GroupRaft,
     pub(crate) log: Log,
-    pub(crate) group: GroupId,
+    pub(crate) shard: Arc<Shard>,
     pub(crate) applied: watch::Receiver<Option<LogId>>,
     /// Held while an entry is passed to openraft. A transfer of leadership holds it to stop
     /// entries.
@@ -26,7 +26,7 @@ pub(crate) struct RaftEntrySink {
 
 impl EntrySink for RaftEntrySink {
     fn has_unapplied_entries(&self) -> bool {
-        self.log.group_state(self.group).last > *self.applied.borrow()
+        self.log.group_state(self.shard.group()).last > *self.applied.borrow()
     }
 
     fn has_slow_disk(&self) -> bool {
@@ -39,6 +39,8 @@ impl EntrySink for RaftEntrySink {
 
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
         let _gate = self.gate.lock().await;
+        let may_pace = self.shard.format() >= FORMAT_STEPS;
+        let entry = if may_pace { self.shard.pace_expiry(entry) } else { entry };
         let (sender, committed) = oneshot::channel();
         let on_result = Box::new(|result| on_outcome(to_outcome(result)));
         let responder = EntryResponder { committed: Some(sender), on_result };

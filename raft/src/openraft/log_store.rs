@@ -31,7 +31,9 @@ use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
 use super::election_pause::ElectionPause;
 use super::loop_writer::LoopWriter;
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
-use crate::limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, DAMAGED_ENTRY_RETRY_PAUSE};
+use crate::limits::{
+    APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, CATCH_UP_PIECE_ENTRIES, DAMAGED_ENTRY_RETRY_PAUSE,
+};
 use crate::overlap::Overlap;
 use crate::{planted_bugs, tasks};
 
@@ -186,6 +188,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let range = self.clamp_to_log(start..end);
         if range.is_empty() {
             return Ok(Vec::new());
+        }
+        // A follower that catches up gets one piece in each turn of the loop. It gets no pause, because
+        // it has to be faster than the clients.
+        if range.end - range.start >= CATCH_UP_PIECE_ENTRIES {
+            tasks::wait_turns(1).await;
         }
         match self.read(range, APPEND_BYTES_MAX).await {
             // An error would stop the group. A compaction purges the entry, and the follower that

@@ -19,20 +19,23 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{ErrorSubject, ErrorVerb, OptionalSend, ToStorageResult};
-use switchboard_engine::GroupId;
+use switchboard_engine::budget::Urgency;
 use switchboard_engine::fs::{lacks_descriptors, lacks_space};
+use switchboard_engine::{GroupId, Shard};
 use tokio::time::{sleep, timeout};
 
 use super::append_coalescing::{AppendMessage, CoalescedAppends};
 use super::catch_ups::CatchUps;
-use super::convert::to_raft;
+use super::convert::{decode_stored_membership, to_raft};
 use super::election_pause::ElectionPause;
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile, delete_files};
 use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
 use super::types::{RaftVote, TypeConfig};
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
-use crate::limits::{APPENDS_IN_FLIGHT_MAX, DISCONNECTED_RETRY_PAUSE, VOTE_WRITE_MAX};
+use crate::limits::{
+    APPENDS_IN_FLIGHT_MAX, DISCONNECTED_RETRY_PAUSE, REPLICAS_PER_SHARD, VOTE_WRITE_MAX,
+};
 
 /// Creates the networks of one group.
 #[derive(Clone)]
@@ -149,12 +152,26 @@ impl PeerNetwork {
         if shard.checkpoint_meta().map(|it| to_raft(it.at)) > needed {
             return Err(io::Error::new(io::ErrorKind::Interrupted, "a newer checkpoint exists"));
         }
-        let is_usable =
-            |file: &SnapshotFile| file.read_meta().is_ok_and(|it| it.last_log_id >= needed);
+        let is_usable = |file: &SnapshotFile| {
+            file.can_resume() && file.read_meta().is_ok_and(|it| it.last_log_id >= needed)
+        };
         match unsent.filter(is_usable) {
             Some(unsent) => Ok(unsent),
+            None if self.factory.transport.takes_streams() => {
+                let urgency = self.choose_urgency(&shard);
+                dir.stream(shard, urgency).await
+            }
             None => dir.export(shard, move |it| catch_ups.note_export(target, it)).await,
         }
+    }
+
+    /// A snapshot is urgent if the shard lacks a copy until it is installed.
+    fn choose_urgency(&self, shard: &Shard) -> Urgency {
+        let NetworkFactory { transport, node_id, .. } = &self.factory;
+        let members = decode_stored_membership(shard.membership()).unwrap_or_default();
+        let others = members.membership().voter_ids().filter(|voter| *voter != self.target);
+        let copies = others.filter(|voter| voter == node_id || transport.can_reach(*voter)).count();
+        if copies < REPLICAS_PER_SHARD { Urgency::High } else { Urgency::Normal }
     }
 
     /// Sends a file, and waits until the peer has installed it.

@@ -1,28 +1,45 @@
-//! Snapshot files: exports of a shard, for a replica whose missing entries the leader has already
-//! purged.
+//! Snapshots: exports of a shard, for a replica whose missing entries the leader has already purged.
 //!
-//! openraft's snapshot is the engine's checkpoint, so no file is written when openraft takes a
-//! snapshot. The shard is exported to a file only when a follower needs it. The export streams the
-//! state as it is at the time of the export, with bodies and checksums, and never holds the whole
-//! state in memory. The file may therefore contain later entries than the checkpoint. The file's
-//! header names the last entry in the file, and the receiver trusts the header.
+//! openraft's snapshot is the engine's checkpoint, so nothing is exported when openraft takes a
+//! snapshot, but only when a follower needs it. The export has the state of that moment, which may be
+//! later than the checkpoint. Its header names its last entry, and the receiver trusts the header.
 //!
-//! Snapshot files are temporary at the sender and at the receiver. A file is deleted when its last
-//! handle is dropped. Files that remain after a crash are deleted when the node is opened. After a
-//! failed transfer, the sender keeps the file, and the receiver keeps the part that it has received
-//! ([`PartialSnapshot`]), so that the next transfer can resume.
+//! ```text
+//!  export ─▶ pipe ─▶ network ─┬─▶ pipe ─▶ import      an empty replica: the data is written once
+//!                             └─▶ file ─▶ import      any other: its state is in memory once
+//! ```
+//!
+//! The export goes into a file for another cell, and for a transport that takes no streams. A file is
+//! deleted with its last handle, or when the node is opened. After a failed transfer, both sides keep
+//! what they have, so that the next transfer can resume.
 
+mod file;
+mod pipe;
+mod progress;
+mod streams;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
-use switchboard_engine::fs::{FileHandle, Files, OpenMode, free_paced};
-use switchboard_engine::{ExportError, Shard};
+use parking_lot::Mutex;
+use switchboard_engine::budget::{BackgroundBudget, Urgency};
+use switchboard_engine::fs::{Files, OpenMode};
+use switchboard_engine::{ExportError, ExportHeader, GroupId, LogId, Shard};
+use tokio_util::task::TaskTracker;
 
+pub(crate) use self::file::FileStream;
+use self::file::TemporaryFile;
+use self::pipe::SnapshotPipe;
+pub(crate) use self::progress::FileProgress;
+use self::streams::{PipeOwner, StreamedImport};
 use super::convert::{decode_stored_membership, to_raft};
 use super::types::{SnapshotMeta, TypeConfig};
-use crate::limits::{SNAPSHOT_BUFFER_BYTES, SNAPSHOT_FREED_AT_ONCE_BYTES, SNAPSHOT_SYNC_BYTES};
+use crate::limits::SNAPSHOT_BUFFER_BYTES;
 use crate::tasks;
 
 pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -37,23 +54,38 @@ fn is_snapshot_name(name: &str) -> bool {
         .is_some_and(|number| number.len() >= 8 && number.parse::<u64>().is_ok())
 }
 
-/// The directory for snapshot files.
+/// Creates the snapshots of a node, and owns the directory for their files.
 #[derive(Clone)]
 pub(crate) struct SnapshotDir {
     files: Arc<dyn Files>,
     dir: PathBuf,
     next_number: Arc<AtomicU64>,
+    budget: Arc<BackgroundBudget>,
+    threads: TaskTracker,
+    /// The newest streamed import of each group. The lock is held to replace one.
+    imports: Arc<Mutex<BTreeMap<GroupId, Weak<SnapshotPipe>>>>,
 }
 
 impl SnapshotDir {
     /// Creates the directory and deletes files that a crash left in it.
-    pub(crate) fn open(files: Arc<dyn Files>, data_dir: &Path) -> io::Result<Self> {
+    pub(crate) fn open(
+        files: Arc<dyn Files>,
+        data_dir: &Path,
+        budget: Arc<BackgroundBudget>,
+    ) -> io::Result<Self> {
         let dir = data_dir.join(SNAPSHOT_DIR);
         files.create_dir_all(&dir)?;
         for name in files.list(&dir)?.into_iter().filter(|name| is_snapshot_name(name)) {
             files.remove(&dir.join(name))?;
         }
-        Ok(Self { files, dir, next_number: Arc::default() })
+        Ok(Self {
+            files,
+            dir,
+            next_number: Arc::default(),
+            budget,
+            threads: TaskTracker::new(),
+            imports: Arc::default(),
+        })
     }
 
     /// Exports a shard to a new file, on a thread that may block. `on_created` gets the progress of
@@ -78,39 +110,104 @@ impl SnapshotDir {
         tasks::run_blocking(export).await.map_err(io::Error::other)?
     }
 
+    /// Begins an export that advances as it is read. Errors have the kind `Interrupted`.
+    pub(crate) async fn stream(
+        &self,
+        shard: Arc<Shard>,
+        urgency: Urgency,
+    ) -> io::Result<SnapshotFile> {
+        // Nodes may share their cores or their storage, so an idle receiver pauses if its sender does.
+        let receiver_urgency =
+            if self.budget.should_yield(urgency) { Urgency::Low } else { urgency };
+        let dir = self.clone();
+        let start = move || {
+            let pipe = streams::start_export(&dir.threads, shard, urgency)?;
+            let snapshot = SnapshotFile::new(
+                dir.take_number(),
+                SnapshotSource::Export(pipe),
+                receiver_urgency,
+            );
+            snapshot.read_meta().map(|_| snapshot)
+        };
+        let started = tasks::run_or_panic(start).await;
+        started.map_err(|error| io::Error::new(io::ErrorKind::Interrupted, error))
+    }
+
     /// Creates an empty file. Writing to it blocks.
     pub(crate) fn create_partial(&self) -> io::Result<PartialSnapshot> {
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let (files, path) = (self.files.clone(), self.dir.join(format!("{number:08}{SUFFIX}")));
-        let handle = files.open(&path, OpenMode::CreateNew)?;
-        let writer = FileStream::new(handle);
-        let progress = writer.progress.clone();
-        let file = SnapshotFile(Arc::new(TemporaryFile { files, path, number, progress }));
-        Ok(PartialSnapshot { file, writer })
+        self.create_file(Urgency::Normal)
+    }
+
+    fn create_file(&self, urgency: Urgency) -> io::Result<PartialSnapshot> {
+        let number = self.take_number();
+        let path = self.dir.join(format!("{number:08}{SUFFIX}"));
+        let writer = FileStream::new(self.files.open(&path, OpenMode::CreateNew)?);
+        let source = SnapshotSource::File(TemporaryFile {
+            files: self.files.clone(),
+            path,
+            budget: self.budget.clone(),
+            progress: writer.progress.clone(),
+        });
+        let file = SnapshotFile::new(number, source, urgency);
+        Ok(PartialSnapshot { file, sink: SnapshotSink::File(writer, self.budget.clone()) })
+    }
+
+    /// Begins to receive a snapshot of `shard`. Writing to it blocks.
+    pub(crate) fn receive(
+        &self,
+        shard: &Arc<Shard>,
+        urgency: Urgency,
+    ) -> io::Result<PartialSnapshot> {
+        // A former leader that hangs would otherwise keep the shard from importing.
+        if let Some(earlier) = self.imports.lock().get(&shard.group()).and_then(Weak::upgrade) {
+            earlier.fail("a newer snapshot is arriving");
+        }
+        if shard.applied().is_some() {
+            return self.create_file(urgency);
+        }
+        let import = StreamedImport::start(&self.threads, Arc::clone(shard), urgency)?;
+        let pipe = Arc::clone(&import.pipe.0);
+        self.imports.lock().insert(shard.group(), Arc::downgrade(&pipe));
+        let file = SnapshotFile::new(self.take_number(), SnapshotSource::Import(import), urgency);
+        Ok(PartialSnapshot { file, sink: SnapshotSink::Pipe(pipe) })
+    }
+
+    fn take_number(&self) -> u64 {
+        self.next_number.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Waits for the threads of streams, which keep the data directory locked. Close all shards first.
+    pub(crate) async fn wait_for_streams(&self) {
+        self.threads.close();
+        self.threads.wait().await;
     }
 }
 
-/// How far a snapshot file is written, and where it was last read. It may outlive the file.
-#[derive(Debug, Default)]
-pub(crate) struct FileProgress {
-    written_bytes: AtomicU64,
-    read_bytes: AtomicU64,
+enum SnapshotSink {
+    File(FileStream, Arc<BackgroundBudget>),
+    Pipe(Arc<SnapshotPipe>),
 }
 
-impl FileProgress {
-    pub(crate) fn written_bytes(&self) -> u64 {
-        self.written_bytes.load(Ordering::Relaxed)
+impl Write for SnapshotSink {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::File(file, budget) => {
+                let _job = budget.begin_job(Urgency::Normal, 0);
+                file.write(bytes)
+            }
+            Self::Pipe(pipe) => (&**pipe).write(bytes),
+        }
     }
 
-    pub(crate) fn read_bytes(&self) -> u64 {
-        self.read_bytes.load(Ordering::Relaxed)
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
 /// A snapshot file that is still being written. Dropping it deletes the file.
 pub struct PartialSnapshot {
     file: SnapshotFile,
-    writer: FileStream,
+    sink: SnapshotSink,
 }
 
 impl std::fmt::Debug for PartialSnapshot {
@@ -123,12 +220,12 @@ impl PartialSnapshot {
     /// Bytes written so far.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.writer.position
+        self.file.size()
     }
 
     /// Appends bytes. Blocks.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.writer.write_all(bytes)
+        self.sink.write_all(bytes)
     }
 
     /// Lets `export` write the whole file. Blocks.
@@ -136,7 +233,7 @@ impl PartialSnapshot {
         mut self,
         export: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<SnapshotFile> {
-        let mut writer = BufWriter::with_capacity(SNAPSHOT_BUFFER_BYTES, &mut self.writer);
+        let mut writer = BufWriter::with_capacity(SNAPSHOT_BUFFER_BYTES, &mut self.sink);
         export(&mut writer)?;
         writer.flush()?;
         drop(writer);
@@ -146,15 +243,49 @@ impl PartialSnapshot {
     /// Returns the file. Call this only when the file is complete.
     #[must_use]
     pub fn finish(self) -> SnapshotFile {
+        if let SnapshotSink::Pipe(pipe) = &self.sink {
+            pipe.complete();
+        }
         self.file
+    }
+
+    /// Like [`Self::finish`], and blocks until a streamed import has loaded all bytes.
+    #[doc(hidden)]
+    pub fn finish_loading(self) -> io::Result<SnapshotFile> {
+        let file = self.finish();
+        file.read_meta().map(|_| file)
     }
 }
 
 /// A complete snapshot file. The file is deleted when its last handle is dropped.
-#[derive(Clone, Debug)]
-pub struct SnapshotFile(Arc<TemporaryFile>);
+#[derive(Clone)]
+pub struct SnapshotFile(Arc<SnapshotContent>);
+
+struct SnapshotContent {
+    number: u64,
+    source: SnapshotSource,
+    urgency: Urgency,
+    /// It is read once, because a stream drops its first bytes.
+    header: OnceLock<ExportHeader>,
+}
+
+enum SnapshotSource {
+    File(TemporaryFile),
+    Export(PipeOwner),
+    Import(StreamedImport),
+}
+
+impl std::fmt::Debug for SnapshotFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "SnapshotFile({})", self.0.number)
+    }
+}
 
 impl SnapshotFile {
+    fn new(number: u64, source: SnapshotSource, urgency: Urgency) -> Self {
+        Self(Arc::new(SnapshotContent { number, source, urgency, header: OnceLock::new() }))
+    }
+
     /// Reads the file from the start.
     pub fn reader(&self) -> io::Result<impl Read + use<>> {
         self.reader_from(0)
@@ -162,8 +293,11 @@ impl SnapshotFile {
 
     /// Reads the file from byte `offset`.
     pub fn reader_from(&self, offset: u64) -> io::Result<impl Read + use<>> {
-        let handle = self.0.files.open(&self.0.path, OpenMode::Read)?;
-        let stream = FileStream { handle, position: offset, progress: self.progress().clone() };
+        let stream: Box<dyn Read + Send + Sync> = match &self.0.source {
+            SnapshotSource::File(file) => Box::new(file.reader_from(offset)?),
+            SnapshotSource::Export(pipe) => Box::new(pipe.0.reader_from(offset)),
+            SnapshotSource::Import(_) => return Err(io::ErrorKind::Unsupported.into()),
+        };
         Ok(BufReader::with_capacity(SNAPSHOT_BUFFER_BYTES, stream))
     }
 
@@ -176,16 +310,57 @@ impl SnapshotFile {
     /// The length of the file.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.progress().written_bytes()
+        self.progress().size()
     }
 
     pub(crate) fn progress(&self) -> &Arc<FileProgress> {
-        &self.0.progress
+        match &self.0.source {
+            SnapshotSource::File(file) => &file.progress,
+            SnapshotSource::Export(pipe) => &pipe.0.progress,
+            SnapshotSource::Import(import) => &import.pipe.0.progress,
+        }
+    }
+
+    /// The urgency of the receiver's work.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn urgency(&self) -> Urgency {
+        self.0.urgency
+    }
+
+    /// False if a stream has failed, so that the shard must be exported again.
+    pub(crate) fn can_resume(&self) -> bool {
+        !matches!(&self.0.source, SnapshotSource::Export(pipe) if pipe.0.check().is_err())
+    }
+
+    /// Replaces the state of `shard`. Blocks.
+    pub(crate) fn install(&self, shard: &Shard) -> io::Result<()> {
+        if let SnapshotSource::Import(import) = &self.0.source {
+            return import.adopt();
+        }
+        let _job = shard.begin_job(self.0.urgency);
+        shard.import_in_place(&mut self.reader()?).map_err(io::Error::other)
+    }
+
+    /// The last entry in the snapshot, if its header has been read.
+    pub(crate) fn known_last_entry(&self) -> Option<LogId> {
+        self.0.header.get()?.at
+    }
+
+    fn read_header(&self) -> io::Result<&ExportHeader> {
+        if let Some(header) = self.0.header.get() {
+            return Ok(header);
+        }
+        let header = match &self.0.source {
+            SnapshotSource::Import(import) => import.wait_for_header()?,
+            _ => Shard::read_export_header(&mut self.reader()?).map_err(io::Error::other)?,
+        };
+        Ok(self.0.header.get_or_init(|| header))
     }
 
     /// The last log id and membership in the file, from its header.
     pub(crate) fn read_meta(&self) -> io::Result<SnapshotMeta> {
-        let header = Shard::read_export_header(&mut self.reader()?).map_err(io::Error::other)?;
+        let header = self.read_header()?.clone();
         Ok(SnapshotMeta {
             last_log_id: header.at.map(to_raft),
             last_membership: decode_stored_membership(header.membership)
@@ -199,36 +374,6 @@ pub(crate) async fn delete_files(files: impl IntoIterator<Item = SnapshotFile>) 
     let files = Vec::from_iter(files);
     if !files.is_empty() {
         drop(tasks::run_independent(move || drop(files)).await);
-    }
-}
-
-/// Deletes its file when dropped.
-struct TemporaryFile {
-    files: Arc<dyn Files>,
-    path: PathBuf,
-    number: u64,
-    progress: Arc<FileProgress>,
-}
-
-impl std::fmt::Debug for TemporaryFile {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.path.fmt(f)
-    }
-}
-
-impl Drop for TemporaryFile {
-    fn drop(&mut self) {
-        // This may run on an event loop. The space of a file is not freed while it has an open handle.
-        let is_large = self.progress.written_bytes() > SNAPSHOT_FREED_AT_ONCE_BYTES;
-        let handle = is_large.then(|| self.files.open(&self.path, OpenMode::Write));
-        if let Err(error) = self.files.remove(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "snapshot file not deleted");
-        }
-        if let Some(Ok(handle)) = handle {
-            // Without a thread, the handle is closed here, which frees the space too.
-            let thread = std::thread::Builder::new().name("snapshot-free".into());
-            let _ = thread.spawn(move || free_paced(&*handle));
-        }
     }
 }
 
@@ -247,67 +392,6 @@ impl SnapshotData {
         match self {
             Self::File(file) => Ok(file),
             Self::Live { shard, dir } => dir.export(shard, drop).await,
-        }
-    }
-}
-
-/// Sequential reads and writes on a file handle.
-pub(crate) struct FileStream {
-    handle: Arc<dyn FileHandle>,
-    position: u64,
-    progress: Arc<FileProgress>,
-}
-
-impl FileStream {
-    pub(crate) fn new(handle: Arc<dyn FileHandle>) -> Self {
-        Self { handle, position: 0, progress: Arc::default() }
-    }
-}
-
-impl Read for FileStream {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let read = self.handle.read_at(bytes, self.position)?;
-        self.position += read as u64;
-        self.progress.read_bytes.store(self.position, Ordering::Relaxed);
-        Ok(read)
-    }
-}
-
-impl Write for FileStream {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.handle.write_at(bytes, self.position)?;
-        let end = self.position + bytes.len() as u64;
-        if end / SNAPSHOT_SYNC_BYTES > self.position / SNAPSHOT_SYNC_BYTES {
-            self.handle.sync_data()?;
-        }
-        self.position = end;
-        self.progress.written_bytes.store(end, Ordering::Relaxed);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use switchboard_engine::fs::RealFiles;
-
-    use super::*;
-
-    #[test]
-    fn a_large_file_loses_its_name_at_once_and_its_space_in_the_background() {
-        let data_dir = tempfile::tempdir().unwrap();
-        let dir = SnapshotDir::open(Arc::new(RealFiles), data_dir.path()).unwrap();
-        let mut partial = dir.create_partial().unwrap();
-        partial.write(&vec![0; SNAPSHOT_FREED_AT_ONCE_BYTES as usize + 1]).unwrap();
-        let path = partial.file.0.path.clone();
-        let observer = std::fs::File::open(&path).unwrap();
-        drop(partial);
-        assert!(!path.exists());
-        while observer.metadata().unwrap().len() > 0 {
-            std::thread::yield_now();
         }
     }
 }

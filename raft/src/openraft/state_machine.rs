@@ -9,7 +9,7 @@
 //! entry to purge the log.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt;
 use futures::stream::Stream;
@@ -22,6 +22,7 @@ use tokio::time::sleep;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::apply_notifier::ApplyNotifier;
+use super::catch_ups::CatchUps;
 use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
@@ -39,6 +40,8 @@ pub(crate) struct StateMachine {
     overlap: Arc<Overlap>,
     snapshots: SnapshotDir,
     in_use: TaskTrackerToken,
+    /// Set once openraft has started. From then on, it asks for a snapshot only to send it.
+    pub(crate) catch_ups: Arc<OnceLock<CatchUps>>,
 }
 
 impl StateMachine {
@@ -50,7 +53,7 @@ impl StateMachine {
         snapshots: SnapshotDir,
         in_use: TaskTrackerToken,
     ) -> Self {
-        Self { shard, health, notifier, overlap, snapshots, in_use }
+        Self { shard, health, notifier, overlap, snapshots, in_use, catch_ups: Arc::default() }
     }
 
     /// Lets the next entry go first, because the next commit waits for it.
@@ -140,7 +143,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 let message = format!("snapshot file holds {found}, expected {expected}");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
-            shard.import_in_place(&mut file.reader()?).map_err(io::Error::other)
+            file.install(&shard)
         };
         run_when_descriptors_are_free(install).await?;
         tracing::info!(group = self.shard.group(), bytes, "snapshot installed");
@@ -150,7 +153,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        self.new_snapshot_builder(false).current_checkpoint()
+        let mut snapshot = self.new_snapshot_builder(false).current_checkpoint()?;
+        // openraft replicates from the entry after this one. With the checkpoint's entry, it would send
+        // all the log since then, although the export has it.
+        if let Some((snapshot, catch_ups)) = snapshot.as_mut().zip(self.catch_ups.get()) {
+            let included = catch_ups.find_included_entry(self.shard.applied()).map(to_raft);
+            snapshot.meta.last_log_id = snapshot.meta.last_log_id.max(included);
+        }
+        Ok(snapshot)
     }
 }
 

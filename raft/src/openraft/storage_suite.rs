@@ -41,7 +41,7 @@ fn build_stores() -> Result<(LogStore, StateMachine), Box<dyn std::error::Error 
     let clock = Arc::new(ManualClock::at_unix_ms(1_000));
     let log_time = Arc::new(LogTime::new(Arc::new(ClusterClocks::without_peers(clock)), 0));
     let notifier = Arc::new(ApplyNotifier::new(log_time, None, None));
-    let snapshots = SnapshotDir::open(files, dir)?;
+    let snapshots = SnapshotDir::open(files, dir, log.budget().clone())?;
     let in_use = tokio_util::task::TaskTracker::new().token();
     let shard = Arc::new(shard);
     let health = Arc::new(ReplicaHealth::new(shard.clone(), HASH_INTERVAL));

@@ -220,6 +220,13 @@ pub trait Transport: Send + Sync + 'static {
         snapshot: SnapshotFile,
     ) -> BoxFuture<'static, Result<RaftVote, TransportError>>;
 
+    /// True if [`Self::send_snapshot`] also takes a snapshot that is exported while it is read. Its
+    /// size is an estimate, its reads block, and a reader can go back only a few megabytes.
+    #[doc(hidden)]
+    fn takes_streams(&self) -> bool {
+        false
+    }
+
     /// Calls [`Node::hand_over_progress`](crate::Node::hand_over_progress) on a peer. Without this
     /// method, shards with several replicas cannot be split.
     fn hand_over_progress(

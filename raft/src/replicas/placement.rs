@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use switchboard_engine::log::{Log, Record};
 use switchboard_engine::owner::STORE_GROUP;
-use switchboard_engine::{GroupId, META_GROUP, MetaState, Shard};
+use switchboard_engine::{GroupId, META_GROUP, MetaState};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -253,11 +253,10 @@ impl PlacementFollower {
                 tracing::error!(group = id, reason, "replica could not be dropped from the log");
                 return;
             }
+            let shard = group.shard().clone();
             drop(group);
             tracing::info!(group = id, "replica dropped: another node has its data");
-            let (files, dir) =
-                (self.local.options().files.clone(), self.local.options().data_dir.clone());
-            let removed = tasks::run_blocking(move || Shard::remove_files(&files, &dir, id)).await;
+            let removed = tasks::run_blocking(move || shard.remove_own_files()).await;
             if let Ok(Err(error)) = removed {
                 tracing::error!(
                     group = id, %error, "files of a dropped replica could not be deleted"

@@ -145,7 +145,8 @@ fn copy_store(
     let (_, import_id) = store.state_hash();
     let log = begin_import(node)?;
     // The export goes through a file, so that the state is in memory only once.
-    let snapshots = SnapshotDir::open(node.files.clone(), &node.data_dir).map_err(failed)?;
+    let snapshots = SnapshotDir::open(node.files.clone(), &node.data_dir, log.budget().clone())
+        .map_err(failed)?;
     let export = snapshots.create_partial().map_err(failed)?;
     let export = export.fill(|out| store.back_up(out).map_err(io::Error::other));
     let export = export.map_err(failed)?;

@@ -6,6 +6,9 @@
 mod recent_blocks;
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::hint::black_box;
+use std::time::Duration;
+use std::{io, thread};
 
 use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
@@ -20,6 +23,32 @@ const PLAIN_ALIGN_MAX: usize = 16;
 /// For `#[global_allocator]`.
 #[derive(Debug)]
 pub struct Allocator;
+
+/// mimalloc keeps freed pages for about this long, in case they are needed again.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+
+// SAFETY: the signature is that of `mimalloc.h`, and any thread may call the function at any time.
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+impl Allocator {
+    /// Starts a thread that gives freed memory back to the system. By itself, mimalloc does that only
+    /// while the process allocates.
+    ///
+    /// # Errors
+    ///
+    /// If the system refuses the thread.
+    pub fn start_purging() -> io::Result<()> {
+        let purge = || loop {
+            thread::sleep(PURGE_INTERVAL);
+            // mimalloc ignores the call of a thread that has never allocated.
+            drop(black_box(Box::new(0_u8)));
+            mi_collect(false);
+        };
+        thread::Builder::new().name("purge-memory".into()).spawn(purge).map(drop)
+    }
+}
 
 #[inline]
 fn is_plain(size: usize, align: usize) -> bool {

@@ -6,6 +6,7 @@
 
 mod queue;
 mod requests;
+mod split_forecast;
 
 use std::{
     pin::Pin,

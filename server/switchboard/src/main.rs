@@ -12,6 +12,8 @@ use switchboard_cli::BuildInfo;
 static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 fn main() -> ExitCode {
+    // Without the thread, an idle process only keeps its memory longer.
+    let _ = switchboard_allocator::Allocator::start_purging();
     let version = env!("BUILD_VERSION");
     switchboard_cli::run(BuildInfo { version, is_optimized: cfg!(not(unoptimized)) })
 }

@@ -7991,16 +7991,26 @@ pub struct SplitProgress {
     #[prost(message, optional, tag = "5")]
     pub loss: ::core::option::Option<SplitLoss>,
 }
-/// The steps of Redis clients in the last one or two days whose keys had no common hash tag. A node
-/// counts them from its start.
+/// What several shards would have changed for the steps of Redis clients in the last one or two days.
+/// A node counts them from its start.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SplitLoss {
-    /// With several shards, these would run key by key.
+    /// These had keys without a common hash tag, and would run key by key.
     #[prost(uint64, tag = "1")]
     pub divided_count: u64,
     /// These would get `CROSSSLOT`.
     #[prost(uint64, tag = "2")]
     pub refused_count: u64,
+    /// These were sent before the reply to their connection's previous step, a write with another tag.
+    /// With `resp_order = "connection"`, each waits for that commit if the tags are in different shards.
+    #[prost(uint64, tag = "3")]
+    pub behind_write_count: u64,
+    /// The most of those that one connection has sent in a second.
+    #[prost(uint32, tag = "4")]
+    pub behind_write_per_second_max: u32,
+    /// The median time of a write in the last two minutes, at the slowest node. 0: there was none.
+    #[prost(uint32, tag = "5")]
+    pub write_us: u32,
 }
 /// Generated client implementations.
 #[cfg(feature = "grpc")]
@@ -11272,9 +11282,57 @@ pub struct InstallSnapshotRequest {
     /// The first byte that is sent. Header only.
     #[prost(uint64, tag = "12")]
     pub offset: u64,
-    /// The length of the whole snapshot. Header only. 0: the sender's release does not say it.
+    /// An estimate of the whole snapshot's length. Header only. 0: the sender's release does not say it.
     #[prost(uint64, tag = "13")]
     pub size: u64,
+    /// When the receiver pauses its work. Header only.
+    #[prost(enumeration = "install_snapshot_request::Urgency", tag = "14")]
+    pub urgency: i32,
+}
+/// Nested message and enum types in `InstallSnapshotRequest`.
+pub mod install_snapshot_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Urgency {
+        /// Never: a copy of the shard is missing, or the sender's release does not say it.
+        Unspecified = 0,
+        /// While it has clients.
+        Normal = 1,
+        /// Always.
+        Low = 2,
+    }
+    impl Urgency {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "URGENCY_UNSPECIFIED",
+                Self::Normal => "URGENCY_NORMAL",
+                Self::Low => "URGENCY_LOW",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "URGENCY_UNSPECIFIED" => Some(Self::Unspecified),
+                "URGENCY_NORMAL" => Some(Self::Normal),
+                "URGENCY_LOW" => Some(Self::Low),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotOffsetRequest {

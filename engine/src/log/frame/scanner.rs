@@ -5,6 +5,7 @@ use std::io;
 use super::super::limits::{BLOCK_BYTES, FRAME_BYTES_MAX, SCAN_BYTES};
 use super::super::record::{RawRecord, RecordError};
 use super::{FRAME_HEADER_BYTES, FrameHeader, FrameKind, HeaderProbe, LogPlace};
+use crate::budget::pause_if_due;
 use crate::fs::FileHandle;
 
 /// The result of [`FrameScanner::next_frame`].
@@ -104,6 +105,7 @@ impl<'a> FrameScanner<'a> {
 
     /// Checks the next frame, and moves past it only if it is valid.
     pub(crate) fn next_frame(&mut self) -> io::Result<NextFrame> {
+        pause_if_due();
         let (offset, segment, crc_seed) = (self.offset, self.segment, self.crc_seed);
         let header_bytes = self.read_bytes(offset, FRAME_HEADER_BYTES)?;
         let (header, crc) = match FrameHeader::probe(header_bytes, segment, crc_seed) {

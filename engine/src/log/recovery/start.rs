@@ -66,6 +66,7 @@ pub(super) fn start(
     let mut writer =
         FrameWriter::new(active, output, end.offset, end.last_frame_crc, durable_groups);
     let shared = LogShared {
+        budget: segment_pool.budget.clone(),
         files,
         dir: dir.to_path_buf(),
         disk_id,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::super::{CheckpointError, ImportError, export};
 use crate::{
     BodyError, DecodeError, GroupId,
+    budget::count_record,
     codec::ByteReader,
     limits::USERS_SECTION_BYTES,
     state::{
@@ -43,6 +44,7 @@ pub(super) fn read_state(
             export::RECORDS => {
                 let mut reader = ByteReader::new(payload);
                 while reader.remaining() > 0 {
+                    count_record();
                     let record = read_message_record(&mut reader);
                     let record = record.map_err(|source| StateLoadError::Decode { at, source })?;
                     let message = users.take_next_message(at)?;

@@ -35,6 +35,7 @@ use id_table::IdTable;
 
 use crate::{
     DeviceId, FORMAT_LISTED_DEVICES,
+    budget::count_record,
     command::{Enqueue, Rules},
     limits::{DEDUP_SLICES, DEDUP_SWEEP_ENTRY, DEDUP_SWEEP_ID},
 };
@@ -118,6 +119,7 @@ impl Dedup {
         let mut table = IdTable::default();
         let first = window.first_ordinal;
         for ((id, _), ordinal) in window.ids.iter_from(first).zip(first..) {
+            count_record();
             table.insert(id.0, ordinal as u32);
         }
         Self { window, table, removed_below: first }

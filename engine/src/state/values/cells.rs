@@ -1,7 +1,11 @@
 //! The cells of all records of a shard, by id. A cell never moves, so readers need no lock.
 
-use std::{sync::OnceLock, thread};
+use std::{
+    sync::{Arc, OnceLock},
+    thread,
+};
 
+use crate::budget::{BackgroundBudget, Urgency, pause_if_due};
 use crate::value::{BlockCell, BlockRef, EpochGuard};
 
 /// The number of a cell. The id of a removed name is used again.
@@ -20,11 +24,16 @@ type Chunk = [BlockCell; CHUNK_CELLS];
 type Shelf = [OnceLock<Box<Chunk>>; SHELF_CHUNKS];
 
 /// Shelves of chunks of cells. Each is allocated when it is first used.
-pub(super) struct RecordCells(Box<[OnceLock<Box<Shelf>>]>);
+pub(super) struct RecordCells {
+    shelves: Box<[OnceLock<Box<Shelf>>]>,
+    /// If it is set, the records are freed as a job of this budget.
+    pub(super) freeing_budget: OnceLock<Arc<BackgroundBudget>>,
+}
 
 impl Default for RecordCells {
     fn default() -> Self {
-        Self((0..SHELVES).map(|_| OnceLock::new()).collect())
+        let shelves = (0..SHELVES).map(|_| OnceLock::new()).collect();
+        Self { shelves, freeing_budget: OnceLock::new() }
     }
 }
 
@@ -35,7 +44,9 @@ fn allocate<T: Default, const N: usize>() -> Box<[T; N]> {
 impl RecordCells {
     #[inline]
     fn chunk(&self, id: usize) -> Option<&Chunk> {
-        self.0.get(id / SHELF_CELLS)?.get()?[id / CHUNK_CELLS % SHELF_CHUNKS].get().map(|it| &**it)
+        self.shelves.get(id / SHELF_CELLS)?.get()?[id / CHUNK_CELLS % SHELF_CHUNKS]
+            .get()
+            .map(|it| &**it)
     }
 
     #[inline]
@@ -50,7 +61,7 @@ impl RecordCells {
 
     pub(super) fn get_or_create(&self, id: RecordId) -> &BlockCell {
         let id = id as usize;
-        let shelf = self.0[id / SHELF_CELLS].get_or_init(allocate);
+        let shelf = self.shelves[id / SHELF_CELLS].get_or_init(allocate);
         &shelf[id / CHUNK_CELLS % SHELF_CHUNKS].get_or_init(allocate)[id % CHUNK_CELLS]
     }
 }
@@ -59,9 +70,19 @@ impl Drop for RecordCells {
     /// Millions of records take seconds to free, which neither a caller nor `apply` should wait for.
     fn drop(&mut self) {
         if self.chunk(CHUNKS_FREED_INLINE * CHUNK_CELLS).is_some() {
-            let shelves = std::mem::take(&mut self.0);
+            let shelves = std::mem::take(&mut self.shelves);
+            let budget = self.freeing_budget.take();
+            let free = move || {
+                let _job = budget.map(|budget| budget.begin_job(Urgency::Normal, 0));
+                for mut shelf in shelves.into_iter().filter_map(OnceLock::into_inner) {
+                    for chunk in shelf.iter_mut() {
+                        drop(chunk.take());
+                        pause_if_due();
+                    }
+                }
+            };
             // If no thread starts, the closure is dropped here, and the shelves with it.
-            let _ = thread::Builder::new().name("free-values".into()).spawn(move || drop(shelves));
+            let _ = thread::Builder::new().name("free-values".into()).spawn(free);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A name that is too long for a string in memory becomes the only member of a set.
-fn build_mark(mark: &ValueKey, version: u64, last_name: &[u8]) -> ValueRecord {
+pub(super) fn build_mark(mark: &ValueKey, version: u64, last_name: &[u8]) -> ValueRecord {
     if last_name.len() <= SMALL_VALUE_BYTES_MAX {
         return ValueRecord::new(mark, version, NEVER, last_name, None);
     }
@@ -19,7 +19,7 @@ fn build_mark(mark: &ValueKey, version: u64, last_name: &[u8]) -> ValueRecord {
     ValueRecord::with_fields(mark, version, NEVER, ValueKind::Set, members)
 }
 
-fn read_last_name(mark: &ValueRecord) -> Vec<u8> {
+pub(super) fn read_last_name(mark: &ValueRecord) -> Vec<u8> {
     let members = mark.fields().unwrap_or_default();
     let member = members.iter().next().map(|(name, _)| name);
     member.or(mark.data()).unwrap_or_default().to_vec()

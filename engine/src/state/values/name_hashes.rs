@@ -17,6 +17,7 @@ use foldhash::quality::RandomState;
 
 use super::cells::RecordId;
 use crate::{
+    budget::{count_record, pause_if_due},
     limits::VALUE_BUCKETS,
     value::{bucket_of_name, parallel::map_parts},
 };
@@ -149,6 +150,7 @@ impl NameHashes {
         let parts = map_parts(count, 1, |ids| {
             let mut buckets = vec![Vec::new(); VALUE_BUCKETS];
             for id in ids {
+                count_record();
                 let at = self.hash(name_at(id));
                 buckets[at.bucket].push(at.entry(id as RecordId));
             }
@@ -156,6 +158,7 @@ impl NameHashes {
         });
         map_parts(VALUE_BUCKETS, count / VALUE_BUCKETS, |buckets| {
             for bucket in buckets {
+                pause_if_due();
                 let entries: Vec<_> = parts.iter().flat_map(|it| &it[bucket]).copied().collect();
                 if !entries.is_empty() {
                     self.tables[bucket].store(HashTable::build(&entries));

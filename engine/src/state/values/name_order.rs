@@ -25,6 +25,7 @@ use super::{
     order_rebuild::{RebuildPolicy, list_ids_by_name},
 };
 use crate::{
+    budget::pause_if_due,
     state::seqlock,
     value::{BlockRef, EpochGuard, NameRange, ValueKey, parallel::map_parts},
 };
@@ -278,12 +279,13 @@ impl NameOrder {
     /// Fills the empty order on all cores. `ids` are in the order of their names.
     pub(super) fn fill(&self, ids: &[RecordId], cells: &RecordCells) {
         map_parts(ids.len().div_ceil(FILLED_IDS).max(1), FILLED_IDS, |leaves| {
-            let guard = &EpochGuard::pin();
-            let load = |place: usize| cells.load(*ids.get(place)?, guard);
-            let bound_before = |place: usize| {
-                Some(find_bound(load(place.checked_sub(1)?)?.name(), load(place)?.name()))
-            };
             for first in leaves.map(|leaf| leaf * FILLED_IDS) {
+                pause_if_due();
+                let guard = &EpochGuard::pin();
+                let load = |place: usize| cells.load(*ids.get(place)?, guard);
+                let bound_before = |place: usize| {
+                    Some(find_bound(load(place.checked_sub(1)?)?.name(), load(place)?.name()))
+                };
                 let lower = bound_before(first).unwrap_or_else(|| ValueKey::join(&[]));
                 let (upper, leaf) = (bound_before(first + FILLED_IDS), Leaf::default());
                 let records =

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::{ScanDirection, ValueState, cells::RecordId};
 use crate::{
+    budget::count_record,
     limits::{REPLACED_VALUES_DIVISOR, VALUE_PAGE_MAX},
     value::{NameRange, RecordBlock, ValueRecord},
 };
@@ -63,7 +64,8 @@ impl ValueSnapshot {
             // Replaced records leave early, so that a slow reader holds no second copy of the values.
             unchanged.chain(self.take_replaced(|memory| memory / REPLACED_VALUES_DIVISOR))
         });
-        runs.chain(std::iter::once_with(|| self.take_replaced(|_| 0)).flatten())
+        let rest = std::iter::once_with(|| self.take_replaced(|_| 0)).flatten();
+        runs.chain(rest).inspect(|_| count_record())
     }
 
     /// Takes the replaced records, unless they have less than `bytes_min` of the table's memory.
@@ -77,7 +79,7 @@ impl ValueSnapshot {
         progress.replaced_bytes = 0;
         let mut records = std::mem::take(&mut progress.replaced);
         drop(table);
-        records.sort_unstable_by(|one, other| one.name().cmp(other.name()));
+        records.sort_unstable_by(compare_names);
         records
     }
 
@@ -100,4 +102,10 @@ impl Drop for ValueSnapshot {
         // Its records are freed without the lock.
         drop(progress);
     }
+}
+
+/// The order of names, for a long sort that may pause.
+pub(super) fn compare_names(one: &ValueRecord, other: &ValueRecord) -> std::cmp::Ordering {
+    count_record();
+    one.name().cmp(other.name())
 }

@@ -14,15 +14,15 @@ use super::{
     holes::MemoryHoles,
     index::ValueIndex,
     reply_block::ReplyBlock,
-    snapshot::SnapshotProgress,
+    snapshot::{SnapshotProgress, compare_names},
     watchers::ValueWatchers,
 };
 use crate::{
-    ShardRange,
+    budget::count_record,
     limits::{DEFRAGMENTED_VALUES_PER_STEP, USER_VALUES_MAX},
     value::{
-        EpochGuard, KeyRouting, NameRange, NamespaceStats, RecordBlock, RecordSize, ValueChange,
-        ValueKey, ValueRecord, ValueStats,
+        EpochGuard, NameRange, NamespaceStats, RecordBlock, RecordSize, ValueChange, ValueKey,
+        ValueRecord, ValueStats,
     },
 };
 
@@ -174,24 +174,6 @@ impl ValueTable {
         records.iter().filter(|it| is_live(it)).count() as i64
     }
 
-    /// Removes the values outside of `own` from a bucket. Returns how many records it had.
-    pub(crate) fn trim_bucket(
-        &mut self,
-        bucket: usize,
-        own: ShardRange,
-        routing: KeyRouting,
-    ) -> usize {
-        let records = self.index.list_bucket(bucket, &NameRange::all(), usize::MAX);
-        for record in &records {
-            if !ValueKey::is_reserved(record.name())
-                && !own.contains(routing.of_value(&record.key()))
-            {
-                self.remove(record.name(), ValueChange::Deleted);
-            }
-        }
-        records.len()
-    }
-
     /// Frees the first `max` expired records, and the rest of the last one's batch: their order differs
     /// between replicas. Returns whether all are freed.
     pub(super) fn remove_expired(&mut self, now_ms: u64, max: usize) -> bool {
@@ -253,15 +235,16 @@ impl ValueTable {
     /// Fills an empty table. Returns false if a name occurs twice.
     pub(crate) fn fill(&mut self, mut records: Vec<ValueRecord>) -> bool {
         // This sort is quick for the few ordered runs of a snapshot.
-        records.sort_by(|one, other| one.name().cmp(other.name()));
+        records.sort_by(compare_names);
         self.load_marks(&records);
         self.index.hashes.fill(records.len(), |id| records[id].name());
-        let (guard, mut previous) = (&EpochGuard::pin(), None::<ValueKey>);
+        let mut previous = None::<ValueKey>;
         for record in records {
+            count_record();
             if previous.replace(record.key()).is_some_and(|it| it.name() == record.name()) {
                 return false;
             }
-            self.set_cell(self.next_id, Some(record), guard);
+            self.set_cell(self.next_id, Some(record), &EpochGuard::pin());
             self.next_id += 1;
         }
         self.index.order.fill(&Vec::from_iter(0..self.next_id), &self.index.cells);

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    AccessCommand, Command, CommandStatus, HandOverCommand, InitCluster, META_GROUP, MetaState,
-    Position, PublishKeys, Reply, Revoke, Rules, SetNode, SetPlacement, ShardRange, SplitCommand,
+    AccessCommand, Command, CommandStatus, EntryBuilder, Expiry, HandOverCommand, InitCluster,
+    META_GROUP, MetaState, Position, PublishKeys, RaiseFormat, Reply, Revoke, Rules, SetNode,
+    SetPlacement, ShardRange, SplitCommand, ValueKey, ValueOperation, WriteValue,
 };
 
 use super::support::{GROUP, LogDriver, TestReplica, claim, device, enqueue, enqueue_reply};
@@ -76,6 +77,60 @@ fn after_a_hand_over_each_user_is_whole_in_exactly_one_group() {
         }
     }
     assert_eq!(total, USERS);
+}
+
+#[test]
+fn a_trim_frees_no_more_than_its_leader_has_chosen_and_replicas_agree_after_each_piece() {
+    const PIECE: u16 = 100;
+    let steady = TestReplica::of_group(1, GROUP);
+    let mut restarted = TestReplica::of_group(2, GROUP);
+    let mut driver = LogDriver::initialize(&[&steady, &restarted], Rules::default());
+    let key = |number: u32| ValueKey::new(b"", b"", number.to_string().as_bytes()).unwrap();
+    let put = |key| {
+        Command::WriteValue(WriteValue::new(key, ValueOperation::Put("v".into()), Expiry::Never))
+    };
+    let mut commands = vec![Command::RaiseFormat(RaiseFormat { to: 7 })];
+    commands.extend((0..6_000).map(key).map(put));
+    commands.extend((0..300).flat_map(give_one_of_everything));
+    commands.push(Command::HandOver(HandOverCommand::Begin(ShardRange::ALL)));
+    driver.propose(&[&steady, &restarted], &commands);
+    let id = steady.shard.hand_over().unwrap().id;
+    // The cluster is upgraded in the middle of the trim.
+    assert_eq!(steady.shard.plan_trim(id).0, HandOverCommand::Trim(id));
+    let old_steps =
+        [HandOverCommand::Seal(id), HandOverCommand::Trim(id), HandOverCommand::Trim(id)];
+    driver.propose(&[&steady, &restarted], &old_steps.map(Command::HandOver));
+    driver.propose_one(&[&steady, &restarted], Command::RaiseFormat(RaiseFormat { to: 8 }));
+    assert!(matches!(steady.shard.plan_trim(id).0, HandOverCommand::TrimPiece(..)));
+
+    let mut pieces = 0;
+    while steady.shard.hand_over().is_some() {
+        let before = steady.shard.value_stats().values;
+        let piece = Command::HandOver(HandOverCommand::TrimPiece(id, PIECE));
+        assert_eq!(driver.propose_one(&[&steady, &restarted], piece), OK);
+        assert!(before - steady.shard.value_stats().values <= PIECE.into());
+        pieces += 1;
+        if pieces % 8 == 0 {
+            restarted.shard.checkpoint().unwrap();
+            restarted = restarted.reopen_after_power_cut();
+        }
+        assert_eq!(restarted.shard.state_hash(), steady.shard.state_hash());
+    }
+    assert!(pieces > 30, "{pieces}");
+    for key in (0..6_000).map(key) {
+        assert_eq!(steady.shard.find_value(&key).is_some(), steady.shard.owns_value(&key));
+    }
+    assert!((100..200).contains(&steady.shard.stats().users));
+}
+
+#[test]
+fn the_bytes_of_a_piece_of_a_trim_are_stable() {
+    let mut entry = EntryBuilder::new(0);
+    let head_bytes = entry.bytes();
+    let piece = Command::HandOver(HandOverCommand::TrimPiece(9, 256));
+    entry.push(&piece).unwrap();
+    assert_eq!(entry.bytes() - head_bytes, piece.encoded_len());
+    assert_eq!(entry.finish()[head_bytes..], [4, 6, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
 }
 
 fn copy_for(successor: u32, source: &TestReplica, generation: Option<u8>) -> Option<TestReplica> {

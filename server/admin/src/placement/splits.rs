@@ -48,7 +48,7 @@ impl Placement {
         if request.dry_run {
             return Ok(());
         }
-        if let Some(v1::SplitLoss { divided_count, refused_count: refused_count @ 1.. }) =
+        if let Some(v1::SplitLoss { divided_count, refused_count: refused_count @ 1.., .. }) =
             self.find_split_loss().await
             && to > 1
             && !request.force
@@ -73,7 +73,7 @@ impl Placement {
 
     /// [`Self::find_split_loss`] as a sentence.
     pub async fn explain_split_loss(&self) -> Option<String> {
-        let v1::SplitLoss { divided_count, refused_count } = self.find_split_loss().await?;
+        let v1::SplitLoss { divided_count, refused_count, .. } = self.find_split_loss().await?;
         Some(format!(
             "With several shards, a script or transaction of a Redis client is atomic only on keys \
              with a common {{tag}}: {divided_count} recent ones would run key by key, and \

@@ -300,7 +300,9 @@ impl MemoryWatch {
         loop {
             sleep(limits::MEMORY_CHECK_INTERVAL).await;
             let own = self.known.lock().own;
-            let replicas = self.replicas.shard_replicas();
+            let mut replicas = self.replicas.shard_replicas();
+            // A trim makes further holes until it ends.
+            replicas.retain(|it| own.is_almost_full() || it.shard().hand_over().is_none());
             let hole_bytes: u64 = replicas.iter().map(|it| it.shard().value_hole_bytes()).sum();
             let divisor = if own.is_almost_full() {
                 limits::URGENT_HOLES_DIVISOR
@@ -310,6 +312,8 @@ impl MemoryWatch {
             if hole_bytes < limits::HOLE_BYTES_MIN.max(own.value_bytes / divisor) {
                 continue;
             }
+            let budget = self.replicas.raft().log().budget();
+            let _hurry = own.is_almost_full().then(|| budget.hurry());
             let started = Instant::now();
             for replica in replicas {
                 replica.defragment_values().await;

@@ -360,6 +360,10 @@ impl Drop for PeerNodes {
 }
 
 impl Transport for PeerNodes {
+    fn takes_streams(&self) -> bool {
+        true
+    }
+
     fn call_cell(
         &self,
         address: &str,

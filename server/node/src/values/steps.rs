@@ -23,7 +23,10 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::{Values, tickets::TicketBook, traffic::AnsweredCalls};
-use crate::{errors, limits::SPLIT_LOSS_PERIOD};
+use crate::{
+    errors,
+    limits::{ACTIVITY_SECONDS, SPLIT_LOSS_PERIOD},
+};
 
 /// How the keys without a user are spread over the shards.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -157,6 +160,7 @@ impl Values {
         let answered = answer.replies.len().min(steps.count());
         let writes = (0..answered).filter(|index| steps.may_write(*index)).count() as u32;
         let calls = AnsweredCalls { reads: answered as u32 - writes, writes, hits, misses };
+        self.replicas.raft().log().budget().note_client();
         self.traffic.count_calls(calls, sent_at.elapsed());
     }
 
@@ -196,7 +200,16 @@ impl Values {
 
     /// Of the steps that this node has executed.
     pub(crate) fn recent_split_loss(&self) -> v1::SplitLoss {
-        add_split_losses(*self.split_loss.lock().recent_periods())
+        let write_us = self.traffic.sum_of_last(ACTIVITY_SECONDS).write_p50_us;
+        v1::SplitLoss { write_us, ..add_split_losses(*self.split_loss.lock().recent_periods()) }
+    }
+
+    /// Adds steps that a connection has sent behind a write. `in_second` is its total for this second.
+    pub fn note_steps_behind_writes(&self, count: u32, in_second: u32) {
+        let mut history = self.split_loss.lock();
+        let [current, _] = history.recent_periods();
+        current.behind_write_count += u64::from(count);
+        current.behind_write_per_second_max = current.behind_write_per_second_max.max(in_second);
     }
 
     /// Asks all nodes of this cell. Those that do not answer are left out.
@@ -269,6 +282,10 @@ fn add_split_losses(losses: impl IntoIterator<Item = v1::SplitLoss>) -> v1::Spli
     for loss in losses {
         sum.divided_count += loss.divided_count;
         sum.refused_count += loss.refused_count;
+        sum.behind_write_count += loss.behind_write_count;
+        sum.behind_write_per_second_max =
+            sum.behind_write_per_second_max.max(loss.behind_write_per_second_max);
+        sum.write_us = sum.write_us.max(loss.write_us);
     }
     sum
 }

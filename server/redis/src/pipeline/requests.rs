@@ -12,6 +12,7 @@ use switchboard_raft::executor::{StepStop, StepTickets};
 use tokio::time::Instant;
 
 use super::queue::{CommandQueue, QueuedStep};
+use super::split_forecast::SplitForecast;
 use crate::{
     limits::{HOLD_MAX, RESP_REPEAT_AGE_MAX, RESP_REQUEST_BYTES_MAX, RESP_REQUESTS_IN_FLIGHT_MAX},
     server::{RespServer, StepOrder},
@@ -63,6 +64,7 @@ pub(super) struct SentRequests {
     placement: KeyPlacement,
     /// True if the next step waits only because the requests in flight are for another shard.
     waits_for_other_shard: bool,
+    forecast: SplitForecast,
 }
 
 impl SentRequests {
@@ -94,6 +96,9 @@ impl SentRequests {
             return;
         }
         self.placement = placement;
+        if self.is_empty() {
+            self.forecast.note_all_answered();
+        }
         let lost_shards = values.holder().update_lost_shards();
         let mut drafts = BTreeMap::<u32, RequestDraft>::new();
         let mut last_shard = self.in_flight.back().map(|request| request.shard);
@@ -118,11 +123,15 @@ impl SentRequests {
             if draft.positions.is_empty() || draft.can_take(queued) {
                 draft.positions.push(position);
                 draft.size += queued.size;
+                if placement.shards == 1 && order == StepOrder::Connection {
+                    self.forecast.note_step(&queued.step, placement);
+                }
                 queue.mark_next_sent();
             } else if let Some(full) = drafts.remove(&shard) {
                 self.send_draft(shard, full, queue, values);
             }
         }
+        self.forecast.report(values);
         for (shard, draft) in drafts {
             self.send_draft(shard, draft, queue, values);
         }

@@ -296,7 +296,7 @@ async fn the_first_split_says_what_it_would_break_and_needs_force() {
     let request = v1::BeginSplitRequest { to: 2, ..Default::default() };
     let plan =
         operator.begin_split(v1::BeginSplitRequest { dry_run: true, ..request }).await.unwrap();
-    assert_eq!(plan.loss, Some(v1::SplitLoss { divided_count: 1, refused_count: 1 }));
+    assert_eq!(plan.loss.map(|it| (it.divided_count, it.refused_count)), Some((1, 1)));
     let refusal = operator.begin_split(request).await.unwrap_err().to_string();
     assert!(refusal.contains("--force"), "{refusal}");
     split(&operator, 2).await;
@@ -336,4 +336,20 @@ async fn an_upgrade_turns_tags_on_only_where_no_key_would_move() {
         RespClient::connect(&store).await.expect(&steps).await;
         store.server.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn the_plan_of_a_split_counts_the_steps_that_would_wait_for_another_shard() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let operator = connect(&store);
+    let request = v1::BeginSplitRequest { to: 2, dry_run: true, force: false };
+    let count_waits =
+        async || operator.begin_split(request).await.unwrap().loss.unwrap().behind_write_count;
+    let mut client = RespClient::connect(&store).await;
+    client.pipeline((0..50).map(|n| format!("GET k{n}"))).await;
+    client.pipeline((0..50).map(|n| format!("SET {{u}}{n} 1"))).await;
+    assert_eq!(count_waits().await, 0);
+    client.pipeline((0..50).map(|n| format!("SET k{n} 1"))).await;
+    assert!((1..50).contains(&count_waits().await));
+    store.server.shutdown().await;
 }

@@ -6,6 +6,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{DedupEntry, DedupWindow, IdQueue, MessageIdHash, TimeSlice};
+use crate::budget::count_record;
 use crate::codec::{ByteReader, DecodeError, put_count, put_varint};
 
 /// Appends the whole window. Ids are ascending by seq.
@@ -18,6 +19,7 @@ pub(crate) fn encode_dedup(out: &mut BytesMut, window: &DedupWindow) {
         let count = usize::try_from(slice.ids).unwrap_or(usize::MAX);
         put_count(out, count);
         for (MessageIdHash(first, second), seq) in ids.by_ref().take(count) {
+            count_record();
             out.put_u64_le(*first);
             out.put_u64_le(*second);
             out.put_u64_le(*seq);
@@ -34,6 +36,7 @@ pub(crate) fn decode_dedup(bytes: Bytes) -> Result<DedupWindow, DecodeError> {
         let (opened_ms, last_ms) = (reader.u64()?, reader.u64()?);
         let count = reader.count(24)?;
         for _ in 0..count {
+            count_record();
             let id = MessageIdHash(reader.u64()?, reader.u64()?);
             let seq = reader.u64()?;
             if seq <= last {
@@ -98,6 +101,7 @@ pub(crate) fn decode_dedup_index(bytes: Bytes) -> Result<DedupIndex, DecodeError
 pub(crate) fn encode_ids<'a>(out: &mut BytesMut, ids: impl Iterator<Item = &'a DedupEntry>) {
     let mut last = 0;
     for (MessageIdHash(first, second), seq) in ids {
+        count_record();
         out.put_u64_le(*first);
         out.put_u64_le(*second);
         put_varint(out, seq.saturating_sub(last));

@@ -62,6 +62,10 @@ impl ShardSplitArgs {
                 loss.divided_count, loss.refused_count
             ));
         }
+        if let Some(waits) = first.loss.zip(self.to).and_then(|(loss, to)| explain_waits(loss, to))
+        {
+            telemetry::print(&waits);
+        }
         if let Some(to) = self.to.filter(|_| self.dry_run) {
             return print_plan(&client, to, output).await;
         }
@@ -75,6 +79,31 @@ impl ShardSplitArgs {
         }
         output.print_row(&object! { shards }, ["shards"], row![shards])
     }
+}
+
+/// What the order of a connection would cost the recent traffic with this many shards.
+fn explain_waits(loss: v1::SplitLoss, shards: u32) -> Option<String> {
+    if loss.behind_write_count == 0 || shards < 2 {
+        return None;
+    }
+    // Two tags are in the same shard by chance.
+    let in_other_shard = |steps: u64| steps - steps / u64::from(shards);
+    let waits = in_other_shard(loss.behind_write_count);
+    let peak = in_other_shard(loss.behind_write_per_second_max.into());
+    let effect = match u64::from(loss.write_us) {
+        0 => String::new(),
+        write_us => {
+            let write_ms = write_us as f64 / 1e3;
+            let capacity = 1_000_000 / write_us;
+            let verdict = if peak > capacity { "would fall behind" } else { "would keep up" };
+            format!(" At {write_ms:.1} ms a write, it can do about {capacity}, so it {verdict}.")
+        }
+    };
+    Some(format!(
+        "with {shards} shards, about {waits} recent steps of Redis clients would have waited for a \
+         commit in another shard. The busiest connection had {peak} in a second.{effect} With \
+         `resp_order = \"key\"`, steps on different keys do not wait for each other"
+    ))
 }
 
 async fn print_plan(client: &Client, to: u32, output: OutputFormat) -> Result<(), CommandError> {
@@ -113,4 +142,25 @@ async fn wait_for_end(client: &Client, mut progress: SplitProgress) -> Result<u3
         }
     }
     Ok(progress.shards)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_plan_says_whether_the_busiest_connection_would_keep_up() {
+        let loss = v1::SplitLoss {
+            behind_write_count: 9_000,
+            behind_write_per_second_max: 600,
+            write_us: 2_500,
+            ..Default::default()
+        };
+        let with_two = explain_waits(loss, 2).unwrap();
+        for part in ["4500 recent", "300 in a second", "about 400", "would keep up", "resp_order"] {
+            assert!(with_two.contains(part), "{with_two}");
+        }
+        assert!(explain_waits(loss, 4).unwrap().contains("would fall behind"));
+        assert_eq!(explain_waits(v1::SplitLoss::default(), 2), None);
+    }
 }

@@ -1,7 +1,7 @@
-//! Sends and receives snapshots. A snapshot is a file, which is sent in chunks over a connection of
+//! Sends and receives snapshots. A snapshot is sent in chunks over a connection of
 //! its own, at a bounded rate.
 //!
-//! Files are read and written on threads that may block. Only a few chunks are in memory. A
+//! Snapshots are read and written on threads that may block. Only a few chunks are in memory. A
 //! snapshot is installed once it is complete and the engine has checked it. If a transfer is
 //! interrupted, the receiver keeps the received part, at most one per group. Before the sender
 //! tries again, it asks the receiver for the offset at which to continue.
@@ -15,8 +15,10 @@ use std::{
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use parking_lot::Mutex;
+use switchboard_api::v1::install_snapshot_request::Urgency as WireUrgency;
 use switchboard_api::{limits::GRPC_MESSAGE_BYTES_MAX, v1};
 use switchboard_engine::GroupId;
+use switchboard_engine::budget::{Urgency, exclude_wait};
 use switchboard_raft::{
     Node, PartialSnapshot, RaftVote, ReceiveError, SnapshotFile, decode_vote, encode_vote,
 };
@@ -90,6 +92,7 @@ pub(super) async fn send(
         number,
         offset,
         size: snapshot.size(),
+        urgency: encode_urgency(snapshot.urgency()).into(),
         ..Default::default()
     };
     let (messages, receiver) = mpsc::channel(limits::SNAPSHOT_CHUNKS_AHEAD_MAX);
@@ -118,7 +121,7 @@ async fn send_chunks(
         let chunk = match chunk {
             Ok(chunk) => chunk,
             Err(error) => {
-                tracing::error!(%error, "cannot read a snapshot file");
+                tracing::warn!(%error, "snapshot cannot be read, and will be exported again");
                 return;
             }
         };
@@ -178,16 +181,19 @@ pub(crate) async fn receive(
     let (chunks, received_chunks) = mpsc::channel::<Bytes>(limits::SNAPSHOT_CHUNKS_AHEAD_MAX);
     let node = node.clone();
     let partials = partial_snapshots.clone();
+    let replica = group.clone();
+    let urgency = decode_urgency(header.urgency());
     // The thread itself keeps the received part, because a broken connection may cancel this call.
     let writing = tokio::task::spawn_blocking(move || {
         let mut partial = match partials.take(group_id, id, offset) {
             Some(partial) => partial,
-            None if offset == 0 => node.begin_snapshot()?,
+            None if offset == 0 => node.begin_snapshot_for(&replica, urgency)?,
             None => return Err(io::ErrorKind::NotFound.into()),
         };
-        drop(node);
+        let _job = node.log().budget().begin_job(urgency, size);
+        drop((node, replica));
         if write_chunks(&mut partial, received_chunks)? {
-            return Ok(partial.finish());
+            return partial.finish_loading();
         }
         partials.insert(group_id, id, partial);
         Err(io::Error::from(io::ErrorKind::UnexpectedEof))
@@ -219,11 +225,27 @@ fn write_chunks(
     partial: &mut PartialSnapshot,
     mut chunks: mpsc::Receiver<Bytes>,
 ) -> io::Result<bool> {
-    while let Some(chunk) = chunks.blocking_recv() {
+    while let Some(chunk) = exclude_wait(|| chunks.blocking_recv()) {
         if chunk.is_empty() {
             return Ok(true);
         }
         partial.write(&chunk)?;
     }
     Ok(false)
+}
+
+fn encode_urgency(urgency: Urgency) -> WireUrgency {
+    match urgency {
+        Urgency::Low => WireUrgency::Low,
+        Urgency::Normal => WireUrgency::Normal,
+        Urgency::High => WireUrgency::Unspecified,
+    }
+}
+
+fn decode_urgency(urgency: WireUrgency) -> Urgency {
+    match urgency {
+        WireUrgency::Low => Urgency::Low,
+        WireUrgency::Normal => Urgency::Normal,
+        WireUrgency::Unspecified => Urgency::High,
+    }
 }

@@ -1,0 +1,135 @@
+use switchboard_engine::fs::RealFiles;
+use switchboard_engine::log::{Log, LogOptions};
+use switchboard_engine::{
+    Command, EntryBuilder, EntryPayload, Expiry, Init, LogId, Rules, ShardOptions, ValueKey,
+    ValueOperation, WriteValue,
+};
+use tempfile::TempDir;
+
+use super::*;
+use crate::limits::SNAPSHOT_AHEAD_BYTES;
+
+struct TestReplica {
+    shard: Arc<Shard>,
+    snapshots: SnapshotDir,
+    _data: TempDir,
+}
+
+impl TestReplica {
+    fn empty() -> Self {
+        let data = tempfile::tempdir().unwrap();
+        let files = Arc::new(RealFiles);
+        let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
+        let log = Log::open(files.clone(), data.path(), options).unwrap();
+        let snapshots =
+            SnapshotDir::open(files.clone(), data.path(), log.budget().clone()).unwrap();
+        let shard = Shard::open(log, files, data.path(), 1, ShardOptions::default()).unwrap();
+        Self { shard: Arc::new(shard), snapshots, _data: data }
+    }
+
+    /// Has more values than a pipe takes.
+    fn filled() -> Self {
+        let replica = Self::empty();
+        let init =
+            Command::Init(Init { generation: 0, dedup_key: [1; 16], rules: Rules::default() });
+        let puts = (0..SNAPSHOT_AHEAD_BYTES / 1_000).map(|number| {
+            let key = ValueKey::new(b"", b"", &number.to_be_bytes()).unwrap();
+            let put = ValueOperation::Put(vec![7; 4_000].into());
+            Command::WriteValue(WriteValue::new(key, put, Expiry::Never))
+        });
+        for (index, command) in (1..).zip([init].into_iter().chain(puts)) {
+            let mut entry = EntryBuilder::new(1_000);
+            entry.push(&command).unwrap();
+            let payload = EntryPayload::Commands(entry.finish());
+            replica.shard.apply(LogId::new(1, index), &payload).unwrap();
+        }
+        assert!(replica.shard.live_bytes() > 3 * SNAPSHOT_AHEAD_BYTES);
+        replica
+    }
+
+    async fn export(&self) -> Vec<u8> {
+        let stream = self.snapshots.stream(self.shard.clone(), Urgency::High).await.unwrap();
+        let mut bytes = Vec::new();
+        stream.reader().unwrap().read_to_end(&mut bytes).unwrap();
+        assert_eq!(stream.size(), bytes.len() as u64);
+        assert_eq!(self.count_files(), 0);
+        bytes
+    }
+
+    fn receive(&self, bytes: &[u8]) -> io::Result<PartialSnapshot> {
+        let mut partial = self.snapshots.receive(&self.shard, Urgency::High)?;
+        partial.write(bytes).map(|()| partial)
+    }
+
+    fn count_files(&self) -> usize {
+        RealFiles.list(&self.snapshots.dir).unwrap().len()
+    }
+}
+
+#[tokio::test]
+async fn a_move_needs_no_snapshot_file_and_changes_nothing_until_it_is_installed() {
+    let source = TestReplica::filled();
+    let target = TestReplica::empty();
+    let loaded = target.receive(&source.export().await).unwrap().finish_loading().unwrap();
+    assert_eq!(target.count_files(), 0);
+    assert_eq!(target.shard.applied(), None);
+    loaded.install(&target.shard).unwrap();
+    assert_eq!(target.shard.state_hash(), source.shard.state_hash());
+    assert_eq!(target.shard.checkpoint_meta().map(|it| it.at), source.shard.applied());
+}
+
+#[tokio::test]
+async fn a_replica_with_a_state_receives_into_a_file() {
+    let replica = TestReplica::filled();
+    let _partial = replica.receive(&replica.export().await).unwrap();
+    assert_eq!(replica.count_files(), 1);
+}
+
+#[tokio::test]
+async fn a_damaged_or_short_stream_fails_before_it_is_installed() {
+    let mut bytes = TestReplica::filled().export().await;
+    let target = TestReplica::empty();
+    let load = |bytes: &[u8]| target.receive(bytes)?.finish_loading();
+    assert!(load(&bytes[..bytes.len() - 1]).unwrap_err().to_string().contains("cut off"));
+    bytes[100_000] ^= 1;
+    assert!(load(&bytes).unwrap_err().to_string().contains("CRC"));
+    assert_eq!(target.shard.applied(), None);
+}
+
+#[tokio::test]
+async fn the_snapshot_of_a_new_leader_replaces_one_that_hangs() {
+    let bytes = TestReplica::filled().export().await;
+    let target = TestReplica::empty();
+    let (first, rest) = bytes.split_at(bytes.len() / 2);
+    let mut hanging = target.receive(first).unwrap();
+    target.receive(&bytes).unwrap().finish_loading().unwrap().install(&target.shard).unwrap();
+    assert!(hanging.write(rest).is_err());
+}
+
+#[tokio::test]
+async fn unfinished_streams_hold_up_neither_a_checkpoint_nor_a_removal() {
+    let source = TestReplica::filled();
+    let target = TestReplica::empty();
+    let _unfinished = target.receive(&source.export().await[..1_000]).unwrap();
+    let unread = source.snapshots.stream(source.shard.clone(), Urgency::High).await.unwrap();
+    source.shard.checkpoint().unwrap();
+    assert!(unread.can_resume());
+    for replica in [&source, &target] {
+        replica.shard.begin_removal();
+        replica.snapshots.wait_for_streams().await;
+    }
+    assert!(!unread.can_resume());
+}
+
+#[test]
+fn a_large_file_loses_its_name_at_once_and_its_space_in_the_background() {
+    let replica = TestReplica::empty();
+    let mut partial = replica.snapshots.create_partial().unwrap();
+    partial.write(&vec![0; 8 << 20]).unwrap();
+    let observer = std::fs::File::open(replica.snapshots.dir.join("00000000.snapshot")).unwrap();
+    drop(partial);
+    assert_eq!(replica.count_files(), 0);
+    while observer.metadata().unwrap().len() > 0 {
+        std::thread::yield_now();
+    }
+}
