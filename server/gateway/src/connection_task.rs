@@ -182,7 +182,11 @@ impl ConnectionTask {
         let pushes_due_at = if deferral.events == DeferredEvents::None {
             let read_bytes = self.io.socket.bytes_read().wrapping_sub(bytes_before);
             deferral = self.begin_deferral(read.is_pending(), read_bytes, context.now);
-            self.process_events(context, cx)?
+            let due_at = self.process_events(context, cx)?;
+            if let Some(at) = due_at.filter(|at| Some(*at) < deferral.ends_at(context.now)) {
+                self.deferred_until = Some(self.gateway().connections.to_coarse(at));
+            }
+            due_at
         } else {
             self.poll_conversation(context)?;
             None

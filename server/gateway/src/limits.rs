@@ -124,10 +124,14 @@ pub(crate) const PUSHES_QUEUED_MAX: usize = 128;
 pub(crate) const CONGESTED_DELAY_MIN: Duration = Duration::from_millis(20);
 /// While sends take this long, its pushes wait too.
 pub(crate) const DEFERRED_PUSHES_DELAY_MIN: Duration = Duration::from_millis(250);
-/// That turn comes within this multiple of the delay beyond [`CONGESTED_DELAY_MIN`].
-pub(crate) const DEFERRAL_FACTOR: u32 = 8;
+/// A stream is congested only with this many unanswered items, and only if they take
+/// [`CONGESTED_DELAY_FACTOR`] times as long as a request to the idle stream has.
+pub(crate) const CONGESTED_ITEMS_MIN: usize = 128;
+pub(crate) const CONGESTED_DELAY_FACTOR: u32 = 3;
+/// Confirmations wait for this multiple of the delay beyond [`CONGESTED_DELAY_MIN`].
+pub(crate) const DEFERRAL_FACTOR: u32 = 4;
 /// The longest deferral. A direct receipt and its answer may each wait this long.
-pub(crate) const DEFERRAL_MAX: Duration = Duration::from_millis(200);
+pub(crate) const DEFERRAL_MAX: Duration = Duration::from_millis(400);
 /// So many events are worth a turn in any case.
 pub(crate) const DEFERRED_EVENTS_MAX: usize = 32;
 const _: () = assert!(DEFERRED_EVENTS_MAX < PUSHES_QUEUED_MAX);

@@ -36,14 +36,14 @@ impl Deferral {
     /// `delay` is how long sends take at the moment.
     pub(crate) fn for_route_delay(delay: Duration) -> Self {
         let excess = delay.saturating_sub(CONGESTED_DELAY_MIN);
-        let events = if excess.is_zero() {
-            DeferredEvents::None
+        let (events, duration) = if excess.is_zero() {
+            return Self::default();
         } else if delay < DEFERRED_PUSHES_DELAY_MIN {
-            DeferredEvents::Confirmations
+            (DeferredEvents::Confirmations, DEFERRED_PUSHES_DELAY_MIN.min(excess * DEFERRAL_FACTOR))
         } else {
-            DeferredEvents::Pushes
+            (DeferredEvents::Pushes, DEFERRAL_MAX.min(delay * 3 / 4))
         };
-        Self { events, duration: DEFERRAL_MAX.min(excess * DEFERRAL_FACTOR) }
+        Self { events, duration }
     }
 }
 

@@ -3,22 +3,51 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// One measurement. It needs no time for each item.
-#[derive(Debug)]
-pub(super) struct DelayProbe {
-    began_at: Instant,
-    items_left: usize,
+use crate::limits::{CONGESTED_DELAY_FACTOR, CONGESTED_ITEMS_MIN};
+
+/// Measures one delay after the other, without a time for each item.
+#[derive(Debug, Default)]
+pub(super) struct CongestionMeter {
+    probe: Option<DelayProbe>,
+    /// The shortest answer of the idle stream. Disks and distance take that long without any load.
+    idle_delay: Option<Duration>,
 }
 
-impl DelayProbe {
-    pub(super) fn begin(unanswered: usize, now: Instant) -> Option<Self> {
-        (unanswered > 0).then_some(Self { began_at: now, items_left: unanswered })
+#[derive(Debug)]
+struct DelayProbe {
+    began_at: Instant,
+    /// The items that were unanswered at the start. 0 if the stream was idle.
+    items: usize,
+    answered: usize,
+}
+
+impl CongestionMeter {
+    pub(super) fn note_request(&mut self, now: Instant) {
+        self.probe.get_or_insert(DelayProbe { began_at: now, items: 0, answered: 0 });
     }
 
-    /// Returns the delay, once as many items are answered as were unanswered at the start.
-    pub(super) fn count_answers(&mut self, items: usize, now: Instant) -> Option<Duration> {
-        self.items_left = self.items_left.saturating_sub(items);
-        (self.items_left == 0).then(|| now.saturating_duration_since(self.began_at))
+    /// Returns the delay if a measurement ends, and shows congestion.
+    pub(super) fn note_response(
+        &mut self,
+        answered: usize,
+        unanswered: usize,
+        now: Instant,
+    ) -> Option<Duration> {
+        let probe = self.probe.as_mut().filter(|_| answered > 0)?;
+        probe.answered += answered;
+        let ended = self.probe.take_if(|it| it.answered >= it.items || unanswered == 0)?;
+        self.probe = (unanswered > 0).then_some(DelayProbe {
+            began_at: now,
+            items: unanswered,
+            answered: 0,
+        });
+        let delay = now.saturating_duration_since(ended.began_at);
+        if ended.items == 0 {
+            self.idle_delay = Some(self.idle_delay.map_or(delay, |shortest| shortest.min(delay)));
+        }
+        let is_congested = ended.items >= CONGESTED_ITEMS_MIN
+            && delay > CONGESTED_DELAY_FACTOR * self.idle_delay?;
+        is_congested.then_some(delay)
     }
 }
 
@@ -55,12 +84,21 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    #[test]
-    fn the_delay_ends_with_the_last_item_of_the_start() {
+    /// The idle stream answers after a second, and `items` further ones after `delay`.
+    fn measure(items: usize, delay: Duration) -> Option<Duration> {
         let start = Instant::now();
-        let mut probe = DelayProbe::begin(10, start).unwrap();
-        assert_eq!(probe.count_answers(9, start + SECOND), None);
-        assert_eq!(probe.count_answers(5, start + 2 * SECOND), Some(2 * SECOND));
+        let mut meter = CongestionMeter::default();
+        meter.note_request(start);
+        assert_eq!(meter.note_response(1, items, start + SECOND), None);
+        assert_eq!(meter.note_response(items - 1, items, start + SECOND), None);
+        meter.note_response(1, items, start + SECOND + delay)
+    }
+
+    #[test]
+    fn a_long_queue_is_congestion_but_a_distant_store_or_a_few_slow_sends_are_not() {
+        assert_eq!(measure(CONGESTED_ITEMS_MIN, 5 * SECOND), Some(5 * SECOND));
+        assert_eq!(measure(CONGESTED_ITEMS_MIN, 2 * SECOND), None);
+        assert_eq!(measure(10, 5 * SECOND), None);
     }
 
     #[test]

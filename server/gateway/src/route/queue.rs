@@ -23,7 +23,7 @@ use switchboard_transport::RequestQueue;
 use tokio::time::Instant;
 
 use super::batch::{RouteBatch, RouteItems};
-use super::congestion::DelayProbe;
+use super::congestion::CongestionMeter;
 use crate::{
     clock::now,
     connection::{ChatReply, ConnectionHandle, ConversationInput, OutgoingReceipt, ReceiptAnswer},
@@ -74,8 +74,7 @@ pub(super) struct RouteQueue {
     /// The time at which the wait for the next response began: at the last response, or at the
     /// first request after an idle period. `None` while no item is in flight.
     waiting_since: Option<Instant>,
-    /// `None` while no item is unanswered.
-    probe: Option<DelayProbe>,
+    congestion: CongestionMeter,
     measured_delay: Option<Duration>,
 }
 
@@ -233,20 +232,13 @@ impl RouteQueue {
             }
         }
         self.waiting_since = (!self.in_flight.is_empty()).then(Instant::now);
-        self.measure_delay(used_before - self.window_used);
+        let unanswered = self.queued_items + self.window_used;
+        self.measured_delay =
+            self.congestion.note_response(used_before - self.window_used, unanswered, now());
         RouteReplies(replies)
     }
 
-    fn measure_delay(&mut self, answered: usize) {
-        let now = now();
-        let unanswered = self.queued_items + self.window_used;
-        self.measured_delay = self.probe.as_mut().and_then(|it| it.count_answers(answered, now));
-        if self.measured_delay.is_some() || self.probe.is_none() || unanswered == 0 {
-            self.probe = DelayProbe::begin(unanswered, now);
-        }
-    }
-
-    /// How long sends take, if the last response has ended a measurement.
+    /// How long sends take, if the last response has shown congestion.
     pub(super) fn measured_delay(&self) -> Option<Duration> {
         self.measured_delay
     }
@@ -392,7 +384,10 @@ impl RequestQueue for RouteQueue {
             })
         {
             self.add(&mut request, &next, is_backlog);
-            self.waiting_since.get_or_insert_with(Instant::now);
+            if self.waiting_since.is_none() {
+                self.waiting_since = Some(Instant::now());
+                self.congestion.note_request(now());
+            }
         }
         Some(request)
     }
