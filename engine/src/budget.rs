@@ -19,7 +19,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 pub use job::{JobGuard, exclude_wait, pause_if_due};
-pub(crate) use job::{count_record, disk_piece_bytes, is_job_yielding};
+pub(crate) use job::{count_record, disk_piece_bytes, is_job_urgent, is_job_yielding};
 pub use removed_files::HeldFile;
 
 use crate::limits::{BACKGROUND_PAUSE_FACTOR, BACKGROUND_PAUSE_MAX, CLIENT_SILENCE};
@@ -44,6 +44,8 @@ pub struct BackgroundBudget {
     /// Clients only set this flag, so that they read no clock.
     has_new_clients: AtomicBool,
     is_disk_filling: AtomicBool,
+    /// True if a sync costs so little that smaller pieces are worth it.
+    has_fast_disk: AtomicBool,
     hurry_guards: AtomicUsize,
     /// The bytes that the log has written since it was opened.
     logged_bytes: AtomicU64,
@@ -75,6 +77,10 @@ impl BackgroundBudget {
 
     pub(crate) fn note_logged(&self, bytes: u64) {
         self.logged_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    pub(crate) fn set_fast_disk(&self, is_fast: bool) {
+        self.has_fast_disk.store(is_fast, Relaxed);
     }
 
     pub(crate) fn set_disk_filling(&self, is_filling: bool) {

@@ -160,6 +160,8 @@ pub const VALUE_BUCKETS: usize = 1_024;
 /// The memory that is counted for a value beyond its encoded length: its places in the indexes, and what
 /// the allocator adds.
 pub(crate) const VALUE_OVERHEAD_BYTES: usize = 56;
+/// What a value takes in memory beside its key and its data, with the head of its record.
+pub const VALUE_RECORD_BYTES: usize = VALUE_OVERHEAD_BYTES + 26;
 pub(crate) const FORMAT_5_VALUE_OVERHEAD_BYTES: usize = 256;
 /// A sorted set counts this much more for the roots of its two trees, and its members twice.
 pub(crate) const SORTED_SET_OVERHEAD_BYTES: usize = 128;
@@ -172,7 +174,9 @@ pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 /// A paced entry frees nothing at its start, but this many expired values before each command.
 pub(crate) const EXPIRED_VALUES_PER_PACED_COMMAND: usize = 8;
 /// The ticks in one piece of a backlog of expired values, while there are clients.
-pub(crate) const EXPIRY_PIECE_TICKS: usize = 16;
+pub(crate) const STORE_EXPIRY_TICKS: usize = 4;
+/// A node takes more, because its entries cost more.
+pub const NODE_EXPIRY_TICKS: usize = 16;
 
 /// A snapshot yields the records that were replaced meanwhile once they have this part of the values'
 /// memory.
@@ -359,7 +363,7 @@ pub(crate) const DATE_CORRECTIONS_MAX: usize = 16;
 /// with a million messages and a million receipts of 44 bytes.
 pub const SECTION_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 /// Data that can be split is written in sections of at most this length.
-pub const SECTION_SPLIT_BYTES: usize = 64 * 1024 * 1024;
+pub const SECTION_SPLIT_BYTES: usize = 1024 * 1024;
 /// Target size of a users section in a checkpoint or export.
 pub const USERS_SECTION_BYTES: usize = 1024 * 1024;
 /// Target size of a section with values. A small one stays in the processor's cache.
@@ -400,7 +404,7 @@ pub(crate) const FILLING_DISK_RESERVES: u64 = 2;
 /// A job reads the clock once for this many records.
 pub(crate) const RECORDS_PER_CLOCK_READ: u32 = 64;
 /// The bytes of a large file that are synced or freed at once, while its job yields and while it does
-/// not. A sync of the log waits for all that the disk has been given.
+/// not. A sync of the log waits for all that the disk has been given. A fast disk halves the first.
 pub(crate) const DISK_PIECE_BYTES: u64 = 256 * 1024;
 pub(crate) const HURRIED_DISK_PIECE_BYTES: u64 = 2 * 1024 * 1024;
 /// Removed files that wait to be freed. Each takes a descriptor.

@@ -44,7 +44,7 @@ use std::sync::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use self::{
     current_session_index::CurrentSessionIndex, damage::LostBodies, mapped_writes::MappedWriter,
@@ -53,7 +53,7 @@ use crate::{
     ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, HandOver,
     HandOverCommand, LogId, META_GROUP, MailboxStat, MetaState, PublishedKeyStatus, Reply,
     RevokedSessions, Rules, SessionRecord, ShardRange, ShardStats, UserPresence,
-    budget::{BackgroundBudget, JobGuard, Urgency},
+    budget::{BackgroundBudget, JobGuard, Urgency, is_job_urgent},
     limits::{HURRIED_TRIM_PIECE_RECORDS, TRIM_PIECE_RECORDS, TRIM_RECORDS_MAX},
     log::Log,
     state::{DeviceSessions, ReplicatedState, StateSnapshot},
@@ -396,6 +396,12 @@ impl Shard {
     #[must_use]
     pub fn checkpoint_meta(&self) -> Option<CheckpointMeta> {
         self.checkpoint_meta.read().clone()
+    }
+
+    /// While urgent work waits for `checkpoint_lock`, its holder does not pause.
+    fn lock_checkpoints(&self) -> MutexGuard<'_, ()> {
+        let _hurry = is_job_urgent().then(|| self.budget.hurry());
+        self.checkpoint_lock.lock()
     }
 
     fn snapshot(&self) -> StateSnapshot {

@@ -251,6 +251,8 @@ pub const NEW_REPLICA_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const DROP_REPLICA_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause between two steps of a hand-over.
 pub(crate) const HAND_OVER_STEP_PAUSE: Duration = Duration::from_millis(10);
+/// How often a verified copy follows its shard's log before it is reported as ready.
+pub(crate) const COPY_CATCH_UP_PASSES: usize = 4;
 /// The steps of a trim that a leader proposes before it looks at its other groups.
 pub(crate) const TRIM_STEPS_PER_ROUND: usize = 32;
 /// How often an idle node looks for a hand-over that an aborted split has left behind.

@@ -105,6 +105,10 @@ pub fn exclude_wait<T>(wait: impl FnOnce() -> T) -> T {
     result
 }
 
+pub(crate) fn is_job_urgent() -> bool {
+    JOB.with_borrow(|job| job.as_ref().is_some_and(|job| job.current_urgency() == Urgency::High))
+}
+
 pub(crate) fn is_job_yielding() -> bool {
     JOB.with_borrow(|job| {
         job.as_ref().is_some_and(|job| job.budget.should_yield(job.current_urgency()))
@@ -113,5 +117,10 @@ pub(crate) fn is_job_yielding() -> bool {
 
 /// How many bytes this thread may sync or free at once.
 pub(crate) fn disk_piece_bytes() -> u64 {
-    if is_job_yielding() { DISK_PIECE_BYTES } else { HURRIED_DISK_PIECE_BYTES }
+    if !is_job_yielding() {
+        return HURRIED_DISK_PIECE_BYTES;
+    }
+    let has_fast_disk =
+        JOB.with_borrow(|job| job.iter().any(|it| it.budget.has_fast_disk.load(Relaxed)));
+    if has_fast_disk { DISK_PIECE_BYTES / 2 } else { DISK_PIECE_BYTES }
 }

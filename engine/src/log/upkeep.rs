@@ -177,6 +177,8 @@ impl Log {
             return false;
         }
         drop(queue);
+        // A client waits here.
+        let _hurry = self.budget().hurry();
         self.wait_for_pool();
         shared.segment_pool.waits_for_descriptor()
     }

@@ -185,6 +185,7 @@ impl FrameWriter {
         shared.budget.note_logged(buffer.len() as u64);
         self.reuse_buffer(buffer);
         shared.counters.note_write(written?);
+        shared.budget.set_fast_disk(shared.counters.has_fast_writes());
         if !planted::WRONG_CHAIN.is_planted() {
             self.last_frame_crc = crc;
         }

@@ -41,7 +41,7 @@ impl Shard {
     /// See [`CheckpointError`]. After an error, the newest durable checkpoint remains valid, and a
     /// later checkpoint removes leftover files.
     pub fn checkpoint(&self) -> Result<LogId, CheckpointError> {
-        let _guard = self.checkpoint_lock.lock();
+        let _guard = self.lock_checkpoints();
         self.check_not_being_removed()?;
         let at = self.applied().ok_or(CheckpointError::Empty)?;
         if let Some(newest) = self.checkpoint_meta().filter(|newest| newest.at >= at) {

@@ -21,10 +21,14 @@ impl Shard {
     /// # Errors
     /// As for [`Self::checkpoint`].
     pub fn compact(&self) -> Result<bool, CheckpointError> {
+        // An import into an empty shard holds the lock for its whole transfer.
+        if self.applied().is_none() {
+            return Ok(true);
+        }
         let _job = self.begin_job(Urgency::Normal);
         let mut first_new_file = None;
         for pass in 0..COMPACTION_PASSES_MAX {
-            let _guard = self.checkpoint_lock.lock();
+            let _guard = self.lock_checkpoints();
             self.check_not_being_removed()?;
             let Some(applied) = self.applied() else { return Ok(true) };
             let first_new_file = *first_new_file.get_or_insert(self.body_files.next_number());

@@ -137,7 +137,7 @@ impl Shard {
         if faults.is_empty() {
             return Ok(Vec::new());
         }
-        let _guard = self.checkpoint_lock.lock();
+        let _guard = self.lock_checkpoints();
         self.check_not_being_removed()?;
         // A checkpoint may have removed a file while it was read.
         let body_files = self.list_body_files_in_use();

@@ -11,16 +11,15 @@ use crate::{
     budget::Urgency,
     command::{copy_as_paced, read_stamp_ms},
     limits::{
-        EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, EXPIRY_PIECE_TICKS,
-        PACED_WRITE_MEMORY_MARGIN,
+        EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, PACED_WRITE_MEMORY_MARGIN,
     },
 };
 
 impl Shard {
     /// The commands that free the next piece of a [backlog](Self::has_expiry_backlog).
     #[must_use]
-    pub fn list_expiry_ticks(&self) -> Vec<Command> {
-        let count = if self.budget.should_yield(Urgency::Normal) { EXPIRY_PIECE_TICKS } else { 1 };
+    pub fn list_expiry_ticks(&self, paced_ticks: usize) -> Vec<Command> {
+        let count = if self.budget.should_yield(Urgency::Normal) { paced_ticks } else { 1 };
         vec![Command::Tick; count]
     }
 

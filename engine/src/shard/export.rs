@@ -49,7 +49,7 @@ impl Shard {
     pub fn export(&self, out: &mut dyn Write) -> Result<(), ExportError> {
         // The lock excludes checkpoints. A checkpoint could purge log entries with message bodies
         // that the snapshot still needs.
-        let _guard = self.checkpoint_lock.lock();
+        let _guard = self.lock_checkpoints();
         self.export_snapshot(&self.snapshot(), &PinnedBodies::default(), out)
     }
 
@@ -60,7 +60,7 @@ impl Shard {
     ///
     /// As for [`Self::export`].
     pub fn export_beside_checkpoints(&self, out: &mut dyn Write) -> Result<(), ExportError> {
-        let guard = self.checkpoint_lock.lock();
+        let guard = self.lock_checkpoints();
         // The snapshot keeps the present locations of its bodies, also after a checkpoint moves them.
         let snapshot = self.snapshot();
         let pinned = self.pin_all_bodies()?;

@@ -163,7 +163,7 @@ impl Shard {
     /// # Errors
     /// See [`ImportError`], which also says which state is in use after an error.
     pub fn import(&self, input: &mut dyn Read) -> Result<(), ImportError> {
-        let _guard = self.checkpoint_lock.lock();
+        let _guard = self.lock_checkpoints();
         self.check_not_being_removed()?;
         self.import_with(self.group, input, |_| Ok(()))
     }
@@ -174,7 +174,7 @@ impl Shard {
     ///
     /// See [`ImportError`].
     pub fn begin_import(&self, input: &mut dyn Read) -> Result<PendingImport<'_>, ImportError> {
-        let guard = self.checkpoint_lock.lock();
+        let guard = self.lock_checkpoints();
         self.check_not_being_removed()?;
         let state = self.read_state_and_bodies(self.group, input, || ());
         let state = state.inspect_err(|_| self.remove_failed_checkpoint())?;
@@ -188,7 +188,7 @@ impl Shard {
     /// See [`ImportError`]. After an error the shard may stay empty until another import succeeds, or
     /// until it is opened again from its files.
     pub fn import_in_place(&self, input: &mut dyn Read) -> Result<(), ImportError> {
-        let _checkpoint_guard = self.checkpoint_lock.lock();
+        let _checkpoint_guard = self.lock_checkpoints();
         self.check_not_being_removed()?;
         // This lock keeps a state hash from seeing the empty state.
         let _apply_guard = self.apply_lock.lock();
@@ -215,7 +215,7 @@ impl Shard {
         generation: Option<u8>,
         input: &mut dyn Read,
     ) -> Result<(), ImportError> {
-        let _guard = self.checkpoint_lock.lock();
+        let _guard = self.lock_checkpoints();
         self.import_with(predecessor, input, |state| {
             let reason = "the state is not being copied for this group";
             let refusal = StateLoadError::Inconsistent { at: 0, reason };
@@ -275,7 +275,7 @@ impl Shard {
         restoration: &Restoration,
         index: Option<u64>,
     ) -> Result<(), ImportError> {
-        let _guard = self.checkpoint_lock.lock();
+        let _guard = self.lock_checkpoints();
         if let Some(applied) = self.applied() {
             return Err(ImportError::Behind { at: None, applied });
         }

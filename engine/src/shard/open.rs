@@ -171,15 +171,15 @@ impl Shard {
 }
 
 impl Shard {
-    /// Ends a running checkpoint or import, and refuses later checkpoints and imports. Call it
+    /// Waits for a running checkpoint or import, and refuses later checkpoints and imports. Call it
     /// before the group is dropped from the log: a checkpoint record after the drop would belong to
     /// the next replica of the group on this node. Blocks the calling thread.
     pub fn begin_removal(&self) {
-        self.cancel_checkpoints();
-        drop(self.checkpoint_lock.lock());
+        let _guard = self.checkpoint_lock.lock();
+        self.is_being_removed.store(true, Ordering::Release);
     }
 
-    /// Like [`Self::begin_removal`], but does not wait until a running checkpoint has failed.
+    /// Like [`Self::begin_removal`], but lets a running checkpoint fail instead of waiting for it.
     /// Call it before a shutdown, because the checkpoint of a large shard takes minutes.
     pub fn cancel_checkpoints(&self) {
         self.is_being_removed.store(true, Ordering::Release);

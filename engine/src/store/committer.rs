@@ -31,7 +31,7 @@ use super::{
 use crate::{
     Clock, Command, CommandStatus, DeviceId, EntryBuilder, EntryPayload, Page, Reply, Shard,
     ValueOperation,
-    limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
+    limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES, STORE_EXPIRY_TICKS},
     log::{AppendError, Log, Record},
 };
 
@@ -434,7 +434,7 @@ impl Committer {
             && self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms);
         if self.shard.has_expiry_backlog(now_ms) {
             // These ticks remove many values, so they may use the room for removals.
-            self.commit(self.shard.list_expiry_ticks())?;
+            self.commit(self.shard.list_expiry_ticks(STORE_EXPIRY_TICKS))?;
         } else if is_due {
             self.tick_if_room()?;
         }

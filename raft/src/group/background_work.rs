@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use switchboard_engine::Command;
 use switchboard_engine::budget::Urgency;
+use switchboard_engine::limits::NODE_EXPIRY_TICKS;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
@@ -26,8 +27,9 @@ impl Group {
     /// Frees a backlog of expired or flushed values, for as long as this replica leads.
     pub(crate) async fn free_expired(&self) {
         while self.shard.has_expiry_backlog(self.log_time_now_ms())
-            && self.propose_pieces(self.shard.list_expiry_ticks(), 1).await
-        {}
+            && self.propose_pieces(self.shard.list_expiry_ticks(NODE_EXPIRY_TICKS), 1).await
+        {
+        }
     }
 
     /// Moves all values to new allocations; see `Shard::defragment_values`.

@@ -21,7 +21,7 @@ use super::copy::{self, CopyInstaller, ShardCopyError, is_copying};
 use super::monitor::HandOverMonitor;
 use crate::error::NodeOpenError;
 use crate::group::Group;
-use crate::limits::{HAND_OVER_RETRY_PAUSE, SNAPSHOT_BUFFER_BYTES};
+use crate::limits::{COPY_CATCH_UP_PASSES, HAND_OVER_RETRY_PAUSE, SNAPSHOT_BUFFER_BYTES};
 use crate::local_node::{GroupTable, LocalNode};
 use crate::openraft::transport::HandOverProgress;
 use crate::{planted_bugs, tasks};
@@ -157,6 +157,16 @@ impl ShardCopier {
         tasks::run_or_panic(move || {
             if !is_verified {
                 verify(&log, &source, &target)?;
+                // The seal pauses users for as long as the copy is behind. Each pass leaves less.
+                for _ in 0..COPY_CATCH_UP_PASSES {
+                    follow(
+                        &log,
+                        source.group(),
+                        &target,
+                        source.applied().unwrap_or_default(),
+                        false,
+                    )?;
+                }
             }
             let skips_users = is_verified && planted_bugs::STALE_SUCCESSOR.is_planted();
             follow(&log, source.group(), &target, source.applied().unwrap_or_default(), skips_users)
@@ -175,6 +185,9 @@ impl ShardCopier {
 fn verify(log: &Log, predecessor: &Shard, copy: &Shard) -> Result<(), ShardCopyError> {
     let _job = copy.begin_job(Urgency::Normal);
     copy::begin_log(log, copy)?;
+    if !is_copying(predecessor) {
+        return Ok(());
+    }
     let (at, hash) = predecessor.state_hash_for(copy.group());
     follow(log, predecessor.group(), copy, at, false)?;
     if is_copying(copy) && copy.state_hash() != (at, hash) {

@@ -241,6 +241,7 @@ impl PlacementFollower {
             let id = group.id();
             group.shutdown().await;
             let shard = group.shard().clone();
+            shard.cancel_checkpoints();
             if let Err(error) = tasks::run_blocking(move || shard.begin_removal()).await {
                 tracing::error!(
                     group = id, %error, "state of a dropped replica could not be closed"

@@ -113,8 +113,10 @@ async fn unfinished_streams_hold_up_neither_a_checkpoint_nor_a_removal() {
     let _unfinished = target.receive(&source.export().await[..1_000]).unwrap();
     let unread = source.snapshots.stream(source.shard.clone(), Urgency::High).await.unwrap();
     source.shard.checkpoint().unwrap();
+    assert!(target.shard.compact().unwrap());
     assert!(unread.can_resume());
     for replica in [&source, &target] {
+        replica.shard.cancel_checkpoints();
         replica.shard.begin_removal();
         replica.snapshots.wait_for_streams().await;
     }

@@ -10,6 +10,7 @@ use switchboard_api::v1::{
     self,
     compare_replicas_response::{Outcome, Replica, Shard},
 };
+use switchboard_engine::budget::Urgency;
 use switchboard_node::{Forwarder, Leaders, Replicas, hex};
 use switchboard_raft::NodeId;
 use tonic::{Code, Status};
@@ -75,7 +76,12 @@ impl ReplicaComparison {
         let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
         let shard = group.shard().clone();
         // Hashing reads the whole state, so it runs on a blocking thread.
-        let hashed = tokio::task::spawn_blocking(move || shard.state_hash()).await;
+        let hashed = tokio::task::spawn_blocking(move || {
+            // The caller has a timeout.
+            let _job = shard.begin_job(Urgency::High);
+            shard.state_hash()
+        })
+        .await;
         let (log_id, hash) = hashed.map_err(|error| errors::internal(error.to_string()))?;
         // The hash covers the checksums of bodies, and not their bytes. A damaged replica must differ
         // all the same, also from another damaged one.

@@ -120,8 +120,22 @@ fn resident_memory_follows_the_values_when_their_sizes_shift() {
     }
     let bytes_max = with_first_round.unwrap() + ROUND_BYTES / 2;
     wait_until("the memory is returned", || {
-        // An idle log keeps its last entries in memory, and an idle allocator returns no pages.
+        // An idle log keeps its last entries in memory.
         write_values(&store, 1..2, 100_000);
         resident_bytes(&store) < bytes_max
     });
+}
+
+#[test]
+fn an_idle_node_gives_back_the_memory_that_it_has_freed() {
+    const FILLED_BYTES: u64 = 160 * MIB;
+    let data = tempfile::tempdir().unwrap();
+    let config = write_store_config(SETTINGS, data.path());
+    let mut store = start_store(1, data.path(), &["--single", "--config", &config], &[]);
+    store.wait_ready().unwrap();
+    write_values(&store, 0..FILLED_BYTES / 3_900, 3_900);
+    let filled = resident_bytes(&store);
+    let mut socket = TcpStream::connect(store.address("store-resp").unwrap()).unwrap();
+    socket.write_all(b"FLUSHALL\r\n").unwrap();
+    wait_until("the memory is returned", || resident_bytes(&store) < filled - FILLED_BYTES / 2);
 }

@@ -11,6 +11,9 @@ use crate::codec::{ByteReader, DecodeError, put_count, put_varint};
 
 /// Appends the whole window. Ids are ascending by seq.
 pub(crate) fn encode_dedup(out: &mut BytesMut, window: &DedupWindow) {
+    // Growing the buffer would copy megabytes without a pause.
+    let entries: u64 = window.slices.iter().map(|slice| 1 + slice.ids).sum();
+    out.reserve(size_of::<DedupEntry>() * (1 + entries as usize));
     out.put_u64_le(window.last_evicted_ms);
     let mut ids = window.ids.iter_from(window.first_ordinal);
     for slice in &window.slices {
