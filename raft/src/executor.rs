@@ -21,6 +21,9 @@ mod task;
 
 pub use self::{
     clock::StepTime,
-    request::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets},
+    request::{
+        AfterCommit, CommitCertainty, StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop,
+        StepTickets,
+    },
 };
 pub(crate) use self::{leader::ShardLeader, task::ExecutorHandle};

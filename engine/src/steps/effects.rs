@@ -107,6 +107,17 @@ impl PendingEffects {
         })
     }
 
+    /// Lets the checks of the values that expire by `time_ms` also hold once those are gone. That excludes
+    /// values that the step has changed, because an expired value must not come back.
+    pub fn allow_expiry_until(&mut self, time_ms: u64) {
+        let is_kept = |state: &KeyState| state.last_write.is_some() && state.value.is_some();
+        for read in self.reads.iter_mut().filter(|read| read.time_ms <= time_ms) {
+            if !self.states.get(&read.key).is_some_and(is_kept) {
+                read.version = 0;
+            }
+        }
+    }
+
     pub fn discard_writes(&mut self) {
         self.states.clear();
         self.states.shrink_to(KEPT_KEYS);

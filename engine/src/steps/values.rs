@@ -1,5 +1,7 @@
 //! The reads and writes of one step.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::effects::{OPEN_VERSION, PendingEffects, PendingRounds, SeenValue};
@@ -49,6 +51,8 @@ pub struct StepValues<'a> {
     /// The answer to [`StepHalt::NeedsFile`] in an earlier run.
     loaded: Option<&'a Value>,
     halt: Option<StepHalt>,
+    /// See [`Self::pin`].
+    pinned: BTreeMap<ValueKey, ValueRecord>,
 }
 
 impl<'a> StepValues<'a> {
@@ -61,12 +65,22 @@ impl<'a> StepValues<'a> {
         loaded: Option<&'a Value>,
     ) -> Self {
         effects.clear();
-        Self { shard, rounds, effects, context, loaded, halt: None }
+        Self { shard, rounds, effects, context, loaded, halt: None, pinned: BTreeMap::new() }
     }
 
     #[must_use]
     pub fn context(&self) -> StepContext {
         self.context
+    }
+
+    /// Keeps these values from expiring for a long step, while log time goes on.
+    pub fn pin(&mut self, keys: Vec<ValueKey>) {
+        for key in keys {
+            let found = self.shard.find_value(&key).filter(|it| it.0.expires_at_ms() != NEVER);
+            self.pinned.extend(found.map(|info| (key, info.0)));
+        }
+        // A value that has expired during that loop must have expired for the step too.
+        self.context.now_ms = self.context.now_ms.max(self.shard.log_time_ms());
     }
 
     pub fn effects(&mut self) -> &mut PendingEffects {
@@ -176,7 +190,7 @@ impl<'a> StepValues<'a> {
         let sealed = self.rounds.get_sealed(key);
         self.effects.has_seen_pending |= sealed.is_some();
         let found = sealed.unwrap_or_else(|| {
-            let ValueInfo(record, _) = self.shard.find_value(key)?;
+            let record = self.pinned.remove(key).or_else(|| Some(self.shard.find_value(key)?.0))?;
             Some(SeenValue { version: record.version(), record, large_data: None })
         });
         let alive = found.as_ref().filter(|value| self.is_alive(value));

@@ -1,6 +1,7 @@
 //! Takes one request through its steps.
 
 use std::{
+    collections::HashSet,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
@@ -30,6 +31,8 @@ pub(super) struct ExecutorTurn<'a, 'b> {
     pub(super) slow_lane: &'a SlowLane,
     /// Writers outside of the executor wait for these keys.
     pub(super) contended: &'a HeldKeys,
+    /// The keys that earlier requests wait for. No later step may reserve them.
+    pub(super) awaited: HashSet<ValueKey>,
     pub(super) sample: ShardSample,
     /// When the latest run of a step has ended.
     pub(super) now: Instant,
@@ -38,8 +41,8 @@ pub(super) struct ExecutorTurn<'a, 'b> {
 
 /// What the next step waits for.
 enum StepDetour {
-    /// A slow step has reserved this key.
-    Reserved(ValueKey),
+    /// A slow step has reserved one of these keys.
+    Reserved(Vec<ValueKey>),
     File(BoxFuture<'static, Option<Value>>),
     Thread(Box<SlowStep>),
 }
@@ -86,6 +89,15 @@ impl ActiveRequest {
         (self.request.tickets.origin, self.ticket_at(count.saturating_sub(1)))
     }
 
+    /// The keys that the next step needs and has not got.
+    pub(super) fn awaited_keys(&self) -> &[ValueKey] {
+        match &self.detour {
+            Some(StepDetour::Reserved(keys)) => keys,
+            Some(StepDetour::Thread(slow)) if !slow.has_reserved() => &slow.keys,
+            _ => &[],
+        }
+    }
+
     fn ticket_at(&self, index: usize) -> u64 {
         self.request.tickets.first.saturating_add(index as u64)
     }
@@ -119,6 +131,8 @@ impl ActiveRequest {
             }
             Some(Receipt::Digest(digest)) => {
                 self.run(turn, output)?;
+                // The first attempt has done that part.
+                drop(self.request.steps.take_after_commit(self.replies.len(), &mut output.reply));
                 if output.effects.changes_values() || xxh3_64(&output.reply) != digest {
                     output.refuse(&*self.request.steps, &StepRefusal::ReadIsOutdated);
                 }
@@ -156,8 +170,8 @@ impl ActiveRequest {
     ) -> Result<(), StepDelay> {
         loop {
             let halt = match &mut self.detour {
-                Some(StepDetour::Reserved(key))
-                    if turn.slow_lane.reserved.find([&*key]).is_some() =>
+                Some(StepDetour::Reserved(keys))
+                    if turn.slow_lane.reserved.find(&*keys).is_some() =>
                 {
                     return Err(StepDelay::Waiting);
                 }
@@ -224,8 +238,9 @@ impl ActiveRequest {
             turn.rounds.clock.tick();
         }
         turn.now = Instant::now();
-        if let Some(key) = turn.slow_lane.reserved.find(output.effects.written_keys()) {
-            self.detour = Some(StepDetour::Reserved(key.clone()));
+        if turn.slow_lane.reserved.find(output.effects.written_keys()).is_some() {
+            let keys = output.effects.written_keys().cloned().collect();
+            self.detour = Some(StepDetour::Reserved(keys));
             return Err(StepDelay::Waiting);
         }
         Ok(halt)
@@ -239,11 +254,18 @@ impl ActiveRequest {
     ) -> Option<StepHalt> {
         let Rounds { leader, effects: pending, clock, .. } = &*turn.rounds;
         let effects = &mut output.effects;
+        effects.allow_expiry_until(turn.sample.now_ms.max(leader.shard.log_time_ms()));
         let is_current = effects.is_current(&leader.shard)
             && !clock.is_outdated(output.time)
             && !effects.read_keys().any(|key| pending.has_written(key));
         let was_split = || effects.keys().any(|key| !leader.shard.owns_value(key));
-        if is_current || was_split() {
+        let is_accepted = is_current || was_split();
+        // A read takes effect here, so a later expiry does not concern it either.
+        if is_current && turn.sample.has_lease && !effects.changes_values() {
+            effects
+                .allow_expiry_until(turn.sample.now_ms + limits::STEP_RETRY_MAX.as_millis() as u64);
+        }
+        if is_accepted {
             return None;
         }
         if self.note_conflict(Arc::new(turn.contended.hold(effects.keys().cloned().collect()))) {
@@ -322,6 +344,7 @@ fn take_slow_output(
 ) -> Result<Option<StepHalt>, StepDelay> {
     let context = turn.rounds.build_context(request, turn.sample);
     let Rounds { effects, clock, .. } = &mut *turn.rounds;
+    slow.reserve_if_free(turn.slow_lane, &turn.awaited, turn.task);
     let polled = slow.poll(turn.slow_lane, effects, context, clock, turn.task);
     let Poll::Ready((result, halt)) = polled else { return Err(StepDelay::Waiting) };
     if !turn.rounds.has_room_for(&result.effects) {

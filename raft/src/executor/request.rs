@@ -28,6 +28,27 @@ pub trait StepBatch: Send + Sync {
 
     /// Writes the reply to a step that the executor refuses.
     fn refuse(&self, refusal: &StepRefusal, reply: &mut BytesMut);
+
+    /// Slow scripts have threads of their own, so that faulty ones hold up no other slow step.
+    fn has_script(&self, _index: usize) -> bool {
+        false
+    }
+
+    /// Takes out of a reply what the leader does after the commit.
+    fn take_after_commit(&self, _index: usize, _reply: &mut BytesMut) -> Option<AfterCommit> {
+        None
+    }
+}
+
+/// Runs on the executor in the order of the steps, before their replies leave. If the step has had no
+/// effect, it is dropped instead.
+pub type AfterCommit = Box<dyn FnOnce(CommitCertainty) + Send>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommitCertainty {
+    Committed,
+    /// The step may still be committed, and this leader will not learn of it.
+    Unknown,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -13,7 +13,7 @@ use super::{
     clock::StepClock,
     leader::{PendingCommit, ShardLeader},
     receipts::{OriginReceipts, Receipt, RoundNumber},
-    request::{StepRefusal, StepRequest, StepStop, StepTickets},
+    request::{AfterCommit, CommitCertainty, StepRefusal, StepRequest, StepStop, StepTickets},
     slow::StepOutput,
 };
 use crate::{limits, planted_bugs};
@@ -21,10 +21,10 @@ use crate::{limits, planted_bugs};
 /// What is known of the shard for all steps that run without a pause.
 #[derive(Clone, Copy)]
 pub(super) struct ShardSample {
-    now_ms: u64,
+    pub(super) now_ms: u64,
     date_offset_ms: i64,
     memory_bytes: u64,
-    has_lease: bool,
+    pub(super) has_lease: bool,
 }
 
 /// Why the next step of a request has no reply yet.
@@ -53,6 +53,7 @@ struct OpenRound {
     needs_receipts: bool,
     receipt_bytes: usize,
     reply_bytes: usize,
+    after_commit: Vec<AfterCommit>,
 }
 
 /// All that the executor knows beyond the applied state.
@@ -63,6 +64,7 @@ pub(super) struct Rounds {
     receipts: BTreeMap<OriginId, OriginReceipts>,
     open: OpenRound,
     sealed_origins: BTreeSet<OriginId>,
+    after_sealed: Vec<AfterCommit>,
     open_number: RoundNumber,
     committed_number: RoundNumber,
 }
@@ -76,6 +78,7 @@ impl Rounds {
             receipts: BTreeMap::new(),
             open: OpenRound::default(),
             sealed_origins: BTreeSet::new(),
+            after_sealed: Vec::new(),
             open_number: 1,
             committed_number: 0,
         }
@@ -149,7 +152,10 @@ impl Rounds {
         let FinishedStep { request, ticket, after_round, output } = step;
         self.check_limits(request, output, sample)?;
         let StepOutput { effects, time, reply } = output;
+        let index = (ticket - request.tickets.first) as usize;
+        let after_commit = request.steps.take_after_commit(index, reply);
         let can_reply_now = sample.has_lease
+            && after_commit.is_none()
             && self.is_committed(after_round)
             && !request.tickets.is_repeat
             && !time.is_read
@@ -164,6 +170,7 @@ impl Rounds {
             self.open.receipt_bytes += receipt_bytes;
             self.open.reply_bytes += reply.len();
             self.effects.add_step(effects);
+            self.open.after_commit.extend(after_commit);
         }
         if time.is_read {
             self.clock.note_read();
@@ -235,8 +242,9 @@ impl Rounds {
 
     /// Begins the commit of the open round. The previous round must have ended.
     pub(super) fn seal(&mut self) -> PendingCommit {
-        let OpenRound { mut origins, has_repeats, needs_receipts, .. } =
+        let OpenRound { mut origins, has_repeats, needs_receipts, after_commit, .. } =
             std::mem::take(&mut self.open);
+        self.after_sealed = after_commit;
         let round = self.open_number;
         self.open_number += 1;
         self.effects.seal();
@@ -262,12 +270,17 @@ impl Rounds {
         self.committed_number = self.open_number - 1;
         self.effects.finish_sealed(version);
         self.clock.finish_sealed(version);
+        self.run_after_sealed(CommitCertainty::Committed);
         for origin in std::mem::take(&mut self.sealed_origins) {
             self.receipts.entry(origin).and_modify(|receipts| receipts.version = version);
         }
         if self.receipts.len() > limits::RECEIPT_ORIGINS_MAX {
             self.receipts.retain(|origin, _| self.open.origins.contains(origin));
         }
+    }
+
+    pub(super) fn run_after_sealed(&mut self, certainty: CommitCertainty) {
+        self.after_sealed.drain(..).for_each(|action| action(certainty));
     }
 
     pub(super) fn list_read_keys(&self) -> Vec<ValueKey> {
@@ -288,6 +301,7 @@ impl Rounds {
         self.clock.roll_back();
         self.open = OpenRound::default();
         self.sealed_origins.clear();
+        self.after_sealed.clear();
         self.committed_number = self.open_number - 1;
     }
 }

@@ -4,6 +4,7 @@
 //! needs only the applied state.
 
 use std::{
+    collections::HashSet,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::Arc,
@@ -76,12 +77,14 @@ pub(super) struct SlowLane {
     /// No other step writes these keys.
     pub(super) reserved: HeldKeys,
     threads: Arc<Semaphore>,
+    script_threads: Arc<Semaphore>,
 }
 
 impl SlowLane {
     pub(super) fn new(shard: Arc<Shard>) -> Self {
         let threads = Arc::new(Semaphore::new(SLOW_STEPS_MAX));
-        Self { shard, reserved: HeldKeys::default(), threads }
+        let script_threads = Arc::new(Semaphore::new(SLOW_STEPS_MAX));
+        Self { shard, reserved: HeldKeys::default(), threads, script_threads }
     }
 }
 
@@ -113,6 +116,27 @@ impl SlowStep {
         Self { steps, index, keys, reservation: None, run: None }
     }
 
+    pub(super) fn has_reserved(&self) -> bool {
+        self.reservation.is_some()
+    }
+
+    /// Keys are granted in the order of arrival: `awaited` has those that earlier steps wait for.
+    pub(super) fn reserve_if_free(
+        &mut self,
+        lane: &SlowLane,
+        awaited: &HashSet<ValueKey>,
+        task: &Context<'_>,
+    ) {
+        let is_free = || {
+            lane.reserved.find(&self.keys).is_none()
+                && !self.keys.iter().any(|it| awaited.contains(it))
+        };
+        if !self.has_reserved() && is_free() {
+            let _hold = lane.reserved.hold(self.keys.clone());
+            self.reservation = Some(Reservation { _hold, executor: task.waker().clone() });
+        }
+    }
+
     /// The executor has to call this again whenever a round has ended.
     pub(super) fn poll(
         &mut self,
@@ -122,10 +146,6 @@ impl SlowStep {
         clock: &mut StepClock,
         task: &mut Context<'_>,
     ) -> Poll<&mut SlowResult> {
-        if self.reservation.is_none() && lane.reserved.find(&self.keys).is_none() {
-            let _hold = lane.reserved.hold(self.keys.clone());
-            self.reservation = Some(Reservation { _hold, executor: task.waker().clone() });
-        }
         if self.run.is_none()
             && self.reservation.is_some()
             && !self.keys.iter().any(|key| rounds.has_written(key))
@@ -144,17 +164,22 @@ impl SlowStep {
         context: StepContext,
         clock: &mut StepClock,
     ) -> Option<BoxFuture<'static, SlowResult>> {
-        let permit = lane.threads.clone().try_acquire_owned().ok()?;
+        let threads =
+            if self.steps.has_script(self.index) { &lane.script_threads } else { &lane.threads };
+        let permit = threads.clone().try_acquire_owned().ok()?;
         let shard = lane.shard.clone();
         let steps = self.steps.clone();
         let index = self.index;
+        let keys = self.keys.clone();
         let context = StepContext { may_block: true, ..context };
         let time = clock.offer();
         clock.tick();
         let run = move || {
             let mut output = StepOutput { time, ..StepOutput::default() };
             let no_rounds = PendingRounds::default();
-            let values = StepValues::new(&shard, &no_rounds, &mut output.effects, context, None);
+            let mut values =
+                StepValues::new(&shard, &no_rounds, &mut output.effects, context, None);
+            values.pin(keys);
             let halt = run_step(&*steps, index, values, &mut output.time, &mut output.reply);
             (output, halt)
         };

@@ -1,7 +1,7 @@
 //! Runs the requests of a shard in the order of their arrival, and answers them after their commit.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeSet, HashSet, VecDeque},
     future::poll_fn,
     sync::Arc,
     task::{Context, Poll},
@@ -20,7 +20,7 @@ use super::{
     active_request::{ActiveRequest, ExecutorTurn},
     held_keys::HeldKeys,
     leader::{CommitOutcome, PendingCommit, ShardLeader},
-    request::{StepAnswer, StepRequest, StepStop},
+    request::{CommitCertainty, StepAnswer, StepRequest, StepStop},
     rounds::{Rounds, StepDelay},
     slow::{SlowLane, StepOutput},
 };
@@ -190,7 +190,15 @@ impl Executor {
         };
         let round_size = self.choose_round_size();
         let Self { rounds, slow_lane, contended, output, is_paused, .. } = self;
-        let mut turn = ExecutorTurn { rounds, slow_lane, contended, sample, task, now: started_at };
+        let mut turn = ExecutorTurn {
+            awaited: HashSet::new(),
+            rounds,
+            slow_lane,
+            contended,
+            sample,
+            task,
+            now: started_at,
+        };
         let mut delayed = BTreeSet::new();
         let mut is_divided = false;
         let deadline = started_at + limits::EXECUTOR_TURN;
@@ -208,6 +216,7 @@ impl Executor {
                     Err(StepDelay::RoundIsFull) => *is_paused = true,
                     Err(StepDelay::Waiting) => {
                         delayed.insert(request.last_ticket());
+                        turn.awaited.extend(request.awaited_keys().iter().cloned());
                         break;
                     }
                 }
@@ -250,6 +259,9 @@ impl Executor {
                 }
                 CommitOutcome::Confirmed | CommitOutcome::Conflict => self.run_again(),
                 CommitOutcome::Failed(stop) => {
+                    if stop == StepStop::OutcomeUnknown {
+                        self.rounds.run_after_sealed(CommitCertainty::Unknown);
+                    }
                     self.rounds.roll_back();
                     let requests = self.held.drain(..).chain(self.waiting.drain(..));
                     requests.for_each(|request| request.fail(stop));

@@ -47,6 +47,12 @@ pub const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long `PUBLISH`, `PUBSUB`, `SCRIPT LOAD` and `INFO` wait for another node.
 pub const CLIENT_NEWS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The commands and steps whose publications wait for other nodes. Further ones count as missed.
+pub(crate) const PUBLICATIONS_QUEUED_MAX: usize = 65_536;
+/// The size of one call with publications.
+pub(crate) const PUBLICATION_BATCH_BYTES: usize = 256 << 10;
+/// How often a node with a Redis port checks that the leaders, which publish, have kept running.
+pub(crate) const PUBLISHER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum size of the channels that `PUBSUB` names or lists.
 pub const CHANNEL_LIST_BYTES_MAX: usize = limits::RESPONSE_BYTES_MAX;
 /// Timeout of a forwarded request.

@@ -63,11 +63,11 @@ impl StoreNode {
         let watches = Watches::new(&replicas, &peers, &leaders, &shutdown);
         let memory = MemoryWatch::new(&replicas, &peers, machine, value_memory_bytes_max);
         let holder = CallHolder::new(&replicas, &leaders);
-        let values = Values::new(&replicas, &peers, &leaders, &holder, &watches, &memory);
-        let client_news = ClientNews::new(&replicas, &peers);
+        let client_news = ClientNews::start(&replicas, &peers, &leaders, &shutdown);
+        let values =
+            Values::new(&replicas, &peers, &leaders, &holder, &watches, &memory, &client_news);
         let health = NodeHealth::new(&replicas, &peers, &leaders, &holder);
 
-        shutdown.spawn_until_triggered(client_news.clone().report_misses());
         shutdown.spawn_until_triggered(health.clone().judge_service());
         shutdown.spawn_until_triggered(memory.clone().run());
         shutdown.spawn_until_triggered(rules::keep_up_to_date(replicas.clone()));

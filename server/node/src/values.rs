@@ -28,7 +28,7 @@ mod write_batches;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
     time::Instant,
 };
 
@@ -37,6 +37,7 @@ use switchboard_engine::{CellId, ValueInfo, ValueKey};
 use switchboard_raft::shard_of;
 use switchboard_transport::RequestIdPool;
 
+use crate::cluster::client_news::ClientNews;
 use crate::cluster::{
     holding::{CallHolder, PendingOutcomes},
     leaders::Leaders,
@@ -57,6 +58,9 @@ pub struct Values {
     holder: Arc<CallHolder>,
     watches: Arc<Watches>,
     memory: Arc<MemoryWatch>,
+    client_news: Arc<ClientNews>,
+    /// True once this node has known all that the meta group had committed.
+    has_caught_up: AtomicBool,
     request_ids: RequestIdPool,
     open_batches: write_batches::OpenBatches,
     turns: turns::LeaderTurns,
@@ -77,6 +81,7 @@ impl Values {
         holder: &Arc<CallHolder>,
         watches: &Arc<Watches>,
         memory: &Arc<MemoryWatch>,
+        client_news: &Arc<ClientNews>,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
@@ -85,6 +90,8 @@ impl Values {
             holder: holder.clone(),
             watches: watches.clone(),
             memory: memory.clone(),
+            client_news: client_news.clone(),
+            has_caught_up: AtomicBool::new(false),
             request_ids: RequestIdPool::default(),
             open_batches: Mutex::default(),
             turns: turns::LeaderTurns::default(),

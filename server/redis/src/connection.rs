@@ -26,8 +26,9 @@ use crate::{
     fallback::open_pipeline,
     limits::{
         RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_GATHER_BYTES,
-        RESP_GATHER_TIME, RESP_LOGIN_BYTES_MAX, RESP_LOGIN_TIMEOUT, RESP_QUEUE_ENTRIES_KEPT,
-        RESP_READ_BYTES_MAX, RESP_REPLY_BYTES_MAX, RESP_STALL_TIMEOUT, VALUE_RESPONSE_BYTES,
+        RESP_GATHER_TIME, RESP_LOGIN_BYTES_MAX, RESP_LOGIN_TIMEOUT, RESP_ORPHAN_TIME_MAX,
+        RESP_QUEUE_ENTRIES_KEPT, RESP_READ_BYTES_MAX, RESP_REPLY_BYTES_MAX, RESP_STALL_TIMEOUT,
+        VALUE_RESPONSE_BYTES,
     },
     parser::{ParsedCommand, RespParser},
     pipeline::Pipeline,
@@ -63,7 +64,6 @@ struct RespConnection {
 }
 
 pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -> io::Result<()> {
-    let mut stopped = pin!(session.stop.clone().cancelled_owned());
     let pipeline = open_pipeline(session.server().clone(), session.server().order);
 
     let mut connection = RespConnection {
@@ -80,32 +80,78 @@ pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -
         bytes_without_login: 0,
         has_progressed: true,
     };
-    let mut check = pin!(sleep(RESP_LOGIN_TIMEOUT));
-    while !connection.is_finished() {
-        tokio::select! {
-            biased;
-            () = &mut stopped, if !connection.session.is_closing => connection.session.is_closing = true,
-            () = &mut check => {
-                connection.check_stall()?;
-                check.set(sleep_until(Instant::now() + RESP_STALL_TIMEOUT));
-            }
-            ready = poll_fn(|context| connection.poll_work(context)) => {
-                ready?;
-                tokio::task::yield_now().await;
-            }
-        }
+    let ended = connection.exchange().await;
+    if let Err(error) = &ended {
+        let has_client_left = error.kind() != io::ErrorKind::TimedOut;
+        let _ =
+            Box::pin(timeout(RESP_ORPHAN_TIME_MAX, connection.finish_alone(has_client_left))).await;
     }
-    if connection.session.subscriber.take().is_some_and(|it| it.has_overflowed()) {
-        return Err(io::Error::other("the subscriber does not read"));
-    }
-    timeout(RESP_STALL_TIMEOUT, async {
-        poll_fn(|context| connection.poll_last_replies(context)).await?;
-        connection.socket.shutdown().await
-    })
-    .await?
+    ended
 }
 
 impl RespConnection {
+    async fn exchange(&mut self) -> io::Result<()> {
+        let mut stopped = pin!(self.session.stop.clone().cancelled_owned());
+        let mut check = pin!(sleep(RESP_LOGIN_TIMEOUT));
+        while !self.is_finished() {
+            tokio::select! {
+                biased;
+                () = &mut stopped, if !self.session.is_closing => self.session.is_closing = true,
+                () = &mut check => {
+                    self.check_stall()?;
+                    check.set(sleep_until(Instant::now() + RESP_STALL_TIMEOUT));
+                }
+                ready = poll_fn(|context| self.poll_and_count(context)) => {
+                    ready?;
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+        if self.session.subscriber.take().is_some_and(|it| it.has_overflowed()) {
+            return Err(io::Error::other("the subscriber does not read"));
+        }
+        timeout(RESP_STALL_TIMEOUT, async {
+            poll_fn(|context| self.poll_last_replies(context)).await?;
+            self.socket.shutdown().await
+        })
+        .await?
+    }
+
+    /// Runs the complete commands of a client that has left. If this node has ended the connection, the
+    /// client may be repeating them elsewhere, so only a command that has begun is finished.
+    async fn finish_alone(mut self, has_client_left: bool) {
+        self.socket = Box::new(tokio::io::empty());
+        self.output = BytesMut::new();
+        self.session.subscriber = None;
+        let stop = self.session.stop.clone();
+        let run_all = async {
+            while has_client_left && !self.is_finished() {
+                // The new socket takes all replies, and has no input.
+                let _ = poll_fn(|context| self.poll_and_count(context)).await;
+                tokio::task::yield_now().await;
+            }
+        };
+        stop.run_until_cancelled(run_all).await;
+        self.backlog.clear();
+        self.count_buffers();
+        if self.pipeline.is_within_command() {
+            poll_fn(|context| self.pipeline.poll_reply(context)).await;
+        }
+    }
+
+    fn poll_and_count(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = self.poll_work(context);
+        self.count_buffers();
+        polled
+    }
+
+    fn count_buffers(&self) {
+        let unparsed = self.input.len() + self.backlog.len() * RESP_READ_BYTES_MAX;
+        let in_transaction = self.session.transaction.as_ref().map_or(0, |it| it.bytes);
+        let commands = self.parser.buffered_bytes() + in_transaction + self.pipeline.bytes();
+        self.session.client.buffers.set_own_bytes(unparsed + commands + self.output.len());
+    }
+
     fn is_finished(&self) -> bool {
         self.session.is_closing && self.pipeline.is_empty() && self.session.plan.work.is_empty()
     }
@@ -132,7 +178,8 @@ impl RespConnection {
             if self.session.is_closing || !has_room {
                 return Poll::Pending;
             }
-            let has_publications = self.take_publications(context);
+            // In the inbox, a message is shared with the other subscribers.
+            let has_publications = !is_blocked && self.take_publications(context);
             match self.poll_read(context)? {
                 Poll::Ready(read) => {
                     bytes_read += read;
@@ -183,6 +230,9 @@ impl RespConnection {
             match work {
                 PlannedWork::Reply(reply) => self.pipeline.push_reply(reply),
                 PlannedWork::Step(step) => self.pipeline.push_step(step),
+                PlannedWork::Publication(publication) => {
+                    self.pipeline.push_publication(publication)
+                }
                 PlannedWork::Task(task) | PlannedWork::DatabaseTask(task) => {
                     self.pipeline.push_task(task)
                 }

@@ -5,6 +5,7 @@
 //! its parts get another chance at the executors.
 
 mod draft;
+mod memory;
 mod plain;
 mod rename;
 
@@ -75,6 +76,7 @@ async fn run_one(server: &Arc<RespServer>, step: &Arc<RespStep>) -> RespResult<B
             call @ StepCall { target: CallTarget::Command(command, arguments), .. },
         ) if call.is_divisible() && !KEY_BY_KEY.can_join(call.keys()) => {
             command.check(arguments)?;
+            memory::check_room(&server.store.values, step).await?;
             server.totals.count_divided_step();
             if command.keys == KeyArguments::Two {
                 let reply = rename::rename(&server.store, step.list_names(), command.name).await?;
@@ -91,6 +93,7 @@ async fn run_one(server: &Arc<RespServer>, step: &Arc<RespStep>) -> RespResult<B
             if matches!(parts[..], [[_, _, ..]]) {
                 return draft::run(server, step).await;
             }
+            memory::check_room(&server.store.values, step).await?;
             Ok(run_parts(server, transaction, parts).await)
         }
         _ => draft::run(server, step).await,

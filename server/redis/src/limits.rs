@@ -40,6 +40,16 @@ pub(crate) const RESP_REPLY_BYTES_MAX: usize = 32 << 20;
 pub(crate) const RESP_BACKLOG_BYTES_MAX: usize = 256 << 20;
 /// A client that fills both, and reads nothing for this time, gets an error.
 pub(crate) const RESP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// The buffers of all clients together take at most the node's memory divided by this number.
+pub(crate) const RESP_BUFFERS_MEMORY_DIVISOR: u64 = 5;
+/// Their limit if the node's memory is unknown.
+pub(crate) const RESP_BUFFERS_DEFAULT_BYTES: u64 = 2 << 30;
+/// The buffers of a connection are counted in steps of this size.
+pub(crate) const RESP_BUFFER_STEP_BYTES: usize = 16 << 10;
+/// How long closed connections get to free their buffers, before further ones are closed.
+pub(crate) const RESP_EVICTION_PAUSE: Duration = Duration::from_millis(10);
+/// For how long the commands of a client that has left still run.
+pub(crate) const RESP_ORPHAN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of channels and patterns that a connection subscribes to.
 pub(crate) const RESP_SUBSCRIPTIONS_MAX: usize = 65_536;
 /// Maximum length of a channel. The channel of a key's events contains the key.
@@ -142,6 +152,13 @@ pub(crate) const BRIEF_SCRIPT_BYTES: usize = 32 << 10;
 pub(crate) const BRIEF_SCRIPT_STEPS: usize = 100_000;
 pub(crate) const BRIEF_SCRIPT_TIME: Duration = Duration::from_millis(20);
 pub(crate) const BRIEF_SCRIPT_MEMORY_BYTES: usize = 4 << 20;
+/// A loop spends this long on scripts that turn out to be slow, and then one part in
+/// [`WASTED_LOOP_FACTOR`] of its time. Beyond that, it gives up after [`HASTY_SCRIPT_STEPS`].
+pub(crate) const WASTED_LOOP_TIME_MAX: Duration = Duration::from_millis(20);
+pub(crate) const WASTED_LOOP_FACTOR: u32 = 10;
+pub(crate) const HASTY_SCRIPT_STEPS: usize = 2_000;
+/// After this time, a slow script lets the others have its core.
+pub(crate) const SLOW_SCRIPT_SLICE: Duration = Duration::from_millis(2);
 
 /// The steps between two checks of the limits. It is small because one instruction can copy or
 /// compare megabytes.

@@ -7,9 +7,12 @@ mod interpreter;
 mod libraries;
 mod native;
 mod pattern;
+pub(crate) mod shares;
 mod shebang;
 #[cfg(test)]
 mod tests;
+
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -99,6 +102,13 @@ impl LuaScript {
         if !self.is_short() {
             return None;
         }
-        with_interpreter(RunLimits::BRIEF, |interpreter| interpreter.run(self, input, call)).ok()
+        let began_at = Instant::now();
+        let limits = if shares::has_wasted_its_share(began_at) {
+            RunLimits::HASTY
+        } else {
+            RunLimits::BRIEF
+        };
+        let result = with_interpreter(limits, |interpreter| interpreter.run(self, input, call));
+        result.inspect_err(|_| shares::note_wasted_run(began_at.elapsed(), began_at)).ok()
     }
 }

@@ -40,6 +40,13 @@ pub struct RespParser {
 }
 
 impl RespParser {
+    /// The memory of the words of an unfinished command.
+    #[must_use]
+    pub fn buffered_bytes(&self) -> usize {
+        let data_bytes = if self.is_too_large { 0 } else { self.bytes };
+        if self.is_in_command() { data_bytes + size_of_val(&self.words[..]) } else { 0 }
+    }
+
     /// Whether a command has begun and not ended.
     #[must_use]
     pub fn is_in_command(&self) -> bool {

@@ -4,6 +4,7 @@
 //! answered in full, the leader refuses the later ones too. The pipeline then *rewinds*: it waits for
 //! all answers, and sends the rest again with the same tickets.
 
+mod follow_up;
 mod queue;
 mod requests;
 mod split_forecast;
@@ -18,16 +19,19 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
+use switchboard_node::ValueCallError;
 use switchboard_node::limits::HOLD_PAUSE_MAX;
 use switchboard_raft::executor::StepStop;
 use tokio::time::{Sleep, sleep};
 
 use self::{
+    follow_up::follow_notices,
     queue::{CommandQueue, QueueEntry},
     requests::SentRequests,
 };
 use crate::{
-    notices::{Notice, NoticeKind},
+    notices::Notice,
+    replies::encode_error,
     server::{RespServer, StepOrder},
     step::RespStep,
 };
@@ -94,6 +98,23 @@ impl Pipeline {
         self.queue.push_step(step);
     }
 
+    /// The publication leaves after all earlier commands have their replies.
+    pub(crate) fn push_publication(&mut self, publication: Notice) {
+        let size = publication.subject.len() + publication.text.len();
+        self.queue.push(size, QueueEntry::Publication(Box::new(publication)));
+    }
+
+    /// The bytes of the commands without a reply.
+    pub(crate) fn bytes(&self) -> usize {
+        self.queue.bytes()
+    }
+
+    /// True if the first command has begun on this node, where it may run in several parts.
+    pub(crate) fn is_within_command(&mut self) -> bool {
+        matches!(self.phase, PipelinePhase::Fallback(_))
+            || matches!(self.queue.front_mut(), Some(QueueEntry::Task(_) | QueueEntry::Notices(..)))
+    }
+
     /// The task runs after all earlier commands, and before all later ones.
     pub(crate) fn push_task(&mut self, task: BoxFuture<'static, Bytes>) {
         self.queue.push_task(task);
@@ -108,9 +129,16 @@ impl Pipeline {
                     ready!(self.poll_steps(context));
                     continue;
                 }
-                QueueEntry::StepReply(reply) if Notice::is_next(reply) => {
+                QueueEntry::Notices(step, reply) => {
+                    let task = follow_notices(self.server.clone(), step.clone(), reply.clone());
+                    *entry = QueueEntry::Task(task.boxed());
+                    continue;
+                }
+                QueueEntry::Publication(publication) => {
+                    let server = self.server.clone();
+                    let publication = publication.clone();
                     *entry = QueueEntry::Task(
-                        follow_notices(self.server.clone(), reply.clone()).boxed(),
+                        async move { server.answer_publish(&publication).await }.boxed(),
                     );
                     continue;
                 }
@@ -175,7 +203,15 @@ impl Pipeline {
         let unfit = self.queue.first_steps().take_while(|queued| queued.needs_fallback(placement));
         let steps =
             Vec::from_iter(unfit.take(ITEMS_PER_BATCH_MAX).map(|queued| queued.step.clone()));
-        if !steps.is_empty() {
+        // A node that is joining does not know yet that the leader can run the step as a whole.
+        let has_parts =
+            steps.first().is_some_and(|step| step.calls().len() > 1 || step.keys().count() > 1);
+        if has_parts
+            && !placement.has_executors
+            && !self.server.store.values.is_sure_of_no_executors()
+        {
+            self.queue.answer_first_steps(vec![encode_error(ValueCallError::NoLeader.into())]);
+        } else if !steps.is_empty() {
             self.phase = PipelinePhase::Fallback((self.run_fallback)(
                 self.server.clone(),
                 self.order,
@@ -183,18 +219,4 @@ impl Pipeline {
             ));
         }
     }
-}
-
-/// Acts on the notices that stand before the reply to a step, and returns that reply.
-async fn follow_notices(server: Arc<RespServer>, mut rest: Bytes) -> Bytes {
-    while Notice::is_next(&rest) {
-        match Notice::take(&mut rest) {
-            Some(Notice { kind: NoticeKind::Refusal, subject, text }) => {
-                server.stats.count_in_script(&subject, &text);
-            }
-            Some(publication) => _ = server.publish(publication).await,
-            None => {}
-        }
-    }
-    rest
 }

@@ -9,6 +9,7 @@ use switchboard_engine::ValueKey;
 use crate::{
     RespReply,
     keyspace::name_key,
+    notices::Notice,
     replies::encode_reply,
     results::RespResult,
     server::{RespServer, stats::ReplyOrigin},
@@ -21,6 +22,8 @@ use crate::{
 pub(crate) enum PlannedWork {
     Reply(Bytes),
     Step(RespStep),
+    /// Leaves from this node after all earlier commands. Later ones need not wait for it.
+    Publication(Notice),
     /// Runs on this node, after all earlier commands. It uses no key.
     Task(BoxFuture<'static, Bytes>),
     /// The same, but it uses a whole database. So it cannot be part of a step.

@@ -1,5 +1,6 @@
 //! What the connections of one Redis port share.
 
+pub(crate) mod buffers;
 pub(crate) mod channels;
 pub(crate) mod clients;
 pub(crate) mod passwords;
@@ -34,9 +35,11 @@ use self::{
     stats::CommandStats,
 };
 use crate::{
+    RespReply,
     keyspace::NAMESPACES,
-    limits::RESP_RUNNING_SCRIPTS_MAX,
-    notices::{Notice, NoticeKind},
+    limits::{RESP_BUFFERS_DEFAULT_BYTES, RESP_BUFFERS_MEMORY_DIVISOR, RESP_RUNNING_SCRIPTS_MAX},
+    notices::Notice,
+    replies::encode_reply,
 };
 
 /// Clients choose their commands by this version. It is the first with `CLIENT SETINFO`.
@@ -124,7 +127,13 @@ impl RespServer {
         order: StepOrder,
         stats: CommandStats,
     ) -> Arc<Self> {
-        let channels = Arc::new(Channels::default());
+        let buffer_bytes_max = match store.values.memory_usage() {
+            (_, 0) => RESP_BUFFERS_DEFAULT_BYTES,
+            (_, machine_bytes) => machine_bytes / RESP_BUFFERS_MEMORY_DIVISOR,
+        };
+        let buffers =
+            buffers::BufferBudget::new(usize::try_from(buffer_bytes_max).unwrap_or(usize::MAX));
+        let channels = Arc::new(Channels::new(buffers.clone()));
         let scripts = Arc::new(ScriptCache::new());
         let listener = NewsListener { channels: channels.clone(), scripts: scripts.clone() };
         store.client_news.set_port(Box::new(listener));
@@ -135,7 +144,7 @@ impl RespServer {
             port,
             run_id: hex(&rand::random::<[u8; 20]>()),
             connections_max,
-            clients: ClientTable::default(),
+            clients: ClientTable::new(buffers),
             channels,
             order,
             scripts,
@@ -145,14 +154,19 @@ impl RespServer {
         })
     }
 
-    /// Returns the number of receivers on all nodes.
-    pub(crate) async fn publish(&self, notice: Notice) -> u64 {
-        let publication = Publication { channel: notice.subject, message: notice.text };
-        let news = match notice.kind {
-            NoticeKind::ShardPublication => News::ShardPublication(publication),
-            _ => News::Publication(publication),
-        };
-        self.store.client_news.tell_all(news).await
+    /// Returns the reply to a `PUBLISH`.
+    pub(crate) async fn answer_publish(&self, publication: &Notice) -> Bytes {
+        let receivers: u64 = self.publish(std::slice::from_ref(publication)).await.iter().sum();
+        encode_reply(&RespReply::Integer(receivers.cast_signed()), false)
+    }
+
+    /// Returns the number of receivers of each publication, on all nodes.
+    pub(crate) async fn publish(&self, publications: &[Notice]) -> Vec<u64> {
+        self.store
+            .client_news
+            .publish(publications.iter().map(Notice::to_news))
+            .await
+            .unwrap_or_default()
     }
 }
 
@@ -174,9 +188,14 @@ impl RedisPort for NewsListener {
             News::MissedMsAgo(ms) => {
                 self.channels.close_subscribers(|_, _, age| age >= Duration::from_millis(*ms));
             }
-            News::Relay(_) => {}
+            News::Relay(_) | News::Batch(_) => {}
         }
         0
+    }
+
+    fn close_subscribers_of_steps(&self) {
+        // The events of keys come from the log, so they survive their leader.
+        self.channels.close_subscribers(|_, name, _| !name.starts_with(b"__key"));
     }
 
     fn count_subscriptions(

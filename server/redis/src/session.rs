@@ -72,7 +72,7 @@ pub(crate) struct QueuedCommands {
     pub(crate) ids: Vec<CommandId>,
     /// One was refused, so `EXEC` runs none.
     pub(crate) has_error: bool,
-    bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl QueuedCommands {

@@ -3,10 +3,14 @@
 pub(crate) mod batch;
 pub(crate) mod call;
 pub(crate) mod encoding;
+mod publications;
+
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::BytesMut;
 use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
 use switchboard_node::{DataSelection, ValueView};
+use switchboard_raft::limits::STEP_BYTES_MAX;
 
 use self::call::StepCall;
 use crate::{
@@ -96,7 +100,25 @@ impl RespStep {
     /// At least the length of the encoded step.
     pub(crate) fn size(&self) -> usize {
         let watched = self.watched().iter().map(|(name, _)| size_of_val(name) + name.key().len());
-        watched.chain(self.calls().iter().map(StepCall::size)).sum()
+        watched.chain(self.calls().iter().map(StepCall::size)).sum::<usize>() + self.source_bytes()
+    }
+
+    /// Each source is sent once, however often the step calls it.
+    fn source_bytes(&self) -> usize {
+        let scripts = self.calls().iter().filter_map(StepCall::script);
+        if self.calls().len() == 1 {
+            return scripts.map(|it| it.source().len()).sum();
+        }
+        BTreeMap::from_iter(scripts.map(|it| (Arc::as_ptr(it), it.source().len()))).values().sum()
+    }
+
+    /// Sources are not logged. They count only where a request could not carry them.
+    pub(crate) fn fits_one_entry(&self) -> bool {
+        self.size() - self.source_bytes().min(STEP_BYTES_MAX) <= STEP_BYTES_MAX
+    }
+
+    pub(crate) fn has_script(&self) -> bool {
+        self.calls().iter().any(|call| call.script().is_some())
     }
 
     /// Writes the notices and the reply to `out`, which is empty. Returns false if the step is

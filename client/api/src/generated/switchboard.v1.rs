@@ -10612,9 +10612,9 @@ pub mod scan_shard_response {
     }
 }
 /// News for the Redis port of a node. A node of another cell passes it on within that cell.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TellClientsRequest {
-    #[prost(oneof = "tell_clients_request::News", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "tell_clients_request::News", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub news: ::core::option::Option<tell_clients_request::News>,
 }
 /// Nested message and enum types in `TellClientsRequest`.
@@ -10635,7 +10635,13 @@ pub mod tell_clients_request {
         #[prost(bytes = "bytes", tag = "2")]
         pub request: ::prost::bytes::Bytes,
     }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    /// Publications, in their order.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Batch {
+        #[prost(message, repeated, tag = "1")]
+        pub items: ::prost::alloc::vec::Vec<super::TellClientsRequest>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum News {
         #[prost(message, tag = "1")]
         Publication(Publication),
@@ -10652,9 +10658,11 @@ pub mod tell_clients_request {
         MissedMsAgo(u64),
         #[prost(message, tag = "6")]
         Relay(Relay),
+        #[prost(message, tag = "7")]
+        Batch(Batch),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellClientsResponse {
     /// The subscriptions that have got a publication.
     #[prost(uint64, tag = "1")]
@@ -10662,6 +10670,12 @@ pub struct TellClientsResponse {
     /// True if the node that a `Relay` names has answered.
     #[prost(bool, tag = "2")]
     pub is_relayed: bool,
+    /// The receivers of each item of a `Batch`. Empty if the node does not know batches.
+    #[prost(uint64, repeated, tag = "3")]
+    pub receivers_of_items: ::prost::alloc::vec::Vec<u64>,
+    /// A random id that the node chose at its start. 0 before release 0.6.0.
+    #[prost(uint64, tag = "4")]
+    pub run_id: u64,
 }
 /// Asks the Redis port of a node. A node of another cell answers for that whole cell.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10759,6 +10773,9 @@ pub struct RunStepsRequest {
     /// Encoded as `docs/file-format.md` says.
     #[prost(bytes = "bytes", tag = "7")]
     pub steps: ::prost::bytes::Bytes,
+    /// The leader may send the publications of the steps. Otherwise they stay in the replies.
+    #[prost(bool, tag = "8")]
+    pub leader_publishes: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RunStepsResponse {

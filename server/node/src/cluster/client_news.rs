@@ -7,6 +7,9 @@
 //! it answers again, it is told so and closes their connections. That is how a subscriber of Redis
 //! learns of a gap.
 
+mod lost_leaders;
+mod publisher;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
@@ -23,22 +26,32 @@ use switchboard_api::v1::{
     tell_clients_request::{News, Relay},
 };
 use switchboard_raft::{NodeId, Sickness};
+use switchboard_service::Shutdown;
 use tokio::{
-    sync::Notify,
+    sync::{Notify, mpsc},
     time::{sleep, timeout},
 };
 use tonic::Status;
 
+use self::publisher::{QueuedPublications, add_counts};
 use super::{
+    leaders::Leaders,
     peers::{PeerNodes, cells::node_of_cell},
     replicas::Replicas,
 };
-use crate::limits::{CHANNEL_LIST_BYTES_MAX, CLIENT_NEWS_TIMEOUT, PEER_DIAL_PAUSE};
+use crate::limits::{
+    CHANNEL_LIST_BYTES_MAX, CLIENT_NEWS_TIMEOUT, PEER_DIAL_PAUSE, PUBLICATIONS_QUEUED_MAX,
+};
+
+pub use self::publisher::PendingReceivers;
 
 /// The Redis port of this node, which a crate above this one has.
 pub trait RedisPort: Send + Sync {
     /// Returns the number of subscriptions that have got the news.
     fn tell(&self, news: &News) -> u64;
+
+    /// Closes the connections that may have missed the publication of a step.
+    fn close_subscribers_of_steps(&self);
 
     fn count_subscriptions(
         &self,
@@ -91,18 +104,33 @@ pub struct ClientNews {
     /// When each node may last have missed a publication, until it has been told so.
     missed_at: Mutex<BTreeMap<NodeId, Instant>>,
     has_missed: Notify,
+    /// The lock is held while one call publishes on this node.
+    publications: Mutex<mpsc::Sender<QueuedPublications>>,
 }
 
 impl ClientNews {
-    pub(crate) fn new(replicas: &Arc<Replicas>, peers: &Arc<PeerNodes>) -> Arc<Self> {
-        let (port, missed_at, has_missed) = Default::default();
-        Arc::new(Self {
+    /// Its tasks run until the shutdown.
+    pub(crate) fn start(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<PeerNodes>,
+        leaders: &Arc<Leaders>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        let (publications, queue) = mpsc::channel(PUBLICATIONS_QUEUED_MAX);
+        let news = Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
-            port,
-            missed_at,
-            has_missed,
-        })
+            port: OnceLock::new(),
+            missed_at: Mutex::default(),
+            has_missed: Notify::new(),
+            publications: Mutex::new(publications),
+        });
+        shutdown.spawn_until_triggered(news.clone().report_misses());
+        shutdown.spawn_until_triggered(news.clone().watch_leaders(leaders.clone()));
+        // Steps still commit during a shutdown, so this task ends only with the node.
+        switchboard_service::event_loops::pick()
+            .spawn(Self::send_publications(Arc::downgrade(&news), queue));
+        news
     }
 
     /// Only the first call has an effect.
@@ -110,10 +138,17 @@ impl ClientNews {
         self.port.get_or_init(|| port);
     }
 
-    /// Returns the number of receivers.
-    pub async fn tell_all(&self, news: News) -> u64 {
-        let here = self.port.get().map_or(0, |port| port.tell(&news));
-        here + self.tell_others(news).await
+    /// Closes the subscribers of all nodes, because a step with publications may have been committed.
+    pub fn note_lost_publications(&self) {
+        if let Some(port) = self.port.get() {
+            port.close_subscribers_of_steps();
+        }
+        self.note_misses(self.list_all_others());
+    }
+
+    fn note_misses(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.missed_at.lock().extend(nodes.into_iter().map(|node| (node, Instant::now())));
+        self.has_missed.notify_one();
     }
 
     /// Tells all nodes but this one. Returns the number of receivers.
@@ -123,15 +158,33 @@ impl ClientNews {
 
     /// Passes on the news of another cell.
     pub(crate) async fn tell_cell(&self, request: &TellClientsRequest) -> TellClientsResponse {
-        let receivers =
-            self.tell_here(request) + self.tell_nodes(self.list_other_members(), request).await;
-        TellClientsResponse { receivers, is_relayed: false }
+        let mut answer = self.answer_here(request);
+        let members = self.list_other_members();
+        if let Some(News::Batch(batch)) = &request.news {
+            add_counts(
+                &mut answer.receivers_of_items,
+                self.tell_in_order(members, &batch.items).await,
+            );
+        } else {
+            answer.receivers += self.tell_nodes(members, request).await;
+        }
+        answer
+    }
+
+    fn answer_here(&self, request: &TellClientsRequest) -> TellClientsResponse {
+        let mut answer = TellClientsResponse { run_id: self.peers.run_id, ..Default::default() };
+        if let Some(News::Batch(batch)) = &request.news {
+            answer.receivers_of_items = batch.items.iter().map(|it| self.tell_here(it)).collect();
+        } else {
+            answer.receivers = self.tell_here(request);
+        }
+        answer
     }
 
     /// Answers another node of this cell.
     pub(crate) async fn answer(&self, request: &TellClientsRequest) -> TellClientsResponse {
         let Some(News::Relay(relay)) = &request.news else {
-            return TellClientsResponse { receivers: self.tell_here(request), is_relayed: false };
+            return self.answer_here(request);
         };
         let Ok(request) = TellClientsRequest::decode(relay.request.clone()) else {
             return TellClientsResponse::default();
@@ -149,18 +202,21 @@ impl ClientNews {
         let is_for_subscribers =
             !matches!(request.news, Some(News::Script(_) | News::ForgetScripts(_)));
         let tell = async |node| {
-            let receivers = self.tell_node(node, request.clone()).await;
+            let receivers = self.tell_node(node, request.clone()).await.map(|it| it.receivers);
             if receivers.is_none() && is_for_subscribers {
-                self.missed_at.lock().insert(node, Instant::now());
-                self.has_missed.notify_one();
+                self.note_misses([node]);
             }
             receivers.unwrap_or(0)
         };
         join_all(nodes.into_iter().map(tell)).await.into_iter().sum()
     }
 
-    /// Returns the number of receivers, or `None` if the node may not have got the news.
-    async fn tell_node(&self, node: NodeId, mut request: TellClientsRequest) -> Option<u64> {
+    /// Returns `None` if the node may not have got the news.
+    async fn tell_node(
+        &self,
+        node: NodeId,
+        mut request: TellClientsRequest,
+    ) -> Option<TellClientsResponse> {
         let relay = self.find_relay(node);
         if relay.is_some() {
             let relayed = Relay { to_node_id: node, request: request.encode_to_vec().into() };
@@ -168,7 +224,7 @@ impl ClientNews {
         }
         let answer = self.peers.forward(relay.unwrap_or(node), request);
         let answer = timeout(CLIENT_NEWS_TIMEOUT, answer).await.ok()?.ok()?;
-        (relay.is_none() || answer.is_relayed).then_some(answer.receivers)
+        (relay.is_none() || answer.is_relayed).then_some(answer)
     }
 
     /// A third node, if the link to `peer` is cut.
@@ -182,7 +238,7 @@ impl ClientNews {
     }
 
     /// Tells each node that may have missed a publication. Does not return.
-    pub(crate) async fn report_misses(self: Arc<Self>) {
+    async fn report_misses(self: Arc<Self>) {
         loop {
             let others = self.list_all_others();
             self.missed_at.lock().retain(|node, _| others.contains(node));

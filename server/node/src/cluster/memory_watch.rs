@@ -120,6 +120,13 @@ impl MemoryWatch {
         if has_expired { self.divide_memory() } else { allowance }
     }
 
+    /// The memory of a group's values. Without a replica here, it is the last report of another node.
+    pub(crate) fn used_bytes(&self, group: GroupId) -> u64 {
+        let own = self.replicas.raft().group(group).filter(|replica| !replica.is_new());
+        let own_bytes = own.map(|replica| measure_values(&replica).bytes);
+        own_bytes.or_else(|| self.known.lock().reported_bytes.get(&group).copied()).unwrap_or(0)
+    }
+
     /// The limit for the values of all replicas on this node.
     pub(crate) fn own_bytes_max(&self) -> u64 {
         self.choose_limit(self.known.lock().own.machine_bytes).bytes_max

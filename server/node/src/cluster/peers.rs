@@ -70,7 +70,7 @@ pub struct PeerNodes {
     cells: CellConnections,
     members_changed: watch::Sender<()>,
     /// Distinguishes snapshots sent by this run of the node from those of earlier runs.
-    run_id: u64,
+    pub(crate) run_id: u64,
     /// Snapshots that this node has received in part.
     pub(crate) partial_snapshots: PartialSnapshots,
     membership_invalidated: Notify,

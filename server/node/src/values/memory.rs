@@ -1,9 +1,11 @@
 //! Gives each write the memory limit of its shard, and says when a limit is reached.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use switchboard_engine::{
-    Command, FORMAT_COMPACT_VALUES, GroupId, META_GROUP, ValueOutcome, ValueReply,
+    Command, FORMAT_COMPACT_VALUES, GroupId, META_GROUP, ShardRange, ValueKey, ValueOutcome,
+    ValueReply,
 };
 use switchboard_raft::shard_of;
 
@@ -27,6 +29,21 @@ impl Values {
     /// The memory that the values of the replicas on this node may take.
     pub fn own_memory_bytes_max(&self) -> u64 {
         self.memory.own_bytes_max()
+    }
+
+    /// Whether each shard has the memory for the growth of its keys, as far as this node knows.
+    pub fn has_memory_for<'a>(&self, growth: impl Iterator<Item = (&'a ValueKey, i64)>) -> bool {
+        let mut by_shard = BTreeMap::<u32, i64>::new();
+        for (key, bytes) in growth {
+            *by_shard.entry(self.shard_of(self.replicas.route_value(key))).or_default() += bytes;
+        }
+        let allowance = self.memory.allowance();
+        let shards = self.replicas.shard_count().unwrap_or(1);
+        by_shard.into_iter().filter(|(_, bytes)| *bytes > 0).all(|(shard, bytes)| {
+            let Some(range) = ShardRange::new(shard, shards) else { return true };
+            let group = self.replicas.read_meta(|meta| meta.group_of(range));
+            self.memory.used_bytes(group).saturating_add_signed(bytes) <= allowance.bytes_max(group)
+        })
     }
 
     /// Returns a function that sets the memory limit in the writes of a command.
@@ -58,7 +75,7 @@ impl Values {
         self.count_memory_refusals(count as u64);
     }
 
-    pub(super) fn count_memory_refusals(&self, count: u64) {
+    pub fn count_memory_refusals(&self, count: u64) {
         if count > 0 {
             metrics::counter!("switchboard_store_value_memory_full_total").increment(count);
             *self.last_memory_refusal.lock() = Some(Instant::now());

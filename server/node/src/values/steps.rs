@@ -5,6 +5,7 @@
 use std::{
     future::ready,
     sync::Arc,
+    sync::atomic::Ordering,
     time::{Duration, Instant},
 };
 
@@ -24,6 +25,7 @@ use tonic_types::StatusExt as _;
 
 use super::{Values, tickets::TicketBook, traffic::AnsweredCalls};
 use crate::{
+    cluster::client_news::ClientNews,
     errors,
     limits::{ACTIVITY_SECONDS, SPLIT_LOSS_PERIOD},
 };
@@ -71,6 +73,10 @@ pub trait ClientSteps: StepBatch {
     fn encode(&self) -> Bytes;
     fn counts(&self) -> StepCounts;
     fn may_write(&self, index: usize) -> bool;
+    /// Lets the executor send the publications of the steps.
+    fn publish_through(&self, news: &Arc<ClientNews>);
+    /// If the executor has sent some, waits until they have arrived, and adds their receivers.
+    fn add_receivers<'a>(&'a self, answer: &'a mut StepAnswer) -> Option<BoxFuture<'a, ()>>;
 }
 
 /// The inverse of [`ClientSteps::encode`]. `None` if this build cannot run the steps.
@@ -117,6 +123,15 @@ impl Values {
         })
     }
 
+    /// False if the cluster has executors, or if this node may only not have heard of them yet.
+    pub fn is_sure_of_no_executors(&self) -> bool {
+        let meta = self.replicas.meta();
+        let is_current = meta.is_leader() || meta.staleness().ms.is_some();
+        let has_caught_up =
+            self.has_caught_up.fetch_or(is_current, Ordering::Relaxed) || is_current;
+        has_caught_up && !self.key_placement().has_executors
+    }
+
     /// Makes one attempt. The steps are queued before this returns, so calls keep their order.
     pub fn send_steps(
         self: &Arc<Self>,
@@ -138,6 +153,7 @@ impl Values {
                 Box::pin(self.forward_steps(node, routing_key, steps.encode(), tickets).map(count))
             }
             (None, Some(group)) => {
+                steps.publish_through(&self.client_news);
                 // A single node has no elections.
                 let is_only_attempt = self.replicas.is_whole_store() && !tickets.is_repeat;
                 Box::pin(
@@ -157,6 +173,10 @@ impl Values {
         StepCounts { hits, misses, .. }: StepCounts,
         sent_at: Instant,
     ) {
+        if answer.stop == Some(StepStop::Unavailable) {
+            // Without a replica, this node would learn of a new leader only by its next poll.
+            self.leaders.invalidate();
+        }
         let answered = answer.replies.len().min(steps.count());
         let writes = (0..answered).filter(|index| steps.may_write(*index)).count() as u32;
         let calls = AnsweredCalls { reads: answered as u32 - writes, writes, hits, misses };
@@ -173,7 +193,12 @@ impl Values {
         let memory_bytes_max = self.memory.allowance().bytes_max(group.id());
         let request = StepRequest { steps: steps.clone(), tickets, memory_bytes_max };
         let values = self.clone();
-        group.run_steps(request).map(move |mut answer| {
+        let answer = group.run_steps(request);
+        async move {
+            let mut answer = answer.await;
+            if let Some(sent) = steps.add_receivers(&mut answer) {
+                sent.await;
+            }
             if tickets.is_only_attempt && answer.stop == Some(StepStop::OutcomeUnknown) {
                 let mut reply = BytesMut::new();
                 steps.refuse(&StepRefusal::ReplyIsLost, &mut reply);
@@ -182,7 +207,7 @@ impl Values {
             let counts = steps.counts();
             values.note_steps(counts, answer.commit_time);
             (answer, counts)
-        })
+        }
     }
 
     fn note_steps(&self, counts: StepCounts, commit_time: Option<Duration>) {
@@ -236,6 +261,7 @@ impl Values {
             after_ticket: tickets.after,
             answered_below: tickets.answered_below,
             is_repeat: tickets.is_repeat,
+            leader_publishes: true,
             steps,
         };
         self.peers.forward_call(node, Call::RunSteps(request)).map(decode_answer)
@@ -254,6 +280,9 @@ impl Values {
         let decoder = self.step_decoder.get().filter(|_| placement.has_executors);
         let steps = decoder.and_then(|decode| decode(request.steps, placement));
         let steps = steps.ok_or_else(errors::unknown_peer_call)?;
+        if request.leader_publishes {
+            steps.publish_through(&self.client_news);
+        }
         let tickets = StepTickets {
             origin: request.origin[..]
                 .try_into()

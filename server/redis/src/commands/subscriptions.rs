@@ -11,11 +11,12 @@ use crate::{
     keyspace::Keyspace,
     limits::{HOLD_MAX, RESP_CHANNEL_BYTES_MAX, RESP_NAME_BYTES_MAX, RESP_SUBSCRIPTIONS_MAX},
     notices::{Notice, NoticeKind},
-    plan::CommandPlan,
+    plan::{CommandPlan, PlannedWork},
     replies::{quote, unknown_subcommand},
     results::RespResult,
     server::channels::{NameKind, Subscriber},
     session::RespSession,
+    step::call::{CallTarget, DataCommand, DataHandler, KeyArguments, StepCall},
 };
 
 const ANY_NAME: Bytes = Bytes::from_static(b"*");
@@ -47,11 +48,22 @@ pub(super) fn publish(
     kind: NoticeKind,
     arguments: &[Bytes],
 ) -> RespResult<()> {
-    let publication = build_publication(kind, arguments)?;
-    let server = plan.server.clone();
-    plan.run(Box::pin(
-        async move { Ok(RespReply::Integer(server.publish(publication).await as i64)) },
-    ))
+    plan.push(PlannedWork::Publication(build_publication(kind, arguments)?))
+}
+
+/// A `PUBLISH` as a part of a transaction's step.
+pub(super) fn build_publish_call(publication: &Notice, database: u8) -> StepCall {
+    let (name, handler): (_, DataHandler) = if publication.kind == NoticeKind::ShardPublication {
+        ("spublish", |keyspace, words| {
+            publish_from_script(keyspace, NoticeKind::ShardPublication, words)
+        })
+    } else {
+        ("publish", |keyspace, words| publish_from_script(keyspace, NoticeKind::Publication, words))
+    };
+    // Like a write, it must not run twice.
+    let command = DataCommand { name, keys: KeyArguments::NoKey, may_write: true, handler };
+    let arguments = vec![publication.subject.clone(), publication.text.clone()];
+    StepCall { target: CallTarget::Command(command, arguments), database, is_resp3: false }
 }
 
 /// The message leaves after the commit, so its receivers are unknown.
@@ -78,8 +90,7 @@ pub(super) fn subscribe(
     }
     let RespSession { subscriber, plan, client, stop, .. } = session;
 
-    let create =
-        || Box::new(Subscriber::new(client.id, plan.server.channels.clone(), stop.clone()));
+    let create = || Box::new(Subscriber::new(client, plan.server.channels.clone(), stop.clone()));
     let subscriber = subscriber.get_or_insert_with(create);
     for name in names {
         subscriber.add(kind, name);

@@ -1,7 +1,7 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 //!
-//! The commands of a transaction that use keys become one step. The others, such as `PUBLISH`, run on
-//! this node after it.
+//! The commands of a transaction that use keys become one step, together with its publications. The
+//! others run on this node after it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
 use switchboard_node::DataSelection;
 
+use super::subscriptions::build_publish_call;
 use crate::{
     RespError, RespReply,
     fallback::{ArrayBuilder, run_steps},
@@ -129,6 +130,7 @@ pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {
         action.plan(session, arguments);
     }
     let plan = &mut session.plan;
+    add_publications_to_step(&mut plan.work, plan.database);
     let is_one_step = plan.work.iter().all(|work| matches!(work, PlannedWork::Step(_)));
     if is_one_step && watched.is_none() && !plan.work.is_empty() {
         let calls = plan.work.drain(..).filter_map(|work| match work {
@@ -140,6 +142,26 @@ pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {
     }
     let task = run_mixed(plan.server.clone(), std::mem::take(&mut plan.work), watched, is_resp3);
     plan.push(PlannedWork::Task(Box::pin(async { task.await.unwrap_or_else(encode_error) })))
+}
+
+/// Publications stay apart if there is no step, or if they would make it too large to be atomic.
+fn add_publications_to_step(work: &mut [PlannedWork], database: u8) {
+    let publications = work.iter().enumerate().filter_map(|(index, work)| match work {
+        PlannedWork::Publication(it) => Some((index, build_publish_call(it, database))),
+        _ => None,
+    });
+    let publications = Vec::from_iter(publications);
+    if publications.is_empty() {
+        return;
+    }
+    let mut whole = join_calls(work, Vec::new(), false);
+    let has_step = !whole.calls.is_empty();
+    whole.calls.extend(publications.iter().map(|(_, call)| call.clone()));
+    if has_step && RespStep::Transaction(whole).fits_one_entry() {
+        for (index, call) in publications {
+            work[index] = PlannedWork::Step(RespStep::Single(call));
+        }
+    }
 }
 
 /// A command on a whole database, such as `KEYS`, divides the transaction into a step before it and one
@@ -178,6 +200,7 @@ async fn run_mixed(
         for work in part {
             match work {
                 PlannedWork::Step(_) => array.push(&items.next().unwrap_or_default()),
+                PlannedWork::Publication(it) => array.push(&server.answer_publish(it).await),
                 PlannedWork::Reply(reply) => array.push(reply),
                 PlannedWork::Task(task) | PlannedWork::DatabaseTask(task) => {
                     array.push(&task.await)

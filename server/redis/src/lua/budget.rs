@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 
 use mlua::{Error, Result};
 
+use super::shares::yield_core;
 use crate::RespError;
 use crate::limits::{
     BRIEF_SCRIPT_MEMORY_BYTES, BRIEF_SCRIPT_STEPS, BRIEF_SCRIPT_TIME, BYTES_PER_STEP,
-    MAX_SCRIPT_MEMORY_BYTES, MAX_SCRIPT_STEPS, MAX_SCRIPT_TIME, STEPS_PER_CHECK,
+    HASTY_SCRIPT_STEPS, MAX_SCRIPT_MEMORY_BYTES, MAX_SCRIPT_STEPS, MAX_SCRIPT_TIME,
+    STEPS_PER_CHECK,
 };
 
 /// What one run may use.
@@ -25,6 +27,8 @@ impl RunLimits {
         time: BRIEF_SCRIPT_TIME,
         memory_bytes: BRIEF_SCRIPT_MEMORY_BYTES,
     };
+    pub(super) const HASTY: Self = Self { steps: HASTY_SCRIPT_STEPS, ..Self::BRIEF };
+
     pub(super) const DEFAULT: Self = Self {
         steps: MAX_SCRIPT_STEPS,
         time: MAX_SCRIPT_TIME,
@@ -81,11 +85,13 @@ impl Budget {
     /// Fails if a limit is reached.
     pub(super) fn check(&self) -> Result<()> {
         let limits = self.limits.get();
+        let now = Instant::now();
+        yield_core(now);
         if let Some(reason) = self.exhausted.get() {
             Err(self.exhaust(reason))
         } else if self.steps.get() > limits.steps {
             Err(self.exhaust(StopReason::Steps))
-        } else if self.start.get().elapsed() >= limits.time {
+        } else if now - self.start.get() >= limits.time {
             Err(self.exhaust(StopReason::Time))
         } else {
             self.next_check.set(self.steps.get() + STEPS_PER_CHECK);

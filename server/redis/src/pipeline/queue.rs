@@ -10,14 +10,17 @@ use tokio::time::Instant;
 
 use crate::{
     limits::{RESP_QUEUE_BYTES_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_QUEUE_ENTRIES_MAX},
+    notices::Notice,
     replies::encode_error,
-    step::RespStep,
+    step::{RespStep, call::StepCall},
 };
 
 pub(super) enum QueueEntry {
     Step(QueuedStep),
-    /// It may begin with notices.
     StepReply(Bytes),
+    /// The reply to this step begins with notices.
+    Notices(Arc<RespStep>, Bytes),
+    Publication(Box<Notice>),
     Reply(Bytes),
     Task(BoxFuture<'static, Bytes>),
 }
@@ -42,7 +45,7 @@ impl QueuedStep {
         let fits = || {
             placement.has_executors
                 && !has_no_shard
-                && self.size <= STEP_BYTES_MAX
+                && (self.size <= STEP_BYTES_MAX || self.step.fits_one_entry())
                 && placement.can_join(self.step.keys())
         };
         // Even after a split, only an executor can tell what has become of an earlier attempt.
@@ -58,6 +61,10 @@ pub(super) struct CommandQueue {
     first_position: usize,
     /// The steps before this position are sent.
     next_position: usize,
+    /// The position of the last publication that later steps have passed.
+    passed_publication: Option<usize>,
+    /// The position of the last task that was added.
+    last_task: Option<usize>,
 }
 
 impl CommandQueue {
@@ -66,7 +73,9 @@ impl CommandQueue {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.entries.len() < RESP_QUEUE_ENTRIES_MAX && self.bytes < RESP_QUEUE_BYTES_MAX
+        self.entries.len() < RESP_QUEUE_ENTRIES_MAX
+            && self.bytes < RESP_QUEUE_BYTES_MAX
+            && self.last_task < Some(self.first_position)
     }
 
     pub(super) fn push(&mut self, size: usize, entry: QueueEntry) {
@@ -90,7 +99,8 @@ impl CommandQueue {
 
     /// A task may hold a whole transaction, and nothing after it can be sent. So it fills the queue.
     pub(super) fn push_task(&mut self, task: BoxFuture<'static, Bytes>) {
-        self.push(RESP_QUEUE_BYTES_MAX, QueueEntry::Task(task));
+        self.last_task = Some(self.first_position + self.entries.len());
+        self.push(0, QueueEntry::Task(task));
     }
 
     pub(super) fn front_mut(&mut self) -> Option<&mut QueueEntry> {
@@ -116,14 +126,27 @@ impl CommandQueue {
         Some(queued)
     }
 
-    /// The first step that is not sent, with its position, unless a task stands before it.
+    /// The first step that is not sent, with its position, unless a task stands before it. A step that
+    /// may publish also waits for earlier publications.
     pub(super) fn next_step(&mut self) -> Option<(usize, &QueuedStep)> {
-        while let QueueEntry::Reply(_) | QueueEntry::StepReply(_) =
-            self.entry_at(self.next_position)?
-        {
+        loop {
+            match self.entry_at(self.next_position)? {
+                QueueEntry::Step(_) | QueueEntry::Task(_) => break,
+                QueueEntry::Publication(_) => self.passed_publication = Some(self.next_position),
+                QueueEntry::Reply(_) | QueueEntry::StepReply(_) | QueueEntry::Notices(..) => {}
+            }
             self.next_position += 1;
         }
-        Some((self.next_position, self.step_at(self.next_position)?))
+        let position = self.next_position;
+        let is_behind_publication = self.passed_publication >= Some(self.first_position);
+        let queued = self.step_at(position)?;
+        let must_wait =
+            is_behind_publication && queued.step.calls().iter().any(StepCall::may_publish);
+        (!must_wait).then_some((position, queued))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(super) fn mark_next_sent(&mut self) {
@@ -146,7 +169,12 @@ impl CommandQueue {
 
     pub(super) fn answer(&mut self, position: usize, reply: Bytes) {
         if let Some(entry) = self.entry_at(position) {
-            *entry = QueueEntry::StepReply(reply);
+            *entry = match entry {
+                QueueEntry::Step(queued) if Notice::is_next(&reply) => {
+                    QueueEntry::Notices(queued.step.clone(), reply)
+                }
+                _ => QueueEntry::StepReply(reply),
+            };
         }
     }
 
@@ -163,16 +191,17 @@ impl CommandQueue {
     /// Lets all steps without a reply be sent again.
     pub(super) fn rewind(&mut self) {
         self.next_position = self.first_position;
+        self.passed_publication = None;
         // A read needs its first reply only if a later step may have run.
         for (_, entry) in self.entries.iter_mut().rev() {
             match entry {
-                QueueEntry::StepReply(_) => break,
+                QueueEntry::StepReply(_) | QueueEntry::Notices(..) => break,
                 QueueEntry::Step(queued) if queued.is_repeat && queued.step.may_write() => break,
                 QueueEntry::Step(queued) => {
                     queued.ticket = None;
                     queued.is_repeat = false;
                 }
-                QueueEntry::Reply(_) | QueueEntry::Task(_) => {}
+                QueueEntry::Reply(_) | QueueEntry::Task(_) | QueueEntry::Publication(_) => {}
             }
         }
     }

@@ -2,10 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Weak, atomic::Ordering},
     task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
@@ -17,6 +14,10 @@ use switchboard_node::SubscriptionCounts;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::{
+    buffers::{BufferBudget, BufferCharge, ClientBuffers},
+    clients::ClientEntry,
+};
 use crate::{RespReply, glob, limits::RESP_REPLY_BYTES_MAX};
 
 /// What a subscription names.
@@ -35,8 +36,8 @@ impl NameKind {
 /// For each channel or pattern, its subscribers by id.
 type SubscriberTable = HashMap<Bytes, HashMap<i64, Arc<Inbox>>>;
 
-#[derive(Default)]
 pub(crate) struct Channels {
+    budget: Arc<BufferBudget>,
     /// By [`NameKind`].
     tables: RwLock<[SubscriberTable; NameKind::ALL.len()]>,
     /// It runs for as long as a subscriber holds it.
@@ -51,7 +52,7 @@ pub(crate) struct KeyEventTask {
 
 struct Inbox {
     queue: mpsc::UnboundedSender<Delivery>,
-    bytes: AtomicUsize,
+    buffers: Arc<ClientBuffers>,
     close_connection: CancellationToken,
     created_at: Instant,
 }
@@ -62,6 +63,7 @@ struct Delivery {
     name: Bytes,
     channel: Bytes,
     message: Bytes,
+    _charge: BufferCharge,
 }
 
 impl Delivery {
@@ -72,7 +74,9 @@ impl Delivery {
 
 impl Inbox {
     fn add(&self, delivery: Delivery) {
-        if self.bytes.fetch_add(delivery.bytes(), Ordering::Relaxed) > RESP_REPLY_BYTES_MAX {
+        if self.buffers.inbox_bytes.fetch_add(delivery.bytes(), Ordering::Relaxed)
+            > RESP_REPLY_BYTES_MAX
+        {
             self.close_connection.cancel();
         } else if !self.close_connection.is_cancelled() {
             // Sending fails if the connection has ended.
@@ -82,6 +86,10 @@ impl Inbox {
 }
 
 impl Channels {
+    pub(crate) fn new(budget: Arc<BufferBudget>) -> Self {
+        Self { budget, tables: RwLock::default(), key_events: Mutex::default() }
+    }
+
     /// Returns the number of subscriptions that have got the message.
     pub(crate) fn deliver(&self, kind: NameKind, channel: &[u8], message: &[u8]) -> u64 {
         let tables = self.tables.read();
@@ -93,10 +101,11 @@ impl Channels {
         for (kind, (name, inboxes)) in by_name.into_iter().chain(by_pattern) {
             // A copy does not keep the whole buffer of the publisher alive.
             let copies =
-                copies.get_or_insert_with(|| [channel, message].map(Bytes::copy_from_slice));
+                copies.get_or_insert_with(|| [channel, message].map(|it| self.budget.share(it)));
             for inbox in inboxes.values() {
                 let [channel, message] = copies.clone();
-                inbox.add(Delivery { kind, name: name.clone(), channel, message });
+                let _charge = BufferCharge::new(&self.budget, size_of::<Delivery>());
+                inbox.add(Delivery { kind, name: name.clone(), channel, message, _charge });
                 count += 1;
             }
         }
@@ -155,13 +164,15 @@ pub(crate) struct Subscriber {
 
 impl Subscriber {
     pub(crate) fn new(
-        id: i64,
+        client: &ClientEntry,
         channels: Arc<Channels>,
         close_connection: CancellationToken,
     ) -> Self {
         let (queue, deliveries) = mpsc::unbounded_channel();
-        let (bytes, created_at) = (AtomicUsize::new(0), Instant::now());
-        let inbox = Arc::new(Inbox { queue, bytes, close_connection, created_at });
+        let id = client.id;
+        let buffers = client.buffers.clone();
+        let created_at = Instant::now();
+        let inbox = Arc::new(Inbox { queue, buffers, close_connection, created_at });
         Self { id, channels, names: Default::default(), inbox, deliveries, key_events: None }
     }
 
@@ -180,7 +191,7 @@ impl Subscriber {
     }
 
     pub(crate) fn has_overflowed(&self) -> bool {
-        self.inbox.bytes.load(Ordering::Relaxed) > RESP_REPLY_BYTES_MAX
+        self.inbox.buffers.inbox_bytes.load(Ordering::Relaxed) > RESP_REPLY_BYTES_MAX
     }
 
     pub(crate) fn list(&self, kind: NameKind) -> Vec<Bytes> {
@@ -211,8 +222,8 @@ impl Subscriber {
             let Some(delivery) = ready!(self.deliveries.poll_recv(context)) else {
                 return Poll::Pending;
             };
-            self.inbox.bytes.fetch_sub(delivery.bytes(), Ordering::Relaxed);
-            let Delivery { kind, name, channel, message } = delivery;
+            self.inbox.buffers.inbox_bytes.fetch_sub(delivery.bytes(), Ordering::Relaxed);
+            let Delivery { kind, name, channel, message, .. } = delivery;
             let words = match kind {
                 _ if !self.names[kind as usize].contains(&name) => continue,
                 NameKind::Channel => vec!["message".into(), channel, message],
@@ -229,5 +240,6 @@ impl Drop for Subscriber {
         for kind in NameKind::ALL {
             self.list(kind).iter().for_each(|name| self.remove(kind, name));
         }
+        self.inbox.buffers.inbox_bytes.store(0, Ordering::Relaxed);
     }
 }

@@ -6,19 +6,23 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::buffers::{BufferBudget, ClientBuffers};
 use super::socket::SharedSocket;
 use crate::{
     RespError, RespReply,
-    limits::RESP_NAME_BYTES_MAX,
+    limits::{RESP_EVICTION_PAUSE, RESP_NAME_BYTES_MAX},
     replies::{quote, unknown_subcommand},
     results::RespResult,
 };
 
-/// By id.
-#[derive(Clone, Default)]
-pub(crate) struct ClientTable(Arc<Mutex<BTreeMap<i64, ClientDetails>>>);
+#[derive(Clone)]
+pub(crate) struct ClientTable {
+    by_id: Arc<Mutex<BTreeMap<i64, ClientDetails>>>,
+    budget: Arc<BufferBudget>,
+}
 
 struct ClientDetails {
+    buffers: Arc<ClientBuffers>,
     address: SocketAddr,
     socket: SharedSocket,
     stop: CancellationToken,
@@ -33,10 +37,40 @@ struct ClientDetails {
 pub(crate) struct ClientEntry {
     pub(crate) id: i64,
     pub(crate) address: SocketAddr,
+    pub(crate) buffers: Arc<ClientBuffers>,
     table: ClientTable,
 }
 
 impl ClientTable {
+    pub(crate) fn new(budget: Arc<BufferBudget>) -> Self {
+        Self { by_id: Arc::default(), budget }
+    }
+
+    /// Keeps the buffers of all clients within their limit. Does not return.
+    pub(crate) async fn enforce_buffer_limit(self) {
+        loop {
+            self.cut_largest(self.budget.wait_for_excess().await);
+            tokio::time::sleep(RESP_EVICTION_PAUSE).await;
+        }
+    }
+
+    /// Cuts connections that have at least `excess` bytes together.
+    fn cut_largest(&self, mut excess: usize) {
+        let clients = self.by_id.lock();
+        let mut by_size = Vec::from_iter(clients.values().map(|it| (it.buffers.bytes(), it)));
+        by_size.sort_unstable_by_key(|(bytes, _)| *bytes);
+        while excess > 0
+            && let Some((bytes @ 1.., client)) = by_size.pop()
+        {
+            if !client.stop.is_cancelled() {
+                tracing::warn!(address = %client.address, bytes, "closing the Redis client with the largest buffers: all together are at their limit");
+            }
+            client.stop.cancel();
+            client.socket.cut();
+            excess = excess.saturating_sub(bytes);
+        }
+    }
+
     /// `stop` closes the connection after the replies that are due.
     pub(crate) fn add(
         &self,
@@ -46,7 +80,9 @@ impl ClientTable {
         stop: CancellationToken,
     ) -> ClientEntry {
         let (connected_at, [name, library, library_version]) = (Instant::now(), Default::default());
+        let buffers = ClientBuffers::new(self.budget.clone());
         let details = ClientDetails {
+            buffers: buffers.clone(),
             address,
             socket,
             stop,
@@ -56,32 +92,32 @@ impl ClientTable {
             library,
             library_version,
         };
-        self.0.lock().insert(id, details);
-        ClientEntry { id, address, table: self.clone() }
+        self.by_id.lock().insert(id, details);
+        ClientEntry { id, address, buffers, table: self.clone() }
     }
 
     pub(crate) fn describe(&self, ids: RangeInclusive<i64>) -> RespReply {
-        RespReply::Verbatim(self.0.lock().range(ids).map(describe).collect())
+        RespReply::Verbatim(self.by_id.lock().range(ids).map(describe).collect())
     }
 
     pub(crate) fn close_all(&self) {
-        self.0.lock().values().for_each(|client| client.stop.cancel());
+        self.by_id.lock().values().for_each(|client| client.stop.cancel());
     }
 
     /// Cuts the connections that should have closed.
     pub(crate) fn cut_closing(&self) {
-        let clients = self.0.lock();
+        let clients = self.by_id.lock();
         clients.values().filter(|it| it.stop.is_cancelled()).for_each(|it| it.socket.cut());
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.0.lock().len()
+        self.by_id.lock().len()
     }
 }
 
 impl Drop for ClientEntry {
     fn drop(&mut self) {
-        self.table.0.lock().remove(&self.id);
+        self.table.by_id.lock().remove(&self.id);
     }
 }
 
@@ -106,7 +142,7 @@ fn describe((id, client): (&i64, &ClientDetails)) -> String {
 
 impl ClientEntry {
     fn change(&self, change: impl FnOnce(&mut ClientDetails)) {
-        self.table.0.lock().entry(self.id).and_modify(change);
+        self.table.by_id.lock().entry(self.id).and_modify(change);
     }
 
     pub(crate) fn set_name(&self, name: &[u8]) -> RespResult<()> {
@@ -123,7 +159,7 @@ impl ClientEntry {
         match (&quote(subcommand).to_ascii_lowercase()[..], &first[..], arguments) {
             ("id", _, []) => return Ok(RespReply::Integer(self.id)),
             ("getname", _, []) => {
-                let name = self.table.0.lock().get(&self.id).map(|it| it.name.clone());
+                let name = self.table.by_id.lock().get(&self.id).map(|it| it.name.clone());
                 return Ok(RespReply::Bulk(name.filter(|it| !it.is_empty()).map(Bytes::from)));
             }
             ("info", _, []) => return Ok(self.table.describe(self.id..=self.id)),

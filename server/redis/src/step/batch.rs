@@ -1,26 +1,29 @@
 //! Runs steps for the executor of a shard.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchboard_engine::{
     KeyRouting, SortedSet, ValueKey, ValueKind, ValueReply, WriteValue,
     steps::{PendingEffects, StepHalt, StepValues},
 };
 use switchboard_node::{
-    ClientSteps, DataSelection, KeyPlacement, StepCounts, ValueCallError, ValueView,
+    ClientNews, ClientSteps, DataSelection, KeyPlacement, StepCounts, ValueCallError, ValueView,
 };
 use switchboard_raft::{
-    executor::{StepBatch, StepRefusal, StepTime},
+    executor::{AfterCommit, StepAnswer, StepBatch, StepRefusal, StepTime},
     limits::STEP_BYTES_MAX,
 };
 
-use super::{RespStep, encoding::encode_steps};
+use super::{RespStep, encoding::encode_steps, publications::StepPublisher};
 use crate::{
     RespError, RespReply,
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
     limits::{RESP_INLINE_BYTES_MAX, RESP_INLINE_USE_BYTES, RESP_STEP_READ_BYTES_MAX},
+    lua::shares::CoreShare,
+    notices::Notice,
     replies::ReplyWriter,
     results::{CONTENDED, MEMORY_FULL, RespResult, expect_sorted_set},
 };
@@ -30,11 +33,21 @@ pub(crate) struct RespBatch {
     placement: KeyPlacement,
     /// The lock is held to add the counts of one step.
     counts: Mutex<StepCounts>,
+    /// Set if the leader sends the publications.
+    news: OnceLock<Arc<ClientNews>>,
+    /// Created by the first step that has notices.
+    publisher: OnceLock<Arc<StepPublisher>>,
 }
 
 impl RespBatch {
     pub(crate) fn new(steps: Vec<Arc<RespStep>>, placement: KeyPlacement) -> Self {
-        Self { steps, placement, counts: Mutex::default() }
+        Self {
+            steps,
+            placement,
+            counts: Mutex::default(),
+            news: OnceLock::new(),
+            publisher: OnceLock::new(),
+        }
     }
 }
 
@@ -55,6 +68,7 @@ impl StepBatch for RespBatch {
         reply: &mut BytesMut,
     ) {
         let step = &*self.steps[index];
+        let _core = (values.context().may_block && step.has_script()).then(CoreShare::take);
         let mut source =
             ShardSource { values, time, step, placement: self.placement, used_bytes: 0 };
         let mut keyspace = Keyspace::new(&mut source);
@@ -70,6 +84,15 @@ impl StepBatch for RespBatch {
         counts.hits += hits;
         counts.misses += misses;
         count_split_loss(step, values.effects(), &mut counts);
+    }
+
+    fn has_script(&self, index: usize) -> bool {
+        self.steps[index].has_script()
+    }
+
+    fn take_after_commit(&self, index: usize, reply: &mut BytesMut) -> Option<AfterCommit> {
+        let news = self.news.get().filter(|_| Notice::is_next(reply))?;
+        self.publisher.get_or_init(|| StepPublisher::new(news.clone())).take_from(index, reply)
     }
 
     fn refuse(&self, refusal: &StepRefusal, reply: &mut BytesMut) {
@@ -107,6 +130,14 @@ impl ClientSteps for RespBatch {
 
     fn encode(&self) -> Bytes {
         encode_steps(&self.steps)
+    }
+
+    fn publish_through(&self, news: &Arc<ClientNews>) {
+        self.news.get_or_init(|| news.clone());
+    }
+
+    fn add_receivers<'a>(&'a self, answer: &'a mut StepAnswer) -> Option<BoxFuture<'a, ()>> {
+        Some(Box::pin(self.publisher.get()?.add_receivers(answer)))
     }
 
     fn counts(&self) -> StepCounts {

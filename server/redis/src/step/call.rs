@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use crate::{
     LuaScript, RespError, RespReply, ScriptInput,
     keyspace::{INTERRUPTED, Keyspace, name_key},
+    notices::{Notice, NoticeKind},
     replies::ReplyWriter,
     results::{RespResult, check_value_len},
 };
@@ -159,14 +160,43 @@ impl StepCall {
         matches!(&self.target, CallTarget::Command(command, _) if !matches!(command.keys, KeyArguments::JointPairs | KeyArguments::Joint))
     }
 
+    pub(super) fn script(&self) -> Option<&Arc<LuaScript>> {
+        let CallTarget::Script(call) = &self.target else { return None };
+        Some(&call.script)
+    }
+
+    /// `None` unless the call is a `PUBLISH` or an `SPUBLISH`.
+    pub(crate) fn to_publication(&self) -> Option<Notice> {
+        let CallTarget::Command(command, arguments) = &self.target else { return None };
+        let kind = match command.name {
+            "publish" => NoticeKind::Publication,
+            "spublish" => NoticeKind::ShardPublication,
+            _ => return None,
+        };
+        Some(Notice { kind, subject: arguments[0].clone(), text: arguments[1].clone() })
+    }
+
+    /// A script counts if it has the word in its source or as an argument.
+    pub(crate) fn may_publish(&self) -> bool {
+        const WORD: &[u8] = b"publish";
+        let CallTarget::Script(ScriptCall { script, input, .. }) = &self.target else {
+            return self.to_publication().is_some();
+        };
+        let has_word =
+            |text: &[u8]| text.windows(WORD.len()).any(|it| it.eq_ignore_ascii_case(WORD));
+        let mut names = input.arguments.iter().filter(|it| it.len() <= "spublish".len());
+        has_word(script.source()) || names.any(|it| has_word(it))
+    }
+
+    /// Without the source of a script.
     pub(super) fn size(&self) -> usize {
         const HEAD_BYTES: usize = 24;
         let size_of_words =
             |words: &[Bytes]| words.iter().map(|word| 3 + word.len()).sum::<usize>();
         let body_bytes = match &self.target {
             CallTarget::Command(_, arguments) => size_of_words(arguments),
-            CallTarget::Script(ScriptCall { script, input, .. }) => {
-                script.source().len() + size_of_words(&input.keys) + size_of_words(&input.arguments)
+            CallTarget::Script(ScriptCall { input, .. }) => {
+                size_of_words(&input.keys) + size_of_words(&input.arguments)
             }
         };
         HEAD_BYTES + body_bytes

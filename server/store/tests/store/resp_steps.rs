@@ -42,7 +42,7 @@ pub(crate) async fn split(operator: &Client, to: u32) {
 }
 
 /// The values of one commit have the same version.
-async fn count_commits(store: &TestStore, keys: usize) -> usize {
+pub(crate) async fn count_commits(store: &TestStore, keys: usize) -> usize {
     let keys = (0..keys).map(|n| ValueRef::new(format!("k{n}")));
     let client = connect(store);
     let values = join_all(keys.map(|key| client.get_value(key))).await;

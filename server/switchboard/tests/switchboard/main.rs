@@ -39,6 +39,7 @@ mod scripts;
 mod shutdown;
 mod store_files;
 mod support;
+mod subscribers;
 mod terminal_chat;
 mod tls_proxy;
 mod top;
