@@ -263,3 +263,22 @@ impl<'de> Visitor<'de> for JsonReader<'_> {
         Ok(Value::Table(table))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::{LuaScript, RespReply, ScriptInput};
+
+    #[test]
+    fn json_numbers_are_read_exactly() {
+        let source = b"
+            local wrong = 0
+            for step = 1, 1000 do
+                local text = string.format('%.17g', 1767225600 + step / 997)
+                if cjson.decode(text) ~= tonumber(text) then wrong = wrong + 1 end
+            end
+            return wrong";
+        let input = ScriptInput { keys: Vec::new(), arguments: Vec::new(), is_resp3: false };
+        let wrong = LuaScript::new(source).run(&input, &mut |_| RespReply::OK);
+        assert_eq!(wrong, Ok(RespReply::Integer(0)));
+    }
+}
