@@ -183,7 +183,7 @@ impl RedisPort for NewsListener {
         match news {
             News::Publication(it) => return deliver(NameKind::Channel, it),
             News::ShardPublication(it) => return deliver(NameKind::ShardChannel, it),
-            News::Script(source) => drop(self.scripts.keep(source)),
+            News::Script(source) => self.scripts.load_from_peer(source),
             News::ForgetScripts(_) => self.scripts.forget_all(),
             News::MissedMsAgo(ms) => {
                 self.channels.close_subscribers(|_, _, age| age >= Duration::from_millis(*ms));

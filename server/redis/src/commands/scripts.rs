@@ -63,7 +63,8 @@ pub(super) fn manage(session: &mut RespSession, arguments: &[Bytes]) -> RespResu
             session.plan.reply(&RespReply::Array(known.collect()))
         }
         ("load", [source]) => {
-            let (script, source) = (server.scripts.keep(source), source.clone());
+            let script = server.scripts.load(source)?;
+            let source = source.clone();
             session.plan.run(Box::pin(async move {
                 let digest = script.digest().to_owned();
                 let _permit = server.script_threads.acquire().await;
