@@ -78,7 +78,7 @@ impl RedisServer {
 }
 
 /// Serves one connection. `reply` gets the words of each command, joined by spaces.
-fn start_fixed_server(reply: fn(&str) -> String) -> String {
+fn start_fixed_server(reply: impl Fn(&str) -> String + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
@@ -91,6 +91,33 @@ fn start_fixed_server(reply: fn(&str) -> String) -> String {
         }
     });
     address
+}
+
+fn encode_bulk(text: &str) -> String {
+    format!("${}\r\n{text}", text.len())
+}
+
+fn try_dry_run(from: &str) -> Output {
+    let args = format!("value import --dry-run --output json --from {from}");
+    command(args.split(' ')).env_remove("REDISCLI_AUTH").output().unwrap()
+}
+
+/// Returns the standard error of a command that must have ended with `code`.
+#[track_caller]
+fn expect_exit(output: &Output, code: i32) -> String {
+    let errors = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{errors}");
+    errors
+}
+
+/// Returns the URL of a server without keys, which knows only `SCAN` and `known_command`.
+fn start_empty_server(known_command: &'static str, reply: String) -> String {
+    let address = start_fixed_server(move |command| match command {
+        "SCAN 0 COUNT 512" => "*2\r\n+0\r\n*0".to_owned(),
+        _ if command == known_command => reply.clone(),
+        _ => "-ERR unknown command".to_owned(),
+    });
+    format!("redis://{address}")
 }
 
 #[test]
@@ -209,9 +236,8 @@ fn a_dry_run_needs_no_store_and_names_the_keys_and_commands_that_would_not_work(
         "ZRANGE tries 0 -1 WITHSCORES" => "*2\r\n+a\r\n+1.5e+3".to_owned(),
         other => panic!("unexpected command {other}"),
     });
-    let args = format!("value import --dry-run --output json --from redis://{address}");
-    let output = command(args.split(' ')).env_remove("REDISCLI_AUTH").output().unwrap();
-    assert_eq!(output.status.code(), Some(1), "{}", text(&output.stderr));
+    let output = try_dry_run(&format!("redis://{address}"));
+    expect_exit(&output, 1);
     let expected = json!({
         "kinds": { "sorted_set": { "keys": 1, "bytes": 16, "largest_bytes": 16 } },
         "failed": 1,
@@ -269,5 +295,20 @@ fn what_cannot_be_copied_is_named_and_no_password_is_printed() {
         let errors = text(&output.stderr);
         assert!(!output.status.success() && errors.contains(expected), "{errors}");
         assert!(!errors.contains("s3cret"), "{errors}");
+    }
+}
+
+#[test]
+fn a_dry_run_warns_of_a_source_that_evicts() {
+    for (info, warning) in [
+        ("maxmemory:0 maxmemory_policy:noeviction evicted_keys:7", Some("has evicted keys (7)")),
+        ("maxmemory:9 maxmemory_policy:volatile-lru evicted_keys:0", Some("(volatile-lru)")),
+        ("maxmemory:0 maxmemory_policy:allkeys-lru evicted_keys:0", None),
+        ("maxmemory:9 maxmemory_policy:noeviction evicted_keys:0", None),
+        ("", Some("does not show whether Redis evicts")),
+    ] {
+        let source = start_empty_server("INFO", encode_bulk(&info.replace(' ', "\r\n")));
+        let errors = expect_exit(&try_dry_run(&source), 0);
+        assert_eq!(errors.contains(warning.unwrap_or("evict")), warning.is_some(), "{errors}");
     }
 }

@@ -7,6 +7,7 @@
 //! A second pass goes through the notes, and removes the copies of keys that are gone in Redis.
 
 mod failures;
+mod info;
 mod note;
 mod plan;
 mod source;
@@ -88,8 +89,9 @@ impl ValueImportArgs {
             namespace,
             identify_source(&address.host, address.port, database),
         );
-        let (mut source, mut key_counts) = Box::pin(RedisSource::connect(&address)).await?;
+        let (mut source, info) = Box::pin(RedisSource::connect(&address)).await?;
 
+        let mut key_counts = info.count_keys();
         let bar = new_progress_bar(key_counts.remove(&database));
         let mut summary = ImportSummary::default();
         Box::pin(copy_all(&mut source, &target, format, &mut summary, &bar)).await?;
@@ -103,7 +105,11 @@ impl ValueImportArgs {
 }
 
 async fn survey(address: &RedisAddress, output: OutputFormat) -> Result<(), CommandError> {
-    let (mut source, mut key_counts) = Box::pin(RedisSource::connect(address)).await?;
+    let (mut source, info) = Box::pin(RedisSource::connect(address)).await?;
+    if let Some(warning) = info.describe_eviction() {
+        telemetry::print(&warning);
+    }
+    let mut key_counts = info.count_keys();
     let bar = new_progress_bar(key_counts.remove(&address.database.unwrap_or(0)));
     let survey = SourceSurvey::take(&mut source, &bar).await?;
     bar.finish_and_clear();

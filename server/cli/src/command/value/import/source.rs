@@ -11,6 +11,7 @@ use switchboard_engine::{Fields, SortedSet};
 use switchboard_loadgen::redis_protocol::RedisReply;
 use switchboard_output::CommandError;
 
+use super::info::SourceInfo;
 use super::note::NEVER_EXPIRES;
 use crate::command::redis_client::{RedisAddress, RedisConnection};
 use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_KEY_BYTES, IMPORT_BATCH_KEYS_MAX};
@@ -72,12 +73,11 @@ pub(super) struct RedisSource {
 }
 
 impl RedisSource {
-    /// Also returns the number of keys in each database, if the server tells them.
     pub(super) async fn connect(
         address: &RedisAddress,
-    ) -> Result<(Self, BTreeMap<u32, u64>), CommandError> {
+    ) -> Result<(Self, SourceInfo), CommandError> {
         let mut connection = Box::pin(RedisConnection::open(address)).await?;
-        let key_counts = check_server(&mut connection).await?;
+        let info = check_server(&mut connection).await?;
         if let Some(database) = address.database.filter(|database| *database > 0) {
             connection.queue("SELECT", &[database.to_string().as_bytes()]);
             expect_strings("SELECT", connection.receive().await?)?;
@@ -89,7 +89,7 @@ impl RedisSource {
             measured: VecDeque::new(),
             requested: VecDeque::new(),
         };
-        Ok((source, key_counts))
+        Ok((source, info))
     }
 
     /// Returns `None` at the end. A batch may be empty, and a key may come in a second batch.
@@ -319,26 +319,21 @@ fn parse_score(text: &[u8]) -> Option<[u8; 8]> {
     (!score.is_nan()).then(|| SortedSet::encode_score(score))
 }
 
-/// Refuses a server that has only a part of the keys. Returns the number of keys in each database.
-async fn check_server(
-    connection: &mut RedisConnection,
-) -> Result<BTreeMap<u32, u64>, CommandError> {
+/// Refuses a server that has only a part of the keys.
+async fn check_server(connection: &mut RedisConnection) -> Result<SourceInfo, CommandError> {
     connection.queue("INFO", &[]);
-    // A user may lack the right to this command.
-    let RedisReply::Strings(info) = connection.receive().await? else { return Ok(BTreeMap::new()) };
-    let info = String::from_utf8_lossy(&info.concat()).into_owned();
-    if info.lines().any(|line| line == "cluster_enabled:1") {
+    let info = match connection.receive().await? {
+        RedisReply::Strings(info) => SourceInfo::new(&info.concat()),
+        _ => SourceInfo::default(),
+    };
+    if info.is_cluster() {
         return Err(cluster_error());
     }
-    if info.lines().any(|line| line.ends_with("_mode:sentinel")) {
+    if info.is_sentinel() {
         return Err(CommandError::new("the server in --from is a Sentinel, which has no keys")
             .with_help("give the address of the primary"));
     }
-    let key_counts = info.lines().filter_map(|line| {
-        let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-        Some((database.parse::<u32>().ok()?, rest.split(',').next()?.parse::<u64>().ok()?))
-    });
-    Ok(key_counts.filter(|(_, keys)| *keys > 0).collect())
+    Ok(info)
 }
 
 fn expect_strings(command: &str, reply: RedisReply) -> Result<Vec<Vec<u8>>, CommandError> {
