@@ -11,6 +11,8 @@ use tempfile::TempDir;
 use crate::dev::{DevServer, parse_json};
 use crate::support::{command, run_successfully, text};
 
+const GET_EVENTS: &str = "CONFIG GET notify-keyspace-events";
+
 /// A server, and a connection to its Redis port.
 pub(crate) struct RedisServer {
     dev: DevServer,
@@ -44,7 +46,11 @@ impl RedisServer {
     }
 
     pub(crate) fn keys(&mut self) -> Vec<String> {
-        let count: usize = self.call("KEYS *").parse().unwrap();
+        self.call_for_array("KEYS *")
+    }
+
+    fn call_for_array(&mut self, line: &str) -> Vec<String> {
+        let count: usize = self.call(line).parse().unwrap();
         let mut lines = (&mut self.connection).lines().map(Result::unwrap);
         (0..count).map(|_| lines.nth(1).unwrap()).collect()
     }
@@ -217,6 +223,7 @@ fn a_further_import_removes_what_redis_has_lost_unless_the_application_uses_it()
 #[test]
 fn a_dry_run_needs_no_store_and_names_the_keys_and_commands_that_would_not_work() {
     let address = start_fixed_server(|command| match command {
+        GET_EVENTS => "-ERR unknown command".to_owned(),
         "INFO" => "$0\r\n".to_owned(),
         "INFO commandstats" => {
             let calls = [
@@ -252,6 +259,7 @@ fn what_cannot_be_copied_is_named_and_no_password_is_printed() {
     let mut target = RedisServer::start();
     let address = start_fixed_server(|command| match command {
         "AUTH ann s3cret" => "+OK".to_owned(),
+        GET_EVENTS => "-ERR unknown command".to_owned(),
         "INFO" => "$24\r\ndb0:keys=5\r\ndb2:keys=9\r\n".to_owned(),
         "SCAN 0 COUNT 512" => {
             let keys = ["good", "gone", "huge", "jobs\x1b", &"k".repeat(8193)]
@@ -310,5 +318,38 @@ fn a_dry_run_warns_of_a_source_that_evicts() {
         let source = start_empty_server("INFO", encode_bulk(&info.replace(' ', "\r\n")));
         let errors = expect_exit(&try_dry_run(&source), 0);
         assert_eq!(errors.contains(warning.unwrap_or("evict")), warning.is_some(), "{errors}");
+    }
+}
+
+#[test]
+fn an_import_adds_the_key_events_of_redis_to_those_of_the_store() {
+    let mut source = RedisServer::start();
+    let mut target = RedisServer::start();
+    source.call("CONFIG SET notify-keyspace-events Ex");
+    let errors = expect_exit(&try_dry_run(&source.url()), 0);
+    assert!(errors.contains("adds `xE` to the store's notify-keyspace-events"), "{errors}");
+
+    for (letters, merged) in [("Ex", "xE"), ("Kg", "gxKE"), ("lzetd", "glzxetdKE"), ("A", "AKE")] {
+        source.call(&format!("CONFIG SET notify-keyspace-events {letters}"));
+        let errors = expect_exit(&target.try_import(&source.url()), 0);
+        assert!(errors.contains(&format!("which is now `{merged}`")), "{errors}");
+        assert_eq!(target.call_for_array(GET_EVENTS)[1], merged);
+    }
+    let errors = expect_exit(&target.try_import(&source.url()), 0);
+    assert!(!errors.contains("added"), "{errors}");
+}
+
+#[test]
+fn an_import_warns_of_key_events_that_it_cannot_copy() {
+    let mut target = RedisServer::start();
+    for (reply, warning) in [
+        ("*2\r\n+notify-keyspace-events\r\n+$hxE", "is `$hxE` in Redis, but"),
+        ("-ERR unknown command 'CONFIG'", GET_EVENTS),
+        ("*0", GET_EVENTS),
+    ] {
+        let source = start_empty_server(GET_EVENTS, reply.to_owned());
+        let errors = expect_exit(&target.try_import(&source), 0);
+        assert!(errors.contains(warning), "{errors}");
+        assert_eq!(target.call_for_array(GET_EVENTS)[1], "xE");
     }
 }

@@ -8,6 +8,7 @@
 
 mod failures;
 mod info;
+mod key_events;
 mod note;
 mod plan;
 mod source;
@@ -84,12 +85,15 @@ impl ValueImportArgs {
             let why = "an import needs storage format 6: run `switchboard cluster upgrade` once every node has this release";
             return Err(CommandError::new(why));
         }
+        let (mut source, info) = Box::pin(RedisSource::connect(&address)).await?;
+        if let Some(letters) = key_events::read_letters(&mut source).await? {
+            Box::pin(key_events::add_letters(&client, &letters)).await?;
+        }
         let target = ImportTarget::new(
             client,
             namespace,
             identify_source(&address.host, address.port, database),
         );
-        let (mut source, info) = Box::pin(RedisSource::connect(&address)).await?;
 
         let mut key_counts = info.count_keys();
         let bar = new_progress_bar(key_counts.remove(&database));
@@ -106,6 +110,9 @@ impl ValueImportArgs {
 
 async fn survey(address: &RedisAddress, output: OutputFormat) -> Result<(), CommandError> {
     let (mut source, info) = Box::pin(RedisSource::connect(address)).await?;
+    if let Some(letters) = key_events::read_letters(&mut source).await? {
+        key_events::announce_letters(&letters);
+    }
     if let Some(warning) = info.describe_eviction() {
         telemetry::print(&warning);
     }

@@ -141,6 +141,20 @@ impl RedisSource {
         Ok(Some(BTreeMap::from_iter(calls)).filter(|calls| !calls.is_empty()))
     }
 
+    /// Returns `None` if the server does not tell the setting. Call it before the first batch.
+    pub(super) async fn read_setting(
+        &mut self,
+        name: &str,
+    ) -> Result<Option<String>, CommandError> {
+        self.connection.queue("CONFIG", &[b"GET", name.as_bytes()]);
+        match self.connection.receive().await? {
+            RedisReply::Strings(pair) => {
+                Ok(pair.get(1).map(|value| String::from_utf8_lossy(value).into_owned()))
+            }
+            other => describe_failure(other).map(|_| None),
+        }
+    }
+
     async fn scan(&mut self, cursor: &[u8]) -> Result<(), CommandError> {
         let count = IMPORT_BATCH_KEYS_MAX.to_string();
         self.connection.queue("SCAN", &[cursor, "COUNT".as_bytes(), count.as_bytes()]);

@@ -254,7 +254,7 @@ fn describe(value: &StoredValue) -> StoredKey {
     }
 }
 
-fn store_error(reason: &str) -> CommandError {
+pub(super) fn store_error(reason: &str) -> CommandError {
     CommandError::new(format!("the store has stopped the import: {reason}"))
         .with_help("check `switchboard cluster status`, and run the import again")
 }

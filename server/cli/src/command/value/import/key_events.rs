@@ -1,0 +1,77 @@
+//! Adds the `notify-keyspace-events` of Redis to that of the store. Without the setting, a
+//! subscription to expired keys is accepted and stays silent.
+
+use bytes::Bytes;
+use switchboard_api::v1::{ValueRef, ValueWrite, WriteOutcome};
+use switchboard_output::CommandError;
+use switchboard_process::telemetry;
+use switchboard_sdk::Client;
+
+use super::source::RedisSource;
+use super::target::store_error;
+use crate::limits::IMPORT_ATTEMPTS_MAX;
+
+const SETTING: &str = "notify-keyspace-events";
+/// The Redis port keeps the setting as a value in this namespace.
+const SETTINGS_NAMESPACE: &str = "redis-settings";
+/// The letters that the Redis port accepts, in the order in which it shows them.
+const ACCEPTED_LETTERS: &str = "AglzxetdKE";
+
+/// Returns the letters of Redis that the store accepts, if there are any. Warns of the others.
+pub(super) async fn read_letters(source: &mut RedisSource) -> Result<Option<String>, CommandError> {
+    let Some(letters) = source.read_setting(SETTING).await? else {
+        telemetry::print(&format!(
+            "warning: Redis does not answer `CONFIG GET {SETTING}`. If the application subscribes \
+             to events of keys, set it in the store with `CONFIG SET`"
+        ));
+        return Ok(None);
+    };
+    // Only these letters mean the same in the store. For example, `g` also stands for `rename_to`.
+    if !letters.chars().all(|letter| "xKE".contains(letter)) {
+        telemetry::print(&format!(
+            "warning: {SETTING} is `{}` in Redis, but the store publishes only the events `del` \
+             and `expired`",
+            letters.escape_debug()
+        ));
+    }
+    Ok(Some(normalize_letters(&letters)).filter(|accepted| !accepted.is_empty()))
+}
+
+/// Says what [`add_letters`] would do.
+pub(super) fn announce_letters(letters: &str) {
+    telemetry::print(&format!("an import adds `{letters}` to the store's {SETTING}"));
+}
+
+/// Keeps the letters that the store has, because other applications may need them.
+pub(super) async fn add_letters(client: &Client, letters: &str) -> Result<(), CommandError> {
+    let name =
+        ValueRef { key: SETTING.into(), namespace: SETTINGS_NAMESPACE.into(), user: Bytes::new() };
+    for _ in 0..IMPORT_ATTEMPTS_MAX {
+        let stored = Box::pin(client.get_value(name.clone())).await?.unwrap_or_default();
+        let old = String::from_utf8_lossy(&stored.data);
+        let new = normalize_letters(&format!("{old}{letters}"));
+        if new == old {
+            return Ok(());
+        }
+        let put = ValueWrite::put(name.clone(), new.clone());
+        let write = ValueWrite { if_version: Some(stored.version), ..put };
+        let result = Box::pin(client.write_values(vec![write])).await?.pop().unwrap_or_default();
+        match result.outcome() {
+            WriteOutcome::Applied => {
+                telemetry::print(&format!(
+                    "added `{letters}` to the store's {SETTING}, which is now `{new}`"
+                ));
+                return Ok(());
+            }
+            WriteOutcome::ConditionFailed | WriteOutcome::NotFound => {}
+            _ => return Err(store_error(result.refusal().unwrap_or("the write was refused"))),
+        }
+    }
+    Err(store_error(&format!("{SETTING} keeps changing")))
+}
+
+/// Returns the accepted letters as `CONFIG SET` stores them: `A` replaces those in lower case.
+fn normalize_letters(letters: &str) -> String {
+    let present = ACCEPTED_LETTERS.chars().filter(|letter| letters.contains(*letter));
+    present.filter(|letter| letter.is_ascii_uppercase() || !letters.contains('A')).collect()
+}
