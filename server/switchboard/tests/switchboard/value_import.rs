@@ -232,6 +232,7 @@ fn a_dry_run_needs_no_store_and_names_the_keys_and_commands_that_would_not_work(
                 "config|get:calls=1",
                 "client|kill:calls=2",
                 "command|docs:calls=1",
+                "httl:calls=1",
             ];
             let text = calls.map(|line| format!("cmdstat_{line},usec=1\r\n")).concat();
             format!("${}\r\n{text}", text.len())
@@ -352,4 +353,80 @@ fn an_import_warns_of_key_events_that_it_cannot_copy() {
         assert!(errors.contains(warning), "{errors}");
         assert_eq!(target.call_for_array(GET_EVENTS)[1], "xE");
     }
+}
+
+/// Returns the URL of a server with the hash `logins`. `counts` ends the line of its database in
+/// `INFO`, and `ttls` is the reply to `HTTL` for the fields `a` and `b`.
+fn start_server_with_hash(counts: &'static str, ttls: &'static str) -> String {
+    let address = start_fixed_server(move |command| match command {
+        "INFO" => encode_bulk(&format!("db0:keys=1,{counts}\r\ndb1:keys=1,subexpiry=1\r\n")),
+        "SCAN 0 COUNT 512" => "*2\r\n+0\r\n*1\r\n+logins".to_owned(),
+        "TYPE logins" => "+hash".to_owned(),
+        "HLEN logins" => ":2".to_owned(),
+        "HGETALL logins" => "*4\r\n+a\r\n+1\r\n+b\r\n+2".to_owned(),
+        "PTTL logins" => ":-1".to_owned(),
+        "HTTL logins FIELDS 2 a b" => ttls.to_owned(),
+        _ => "-ERR unknown command".to_owned(),
+    });
+    format!("redis://{address}")
+}
+
+#[test]
+fn a_hash_whose_fields_expire_fails_the_import_unless_the_loss_is_accepted() {
+    let mut target = RedisServer::start();
+    let start_source = || start_server_with_hash("subexpiry=0", "*2\r\n:-1\r\n:60");
+    for output in [try_dry_run(&start_source()), target.try_import(&start_source())] {
+        let errors = expect_exit(&output, 1);
+        assert!(errors.contains("`logins`: it has fields that expire (1)"), "{errors}");
+    }
+    assert_eq!(target.call("HLEN logins"), "0");
+
+    expect_exit(&try_dry_run(&format!("{} --drop-field-lifetimes", start_source())), 0);
+    target.import(&format!("{} --drop-field-lifetimes", start_source()));
+    assert_eq!(target.call("HLEN logins"), "2");
+}
+
+#[test]
+fn a_field_that_expires_while_it_is_read_is_not_copied() {
+    let mut target = RedisServer::start();
+    for ttls in ["*2\r\n:-2\r\n:-2", "*-1"] {
+        assert_eq!(target.import(&start_server_with_hash("subexpiry=1", ttls)), [0; 5]);
+    }
+    target.import(&start_server_with_hash("subexpiry=1", "*2\r\n:-2\r\n:-1"));
+    assert_eq!(target.call_for_array("HGETALL logins"), ["b", "2"]);
+}
+
+#[test]
+fn a_hash_that_cannot_be_checked_fails_if_its_fields_may_expire() {
+    for (counts, reply, code, names_command) in [
+        ("expires=0", "-ERR unknown command 'HTTL'", 0, false),
+        ("subexpiry=0", "-NOPERM no permissions", 0, true),
+        ("subexpiry=1", "-NOPERM no permissions", 1, true),
+        ("keys_with_volatile_items=1", "-ERR unknown command 'HTTL'", 1, true),
+        ("expires=0", "-BUSY running a script", 1, true),
+        ("expires=0", "*1\r\n:-1", 1, true),
+    ] {
+        let errors = expect_exit(&try_dry_run(&start_server_with_hash(counts, reply)), code);
+        assert_eq!(errors.contains("HTTL"), names_command, "{errors}");
+    }
+}
+
+#[test]
+fn hashes_that_overflow_a_batch_are_all_checked() {
+    let address = start_fixed_server(|command| match Vec::from_iter(command.split(' '))[..] {
+        ["SCAN", ..] => {
+            let keys = Vec::from_iter((10..30).map(|key| format!("+{key}")));
+            format!("*2\r\n+0\r\n*20\r\n{}", keys.join("\r\n"))
+        }
+        ["TYPE", _] => "+hash".to_owned(),
+        ["HLEN", _] => ":1".to_owned(),
+        ["HGETALL", _] => format!("*2\r\n+a\r\n{}", encode_bulk(&"x".repeat(1 << 20))),
+        ["PTTL", _] => ":-1".to_owned(),
+        ["HTTL", "25", ..] => "*1\r\n:60".to_owned(),
+        ["HTTL", ..] => "*1\r\n:-1".to_owned(),
+        _ => "-ERR unknown command".to_owned(),
+    });
+    let survey = parse_json(&text(&try_dry_run(&format!("redis://{address}")).stdout));
+    assert_eq!(survey["kinds"]["hash"]["keys"], 19);
+    assert_eq!(survey["failures"][0]["key"], "25");
 }

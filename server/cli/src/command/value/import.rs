@@ -7,6 +7,7 @@
 //! A second pass goes through the notes, and removes the copies of keys that are gone in Redis.
 
 mod failures;
+mod field_lifetimes;
 mod info;
 mod key_events;
 mod note;
@@ -50,6 +51,9 @@ pub(crate) struct ValueImportArgs {
     /// Copy nothing: name the keys, and the commands in the statistics of Redis, that would not work
     #[arg(long)]
     dry_run: bool,
+    /// Copy hashes whose fields expire (HEXPIRE); such a field then stays as long as its hash
+    #[arg(long)]
+    drop_field_lifetimes: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -76,7 +80,7 @@ impl ValueImportArgs {
         let database = address.database.unwrap_or(0);
         let namespace = choose_namespace(self.namespace, database)?;
         if self.dry_run {
-            return Box::pin(survey(&address, output)).await;
+            return Box::pin(survey(&address, self.drop_field_lifetimes, output)).await;
         }
         let client = self.store.connect_with_timeout(IMPORT_TIMEOUT).await?;
         // A node of release 0.3.0 would keep a hash as a string.
@@ -85,7 +89,8 @@ impl ValueImportArgs {
             let why = "an import needs storage format 6: run `switchboard cluster upgrade` once every node has this release";
             return Err(CommandError::new(why));
         }
-        let (mut source, info) = Box::pin(RedisSource::connect(&address)).await?;
+        let (mut source, info) =
+            Box::pin(RedisSource::connect(&address, self.drop_field_lifetimes)).await?;
         if let Some(letters) = key_events::read_letters(&mut source).await? {
             Box::pin(key_events::add_letters(&client, &letters)).await?;
         }
@@ -108,8 +113,12 @@ impl ValueImportArgs {
     }
 }
 
-async fn survey(address: &RedisAddress, output: OutputFormat) -> Result<(), CommandError> {
-    let (mut source, info) = Box::pin(RedisSource::connect(address)).await?;
+async fn survey(
+    address: &RedisAddress,
+    drops_field_lifetimes: bool,
+    output: OutputFormat,
+) -> Result<(), CommandError> {
+    let (mut source, info) = Box::pin(RedisSource::connect(address, drops_field_lifetimes)).await?;
     if let Some(letters) = key_events::read_letters(&mut source).await? {
         key_events::announce_letters(&letters);
     }

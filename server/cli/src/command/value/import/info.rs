@@ -29,6 +29,16 @@ impl SourceInfo {
         key_counts.filter(|(_, keys)| *keys > 0).collect()
     }
 
+    /// True if the server counts hashes with expiring fields in `database`. Redis 7.4 and Valkey 9
+    /// have different names for that count.
+    pub(super) fn has_expiring_fields(&self, database: u32) -> bool {
+        let line = self.find(&format!("db{database}")).unwrap_or_default();
+        let mut counts = line.split(',').filter_map(|count| count.split_once('='));
+        counts.any(|(name, count)| {
+            matches!(name, "subexpiry" | "keys_with_volatile_items") && count != "0"
+        })
+    }
+
     /// Returns a warning, unless Redis is known to keep all its keys.
     pub(super) fn describe_eviction(&self) -> Option<String> {
         let evicted: u64 = self.find("evicted_keys").and_then(|it| it.parse().ok()).unwrap_or(0);

@@ -11,6 +11,7 @@ use switchboard_engine::{Fields, SortedSet};
 use switchboard_loadgen::redis_protocol::RedisReply;
 use switchboard_output::CommandError;
 
+use super::field_lifetimes::FieldLifetimeCheck;
 use super::info::SourceInfo;
 use super::note::NEVER_EXPIRES;
 use crate::command::redis_client::{RedisAddress, RedisConnection};
@@ -53,6 +54,15 @@ impl SourceValue {
     }
 }
 
+/// A key as Redis has sent it.
+struct RawSourceValue {
+    key: Bytes,
+    kind: ValueKind,
+    strings: Vec<Vec<u8>>,
+    ttl_ms: u64,
+    read_at: Instant,
+}
+
 #[derive(Default)]
 pub(super) struct SourceBatch {
     pub(super) values: Vec<SourceValue>,
@@ -63,6 +73,7 @@ pub(super) struct SourceBatch {
 /// A key passes through the three queues in their order.
 pub(super) struct RedisSource {
     connection: RedisConnection,
+    field_check: FieldLifetimeCheck,
     /// `None` after the last page of `SCAN`.
     cursor: Option<Vec<u8>>,
     scanned: Vec<Bytes>,
@@ -75,6 +86,7 @@ pub(super) struct RedisSource {
 impl RedisSource {
     pub(super) async fn connect(
         address: &RedisAddress,
+        drops_field_lifetimes: bool,
     ) -> Result<(Self, SourceInfo), CommandError> {
         let mut connection = Box::pin(RedisConnection::open(address)).await?;
         let info = check_server(&mut connection).await?;
@@ -82,8 +94,16 @@ impl RedisSource {
             connection.queue("SELECT", &[database.to_string().as_bytes()]);
             expect_strings("SELECT", connection.receive().await?)?;
         }
+        let field_check = if drops_field_lifetimes {
+            FieldLifetimeCheck::Off
+        } else if info.has_expiring_fields(address.database.unwrap_or(0)) {
+            FieldLifetimeCheck::Required
+        } else {
+            FieldLifetimeCheck::IfSupported
+        };
         let source = Self {
             connection,
+            field_check,
             cursor: Some(b"0".to_vec()),
             scanned: Vec::new(),
             measured: VecDeque::new(),
@@ -106,7 +126,14 @@ impl RedisSource {
         if self.requested.is_empty() {
             self.request_values();
         }
-        self.read_values(&mut batch).await?;
+        let mut values = self.read_values(&mut batch).await?;
+        self.check_hashes(&mut values, &mut batch).await?;
+        for RawSourceValue { key, kind, strings, ttl_ms, read_at } in values {
+            match cut_into_pieces(kind, &strings) {
+                Ok(pieces) => batch.values.push(SourceValue { key, kind, pieces, ttl_ms, read_at }),
+                Err(reason) => batch.failures.push((key, reason)),
+            }
+        }
         Ok(Some(batch))
     }
 
@@ -259,7 +286,11 @@ impl RedisSource {
         }
     }
 
-    async fn read_values(&mut self, batch: &mut SourceBatch) -> Result<(), CommandError> {
+    async fn read_values(
+        &mut self,
+        batch: &mut SourceBatch,
+    ) -> Result<Vec<RawSourceValue>, CommandError> {
+        let mut values = Vec::new();
         let mut bytes = 0;
         while bytes < IMPORT_BATCH_BYTES
             && let Some((key, kind)) = self.requested.pop_front()
@@ -271,25 +302,64 @@ impl RedisSource {
                 (_, RedisReply::Integer(-2)) => {}
                 (RedisReply::Strings(strings), _) if strings.is_empty() => {}
                 (RedisReply::Strings(strings), RedisReply::Integer(ttl_ms)) => {
-                    let pieces = match cut_into_pieces(kind, &strings) {
-                        Ok(pieces) => pieces,
-                        Err(reason) => {
-                            batch.failures.push((key, reason));
-                            continue;
-                        }
-                    };
-                    bytes += pieces.iter().map(Bytes::len).sum::<usize>();
+                    bytes += count_bytes(&strings);
                     let ttl_ms = u64::try_from(ttl_ms).unwrap_or(NEVER_EXPIRES);
                     let read_at = Instant::now();
-                    batch.values.push(SourceValue { key, kind, pieces, ttl_ms, read_at });
+                    values.push(RawSourceValue { key, kind, strings, ttl_ms, read_at });
                 }
                 (RedisReply::Strings(_), other) | (other, _) => {
                     batch.failures.push((key, describe_failure(other)?));
                 }
             }
         }
+        Ok(values)
+    }
+
+    /// Moves the hashes whose fields expire from `values` to the failures of `batch`.
+    async fn check_hashes(
+        &mut self,
+        values: &mut Vec<RawSourceValue>,
+        batch: &mut SourceBatch,
+    ) -> Result<(), CommandError> {
+        if self.field_check == FieldLifetimeCheck::Off {
+            return Ok(());
+        }
+        let hashes = Vec::from_iter(values.extract_if(.., |value| value.kind == ValueKind::Hash));
+        if !hashes.is_empty() {
+            self.postpone_requested().await?;
+        }
+        for hash in &hashes {
+            FieldLifetimeCheck::request(&mut self.connection, &hash.key, &hash.strings);
+        }
+        for hash in hashes {
+            let reply = self.connection.receive().await?;
+            match self.field_check.apply(hash.strings, reply) {
+                Ok(strings) if strings.is_empty() => {}
+                Ok(strings) => values.push(RawSourceValue { strings, ..hash }),
+                Err(reason) => batch.failures.push((hash.key, reason)),
+            }
+        }
         Ok(())
     }
+
+    /// Frees the connection for other commands. The values that did not fit the batch are dropped,
+    /// and are requested again by their true sizes.
+    async fn postpone_requested(&mut self) -> Result<(), CommandError> {
+        while let Some((key, kind)) = self.requested.pop_front() {
+            let bytes = match self.connection.receive().await? {
+                RedisReply::Strings(strings) => count_bytes(&strings),
+                _ => IMPORT_BATCH_BYTES,
+            };
+            let _ttl = self.connection.receive().await?;
+            self.measured.push_front((key, kind, bytes));
+        }
+        Ok(())
+    }
+}
+
+/// The memory that a reply takes.
+fn count_bytes(strings: &[Vec<u8>]) -> usize {
+    size_of_val(strings) + strings.iter().map(Vec::len).sum::<usize>()
 }
 
 /// Fails with the reason if the store cannot take the value.

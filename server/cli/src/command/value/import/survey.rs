@@ -12,8 +12,8 @@ use switchboard_store::offers_command;
 use super::failures::KeyFailures;
 use super::source::RedisSource;
 
-/// `redis-cli` sends this for its own help, and works without it.
-const HELP_COMMAND: &str = "command|docs";
+/// `redis-cli` sends the first for its own help, and works without it. An import sends the second.
+const TOOL_COMMANDS: [&str; 2] = ["command|docs", "httl"];
 
 #[derive(Default, Serialize)]
 pub(super) struct SourceSurvey {
@@ -41,7 +41,9 @@ impl SourceSurvey {
     ) -> Result<Self, CommandError> {
         let mut survey = Self { missing_commands: source.count_calls().await?, ..Self::default() };
         if let Some(calls) = &mut survey.missing_commands {
-            calls.retain(|name, count| *count > 0 && name != HELP_COMMAND && !offers_command(name));
+            calls.retain(|name, count| {
+                *count > 0 && !TOOL_COMMANDS.contains(&name.as_str()) && !offers_command(name)
+            });
         }
         while let Some(batch) = source.next_batch().await? {
             bar.inc((batch.failures.len() + batch.values.len()) as u64);
