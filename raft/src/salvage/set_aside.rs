@@ -57,7 +57,8 @@ impl SetAsideCopies {
         while stop.run_until_cancelled(sleep(pause)).await.is_some() {
             pause = REBUILD_INTERVAL;
             for group in groups.all().iter().filter(|it| it.health().awaits_set_aside()) {
-                let (this, id) = (self.clone(), group.id());
+                let this = self.clone();
+                let id = group.id();
                 match tasks::run_or_panic(move || this.save_with_meta(id)).await {
                     Ok(()) => {
                         tracing::warn!(group = id, "a replica with lost entries was set aside");
@@ -94,7 +95,8 @@ impl SetAsideCopies {
 
     /// Loads the group a second time, because the running replica may apply only committed entries.
     fn save(&self, group: GroupId) -> io::Result<()> {
-        let (log, options) = (self.local.log(), self.local.options());
+        let log = self.local.log();
+        let options = self.local.options();
         let files = &options.files;
         let shard =
             Shard::open_with_whole_log(log.clone(), files.clone(), &options.data_dir, group);

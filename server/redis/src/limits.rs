@@ -61,7 +61,8 @@ pub(crate) const RESP_KEYS_PER_READ_MAX: usize =
     limits::REQUEST_BYTES_MAX / limits::VALUE_KEY_BYTES_MAX;
 /// Scripts that a node compiles or runs on drafts at the same time. Each takes a thread.
 pub(crate) const RESP_RUNNING_SCRIPTS_MAX: usize = 32;
-/// Above this total length, a node forgets the scripts that were not used for longest.
+/// The total length of a node's loaded scripts, and separately of those of `EVAL`. Above it, a load
+/// is refused, and `EVAL` forgets the scripts that were not used for longest.
 pub(crate) const RESP_SCRIPT_BYTES_MAX: usize = 64 << 20;
 /// A step that reads more runs on a thread of its own.
 pub(crate) const RESP_INLINE_BYTES_MAX: usize = 256 << 10;
