@@ -8,8 +8,8 @@
 //! All jobs add their pauses to one schedule, so more jobs do not take more from the clients.
 //! Pauses never change a result, so replicas with different budgets stay equal.
 
+mod chores;
 mod job;
-mod removed_files;
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 
 pub use job::{JobGuard, exclude_wait, pause_if_due};
 pub(crate) use job::{count_record, disk_piece_bytes, is_job_urgent, is_job_yielding};
-pub use removed_files::HeldFile;
 
 use crate::limits::{BACKGROUND_PAUSE_FACTOR, BACKGROUND_PAUSE_MAX, CLIENT_SILENCE};
 use crate::os::monotonic_time;
@@ -51,7 +50,7 @@ pub struct BackgroundBudget {
     logged_bytes: AtomicU64,
     /// The lock is held for one calculation.
     schedule: Mutex<PauseSchedule>,
-    removed_files: removed_files::RemovedFiles,
+    chores: chores::ChoreQueue,
 }
 
 /// Monotonic times.

@@ -19,6 +19,7 @@ mod held_dir;
 pub(crate) mod map;
 mod read_only;
 mod real;
+mod removed_files;
 pub mod sim;
 
 use std::error::Error;

@@ -407,8 +407,8 @@ pub(crate) const RECORDS_PER_CLOCK_READ: u32 = 64;
 /// not. A sync of the log waits for all that the disk has been given. A fast disk halves the first.
 pub(crate) const DISK_PIECE_BYTES: u64 = 256 * 1024;
 pub(crate) const HURRIED_DISK_PIECE_BYTES: u64 = 2 * 1024 * 1024;
-/// Removed files that wait to be freed. Each takes a descriptor.
-pub(crate) const REMOVED_FILES_MAX: usize = 128;
+/// Chores that wait for their thread. One that frees a removed file takes a descriptor.
+pub(crate) const QUEUED_CHORES_MAX: usize = 128;
 /// An export pins this many entries under one lock of the log's index.
 pub(crate) const PINNED_ENTRIES_PER_PIECE: u64 = 1_024;
 

@@ -130,6 +130,6 @@ mod tests {
             .expect("valid");
         assert_eq!(config.enable_leader_restore, Some(false));
         assert_eq!(config.snapshot_policy, SnapshotPolicy::Never);
-        assert!(config.max_payload_entries >= 1_024);
+        assert_eq!(config.max_payload_entries, 256);
     }
 }

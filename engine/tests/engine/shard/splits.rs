@@ -93,7 +93,9 @@ fn a_trim_frees_no_more_than_its_leader_has_chosen_and_replicas_agree_after_each
     commands.extend((0..6_000).map(key).map(put));
     commands.extend((0..300).flat_map(give_one_of_everything));
     commands.push(Command::HandOver(HandOverCommand::Begin(ShardRange::ALL)));
-    driver.propose(&[&steady, &restarted], &commands);
+    for entry in commands.chunks(500) {
+        driver.propose(&[&steady, &restarted], entry);
+    }
     let id = steady.shard.hand_over().unwrap().id;
     // The cluster is upgraded in the middle of the trim.
     assert_eq!(steady.shard.plan_trim(id).0, HandOverCommand::Trim(id));
