@@ -1,7 +1,6 @@
 //! Takes one request through its steps.
 
 use std::{
-    collections::HashSet,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
@@ -10,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_engine::{
-    Value, ValueKey,
+    Value,
     steps::{OriginId, StepHalt, StepValues},
 };
 use tokio::{sync::oneshot, time::Instant};
@@ -21,7 +20,7 @@ use super::{
     receipts::{Receipt, RoundNumber},
     request::{StepAnswer, StepRefusal, StepRequest, StepStop},
     rounds::{FinishedStep, Rounds, ShardSample, StepDelay},
-    slow::{SlowLane, SlowStep, StepOutput, run_step},
+    slow::{SharedKeys, SlowLane, SlowStep, StepOutput, run_step},
 };
 use crate::{limits, planted_bugs, tasks};
 
@@ -32,7 +31,7 @@ pub(super) struct ExecutorTurn<'a, 'b> {
     /// Writers outside of the executor wait for these keys.
     pub(super) contended: &'a HeldKeys,
     /// The keys that earlier requests wait for. No later step may reserve them.
-    pub(super) awaited: HashSet<ValueKey>,
+    pub(super) awaited: Vec<SharedKeys>,
     pub(super) sample: ShardSample,
     /// When the latest run of a step has ended.
     pub(super) now: Instant,
@@ -42,7 +41,7 @@ pub(super) struct ExecutorTurn<'a, 'b> {
 /// What the next step waits for.
 enum StepDetour {
     /// A slow step has reserved one of these keys.
-    Reserved(Vec<ValueKey>),
+    Reserved(SharedKeys),
     File(BoxFuture<'static, Option<Value>>),
     Thread(Box<SlowStep>),
 }
@@ -90,11 +89,11 @@ impl ActiveRequest {
     }
 
     /// The keys that the next step needs and has not got.
-    pub(super) fn awaited_keys(&self) -> &[ValueKey] {
+    pub(super) fn awaited_keys(&self) -> Option<SharedKeys> {
         match &self.detour {
-            Some(StepDetour::Reserved(keys)) => keys,
-            Some(StepDetour::Thread(slow)) if !slow.has_reserved() => &slow.keys,
-            _ => &[],
+            Some(StepDetour::Reserved(keys)) => Some(keys.clone()),
+            Some(StepDetour::Thread(slow)) if !slow.has_reserved() => Some(slow.keys.clone()),
+            _ => None,
         }
     }
 
@@ -171,7 +170,7 @@ impl ActiveRequest {
         loop {
             let halt = match &mut self.detour {
                 Some(StepDetour::Reserved(keys))
-                    if turn.slow_lane.reserved.find(&*keys).is_some() =>
+                    if turn.slow_lane.reserved.find(keys.iter()).is_some() =>
                 {
                     return Err(StepDelay::Waiting);
                 }
@@ -240,7 +239,7 @@ impl ActiveRequest {
         turn.now = Instant::now();
         if turn.slow_lane.reserved.find(output.effects.written_keys()).is_some() {
             let keys = output.effects.written_keys().cloned().collect();
-            self.detour = Some(StepDetour::Reserved(keys));
+            self.detour = Some(StepDetour::Reserved(Arc::new(keys)));
             return Err(StepDelay::Waiting);
         }
         Ok(halt)
@@ -298,7 +297,7 @@ impl ActiveRequest {
         } else if self.hold.is_some() {
             // The rest may take long, so it keeps only its own keys.
             let keys = match &self.detour {
-                Some(StepDetour::Thread(slow)) => slow.keys.clone(),
+                Some(StepDetour::Thread(slow)) => slow.list_keys(),
                 _ => self.request.steps.list_keys(self.sealed),
             };
             self.hold = Some(Arc::new(contended.hold(keys)));

@@ -249,8 +249,11 @@ impl Rounds {
         self.open_number += 1;
         self.effects.seal();
         let time_bound = self.clock.seal();
+        // Without its receipt, a step that only publishes would do so again at the next leader.
+        let must_log_actions = needs_receipts && !self.after_sealed.is_empty();
+        let has_effects = self.effects.sealed().has_writes() || must_log_actions;
         // The commit of a repeat makes that of an earlier attempt fail, if it is still on its way.
-        if !self.effects.sealed().has_writes() && !has_repeats && time_bound.is_none() {
+        if !has_effects && !has_repeats && time_bound.is_none() {
             return self.leader.confirm();
         }
         if !needs_receipts {

@@ -88,6 +88,9 @@ impl SlowLane {
     }
 }
 
+/// The keys of one step. Each turn of the executor lists those of the waiting steps.
+pub(super) type SharedKeys = Arc<HashSet<ValueKey>>;
+
 /// Its end wakes the executor, for the steps that wait for its keys or its thread.
 struct Reservation {
     _hold: KeyHold,
@@ -103,7 +106,7 @@ impl Drop for Reservation {
 pub(super) struct SlowStep {
     steps: Arc<dyn StepBatch>,
     index: usize,
-    pub(super) keys: Vec<ValueKey>,
+    pub(super) keys: SharedKeys,
     reservation: Option<Reservation>,
     run: Option<MaybeDone<BoxFuture<'static, SlowResult>>>,
 }
@@ -111,9 +114,13 @@ pub(super) struct SlowStep {
 impl SlowStep {
     /// `attempt` has the keys that the step has used so far.
     pub(super) fn new(steps: Arc<dyn StepBatch>, index: usize, attempt: &PendingEffects) -> Self {
-        let mut keys = steps.list_keys(index);
+        let mut keys = HashSet::from_iter(steps.list_keys(index));
         keys.extend(attempt.keys().cloned());
-        Self { steps, index, keys, reservation: None, run: None }
+        Self { steps, index, keys: Arc::new(keys), reservation: None, run: None }
+    }
+
+    pub(super) fn list_keys(&self) -> Vec<ValueKey> {
+        self.keys.iter().cloned().collect()
     }
 
     pub(super) fn has_reserved(&self) -> bool {
@@ -124,15 +131,15 @@ impl SlowStep {
     pub(super) fn reserve_if_free(
         &mut self,
         lane: &SlowLane,
-        awaited: &HashSet<ValueKey>,
+        awaited: &[SharedKeys],
         task: &Context<'_>,
     ) {
         let is_free = || {
-            lane.reserved.find(&self.keys).is_none()
-                && !self.keys.iter().any(|it| awaited.contains(it))
+            lane.reserved.find(self.keys.iter()).is_none()
+                && awaited.iter().all(|earlier| earlier.is_disjoint(&self.keys))
         };
         if !self.has_reserved() && is_free() {
-            let _hold = lane.reserved.hold(self.keys.clone());
+            let _hold = lane.reserved.hold(self.list_keys());
             self.reservation = Some(Reservation { _hold, executor: task.waker().clone() });
         }
     }
@@ -170,7 +177,7 @@ impl SlowStep {
         let shard = lane.shard.clone();
         let steps = self.steps.clone();
         let index = self.index;
-        let keys = self.keys.clone();
+        let keys = self.list_keys();
         let context = StepContext { may_block: true, ..context };
         let time = clock.offer();
         clock.tick();

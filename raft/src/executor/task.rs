@@ -1,7 +1,7 @@
 //! Runs the requests of a shard in the order of their arrival, and answers them after their commit.
 
 use std::{
-    collections::{BTreeSet, HashSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     future::poll_fn,
     sync::Arc,
     task::{Context, Poll},
@@ -191,7 +191,7 @@ impl Executor {
         let round_size = self.choose_round_size();
         let Self { rounds, slow_lane, contended, output, is_paused, .. } = self;
         let mut turn = ExecutorTurn {
-            awaited: HashSet::new(),
+            awaited: Vec::new(),
             rounds,
             slow_lane,
             contended,
@@ -216,7 +216,7 @@ impl Executor {
                     Err(StepDelay::RoundIsFull) => *is_paused = true,
                     Err(StepDelay::Waiting) => {
                         delayed.insert(request.last_ticket());
-                        turn.awaited.extend(request.awaited_keys().iter().cloned());
+                        turn.awaited.extend(request.awaited_keys());
                         break;
                     }
                 }

@@ -47,7 +47,7 @@ pub const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long `PUBLISH`, `PUBSUB`, `SCRIPT LOAD` and `INFO` wait for another node.
 pub const CLIENT_NEWS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The commands and steps whose publications wait for other nodes. Further ones count as missed.
+/// The commands and steps whose publications wait for one node. Further ones count as missed.
 pub(crate) const PUBLICATIONS_QUEUED_MAX: usize = 65_536;
 /// The size of one call with publications.
 pub(crate) const PUBLICATION_BATCH_BYTES: usize = 256 << 10;

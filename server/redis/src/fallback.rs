@@ -56,6 +56,12 @@ pub(crate) async fn run_steps(
     }
 }
 
+pub(crate) async fn run_step(server: &Arc<RespServer>, step: RespStep) -> Bytes {
+    let mut reply = Bytes::new();
+    run_steps(server, server.order, std::iter::once(step), |only| reply = only).await;
+    reply
+}
+
 fn run_first(
     server: Arc<RespServer>,
     order: StepOrder,
@@ -85,6 +91,9 @@ async fn run_one(server: &Arc<RespServer>, step: &Arc<RespStep>) -> RespResult<B
             Ok(run_key_by_key(server, call, *command, arguments).await)
         }
         RespStep::Transaction(transaction) if transaction.watched.is_empty() => {
+            if transaction.calls.iter().any(|call| call.to_publication().is_some()) {
+                return Ok(run_then_publish(server, transaction).await);
+            }
             let placement = server.store.values.key_placement();
             let placement = if placement.can_join(step.keys()) { KEY_BY_KEY } else { placement };
             let parts = Vec::from_iter(
@@ -98,6 +107,27 @@ async fn run_one(server: &Arc<RespServer>, step: &Arc<RespStep>) -> RespResult<B
         }
         _ => draft::run(server, step).await,
     }
+}
+
+/// A publication neither divides its transaction, nor leaves before the writes.
+async fn run_then_publish(server: &Arc<RespServer>, whole: &Transaction) -> Bytes {
+    let mut calls = whole.calls.clone();
+    calls.retain(|call| call.to_publication().is_none());
+    let count = calls.len();
+    let step = RespStep::Transaction(Transaction { calls, watched: Vec::new(), ..*whole });
+    let reply = run_step(server, step).await;
+    if reply.starts_with(b"-") {
+        return reply;
+    }
+    let mut items = split_array(reply, count);
+    let mut array = ArrayBuilder::new(whole.calls.len());
+    for call in &whole.calls {
+        match call.to_publication() {
+            Some(publication) => array.push(&server.answer_publish(&publication).await),
+            None => array.push(&items.next().unwrap_or_default()),
+        }
+    }
+    array.finish()
 }
 
 fn are_joined(one: &StepCall, next: &StepCall, placement: KeyPlacement) -> bool {

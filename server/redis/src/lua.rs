@@ -103,12 +103,13 @@ impl LuaScript {
             return None;
         }
         let began_at = Instant::now();
-        let limits = if shares::has_wasted_its_share(began_at) {
-            RunLimits::HASTY
-        } else {
-            RunLimits::BRIEF
-        };
+        let is_hasty = shares::has_wasted_its_share(began_at);
+        let limits = if is_hasty { RunLimits::HASTY } else { RunLimits::BRIEF };
         let result = with_interpreter(limits, |interpreter| interpreter.run(self, input, call));
-        result.inspect_err(|_| shares::note_wasted_run(began_at.elapsed(), began_at)).ok()
+        // A hasty run also gives up on sound scripts. Counting those would keep the loop hasty.
+        if result.is_err() && !is_hasty {
+            shares::note_wasted_run(began_at.elapsed(), began_at);
+        }
+        result.ok()
     }
 }

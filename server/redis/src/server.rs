@@ -162,11 +162,7 @@ impl RespServer {
 
     /// Returns the number of receivers of each publication, on all nodes.
     pub(crate) async fn publish(&self, publications: &[Notice]) -> Vec<u64> {
-        self.store
-            .client_news
-            .publish(publications.iter().map(Notice::to_news))
-            .await
-            .unwrap_or_default()
+        self.store.client_news.publish(publications.iter().map(Notice::to_news)).count().await
     }
 }
 

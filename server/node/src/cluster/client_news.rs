@@ -39,9 +39,7 @@ use super::{
     peers::{PeerNodes, cells::node_of_cell},
     replicas::Replicas,
 };
-use crate::limits::{
-    CHANNEL_LIST_BYTES_MAX, CLIENT_NEWS_TIMEOUT, PEER_DIAL_PAUSE, PUBLICATIONS_QUEUED_MAX,
-};
+use crate::limits::{CHANNEL_LIST_BYTES_MAX, CLIENT_NEWS_TIMEOUT, PEER_DIAL_PAUSE};
 
 pub use self::publisher::PendingReceivers;
 
@@ -105,7 +103,7 @@ pub struct ClientNews {
     missed_at: Mutex<BTreeMap<NodeId, Instant>>,
     has_missed: Notify,
     /// The lock is held while one call publishes on this node.
-    publications: Mutex<mpsc::Sender<QueuedPublications>>,
+    publications: Mutex<BTreeMap<NodeId, mpsc::Sender<QueuedPublications>>>,
 }
 
 impl ClientNews {
@@ -116,20 +114,16 @@ impl ClientNews {
         leaders: &Arc<Leaders>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
-        let (publications, queue) = mpsc::channel(PUBLICATIONS_QUEUED_MAX);
         let news = Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
             port: OnceLock::new(),
             missed_at: Mutex::default(),
             has_missed: Notify::new(),
-            publications: Mutex::new(publications),
+            publications: Mutex::default(),
         });
         shutdown.spawn_until_triggered(news.clone().report_misses());
         shutdown.spawn_until_triggered(news.clone().watch_leaders(leaders.clone()));
-        // Steps still commit during a shutdown, so this task ends only with the node.
-        switchboard_service::event_loops::pick()
-            .spawn(Self::send_publications(Arc::downgrade(&news), queue));
         news
     }
 

@@ -13,7 +13,7 @@ use switchboard_node::DataSelection;
 use super::subscriptions::build_publish_call;
 use crate::{
     RespError, RespReply,
-    fallback::{ArrayBuilder, run_steps},
+    fallback::{ArrayBuilder, run_step},
     limits::{RESP_KEYS_PER_READ_MAX, RESP_WATCHED_KEYS_MAX},
     plan::PlannedWork,
     replies::{encode_error, split_array, take_line},
@@ -110,12 +110,6 @@ async fn mark_absence(server: &Arc<RespServer>, database: u8, key: &ValueKey) ->
         // The transaction will not run.
         _ => NOT_ABSENT,
     }
-}
-
-async fn run_step(server: &Arc<RespServer>, step: RespStep) -> Bytes {
-    let mut reply = Bytes::new();
-    run_steps(server, server.order, std::iter::once(step), |only| reply = only).await;
-    reply
 }
 
 pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {

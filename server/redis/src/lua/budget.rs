@@ -86,12 +86,15 @@ impl Budget {
     pub(super) fn check(&self) -> Result<()> {
         let limits = self.limits.get();
         let now = Instant::now();
-        yield_core(now);
+        let used = now - self.start.get();
+        if let Some(waited) = yield_core(now) {
+            self.start.set(self.start.get() + waited);
+        }
         if let Some(reason) = self.exhausted.get() {
             Err(self.exhaust(reason))
         } else if self.steps.get() > limits.steps {
             Err(self.exhaust(StopReason::Steps))
-        } else if now - self.start.get() >= limits.time {
+        } else if used >= limits.time {
             Err(self.exhaust(StopReason::Time))
         } else {
             self.next_check.set(self.steps.get() + STEPS_PER_CHECK);

@@ -46,14 +46,15 @@ impl Drop for CoreShare {
     }
 }
 
-/// Lets other slow scripts run if this one's slice has ended.
-pub(super) fn yield_core(now: Instant) {
+/// Lets other slow scripts run if this one's slice has ended. Returns how long they have taken.
+pub(super) fn yield_core(now: Instant) -> Option<Duration> {
     HELD_CORE.with_borrow_mut(|held| {
-        if let Some(core) = held.as_mut().filter(|core| core.slice_ends_at <= now) {
-            FairMutexGuard::bump(&mut core.guard);
-            core.slice_ends_at = Instant::now() + SLOW_SCRIPT_SLICE;
-        }
-    });
+        let core = held.as_mut().filter(|core| core.slice_ends_at <= now)?;
+        FairMutexGuard::bump(&mut core.guard);
+        let waited = now.elapsed();
+        core.slice_ends_at = now + waited + SLOW_SCRIPT_SLICE;
+        Some(waited)
+    })
 }
 
 /// Notes that this loop has given up a run after `duration`.

@@ -55,7 +55,7 @@ impl StepPublisher {
     pub(super) async fn add_receivers(&self, answer: &mut StepAnswer) {
         let sent = std::mem::take(&mut *self.sent.lock());
         for SentPublications { step_index, publications, receivers } in sent {
-            let counts = receivers.await.unwrap_or_default();
+            let counts = receivers.count().await;
             let Some(reply) = answer.replies.get_mut(step_index) else { continue };
             let mut notices = BytesMut::new();
             for (publication, count) in publications.iter().zip(counts) {

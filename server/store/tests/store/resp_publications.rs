@@ -82,6 +82,19 @@ async fn a_publication_keeps_its_count_of_receivers_and_its_place() {
 }
 
 #[tokio::test]
+async fn without_an_executor_a_publication_neither_divides_nor_precedes_its_transaction() {
+    let (_dir, store) = start_with(|config| config.formats = BEFORE_STEPS).await;
+    let mut subscriber = subscribe(&store).await;
+    let mut reader = RespClient::connect(&store).await;
+    let mut writer = RespClient::connect(&store).await;
+    let commands = format!("MULTI\r\n{}EXEC\r\n", "PUBLISH news x\r\nINCR count\r\n".repeat(20));
+    writer.0.write_all(commands.as_bytes()).await.unwrap();
+    assert_eq!(subscriber.read().await, "[message news x]");
+    reader.expect("GET count => 20").await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test]
 async fn writes_between_publications_share_a_commit() {
     let (_dir, store) = start_with(|_| {}).await;
     let lines = (0..100).flat_map(|n| [format!("SET k{n} v"), format!("PUBLISH news {n}")]);

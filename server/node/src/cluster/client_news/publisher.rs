@@ -1,6 +1,7 @@
-//! Sends the publications of this node to the others in their order: one batch at a time.
+//! Sends the publications of this node in their order. Each other node has a queue of its own, and one
+//! batch in flight.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use futures::future::join_all;
 use prost::Message;
@@ -9,55 +10,83 @@ use switchboard_api::v1::{
     tell_clients_request::{Batch, News},
 };
 use switchboard_raft::NodeId;
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, timeout_at},
+};
 
 use super::ClientNews;
-use crate::limits::PUBLICATION_BATCH_BYTES;
+use crate::limits::{CLIENT_NEWS_TIMEOUT, PUBLICATION_BATCH_BYTES, PUBLICATIONS_QUEUED_MAX};
 
-/// The publications of one command or step.
+/// The publications of one command or step, for one node.
 pub(crate) struct QueuedPublications {
-    items: Vec<TellClientsRequest>,
-    /// The receivers of each item on this node.
-    receivers: Vec<u64>,
+    items: Arc<[TellClientsRequest]>,
+    /// When they count as missed.
+    deadline: Instant,
     caller: oneshot::Sender<Vec<u64>>,
 }
 
-/// Resolves to the number of receivers of each publication. Dropping it stops nothing.
-pub type PendingReceivers = oneshot::Receiver<Vec<u64>>;
+/// Publications on their way. Dropping this stops nothing.
+pub struct PendingReceivers {
+    here: Vec<u64>,
+    elsewhere: Vec<oneshot::Receiver<Vec<u64>>>,
+}
+
+impl PendingReceivers {
+    /// Waits for all nodes, and returns the number of receivers of each publication.
+    pub async fn count(self) -> Vec<u64> {
+        let mut totals = self.here;
+        for counts in self.elsewhere {
+            add_counts(&mut totals, counts.await.unwrap_or_default());
+        }
+        totals
+    }
+}
 
 impl ClientNews {
     /// Queues publications for all nodes, after those of earlier calls.
-    pub fn publish(&self, news: impl IntoIterator<Item = News>) -> PendingReceivers {
-        let items =
-            Vec::from_iter(news.into_iter().map(|it| TellClientsRequest { news: Some(it) }));
-        let (caller, pending) = oneshot::channel();
+    pub fn publish(self: &Arc<Self>, news: impl IntoIterator<Item = News>) -> PendingReceivers {
+        let items: Arc<[_]> =
+            news.into_iter().map(|it| TellClientsRequest { news: Some(it) }).collect();
+        let others = self.list_all_others();
+        let deadline = Instant::now() + CLIENT_NEWS_TIMEOUT;
         // Under this lock, all nodes get the publications of two threads in the same order.
-        let queue = self.publications.lock();
-        let receivers = items.iter().map(|item| self.tell_here(item)).collect();
-        if let Err(refused) = queue.try_send(QueuedPublications { items, receivers, caller }) {
-            self.note_misses(self.list_all_others());
-            let QueuedPublications { receivers, caller, .. } = refused.into_inner();
-            drop(caller.send(receivers));
-        }
-        pending
+        let mut queues = self.publications.lock();
+        queues.retain(|node, _| others.contains(node));
+        let here = items.iter().map(|item| self.tell_here(item)).collect();
+        let elsewhere = others.into_iter().map(|node| {
+            let (caller, counts) = oneshot::channel();
+            let queued = QueuedPublications { items: items.clone(), deadline, caller };
+            let queue = queues.entry(node).or_insert_with(|| self.open_queue(node));
+            if queue.try_send(queued).is_err() {
+                self.note_misses([node]);
+            }
+            counts
+        });
+        PendingReceivers { here, elsewhere: elsewhere.collect() }
     }
 
-    /// Returns when the node is dropped.
-    pub(super) async fn send_publications(
+    /// Steps still commit during a shutdown, so the task ends only with its queue.
+    fn open_queue(self: &Arc<Self>, node: NodeId) -> mpsc::Sender<QueuedPublications> {
+        let (sender, queue) = mpsc::channel(PUBLICATIONS_QUEUED_MAX);
+        tokio::spawn(Self::send_publications(Arc::downgrade(self), node, queue));
+        sender
+    }
+
+    async fn send_publications(
         news: Weak<Self>,
+        node: NodeId,
         mut queue: mpsc::Receiver<QueuedPublications>,
     ) {
         let mut calls = Vec::new();
         while queue.recv_many(&mut calls, queue.max_capacity()).await > 0
             && let Some(news) = news.upgrade()
         {
-            let items = Vec::from_iter(calls.iter_mut().flat_map(|call| call.items.drain(..)));
-            let mut elsewhere =
-                news.tell_in_order(news.list_all_others(), &items).await.into_iter();
-            for mut call in calls.drain(..) {
-                add_counts(&mut call.receivers, &mut elsewhere);
+            let items = Vec::from_iter(calls.iter().flat_map(|call| call.items.iter().cloned()));
+            let mut counts = news.tell_until(calls[0].deadline, node, &items).await.into_iter();
+            for call in calls.drain(..) {
                 // Sending fails if the caller has left.
-                drop(call.caller.send(call.receivers));
+                drop(call.caller.send(counts.by_ref().take(call.items.len()).collect()));
             }
         }
     }
@@ -68,18 +97,28 @@ impl ClientNews {
         nodes: Vec<NodeId>,
         items: &[TellClientsRequest],
     ) -> Vec<u64> {
-        let tell = async |node| {
-            let mut counts = Vec::new();
-            if self.tell_in_batches(node, items, &mut counts).await.is_none() {
-                self.note_misses([node]);
-            }
-            counts
-        };
+        let deadline = Instant::now() + CLIENT_NEWS_TIMEOUT;
+        let answers = nodes.into_iter().map(|node| self.tell_until(deadline, node, items));
         let mut totals = vec![0; items.len()];
-        for counts in join_all(nodes.into_iter().map(tell)).await {
+        for counts in join_all(answers).await {
             add_counts(&mut totals, counts);
         }
         totals
+    }
+
+    /// Returns the receivers of the items that the node has confirmed in time.
+    async fn tell_until(
+        &self,
+        deadline: Instant,
+        node: NodeId,
+        items: &[TellClientsRequest],
+    ) -> Vec<u64> {
+        let mut counts = Vec::new();
+        let told = timeout_at(deadline, self.tell_in_batches(node, items, &mut counts)).await;
+        if told != Ok(Some(())) {
+            self.note_misses([node]);
+        }
+        counts
     }
 
     /// Stops at the first item that the node may have missed.
