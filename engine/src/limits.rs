@@ -177,6 +177,8 @@ pub(crate) const EXPIRED_VALUES_PER_PACED_COMMAND: usize = 8;
 pub(crate) const STORE_EXPIRY_TICKS: usize = 4;
 /// A node takes more, because its entries cost more.
 pub const NODE_EXPIRY_TICKS: usize = 16;
+/// An embedded store leaves its backlog to writes that come this often.
+pub(crate) const FREQUENT_WRITE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A snapshot yields the records that were replaced meanwhile once they have this part of the values'
 /// memory.

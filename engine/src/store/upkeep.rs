@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use super::{Options, committer::Committer, file_watch::FileWatch, memory_limit::ValueMemoryLimit};
 use crate::{
     CheckpointError, CompactionSchedule, MachineMemory, Shard,
-    budget::{Urgency, pause_if_due},
+    budget::{Urgency, exclude_wait, is_job_yielding, pause_if_due},
+    limits::FREQUENT_WRITE_INTERVAL,
 };
 
 #[derive(Debug)]
@@ -66,12 +67,23 @@ impl StoreUpkeep {
     fn free_expired(&self, is_stopping: impl Fn() -> bool) {
         let _job = self.shard.begin_job(Urgency::Normal);
         loop {
-            pause_if_due();
+            self.pause_while_writers_free();
             let live_bytes = self.shard.live_bytes();
             let has_failed = self.committer.free_some_expired().is_err();
             if has_failed || self.shard.live_bytes() >= live_bytes || is_stopping() {
                 return;
             }
+        }
+    }
+
+    /// Each write frees some expired values too. Ticks between frequent writes would only delay them.
+    #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
+    fn pause_while_writers_free(&self) {
+        let mut live_bytes = self.shard.live_bytes();
+        pause_if_due();
+        while is_job_yielding() && self.shard.live_bytes() < live_bytes {
+            live_bytes = self.shard.live_bytes();
+            exclude_wait(|| std::thread::sleep(FREQUENT_WRITE_INTERVAL));
         }
     }
 
