@@ -34,7 +34,6 @@ pub(crate) const STORE: &[CrashPoint] = &[
     (Open, "body file", "remove"),
     (Open, "body file", "sync directory"),
     (Open, "older checkpoint", "remove"),
-    (Open, "older checkpoint", "sync directory"),
     (Open, "recycled segment", "rename"),
     (Open, "recycled segment", "sync directory"),
     (Open, "segment header", "sync"),
@@ -93,12 +92,13 @@ pub(crate) const STORE: &[CrashPoint] = &[
     (Work, "body file, rewriting", "sync"),
     (Work, "body file, rewriting", "write"),
     (Work, "older checkpoint", "remove"),
-    (Work, "older checkpoint", "sync directory"),
     (Work, "recycled segment", "rename"),
     (Work, "recycled segment", "sync directory"),
     (Work, "segment header", "sync"),
     (Work, "segment header", "write"),
     (Work, "surplus segment", "remove"),
+    (Open, "older checkpoint", "sync directory"),
+    (Work, "older checkpoint", "sync directory"),
 ];
 
 /// The crash points of a node.
@@ -173,7 +173,6 @@ pub(crate) const NODE: &[CrashPoint] = &[
     (Work, "body file, rewriting", "sync"),
     (Work, "body file, rewriting", "write"),
     (Work, "older checkpoint", "remove"),
-    (Work, "older checkpoint", "sync directory"),
     (Work, "recycled segment", "rename"),
     (Work, "recycled segment", "sync directory"),
     (Work, "segment header", "sync"),
@@ -181,4 +180,5 @@ pub(crate) const NODE: &[CrashPoint] = &[
     (Work, "confirming frame", "sync"),
     (Work, "confirming frame", "write"),
     (Work, "surplus segment", "remove"),
+    (Work, "older checkpoint", "sync directory"),
 ];
