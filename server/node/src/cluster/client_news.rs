@@ -12,7 +12,10 @@ mod publisher;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
@@ -33,7 +36,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use self::publisher::{QueuedPublications, add_counts};
+use self::publisher::{END_OF_STEP, QueuedPublications, add_counts};
 use super::{
     leaders::Leaders,
     peers::{PeerNodes, cells::node_of_cell},
@@ -102,6 +105,8 @@ pub struct ClientNews {
     /// When each node may last have missed a publication, until it has been told so.
     missed_at: Mutex<BTreeMap<NodeId, Instant>>,
     has_missed: Notify,
+    /// True once the publication of a step has reached this node.
+    has_heard_steps: AtomicBool,
     /// The lock is held while one call publishes on this node.
     publications: Mutex<BTreeMap<NodeId, mpsc::Sender<QueuedPublications>>>,
 }
@@ -120,6 +125,7 @@ impl ClientNews {
             port: OnceLock::new(),
             missed_at: Mutex::default(),
             has_missed: Notify::new(),
+            has_heard_steps: AtomicBool::new(false),
             publications: Mutex::default(),
         });
         shutdown.spawn_until_triggered(news.clone().report_misses());
@@ -168,7 +174,7 @@ impl ClientNews {
     fn answer_here(&self, request: &TellClientsRequest) -> TellClientsResponse {
         let mut answer = TellClientsResponse { run_id: self.peers.run_id, ..Default::default() };
         if let Some(News::Batch(batch)) = &request.news {
-            answer.receivers_of_items = batch.items.iter().map(|it| self.tell_here(it)).collect();
+            answer.receivers_of_items = self.tell_batch_here(&batch.items);
         } else {
             answer.receivers = self.tell_here(request);
         }
@@ -185,6 +191,13 @@ impl ClientNews {
         };
         let answer = self.peers.forward(relay.to_node_id, request).await;
         answer.map(|it| TellClientsResponse { is_relayed: true, ..it }).unwrap_or_default()
+    }
+
+    fn tell_batch_here(&self, items: &[TellClientsRequest]) -> Vec<u64> {
+        if items.contains(&END_OF_STEP) {
+            self.has_heard_steps.store(true, Relaxed);
+        }
+        items.iter().map(|item| self.tell_here(item)).collect()
     }
 
     fn tell_here(&self, request: &TellClientsRequest) -> u64 {

@@ -45,7 +45,8 @@ impl StepPublisher {
         Some(Box::new(move |certainty| match certainty {
             CommitCertainty::Unknown => this.news.note_lost_publications(),
             CommitCertainty::Committed => {
-                let receivers = this.news.publish(publications.iter().map(Notice::to_news));
+                let receivers =
+                    this.news.publish_for_step(publications.iter().map(Notice::to_news));
                 this.sent.lock().push(SentPublications { step_index, publications, receivers });
             }
         }))

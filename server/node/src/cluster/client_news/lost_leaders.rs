@@ -2,7 +2,7 @@
 //! sending its publications, and no other node knows them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use futures::future::join_all;
 use switchboard_api::v1::TellClientsRequest;
@@ -37,7 +37,8 @@ impl ClientNews {
                 };
             }
             watched.retain(|node, _| current.contains(node));
-            if is_any_lost {
+            // If only `PUBLISH` is used, nothing was lost, and closing would cause a gap.
+            if is_any_lost && self.has_heard_steps.load(Relaxed) {
                 port.close_subscribers_of_steps();
                 let others = self.list_all_others().into_iter();
                 self.note_misses(others.filter(|node| self.peers.is_other_cell(*node)));

@@ -18,6 +18,9 @@ use tokio::{
 use super::ClientNews;
 use crate::limits::{CLIENT_NEWS_TIMEOUT, PUBLICATION_BATCH_BYTES, PUBLICATIONS_QUEUED_MAX};
 
+/// The item of a batch that follows the publications of a step.
+pub(super) const END_OF_STEP: TellClientsRequest = TellClientsRequest { news: None };
+
 /// The publications of one command or step, for one node.
 pub(crate) struct QueuedPublications {
     items: Arc<[TellClientsRequest]>,
@@ -46,14 +49,27 @@ impl PendingReceivers {
 impl ClientNews {
     /// Queues publications for all nodes, after those of earlier calls.
     pub fn publish(self: &Arc<Self>, news: impl IntoIterator<Item = News>) -> PendingReceivers {
-        let items: Arc<[_]> =
-            news.into_iter().map(|it| TellClientsRequest { news: Some(it) }).collect();
+        self.queue_items(news.into_iter().map(build_item).collect())
+    }
+
+    /// Like [`Self::publish`]. The nodes also learn that a lost leader may take publications with it.
+    pub fn publish_for_step(
+        self: &Arc<Self>,
+        news: impl IntoIterator<Item = News>,
+    ) -> PendingReceivers {
+        let mut pending =
+            self.queue_items(news.into_iter().map(build_item).chain([END_OF_STEP]).collect());
+        pending.here.pop();
+        pending
+    }
+
+    fn queue_items(self: &Arc<Self>, items: Arc<[TellClientsRequest]>) -> PendingReceivers {
         let others = self.list_all_others();
         let deadline = Instant::now() + CLIENT_NEWS_TIMEOUT;
         // Under this lock, all nodes get the publications of two threads in the same order.
         let mut queues = self.publications.lock();
         queues.retain(|node, _| others.contains(node));
-        let here = items.iter().map(|item| self.tell_here(item)).collect();
+        let here = self.tell_batch_here(&items);
         let elsewhere = others.into_iter().map(|node| {
             let (caller, counts) = oneshot::channel();
             let queued = QueuedPublications { items: items.clone(), deadline, caller };
@@ -142,6 +158,10 @@ impl ClientNews {
         }
         Some(())
     }
+}
+
+fn build_item(news: News) -> TellClientsRequest {
+    TellClientsRequest { news: Some(news) }
 }
 
 /// At least one.
