@@ -49,7 +49,7 @@ impl PendingReceivers {
 impl ClientNews {
     /// Queues publications for all nodes, after those of earlier calls.
     pub fn publish(self: &Arc<Self>, news: impl IntoIterator<Item = News>) -> PendingReceivers {
-        self.queue_items(news.into_iter().map(build_item).collect())
+        self.queue_items(news.into_iter().map(build_item))
     }
 
     /// Like [`Self::publish`]. The nodes also learn that a lost leader may take publications with it.
@@ -57,13 +57,16 @@ impl ClientNews {
         self: &Arc<Self>,
         news: impl IntoIterator<Item = News>,
     ) -> PendingReceivers {
-        let mut pending =
-            self.queue_items(news.into_iter().map(build_item).chain([END_OF_STEP]).collect());
+        let mut pending = self.queue_items(news.into_iter().map(build_item).chain([END_OF_STEP]));
         pending.here.pop();
         pending
     }
 
-    fn queue_items(self: &Arc<Self>, items: Arc<[TellClientsRequest]>) -> PendingReceivers {
+    fn queue_items(
+        self: &Arc<Self>,
+        items: impl Iterator<Item = TellClientsRequest>,
+    ) -> PendingReceivers {
+        let items: Arc<[_]> = items.collect();
         let others = self.list_all_others();
         let deadline = Instant::now() + CLIENT_NEWS_TIMEOUT;
         // Under this lock, all nodes get the publications of two threads in the same order.
