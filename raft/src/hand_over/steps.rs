@@ -150,7 +150,7 @@ impl StepProposer {
     }
 }
 
-/// Frees some of the other half. It returns after a while, so that other groups get their steps.
+/// Frees some records that the shard no longer owns. Returns early, so other groups get a turn.
 async fn trim(group: &Group, id: u64) -> Option<()> {
     for _ in 0..TRIM_STEPS_PER_ROUND {
         group.shard().hand_over().filter(|it| it.id == id)?;

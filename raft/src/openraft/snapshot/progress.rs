@@ -16,7 +16,7 @@ impl FileProgress {
         Self { expected_bytes: bytes.max(1).into(), ..Self::default() }
     }
 
-    /// The bytes so far. For an unfinished stream, it is an estimate of the whole, which is larger.
+    /// The size in bytes. An unfinished stream gives an estimate, which is above its bytes so far.
     pub(crate) fn size(&self) -> u64 {
         match self.expected_bytes.load(Relaxed) {
             0 => self.written_bytes.load(Relaxed),

@@ -57,7 +57,7 @@ pub(super) fn yield_core(now: Instant) -> Option<Duration> {
     })
 }
 
-/// Notes that this loop has given up a run after `duration`.
+/// Notes that a script ran for `duration` on this event loop, and was then aborted.
 pub(super) fn note_wasted_run(duration: Duration, now: Instant) {
     let begins_at = WASTE_ENDS_AT.get().map_or(now, |end| end.max(now));
     let latest = now + 2 * WASTED_LOOP_FACTOR * WASTED_LOOP_TIME_MAX;
