@@ -6,11 +6,19 @@
 //! | `udta`, `meta` and `uuid` boxes | phones, and programs that write XMP |
 //! | tracks other than picture, sound and time code, with their samples | action cameras, drones |
 //! | unused boxes, unknown ones at the top level, and what follows the video | editors, vendors |
+//! | all bytes of `mdat` that are no sample of a remaining track | recorders that write fragments |
+//!
+//! To survive a crash, a recorder writes an early `moov` and continues in fragments. At the end it
+//! extends `mdat` over them and appends the final `moov`. GStreamer renames the early one to
+//! `hoov`, but no standard requires that, so a copy is not recognized by its name.
 //!
 //! Functions return `None` for a video that cannot be cleaned.
 
-use std::ops::Range;
+mod samples;
 
+use std::{mem, ops::Range};
+
+use self::samples::SampleMap;
 use super::{
     ContentError, PictureReader,
     boxes::{HEADER_BYTES_MAX, MediaBox, list_boxes, read_box},
@@ -37,11 +45,9 @@ pub struct VideoCleaner {
     wanted: Range<usize>,
     boxes_read: usize,
     erasures: Vec<Erasure>,
-    erased_bytes: usize,
+    samples: SampleMap,
     /// The end of the last box with samples.
     samples_end: usize,
-    /// The highest offset of a chunk of picture or sound.
-    last_chunk_offset: usize,
     has_movie: bool,
     has_fragments: bool,
     has_erased_track: bool,
@@ -67,11 +73,14 @@ impl VideoCleaner {
     pub fn read(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         let is_read = bytes.len() == self.wanted.len() && self.read_top_box(bytes).is_some();
         // Otherwise samples lie in a box that was taken for metadata.
-        let keeps_samples = self.has_movie && self.last_chunk_offset <= self.samples_end;
-        // Fragments have their own tables of samples, which are not read.
+        let keeps_samples = self.has_movie && self.samples.last_chunk_offset <= self.samples_end;
+        // The samples of all fragments are kept, whatever their track.
         let misses_samples = self.has_fragments && self.has_erased_track;
         if !is_read || misses_samples || (self.wanted.is_empty() && !keeps_samples) {
             return Err(ContentError::UncleanableVideo);
+        }
+        if self.wanted.is_empty() {
+            self.erase_gaps().ok_or(ContentError::UncleanableVideo)?;
         }
         Ok(())
     }
@@ -108,8 +117,13 @@ impl VideoCleaner {
                 self.has_fragments |= found.kind == b"moof";
                 self.read_children(bytes, &found, 0)?;
             }
-            b"mdat" => self.samples_end = start.saturating_add(found.content.end),
-            b"ftyp" | b"styp" | b"sidx" | b"ssix" | b"mfra" | b"wide" => {}
+            b"mdat" => {
+                let content_start = start + found.content.start;
+                self.samples.add_part(self.samples_end, content_start - self.samples_end)?;
+                self.samples_end = start.saturating_add(found.content.end);
+            }
+            b"ftyp" | b"styp" | b"sidx" | b"ssix" | b"mfra" => {}
+            b"wide" if found.content.is_empty() => {}
             _ => self.erase_box(&found)?,
         }
         self.wanted = end..self.file_bytes.min(end + HEADER_BYTES_MAX);
@@ -121,63 +135,46 @@ impl VideoCleaner {
         if depth == VIDEO_DEPTH_MAX {
             return None;
         }
+        let mut previous_end = self.wanted.start;
         for child in &list_boxes(bytes, parent.content.clone())? {
             let content = &bytes[child.content.clone()];
             match child.kind {
                 b"trak" if !is_played(content)? => {
                     self.has_erased_track = true;
-                    self.erase_samples(content)?;
                     self.erase_box(child)?;
                 }
-                b"trak" | b"mdia" | b"minf" | b"stbl" | b"traf" => {
+                b"trak" => {
+                    self.samples.add_track(content)?;
                     self.read_children(bytes, child, depth + 1)?;
                 }
-                b"stco" | b"co64" => {
-                    let width = if child.kind == b"co64" { 8 } else { 4 };
-                    let mut offsets = open_table(content, width)?;
-                    while let Some(offset) = offsets.number(width) {
-                        self.last_chunk_offset = self.last_chunk_offset.max(offset);
-                    }
+                b"traf" => {
+                    previous_end =
+                        self.samples.add_fragment(content, self.wanted.start, previous_end)?;
+                    self.read_children(bytes, child, depth + 1)?;
                 }
-                b"udta" | b"meta" | b"meco" | b"uuid" | b"free" | b"skip" => {
+                b"mdia" | b"minf" | b"stbl" | b"mvex" => {
+                    self.read_children(bytes, child, depth + 1)?;
+                }
+                b"trex" => self.samples.add_defaults(content)?,
+                b"udta" | b"meta" | b"meco" | b"uuid" | b"free" | b"skip" | b"moov" | b"hoov" => {
                     self.erase_box(child)?
                 }
                 // A compressed description, and a dashcam's list of locations between the samples.
                 b"cmov" | b"gps " => return None,
+                // Encrypted samples may need data that lies between them.
+                b"saio" => return None,
                 _ => {}
             }
         }
         Some(())
     }
 
-    /// The samples of a track lie in chunks. A *run* is a series of chunks with equally many.
-    fn erase_samples(&mut self, track: &[u8]) -> Option<()> {
-        let tables = find_box(find_box(find_box(track, b"mdia")?, b"minf")?, b"stbl")?;
-        let wide_offsets = find_box(tables, b"co64");
-        let width = if wide_offsets.is_some() { 8 } else { 4 };
-        let mut offsets = open_table(wide_offsets.or_else(|| find_box(tables, b"stco"))?, width)?;
-        let mut runs = open_table(find_box(tables, b"stsc")?, 12)?;
-        let mut sizes = PictureReader(find_box(tables, b"stsz")?.get(4..)?);
-        let common_size = sizes.number(4)?;
-        let mut samples_left = sizes.number(4)?;
-        let mut next_run = runs.number(4);
-        let mut samples_per_chunk = 0;
-        for chunk in 1..=offsets.0.len() / width {
-            if next_run == Some(chunk) {
-                samples_per_chunk = runs.number(4)?;
-                runs.take(4)?;
-                next_run = runs.number(4);
-            }
-            samples_left = samples_left.checked_sub(samples_per_chunk)?;
-            let mut length = common_size.checked_mul(samples_per_chunk)?;
-            if common_size == 0 {
-                for _ in 0..samples_per_chunk {
-                    length = length.checked_add(sizes.number(4)?)?;
-                }
-            }
-            self.erase(offsets.number(width)?, length, &[])?;
+    fn erase_gaps(&mut self) -> Option<()> {
+        let end = self.samples_end.min(self.file_bytes);
+        for gap in mem::take(&mut self.samples).into_gaps(end) {
+            self.erase(gap.start, gap.len(), &[])?;
         }
-        (samples_left == 0).then_some(())
+        Some(())
     }
 
     /// The offsets of `found` count from the start of the wanted part.
@@ -189,11 +186,7 @@ impl VideoCleaner {
 
     fn erase(&mut self, start: usize, length: usize, prefix: &'static [u8]) -> Option<()> {
         self.erasures.push(Erasure { range: start..start.checked_add(length)?, prefix });
-        // Tables may name the same bytes many times.
-        self.erased_bytes = self.erased_bytes.checked_add(length)?;
-        let is_bounded =
-            self.erased_bytes <= self.file_bytes && self.erasures.len() <= VIDEO_ERASURES_MAX;
-        is_bounded.then_some(())
+        (self.erasures.len() <= VIDEO_ERASURES_MAX).then_some(())
     }
 }
 
@@ -203,17 +196,14 @@ fn find_box<'a>(parent: &'a [u8], kind: &[u8]) -> Option<&'a [u8]> {
     parent.get(children.iter().find(|child| child.kind == kind)?.content.clone())
 }
 
-/// The entries of a table, which follow its version and their number.
-fn open_table(table: &[u8], entry_bytes: usize) -> Option<PictureReader<'_>> {
-    let mut reader = PictureReader(table.get(4..)?);
-    let count = reader.number(4)?;
-    reader.take(count.checked_mul(entry_bytes)?).map(PictureReader)
+/// The kind of media in a track.
+fn find_handler(track: &[u8]) -> Option<&[u8]> {
+    find_box(find_box(track, b"mdia")?, b"hdlr")?.get(8..12)
 }
 
 /// Subtitles do not count, because drones and dashcams write their location into them.
 fn is_played(track: &[u8]) -> Option<bool> {
-    let handler = find_box(find_box(track, b"mdia")?, b"hdlr")?.get(8..12)?;
-    Some(matches!(handler, b"vide" | b"auxv" | b"soun" | b"tmcd"))
+    Some(matches!(find_handler(track)?, b"vide" | b"auxv" | b"soun" | b"tmcd"))
 }
 
 #[cfg(test)]
