@@ -274,6 +274,10 @@ pub(crate) const VIDEO_DEPTH_MAX: usize = 8;
 pub(crate) const VIDEO_BOXES_MAX: usize = 100_000;
 /// The places in a video that are overwritten: two hours with one for each frame.
 pub(crate) const VIDEO_ERASURES_MAX: usize = 1 << 18;
+/// The chunks of picture and sound in a video: five hours with one for each frame and packet.
+pub(crate) const VIDEO_CHUNKS_MAX: usize = 1 << 21;
+/// The tracks of a video in fragments.
+pub(crate) const VIDEO_TRACKS_MAX: usize = 256;
 /// The boxes within one box of a picture or a video.
 pub(crate) const CHILD_BOXES_MAX: usize = 1 << 16;
 /// The shortest time between two updates of the backup.

@@ -16,7 +16,7 @@ fn may_skip(message: &LocalMessage, annotations: &Annotations) -> bool {
 }
 
 impl Runtime {
-    /// Sends the read receipts that no gateway has accepted. The protocol drops those in flight.
+    /// Sends the read receipts that no gateway has accepted. The commit drops those in flight.
     pub(super) async fn report_shown_messages<R: Rows>(
         &mut self,
         store: &Store<'_, R>,
@@ -72,13 +72,19 @@ impl Runtime {
             let may_leave = self.messenger.knows_blocks()
                 && self.messenger.may_answer(from_user)
                 && self.messenger.sends_read_receipts();
-            let count = message_ids.len();
-            // The gateway's answer names only the id, which two senders may have used.
+            // The gateway's answer names only the id, which two senders may have used. So the
+            // protocol gets each receipt once: the answer to a repeat would count for the next sender.
             message_ids.retain(|id| {
-                may_leave
-                    && self.reported.entry(*id).or_insert_with(|| from_user.clone()) == from_user
+                let mut is_new = false;
+                let start = || {
+                    is_new = true;
+                    from_user.clone()
+                };
+                let is_in_flight =
+                    may_leave && self.reported.entry(*id).or_insert_with(start) == from_user;
+                self.has_unreported_reads |= !is_in_flight;
+                is_new
             });
-            self.has_unreported_reads |= message_ids.len() < count;
         }
     }
 }

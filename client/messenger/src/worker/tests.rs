@@ -4,7 +4,11 @@ use switchboard_api::{
     device::v1::key_response::Response,
     v1::{DevicesResponse, ItemStatus, PublishKeysResponse},
 };
-use switchboard_core::{messenger::Action, protocol::Login, runtime::Effects};
+use switchboard_core::{
+    messenger::{Action, MessageBody},
+    protocol::Login,
+    runtime::{Call, ContentCall, Effects},
+};
 use switchboard_device::Incoming;
 
 use super::*;
@@ -58,13 +62,52 @@ fn a_message_is_acknowledged_only_when_the_disk_has_room_for_it() {
     assert_eq!(state.database.unread().unwrap().len(), 1);
 }
 
+/// The user of each read receipt that the protocol gets.
+fn list_receipt_users(effects: Effects) -> Vec<String> {
+    let mut users = Vec::new();
+    for action in effects.actions {
+        if let Action::ReportRead { from_user, message_ids } = action {
+            users.extend(message_ids.iter().map(|_| from_user.escape_ascii().to_string()));
+        }
+    }
+    users
+}
+
+#[test]
+fn read_receipts_with_the_same_id_leave_in_turn_and_once_each() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("messages.db");
+    let mut state = WorkerState::open(&path, &DatabaseKey::create(), b"bob", 1).unwrap();
+    create_account(&mut state);
+    let message_id = [1; 16];
+    let mut users = Vec::new();
+    for (seq, user) in [(1, "mallory"), (2, "alice")] {
+        let message = Event::Message(Incoming {
+            message_id,
+            from_user: user.into(),
+            from_device: 1,
+            seq,
+            enqueued_at_ms: 0,
+            expires_at_ms: u64::MAX,
+            body: "hello".into(),
+        });
+        handle(&mut state, Input::Event(message, Login::default())).unwrap();
+        let message_ids = vec![message_id];
+        let show = Call::Show { from_user: user.into(), message_ids, on_all_devices: false };
+        let queued = QueuedCall { call: Some(show), done: Box::new(|it| assert!(it.is_ok())) };
+        users.extend(list_receipt_users(state.handle(Vec::new(), vec![queued]).unwrap()));
+    }
+    // The protocol may get the answer during this transaction, and would then send a repeat.
+    users.extend(list_receipt_users(state.handle(Vec::new(), Vec::new()).unwrap()));
+    assert_eq!(users, ["mallory"]);
+
+    let accepted = Input::Event(Event::ReadAccepted { ids: vec![message_id] }, Login::default());
+    assert_eq!(list_receipt_users(handle(&mut state, accepted.clone()).unwrap()), ["alice"]);
+    assert!(list_receipt_users(handle(&mut state, accepted).unwrap()).is_empty());
+}
+
 #[test]
 fn a_deleted_text_leaves_the_database_file_and_its_log() {
-    use switchboard_core::{
-        messenger::MessageBody,
-        runtime::{Call, ContentCall},
-    };
-
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("messages.db");
     let mut state = WorkerState::open(&path, &DatabaseKey::create(), b"bob", 1).unwrap();
