@@ -5,11 +5,11 @@
 import { readFileSync, writeFileSync } from "node:fs";
 
 /** Lines in a row that count as one piece of code. */
-const PIECE_LINES = 3;
+const PIECE_LINES = 2;
 /** A piece that more functions have is always nearby. */
 const SHARERS_MAX = 600;
 /** The weight of earlier functions fades with this many lines. */
-const WINDOW_LINES = 3_000;
+const WINDOW_LINES = 6_000;
 
 const [, , path = ""] = process.argv;
 /** @type {string[]} */

@@ -25,6 +25,7 @@ use tonic::codegen::{Service, http::Uri};
 
 pub use self::key_pair::{CertificateFileError, read_key_pair};
 use self::tls_files::TlsFiles;
+pub use provider::prefer_fast_curves;
 
 /// The size of the read buffer of a TLS connection. Without the buffer, TLS reads 4 KiB at a time,
 /// a quarter of a full record.

@@ -26,7 +26,9 @@ mod retries;
 mod streams;
 mod text_file;
 
-pub use credentials::{CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, read_key_pair};
+pub use credentials::{
+    CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, prefer_fast_curves, read_key_pair,
+};
 pub use endpoint::{Endpoint, KeepAlive, endpoint};
 pub use in_process_network::{
     InProcessNetwork, IncomingMessages, LocalFunction, LocalStream, Responder,

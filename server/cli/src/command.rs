@@ -19,7 +19,6 @@ pub(crate) mod mailbox;
 mod moves;
 pub(crate) mod node;
 pub(crate) mod push;
-mod redis_client;
 mod server;
 pub(crate) mod session;
 pub(crate) mod settings;

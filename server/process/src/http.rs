@@ -6,11 +6,20 @@ use std::net::SocketAddr;
 
 pub use axum::Router;
 use axum::{
-    http::{StatusCode, header},
-    response::IntoResponse,
+    BoxError,
+    body::Body,
+    extract::Request,
+    http::{StatusCode, Uri, header},
+    response::{IntoResponse, Response},
     routing::get,
 };
-use tokio::net::TcpListener;
+use futures::future::BoxFuture;
+use hyper::{client::conn::http1, upgrade};
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
 
 use self::bounded_listener::BoundedListener;
 use crate::{Readiness, Shutdown, limits, metrics};
@@ -38,6 +47,37 @@ pub fn serve(
     });
     shutdown.spawn_until_triggered(maintain_metrics());
     Ok(address)
+}
+
+/// Passes the request for a WebSocket on to `server`, and then copies the bytes in both directions.
+///
+/// The future is boxed, so that its code is compiled in this crate, which is optimized.
+///
+/// # Errors
+/// When `server` does not answer.
+pub fn relay_websocket(
+    server: SocketAddr,
+    mut request: Request,
+) -> BoxFuture<'static, Result<Response, BoxError>> {
+    Box::pin(async move {
+        // If `server` is the address of all interfaces, this connects to the local machine.
+        let stream = TcpStream::connect(server).await?;
+        stream.set_nodelay(true)?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection.with_upgrades());
+        let client = upgrade::on(&mut request);
+        *request.uri_mut() = Uri::from_static("/");
+        let mut response = sender.send_request(request.map(|_| Body::empty())).await?;
+        let server = upgrade::on(&mut response);
+        tokio::spawn(async move {
+            if let (Ok(client), Ok(server)) = tokio::join!(client, server) {
+                // Either side notices by itself that the connection has failed.
+                let _ =
+                    copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await;
+            }
+        });
+        Ok(response.map(Body::new))
+    })
 }
 
 async fn maintain_metrics() {

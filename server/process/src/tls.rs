@@ -27,5 +27,9 @@ pub use switchboard_transport::{CertificateFileError as IdentityError, Credentia
 /// Lets all connections of this process use the cryptography that rustls has built in.
 pub fn install_provider() {
     // This fails if the process has a provider already.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let _ = build_provider().install_default();
+}
+
+pub(crate) fn build_provider() -> rustls::crypto::CryptoProvider {
+    switchboard_transport::prefer_fast_curves(rustls::crypto::aws_lc_rs::default_provider())
 }

@@ -61,7 +61,9 @@ mod tests {
         params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
         let uris = uris.iter().map(|uri| SanType::URI((*uri).try_into().unwrap()));
         params.subject_alt_names.extend(uris);
-        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let certificate = params
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
         ProcessCertificate::read(certificate.der()).unwrap()
     }
 

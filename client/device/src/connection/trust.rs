@@ -13,7 +13,7 @@ use rustls::{
     pki_types::{CertificateDer, pem, pem::PemObject as _},
     version::{TLS12, TLS13},
 };
-use switchboard_transport::{normalize_pem, read_pem_file};
+use switchboard_transport::{normalize_pem, prefer_fast_curves, read_pem_file};
 
 /// The name of the device protocol: the subprotocol of WebSocket, and the application protocol of
 /// TLS and QUIC.
@@ -169,6 +169,6 @@ impl Trust {
 /// Gateways speak only TLS 1.3, but a proxy or a load balancer may lack it. QUIC never offers
 /// TLS 1.2.
 fn config_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, rustls::Error> {
-    ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+    ClientConfig::builder_with_provider(Arc::new(prefer_fast_curves(aws_lc_rs::default_provider())))
         .with_protocol_versions(&[&TLS13, &TLS12])
 }

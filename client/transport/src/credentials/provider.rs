@@ -13,11 +13,21 @@ mod tests;
 
 use std::sync::Arc;
 
+use rustls::NamedGroup;
 use rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom};
 
 /// The provider that the program has installed, or else aws-lc-rs.
 pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(build_provider()))
+}
+
+/// Makes P-384 the last choice for a key exchange. In the order of rustls, a client would compute
+/// such a key for each handshake, while its X25519 key is part of the post-quantum one anyway.
+#[doc(hidden)]
+#[must_use]
+pub fn prefer_fast_curves(mut provider: CryptoProvider) -> CryptoProvider {
+    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    provider
 }
 
 fn build_provider() -> CryptoProvider {

@@ -21,6 +21,8 @@ use tonic::{
     transport::{Server, server::TcpIncoming},
 };
 
+use crate::fake_store::stop_runtime;
+
 /// A gateway that receives pushes.
 pub(crate) struct SimulatedGateway {
     pub(crate) address: SocketAddr,
@@ -63,7 +65,7 @@ impl SimulatedGateway {
 
     pub(crate) fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
+            stop_runtime(runtime);
         }
     }
 

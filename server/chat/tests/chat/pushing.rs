@@ -496,7 +496,13 @@ async fn apns_gets_its_tokens_and_only_an_unregistered_one_is_forgotten() {
     let url = Some(format!("http://{}", listener.local_addr().unwrap()));
     tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(answer)).await });
     let mut key = tempfile::NamedTempFile::new().unwrap();
-    key.write_all(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap();
+    key.write_all(
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem()
+            .as_bytes(),
+    )
+    .unwrap();
     let (key_file, topic) = (Some(key.path().to_owned()), "org.example.chat".to_owned());
     let apns = ApnsConfig { key_file, topic, url, ..ApnsConfig::default() };
     let mut webhook = WebhookReceiver::start().await;

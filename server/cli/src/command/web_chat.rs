@@ -1,29 +1,24 @@
 //! Serves the web chat's static files, its WebSocket, and the device list of a user.
 
-use std::error::Error;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, OnceLock};
 
-use axum::body::Body;
 use axum::extract::{Path, Request, State};
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hyper::{client::conn::http1, upgrade};
-use hyper_util::rt::TokioIo;
 use rcgen::KeyPair;
 use serde_json::{Value, json};
 use switchboard_api::v1;
 use switchboard_core::SignedDeviceList;
 use switchboard_output::{CommandError, ErrorContext};
+use switchboard_process::http::relay_websocket;
 use switchboard_sdk::Client;
 use switchboard_transport::read_pem_file;
-use tokio::io::copy_bidirectional;
-use tokio::net::TcpStream;
 
 macro_rules! files {
     ($($prefix:literal = $folder:literal [$($name:literal,)*])*) => {
@@ -146,36 +141,13 @@ async fn serve_page(State(servers): State<RunningServers>) -> Response {
     if servers.get().is_some() { serve_file("index.html") } else { starting_response() }
 }
 
+/// Passes the WebSocket of the web chat on to the gateway. The page then needs only its own
+/// address, also behind a proxy or in a container.
 async fn serve_websocket(State(servers): State<RunningServers>, request: Request) -> Response {
     let Some(servers) = servers.get() else { return starting_response() };
     relay_websocket(servers.websocket, request).await.unwrap_or_else(|error| {
         (StatusCode::BAD_GATEWAY, format!("the gateway does not answer: {error}\n")).into_response()
     })
-}
-
-/// Passes the WebSocket of the web chat on to the gateway. The page then needs only its own
-/// address, also behind a proxy or in a container.
-async fn relay_websocket(
-    gateway: SocketAddr,
-    mut request: Request,
-) -> Result<Response, Box<dyn Error + Send + Sync>> {
-    // If `gateway` is the address of all interfaces, this connects to the local machine.
-    let stream = TcpStream::connect(gateway).await?;
-    stream.set_nodelay(true)?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection.with_upgrades());
-    let browser = upgrade::on(&mut request);
-    *request.uri_mut() = Uri::from_static("/");
-    let mut response = sender.send_request(request.map(|_| Body::empty())).await?;
-    let gateway = upgrade::on(&mut response);
-    tokio::spawn(async move {
-        if let (Ok(browser), Ok(gateway)) = tokio::join!(browser, gateway) {
-            // Either side notices by itself that the connection has failed.
-            let _ =
-                copy_bidirectional(&mut TokioIo::new(browser), &mut TokioIo::new(gateway)).await;
-        }
-    });
-    Ok(response.map(Body::new))
 }
 
 fn starting_response() -> Response {

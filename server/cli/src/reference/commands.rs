@@ -8,6 +8,9 @@ use clap::{Arg, Command};
 use super::settings::Configuration;
 use super::{help_text, paragraph, table};
 
+/// The options that every command with `--store` has too.
+const CERTIFICATE_FLAGS: [&str; 3] = ["--cluster-ca", "--cluster-cert", "--cluster-key"];
+
 /// An argument and its description.
 type ArgumentRow = [String; 2];
 
@@ -29,14 +32,15 @@ pub(super) fn page(mut root: Command, configurations: &[Configuration]) -> Strin
         root.get_arguments().filter(|arg| arg.is_global_set()).map(row).collect();
     common.extend(options_under("", &shared));
 
-    let mut page = "# Commands\n\n`--help` prints the same texts, and `switchboard --version` the \
-                    release.\n"
+    let mut page = "# Commands\n\n`--help` prints the same texts with more examples, and \
+                    `switchboard --version` the release.\n"
         .to_owned();
     page += &subcommand_table(&root);
     page += &help_text(&root.get_after_help().unwrap().to_string());
     page += "\n## Common options\n\nAll commands accept `--output`. Each command names the others \
-             that it accepts.\n";
-    page += &table(["option", "meaning"], &common);
+             that it accepts. A command with `--store` also accepts the three `--cluster-*` \
+             options.\n";
+    page += &argument_list(&common);
     page.extend(commands.iter().map(|(command, rows)| section(command, rows, &shared)));
     page
 }
@@ -97,37 +101,68 @@ fn full_name(command: &Command) -> &str {
     command.get_bin_name().unwrap().strip_prefix("switchboard ").unwrap()
 }
 
+fn section_link(command: &Command) -> String {
+    format!("[`{}`](#{})", command.get_name(), full_name(command).replace(' ', "-"))
+}
+
 fn subcommand_table(command: &Command) -> String {
-    let row = |child: &Command| {
-        let link = format!("[`{}`](#{})", child.get_name(), full_name(child).replace(' ', "-"));
-        [link, paragraph(&child.get_about().unwrap().to_string())]
-    };
+    let row =
+        |child: &Command| [section_link(child), paragraph(&child.get_about().unwrap().to_string())];
     table(["command", "does"], &subcommands(command).map(row).collect::<Vec<_>>())
+}
+
+fn argument_list(rows: &[ArgumentRow]) -> String {
+    let items: Vec<_> = rows.iter().map(|[name, text]| format!("- {name}: {text}\n")).collect();
+    if items.is_empty() { String::new() } else { format!("\n{}", items.concat()) }
 }
 
 fn section(command: &Command, rows: &[ArgumentRow], shared: &[SharedOption]) -> String {
     let name = full_name(command);
     let level = if name.contains(' ') { "###" } else { "##" };
     let about = command.get_long_about().or(command.get_about()).unwrap().to_string();
-    let usage = command.clone().render_usage();
-    let after_help = command.get_after_help().unwrap().to_string();
+    let children: Vec<_> = subcommands(command).map(section_link).collect();
+    let child_options = options_under(name, shared);
     let mut own = rows.to_vec();
     own.retain(|row| shared.iter().all(|it| it.row != *row));
 
     let mut section = format!("\n{level} `{name}`\n{}", help_text(&about));
-    section += &match after_help.starts_with("Examples:") {
-        true => help_text(&format!("{usage}\n{after_help}")),
-        false => format!("\n```text\n{usage}\n```\n{}", help_text(&after_help)),
-    };
-    section += &subcommand_table(command);
-    section += &table(["argument", "meaning"], &own);
-    section += &table(["option of several subcommands", "meaning"], &options_under(name, shared));
+    // The examples of a group without arguments would repeat those of its subcommands.
+    if children.is_empty() || !rows.is_empty() {
+        section += &usage_and_examples(command);
+    }
+    if !children.is_empty() {
+        section += &format!("\nSubcommands: {}.\n", children.join(", "));
+    }
+    section += &argument_list(&own);
+    if !child_options.is_empty() {
+        section += &format!("\nOptions of several subcommands:\n{}", argument_list(&child_options));
+    }
     section + &links(name, rows, shared)
+}
+
+/// Leaves out a usage that says no more than the heading, and the examples of `--output`.
+fn usage_and_examples(command: &Command) -> String {
+    let usage = command.clone().render_usage().to_string();
+    let after_help = command.get_after_help().unwrap().to_string();
+    let shows_output =
+        |line: &str| line.starts_with("  switchboard") && line.ends_with("--output json");
+    let lines: Vec<_> = after_help.split('\n').filter(|line| !shows_output(line)).collect();
+    let after_help = lines.join("\n");
+    if usage == format!("Usage: switchboard {} [OPTIONS]", full_name(command)) {
+        help_text(&after_help)
+    } else if after_help.starts_with("Examples:") {
+        help_text(&format!("{usage}\n{after_help}"))
+    } else {
+        format!("\n```text\n{usage}\n```\n{}", help_text(&after_help))
+    }
 }
 
 /// Names the options of a command that are described elsewhere, with links.
 fn links(name: &str, rows: &[ArgumentRow], shared: &[SharedOption]) -> String {
     let mut options: Vec<_> = shared.iter().filter(|it| rows.contains(&it.row)).collect();
+    if options.iter().any(|it| flag(&it.row) == "--store") {
+        options.retain(|it| !CERTIFICATE_FLAGS.contains(&flag(&it.row)));
+    }
     options.sort_by_key(|it| std::cmp::Reverse(it.parent.len()));
     let link = |options: &[&SharedOption]| {
         let flags = options.iter().map(|it| flag(&it.row)).collect::<Vec<_>>().join("`, `");

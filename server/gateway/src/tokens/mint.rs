@@ -116,7 +116,10 @@ impl SigningKey {
         let file =
             file.map_err(|source| MintError::File { action: "read", path: path.clone(), source })?;
         let (algorithm, key) = match read_shared_secret(&file) {
-            Ok(secret) => (Algorithm::HS256, EncodingKey::from_secret(&secret)),
+            Ok(secret) => {
+                let key = EncodingKey::from_secret(&secret);
+                (Algorithm::HS256, key.map_err(|_| MintError::Key { path: path.clone() })?)
+            }
             Err(LoginKeyFault::KeyAsSecret) => {
                 let pem = normalize_pem(&file).into_bytes();
                 let keys = [

@@ -197,7 +197,8 @@ async fn a_key_is_read_in_every_spelling_and_never_as_a_secret() {
 
 #[test]
 fn the_authority_in_a_chain_of_certificates_signs_no_tokens() {
-    let [ca_key, key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
+    let [ca_key, key] =
+        [(); 2].map(|()| rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let mut ca = rcgen::CertificateParams::default();
     ca.distinguished_name.push(rcgen::DnType::CommonName, "CA");
     let ca_pem = ca.self_signed(&ca_key).unwrap().pem();

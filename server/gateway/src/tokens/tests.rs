@@ -64,7 +64,8 @@ pub(super) fn token_with(changes: &Value) -> String {
         claims[name] = value.clone();
     }
     claims.as_object_mut().unwrap().retain(|_, value| !value.is_null());
-    encode(&Header::default(), &claims, &EncodingKey::from_secret(SECRET.as_bytes())).unwrap()
+    encode(&Header::default(), &claims, &EncodingKey::from_secret(SECRET.as_bytes()).unwrap())
+        .unwrap()
 }
 
 #[tokio::test]
@@ -89,7 +90,7 @@ async fn each_bad_token_is_refused_with_its_own_reason() {
     let parts: Vec<&str> = valid.split('.').collect();
     // {"alg":"none"}
     let unsigned = format!("eyJhbGciOiJub25lIn0.{}.", parts[1]);
-    let other_key = EncodingKey::from_secret(b"another secret of more than 32 bytes");
+    let other_key = EncodingKey::from_secret(b"another secret of more than 32 bytes").unwrap();
     // {"alg":"RS256"}
     let other_algorithm = format!("eyJhbGciOiJSUzI1NiJ9.{}.{}", parts[1], parts[2]);
     let claims = json!({ "sub": "alice", "exp": now_s() + 60 });
@@ -363,7 +364,11 @@ async fn a_back_end_may_sign_with_or_without_the_byte_order_mark_of_the_secret()
     let checker = new_checker(&GatewayConfig { auth_secret_file, ..GatewayConfig::default() });
     let claims = json!({ "sub": "alice", "exp": now_s() + 3_600 });
     for secret in [SECRET, &saved] {
-        let token = encode(&Header::default(), &claims, &EncodingKey::from_secret(secret.as_ref()));
+        let token = encode(
+            &Header::default(),
+            &claims,
+            &EncodingKey::from_secret(secret.as_ref()).unwrap(),
+        );
         checker.check(&hello(&token.unwrap())).await.unwrap();
     }
 }

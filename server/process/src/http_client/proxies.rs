@@ -42,10 +42,7 @@ impl Proxies {
             read("no_proxy").map(|(_, it)| normalize_exceptions(&it)).unwrap_or_default();
         let read_proxy = |name: &str| {
             let (name, value) = read(name).or_else(|| read("all_proxy"))?;
-            let builder = || Matcher::builder().all(value.clone());
-            // A matcher takes an invalid value for a missing one.
-            let is_valid = builder().build().intercept(&Uri::from_static("http://any/")).is_some();
-            let matcher = is_valid.then(|| builder().no(exceptions.clone()).build());
+            let matcher = Matcher::builder().all(value).no(exceptions.clone()).build_strict().ok();
             Some(ProxyVariable { name, matcher })
         };
         Self { https: read_proxy("https_proxy"), http: read_proxy("http_proxy") }

@@ -26,6 +26,8 @@ use super::{CertificateRole, ProcessCertificate};
 /// A certificate becomes valid this long before it is issued, so that machines with a slow clock
 /// accept it.
 const BACKDATING: Duration = Duration::hours(1);
+/// The default of rcgen is P-384, which makes each handshake slower.
+static KEY_ALGORITHM: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
 
 /// Why a certificate cannot be issued or saved.
 #[derive(Debug, thiserror::Error)]
@@ -168,7 +170,7 @@ impl CertificateAuthority {
     pub fn create(dir: &Path, name: &str, days: u32) -> Result<Self, CertificateError> {
         let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
         refuse_existing(&[&certificate, &key])?;
-        let pair = KeyPair::generate()?;
+        let pair = KeyPair::generate_for(KEY_ALGORITHM)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = build_subject(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -225,7 +227,7 @@ impl CertificateAuthority {
         &self,
         request: &CertificateRequest,
     ) -> Result<IssuedCertificate, CertificateError> {
-        let pair = KeyPair::generate()?;
+        let pair = KeyPair::generate_for(KEY_ALGORITHM)?;
         let mut params = CertificateParams::new(request.hosts.clone())?;
         for role in &request.roles {
             params.subject_alt_names.push(SanType::URI(role.uri().try_into()?));
@@ -362,6 +364,17 @@ mod tests {
             assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
         }
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4, "no temporary file is left");
+    }
+
+    #[test]
+    fn new_keys_use_the_curve_p256() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = CertificateAuthority::create(dir.path(), "CA", 10).unwrap();
+        let (_, key) = authority.issue(&request("gw")).unwrap().save(dir.path(), "gw").unwrap();
+        for key in [key, dir.path().join("ca.key")] {
+            let pair = KeyPair::from_pem(&fs::read_to_string(key).unwrap()).unwrap();
+            assert_eq!(pair.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
 use parking_lot::RwLock;
 use rustls::{
     ServerConfig, SupportedProtocolVersion,
-    crypto::{CryptoProvider, aws_lc_rs},
+    crypto::aws_lc_rs,
     server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
     sign::CertifiedKey,
     version::{TLS12, TLS13},
@@ -152,7 +152,7 @@ impl Identity {
         versions: &[&'static SupportedProtocolVersion],
         alpn: &[&[u8]],
     ) -> Result<ServerConfig, rustls::Error> {
-        let mut config = ServerConfig::builder_with_provider(provider())
+        let mut config = ServerConfig::builder_with_provider(super::build_provider().into())
             .with_protocol_versions(versions)?
             .with_no_client_auth()
             .with_cert_resolver(self.clone());
@@ -202,10 +202,6 @@ impl ResolvesServerCert for Identity {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.current.read().clone())
     }
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
 }
 
 #[cfg(test)]
@@ -271,7 +267,7 @@ mod tests {
         let identity = Identity::load_beside(&certificate, &key, &credentials).unwrap();
         let before = identity.current.read().clone();
 
-        let pair = rcgen::KeyPair::generate().unwrap();
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut expired = rcgen::CertificateParams::default();
         expired.not_after = rcgen::date_time_ymd(2001, 2, 3);
         fs::write(&certificate, expired.self_signed(&pair).unwrap().pem()).unwrap();

@@ -79,7 +79,7 @@ fn check_both_roles(own: &CryptoProvider, key: &KeyPair) {
 
 #[test]
 fn every_suite_works_with_every_group() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     for suite in build_provider().cipher_suites {
         for group in build_provider().kx_groups {
             let own = CryptoProvider {
@@ -94,7 +94,7 @@ fn every_suite_works_with_every_group() {
 
 #[test]
 fn every_kind_of_key_signs_and_must_match_its_certificate() {
-    let other = certify(&KeyPair::generate().unwrap());
+    let other = certify(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     for kind in [
         &rcgen::PKCS_ECDSA_P256_SHA256,
         &rcgen::PKCS_ECDSA_P384_SHA384,
@@ -119,4 +119,12 @@ fn short_long_and_zero_shares_are_refused() {
             assert!(group.start().unwrap().complete(invalid).is_err(), "{group:?}");
         }
     }
+}
+
+#[test]
+fn both_providers_prefer_the_same_key_exchanges() {
+    let providers = [build_provider(), prefer_fast_curves(default_provider())];
+    let [own, built_in] =
+        providers.map(|it| Vec::from_iter(it.kx_groups.iter().map(|group| group.name())));
+    assert_eq!(own, built_in);
 }

@@ -74,7 +74,10 @@ async fn start_service(accepted: &str) -> (Arc<Mutex<Service>>, String) {
 
 impl Channel {
     async fn apns(background: bool) -> Self {
-        let ((service, url), key) = (start_service("").await, rcgen::KeyPair::generate().unwrap());
+        let ((service, url), key) = (
+            start_service("").await,
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         let apns = ApnsConfig {
             key_id: "ABC123DEFG".to_owned(),
             team_id: "DEF123GHIJ".to_owned(),

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn a_token_is_used_for_an_hour_at_its_own_service() {
-        let pem = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let pem =
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
         let vapid = VapidSigner::from_pem(pem.as_bytes(), "mailto:ops@example.org").unwrap();
         let first = vapid.authorization("https://one.example.org", 0);
         assert_ne!(vapid.authorization("https://two.example.org", 0), first);

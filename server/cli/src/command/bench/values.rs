@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use switchboard_import::redis_client::{PASSWORD_VARIABLE, RedisAddress, RedisConnection};
 use switchboard_loadgen::bench::{ValuesOptions, bench_values};
 use switchboard_loadgen::limits::LOAD_CONNECTIONS_MAX;
 use switchboard_loadgen::options::number;
@@ -12,7 +13,6 @@ use switchboard_output::{CommandError, OutputFormat};
 
 use super::args::LoadArgs;
 use super::{load_error, write_and_print_report};
-use crate::command::redis_client::{PASSWORD_VARIABLE, RedisAddress, RedisConnection};
 
 /// Send what web servers send to their session store, and report throughput and latency
 ///

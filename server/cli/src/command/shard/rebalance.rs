@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use switchboard_api::v1::{self, list_nodes_response};
-use switchboard_engine::FORMAT_INTENT;
+use switchboard_engine::FormatFeature;
 use switchboard_output::format::format_bytes;
 use switchboard_output::{CommandError, OutputFormat, object, print_json_line, print_line};
 use switchboard_process::telemetry;
@@ -112,7 +112,10 @@ impl ShardRebalanceArgs {
             }
             // Before `cluster upgrade`, only the memory of the controller has the request.
             let has_same_controller = controller.is_some() && controller == state.find_controller();
-            if state.format >= FORMAT_INTENT || has_same_controller || !ended.undone.is_empty() {
+            if FormatFeature::Intent.is_in(state.format)
+                || has_same_controller
+                || !ended.undone.is_empty()
+            {
                 let message =
                     "the rebalance has ended early: `switchboard cluster events` says why";
                 return Err(CommandError::new(message).with_help(REPEAT_HELP));
@@ -212,7 +215,7 @@ impl RebalanceState {
     fn find_controller(&self) -> Option<u64> {
         let statuses = || self.nodes.iter().filter_map(|node| node.status.as_ref());
         let leader = statuses().find(|it| it.meta_leader_node_id == it.node_id)?;
-        statuses().all(|it| it.format_newest >= FORMAT_INTENT).then_some(leader.node_id)
+        statuses().all(|it| FormatFeature::Intent.is_in(it.format_newest)).then_some(leader.node_id)
     }
 
     fn list_moves(&self) -> Vec<PlannedMove> {

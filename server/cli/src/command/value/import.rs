@@ -1,41 +1,11 @@
-//! `value import`: copies a database of Redis into a namespace, as often as the operator runs it.
-//!
-//! ```text
-//! Redis ─▶ source ── keys ──▶ target ── writes ──▶ the store
-//!                               ▲ plan: what to do with one key, by its note
-//! ```
-//! A second pass goes through the notes, and removes the copies of keys that are gone in Redis.
-
-mod failures;
-mod field_lifetimes;
-mod info;
-mod key_events;
-mod note;
-mod plan;
-mod source;
-mod survey;
-mod target;
-
-use std::collections::BTreeMap;
-use std::time::Duration;
+//! The arguments of `value import`. `switchboard-import` does the work.
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressFinish};
-use serde::Serialize;
 use switchboard_api::limits::NAMESPACE_BYTES_MAX;
-use switchboard_api::v1::ValueKind;
-use switchboard_engine::limits::SHORT_KEY_BYTES_MAX;
-use switchboard_engine::{FORMAT_FIELDS, FORMAT_LONG_KEYS, FORMAT_SORTED_SETS};
-use switchboard_output::{CommandError, OutputFormat, progress_style, row};
-use switchboard_process::telemetry;
+use switchboard_import::redis_client::{PASSWORD_VARIABLE, RedisAddress};
+use switchboard_import::{NOTES_PREFIX, copy_database, survey_database};
+use switchboard_output::{CommandError, OutputFormat};
 
-use self::failures::KeyFailures;
-use self::note::identify_source;
-use self::plan::KeyOutcome;
-use self::source::{RedisSource, SourceValue};
-use self::survey::SourceSurvey;
-use self::target::{ImportTarget, NOTES_PREFIX};
-use crate::command::redis_client::{PASSWORD_VARIABLE, RedisAddress};
 use crate::command::store_client::StoreArgs;
 use crate::limits::IMPORT_TIMEOUT;
 
@@ -58,21 +28,6 @@ pub(crate) struct ValueImportArgs {
     store: StoreArgs,
 }
 
-/// The numbers of keys by what happened to them.
-#[derive(Default, Serialize)]
-struct ImportSummary {
-    copied: u64,
-    replaced: u64,
-    lengthened: u64,
-    unchanged: u64,
-    left_alone: u64,
-    removed: u64,
-    #[serde(flatten)]
-    failures: KeyFailures,
-    /// The number of keys in each database that was not copied, if the URL names none.
-    other_databases: BTreeMap<u32, u64>,
-}
-
 impl ValueImportArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let password = std::env::var(PASSWORD_VARIABLE).ok();
@@ -80,66 +35,10 @@ impl ValueImportArgs {
         let database = address.database.unwrap_or(0);
         let namespace = choose_namespace(self.namespace, database)?;
         if self.dry_run {
-            return Box::pin(survey(&address, self.drop_field_lifetimes, output)).await;
+            return survey_database(&address, self.drop_field_lifetimes, output).await;
         }
         let client = self.store.connect_with_timeout(IMPORT_TIMEOUT).await?;
-        // A node of release 0.3.0 would keep a hash as a string.
-        let format = client.shard_map().await?.format_active;
-        if format < FORMAT_FIELDS {
-            let why = "an import needs storage format 6: run `switchboard cluster upgrade` once every node has this release";
-            return Err(CommandError::new(why));
-        }
-        let (mut source, info) =
-            Box::pin(RedisSource::connect(&address, self.drop_field_lifetimes)).await?;
-        if let Some(letters) = key_events::read_letters(&mut source).await? {
-            Box::pin(key_events::add_letters(&client, &letters)).await?;
-        }
-        let target = ImportTarget::new(
-            client,
-            namespace,
-            identify_source(&address.host, address.port, database),
-        );
-
-        let mut key_counts = info.count_keys();
-        let bar = new_progress_bar(key_counts.remove(&database));
-        let mut summary = ImportSummary::default();
-        Box::pin(copy_all(&mut source, &target, format, &mut summary, &bar)).await?;
-        Box::pin(remove_deleted(&mut source, &target, &mut summary, &bar)).await?;
-        bar.finish_and_clear();
-        if address.database.is_none() {
-            summary.other_databases = key_counts;
-        }
-        summary.print(output)
-    }
-}
-
-async fn survey(
-    address: &RedisAddress,
-    drops_field_lifetimes: bool,
-    output: OutputFormat,
-) -> Result<(), CommandError> {
-    let (mut source, info) = Box::pin(RedisSource::connect(address, drops_field_lifetimes)).await?;
-    if let Some(letters) = key_events::read_letters(&mut source).await? {
-        key_events::announce_letters(&letters);
-    }
-    if let Some(warning) = info.describe_eviction() {
-        telemetry::print(&warning);
-    }
-    let mut key_counts = info.count_keys();
-    let bar = new_progress_bar(key_counts.remove(&address.database.unwrap_or(0)));
-    let survey = SourceSurvey::take(&mut source, &bar).await?;
-    bar.finish_and_clear();
-    if address.database.is_none() {
-        name_other_databases(&key_counts);
-    }
-    survey.print(output)
-}
-
-fn name_other_databases(key_counts: &BTreeMap<u32, u64>) {
-    for (database, keys) in key_counts {
-        telemetry::print(&format!(
-            "database {database} also has keys ({keys}): to copy them, end --from with /{database}"
-        ));
+        copy_database(&address, client, namespace, self.drop_field_lifetimes, output).await
     }
 }
 
@@ -155,100 +54,5 @@ fn choose_namespace(given: Option<String>, database: u32) -> Result<String, Comm
             "invalid --namespace `{name}`: an import takes up to {bytes_max} bytes"
         ))),
         Some(name) => Ok(name),
-    }
-}
-
-fn new_progress_bar(keys: Option<u64>) -> ProgressBar {
-    let (bar, template) = match keys {
-        Some(keys) => (ProgressBar::new(keys), "{wide_bar} {pos}/{len} keys {per_sec} {eta}"),
-        None => (ProgressBar::new_spinner(), "{spinner} {pos} keys {per_sec}"),
-    };
-    let bar = bar.with_style(progress_style(template)).with_finish(ProgressFinish::AndClear);
-    bar.enable_steady_tick(Duration::from_millis(200));
-    bar
-}
-
-async fn copy_all(
-    source: &mut RedisSource,
-    target: &ImportTarget,
-    format: u32,
-    summary: &mut ImportSummary,
-    bar: &ProgressBar,
-) -> Result<(), CommandError> {
-    while let Some(mut batch) = source.next_batch().await? {
-        for value in batch.values.extract_if(.., |value| format < find_needed_format(value)) {
-            let needed = find_needed_format(&value);
-            let reason =
-                format!("it needs storage format {needed}: run `switchboard cluster upgrade`");
-            batch.failures.push((value.key, reason));
-        }
-        for (key, reason) in batch.failures {
-            summary.count(&key, KeyOutcome::Failed(reason), bar);
-        }
-        for (key, outcome) in Box::pin(target.copy(batch.values)).await? {
-            summary.count(&key, outcome, bar);
-        }
-    }
-    Ok(())
-}
-
-fn find_needed_format(value: &SourceValue) -> u32 {
-    match value.kind {
-        _ if value.key.len() > SHORT_KEY_BYTES_MAX => FORMAT_LONG_KEYS,
-        ValueKind::SortedSet => FORMAT_SORTED_SETS,
-        _ => FORMAT_FIELDS,
-    }
-}
-
-async fn remove_deleted(
-    source: &mut RedisSource,
-    target: &ImportTarget,
-    summary: &mut ImportSummary,
-    bar: &ProgressBar,
-) -> Result<(), CommandError> {
-    let mut after = None;
-    loop {
-        let (copies, next_after) = target.list_copies(after).await?;
-        let deleted = source.keep_deleted(copies).await?;
-        for (key, outcome) in Box::pin(target.copy(deleted)).await? {
-            // The other counts are about the keys that Redis has.
-            if matches!(outcome, KeyOutcome::Removed | KeyOutcome::Failed(_)) {
-                summary.count(&key, outcome, bar);
-            }
-        }
-        if next_after.is_none() {
-            return Ok(());
-        }
-        after = next_after;
-    }
-}
-
-impl ImportSummary {
-    fn count(&mut self, key: &[u8], outcome: KeyOutcome, bar: &ProgressBar) {
-        bar.inc(1);
-        match outcome {
-            KeyOutcome::Copied => self.copied += 1,
-            KeyOutcome::Replaced => self.replaced += 1,
-            KeyOutcome::Lengthened => self.lengthened += 1,
-            KeyOutcome::Unchanged => self.unchanged += 1,
-            KeyOutcome::LeftAlone => self.left_alone += 1,
-            KeyOutcome::Removed => self.removed += 1,
-            KeyOutcome::Failed(reason) => self.failures.add(key, reason, bar),
-        }
-    }
-
-    /// Fails if a key was not copied.
-    fn print(&self, output: OutputFormat) -> Result<(), CommandError> {
-        let Self { copied, replaced, lengthened, unchanged, left_alone, removed, .. } = self;
-        let failed = self.failures.failed;
-        let columns =
-            ["copied", "replaced", "lengthened", "unchanged", "left alone", "failed", "removed"];
-        let counts = row![copied, replaced, lengthened, unchanged, left_alone, failed, removed];
-        output.print_row(self, columns, counts)?;
-        name_other_databases(&self.other_databases);
-        match failed {
-            0 => Ok(()),
-            failed => Err(CommandError::new(format!("keys that could not be copied: {failed}"))),
-        }
     }
 }

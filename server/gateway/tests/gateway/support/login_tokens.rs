@@ -26,7 +26,7 @@ pub(crate) fn token(user: &str, issued_in_s: f64, expires_in_s: f64) -> String {
 
 /// A token with these claims.
 pub(crate) fn sign(claims: &Value) -> String {
-    encode(&Header::default(), claims, &EncodingKey::from_secret(SECRET)).unwrap()
+    encode(&Header::default(), claims, &EncodingKey::from_secret(SECRET).unwrap()).unwrap()
 }
 
 /// The Unix time in seconds.

@@ -13,20 +13,20 @@ use switchboard_api::v1::{
 use switchboard_output::CommandError;
 use switchboard_sdk::Client;
 
-use super::note::{
+use crate::limits::{IMPORT_ATTEMPTS_MAX, IMPORT_BATCH_KEYS_MAX};
+use crate::note::{
     ImportNote, NEVER_EXPIRES, NoteState, SourceId, ValueDigest, digest_value, note_ttl_ms,
 };
-use super::plan::{CopyStep, KeyOutcome, StoredKey, plan_key};
-use super::source::SourceValue;
-use crate::limits::{IMPORT_ATTEMPTS_MAX, IMPORT_BATCH_KEYS_MAX};
+use crate::plan::{CopyStep, KeyOutcome, StoredKey, plan_key};
+use crate::source::SourceValue;
 
 /// The namespace of the notes has this before the name of the target namespace.
-pub(super) const NOTES_PREFIX: &str = "import-";
+pub const NOTES_PREFIX: &str = "import-";
 
 /// The data of one call. The rest of a request is for keys.
 const CALL_DATA_BYTES_MAX: usize = REQUEST_BYTES_MAX / 2;
 
-pub(super) struct ImportTarget {
+pub(crate) struct ImportTarget {
     client: Client,
     namespace: Bytes,
     notes: Bytes,
@@ -46,7 +46,7 @@ struct KeyCopy {
 }
 
 impl ImportTarget {
-    pub(super) fn new(client: Client, namespace: String, source_id: SourceId) -> Self {
+    pub(crate) fn new(client: Client, namespace: String, source_id: SourceId) -> Self {
         let name = if namespace.is_empty() { "0" } else { namespace.as_str() };
         let notes = Bytes::from(format!("{NOTES_PREFIX}{name}"));
         Self { client, namespace: namespace.into(), notes, source_id }
@@ -54,7 +54,7 @@ impl ImportTarget {
 
     /// Returns a page of the keys that were copied from this source, each as if it had been deleted
     /// there. Also returns the `after` of the next page.
-    pub(super) async fn list_copies(
+    pub(crate) async fn list_copies(
         &self,
         after: Option<Bytes>,
     ) -> Result<(Vec<SourceValue>, Option<Bytes>), CommandError> {
@@ -73,7 +73,7 @@ impl ImportTarget {
     }
 
     /// Takes keys that all differ. Fails if the store takes no more writes.
-    pub(super) async fn copy(
+    pub(crate) async fn copy(
         &self,
         mut sources: Vec<SourceValue>,
     ) -> Result<Vec<(Bytes, KeyOutcome)>, CommandError> {
@@ -254,7 +254,7 @@ fn describe(value: &StoredValue) -> StoredKey {
     }
 }
 
-pub(super) fn store_error(reason: &str) -> CommandError {
+pub(crate) fn store_error(reason: &str) -> CommandError {
     CommandError::new(format!("the store has stopped the import: {reason}"))
         .with_help("check `switchboard cluster status`, and run the import again")
 }

@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 
 /// The text of the reply. It is empty if the user lacks the right to `INFO`.
 #[derive(Default)]
-pub(super) struct SourceInfo(String);
+pub(crate) struct SourceInfo(String);
 
 impl SourceInfo {
-    pub(super) fn new(reply: &[u8]) -> Self {
+    pub(crate) fn new(reply: &[u8]) -> Self {
         Self(String::from_utf8_lossy(reply).into_owned())
     }
 
-    pub(super) fn is_cluster(&self) -> bool {
+    pub(crate) fn is_cluster(&self) -> bool {
         self.find("cluster_enabled") == Some("1")
     }
 
-    pub(super) fn is_sentinel(&self) -> bool {
+    pub(crate) fn is_sentinel(&self) -> bool {
         self.0.lines().any(|line| line.ends_with("_mode:sentinel"))
     }
 
     /// The number of keys in each database that has any.
-    pub(super) fn count_keys(&self) -> BTreeMap<u32, u64> {
+    pub(crate) fn count_keys(&self) -> BTreeMap<u32, u64> {
         let key_counts = self.0.lines().filter_map(|line| {
             let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
             Some((database.parse::<u32>().ok()?, rest.split(',').next()?.parse::<u64>().ok()?))
@@ -31,7 +31,7 @@ impl SourceInfo {
 
     /// True if the server counts hashes with expiring fields in `database`. Redis 7.4 and Valkey 9
     /// have different names for that count.
-    pub(super) fn has_expiring_fields(&self, database: u32) -> bool {
+    pub(crate) fn has_expiring_fields(&self, database: u32) -> bool {
         let line = self.find(&format!("db{database}")).unwrap_or_default();
         let mut counts = line.split(',').filter_map(|count| count.split_once('='));
         counts.any(|(name, count)| {
@@ -40,7 +40,7 @@ impl SourceInfo {
     }
 
     /// Returns a warning, unless Redis is known to keep all its keys.
-    pub(super) fn describe_eviction(&self) -> Option<String> {
+    pub(crate) fn describe_eviction(&self) -> Option<String> {
         let evicted: u64 = self.find("evicted_keys").and_then(|it| it.parse().ok()).unwrap_or(0);
         let finding = match self.find("maxmemory_policy") {
             _ if evicted > 0 => format!("Redis has evicted keys ({evicted})"),

@@ -9,8 +9,8 @@ use switchboard_process::telemetry;
 use crate::limits::IMPORT_FAILURES_LISTED_MAX;
 
 #[derive(Default, Serialize)]
-pub(super) struct KeyFailures {
-    pub(super) failed: u64,
+pub(crate) struct KeyFailures {
+    pub(crate) failed: u64,
     /// Only the first ones.
     failures: Vec<KeyFailure>,
 }
@@ -24,7 +24,7 @@ struct KeyFailure {
 
 impl KeyFailures {
     /// Also names the key on standard error.
-    pub(super) fn add(&mut self, key: &[u8], reason: String, bar: &ProgressBar) {
+    pub(crate) fn add(&mut self, key: &[u8], reason: String, bar: &ProgressBar) {
         self.failed += 1;
         let key = format_user(&key[..key.len().min(SHORT_KEY_BYTES_MAX)]);
         bar.suspend(|| telemetry::print(&format!("not copied: `{key}`: {reason}")));

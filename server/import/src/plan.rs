@@ -3,25 +3,25 @@
 //! A key and its note are two values, so no write changes both. A note therefore announces each
 //! write with its digest. After an interruption, the next import recognizes the written data.
 
-use super::note::{ImportNote, NoteState, SourceId, ValueDigest, digest_value, note_ttl_ms};
-use super::source::SourceValue;
 use crate::limits::{IMPORT_NOTE_LAG_MS_MAX, IMPORT_TTL_TOLERANCE_MS};
+use crate::note::{ImportNote, NoteState, SourceId, ValueDigest, digest_value, note_ttl_ms};
+use crate::source::SourceValue;
 
 /// What the store has under a key.
 #[derive(Clone, Copy, Default)]
-pub(super) struct StoredKey {
+pub(crate) struct StoredKey {
     /// 0: there is no value.
-    pub(super) version: u64,
-    pub(super) time_left_ms: u64,
+    pub(crate) version: u64,
+    pub(crate) time_left_ms: u64,
     /// 0: never.
-    pub(super) expires_at_ms: u64,
-    pub(super) digest: Option<ValueDigest>,
+    pub(crate) expires_at_ms: u64,
+    pub(crate) digest: Option<ValueDigest>,
     /// The content, if the value is a note.
-    pub(super) note: Option<ImportNote>,
+    pub(crate) note: Option<ImportNote>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum KeyOutcome {
+pub(crate) enum KeyOutcome {
     Copied,
     Replaced,
     Lengthened,
@@ -35,7 +35,7 @@ pub(super) enum KeyOutcome {
 
 /// One write. It is made only if the one before it has succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CopyStep {
+pub(crate) enum CopyStep {
     Note(NoteState, ValueDigest),
     /// Writes the import note of a copy that lives longer than its key in Redis. `ttl_ms` is the
     /// copy's lifetime.
@@ -54,7 +54,7 @@ pub(super) enum CopyStep {
 }
 
 /// `value` is the key in the target namespace, and `noted` the key among the notes.
-pub(super) fn plan_key(
+pub(crate) fn plan_key(
     source_id: SourceId,
     source: &SourceValue,
     value: &StoredKey,
@@ -147,8 +147,8 @@ mod tests {
     use bytes::Bytes;
     use switchboard_api::v1::ValueKind;
 
-    use super::super::note::NEVER_EXPIRES;
     use super::*;
+    use crate::note::NEVER_EXPIRES;
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
     const SOURCE_ID: SourceId = [1; 8];

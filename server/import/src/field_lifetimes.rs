@@ -4,7 +4,7 @@
 use switchboard_loadgen::redis_protocol::RedisReply;
 use switchboard_process::telemetry;
 
-use crate::command::redis_client::RedisConnection;
+use crate::redis_client::RedisConnection;
 
 /// The replies of `HTTL` for a field without a lifetime, and for a missing field.
 const NO_LIFETIME: &[u8] = b"-1";
@@ -13,7 +13,7 @@ const NO_FIELD: &[u8] = b"-2";
 const REMEDY: &str = "--drop-field-lifetimes copies the hash with fields that do not expire";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FieldLifetimeCheck {
+pub(crate) enum FieldLifetimeCheck {
     /// The operator accepts the loss, or the server has refused `HTTL`.
     Off,
     /// `INFO` has shown no expiring fields. They may be hidden, or be created during the import.
@@ -24,7 +24,7 @@ pub(super) enum FieldLifetimeCheck {
 
 impl FieldLifetimeCheck {
     /// `pairs` is the reply to `HGETALL`.
-    pub(super) fn request(connection: &mut RedisConnection, key: &[u8], pairs: &[Vec<u8>]) {
+    pub(crate) fn request(connection: &mut RedisConnection, key: &[u8], pairs: &[Vec<u8>]) {
         let names = pairs.iter().step_by(2).map(Vec::as_slice);
         let count = names.len().to_string();
         let mut arguments = vec![key, b"FIELDS", count.as_bytes()];
@@ -33,7 +33,7 @@ impl FieldLifetimeCheck {
     }
 
     /// Takes the reply to [`Self::request`]. Returns the pairs to copy, or the reason to copy none.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         &mut self,
         pairs: Vec<Vec<u8>>,
         reply: RedisReply,

@@ -12,13 +12,14 @@ use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
-pub(super) use self::address::RedisAddress;
+pub use self::address::RedisAddress;
 use crate::limits::{IMPORT_REPLY_BYTES_MAX, REDIS_TIMEOUT};
 
 /// `redis-cli` reads its password from the same variable.
-pub(super) const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
+pub const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 
-pub(super) struct RedisConnection {
+/// Sends commands in a pipeline, and reads their replies in order.
+pub struct RedisConnection {
     stream: BufReader<Box<dyn RedisTransport>>,
     /// The option that has named the server, for error messages.
     flag: &'static str,
@@ -28,7 +29,7 @@ pub(super) struct RedisConnection {
 
 impl RedisConnection {
     /// Connects and logs in. Does not select the database.
-    pub(super) async fn open(address: &RedisAddress) -> Result<Self, CommandError> {
+    pub async fn open(address: &RedisAddress) -> Result<Self, CommandError> {
         let flag = address.flag;
         let stream = within_timeout(Box::pin(connect(address))).await.map_err(|error| {
             let RedisAddress { host, port, .. } = address;
@@ -63,17 +64,17 @@ impl RedisConnection {
     }
 
     /// The caller must have received the replies to all commands.
-    pub(super) fn into_transport(self) -> Box<dyn RedisTransport> {
+    pub fn into_transport(self) -> Box<dyn RedisTransport> {
         self.stream.into_inner()
     }
 
     /// Adds a command to the pipeline.
-    pub(super) fn queue(&mut self, command: &str, arguments: &[&[u8]]) {
+    pub fn queue(&mut self, command: &str, arguments: &[&[u8]]) {
         write_command(&mut self.unsent, command, arguments);
     }
 
     /// Returns the reply to the oldest command that has none yet.
-    pub(super) async fn receive(&mut self) -> Result<RedisReply, CommandError> {
+    pub async fn receive(&mut self) -> Result<RedisReply, CommandError> {
         let flag = self.flag;
         within_timeout(self.send_and_read()).await.map_err(|error| {
             CommandError::new(format!("cannot read from Redis: {error}"))

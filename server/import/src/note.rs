@@ -8,19 +8,19 @@ use switchboard_api::v1::ValueKind;
 use crate::limits::IMPORT_NOTE_TTL_MS_MAX;
 
 /// The lifetime of a key without an expiry.
-pub(super) const NEVER_EXPIRES: u64 = u64::MAX;
+pub(crate) const NEVER_EXPIRES: u64 = u64::MAX;
 
 /// Release 0.4.0 wrote this format, which lacks the source.
 const FIRST_FORMAT: u8 = 1;
 const FORMAT: u8 = 2;
 const FIRST_NOTE_BYTES: usize = 50;
 
-pub(super) type ValueDigest = [u8; 32];
+pub(crate) type ValueDigest = [u8; 32];
 /// Tells the databases apart that are copied into one namespace.
-pub(super) type SourceId = [u8; 8];
+pub(crate) type SourceId = [u8; 8];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoteState {
+pub(crate) enum NoteState {
     /// The value had the noted version. A write was about to give it the noted digest.
     Writing = 0,
     /// The value with the noted version is a copy.
@@ -32,19 +32,19 @@ pub(super) enum NoteState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ImportNote {
-    pub(super) state: NoteState,
+pub(crate) struct ImportNote {
+    pub(crate) state: NoteState,
     /// 0: there was no value.
-    pub(super) version: u64,
+    pub(crate) version: u64,
     /// The time that the key had left in Redis when the note was written.
-    pub(super) source_ttl_ms: u64,
-    pub(super) digest: ValueDigest,
+    pub(crate) source_ttl_ms: u64,
+    pub(crate) digest: ValueDigest,
     /// All zeros if it is unknown.
-    pub(super) source: SourceId,
+    pub(crate) source: SourceId,
 }
 
 impl ImportNote {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = vec![FORMAT, self.state as u8];
         bytes.put_u64_le(self.version);
         bytes.put_u64_le(self.source_ttl_ms);
@@ -53,7 +53,7 @@ impl ImportNote {
         bytes.into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut bytes, rest) = bytes.split_at_checked(FIRST_NOTE_BYTES)?;
         let source = match bytes.get_u8() {
             FIRST_FORMAT if rest.is_empty() => SourceId::default(),
@@ -69,7 +69,7 @@ impl ImportNote {
 
     /// The ttl that Redis reports now, unless the key's expiry has changed since the import. The
     /// note's age follows from `note_left_ms`, so the clocks of Redis and the store may differ.
-    pub(super) fn expected_source_ttl_ms(&self, note_left_ms: u64) -> u64 {
+    pub(crate) fn expected_source_ttl_ms(&self, note_left_ms: u64) -> u64 {
         match self.source_ttl_ms {
             NEVER_EXPIRES => NEVER_EXPIRES,
             ttl_ms => ttl_ms - note_ttl_ms(ttl_ms).saturating_sub(note_left_ms),
@@ -78,17 +78,17 @@ impl ImportNote {
 }
 
 /// The lifetime of the note about a key with this lifetime.
-pub(super) fn note_ttl_ms(source_ttl_ms: u64) -> u64 {
+pub(crate) fn note_ttl_ms(source_ttl_ms: u64) -> u64 {
     source_ttl_ms.min(IMPORT_NOTE_TTL_MS_MAX)
 }
 
-pub(super) fn identify_source(host: &str, port: u16, database: u32) -> SourceId {
+pub(crate) fn identify_source(host: &str, port: u16, database: u32) -> SourceId {
     let digest = Sha256::digest(format!("{host}:{port}/{database}"));
     std::array::from_fn(|index| digest[index])
 }
 
 /// The digest of a value whose data is these pieces in a row.
-pub(super) fn digest_value(kind: ValueKind, pieces: &[Bytes]) -> ValueDigest {
+pub(crate) fn digest_value(kind: ValueKind, pieces: &[Bytes]) -> ValueDigest {
     let mut hasher = Sha256::new();
     hasher.update([kind as u8]);
     for piece in pieces {

@@ -5,14 +5,17 @@ use switchboard_output::CommandError;
 
 const DEFAULT_PORT: u16 = 6379;
 
-pub(crate) struct RedisAddress {
+/// The parts of a `redis://` or `rediss://` URL.
+pub struct RedisAddress {
     /// The option that has given the URL, for error messages.
     pub(crate) flag: &'static str,
     pub(crate) has_tls: bool,
     /// Without the brackets of an IPv6 address.
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) database: Option<u32>,
+    pub host: String,
+    /// 6379 if the URL names no port.
+    pub port: u16,
+    /// `None` if the URL names no database.
+    pub database: Option<u32>,
     /// Empty: the default user.
     pub(crate) user: Vec<u8>,
     /// Empty: none.
@@ -21,7 +24,7 @@ pub(crate) struct RedisAddress {
 
 impl RedisAddress {
     /// `fallback_password` is used if the URL has no password.
-    pub(crate) fn parse(
+    pub fn parse(
         flag: &'static str,
         url: &str,
         fallback_password: Option<String>,

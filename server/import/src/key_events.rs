@@ -6,19 +6,14 @@ use switchboard_api::v1::{ValueRef, ValueWrite, WriteOutcome};
 use switchboard_output::CommandError;
 use switchboard_process::telemetry;
 use switchboard_sdk::Client;
+use switchboard_store::key_events::{SETTING, SETTINGS_NAMESPACE, normalize_letters};
 
-use super::source::RedisSource;
-use super::target::store_error;
 use crate::limits::IMPORT_ATTEMPTS_MAX;
-
-const SETTING: &str = "notify-keyspace-events";
-/// The Redis port keeps the setting as a value in this namespace.
-const SETTINGS_NAMESPACE: &str = "redis-settings";
-/// The letters that the Redis port accepts, in the order in which it shows them.
-const ACCEPTED_LETTERS: &str = "AglzxetdKE";
+use crate::source::RedisSource;
+use crate::target::store_error;
 
 /// Returns the letters of Redis that the store accepts, if there are any. Warns of the others.
-pub(super) async fn read_letters(source: &mut RedisSource) -> Result<Option<String>, CommandError> {
+pub(crate) async fn read_letters(source: &mut RedisSource) -> Result<Option<String>, CommandError> {
     let Some(letters) = source.read_setting(SETTING).await? else {
         telemetry::print(&format!(
             "warning: Redis does not answer `CONFIG GET {SETTING}`. If the application subscribes \
@@ -38,12 +33,12 @@ pub(super) async fn read_letters(source: &mut RedisSource) -> Result<Option<Stri
 }
 
 /// Says what [`add_letters`] would do.
-pub(super) fn announce_letters(letters: &str) {
+pub(crate) fn announce_letters(letters: &str) {
     telemetry::print(&format!("an import adds `{letters}` to the store's {SETTING}"));
 }
 
 /// Keeps the letters that the store has, because other applications may need them.
-pub(super) async fn add_letters(client: &Client, letters: &str) -> Result<(), CommandError> {
+pub(crate) async fn add_letters(client: &Client, letters: &str) -> Result<(), CommandError> {
     let name =
         ValueRef { key: SETTING.into(), namespace: SETTINGS_NAMESPACE.into(), user: Bytes::new() };
     for _ in 0..IMPORT_ATTEMPTS_MAX {
@@ -68,10 +63,4 @@ pub(super) async fn add_letters(client: &Client, letters: &str) -> Result<(), Co
         }
     }
     Err(store_error(&format!("{SETTING} keeps changing")))
-}
-
-/// Returns the accepted letters as `CONFIG SET` stores them: `A` replaces those in lower case.
-fn normalize_letters(letters: &str) -> String {
-    let present = ACCEPTED_LETTERS.chars().filter(|letter| letters.contains(*letter));
-    present.filter(|letter| letter.is_ascii_uppercase() || !letters.contains('A')).collect()
 }

@@ -11,11 +11,11 @@ use switchboard_engine::{Fields, SortedSet};
 use switchboard_loadgen::redis_protocol::RedisReply;
 use switchboard_output::CommandError;
 
-use super::field_lifetimes::FieldLifetimeCheck;
-use super::info::SourceInfo;
-use super::note::NEVER_EXPIRES;
-use crate::command::redis_client::{RedisAddress, RedisConnection};
+use crate::field_lifetimes::FieldLifetimeCheck;
+use crate::info::SourceInfo;
 use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_KEY_BYTES, IMPORT_BATCH_KEYS_MAX};
+use crate::note::NEVER_EXPIRES;
+use crate::redis_client::{RedisAddress, RedisConnection};
 
 /// Redis tells only the number of fields, so pipelines are planned with this size for each.
 const ASSUMED_FIELD_BYTES: usize = 1_024;
@@ -25,28 +25,28 @@ const FIELDS_MAX: usize = FIELDS_BYTES_MAX / 4;
 const FIELD_LENGTHS_BYTES: usize = 8;
 
 /// A key of Redis, in the form in which the store takes it.
-pub(super) struct SourceValue {
-    pub(super) key: Bytes,
-    pub(super) kind: ValueKind,
+pub(crate) struct SourceValue {
+    pub(crate) key: Bytes,
+    pub(crate) kind: ValueKind,
     /// The data, cut so that each piece fits one write. A string has one piece, a deleted key none.
-    pub(super) pieces: Vec<Bytes>,
+    pub(crate) pieces: Vec<Bytes>,
     /// The time that was left at `read_at`, or [`NEVER_EXPIRES`].
-    pub(super) ttl_ms: u64,
-    pub(super) read_at: Instant,
+    pub(crate) ttl_ms: u64,
+    pub(crate) read_at: Instant,
 }
 
 impl SourceValue {
     /// A key that is gone, and would otherwise have had `ttl_ms` left.
-    pub(super) fn deleted(key: Bytes, ttl_ms: u64) -> Self {
+    pub(crate) fn deleted(key: Bytes, ttl_ms: u64) -> Self {
         Self { key, kind: ValueKind::String, pieces: Vec::new(), ttl_ms, read_at: Instant::now() }
     }
 
-    pub(super) fn is_deleted(&self) -> bool {
+    pub(crate) fn is_deleted(&self) -> bool {
         self.pieces.is_empty()
     }
 
     /// The time that is left now and at least 1, or [`NEVER_EXPIRES`].
-    pub(super) fn time_left_ms(&self) -> u64 {
+    pub(crate) fn time_left_ms(&self) -> u64 {
         match self.ttl_ms {
             NEVER_EXPIRES => NEVER_EXPIRES,
             ttl_ms => ttl_ms.saturating_sub(self.read_at.elapsed().as_millis() as u64).max(1),
@@ -64,14 +64,14 @@ struct RawSourceValue {
 }
 
 #[derive(Default)]
-pub(super) struct SourceBatch {
-    pub(super) values: Vec<SourceValue>,
+pub(crate) struct SourceBatch {
+    pub(crate) values: Vec<SourceValue>,
     /// The keys that cannot be copied, each with the reason.
-    pub(super) failures: Vec<(Bytes, String)>,
+    pub(crate) failures: Vec<(Bytes, String)>,
 }
 
 /// A key passes through the three queues in their order.
-pub(super) struct RedisSource {
+pub(crate) struct RedisSource {
     connection: RedisConnection,
     field_check: FieldLifetimeCheck,
     /// `None` after the last page of `SCAN`.
@@ -84,7 +84,7 @@ pub(super) struct RedisSource {
 }
 
 impl RedisSource {
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         address: &RedisAddress,
         drops_field_lifetimes: bool,
     ) -> Result<(Self, SourceInfo), CommandError> {
@@ -113,7 +113,7 @@ impl RedisSource {
     }
 
     /// Returns `None` at the end. A batch may be empty, and a key may come in a second batch.
-    pub(super) async fn next_batch(&mut self) -> Result<Option<SourceBatch>, CommandError> {
+    pub(crate) async fn next_batch(&mut self) -> Result<Option<SourceBatch>, CommandError> {
         let mut batch = SourceBatch::default();
         if self.requested.is_empty() && self.measured.is_empty() {
             if self.scanned.is_empty() {
@@ -138,7 +138,7 @@ impl RedisSource {
     }
 
     /// Returns those of `values` whose keys Redis does not have. Call it after the last batch.
-    pub(super) async fn keep_deleted(
+    pub(crate) async fn keep_deleted(
         &mut self,
         values: Vec<SourceValue>,
     ) -> Result<Vec<SourceValue>, CommandError> {
@@ -155,7 +155,7 @@ impl RedisSource {
     }
 
     /// How often each command has been called, if the server tells it. Call it before the first batch.
-    pub(super) async fn count_calls(
+    pub(crate) async fn count_calls(
         &mut self,
     ) -> Result<Option<BTreeMap<String, u64>>, CommandError> {
         self.connection.queue("INFO", &[b"commandstats"]);
@@ -169,7 +169,7 @@ impl RedisSource {
     }
 
     /// Returns `None` if the server does not tell the setting. Call it before the first batch.
-    pub(super) async fn read_setting(
+    pub(crate) async fn read_setting(
         &mut self,
         name: &str,
     ) -> Result<Option<String>, CommandError> {

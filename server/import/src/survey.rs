@@ -9,14 +9,14 @@ use switchboard_output::format::format_user;
 use switchboard_output::{CommandError, OutputFormat, row, table};
 use switchboard_store::offers_command;
 
-use super::failures::KeyFailures;
-use super::source::RedisSource;
+use crate::failures::KeyFailures;
+use crate::source::RedisSource;
 
-/// `redis-cli` sends the first for its own help, and works without it. An import sends the second.
-const TOOL_COMMANDS: [&str; 2] = ["command|docs", "httl"];
+/// An import sends these itself.
+const TOOL_COMMANDS: [&str; 1] = ["httl"];
 
 #[derive(Default, Serialize)]
-pub(super) struct SourceSurvey {
+pub(crate) struct SourceSurvey {
     /// The keys that can be copied, by the names of their kinds.
     kinds: BTreeMap<String, KindTotals>,
     #[serde(flatten)]
@@ -35,7 +35,7 @@ struct KindTotals {
 
 impl SourceSurvey {
     /// Reads all keys as an import would.
-    pub(super) async fn take(
+    pub(crate) async fn take(
         source: &mut RedisSource,
         bar: &ProgressBar,
     ) -> Result<Self, CommandError> {
@@ -63,7 +63,7 @@ impl SourceSurvey {
     }
 
     /// Fails if a key or a command would not work.
-    pub(super) fn print(&self, output: OutputFormat) -> Result<(), CommandError> {
+    pub(crate) fn print(&self, output: OutputFormat) -> Result<(), CommandError> {
         output.print(self, Self::describe)?;
         match (self.failures.failed, self.missing_commands.as_ref().map_or(0, BTreeMap::len)) {
             (0, 0) => Ok(()),
