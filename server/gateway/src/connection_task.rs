@@ -292,6 +292,7 @@ impl ConnectionTask {
             if let Some(checked) = pending.checked_token.take() {
                 self.complete_renewal(checked);
             }
+            pending.recycle();
         }
         self.poll_conversation(context)?;
         Ok(pushes_due_at)

@@ -144,10 +144,7 @@ impl ConversationFuzzer {
                 let message = self.store_message();
                 // One of four pushes is lost.
                 if let Some(message) = message.filter(|_| !input.next().is_multiple_of(4)) {
-                    self.handle(ConversationInput::Push {
-                        message: message.into(),
-                        receipt_to: None,
-                    });
+                    self.handle(ConversationInput::Push { message: &message, receipt_to: None });
                 }
             }
             2 => self.handle(ConversationInput::TailAdvanced(self.tail())),
@@ -240,7 +237,7 @@ impl ConversationFuzzer {
         self.poll();
     }
 
-    fn handle(&mut self, input: ConversationInput) {
+    fn handle(&mut self, input: ConversationInput<'_>) {
         let context = self.context();
         let mut actions = Vec::new();
         self.state.activate(&self.device).handle(input, context, &mut actions);

@@ -120,6 +120,10 @@ pub(crate) const BUSY_DEBT_MS_MAX: u32 = 2 * CALM_BURST * CALM_INTERVAL_MS;
 /// Maximum number of pushes queued for a connection's task. Further pushes are dropped, and the
 /// task fetches their messages.
 pub(crate) const PUSHES_QUEUED_MAX: usize = 128;
+/// Maximum number of empty inboxes of connections that a thread keeps for reuse.
+pub(crate) const SPARE_INBOXES_MAX: usize = 64;
+/// An inbox is reused only if its lists take at most this much memory.
+pub(crate) const SPARE_INBOX_BYTES_MAX: usize = 16 * 1024;
 /// While sends take longer than this, the confirmations of a frequent sender wait for its next turn.
 pub(crate) const CONGESTED_DELAY_MIN: Duration = Duration::from_millis(20);
 /// While sends take this long, its pushes wait too.

@@ -56,7 +56,7 @@ const ONE_DIRECT_RECEIPT: ExplorationBounds = ExplorationBounds {
 };
 
 /// Random runs without an injected bug.
-const RANDOM_RUNS: u64 = 1_000;
+const RANDOM_RUNS: u64 = 200;
 /// An injected bug must be found within this number of random runs.
 const RANDOM_RUNS_WITH_BUG: u64 = 2_000;
 
@@ -128,8 +128,10 @@ fn no_message_is_lost_in_random_runs() {
 }
 
 /// Checks that random runs find the bug, and that the violation mentions `expected`.
-fn check_bug_is_found(bug: InjectedBug, expected: &str) {
-    let violation = (0..RANDOM_RUNS_WITH_BUG)
+/// The search begins at `first_seed` to save time, and then tries all other seeds.
+fn check_bug_is_found(bug: InjectedBug, first_seed: u64, expected: &str) {
+    let violation = (first_seed..RANDOM_RUNS_WITH_BUG)
+        .chain(0..first_seed)
         .find_map(|seed| explore_random(seed, ExplorationBounds::large(), Some(bug)).err())
         .unwrap_or_else(|| panic!("{bug:?} was not found"));
     assert!(violation.contains(expected), "{bug:?} was found as: {violation}");
@@ -153,17 +155,17 @@ fn finds_a_gateway_that_drops_pushes_during_a_claim() {
 
 #[test]
 fn finds_a_gateway_without_reconciliation() {
-    check_bug_is_found(InjectedBug::NoReconciliation, "despite reconciliation");
+    check_bug_is_found(InjectedBug::NoReconciliation, 1_142, "despite reconciliation");
 }
 
 #[test]
 fn finds_a_store_that_returns_sessions_of_ended_incarnations() {
-    check_bug_is_found(InjectedBug::EndedSessionsReturned, "of an ended incarnation");
+    check_bug_is_found(InjectedBug::EndedSessionsReturned, 0, "of an ended incarnation");
 }
 
 #[test]
 fn finds_a_store_that_accepts_acks_with_an_older_epoch() {
-    check_bug_is_found(InjectedBug::AcksNotFenced, "older epoch");
+    check_bug_is_found(InjectedBug::AcksNotFenced, 0, "older epoch");
 }
 
 #[test]

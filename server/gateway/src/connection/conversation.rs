@@ -46,14 +46,15 @@ use crate::limits::FENCED_WAIT;
 
 pub(crate) use self::device_frames::ChargedFrame;
 
-/// What a conversation reacts to, besides the frames of its device.
+/// What a conversation reacts to, besides the frames of its device. Pushes and direct receipts are
+/// large, so they are borrowed from the connection's inbox.
 #[derive(Debug)]
-pub(crate) enum ConversationInput {
+pub(crate) enum ConversationInput<'a> {
     /// A chat pushed a message for the current session. `receipt_to` is the sender's connection, if it
     /// accepts a direct receipt.
-    Push { message: Box<Message>, receipt_to: Option<ConnectionRef> },
+    Push { message: &'a Message, receipt_to: Option<ConnectionRef> },
     /// Another connection has sent a direct receipt for the device.
-    DirectReceipt { receipt: Box<DirectReceipt>, answer_to: AnswerAddress },
+    DirectReceipt { receipt: &'a DirectReceipt, answer_to: AnswerAddress },
     /// The direct receipt of this message was acknowledged by the sender's device, or refused.
     DirectReceiptAnswered { message_seq: u64, is_acknowledged: bool },
     /// The mailbox is known to extend at least to this seq.
@@ -220,7 +221,7 @@ impl DeviceConversation {
 
     pub(crate) fn handle(
         &mut self,
-        input: ConversationInput,
+        input: ConversationInput<'_>,
         context: ConversationContext,
         actions: &mut impl ActionSink,
     ) {
@@ -229,10 +230,12 @@ impl DeviceConversation {
         let mut delivery_actions = DeliveryActions::new();
         match input {
             ConversationInput::Push { message, receipt_to } => {
-                self.delivery.handle_push(message, receipt_to, now, &mut delivery_actions);
+                if self.delivery.handle_push(message, receipt_to, now, &mut delivery_actions) {
+                    self.deliver(message, context, actions);
+                }
             }
             ConversationInput::DirectReceipt { receipt, answer_to } => {
-                self.write_direct_receipt(&receipt, answer_to, context, actions);
+                self.write_direct_receipt(receipt, answer_to, context, actions);
             }
             ConversationInput::DirectReceiptAnswered { message_seq, is_acknowledged } => {
                 self.handle_direct_receipt_answer(message_seq, is_acknowledged);
@@ -320,9 +323,7 @@ impl DeviceConversation {
     ) {
         for action in delivery_actions.drain(..) {
             match action {
-                DeliveryAction::Deliver(mut message) => {
-                    self.deliver(&mut message, context, actions)
-                }
+                DeliveryAction::Deliver(message) => self.deliver(&message, context, actions),
                 DeliveryAction::Fetch(request) => actions.push(ConversationAction::Fetch(request)),
                 DeliveryAction::BacklogDelivered => {
                     let frame = Frame::Drained(device::Drained {});
@@ -337,7 +338,7 @@ impl DeviceConversation {
 
     fn deliver(
         &mut self,
-        message: &mut Message,
+        message: &Message,
         context: ConversationContext,
         actions: &mut impl ActionSink,
     ) {
@@ -347,24 +348,26 @@ impl DeviceConversation {
         let device = self.acks.device();
         let own_sender = message.from.as_ref().filter(|from| from.user == device.user());
         let original_id = own_sender.and_then(|_| own_copy::original(&message.message_id));
-        if let Some(original_id) = original_id {
-            // Copies are for the user's other devices, not for the device that sent the message.
-            if own_sender.is_some_and(|from| from.device == device.device) {
-                return self.skip(message.seq, context, actions);
-            }
-            message.message_id = Bytes::copy_from_slice(&original_id);
+        let Some(original_id) = original_id else {
+            return actions.write_plain(PlainFrame::Deliver { message, own_copy: false });
+        };
+        // Copies are for the user's other devices, not for the device that sent the message.
+        if own_sender.is_some_and(|from| from.device == device.device) {
+            return self.skip(message.seq, context, actions);
         }
-        actions.write_plain(PlainFrame::Deliver { message, own_copy: original_id.is_some() });
+        let message_id = Bytes::copy_from_slice(&original_id);
+        let original = Message { message_id, ..message.clone() };
+        actions.write_plain(PlainFrame::Deliver { message: &original, own_copy: true });
     }
 
     fn deliver_stored_receipt(
         &mut self,
-        message: &mut Message,
+        message: &Message,
         context: ConversationContext,
         actions: &mut impl ActionSink,
     ) {
         let seq = message.seq;
-        match device::Receipt::decode(std::mem::take(&mut message.body)) {
+        match device::Receipt::decode(message.body.clone()) {
             Ok(receipt) => {
                 let frame = Frame::Receipt(device::Receipt { seq, ..receipt });
                 actions.push(ConversationAction::Write(frame));

@@ -45,7 +45,7 @@ use crate::{
 /// What the caller of [`Delivery`] has to do.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum DeliveryAction {
-    /// Write this message or receipt to the device.
+    /// Write this fetched message or receipt to the device.
     Deliver(Box<Message>),
     /// Fetch a page from the store.
     Fetch(PageRequest),
@@ -195,20 +195,20 @@ impl Delivery {
         self.ack_capacity = ack_capacity;
     }
 
-    /// Handles a message that a chat pushed for this session.
+    /// Handles a message that a chat pushed for this session. Returns true if the caller has to
+    /// write the message to the device.
+    #[must_use]
     pub(crate) fn handle_push(
         &mut self,
-        message: Box<Message>,
+        message: &Message,
         receipt_to: Option<ConnectionRef>,
         now: Instant,
         actions: &mut DeliveryActions,
-    ) {
+    ) -> bool {
         self.known_tail = self.known_tail.max(message.seq);
         let is_next =
             message.prev_seq <= self.delivered_up_to && self.delivered_up_to < message.seq;
-        if is_next && self.has_capacity() {
-            self.deliver(message, receipt_to, now, actions);
-        }
+        is_next && self.has_capacity() && self.record_delivery(message, receipt_to, now, actions)
     }
 
     /// Raises `known_tail` to at least `tail`, the seq of a message known to be in the mailbox.
@@ -366,7 +366,9 @@ impl Delivery {
                 is_complete = false;
                 break;
             }
-            self.deliver(Box::new(message), None, now, actions);
+            if self.record_delivery(&message, None, now, actions) {
+                actions.push(DeliveryAction::Deliver(Box::new(message)));
+            }
         }
         if is_complete {
             // The page reaches the end of the mailbox, so nothing up to `tail_at_fetch` or
@@ -400,26 +402,27 @@ impl Delivery {
         }
     }
 
-    /// Writes the next message, or skips it if the device has acknowledged it already.
-    fn deliver(
+    /// Records the next message as delivered. Returns false if the message must not be written,
+    /// because the device has acknowledged it already.
+    fn record_delivery(
         &mut self,
-        message: Box<Message>,
+        message: &Message,
         receipt_to: Option<ConnectionRef>,
         now: Instant,
         actions: &mut DeliveryActions,
-    ) {
+    ) -> bool {
         debug_assert!(message.seq > self.delivered_up_to);
         self.delivered_up_to = message.seq;
-        let delivered = DeliveredMessage::new(&message, receipt_to);
+        let delivered = DeliveredMessage::new(message, receipt_to);
         if self.early_acks.take(message.seq) {
             self.ack_capacity = self.ack_capacity.saturating_sub(1);
             actions.push(DeliveryAction::Acknowledged(delivered));
-            return;
+            return false;
         }
         self.queued_bytes += message.body.len();
         self.unacked.push_back(delivered);
         self.schedule_resend(now);
-        actions.push(DeliveryAction::Deliver(message));
+        true
     }
 
     fn schedule_resend(&mut self, now: Instant) {

@@ -42,7 +42,7 @@ pub(crate) struct DirectReceipt {
 pub(crate) struct OutgoingReceipt {
     pub(crate) to: ConnectionRef,
     pub(crate) device: DeviceName,
-    pub(crate) receipt: Box<DirectReceipt>,
+    pub(crate) receipt: DirectReceipt,
     /// The seq of the delivered message in its recipient's mailbox.
     pub(crate) message_seq: u64,
 }
@@ -54,7 +54,7 @@ impl OutgoingReceipt {
         answer_to: ConnectionRef,
         mut share: impl FnMut(&[u8]) -> Bytes,
     ) -> RelayedItem {
-        let DirectReceipt { message_id, state, by, at_ms } = &*self.receipt;
+        let DirectReceipt { message_id, state, by, at_ms } = &self.receipt;
         let receipt = Receipt {
             message_id: share(message_id),
             state: *state,

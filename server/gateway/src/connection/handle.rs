@@ -225,11 +225,11 @@ impl ConnectionHandle {
         change: impl FnOnce(&mut PendingEvents) -> R,
     ) -> R {
         let mut inbox = self.inbox.lock();
-        let pending = inbox.pending.get_or_insert_default();
+        let pending = inbox.pending.get_or_insert_with(PendingEvents::take_spare);
         let result = change(pending);
         let is_deferred = kind
             .is_some_and(|kind| kind as u8 <= self.deferred.load(Ordering::Relaxed))
-            && pending.events.len() + pending.pushes.len() < DEFERRED_EVENTS_MAX;
+            && pending.count_events() < DEFERRED_EVENTS_MAX;
         let task = if is_deferred { None } else { inbox.task.take() };
         drop(inbox);
         if let Some(task) = task {
@@ -247,7 +247,7 @@ impl ConnectionHandle {
         self.notify(|pending| pending.events.push(event));
     }
 
-    pub(crate) fn send_input(&self, input: ConversationInput) {
+    pub(crate) fn send_input(&self, input: ConversationInput<'static>) {
         let is_confirmation = matches!(
             input,
             ConversationInput::AckCompleted { .. }
@@ -259,7 +259,10 @@ impl ConnectionHandle {
         });
     }
 
-    pub(crate) fn send_chat_replies(&self, inputs: impl Iterator<Item = ConversationInput>) {
+    pub(crate) fn send_chat_replies(
+        &self,
+        inputs: impl Iterator<Item = ConversationInput<'static>>,
+    ) {
         self.notify_unless_deferred(Some(DeferredEvents::Confirmations), |pending| {
             pending.events.extend(inputs.map(ConnectionEvent::Input))
         });
@@ -269,7 +272,7 @@ impl ConnectionHandle {
     pub(crate) fn push(
         &self,
         epoch: u64,
-        message: Box<Message>,
+        message: Message,
         receipt_to: Option<ConnectionRef>,
     ) -> PushOutcome {
         let current = self.epoch();
@@ -302,16 +305,14 @@ impl ConnectionHandle {
     /// are queued.
     pub(crate) fn queue_direct_receipt(
         &self,
-        receipt: Box<DirectReceipt>,
+        receipt: DirectReceipt,
         answer_to: AnswerAddress,
     ) -> bool {
         self.notify_unless_deferred(Some(DeferredEvents::Confirmations), |pending| {
             if pending.is_closed || pending.is_full() {
                 return false;
             }
-            pending.direct_receipts += 1;
-            let input = ConversationInput::DirectReceipt { receipt, answer_to };
-            pending.events.push(ConnectionEvent::Input(input));
+            pending.direct_receipts.push((receipt, answer_to));
             true
         })
     }
@@ -374,7 +375,7 @@ impl ConnectionHandle {
     }
 
     /// Takes all events except early pushes, and has the next event wake `task`. Also returns the time
-    /// at which the early pushes stop waiting. If there are none, the queue's memory is freed, since
+    /// at which the early pushes stop waiting. If there are none, the inbox keeps no memory, since
     /// most connections are idle.
     pub(crate) fn take_due_events(
         &self,
@@ -408,8 +409,8 @@ mod tests {
         ConnectionHandle::new(1, device, 1, CoarseInstant(NonZeroU32::MIN))
     }
 
-    fn message(seq: u64) -> Box<Message> {
-        Box::new(Message { seq, ..Message::default() })
+    fn message(seq: u64) -> Message {
+        Message { seq, ..Message::default() }
     }
 
     #[test]
@@ -505,8 +506,8 @@ mod tests {
     fn a_closed_connection_takes_no_push_and_reports_whether_it_missed_messages() {
         let device = DeviceRef::default();
         assert!(!handle(&device).close());
-        let receipt = Box::new(Message { kind: Kind::Receipt.into(), ..*message(1) });
-        let muted = Box::new(Message { is_muted: true, ..*message(1) });
+        let receipt = Message { kind: Kind::Receipt.into(), ..message(1) };
+        let muted = Message { is_muted: true, ..message(1) };
         for (pushed, has_missed) in [(message(1), true), (receipt, false), (muted, false)] {
             let handle = handle(&device);
             assert_eq!(handle.push(5, pushed, None), PushOutcome::Queued);

@@ -83,7 +83,7 @@ mod tests {
 
     fn run(
         state: &mut ConnectionState,
-        input: Option<ConversationInput>,
+        input: Option<ConversationInput<'_>>,
     ) -> Vec<ConversationAction> {
         let context = context_at(Instant::now());
         let mut actions = Vec::new();
@@ -104,11 +104,11 @@ mod tests {
         actions
     }
 
-    fn push(seq: u64, prev_seq: u64) -> ConversationInput {
+    fn push(state: &mut ConnectionState, seq: u64, prev_seq: u64) -> Vec<ConversationAction> {
         let from = Some(DeviceRef { user: "alice".into(), device: 1 });
         let message_id = vec![1; 16].into();
         let message = Message { message_id, from, seq, prev_seq, ..Message::default() };
-        ConversationInput::Push { message: message.into(), receipt_to: None }
+        run(state, Some(ConversationInput::Push { message: &message, receipt_to: None }))
     }
 
     fn ack(up_to_seq: u64) -> client_frame::Frame {
@@ -122,7 +122,7 @@ mod tests {
         assert!(matches!(started[..], [ConversationAction::Write(Frame::Drained(_))]));
         assert!(is_idle(&state));
         for (seq, prev_seq) in [(10, 0), (20, 10)] {
-            let pushed = run(&mut state, Some(push(seq, prev_seq)));
+            let pushed = push(&mut state, seq, prev_seq);
             let [ConversationAction::Write(Frame::Deliver(_))] = pushed[..] else {
                 panic!("{pushed:?}")
             };
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn a_fenced_connection_waits_for_a_notice_and_then_asks_the_device_to_reconnect() {
         let mut state = new_state();
-        run(&mut state, Some(push(10, 0)));
+        push(&mut state, 10, 0);
         let acked = receive(&mut state, ack(10));
         let [ConversationAction::RouteReceipts { id, .. }] = acked[..] else { panic!("{acked:?}") };
         let durable = run(&mut state, Some(ConversationInput::ChatReplied { id, reply: STORED }));
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn a_closed_connection_does_not_delay_its_last_ack() {
         let mut state = new_state();
-        run(&mut state, Some(push(10, 0)));
+        push(&mut state, 10, 0);
         let acked = receive(&mut state, ack(10));
         let [ConversationAction::RouteReceipts { id, .. }] = acked[..] else { panic!("{acked:?}") };
         let context =

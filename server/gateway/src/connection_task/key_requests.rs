@@ -124,7 +124,7 @@ fn build_cut_off_response() -> Response {
     Response::Error(build_error(Code::Unavailable, message, CUT_OFF_RETRY_AFTER))
 }
 
-fn build_response_input(id: u64, response: Response) -> ConversationInput {
+fn build_response_input(id: u64, response: Response) -> ConversationInput<'static> {
     let response = KeyResponse { id, response: Some(response) };
     ConversationInput::FrameForDevice(Box::new(Frame::KeyResponse(response)))
 }

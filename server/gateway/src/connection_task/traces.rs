@@ -57,7 +57,7 @@ impl ConnectionTraces {
         }
     }
 
-    pub(super) fn observe_input(&mut self, input: &ConversationInput) {
+    pub(super) fn observe_input(&mut self, input: &ConversationInput<'_>) {
         let ConversationInput::AckCompleted { id, status } = input else { return };
         // After these two statuses the request is repeated.
         if matches!(status, ItemStatus::Overloaded | ItemStatus::Unavailable) {

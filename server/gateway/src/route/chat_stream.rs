@@ -228,3 +228,40 @@ impl ChatStream {
         replies.send();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::connection::AnswerAddress;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_answer_to_a_receipt_leaves_alone_after_its_wait() {
+        let network = InProcessNetwork::default();
+        let mut listener = network.listen::<RouteRequest, RouteResponse>("chat:1");
+        let stream = Arc::new(ChatStream::new(Arc::new(ChatTarget {
+            address: "chat:1".to_owned(),
+            credentials: Credentials::default(),
+            local: Some((network, runtime::Handle::current().id())),
+            metrics: Arc::new(GatewayMetrics::new()),
+            stop: CancellationToken::new(),
+        })));
+        let running = stream.clone();
+        tokio::spawn(async move { running.run(|| {}).await });
+        let mut chat = listener.recv().await.unwrap();
+        assert!(stream.is_live());
+
+        // The second answer shows that the timer starts again.
+        for message_seq in [1, 2] {
+            let to = AnswerAddress { connection: ConnectionRef::default(), message_seq };
+            let answer = ReceiptAnswer { to, is_acknowledged: true };
+            let queued_at = tokio::time::Instant::now();
+            stream.relay_answer(answer);
+            let next = timeout(2 * RECEIPT_ANSWER_WAIT_MAX, chat.requests.next()).await;
+            let request = next.expect("the answer has not left").unwrap().unwrap();
+            assert!(queued_at.elapsed() >= RECEIPT_ANSWER_WAIT_MAX, "the answer has not waited");
+            assert_eq!(request.relayed, [answer.to_item()]);
+        }
+    }
+}

@@ -253,7 +253,7 @@ fn queue_push(
         sessions_to_release.push(release_request::Item { device: device.take(), epoch: *epoch });
         return PushOutcome::Fenced;
     };
-    let Some(message) = message.take().map(Box::new) else { return PushOutcome::Fenced };
+    let Some(message) = message.take() else { return PushOutcome::Fenced };
     connection.push(*epoch, message, *receipt_to)
 }
 

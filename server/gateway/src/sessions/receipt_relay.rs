@@ -51,12 +51,12 @@ pub(crate) fn deliver_relayed(
         }
         Content::Receipt(relayed_item::DirectReceipt { device, receipt, answer_to }) => {
             let receipt = receipt.as_ref()?;
-            let receipt = Box::new(DirectReceipt {
+            let receipt = DirectReceipt {
                 message_id: receipt.message_id[..].try_into().ok()?,
                 state: receipt.state,
                 by: DeviceName::new(&receipt.by_user, receipt.by_device),
                 at_ms: receipt.at_ms,
-            });
+            };
             let device = DeviceName::from(device.as_ref()?);
             let outgoing = OutgoingReceipt { to, device, receipt, message_seq };
             deliver_receipt(connections, outgoing, (*answer_to)?)

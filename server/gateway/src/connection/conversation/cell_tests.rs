@@ -58,7 +58,7 @@ impl TestConnection {
         Self { conversation, cells, context, charged_frames: 0 }
     }
 
-    fn handle(&mut self, input: ConversationInput) -> Vec<ConversationAction> {
+    fn handle(&mut self, input: ConversationInput<'_>) -> Vec<ConversationAction> {
         let mut actions = Vec::new();
         self.context.unix_ms += 1;
         self.conversation.handle(input, self.context, &mut actions);
@@ -102,8 +102,7 @@ impl TestConnection {
     fn receive(&mut self, seq: u64, from: &'static str) -> Vec<ConversationAction> {
         let from = Some(DeviceRef { user: from.into(), device: 1 });
         let message = Message { message_id: message_id(seq), from, seq, ..<_>::default() };
-        let pushed =
-            self.handle(ConversationInput::Push { message: message.into(), receipt_to: None });
+        let pushed = self.handle(ConversationInput::Push { message: &message, receipt_to: None });
         assert!(matches!(pushed[..], [Write(Frame::Deliver(_))]), "{seq}: {pushed:?}");
         let ack = device::Ack { up_to_seq: seq, ..<_>::default() };
         self.handle_frame(client_frame::Frame::Ack(ack))

@@ -32,12 +32,12 @@ impl DeviceConversation {
         let Some(to) = self.sent_receipts.destination(&message) else {
             return self.store_receipt(message, context.unix_ms);
         };
-        let receipt = Box::new(DirectReceipt {
+        let receipt = DirectReceipt {
             message_id: message.message_id,
             state: State::Delivered.into(),
             by: self.acks.device().clone(),
             at_ms: context.unix_ms,
-        });
+        };
         let device = message.from.clone();
         let outgoing = OutgoingReceipt { to, device, receipt, message_seq: message.seq };
         actions.push(ConversationAction::SendDirectReceipt(outgoing));

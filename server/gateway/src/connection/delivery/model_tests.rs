@@ -11,7 +11,10 @@ use std::{
 
 use proptest::prelude::*;
 
-use super::{tests::message, *};
+use super::{
+    tests::{message, push_message},
+    *,
+};
 
 const WINDOW: u32 = 4;
 
@@ -135,7 +138,7 @@ impl DeliveryModel {
             DeliveryOp::DeliverDelayedPush(index) => {
                 if !self.delayed_pushes.is_empty() {
                     let message = self.delayed_pushes.remove(index % self.delayed_pushes.len());
-                    self.delivery.handle_push(message.into(), None, self.now, &mut actions);
+                    push_message(&mut self.delivery, message, self.now, &mut actions);
                 }
             }
             DeliveryOp::ReadPage => self.read_page(),
@@ -196,9 +199,7 @@ impl DeliveryModel {
         self.mailbox.insert(self.position, prev_seq);
         let message = message(self.position, prev_seq);
         match fate {
-            PushFate::Immediate => {
-                self.delivery.handle_push(message.into(), None, self.now, actions)
-            }
+            PushFate::Immediate => push_message(&mut self.delivery, message, self.now, actions),
             PushFate::Delayed => self.delayed_pushes.push(message),
             PushFate::Lost => {}
         }

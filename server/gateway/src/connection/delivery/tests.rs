@@ -20,6 +20,18 @@ pub(super) fn message(seq: u64, prev_seq: u64) -> Message {
     }
 }
 
+/// Adds a `Deliver` action if the pushed message has to be written.
+pub(super) fn push_message(
+    delivery: &mut Delivery,
+    message: Message,
+    now: Instant,
+    actions: &mut DeliveryActions,
+) {
+    if delivery.handle_push(&message, None, now, actions) {
+        actions.push(DeliveryAction::Deliver(Box::new(message)));
+    }
+}
+
 fn new_delivery(tail: u64, window: u32) -> Delivery {
     Delivery::new(ClaimedSession { epoch: EPOCH, tail }, window, 1)
 }
@@ -61,7 +73,7 @@ impl DeliveryHarness {
 
     fn push(&mut self, seq: u64, prev_seq: u64) -> Vec<DeliveryAction> {
         self.run(|delivery, now, actions| {
-            delivery.handle_push(Box::new(message(seq, prev_seq)), None, now, actions)
+            push_message(delivery, message(seq, prev_seq), now, actions)
         })
     }
 

@@ -56,7 +56,7 @@ impl ClusterModel<'_> {
         }
     }
 
-    pub(super) fn send_input(&mut self, index: usize, input: ConversationInput) {
+    pub(super) fn send_input(&mut self, index: usize, input: ConversationInput<'static>) {
         self.connections[index].handle.send_input(input);
         self.process_events(index);
     }
@@ -72,7 +72,7 @@ impl ClusterModel<'_> {
         }
     }
 
-    fn handle_input(&mut self, index: usize, input: ConversationInput) {
+    fn handle_input(&mut self, index: usize, input: ConversationInput<'_>) {
         let context = self.context();
         let mut actions = Vec::new();
         if let Some(conversation) = &mut self.connections[index].conversation {
