@@ -27,8 +27,8 @@ pub(crate) use self::routes::test_routes;
 pub(crate) use self::routes::{OtherCell, ShardRoutes};
 use crate::{
     ClientOptions, Error, Lane,
-    node_health::NodeHealth,
-    pipeline::{DriverOptions, EnqueueCall, LocateCall, Pipeline},
+    observed_health::ObservedHealth,
+    pipeline::{CallPipeline, DriverOptions, EnqueueCall, LocateCall},
 };
 
 /// HTTP/2 flow control window of a stream: a full page of messages fits.
@@ -46,11 +46,11 @@ const PIPE_AUTHORITY: &str = "own-node:1";
 /// use, and again after it breaks.
 pub(crate) struct NodeClient {
     pub(crate) lane: Lane,
-    pub(crate) health: Arc<NodeHealth>,
-    enqueue: Arc<Pipeline<EnqueueCall>>,
+    pub(crate) health: Arc<ObservedHealth>,
+    enqueue: Arc<CallPipeline<EnqueueCall>>,
     /// `Some` with [`ClientOptions::with_stream_per_runtime`].
     enqueue_by_runtime: Option<RuntimePipelines>,
-    pub(crate) locate: Pipeline<LocateCall>,
+    pub(crate) locate: CallPipeline<LocateCall>,
     unary_calls: Channel,
     local: InProcessNetwork,
     /// Ends the pipelines when the node is dropped.
@@ -62,7 +62,7 @@ struct RuntimePipelines {
     endpoint: Endpoint,
     driver: DriverOptions,
     /// The lock is held to find or add one.
-    started: Mutex<HashMap<runtime::Id, Arc<Pipeline<EnqueueCall>>>>,
+    started: Mutex<HashMap<runtime::Id, Arc<CallPipeline<EnqueueCall>>>>,
 }
 
 impl NodeClient {
@@ -76,7 +76,7 @@ impl NodeClient {
     ) -> Result<Self, Error> {
         let endpoint = build_endpoint(address, options)?;
         let stop = stop.child_token();
-        let health = Arc::new(NodeHealth::new(address.to_owned(), refresh));
+        let health = Arc::new(ObservedHealth::new(address.to_owned(), refresh));
         let pipelines = endpoint.connect_lazy();
         let driver = DriverOptions {
             stall_timeout: options.stall_timeout,
@@ -88,13 +88,13 @@ impl NodeClient {
         Ok(Self {
             lane,
             health,
-            enqueue: Arc::new(Pipeline::start(pipelines.clone(), driver.clone())),
+            enqueue: Arc::new(CallPipeline::start(pipelines.clone(), driver.clone())),
             enqueue_by_runtime: options.has_stream_per_runtime.then(|| RuntimePipelines {
                 endpoint: endpoint.clone(),
                 driver: driver.clone(),
                 started: Mutex::default(),
             }),
-            locate: Pipeline::start(
+            locate: CallPipeline::start(
                 pipelines,
                 DriverOptions { local: InProcessNetwork::default(), ..driver },
             ),
@@ -104,11 +104,11 @@ impl NodeClient {
         })
     }
 
-    pub(crate) fn enqueue_pipeline(&self) -> Arc<Pipeline<EnqueueCall>> {
+    pub(crate) fn enqueue_pipeline(&self) -> Arc<CallPipeline<EnqueueCall>> {
         if let Some(RuntimePipelines { endpoint, driver, started }) = &self.enqueue_by_runtime
             && let Ok(runtime) = Handle::try_current()
         {
-            let start = || Arc::new(Pipeline::start(endpoint.connect_lazy(), driver.clone()));
+            let start = || Arc::new(CallPipeline::start(endpoint.connect_lazy(), driver.clone()));
             return started.lock().entry(runtime.id()).or_insert_with(start).clone();
         }
         self.enqueue.clone()

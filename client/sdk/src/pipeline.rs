@@ -81,11 +81,11 @@ impl<R> BatchResults<R> {
 pub(crate) type OnResults<R> = Box<dyn FnOnce(BatchResults<R>) + Send>;
 
 /// A handle to a pipeline. Its driver is a task that runs until `DriverOptions::stop` is cancelled.
-pub(crate) struct Pipeline<C: PipelinedCall> {
+pub(crate) struct CallPipeline<C: PipelinedCall> {
     source: Arc<RequestSource<PipelineQueue<C>>>,
 }
 
-impl<C: PipelinedCall> Pipeline<C> {
+impl<C: PipelinedCall> CallPipeline<C> {
     /// Starts the driver, which opens a stream on `channel` when there is something to send.
     pub(crate) fn start(channel: Channel, options: DriverOptions) -> Self {
         let source = RequestSource::new(PipelineQueue::new());

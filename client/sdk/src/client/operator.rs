@@ -19,7 +19,8 @@ impl Client {
         &self,
         request: v1::InitClusterRequest,
     ) -> Result<v1::InitClusterResponse, Error> {
-        self.core.call_any_node(ClusterService::InitCluster, AfterFailure, request).await
+        // Only the node that began to create the cluster can finish it.
+        self.core.call_seed(ClusterService::InitCluster, AfterFailure, request).await
     }
 
     /// Returns the status that each node reports about itself.

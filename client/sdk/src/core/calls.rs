@@ -100,6 +100,8 @@ fn send_unary(
 pub(crate) enum CallTarget<'a> {
     /// Any node. Each retry goes to the next node.
     AnyNode,
+    /// A node whose address the client was given. Each retry goes to the next of these.
+    Seed,
     /// The leader of this user's shard. Each retry goes to the next node.
     ShardLeader(&'a [u8]),
     /// First `node`, and then the current leader of the user's shard.
@@ -121,9 +123,28 @@ impl CallTarget<'_> {
     pub(super) fn choose_node(&self, core: &ClientCore, attempt: usize) -> Arc<NodeClient> {
         match self {
             Self::AnyNode => core.routes().any_member(attempt).clone(),
+            Self::Seed => core.seeds[attempt % core.seeds.len()].clone(),
             Self::ShardLeader(user) => core.routes().for_user(user, attempt).clone(),
             Self::Batch { node, .. } if attempt == 0 => node.clone(),
             Self::Batch { user, .. } => core.routes().for_user(user, 0).clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CallTarget, ClientCore};
+    use crate::ClientOptions;
+
+    #[tokio::test]
+    async fn a_call_for_a_seed_is_not_retried_at_a_node_of_the_shard_map() {
+        let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let addresses = listeners.each_ref().map(|it| it.local_addr().unwrap().to_string());
+        let core = ClientCore::start(&addresses[..1], ClientOptions::default()).unwrap();
+        let informed = ClientCore::start(&addresses, ClientOptions::default()).unwrap();
+        *core.routes.write() = informed.routes();
+        for attempt in 0..2 {
+            assert_eq!(CallTarget::Seed.choose_node(&core, attempt).health.address(), addresses[0]);
         }
     }
 }

@@ -45,6 +45,17 @@ impl ClientCore {
         self.call_with_retries(policy, call, CallTarget::AnyNode).await.map(AnyResponse::into_typed)
     }
 
+    /// Like [`Self::call_any_node`], but asks only nodes whose addresses the client was given.
+    pub(crate) async fn call_seed<M: UnaryMethod>(
+        &self,
+        _: M,
+        policy: RetryPolicy,
+        request: M::Request,
+    ) -> Result<M::Response, Error> {
+        let call = OutgoingCall::unary::<M>(Arc::new(request));
+        self.call_with_retries(policy, call, CallTarget::Seed).await.map(AnyResponse::into_typed)
+    }
+
     /// Like [`Self::call_any_node`], but asks the next node while `is_empty` shows that the answer
     /// is from a node without a cluster, such as one that has lost its disk.
     pub(crate) async fn call_any_member<M: UnaryMethod>(

@@ -24,14 +24,14 @@ use tonic::{Status, transport::Channel};
 use tracing::{debug, warn};
 
 use super::{PipelinedCall, queue::PipelineQueue};
-use crate::{limits::NODE_AVOIDED_FOR, node_health::NodeHealth};
+use crate::{limits::NODE_AVOIDED_FOR, observed_health::ObservedHealth};
 
 /// What a driver needs besides the channel.
 #[derive(Clone)]
 pub(crate) struct DriverOptions {
     pub(crate) stall_timeout: Duration,
     pub(crate) backoff: Backoff,
-    pub(crate) health: Arc<NodeHealth>,
+    pub(crate) health: Arc<ObservedHealth>,
     pub(crate) local: InProcessNetwork,
     pub(crate) stop: CancellationToken,
 }
@@ -124,7 +124,7 @@ async fn open<C: PipelinedCall>(
 
 fn pass_on_results<C: PipelinedCall>(
     source: &PipelineSource<C>,
-    health: &NodeHealth,
+    health: &ObservedHealth,
     response: C::Response,
 ) {
     let (id, results) = C::results(response);

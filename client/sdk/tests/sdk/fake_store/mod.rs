@@ -8,11 +8,14 @@ mod services;
 
 use std::{
     collections::HashMap,
+    future::poll_fn,
     net::SocketAddr,
+    pin::pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
+    task::Poll,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -158,36 +161,43 @@ pub(crate) fn silent_node() -> (std::net::TcpListener, String) {
 /// connections open.
 pub(crate) struct SilencingProxy {
     pub(crate) address: String,
-    is_silent: watch::Sender<bool>,
+    /// Locked while bytes are forwarded, so that none pass after `silence` has returned.
+    is_silent: Arc<Mutex<bool>>,
 }
 
 impl SilencingProxy {
     pub(crate) async fn to(store: &FakeStore) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (sender, is_silent) = watch::channel(false);
+        let is_silent = Arc::new(Mutex::new(false));
+        let proxy = Self { address, is_silent: is_silent.clone() };
         let store = store.shared.address;
         tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
-                let mut is_silent = is_silent.clone();
+                let is_silent = is_silent.clone();
                 tokio::spawn(async move {
                     let mut server = TcpStream::connect(store).await.unwrap();
-                    let silenced =
-                        async { is_silent.wait_for(|is_silent| *is_silent).await.is_ok() };
-                    tokio::select! {
-                        _ = tokio::io::copy_bidirectional(&mut client, &mut server) => return,
-                        _ = silenced => {}
-                    }
-                    std::future::pending::<()>().await;
+                    let mut copy = pin!(tokio::io::copy_bidirectional(&mut client, &mut server));
+                    let copy_unless_silent = poll_fn(|context| {
+                        let is_silent = is_silent.lock();
+                        if *is_silent { Poll::Pending } else { copy.as_mut().poll(context) }
+                    });
+                    let _ = copy_unless_silent.await;
                 });
             }
         });
-        Self { address, is_silent: sender }
+        proxy
     }
 
     pub(crate) fn silence(&self) {
-        self.is_silent.send_replace(true);
+        *self.is_silent.lock() = true;
     }
+}
+
+/// Returns when all tasks of `runtime` have ended, and so have closed their sockets.
+pub(crate) fn stop_runtime(runtime: Runtime) {
+    // Tokio does not allow async code to drop a runtime.
+    std::thread::spawn(move || drop(runtime)).join().unwrap();
 }
 
 /// A store that is running or killed. Its address stays the same.
@@ -230,7 +240,7 @@ impl FakeStore {
     /// Ends the store at once, without answering, and closes its sockets.
     pub(crate) fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
+            stop_runtime(runtime);
         }
     }
 
@@ -259,7 +269,7 @@ impl FakeStore {
             .unwrap();
         let shared = self.shared.clone();
         runtime.spawn(async move {
-            // The sockets of the killed store may stay open for a moment.
+            // A child process of another test holds the old listener between fork and exec.
             let listener = loop {
                 match TcpListener::bind(shared.address).await {
                     Ok(listener) => break listener,

@@ -15,7 +15,7 @@ use crate::limits::NODE_AVOIDED_FOR;
 
 /// The health of one node, which all connections to this node share. A node that failed is avoided
 /// for a second if there are other nodes, and then tried again.
-pub(crate) struct NodeHealth {
+pub(crate) struct ObservedHealth {
     address: String,
     start: Instant,
     /// Milliseconds since `start`.
@@ -24,7 +24,7 @@ pub(crate) struct NodeHealth {
     refresh: Arc<Notify>,
 }
 
-impl NodeHealth {
+impl ObservedHealth {
     pub(crate) fn new(address: String, refresh: Arc<Notify>) -> Self {
         Self { address, start: Instant::now(), avoided_until_ms: AtomicU64::new(0), refresh }
     }
@@ -80,7 +80,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_is_avoided_for_a_while_or_until_it_is_reached() {
-        let health = NodeHealth::new("127.0.0.1:1".into(), Arc::new(Notify::new()));
+        let health = ObservedHealth::new("127.0.0.1:1".into(), Arc::new(Notify::new()));
         assert!(!health.is_avoided());
         health.avoid();
         assert!(health.is_avoided());
@@ -93,7 +93,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_stays_avoided_while_an_attempt_to_reach_it_hangs() {
-        let health = NodeHealth::new("127.0.0.1:1".into(), Arc::new(Notify::new()));
+        let health = ObservedHealth::new("127.0.0.1:1".into(), Arc::new(Notify::new()));
         let attempt = async {
             tokio::time::sleep(3 * NODE_AVOIDED_FOR).await;
             health.is_avoided()
