@@ -43,8 +43,8 @@ pub struct BackgroundBudget {
     /// Clients only set this flag, so that they read no clock.
     has_new_clients: AtomicBool,
     is_disk_filling: AtomicBool,
-    /// True if a sync costs so little that smaller pieces are worth it.
-    has_fast_disk: AtomicBool,
+    /// How long the recent syncs of the log took.
+    sync_us: AtomicU64,
     hurry_guards: AtomicUsize,
     /// The bytes that the log has written since it was opened.
     logged_bytes: AtomicU64,
@@ -78,8 +78,8 @@ impl BackgroundBudget {
         self.logged_bytes.fetch_add(bytes, Relaxed);
     }
 
-    pub(crate) fn set_fast_disk(&self, is_fast: bool) {
-        self.has_fast_disk.store(is_fast, Relaxed);
+    pub(crate) fn note_sync_time(&self, us: u64) {
+        self.sync_us.store(us, Relaxed);
     }
 
     pub(crate) fn set_disk_filling(&self, is_filling: bool) {

@@ -174,6 +174,9 @@ pub(crate) mod limits {
     /// Former name of [`limits::BODY_FILES_SMALL_MAX`].
     #[deprecated(note = "renamed to `BODY_FILES_SMALL_MAX`")]
     pub const OLD_FILES_SMALL_MAX: usize = limits::BODY_FILES_SMALL_MAX;
+    /// Former name of [`limits::ORIGIN_REPLIES_BYTES_MAX`].
+    #[deprecated(note = "renamed to `ORIGIN_REPLIES_BYTES_MAX`")]
+    pub const RECEIPT_BYTES_MAX: usize = limits::ORIGIN_REPLIES_BYTES_MAX;
 }
 
 pub(crate) mod log {

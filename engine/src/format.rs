@@ -97,6 +97,72 @@ const _: () = assert!(FORMAT_API_KEYS <= FORMAT_NEWEST);
 const _: () = assert!(FORMAT_COMPRESSED_BODIES <= FORMAT_NEWEST);
 const _: () = assert!(FORMAT_DEVICE_KEYS <= FORMAT_NEWEST);
 
+/// What a format can do. Code outside the engine asks for a feature, and compares no numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub enum FormatFeature {
+    ApiKeys,
+    PushTokens,
+    Revocations,
+    DeviceKeys,
+    ListedDevices,
+    Access,
+    Cells,
+    Splits,
+    Values,
+    Batches,
+    CellRemoval,
+    CompactValues,
+    Dates,
+    DefaultShards,
+    DiskHistory,
+    Fields,
+    Mutes,
+    NewestMark,
+    HashTags,
+    LongKeys,
+    SortedSets,
+    Steps,
+    Intent,
+}
+
+impl FormatFeature {
+    #[must_use]
+    pub const fn first_format(self) -> u32 {
+        match self {
+            Self::ApiKeys => FORMAT_API_KEYS,
+            Self::PushTokens => FORMAT_PUSH_TOKENS,
+            Self::Revocations => FORMAT_REVOCATIONS,
+            Self::DeviceKeys => FORMAT_DEVICE_KEYS,
+            Self::ListedDevices => FORMAT_LISTED_DEVICES,
+            Self::Access => FORMAT_ACCESS,
+            Self::Cells => FORMAT_CELLS,
+            Self::Splits => FORMAT_SPLITS,
+            Self::Values => FORMAT_VALUES,
+            Self::Batches => FORMAT_BATCHES,
+            Self::CellRemoval => FORMAT_CELL_REMOVAL,
+            Self::CompactValues => FORMAT_COMPACT_VALUES,
+            Self::Dates => FORMAT_DATES,
+            Self::DefaultShards => FORMAT_DEFAULT_SHARDS,
+            Self::DiskHistory => FORMAT_DISK_HISTORY,
+            Self::Fields => FORMAT_FIELDS,
+            Self::Mutes => FORMAT_MUTES,
+            Self::NewestMark => FORMAT_NEWEST_MARK,
+            Self::HashTags => FORMAT_HASH_TAGS,
+            Self::LongKeys => FORMAT_LONG_KEYS,
+            Self::SortedSets => FORMAT_SORTED_SETS,
+            Self::Steps => FORMAT_STEPS,
+            Self::Intent => FORMAT_INTENT,
+        }
+    }
+
+    #[must_use]
+    pub const fn is_in(self, format: u32) -> bool {
+        format >= self.first_format()
+    }
+}
+
 /// The range of formats that a node can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]

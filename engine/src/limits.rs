@@ -153,8 +153,8 @@ pub const SMALL_VALUE_BYTES_MAX: usize = 4 * 1024;
 pub const USER_VALUES_MAX: u64 = 65_536;
 /// How long the reply to a write with a request id is remembered: 5 minutes.
 pub const VALUE_REPLY_LIFE_MS: u64 = 5 * 60 * 1000;
-/// A shard keeps this many bytes of receipts for the steps of one node, and drops the oldest.
-pub const RECEIPT_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A shard keeps this many bytes of replies to the steps of one node, and drops the oldest.
+pub const ORIGIN_REPLIES_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A shard's values are divided into this many buckets.
 pub const VALUE_BUCKETS: usize = 1_024;
 /// The memory that is counted for a value beyond its encoded length: its places in the indexes, and what
@@ -164,7 +164,8 @@ pub(crate) const VALUE_OVERHEAD_BYTES: usize = 56;
 pub const VALUE_RECORD_BYTES: usize = VALUE_OVERHEAD_BYTES + 26;
 pub(crate) const FORMAT_5_VALUE_OVERHEAD_BYTES: usize = 256;
 /// A sorted set counts this much more for the roots of its two trees, and its members twice.
-pub(crate) const SORTED_SET_OVERHEAD_BYTES: usize = 128;
+#[doc(hidden)]
+pub const SORTED_SET_OVERHEAD_BYTES: usize = 128;
 /// Maximum number of writes in a batch.
 pub const BATCH_WRITES_MAX: usize = 1_024;
 /// Maximum length of the keys and values of a [`Batch`](crate::Batch) together.
@@ -405,9 +406,11 @@ pub(crate) const CLIENT_SILENCE: Duration = Duration::from_millis(100);
 pub(crate) const FILLING_DISK_RESERVES: u64 = 2;
 /// A job reads the clock once for this many records.
 pub(crate) const RECORDS_PER_CLOCK_READ: u32 = 64;
-/// The bytes of a large file that are synced or freed at once, while its job yields and while it does
-/// not. A sync of the log waits for all that the disk has been given. A fast disk halves the first.
-pub(crate) const DISK_PIECE_BYTES: u64 = 256 * 1024;
+/// A job that yields syncs or frees this many bytes at once, for each microsecond that a sync of the log
+/// takes. The log waits for all that the disk has been given, so a fast disk needs smaller pieces.
+pub(crate) const DISK_PIECE_BYTES_PER_US: u64 = 128;
+pub(crate) const DISK_PIECE_BYTES_MIN: u64 = 64 * 1024;
+pub(crate) const DISK_PIECE_BYTES_MAX: u64 = 256 * 1024;
 pub(crate) const HURRIED_DISK_PIECE_BYTES: u64 = 2 * 1024 * 1024;
 /// Chores that wait for their thread. One that frees a removed file takes a descriptor.
 pub(crate) const QUEUED_CHORES_MAX: usize = 128;

@@ -50,9 +50,10 @@ use self::{
     current_session_index::CurrentSessionIndex, damage::LostBodies, mapped_writes::MappedWriter,
 };
 use crate::{
-    ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, HandOver,
-    HandOverCommand, LogId, META_GROUP, MailboxStat, MetaState, PublishedKeyStatus, Reply,
-    RevokedSessions, Rules, SessionRecord, ShardRange, ShardStats, UserPresence,
+    ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, FormatFeature,
+    GroupId, HandOver, HandOverCommand, LogId, META_GROUP, MailboxStat, MetaState,
+    PublishedKeyStatus, Reply, RevokedSessions, Rules, SessionRecord, ShardRange, ShardStats,
+    UserPresence,
     budget::{BackgroundBudget, JobGuard, Urgency, is_job_urgent},
     limits::{HURRIED_TRIM_PIECE_RECORDS, TRIM_PIECE_RECORDS, TRIM_RECORDS_MAX},
     log::Log,
@@ -214,6 +215,12 @@ impl Shard {
     #[must_use]
     pub fn format(&self) -> u32 {
         self.state.load().format()
+    }
+
+    /// Whether [`Self::format`] has a feature.
+    #[must_use]
+    pub fn supports(&self, feature: FormatFeature) -> bool {
+        feature.is_in(self.format())
     }
 
     /// Returns the sessions that still exist although their login tokens have been revoked. `after`

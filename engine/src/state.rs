@@ -62,8 +62,8 @@ pub use meta::{
 };
 pub(crate) use meta::{decode_meta, encode_meta};
 pub(crate) use snapshot::StateSnapshot;
-pub(crate) use values::{ScanDirection, ValueSnapshot, decide};
-pub use values::{StoredReceipts, ValueDraft, ValuePage, ValueSubscription, parse_integer};
+pub(crate) use values::{ScanDirection, ValueSnapshot, decide, resolve_expiry};
+pub use values::{StoredReplies, ValueDraft, ValuePage, ValueSubscription, parse_integer};
 
 use std::{
     cell::Cell,

@@ -14,13 +14,13 @@ pub use self::{
     values::{NOT_ABSENT, StepContext, StepHalt, StepValues},
 };
 pub use crate::{
-    command::step_effects::{NewReceipts, OriginId},
-    state::StoredReceipts,
+    command::step_effects::{NewStoredReplies, OriginId},
+    state::StoredReplies,
 };
 use crate::{shard::Shard, value::ValueKey};
 
 #[must_use]
-pub fn find_receipts(shard: &Shard, origin: &OriginId) -> StoredReceipts {
-    let info = shard.find_value(&ValueKey::of_receipts(origin));
-    StoredReceipts::read(info.as_ref().map(|info| &info.0))
+pub fn find_stored_replies(shard: &Shard, origin: &OriginId) -> StoredReplies {
+    let info = shard.find_value(&ValueKey::of_stored_replies(origin));
+    StoredReplies::read(info.as_ref().map(|info| &info.0))
 }

@@ -63,8 +63,8 @@ fn parse<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<ParserEvent> {
         let capacity = buffer.capacity();
         while let Some(parsed) = parser.parse(&mut buffer).transpose() {
             match parsed {
-                Ok(ParsedCommand::Words(words)) => {
-                    events.push(ParserEvent::Command(words.to_vec()))
+                Ok(ParsedCommand::Words(_)) => {
+                    events.push(ParserEvent::Command(parser.words_mut().to_vec()))
                 }
                 Ok(ParsedCommand::TooLarge) => {
                     events.push(ParserEvent::TooLarge(parser.command_name().map(<[u8]>::to_vec)));

@@ -26,6 +26,7 @@ mod confirmation;
 mod exchange;
 mod lost_shards;
 mod map;
+mod recovery_lock;
 mod removal;
 mod reports;
 mod resume;

@@ -57,7 +57,10 @@ impl LocalCluster {
 
     /// Starts `count` nodes that do not belong to a cluster yet.
     async fn start_nodes(count: u64) -> Self {
-        let network = TestNetwork::default();
+        Self::start_nodes_on(TestNetwork::default(), count).await
+    }
+
+    async fn start_nodes_on(network: TestNetwork, count: u64) -> Self {
         let mut nodes = Vec::new();
         for id in 1..=count {
             nodes.push(network.start_node(id, id).await);

@@ -2,22 +2,23 @@
 //! This module has no stable API.
 //!
 //! ```text
-//!  requests ─▶ task.rs ─▶ active_request.rs ─▶ rounds.rs ─ effects, receipts ─▶ leader.rs
+//!  requests ─▶ turns.rs ▶ active_request.rs ─▶ rounds.rs ─ effects, stored replies ─▶ the writer
 //!      ▲          │               └─▶ slow.rs: a thread for a long script
 //!      └──────────┘ replies, once all that they have seen is committed
 //! ```
 //! The *origin* of a step is the process that has its client. It gives each step a number, the *ticket*.
-//! The shard keeps a *receipt* with the reply to each ticket, so that a step can be repeated.
+//! The shard keeps a *stored reply* for each ticket, so that a step can be repeated.
 
 mod active_request;
 mod clock;
 mod held_keys;
 mod leader;
-mod receipts;
+mod proposed_keys;
 mod request;
 mod rounds;
 mod slow;
-mod task;
+mod stored_replies;
+mod turns;
 
 pub use self::{
     clock::StepTime,
@@ -26,4 +27,8 @@ pub use self::{
         StepTickets,
     },
 };
-pub(crate) use self::{leader::ShardLeader, task::ExecutorHandle};
+pub(crate) use self::{
+    leader::ShardLeader,
+    proposed_keys::ProposalGuard,
+    turns::{Executor, ExecutorHandle, TurnEnd},
+};

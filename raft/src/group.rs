@@ -2,7 +2,7 @@
 //! it.
 //!
 //! ```text
-//!  propose ─▶ Proposer ─▶ openraft ─▶ LogStore ─▶ Log (shared by all groups)
+//!  propose ─▶ writer ───▶ openraft ─▶ LogStore ─▶ Log (shared by all groups)
 //!                            │ committed
 //!                            ▼
 //!                       StateMachine ─▶ Shard ◀─ reads, after a barrier if required
@@ -32,6 +32,7 @@ use tokio_util::task::TaskTracker;
 use self::new_replica::NewReplicaMark;
 use self::status::GroupStatus;
 use crate::NodeId;
+use crate::admission::{DiskAdmission, may_use_reserve};
 use crate::disk_history::DiskHistory;
 use crate::error::{OverloadReason, Overloaded, ProposeError};
 use crate::executor::{ExecutorHandle, StepAnswer, StepRequest};
@@ -42,7 +43,6 @@ use crate::openraft::catch_ups::CatchUps;
 use crate::openraft::election_pause::ElectionPause;
 use crate::openraft::transport::Transport;
 use crate::openraft::types::TypeConfig;
-use crate::propose::admission::{DiskAdmission, may_use_reserve};
 use crate::propose::proposer::Proposer;
 use crate::propose::queue::QueueUsage;
 use crate::propose::replies::PendingReplies;
@@ -73,8 +73,8 @@ pub struct Group {
     notifier: Arc<ApplyNotifier>,
     proposer: Arc<Proposer>,
     executor: ExecutorHandle,
-    /// The proposer's task. `shutdown` takes the handle and joins the task.
-    proposer_task: Mutex<Option<JoinHandle<()>>>,
+    /// `shutdown` takes the handle and joins the task.
+    writer_task: Mutex<Option<JoinHandle<()>>>,
     /// Counts the parts that keep the log open from openraft's tasks. Each part has a token as its
     /// last field, so that the token is dropped after the log.
     log_users: TaskTracker,
@@ -103,6 +103,8 @@ pub struct Group {
     /// Set before this replica is dropped, so that the failure watch does not report the stopped
     /// group.
     is_leaving: AtomicBool,
+    /// Set when the node begins its shutdown. The replica still votes and takes entries.
+    is_stopping: AtomicBool,
     /// After a restart, this replica grants no vote before this time. Before the restart, the
     /// replica may have promised not to vote while a leader's lease lasts.
     no_votes_until: Option<Instant>,
@@ -181,8 +183,8 @@ impl Group {
 
     /// Runs steps after those of all earlier calls, whether or not the future is polled.
     #[doc(hidden)]
-    pub fn run_steps(&self, request: StepRequest) -> BoxFuture<'static, StepAnswer> {
-        Box::pin(self.executor.submit(request))
+    pub fn run_steps(&self, request: StepRequest) -> impl Future<Output = StepAnswer> + use<> {
+        self.executor.submit(request)
     }
 
     pub(crate) fn hand_over_phase(&self) -> Option<HandOverPhase> {
@@ -272,6 +274,15 @@ impl Group {
     /// Sets whether this replica is about to be dropped. Such a replica refuses requests of peers.
     pub(crate) fn set_leaving(&self, is_leaving: bool) {
         self.is_leaving.store(is_leaving, Ordering::Release);
+    }
+
+    /// Makes leaders pass this replica over when they transfer leadership.
+    pub(crate) fn set_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
     }
 
     /// Whether this replica is about to be dropped.

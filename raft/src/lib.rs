@@ -11,7 +11,7 @@
 //!                    Node
 //!   ┌─────────────────┼──────────────────┐
 //!  Group 0  …       Group n          background tasks
-//!   │ Proposer ─▶ openraft ─▶ LogStore ─▶ Log ─▶ disk
+//!   │ writer ───▶ openraft ─▶ LogStore ─▶ Log ─▶ disk
 //!   │                │
 //!   └── Shard ◀── StateMachine
 //! ```
@@ -21,7 +21,8 @@
 //! | `node` | the public handle, and how a node starts |
 //! | `local_node` | the options, the log and the table of groups |
 //! | `group` | one replica: its members, checkpoints, and the requests of its peers |
-//! | `propose` | the queue of proposals, and how they become entries |
+//! | `propose`, `entry_sink` | the queue of proposals, and the task that turns them and the steps into entries |
+//! | `admission` | which commands a disk that is almost full still takes |
 //! | `overlap` | how a busy leader works while its entry is on its way |
 //! | `read` | barriers, and how stale a follower is |
 //! | `time` | clocks, and the log time that they give |
@@ -42,6 +43,7 @@
 
 #![forbid(unsafe_code)]
 
+mod admission;
 mod background;
 mod cell_client;
 mod cell_protocol;
@@ -51,6 +53,7 @@ mod cluster_tests;
 mod cut_off;
 mod deprecated;
 mod disk_history;
+mod entry_sink;
 mod error;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "only for the crates of this workspace")]

@@ -311,6 +311,8 @@ pub(crate) const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) const TRANSFER_RETRY_TIME_MAX: Duration = Duration::from_secs(8);
 /// How often a leader checks whether a transfer is complete.
 pub const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Before a transfer, the leader waits this long until it has applied its entries.
+pub(crate) const TRANSFER_APPLY_WAIT_MAX: Duration = Duration::from_millis(100);
 /// How often a node looks for groups whose leadership it should hand to another node.
 pub const BALANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum lag, in entries, of a replica to which the balancer transfers leadership. A few entries
@@ -354,26 +356,29 @@ pub(crate) const SLOW_STEPS_MAX: usize = 32;
 pub(crate) const EXECUTOR_TURN: Duration = Duration::from_millis(1);
 /// Maximum length of the effects of a round with several steps.
 pub(crate) const ROUND_BYTES_MAX: usize = 512 << 10;
-/// A round with this many bytes of receipts is full. It logs as many for the reads before it.
-pub(crate) const ROUND_RECEIPT_BYTES_MAX: usize = 48 << 10;
+/// A round with this many bytes of stored replies is full. It logs as many for the reads before it.
+pub(crate) const ROUND_STORED_REPLY_BYTES_MAX: usize = 48 << 10;
 /// A round that holds this many bytes of replies is full.
 pub(crate) const ROUND_REPLY_BYTES_MAX: usize = 32 << 20;
 /// Pending steps keep log time back by at most this time, so that no value expires under them.
-pub(crate) const TIME_HOLD_MS_MAX: u64 = 250;
+pub(crate) const TIME_HOLD_MS_MAX: u64 = 3_000;
+/// Within `TIME_HOLD_MS_MAX`, log time lags by at most the duration of the last commit plus this.
+pub(crate) const TIME_HOLD_MARGIN_MS: u64 = 250;
 /// `TIME` goes on rising while log time is behind it by at most this time. Beyond that, it goes back.
 pub(crate) const MICRO_CLOCK_LEAD_MS_MAX: u64 = 10_000;
 /// A longer reply to a write is not kept for a repeat.
-pub(crate) const RECEIPT_REPLY_BYTES_MAX: usize = 64 << 10;
+pub(crate) const STORED_REPLY_BYTES_MAX: usize = 64 << 10;
 /// Of a longer reply to a read, a busy shard keeps only the hash.
-pub(crate) const RECEIPT_SHORT_REPLY_BYTES: usize = 96;
-/// A run of receipts ends at this length, and a round with more receipts counts as busy.
-pub(crate) const RECEIPT_RUN_BYTES: usize = 3 << 10;
-/// What a run of receipts counts beyond its bytes, in memory and in the log.
-pub(crate) const RECEIPT_RUN_OVERHEAD_BYTES: usize = 80;
-/// With more origins, an executor loads their receipts again when it needs them.
-pub(crate) const RECEIPT_ORIGINS_MAX: usize = 1_024;
+pub(crate) const STORED_REPLY_SHORT_BYTES: usize = 96;
+/// A run of stored replies ends at this length, and a round with more of them counts as busy.
+pub(crate) const REPLY_RUN_BYTES: usize = 3 << 10;
+/// What a run of stored replies counts beyond its bytes, in memory and in the log.
+pub(crate) const REPLY_RUN_OVERHEAD_BYTES: usize = 80;
+/// With more origins, an executor loads their stored replies again when it needs them.
+pub(crate) const STORED_REPLY_ORIGINS_MAX: usize = 1_024;
 
 const _: () = assert!(MICRO_CLOCK_LEAD_MS_MAX > TIME_HOLD_MS_MAX + 2 * CLOCK_JUMP_MAX_MS);
 const _: () = assert!(
-    STEP_BYTES_MAX + 2 * ROUND_RECEIPT_BYTES_MAX + RECEIPT_REPLY_BYTES_MAX < LONG_ENTRY_BYTES_MAX
+    STEP_BYTES_MAX + 2 * ROUND_STORED_REPLY_BYTES_MAX + STORED_REPLY_BYTES_MAX
+        < LONG_ENTRY_BYTES_MAX
 );

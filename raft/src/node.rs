@@ -297,6 +297,16 @@ impl Node {
         leadership::transfer_all(&self.parts.groups, &self.parts.health).await;
     }
 
+    /// Like [`Self::hand_over_leadership`], and makes later transfers skip this node. Otherwise
+    /// the balancing of leaders could return a group while the node answers its last calls.
+    #[doc(hidden)]
+    pub async fn prepare_shutdown(&self) {
+        for group in self.parts.groups.all() {
+            group.set_stopping();
+        }
+        self.hand_over_leadership().await;
+    }
+
     /// How far this node has come in the split or move that creates the group `id`.
     ///
     /// The argument is a group and not a range, because a node that lags behind may know only an

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::{BackgroundBudget, Urgency};
 use crate::limits::{
-    BACKGROUND_LOG_BYTES_MIN, BACKGROUND_PIECE, DISK_PIECE_BYTES, HURRIED_DISK_PIECE_BYTES,
-    RECORDS_PER_CLOCK_READ,
+    BACKGROUND_LOG_BYTES_MIN, BACKGROUND_PIECE, DISK_PIECE_BYTES_MAX, DISK_PIECE_BYTES_MIN,
+    DISK_PIECE_BYTES_PER_US, HURRIED_DISK_PIECE_BYTES, RECORDS_PER_CLOCK_READ,
 };
 use crate::os::monotonic_time;
 
@@ -120,7 +120,8 @@ pub(crate) fn disk_piece_bytes() -> u64 {
     if !is_job_yielding() {
         return HURRIED_DISK_PIECE_BYTES;
     }
-    let has_fast_disk =
-        JOB.with_borrow(|job| job.iter().any(|it| it.budget.has_fast_disk.load(Relaxed)));
-    if has_fast_disk { DISK_PIECE_BYTES / 2 } else { DISK_PIECE_BYTES }
+    let sync_us =
+        JOB.with_borrow(|job| job.as_ref().map_or(0, |it| it.budget.sync_us.load(Relaxed)));
+    let bytes = sync_us.saturating_mul(DISK_PIECE_BYTES_PER_US);
+    bytes.clamp(DISK_PIECE_BYTES_MIN, DISK_PIECE_BYTES_MAX).next_power_of_two()
 }

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::fs::{Files, RealFiles};
 use crate::limits::{
-    BACKGROUND_LOG_BYTES_MIN, BACKGROUND_PIECE, DISK_PIECE_BYTES, HURRIED_DISK_PIECE_BYTES,
+    BACKGROUND_LOG_BYTES_MIN, BACKGROUND_PIECE, DISK_PIECE_BYTES_MIN, HURRIED_DISK_PIECE_BYTES,
 };
 
 const NOW: Duration = Duration::from_secs(100);
@@ -55,9 +55,19 @@ fn a_job_hurries_once_the_log_has_grown_too_far() {
     let budget = budget_with_clients();
     let _job = budget.begin_job(Urgency::Low, 4 * BACKGROUND_LOG_BYTES_MIN);
     budget.note_logged(2 * BACKGROUND_LOG_BYTES_MIN);
-    assert_eq!(disk_piece_bytes(), DISK_PIECE_BYTES);
+    assert_eq!(disk_piece_bytes(), DISK_PIECE_BYTES_MIN);
     budget.note_logged(1);
     assert_eq!(disk_piece_bytes(), HURRIED_DISK_PIECE_BYTES);
+}
+
+#[test]
+fn a_faster_disk_gets_smaller_pieces() {
+    let budget = budget_with_clients();
+    let _job = budget.begin_job(Urgency::Low, 0);
+    for (sync_us, kib) in [(100, 64), (900, 128), (2_000, 256), (u64::MAX, 256)] {
+        budget.note_sync_time(sync_us);
+        assert_eq!(disk_piece_bytes(), kib * 1024, "a sync of {sync_us} us");
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The command that commits what a leader has executed. It needs [`FORMAT_STEPS`](crate::FORMAT_STEPS).
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
@@ -19,9 +21,11 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StepEffects {
     /// Their conditions and limits are already checked, and their expiries are in log time.
-    pub(crate) writes: Vec<WriteValue>,
+    pub(crate) writes: Arc<Vec<WriteValue>>,
     pub(crate) reads: Vec<ReadCheck>,
-    pub(crate) receipts: Vec<NewReceipts>,
+    pub(crate) stored_replies: Vec<NewStoredReplies>,
+    /// The encoded length of all writes and reads.
+    pub(crate) access_bytes: usize,
 }
 
 /// What a step has found under a key.
@@ -39,10 +43,10 @@ pub type OriginId = [u8; 16];
 
 /// Adds to what a shard remembers of the steps of one origin.
 #[derive(Clone, PartialEq, Eq)]
-pub struct NewReceipts {
+pub struct NewStoredReplies {
     /// The sender of the steps.
     pub origin: OriginId,
-    /// The version that the origin's receipts must have.
+    /// The version that the origin's stored replies must have.
     pub if_version: u64,
     /// The origin repeats no step with a lower ticket.
     pub answered_below: u64,
@@ -52,7 +56,9 @@ pub struct NewReceipts {
     pub data: Bytes,
 }
 
-redacted_debug!(NewReceipts { origin, if_version, answered_below, last_ticket } redacted { data });
+redacted_debug!(
+    NewStoredReplies { origin, if_version, answered_below, last_ticket } redacted { data }
+);
 
 impl StepEffects {
     /// The keys that were read or written.
@@ -66,7 +72,7 @@ impl StepEffects {
     }
 
     pub(super) fn check(&self) -> Result<(), CommandStatus> {
-        for write in &self.writes {
+        for write in self.writes.iter() {
             if matches!(write.operation, ValueOperation::DeleteAll | ValueOperation::Flush) {
                 return Err(CommandStatus::Invalid);
             }
@@ -77,10 +83,9 @@ impl StepEffects {
     }
 
     pub(super) fn encoded_len(&self) -> usize {
-        let writes = self.writes.iter().map(WriteValue::encoded_len);
-        let reads = self.reads.iter().map(ReadCheck::encoded_len);
-        let receipts = self.receipts.iter().map(|new| NewReceipts::HEAD_BYTES + new.data.len());
-        3 * COUNT_BYTES + writes.chain(reads).chain(receipts).sum::<usize>()
+        let stored_replies =
+            self.stored_replies.iter().map(|new| NewStoredReplies::HEAD_BYTES + new.data.len());
+        3 * COUNT_BYTES + self.access_bytes + stored_replies.sum::<usize>()
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -88,18 +93,20 @@ impl StepEffects {
         self.writes.iter().for_each(|write| write.encode(out));
         put_count(out, self.reads.len());
         self.reads.iter().for_each(|read| read.encode(out));
-        put_count(out, self.receipts.len());
-        self.receipts.iter().for_each(|new| new.encode(out));
+        put_count(out, self.stored_replies.len());
+        self.stored_replies.iter().for_each(|new| new.encode(out));
     }
 
     /// Also returns where the first large value is in the entry.
     pub(super) fn decode(
         reader: &mut ByteReader,
     ) -> Result<(Self, Option<RecordRef>), DecodeError> {
+        let start = reader.offset();
         let (writes, first_large) = decode_writes(reader)?;
         let reads = reader.list(ReadCheck::HEAD_BYTES, ReadCheck::decode)?;
-        let receipts = reader.list(NewReceipts::HEAD_BYTES, NewReceipts::decode)?;
-        Ok((Self { writes, reads, receipts }, first_large))
+        let access_bytes = reader.offset() - start - 2 * COUNT_BYTES;
+        let stored_replies = reader.list(NewStoredReplies::HEAD_BYTES, NewStoredReplies::decode)?;
+        Ok((Self { writes: Arc::new(writes), reads, stored_replies, access_bytes }, first_large))
     }
 }
 
@@ -129,7 +136,7 @@ impl ReadCheck {
     }
 }
 
-impl NewReceipts {
+impl NewStoredReplies {
     const HEAD_BYTES: usize = size_of::<OriginId>() + 3 * 8 + COUNT_BYTES;
 
     fn encode(&self, out: &mut BytesMut) {

@@ -149,6 +149,7 @@ byte_tag!(
 impl WriteValue {
     /// Creates a write without conditions, under the default memory limit.
     #[must_use]
+    #[inline]
     pub fn new(key: ValueKey, operation: ValueOperation, expiry: Expiry) -> Self {
         let (condition, memory_bytes_max) = (ValueCondition::Always, VALUE_MEMORY_BYTES_MAX);
         Self {
@@ -287,6 +288,7 @@ impl WriteValue {
     }
 
     /// Also returns where a large value is in the entry.
+    #[inline(always)]
     pub(super) fn decode(
         reader: &mut ByteReader,
     ) -> Result<(Self, Option<RecordRef>), DecodeError> {

@@ -11,7 +11,6 @@ use parking_lot::{Mutex, RwLock};
 use super::append_queue::{AppendQueue, QueuedAppend};
 use super::error::{AppendError, FileError};
 use super::index::LogIndex;
-use super::limits::DEFERRED_WRITE_US_MAX;
 use super::options::{LogOptions, WriterMode};
 use super::segment_pool::SegmentPool;
 use super::signal::ChangeSignal;
@@ -74,10 +73,6 @@ pub(super) fn position(segment: u64, offset: u64) -> u64 {
 impl LogCounters {
     pub(super) fn add(counter: &AtomicU64, n: u64) {
         counter.fetch_add(n, Ordering::Relaxed);
-    }
-
-    pub(super) fn has_fast_writes(&self) -> bool {
-        self.recent_write_us.load(Ordering::Relaxed) <= DEFERRED_WRITE_US_MAX
     }
 
     pub(super) fn note_write(&self, duration: Duration) {

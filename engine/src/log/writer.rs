@@ -185,7 +185,7 @@ impl FrameWriter {
         shared.budget.note_logged(buffer.len() as u64);
         self.reuse_buffer(buffer);
         shared.counters.note_write(written?);
-        shared.budget.set_fast_disk(shared.counters.has_fast_writes());
+        shared.budget.note_sync_time(shared.counters.recent_write_us.load(Ordering::Relaxed));
         if !planted::WRONG_CHAIN.is_planted() {
             self.last_frame_crc = crc;
         }

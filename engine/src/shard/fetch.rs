@@ -116,11 +116,11 @@ impl Shard {
     ) -> Result<(Page, bool), FetchError> {
         let messages_max = messages_max.min(FETCH_MESSAGES_MAX);
         let bytes_max = bytes_max.min(FETCH_BYTES_MAX);
-        let slice = loop {
+        let (slice, calendar) = loop {
             let state = self.state.load();
             let pin = |message: &QueuedMessage| self.pin_body(message);
             match state.read_mailbox_page(device, after_seq, messages_max, bytes_max, now_ms, pin) {
-                Ok(slice) => break slice,
+                Ok(slice) => break (slice, state.calendar()),
                 // An import has replaced the state meanwhile and may have removed the files of the
                 // old state. The loop repeats only after another import, and imports are rare.
                 Err(_) if !Arc::ptr_eq(&state, &self.state()) => {}
@@ -130,7 +130,6 @@ impl Shard {
                 }
             }
         };
-        let calendar = self.calendar();
         let mut messages = Vec::with_capacity(slice.messages.len());
         for (queued, pinned) in &slice.messages {
             let mut message = self.read_message(queued, pinned)?;

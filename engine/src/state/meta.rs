@@ -13,7 +13,7 @@ mod split;
 
 use std::collections::BTreeMap;
 
-use crate::{CellGateways, CellId, CellMap, KeyRouting, command::ApiKeyId};
+use crate::{CellGateways, CellId, CellMap, FormatFeature, KeyRouting, command::ApiKeyId};
 
 pub use api_keys::ApiKeyInfo;
 pub(crate) use encode::{decode_meta, encode_meta};
@@ -95,6 +95,12 @@ impl MetaState {
     /// The active format of the cluster. Every member can read it.
     pub fn format(&self) -> u32 {
         self.format
+    }
+
+    /// Whether [`Self::format`] has a feature.
+    #[must_use]
+    pub fn supports(&self, feature: FormatFeature) -> bool {
+        feature.is_in(self.format())
     }
 
     /// The replicas of each shard, their moves, and the roles of the nodes.

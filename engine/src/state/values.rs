@@ -51,12 +51,12 @@ use crate::{
 };
 
 pub use draft::ValueDraft;
-pub use effects::StoredReceipts;
+pub use effects::StoredReplies;
 pub(crate) use name_order::ScanDirection;
 pub use numbers::parse_integer;
 pub(crate) use snapshot::ValueSnapshot;
 pub use watchers::ValueSubscription;
-pub(crate) use write::decide;
+pub(crate) use write::{decide, resolve_expiry};
 
 pub(crate) struct ValueState {
     pub(crate) index: Arc<ValueIndex>,

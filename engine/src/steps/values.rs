@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::effects::{OPEN_VERSION, PendingEffects, PendingRounds, SeenValue};
+use super::effects::{OPEN_VERSION, PendingEffects, PendingRounds, SeenValue, WriteResult};
 use crate::{
+    GroupId,
     command::{
         FieldAction, RecordRef, ValueCondition, ValueOperation, WriteValue, step_effects::ReadCheck,
     },
     reply::{ValueOutcome, ValueReply},
     shard::{FetchError, Shard},
-    state::decide,
+    state::{decide, resolve_expiry},
     value::{Expiry, NEVER, Value, ValueInfo, ValueKey, ValueRecord},
 };
 
@@ -73,6 +74,12 @@ impl<'a> StepValues<'a> {
         self.context
     }
 
+    /// The term is that of the last applied entry.
+    #[must_use]
+    pub fn group_and_term(&self) -> (GroupId, u64) {
+        (self.shard.group(), self.shard.applied().map_or(0, |id| id.term))
+    }
+
     /// Keeps these values from expiring for a long step, while log time goes on.
     pub fn pin(&mut self, keys: Vec<ValueKey>) {
         for key in keys {
@@ -97,9 +104,8 @@ impl<'a> StepValues<'a> {
         self.halt.is_some()
     }
 
-    #[must_use]
-    pub fn into_halt(self) -> Option<StepHalt> {
-        self.halt
+    pub fn take_halt(&mut self) -> Option<StepHalt> {
+        self.halt.take()
     }
 
     /// The version of a value that is not committed yet differs from all real ones.
@@ -122,37 +128,58 @@ impl<'a> StepValues<'a> {
         let key = info.0.key();
         let mut value = self.look_up(&key)?;
         if value.large_data.is_none() {
-            value.large_data = self.load(info, value.version).map_err(|halt| self.halt(halt)).ok();
-            self.effects.remember(&key, Some(value.clone()));
+            let data = self.load(info, value.version).map_err(|halt| self.halt(halt)).ok()?;
+            value.large_data = Some(Box::new(data));
+            self.effects.keep_loaded(&key, value.clone());
         }
-        value.large_data
+        value.large_data.map(|data| *data)
     }
 
     /// Makes a write as `apply` would, but without a memory limit. It must be for one key, and must pass
     /// [`Command::check`](crate::Command::check).
-    pub fn write(&mut self, mut write: WriteValue) -> ValueReply {
+    /// `write` is of no use afterwards. It is borrowed because it is large.
+    pub fn write(&mut self, write: &mut WriteValue) -> ValueReply {
         let StepContext { now_ms, date_offset_ms, .. } = self.context;
         if let Expiry::AtMs(at_ms) = &mut write.expiry {
             *at_ms = at_ms.saturating_add_signed(date_offset_ms);
         }
-        let old = if self.needs_old_value(&write) { self.look_up(&write.key) } else { None };
+        let needs_old_value = self.needs_old_value(write);
+        if !needs_old_value && self.put_without_record(write) {
+            return ValueReply::new(ValueOutcome::Applied, 0);
+        }
+        let old = if needs_old_value { self.look_up(&write.key) } else { None };
         let old_record = old.as_ref().map(|old| &old.record);
         let nowhere = write.large_value().map(|_| RecordRef { offset: 0, len: 0, crc: 0 });
-        let (record, number) = match decide(&write, old_record, nowhere, OPEN_VERSION, now_ms) {
+        let (record, number) = match decide(write, old_record, nowhere, OPEN_VERSION, now_ms) {
             Ok(decided) => decided,
             Err(outcome) => return ValueReply::new(outcome, 0),
         };
         self.effects.memory_growth += memory_of(record.as_ref()) - memory_of(old_record);
-        let effect = build_effect(write, old.is_some(), record.as_ref());
-        let new = record.map(|record| match (&effect.operation, old) {
+        turn_into_effect(write, old.is_some(), record.as_ref());
+        let new = record.map(|record| match (&write.operation, old) {
             (ValueOperation::Touch, Some(old)) => SeenValue { record, ..old },
-            (ValueOperation::Put(data), _) if nowhere.is_some() => {
-                SeenValue { record, version: OPEN_VERSION, large_data: Some(data.clone()) }
-            }
+            (ValueOperation::Put(data), _) if nowhere.is_some() => SeenValue {
+                record,
+                version: OPEN_VERSION,
+                large_data: Some(Box::new(data.clone())),
+            },
             _ => SeenValue { record, version: OPEN_VERSION, large_data: None },
         });
-        self.effects.add_write(effect, new);
+        self.effects.add_write(write, WriteResult::Built(new));
         ValueReply { number, ..ValueReply::new(ValueOutcome::Applied, 0) }
+    }
+
+    /// Returns false unless `write` leaves a small string.
+    fn put_without_record(&mut self, write: &mut WriteValue) -> bool {
+        let ValueOperation::Put(data) = &write.operation else { return false };
+        let expires_at_ms = resolve_expiry(write.expiry, None, self.context.now_ms);
+        if write.large_value().is_some() || expires_at_ms <= self.context.now_ms {
+            return false;
+        }
+        self.effects.memory_growth += ValueRecord::memory_of_string(&write.key, data).cast_signed();
+        write.expiry = to_expiry(expires_at_ms);
+        self.effects.add_write(write, WriteResult::AsPut);
+        true
     }
 
     fn needs_old_value(&self, write: &WriteValue) -> bool {
@@ -176,16 +203,15 @@ impl<'a> StepValues<'a> {
         };
         if found.as_ref().is_some_and(|value| !self.is_alive(value)) {
             // The removal is logged. Otherwise a leader with a slower clock could bring the value back.
-            let removal =
+            let mut removal =
                 WriteValue::new(key.clone(), ValueOperation::DeleteExpired, Expiry::Never);
-            self.effects.add_write(removal, None);
+            self.effects.add_write(&mut removal, WriteResult::Built(None));
             return None;
         }
-        self.effects.remember(key, found.clone());
         found
     }
 
-    /// Other writers may change such a value before the round is applied, so the read gets a check.
+    /// Another leader may change such a value before the round is applied, so the read gets a check.
     fn read_before_open_round(&mut self, key: &ValueKey) -> Option<SeenValue> {
         let sealed = self.rounds.get_sealed(key);
         self.effects.has_seen_pending |= sealed.is_some();
@@ -196,7 +222,7 @@ impl<'a> StepValues<'a> {
         let alive = found.as_ref().filter(|value| self.is_alive(value));
         let version = alive.map_or(0, |value| value.version);
         let time_ms = alive.map_or(self.context.now_ms, |value| value.record.expires_at_ms());
-        self.effects.add_read(ReadCheck { key: key.clone(), version, time_ms });
+        self.effects.add_read(ReadCheck { key: key.clone(), version, time_ms }, found.clone());
         found
     }
 
@@ -223,22 +249,21 @@ fn memory_of(record: Option<&ValueRecord>) -> i64 {
     record.map_or(0, |record| record.size().memory.cast_signed())
 }
 
-/// The write that gives the result `new` at any time and without conditions.
-fn build_effect(write: WriteValue, has_old: bool, new: Option<&ValueRecord>) -> WriteValue {
-    let operation = match (write.operation, new) {
-        (ValueOperation::DeleteRenamed, _) => ValueOperation::DeleteRenamed,
-        (_, None) => ValueOperation::Delete,
-        (ValueOperation::Increment(_), Some(sum)) => {
-            ValueOperation::Put(Bytes::copy_from_slice(sum.data().unwrap_or_default()))
+/// Rewrites the operation and the expiry for the log. Applying them must give `new`, whenever that happens.
+fn turn_into_effect(write: &mut WriteValue, has_old: bool, new: Option<&ValueRecord>) {
+    match (&mut write.operation, new) {
+        (ValueOperation::DeleteRenamed, _) => {}
+        (operation, None) => *operation = ValueOperation::Delete,
+        (operation @ ValueOperation::Increment(_), Some(sum)) => {
+            *operation =
+                ValueOperation::Put(Bytes::copy_from_slice(sum.data().unwrap_or_default()));
         }
-        (ValueOperation::Fields(kind, _, fields), _) if !has_old => {
-            ValueOperation::Fields(kind, FieldAction::Put, fields)
-        }
-        (operation, _) => operation,
-    };
-    let expiry = match new.map_or(NEVER, ValueRecord::expires_at_ms) {
-        NEVER => Expiry::Never,
-        at_ms => Expiry::AtMs(at_ms),
-    };
-    WriteValue { memory_bytes_max: 0, ..WriteValue::new(write.key, operation, expiry) }
+        (ValueOperation::Fields(_, action, _), _) if !has_old => *action = FieldAction::Put,
+        _ => {}
+    }
+    write.expiry = to_expiry(new.map_or(NEVER, ValueRecord::expires_at_ms));
+}
+
+fn to_expiry(at_ms: u64) -> Expiry {
+    if at_ms == NEVER { Expiry::Never } else { Expiry::AtMs(at_ms) }
 }

@@ -243,22 +243,24 @@ impl BodyFiles {
             let path = self.path(number);
             let held = budget.hold_file(&*self.files, &path);
             self.files.remove(&path).map_err(BodyError::io("remove", &path))?;
-            let is_unmapped = self.unmap_removed(number);
-            if let Some(file) = held.filter(|_| is_unmapped) {
+            let mapped = self.take_map_of_removed(number);
+            if let Some(file) = held {
                 self.sync_dir()?;
-                budget.free_later(file);
+                match mapped {
+                    // An export keeps its files mapped until it ends.
+                    Some(mapped) => mapped.free_after_last_reader(budget, file),
+                    None => budget.free_later(file),
+                }
             }
             has_removed = true;
         }
         if has_removed { self.sync_dir() } else { Ok(()) }
     }
 
-    /// Drops the map of a removed file. Returns false if a reader still has it.
-    fn unmap_removed(&self, number: u32) -> bool {
+    fn take_map_of_removed(&self, number: u32) -> Option<Arc<MappedBodyFile>> {
         // A reader may have opened the file before its removal, and not have listed its map yet.
         drop(self.mapping.write());
-        let map = self.maps.lock().by_number.remove(&number);
-        map.is_none_or(|map| Arc::into_inner(map).is_some())
+        self.maps.lock().by_number.remove(&number)
     }
 
     /// Creates a file and returns its number, path and handle.
@@ -288,5 +290,36 @@ impl BodyFiles {
 impl std::fmt::Debug for BodyFiles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "BodyFiles({})", self.dir.display())
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+    use crate::{fs::RealFiles, limits::HURRIED_DISK_PIECE_BYTES};
+
+    #[test]
+    fn a_removed_file_is_freed_in_the_background_after_its_last_reader() {
+        let dir = tempfile::tempdir().unwrap();
+        let bodies = BodyFiles::open(Arc::new(RealFiles), dir.path(), 1).unwrap();
+        let (number, _, file) = bodies.create().unwrap();
+        let header = format::encode_header(format::BodyFileVersion::Plain, 1, 0);
+        file.write_at(&header, 0).unwrap();
+        let size = 2 * HURRIED_DISK_PIECE_BYTES;
+        file.set_size(size).unwrap();
+        let reader = bodies.map_file(number).unwrap();
+        let budget = Arc::new(BackgroundBudget::new(false));
+        let wait_for_chores = || {
+            let (sender, done) = std::sync::mpsc::channel();
+            budget.queue_chore(Box::new(move |_| sender.send(()).unwrap()));
+            done.recv().unwrap();
+        };
+
+        bodies.remove_unused(&BodyFileUsage::default(), &budget).unwrap();
+        wait_for_chores();
+        assert_eq!(file.size().unwrap(), size);
+        drop(reader);
+        wait_for_chores();
+        assert_eq!(file.size().unwrap(), 0);
     }
 }

@@ -55,6 +55,13 @@ pub(super) struct Committer {
     is_closed: AtomicBool,
 }
 
+/// What a call does if many expired values wait to be freed. Freeing some costs it a commit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExpiryBacklog {
+    Free,
+    Leave,
+}
+
 /// The commands of one call may be spread over several entries.
 struct QueuedCall {
     commands: std::vec::IntoIter<Command>,
@@ -352,7 +359,7 @@ impl Committer {
         messages_max: usize,
         bytes_max: usize,
     ) -> Result<Page, StoreError> {
-        let now_ms = self.tick_if_due()?;
+        let now_ms = self.tick_if_due(ExpiryBacklog::Leave)?;
         let (page, has_newly_expired) =
             self.shard.read_page(device, after_seq, messages_max, bytes_max, now_ms)?;
         if has_newly_expired {
@@ -363,7 +370,7 @@ impl Committer {
 
     /// Returns the log time for a read of a mailbox. First lets the log pass the expiries in it.
     pub(super) fn prepare_mailbox_read(&self, device: &DeviceId) -> Result<u64, StoreError> {
-        let now_ms = self.tick_if_due()?;
+        let now_ms = self.tick_if_due(ExpiryBacklog::Leave)?;
         if self.shard.has_newly_expired_message(device, now_ms) {
             self.record_time();
         }
@@ -406,22 +413,22 @@ impl Committer {
         if has_backlog && self.try_write_mapped(Command::Tick, true).is_ok() {
             return Ok(());
         }
-        self.tick_if_due().map(drop)
+        self.tick_if_due(ExpiryBacklog::Free).map(drop)
     }
 
     /// Commits a `Tick` if something is due to expire, because only new entries advance log time. That
-    /// happens at most once a second, unless many values wait to be freed.
+    /// happens at most once a second, unless the call frees a backlog.
     ///
     /// Reads call it, so a shortage of space or descriptors is no error. Returns the log time of the call.
-    pub(super) fn tick_if_due(&self) -> Result<u64, StoreError> {
+    pub(super) fn tick_if_due(&self, backlog: ExpiryBacklog) -> Result<u64, StoreError> {
         self.check_process()?;
-        match self.try_tick_if_due() {
+        match self.try_tick_if_due(backlog) {
             Err(error) if error.is_shortage() => Ok(self.time.read().log_time_ms),
             result => result,
         }
     }
 
-    fn try_tick_if_due(&self) -> Result<u64, StoreError> {
+    fn try_tick_if_due(&self, backlog: ExpiryBacklog) -> Result<u64, StoreError> {
         let mut reading = self.time.read();
         if reading.correction.is_some() {
             self.commit(vec![Command::Tick])?;
@@ -432,7 +439,7 @@ impl Committer {
             Duration::from_millis(now_ms.saturating_sub(self.shard.log_time_ms()));
         let is_due = since_last_entry >= Duration::from_secs(1)
             && self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms);
-        if self.shard.has_expiry_backlog(now_ms) {
+        if backlog == ExpiryBacklog::Free && self.shard.has_expiry_backlog(now_ms) {
             // These ticks remove many values, so they may use the room for removals.
             self.commit(self.shard.list_expiry_ticks(STORE_EXPIRY_TICKS))?;
         } else if is_due {

@@ -1,7 +1,7 @@
 //! What an embedded store does without being called. Once a second it frees expired data, checks
 //! its files, and compacts if that is due.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
@@ -9,7 +9,8 @@ use super::{Options, committer::Committer, file_watch::FileWatch, memory_limit::
 use crate::{
     CheckpointError, CompactionSchedule, MachineMemory, Shard,
     budget::{Urgency, exclude_wait, is_job_yielding, pause_if_due},
-    limits::FREQUENT_WRITE_INTERVAL,
+    limits::{FREQUENT_WRITE_INTERVAL, UPKEEP_INTERVAL},
+    os::monotonic_time,
 };
 
 #[derive(Debug)]
@@ -38,8 +39,7 @@ impl StoreUpkeep {
 
     pub(super) fn run_round(&self, is_stopping: impl Fn() -> bool) {
         let (mut schedule, committer) = (self.schedule.lock(), &self.committer);
-        self.memory_limit.follow_machine();
-        self.file_watch.run_round();
+        self.check_surroundings();
         self.free_expired(is_stopping);
         committer.checkpointer.update_reserve();
         if schedule.is_due(&committer.log, std::slice::from_ref(&self.shard)) {
@@ -48,6 +48,11 @@ impl StoreUpkeep {
             committer.checkpointer.note_result(compacted.err());
         }
         committer.request_space_check();
+    }
+
+    fn check_surroundings(&self) {
+        self.memory_limit.follow_machine();
+        self.file_watch.run_round();
     }
 
     /// Returns whether the compaction is complete.
@@ -65,26 +70,37 @@ impl StoreUpkeep {
     /// One tick frees a bounded number of values. If a tick fails, so do the callers' writes, and
     /// they get the error.
     fn free_expired(&self, is_stopping: impl Fn() -> bool) {
-        let _job = self.shard.begin_job(Urgency::Normal);
-        loop {
-            self.pause_while_writers_free();
+        // Expiry keeps no entries in the log, so a growing log is no reason to hurry.
+        let _job = self.committer.log.budget().begin_job(Urgency::Normal, u64::MAX);
+        let mut checked_at = monotonic_time();
+        let mut pause = Duration::ZERO;
+        while !is_stopping() {
+            // This loop can take minutes while it yields to clients, so it repeats the checks.
+            if is_job_yielding() && monotonic_time() >= checked_at + UPKEEP_INTERVAL {
+                self.check_surroundings();
+                checked_at = monotonic_time();
+            }
+            if self.do_writers_free_during(pause) {
+                pause = FREQUENT_WRITE_INTERVAL;
+                continue;
+            }
+            pause = Duration::ZERO;
             let live_bytes = self.shard.live_bytes();
             let has_failed = self.committer.free_some_expired().is_err();
-            if has_failed || self.shard.live_bytes() >= live_bytes || is_stopping() {
+            if has_failed || self.shard.live_bytes() >= live_bytes {
                 return;
             }
         }
     }
 
-    /// Each write frees some expired values too. Ticks between frequent writes would only delay them.
+    /// Waits for the budget, and then for `pause`. Each write frees some expired values too, so ticks
+    /// between frequent writes would only delay them.
     #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
-    fn pause_while_writers_free(&self) {
-        let mut live_bytes = self.shard.live_bytes();
+    fn do_writers_free_during(&self, pause: Duration) -> bool {
+        let live_bytes = self.shard.live_bytes();
         pause_if_due();
-        while is_job_yielding() && self.shard.live_bytes() < live_bytes {
-            live_bytes = self.shard.live_bytes();
-            exclude_wait(|| std::thread::sleep(FREQUENT_WRITE_INTERVAL));
-        }
+        exclude_wait(|| std::thread::sleep(pause));
+        is_job_yielding() && self.shard.live_bytes() < live_bytes
     }
 
     fn compact_once(&self) -> Result<bool, CheckpointError> {

@@ -14,7 +14,11 @@ use std::{
 use futures_util::{Stream, StreamExt as _, stream};
 use parking_lot::Mutex;
 
-use super::{Store, ValueError, committer::Committer, process::OwnerProcess};
+use super::{
+    Store, ValueError,
+    committer::{Committer, ExpiryBacklog},
+    process::OwnerProcess,
+};
 use crate::{
     ValueChange, ValueInfo, ValueKey, ValueSubscription,
     limits::{WATCH_CHANGES_MAX, WATCH_EXPIRY_INTERVAL},
@@ -62,7 +66,7 @@ impl ValueWatch {
             }
             // Only log entries remove expired values, and an idle store writes none.
             if let Some(committer) = &*self.committer.lock() {
-                committer.tick_if_due()?;
+                committer.tick_if_due(ExpiryBacklog::Free)?;
             }
             let pause = timeout.min(WATCH_EXPIRY_INTERVAL);
             timeout -= pause;

@@ -123,10 +123,18 @@ impl ValueKey {
     /// Each part may be empty. With an empty `user`, the value belongs to no user.
     #[inline]
     pub fn new(user: &[u8], namespace: &[u8], key: &[u8]) -> Result<Self, ValueLimitError> {
+        Self::check_parts(user, namespace, key)?;
+        if user.is_empty() && namespace.is_empty() {
+            return Ok(Self::join(&[&[0, 0], key]));
+        }
+        Ok(Self::join(&[&[user.len() as u8], user, &[namespace.len() as u8], namespace, key]))
+    }
+
+    #[inline]
+    fn check_parts(user: &[u8], namespace: &[u8], key: &[u8]) -> Result<(), ValueLimitError> {
         ValueLimitError::check("user", user, USER_BYTES_MAX)?;
         ValueLimitError::check("namespace", namespace, NAMESPACE_BYTES_MAX)?;
-        ValueLimitError::check("key", key, VALUE_KEY_BYTES_MAX)?;
-        Ok(Self::join(&[&[user.len() as u8], user, &[namespace.len() as u8], namespace, key]))
+        ValueLimitError::check("key", key, VALUE_KEY_BYTES_MAX)
     }
 
     #[inline]
@@ -152,7 +160,7 @@ impl ValueKey {
         Self::join(&[&[REPLY_MARK], first_id, &[0]])
     }
 
-    pub(crate) fn of_receipts(origin: &[u8; 16]) -> Self {
+    pub(crate) fn of_stored_replies(origin: &[u8; 16]) -> Self {
         Self::join(&[&[REPLY_MARK], origin, &[1]])
     }
 
@@ -234,11 +242,16 @@ impl ValueKey {
     }
 
     pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let (at, what) = (reader.offset(), "name of a value");
-        let name = reader.bytes_with_u16_len(what, usize::MAX)?;
-        let (user, namespace, key) = split(&name);
-        let decoded = Self::new(user, namespace, key).ok().filter(|it| it.name() == name);
-        decoded.ok_or(DecodeError::Range { what, at })
+        let at = reader.offset();
+        let len = reader.u16()?;
+        let name = reader.slice(len.into())?;
+        let (user, namespace, key) = split(name);
+        // The lengths add up only if both length bytes are valid.
+        let is_whole = 2 + user.len() + namespace.len() + key.len() == name.len();
+        if !is_whole || Self::check_parts(user, namespace, key).is_err() {
+            return Err(DecodeError::Range { what: "name of a value", at });
+        }
+        Ok(Self(SmallVec::from_slice(name)))
     }
 }
 

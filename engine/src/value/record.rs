@@ -92,6 +92,11 @@ impl ValueRecord {
         Self { block, expires_at_ms }
     }
 
+    /// [`RecordSize::memory`] of a small string.
+    pub(crate) fn memory_of_string(key: &ValueKey, data: &[u8]) -> u64 {
+        (HEAD_BYTES + key.name().len() + data.len() + VALUE_OVERHEAD_BYTES) as u64
+    }
+
     /// For a hash or a set.
     pub(crate) fn with_fields(
         key: &ValueKey,

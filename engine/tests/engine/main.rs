@@ -7,3 +7,10 @@ mod log;
 mod public_api;
 mod shard;
 mod store;
+
+/// Every fifth case, or all cases with `SWITCHBOARD_TESTS=full`. The step is odd, so that even and
+/// odd cases occur.
+fn sample_cases<T>(cases: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let is_full_run = std::env::var_os("SWITCHBOARD_TESTS").is_some_and(|value| value == "full");
+    cases.step_by(if is_full_run { 1 } else { 5 })
+}

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use switchboard_engine::{
-    ActiveMove, BeginMoves, Command, FORMAT_INTENT, MetaState, MoveStep, NodeState,
+    ActiveMove, BeginMoves, Command, FormatFeature, MetaState, MoveStep, NodeState,
     PlacementIntent, ReplicaMove, SetNodeState, SetPlacement,
 };
 use switchboard_raft::{Consistency, Node, NodeId};
@@ -208,7 +208,7 @@ impl Controller {
     }
 
     fn can_save_intent(&self) -> bool {
-        self.read_meta(MetaState::format) >= FORMAT_INTENT
+        self.read_meta(|meta| meta.supports(FormatFeature::Intent))
     }
 
     async fn change_intent(

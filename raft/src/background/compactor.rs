@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use switchboard_engine::limits::UPKEEP_INTERVAL;
 use switchboard_engine::log::Log;
-use switchboard_engine::{CompactionSchedule, FORMAT_NEWEST_MARK, GroupId, LogId, MetaState};
+use switchboard_engine::{CompactionSchedule, FormatFeature, GroupId, LogId};
 use tokio::time::Instant;
 
 use crate::group::checkpoint::compact_and_purge;
@@ -84,7 +84,7 @@ impl Compactor {
 
 /// Marks the newest segment, once the cluster's format has that file. Blocks the calling thread.
 pub(crate) fn mark_newest_segment(log: &Log, groups: &GroupTable) {
-    if groups.meta().shard().meta(MetaState::format) >= FORMAT_NEWEST_MARK
+    if groups.meta().shard().meta(|meta| meta.supports(FormatFeature::NewestMark))
         && let Err(error) = log.mark_newest_segment()
     {
         tracing::warn!(%error, "newest segment is not marked yet");

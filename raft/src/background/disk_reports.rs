@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_engine::{FORMAT_DISK_HISTORY, MetaState, NodeState};
+use switchboard_engine::{FormatFeature, NodeState};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -71,7 +71,7 @@ impl DiskReports {
 
     /// The nodes to ask: none while the cluster's format has no reports.
     fn list_peers(&self) -> BTreeSet<NodeId> {
-        let has_format = self.groups.read_meta(MetaState::format) >= FORMAT_DISK_HISTORY;
+        let has_format = self.groups.read_meta(|meta| meta.supports(FormatFeature::DiskHistory));
         if !has_format && !self.history().is_in_use() {
             return BTreeSet::new();
         }

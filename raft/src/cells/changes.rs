@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use switchboard_engine::codec::ByteReader;
 use switchboard_engine::limits::CELLS_MAX;
 use switchboard_engine::{
-    CellId, CellInfo, CellMap, CellMove, CellPhase, FORMAT_CELLS, FORMAT_HASH_TAGS, KeyRouting,
+    CellId, CellInfo, CellMap, CellMove, CellPhase, FORMAT_CELLS, FormatFeature, KeyRouting,
     MetaState, ShardOwner, ShardRange,
 };
 
@@ -147,7 +147,7 @@ impl<'a> CellEditor<'a> {
             .change(|MapDraft { meta, map, .. }| {
                 if meta.cells().is_none() {
                     is_empty?;
-if theirs.key_routing == KeyRouting::HashTag && meta.format() < FORMAT_HASH_TAGS {
+if theirs.key_routing == KeyRouting::HashTag && !meta.supports(FormatFeature::HashTags) {
 let text = "the cells use hash tags: run `switchboard cluster upgrade` on the new one";
 return Err(Refused(text.to_owned()));
 }
@@ -265,7 +265,7 @@ fn check_can_become_cell(meta: &MetaState) -> Result<[u8; 16], CellError> {
         }
         return Err(Refused(format!("this cluster is already cell {}", map.cell(map.own).name)));
     }
-    if meta.format() < FORMAT_CELLS {
+    if !meta.supports(FormatFeature::Cells) {
         return Err(Refused(format!(
             "a cell needs format {FORMAT_CELLS}: run `switchboard cluster upgrade` there"
         )));

@@ -16,8 +16,8 @@ use openraft::Membership;
 use switchboard_engine::limits::GENERATION_MAX;
 use switchboard_engine::log::Record;
 use switchboard_engine::{
-    CellInfo, CellMap, ClusterInfo, Command, EntryPayload, FORMAT_CELL_REMOVAL, GroupId,
-    InitCluster, LogId, Position, RaiseFormat, ShardRange,
+    CellInfo, CellMap, ClusterInfo, Command, EntryPayload, FormatFeature, GroupId, InitCluster,
+    LogId, Position, RaiseFormat, ShardRange,
 };
 
 use super::changes::{check_settled, next_group};
@@ -155,7 +155,7 @@ impl<'a> LostShards<'a> {
         };
         let mut voters = BTreeSet::from([self.local.id()]);
         let (format, ranked) = self.groups.read_meta(|meta| (meta.format(), rank_nodes(meta)));
-        let others = ranked.into_iter().filter(|_| format >= FORMAT_CELL_REMOVAL);
+        let others = ranked.into_iter().filter(|_| FormatFeature::CellRemoval.is_in(format));
         let others: Vec<_> = others.filter(|it| *it != self.local.id()).collect();
         // An empty request shows which nodes answer.
         let answers = join_all(others.iter().map(|node| self.request_replicas(*node, &[]))).await;

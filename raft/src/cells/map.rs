@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use switchboard_engine::{
-    CellCommand, CellMap, Command, CommandStatus, FORMAT_CELL_REMOVAL, Reply,
+    CellCommand, CellMap, Command, CommandStatus, FORMAT_CELL_REMOVAL, FormatFeature, Reply,
 };
 
 use super::rules::MapDraft;
@@ -51,7 +51,7 @@ impl ReplicatedMap {
                 let map = meta.cells().cloned().unwrap_or_default();
                 let mut draft = MapDraft { meta, map, nodes: Vec::new() };
                 change(&mut draft)?;
-                if meta.format() < FORMAT_CELL_REMOVAL && !draft.map.removed().is_empty() {
+                if !meta.supports(FormatFeature::CellRemoval) && !draft.map.removed().is_empty() {
                     return Err(format_too_old(&draft.map.cell(draft.map.own).name));
                 }
                 if draft.map.is_active() {

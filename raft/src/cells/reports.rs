@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_engine::{CellCommand, CellInfo, CellMap, CellPhase, Command, FORMAT_CELL_REMOVAL};
+use switchboard_engine::{CellCommand, CellInfo, CellMap, CellPhase, Command, FormatFeature};
 
 use super::map::ReplicatedMap;
 use super::rules::{list_addresses, speaks_for_its_cell};
@@ -122,7 +122,7 @@ impl CellReporter {
         let mut report = CellReport { map, gateways, ..CellReport::default() };
         self.groups.read_meta(|meta| {
             report.is_waiting = self.groups.is_waiting_for_cells(meta);
-            report.knows_removal = meta.format() >= FORMAT_CELL_REMOVAL;
+            report.knows_removal = meta.supports(FormatFeature::CellRemoval);
             if report.map.phase == CellPhase::Restored {
                 report.map.cells[usize::from(report.map.own)].addresses = list_addresses(meta);
             }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchboard_engine::limits::{ADDRESS_BYTES_MAX, CELLS_MAX, NAME_BYTES_MAX};
-use switchboard_engine::{CellId, CellMap, CellPhase, FORMAT_CELL_REMOVAL, META_GROUP, ShardRange};
+use switchboard_engine::{CellId, CellMap, CellPhase, FormatFeature, META_GROUP, ShardRange};
 
 use super::changes::{CellEditor, check_serving, find_cell};
 use super::lost_shards::LostShards;
 use super::map::{ReplicatedMap, format_too_old};
+use super::recovery_lock::RecoveryLock;
 use super::removal::{CellRemoval, find_heir};
 use super::reports::CellReporter;
 use super::resume::CellResumption;
@@ -30,8 +31,7 @@ pub(crate) struct CellService {
     client: Arc<CellClient>,
     reporter: Arc<CellReporter>,
     source: Arc<CopySource>,
-    /// Held during `resume` and `remove`, which would undo each other's steps.
-    recovery_lock: tokio::sync::Mutex<()>,
+    recovery_lock: RecoveryLock,
 }
 
 impl CellService {
@@ -51,7 +51,7 @@ impl CellService {
             client.clone(),
             monitor,
         ));
-        let recovery_lock = tokio::sync::Mutex::default();
+        let recovery_lock = RecoveryLock::default();
         Self { local, groups, opener, map, client, reporter, source, recovery_lock }
     }
 
@@ -94,7 +94,9 @@ impl CellService {
                         return Ok(Vec::new());
                     }
                     CellChange::Remove { .. }
-                        if self.groups.read_meta(|meta| meta.format()) < FORMAT_CELL_REMOVAL =>
+                        if !self
+                            .groups
+                            .read_meta(|meta| meta.supports(FormatFeature::CellRemoval)) =>
                     {
                         return Err(format_too_old(own));
                     }
@@ -222,19 +224,20 @@ impl CellService {
             CellChange::AbortMove { shard } => {
                 self.editor().abort_departure(find_range(shard, shards)?).await
             }
-            CellChange::Resume { name, address, force } => {
-                let _lock = self.recovery_lock.lock().await;
+            CellChange::Resume { ref name, ref address, force } => {
                 let resumption = CellResumption::new(
                     &self.groups,
                     &self.map,
                     &self.reporter,
                     self.lost_shards(),
                 );
-                return resumption.run(&name, &address, force).await.map(encode_shards);
+                let recovery = Box::pin(resumption.run(name, address, force));
+                return self.recovery_lock.run(&change, recovery).await.map(encode_shards);
             }
-            CellChange::Remove { names, force } => {
-                let _lock = self.recovery_lock.lock().await;
-                return self.removal().run(&names, force).await.map(encode_shards);
+            CellChange::Remove { ref names, force } => {
+                let removal = self.removal();
+                let recovery = Box::pin(removal.run(names, force));
+                return self.recovery_lock.run(&change, recovery).await.map(encode_shards);
             }
             CellChange::Set { device_urls, .. } => {
                 self.map

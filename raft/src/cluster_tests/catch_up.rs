@@ -6,6 +6,7 @@ use std::time::Duration;
 use switchboard_engine::{CheckpointError, META_GROUP};
 use tokio::time::sleep;
 
+use super::network::TestNetwork;
 use super::{LocalCluster, assert_replicas_agree, wait_until};
 use crate::NodeId;
 use crate::group::Group;
@@ -17,7 +18,8 @@ const GROUP: u32 = 1;
 
 /// Returns a cluster, the leader of [`GROUP`], and a node that is cut off and needs a snapshot.
 async fn cluster_with_absent_follower() -> (LocalCluster, Arc<Group>, NodeId) {
-    let cluster = LocalCluster::with_two_shards().await;
+    let nodes = LocalCluster::start_nodes_on(TestNetwork::for_paused_time(), 3).await;
+    let cluster = nodes.bootstrap(3).await;
     cluster.tick(GROUP).await;
     // The balancer gives each group its lasting leader.
     sleep(Duration::from_secs(20)).await;

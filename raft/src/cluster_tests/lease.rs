@@ -43,3 +43,24 @@ async fn a_leader_that_is_cut_off_stops_reading_before_another_one_writes() {
     assert!(!reads_at_once(first.meta()));
     cluster.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_leader_that_has_stepped_down_is_no_staler_than_the_time_since_it_led() {
+    let cluster = LocalCluster::with_two_shards().await;
+    let (group, led_at) = loop {
+        let group = cluster.wait_for_leader(1).await;
+        let asked_at = tokio::time::Instant::now();
+        if group.is_leader() && group.staleness().ms == Some(0) {
+            break (group, asked_at);
+        }
+        tokio::task::yield_now().await;
+    };
+    let mut transfer = Box::pin(group.transfer_leader(group.node_id() % 3 + 1));
+    while futures::poll!(&mut transfer).is_pending() {
+        let ms = group.staleness().ms.unwrap_or(u64::MAX);
+        let has_stepped_down = group.status().role != crate::ReplicaRole::Leader;
+        assert!(!has_stepped_down || u128::from(ms) <= led_at.elapsed().as_millis() + 1, "{ms} ms");
+        tokio::task::yield_now().await;
+    }
+    cluster.shutdown().await;
+}

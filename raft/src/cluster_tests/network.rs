@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchboard_engine::fs::sim::SimFiles;
+use switchboard_engine::log::{Log, LogStep, WriterMode};
 use switchboard_engine::{Clock, GroupId, SystemClock};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -69,6 +70,7 @@ struct TestNetworkState {
     holds_snapshots: bool,
     /// How many appends with entries were sent to nodes that are cut off.
     wasted_appends: usize,
+    has_stepped_logs: bool,
 }
 
 /// Returns false if `node` knows that `other` has lost its original disk.
@@ -78,7 +80,25 @@ fn trusts_disk_of(node: &Node, other: &Node) -> bool {
     recorded.is_none_or(|known| known.disk_id == other.disk_id())
 }
 
+async fn write_log(log: Log) {
+    loop {
+        match log.step() {
+            LogStep::Wrote => {}
+            LogStep::Idle | LogStep::Stalled => sleep(Duration::from_millis(2)).await,
+            LogStep::Closed => return,
+        }
+    }
+}
+
 impl TestNetwork {
+    /// Tasks write the logs. Paused time does not wait for a writer thread, so its disk would seem
+    /// to hang.
+    pub(super) fn for_paused_time() -> Self {
+        let network = Self::default();
+        network.0.lock().has_stepped_logs = true;
+        network
+    }
+
     /// Starts a node on the simulated disk identified by `disk`.
     pub(super) async fn start_node(&self, id: NodeId, disk: u64) -> Node {
         let mut options = NodeOptions::new("/data", id, format!("node-{id}"));
@@ -87,7 +107,14 @@ impl TestNetwork {
         options.clock = self.0.lock().clock.clone();
         options.log.segment_bytes = SEGMENT_BYTES_MIN;
         options.transport = Arc::new(LocalTransport { network: self.clone(), from: id });
+        let is_stepped = self.0.lock().has_stepped_logs;
+        if is_stepped {
+            options.log.writer = WriterMode::Stepped;
+        }
         let node = Node::open(options).await.expect("opens");
+        if is_stepped {
+            tokio::spawn(write_log(node.log().clone()));
+        }
         let mut state = self.0.lock();
         state.nodes.insert(id, node.clone());
         state.disks.insert(id, disk);

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use switchboard_engine::steps::{StepHalt, StepValues};
-use switchboard_engine::{Command, Expiry, ValueKey, ValueOperation, WriteValue};
+use switchboard_engine::{Command, Expiry, Position, ValueKey, ValueOperation, WriteValue};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -19,7 +19,7 @@ use super::{LocalCluster, wait_until};
 use crate::NodeId;
 use crate::executor::{StepBatch, StepRefusal, StepRequest, StepStop, StepTickets, StepTime};
 use crate::group::Group;
-use crate::limits::{EXECUTOR_TURN, STEP_ANSWER_TIME};
+use crate::limits::{EXECUTOR_TURN, SLOW_STEPS_MAX, STEP_ANSWER_TIME};
 use crate::read::barrier::Consistency;
 
 const COUNTER: &[u8] = b"counter";
@@ -82,7 +82,7 @@ fn build_increment(key: &[u8]) -> WriteValue {
 }
 
 fn increment(values: &mut StepValues<'_>) -> i64 {
-    values.write(build_increment(COUNTER)).number
+    values.write(&mut build_increment(COUNTER)).number
 }
 
 fn increment_on_thread(values: &mut StepValues<'_>) -> i64 {
@@ -189,7 +189,7 @@ async fn another_writer_disturbs_a_slow_step_only_once_although_rounds_pass_mean
         let runtime = Handle::current();
         let ticket = next_ticket.fetch_add(1, Ordering::Relaxed);
         let unrelated =
-            build_request(&[ticket], |values| values.write(build_increment(b"other")).number);
+            build_request(&[ticket], |values| values.write(&mut build_increment(b"other")).number);
         assert_eq!(runtime.block_on(writer.run_steps(unrelated)).stop, None);
         if let Ok(replies) = writer.propose(vec![Command::WriteValue(build_increment(COUNTER))]) {
             runtime.block_on(replies).expect("applied");
@@ -203,20 +203,86 @@ async fn another_writer_disturbs_a_slow_step_only_once_although_rounds_pass_mean
 }
 
 #[tokio::test]
-async fn the_receipt_of_a_failed_round_is_forgotten() {
+async fn a_proposal_follows_the_open_round_in_the_same_entry() {
     let (cluster, group) = start_one_shard().await;
     let writer = group.clone();
-    let disturbed = build_request(&[1], move |values| {
-        let sum = increment(values);
-        if sum == 1 {
-            // This write is applied before the round, which then fails.
-            let write = Command::WriteValue(build_increment(COUNTER));
-            drop(writer.propose(vec![write]).expect("room"));
-        }
-        sum
+    let (sender, proposed) = mpsc::channel();
+    let step = build_request(&[1], move |values| {
+        let write = Command::WriteValue(build_increment(COUNTER));
+        sender.send(writer.propose(vec![write]).expect("room")).expect("a receiver");
+        values.write(&mut build_increment(b"other"));
+        increment(values)
     });
-    assert_eq!(group.run_steps(disturbed).await.replies, ["2"]);
-    assert_eq!(increment_at(&cluster, 1, 1).await, "2");
+    assert_eq!(group.run_steps(step).await.replies, ["1"]);
+    proposed.try_recv().expect("one run").await.expect("applied");
+    let entry_of = |key| {
+        let found = group.shard().find_value(&build_increment(key).key).expect("a value");
+        Position::clamped(found.version()).index()
+    };
+    assert_eq!(entry_of(COUNTER), entry_of(b"other"));
+    assert_eq!(increment_at(&cluster, 1, 2).await, "3");
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn steps_and_proposals_on_one_key_never_fail_or_starve_each_other() {
+    const STEPS: u64 = 50;
+    let (cluster, group) = start_one_shard().await;
+    let is_done = AtomicBool::new(false);
+    let propose = async || {
+        let mut count = 0;
+        while !is_done.load(Ordering::Relaxed) {
+            let writes = vec![Command::WriteValue(build_increment(COUNTER)); 40];
+            count +=
+                group.propose(writes).expect("no refusal").await.expect("applied").len() as u64;
+        }
+        count
+    };
+    let run_steps = async {
+        for ticket in 1..=STEPS {
+            assert_eq!(group.run_steps(build_request(&[ticket], increment)).await.stop, None);
+        }
+        is_done.store(true, Ordering::Relaxed);
+    };
+    let (first, second, ()) = tokio::join!(propose(), propose(), run_steps);
+    let sum = first + second + STEPS + 1;
+    assert_eq!(increment_at(&cluster, 1, STEPS + 1).await, sum.to_string());
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_step_that_reads_a_file_ends_although_each_of_its_runs_is_overtaken() {
+    let (cluster, group) = start_one_shard().await;
+    let mut put = build_increment(b"large");
+    put.operation = ValueOperation::Put(vec![0; 8 << 10].into());
+    group.propose(vec![Command::WriteValue(put.clone())]).expect("room").await.expect("applied");
+    let writer = group.clone();
+    let runs = AtomicU64::new(0);
+    let step = build_request(&[1], move |values| {
+        assert!(runs.fetch_add(1, Ordering::Relaxed) < 10, "the step starves");
+        // The write is refused once the step holds its keys.
+        drop(writer.propose(vec![Command::WriteValue(put.clone())]));
+        let info = values.find(&put.key).expect("a value");
+        values.read_string(info);
+        increment(values)
+    });
+    assert_eq!(group.run_steps(step).await.replies, ["1"]);
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_stored_reply_of_a_failed_round_is_forgotten() {
+    let cluster = LocalCluster::with_two_shards().await;
+    assert_eq!(increment_at(&cluster, 1, 1).await, "1");
+    let follower = cluster.node(2).shard_for(COUNTER).expect("a replica");
+    let not_logged = build_request(&[2], |values| -increment(values));
+    let answer = follower.run_steps(not_logged).await;
+    let reply = increment_at(&cluster, 2, 2).await;
+    // On a busy machine, the follower may have won an election.
+    match answer.stop {
+        Some(StepStop::Unavailable) => assert_eq!(reply, "2"),
+        _ => assert!(reply.ends_with(b"2"), "{reply:?}"),
+    }
     cluster.shutdown().await;
 }
 
@@ -237,7 +303,7 @@ async fn a_leader_that_is_cut_off_fails_steps_and_barriers() {
 }
 
 #[tokio::test]
-async fn a_returning_leader_finds_the_receipts_that_another_leader_has_logged() {
+async fn a_returning_leader_finds_the_stored_replies_that_another_leader_has_logged() {
     let cluster = LocalCluster::with_two_shards().await;
     assert_eq!(increment_at(&cluster, 1, 1).await, "1");
     assert_eq!(increment_at(&cluster, 2, 2).await, "2");
@@ -276,5 +342,48 @@ async fn a_slow_step_gets_a_new_time_if_another_leader_has_given_out_times_meanw
     drop(release);
     // A failed round ends all waiting requests. Then the step has no reply, and no time.
     assert!(answer.await.replies.iter().all(|reply| parse(reply) > at_other_leader));
+    cluster.shutdown().await;
+}
+
+/// A script that keeps its thread until the sender of the channel is dropped.
+struct EndlessScript(Mutex<mpsc::Receiver<()>>);
+
+impl StepBatch for EndlessScript {
+    fn count(&self) -> usize {
+        1
+    }
+
+    fn list_keys(&self, _: usize) -> Vec<ValueKey> {
+        Vec::new()
+    }
+
+    fn has_script(&self, _: usize) -> bool {
+        true
+    }
+
+    fn run(&self, _: usize, values: &mut StepValues<'_>, _: &mut StepTime, _: &mut BytesMut) {
+        if values.context().may_block {
+            let _ = self.0.lock().recv();
+        } else {
+            values.halt(StepHalt::NeedsThread);
+        }
+    }
+
+    fn refuse(&self, _: &StepRefusal, _: &mut BytesMut) {}
+}
+
+#[tokio::test]
+async fn more_endless_scripts_than_threads_hold_up_no_command_on_another_key() {
+    let (cluster, group) = start_one_shard().await;
+    let (release, released) = mpsc::channel();
+    let script: Arc<dyn StepBatch> = Arc::new(EndlessScript(Mutex::new(released)));
+    let scripts = Vec::from_iter((3..).take(2 * SLOW_STEPS_MAX).map(|ticket| {
+        group
+            .run_steps(StepRequest { steps: script.clone(), ..build_request(&[ticket], increment) })
+    }));
+    assert_eq!(increment_at(&cluster, 1, 1).await, "1");
+    assert_eq!(run_at(&cluster, 1, || build_request(&[2], increment_on_thread)).await, "2");
+    drop(release);
+    futures::future::join_all(scripts).await;
     cluster.shutdown().await;
 }

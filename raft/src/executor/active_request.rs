@@ -17,10 +17,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     held_keys::{HeldKeys, KeyHold},
-    receipts::{Receipt, RoundNumber},
     request::{StepAnswer, StepRefusal, StepRequest, StepStop},
     rounds::{FinishedStep, Rounds, ShardSample, StepDelay},
     slow::{SharedKeys, SlowLane, SlowStep, StepOutput, run_step},
+    stored_replies::{RoundNumber, StoredReply},
 };
 use crate::{limits, planted_bugs, tasks};
 
@@ -28,7 +28,7 @@ use crate::{limits, planted_bugs, tasks};
 pub(super) struct ExecutorTurn<'a, 'b> {
     pub(super) rounds: &'a mut Rounds,
     pub(super) slow_lane: &'a SlowLane,
-    /// Writers outside of the executor wait for these keys.
+    /// Proposals that write these keys are refused.
     pub(super) contended: &'a HeldKeys,
     /// The keys that earlier requests wait for. No later step may reserve them.
     pub(super) awaited: Vec<SharedKeys>,
@@ -42,6 +42,8 @@ pub(super) struct ExecutorTurn<'a, 'b> {
 enum StepDetour {
     /// A slow step has reserved one of these keys.
     Reserved(SharedKeys),
+    /// The proposals before the open round have to be applied.
+    Proposals,
     File(BoxFuture<'static, Option<Value>>),
     Thread(Box<SlowStep>),
 }
@@ -58,8 +60,8 @@ pub(super) struct ActiveRequest {
     pub(super) round: Option<RoundNumber>,
     stop: Option<StepStop>,
     detour: Option<StepDetour>,
-    /// After a conflict, other writers wait until this request is sealed.
-    hold: Option<Arc<KeyHold>>,
+    /// Keeps proposals from the keys of a slow step that runs again.
+    hold: Option<KeyHold>,
     started_at: Option<Instant>,
     first_conflict_at: Option<Instant>,
 }
@@ -114,21 +116,21 @@ impl ActiveRequest {
         let tickets = self.request.tickets;
         let ticket = self.ticket_at(self.replies.len());
         let is_full = self.is_answer_full(turn.now);
-        let receipts = turn.rounds.receipts_of(&tickets);
-        if receipts.is_answered(ticket) || is_full {
+        let stored_replies = turn.rounds.stored_replies_of(&tickets);
+        if stored_replies.is_answered(ticket) || is_full {
             return Err(StepDelay::Stopped(StepStop::SendAgain));
         }
-        let is_lost = tickets.is_repeat && receipts.may_be_forgotten(ticket);
-        let receipt = receipts.find(ticket).or(is_lost.then_some(Receipt::Lost));
-        let (reply, round) = match receipt {
-            Some(Receipt::Reply(reply)) if !planted_bugs::STEP_RUNS_TWICE.is_planted() => {
+        let is_lost = tickets.is_repeat && stored_replies.may_be_forgotten(ticket);
+        let stored_reply = stored_replies.find(ticket).or(is_lost.then_some(StoredReply::Lost));
+        let (reply, round) = match stored_reply {
+            Some(StoredReply::Whole(reply)) if !planted_bugs::STEP_RUNS_TWICE.is_planted() => {
                 (reply, turn.rounds.join_open(&tickets))
             }
-            Some(Receipt::Lost) => {
+            Some(StoredReply::Lost) => {
                 output.refuse(&*self.request.steps, &StepRefusal::ReplyIsLost);
                 (output.reply.split().freeze(), turn.rounds.join_open(&tickets))
             }
-            Some(Receipt::Digest(digest)) => {
+            Some(StoredReply::Digest(digest)) => {
                 self.run(turn, output)?;
                 // The first attempt has done that part.
                 drop(self.request.steps.take_after_commit(self.replies.len(), &mut output.reply));
@@ -137,14 +139,26 @@ impl ActiveRequest {
                 }
                 (output.reply.split().freeze(), turn.rounds.join_open(&tickets))
             }
-            Some(Receipt::Reply(_)) | None => {
+            Some(StoredReply::Whole(_)) | None => {
+                let is_reading_file = matches!(self.detour, Some(StepDetour::File(_)));
                 self.run(turn, output)?;
                 let after_round = self.round.unwrap_or(0);
                 let step = FinishedStep { request: &self.request, ticket, after_round, output };
-                turn.rounds.accept(step, turn.sample)?
+                let accepted = turn.rounds.accept(step, turn.sample);
+                if matches!(accepted, Err(StepDelay::BehindProposals)) {
+                    // Further proposals could overtake each read of a file. A slow step stops them.
+                    let detour = if is_reading_file {
+                        self.move_to_thread(output)
+                    } else {
+                        StepDetour::Proposals
+                    };
+                    self.detour = Some(detour);
+                }
+                accepted?
             }
         };
         self.detour = None;
+        self.hold = None;
         self.round = Some(round);
         self.reply_bytes += reply.len();
         self.replies.push(reply);
@@ -173,6 +187,9 @@ impl ActiveRequest {
                     if turn.slow_lane.reserved.find(keys.iter()).is_some() =>
                 {
                     return Err(StepDelay::Waiting);
+                }
+                Some(StepDetour::Proposals) if !turn.rounds.proposed.is_empty() => {
+                    return Err(StepDelay::BehindProposals);
                 }
                 Some(StepDetour::File(read)) => match read.poll_unpin(turn.task) {
                     Poll::Ready(Some(value)) => self.run_here(turn, output, Some(&value))?,
@@ -212,13 +229,14 @@ impl ActiveRequest {
                     let read = tasks::run_or_panic(move || shard.load_value(info).ok().flatten());
                     self.detour = Some(StepDetour::File(Box::pin(read)));
                 }
-                Some(StepHalt::NeedsThread) => {
-                    let steps = self.request.steps.clone();
-                    let slow = SlowStep::new(steps, self.replies.len(), &output.effects);
-                    self.detour = Some(StepDetour::Thread(Box::new(slow)));
-                }
+                Some(StepHalt::NeedsThread) => self.detour = Some(self.move_to_thread(output)),
             }
         }
+    }
+
+    fn move_to_thread(&self, attempt: &StepOutput) -> StepDetour {
+        let steps = self.request.steps.clone();
+        StepDetour::Thread(Box::new(SlowStep::new(steps, self.replies.len(), &attempt.effects)))
     }
 
     fn run_here(
@@ -229,7 +247,8 @@ impl ActiveRequest {
     ) -> Result<Option<StepHalt>, StepDelay> {
         let Rounds { leader, effects: pending, .. } = &*turn.rounds;
         let context = turn.rounds.build_context(&self.request, turn.sample);
-        let values = StepValues::new(&leader.shard, pending, &mut output.effects, context, loaded);
+        let values =
+            &mut StepValues::new(&leader.shard, pending, &mut output.effects, context, loaded);
         output.time = turn.rounds.clock.offer();
         let steps = &*self.request.steps;
         let halt = run_step(steps, self.replies.len(), values, &mut output.time, &mut output.reply);
@@ -251,10 +270,11 @@ impl ActiveRequest {
         turn: &ExecutorTurn<'_, '_>,
         output: &mut StepOutput,
     ) -> Option<StepHalt> {
-        let Rounds { leader, effects: pending, clock, .. } = &*turn.rounds;
+        let Rounds { leader, effects: pending, proposed, clock, .. } = &*turn.rounds;
         let effects = &mut output.effects;
         effects.allow_expiry_until(turn.sample.now_ms.max(leader.shard.log_time_ms()));
         let is_current = effects.is_current(&leader.shard)
+            && !proposed.contains_any(effects.read_keys())
             && !clock.is_outdated(output.time)
             && !effects.read_keys().any(|key| pending.has_written(key));
         let was_split = || effects.keys().any(|key| !leader.shard.owns_value(key));
@@ -267,18 +287,15 @@ impl ActiveRequest {
         if is_accepted {
             return None;
         }
-        if self.note_conflict(Arc::new(turn.contended.hold(effects.keys().cloned().collect()))) {
+        self.hold = Some(turn.contended.hold(effects.keys().cloned().collect()));
+        if self.first_conflict_at.get_or_insert_with(Instant::now).elapsed()
+            < limits::STEP_RETRY_MAX
+        {
             return Some(StepHalt::NeedsThread);
         }
         effects.clear();
         output.refuse(&*self.request.steps, &StepRefusal::Contended);
         None
-    }
-
-    /// Returns false if the request has had conflicts for too long.
-    fn note_conflict(&mut self, hold: Arc<KeyHold>) -> bool {
-        self.hold = Some(hold);
-        self.first_conflict_at.get_or_insert_with(Instant::now).elapsed() < limits::STEP_RETRY_MAX
     }
 
     pub(super) fn stop_with(&mut self, stop: StepStop, rounds: &mut Rounds) {
@@ -290,33 +307,12 @@ impl ActiveRequest {
         }
     }
 
-    pub(super) fn note_seal(&mut self, contended: &HeldKeys) {
+    pub(super) fn note_seal(&mut self) {
         self.sealed = self.replies.len();
-        if self.has_run() {
-            self.hold = None;
-        } else if self.hold.is_some() {
-            // The rest may take long, so it keeps only its own keys.
-            let keys = match &self.detour {
-                Some(StepDetour::Thread(slow)) => slow.list_keys(),
-                _ => self.request.steps.list_keys(self.sealed),
-            };
-            self.hold = Some(Arc::new(contended.hold(keys)));
-        }
     }
 
     pub(super) fn note_commit(&mut self) {
         self.committed = self.sealed;
-    }
-
-    /// Lets the steps that are not committed run again, while `hold` keeps other writers away.
-    pub(super) fn roll_back(&mut self, hold: &Arc<KeyHold>) {
-        self.round = (self.committed > 0).then_some(0);
-
-        self.replies.truncate(self.committed);
-        self.reply_bytes = self.replies.iter().map(Bytes::len).sum();
-        self.sealed = self.committed;
-        self.detour = None;
-        self.stop = (!self.note_conflict(hold.clone())).then_some(StepStop::Unavailable);
     }
 
     /// `stop` is the outcome of the sealed round.
@@ -342,8 +338,11 @@ fn take_slow_output(
     output: &mut StepOutput,
 ) -> Result<Option<StepHalt>, StepDelay> {
     let context = turn.rounds.build_context(request, turn.sample);
-    let Rounds { effects, clock, .. } = &mut *turn.rounds;
+    let Rounds { effects, proposed, clock, .. } = &mut *turn.rounds;
     slow.reserve_if_free(turn.slow_lane, &turn.awaited, turn.task);
+    if slow.has_reserved() && !slow.has_started() && proposed.contains_any(slow.keys.iter()) {
+        return Err(StepDelay::BehindProposals);
+    }
     let polled = slow.poll(turn.slow_lane, effects, context, clock, turn.task);
     let Poll::Ready((result, halt)) = polled else { return Err(StepDelay::Waiting) };
     if !turn.rounds.has_room_for(&result.effects) {

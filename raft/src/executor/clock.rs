@@ -1,7 +1,7 @@
 //! Gives each step a microsecond that no other step of the shard sees.
 //!
 //! A round in which a step has read its time logs a *bound*: all times so far are below it. The
-//! bound is stored like receipts. So it reaches every later leader and both halves of a split, and
+//! bound is stored like a reply. So it reaches every later leader and both halves of a split, and
 //! `apply` refuses the round if another leader has logged a bound meanwhile.
 
 use std::time::Duration;
@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use switchboard_engine::{
     Shard,
-    steps::{NewReceipts, OriginId, find_receipts},
+    steps::{NewStoredReplies, OriginId, find_stored_replies},
 };
 
 use crate::time::micro_clock::{MicroClock, to_unix_us};
 
-/// The origin whose receipts hold the bound. The ids of real origins are random.
+/// The origin whose stored replies hold the bound. The ids of real origins are random.
 const BOUND_ORIGIN: OriginId = *b"switchboard-time";
 
 /// The time of one run of a step.
@@ -59,7 +59,7 @@ impl StepClock {
     }
 
     fn load_bound(&mut self, shard: &Shard) {
-        let stored = find_receipts(shard, &BOUND_ORIGIN);
+        let stored = find_stored_replies(shard, &BOUND_ORIGIN);
         if stored.version == self.version {
             return;
         }
@@ -89,11 +89,15 @@ impl StepClock {
         self.is_read_in_open_round = true;
     }
 
+    pub(super) fn is_read_in_open_round(&self) -> bool {
+        self.is_read_in_open_round
+    }
+
     /// Returns the bound, if the round that is sealed now has to log one.
-    pub(super) fn seal(&mut self) -> Option<NewReceipts> {
+    pub(super) fn seal(&mut self) -> Option<NewStoredReplies> {
         self.is_read_in_sealed_round = std::mem::take(&mut self.is_read_in_open_round);
         // With the same ticket each time, the new bound replaces the old one.
-        self.is_read_in_sealed_round.then(|| NewReceipts {
+        self.is_read_in_sealed_round.then(|| NewStoredReplies {
             origin: BOUND_ORIGIN,
             if_version: self.version,
             answered_below: 0,

@@ -1,25 +1,21 @@
 //! The parts of a replica that its executor uses.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use switchboard_engine::{Command, CommandStatus, Reply, Shard, ValueOutcome, log::Log};
+use openraft::{ServerState, async_runtime::WatchReceiver as _};
+use switchboard_engine::{Command, Reply, Shard, ValueOutcome};
+use tokio::time::timeout;
 
 use super::request::StepStop;
 use crate::{
-    error::ProposeError,
-    openraft::GroupRaft,
-    propose::{admission::DiskAdmission, proposer::Proposer},
-    read::barrier::ReadBarrier,
-    replica_health::ReplicaHealth,
-    time::log_time::LogTime,
+    admission::DiskAdmission, error::ProposeError, limits::COMMIT_WAIT_MAX, openraft::GroupRaft,
+    read::barrier::ReadBarrier, replica_health::ReplicaHealth, time::log_time::LogTime,
 };
 
 pub(crate) struct ShardLeader {
     pub(crate) shard: Arc<Shard>,
-    pub(crate) log: Log,
     pub(crate) raft: GroupRaft,
-    pub(crate) proposer: Arc<Proposer>,
     pub(crate) log_time: Arc<LogTime>,
     pub(crate) admission: Arc<DiskAdmission>,
     pub(crate) health: Arc<ReplicaHealth>,
@@ -31,9 +27,22 @@ pub(super) enum CommitOutcome {
     Applied(u64),
     /// This replica still leads, and has applied all that was acknowledged before.
     Confirmed,
-    /// Another writer has changed what a step has read.
+    /// What a step has read has expired, or another leader has changed it.
     Conflict,
     Failed(StepStop),
+}
+
+impl From<Result<Vec<Reply>, ProposeError>> for CommitOutcome {
+    fn from(replies: Result<Vec<Reply>, ProposeError>) -> Self {
+        match replies.as_deref() {
+            Ok([Reply::Value(reply)]) if reply.outcome == ValueOutcome::Applied => {
+                Self::Applied(reply.version)
+            }
+            Ok([Reply::Value(_)]) => Self::Conflict,
+            Err(ProposeError::OutcomeUnknown) => Self::Failed(StepStop::OutcomeUnknown),
+            _ => Self::Failed(StepStop::Unavailable),
+        }
+    }
 }
 
 pub(super) type PendingCommit = BoxFuture<'static, CommitOutcome>;
@@ -43,42 +52,27 @@ impl ShardLeader {
         !self.health.is_withdrawn() && self.raft.has_lease(&self.shard)
     }
 
+    pub(super) fn is_deposed(&self) -> bool {
+        self.raft.metrics().borrow_watched().state != ServerState::Leader
+    }
+
     pub(super) fn confirm(&self) -> PendingCommit {
         if self.health.is_withdrawn() {
             return Box::pin(async { CommitOutcome::Failed(StepStop::Unavailable) });
         }
         let barrier = (!self.has_lease()).then(|| self.lease_barrier.clone());
         Box::pin(async move {
-            match barrier {
-                Some(barrier) if barrier.wait().await.is_err() => {
-                    CommitOutcome::Failed(StepStop::Unavailable)
-                }
-                _ => CommitOutcome::Confirmed,
+            let Some(barrier) = barrier else { return CommitOutcome::Confirmed };
+            // The writer takes no proposal during this wait, so it needs a limit.
+            match timeout(COMMIT_WAIT_MAX, barrier.wait()).await {
+                Ok(Ok(_)) => CommitOutcome::Confirmed,
+                _ => CommitOutcome::Failed(StepStop::Unavailable),
             }
         })
     }
 
-    /// Proposes the effects of a round, or a tick.
-    pub(super) fn commit(&self, command: Command) -> PendingCommit {
-        let commands = vec![command];
+    pub(super) fn can_commit(&self, round: &Command) -> bool {
         let can_serve = !self.health.is_withdrawn() && !self.raft.cut_off().is_set();
-        let is_accepted = can_serve && self.admission.accepts(&commands);
-        let proposed = is_accepted.then(|| self.proposer.propose_within(commands, Duration::ZERO));
-        Box::pin(async move {
-            let Some(Ok(replies)) = proposed else {
-                return CommitOutcome::Failed(StepStop::Unavailable);
-            };
-            match replies.await.as_deref() {
-                Ok([Reply::Value(reply)]) if reply.outcome == ValueOutcome::Applied => {
-                    CommitOutcome::Applied(reply.version)
-                }
-                Ok([Reply::Value(_)]) => CommitOutcome::Conflict,
-                Ok([Reply::Done(CommandStatus::Ok)]) => CommitOutcome::Confirmed,
-                Err(ProposeError::OutcomeUnknown) => {
-                    CommitOutcome::Failed(StepStop::OutcomeUnknown)
-                }
-                _ => CommitOutcome::Failed(StepStop::Unavailable),
-            }
-        })
+        can_serve && self.admission.accepts(std::slice::from_ref(round))
     }
 }

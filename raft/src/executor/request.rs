@@ -47,7 +47,7 @@ pub type AfterCommit = Box<dyn FnOnce(CommitCertainty) + Send>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitCertainty {
     Committed,
-    /// The step may still be committed, and this leader will not learn of it.
+    /// This leader will not learn the outcome, or has learned it after its successor has begun.
     Unknown,
 }
 
@@ -62,7 +62,7 @@ pub struct StepTickets {
     pub answered_below: u64,
     /// True if an earlier attempt may have taken effect.
     pub is_repeat: bool,
-    /// True if the origin will not repeat a step whose outcome is unknown, so no receipt is logged.
+    /// True if the origin will not repeat a step whose outcome is unknown, so no reply is logged.
     pub is_only_attempt: bool,
 }
 

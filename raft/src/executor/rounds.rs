@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ValueKey,
+    Command,
     steps::{OriginId, PendingEffects, PendingRounds, StepContext},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     clock::StepClock,
-    leader::{PendingCommit, ShardLeader},
-    receipts::{OriginReceipts, Receipt, RoundNumber},
+    leader::ShardLeader,
+    proposed_keys::ProposedKeys,
     request::{AfterCommit, CommitCertainty, StepRefusal, StepRequest, StepStop, StepTickets},
     slow::StepOutput,
+    stored_replies::{OriginReplies, RoundNumber, StoredReply},
 };
 use crate::{limits, planted_bugs};
 
@@ -32,6 +33,8 @@ pub(super) enum StepDelay {
     RoundIsFull,
     /// It waits for a thread, or for a slow step.
     Waiting,
+    /// It has read a key that a proposal before the open round writes.
+    BehindProposals,
     Stopped(StepStop),
 }
 
@@ -50,8 +53,8 @@ struct OpenRound {
     origins: BTreeSet<OriginId>,
     steps: usize,
     has_repeats: bool,
-    needs_receipts: bool,
-    receipt_bytes: usize,
+    needs_stored_replies: bool,
+    stored_reply_bytes: usize,
     reply_bytes: usize,
     after_commit: Vec<AfterCommit>,
 }
@@ -60,8 +63,9 @@ struct OpenRound {
 pub(super) struct Rounds {
     pub(super) leader: ShardLeader,
     pub(super) effects: PendingRounds,
+    pub(super) proposed: ProposedKeys,
     pub(super) clock: StepClock,
-    receipts: BTreeMap<OriginId, OriginReceipts>,
+    stored_replies: BTreeMap<OriginId, OriginReplies>,
     open: OpenRound,
     sealed_origins: BTreeSet<OriginId>,
     after_sealed: Vec<AfterCommit>,
@@ -74,8 +78,9 @@ impl Rounds {
         Self {
             leader,
             effects: PendingRounds::default(),
+            proposed: ProposedKeys::default(),
             clock: StepClock::default(),
-            receipts: BTreeMap::new(),
+            stored_replies: BTreeMap::new(),
             open: OpenRound::default(),
             sealed_origins: BTreeSet::new(),
             after_sealed: Vec::new(),
@@ -124,14 +129,14 @@ impl Rounds {
         request.memory_bytes_max.saturating_sub(sample.memory_bytes.saturating_add_signed(pending))
     }
 
-    pub(super) fn receipts_of(&mut self, tickets: &StepTickets) -> &mut OriginReceipts {
-        let load = || OriginReceipts::load(&self.leader.shard, &tickets.origin);
-        self.receipts.entry(tickets.origin).or_insert_with(load)
+    pub(super) fn stored_replies_of(&mut self, tickets: &StepTickets) -> &mut OriginReplies {
+        let load = || OriginReplies::load(&self.leader.shard, &tickets.origin);
+        self.stored_replies.entry(tickets.origin).or_insert_with(load)
     }
 
-    pub(super) fn trim_receipts(&mut self, tickets: &StepTickets) {
+    pub(super) fn trim_stored_replies(&mut self, tickets: &StepTickets) {
         let committed = self.committed_number;
-        self.receipts_of(tickets).trim(tickets.answered_below, committed);
+        self.stored_replies_of(tickets).trim(tickets.answered_below, committed);
     }
 
     /// Returns the number of the open round.
@@ -139,7 +144,7 @@ impl Rounds {
         self.open.origins.insert(tickets.origin);
         self.open.steps += 1;
         self.open.has_repeats |= tickets.is_repeat;
-        self.open.needs_receipts |= !tickets.is_only_attempt;
+        self.open.needs_stored_replies |= !tickets.is_only_attempt;
         self.open_number
     }
 
@@ -160,14 +165,18 @@ impl Rounds {
             && !request.tickets.is_repeat
             && !time.is_read
             && self.is_read_of_applied_state(effects);
+        if !can_reply_now && self.proposed.contains_any(effects.read_keys()) {
+            return Err(StepDelay::BehindProposals);
+        }
         if !can_reply_now && !self.has_room_for(effects) {
             return Err(StepDelay::RoundIsFull);
         }
         let round = if can_reply_now { 0 } else { self.join_open(&request.tickets) };
-        let receipt = self.choose_receipt(effects, reply, round);
-        let receipt_bytes = self.receipts_of(&request.tickets).add(ticket, round, &receipt);
+        let stored_reply = self.choose_stored_reply(effects, reply, round);
+        let added_bytes =
+            self.stored_replies_of(&request.tickets).add(ticket, round, &stored_reply);
         if !can_reply_now {
-            self.open.receipt_bytes += receipt_bytes;
+            self.open.stored_reply_bytes += added_bytes;
             self.open.reply_bytes += reply.len();
             self.effects.add_step(effects);
             self.open.after_commit.extend(after_commit);
@@ -218,54 +227,61 @@ impl Rounds {
     pub(super) fn has_room_for(&self, step: &PendingEffects) -> bool {
         let effect_bytes = self.effects.open().encoded_len() + step.encoded_len();
         let has_room = effect_bytes <= limits::ROUND_BYTES_MAX
-            && self.open.receipt_bytes < limits::ROUND_RECEIPT_BYTES_MAX
+            && self.open.stored_reply_bytes < limits::ROUND_STORED_REPLY_BYTES_MAX
             && self.open.reply_bytes < limits::ROUND_REPLY_BYTES_MAX;
         has_room || !self.has_open_steps()
     }
 
-    fn choose_receipt<'a>(
+    fn choose_stored_reply<'a>(
         &self,
         effects: &PendingEffects,
         reply: &'a [u8],
         round: RoundNumber,
-    ) -> Receipt<&'a [u8]> {
-        let is_cheap = reply.len() <= limits::RECEIPT_SHORT_REPLY_BYTES
-            || (round > 0 && self.open.receipt_bytes + reply.len() <= limits::RECEIPT_RUN_BYTES);
+    ) -> StoredReply<&'a [u8]> {
+        let is_cheap = reply.len() <= limits::STORED_REPLY_SHORT_BYTES
+            || (round > 0 && self.open.stored_reply_bytes + reply.len() <= limits::REPLY_RUN_BYTES);
         if !is_cheap && !effects.changes_values() {
-            Receipt::Digest(xxh3_64(reply))
-        } else if reply.len() <= limits::RECEIPT_REPLY_BYTES_MAX {
-            Receipt::Reply(reply)
+            StoredReply::Digest(xxh3_64(reply))
+        } else if reply.len() <= limits::STORED_REPLY_BYTES_MAX {
+            StoredReply::Whole(reply)
         } else {
-            Receipt::Lost
+            StoredReply::Lost
         }
     }
 
-    /// Begins the commit of the open round. The previous round must have ended.
-    pub(super) fn seal(&mut self) -> PendingCommit {
-        let OpenRound { mut origins, has_repeats, needs_receipts, after_commit, .. } =
+    /// False if the open round only has to confirm that this replica leads.
+    pub(super) fn needs_entry(&self) -> bool {
+        // Without a stored reply, a step that only publishes would do so again at the next leader.
+        let must_log_actions = self.open.needs_stored_replies && !self.open.after_commit.is_empty();
+        let has_effects = self.effects.open().has_writes() || must_log_actions;
+        // The commit of a repeat makes that of an earlier attempt fail, if it is still on its way.
+        has_effects || self.open.has_repeats || self.clock.is_read_in_open_round()
+    }
+
+    /// Returns the command for the open round, if it needs one. The previous round must have ended.
+    pub(super) fn seal(&mut self) -> Option<Command> {
+        let needs_entry = self.needs_entry();
+        let OpenRound { mut origins, needs_stored_replies, after_commit, .. } =
             std::mem::take(&mut self.open);
         self.after_sealed = after_commit;
         let round = self.open_number;
         self.open_number += 1;
         self.effects.seal();
         let time_bound = self.clock.seal();
-        // Without its receipt, a step that only publishes would do so again at the next leader.
-        let must_log_actions = needs_receipts && !self.after_sealed.is_empty();
-        let has_effects = self.effects.sealed().has_writes() || must_log_actions;
-        // The commit of a repeat makes that of an earlier attempt fail, if it is still on its way.
-        if !has_effects && !has_repeats && time_bound.is_none() {
-            return self.leader.confirm();
+        if !needs_entry {
+            return None;
         }
-        if !needs_receipts {
+        if !needs_stored_replies {
             origins.clear();
         }
-        let mut room_for_reads = limits::ROUND_RECEIPT_BYTES_MAX;
-        let receipts = origins.iter().filter_map(|origin| {
-            Some(self.receipts.get_mut(origin)?.take_unlogged(*origin, round, &mut room_for_reads))
+        let mut room_for_reads = limits::ROUND_STORED_REPLY_BYTES_MAX;
+        let stored_replies = origins.iter().filter_map(|origin| {
+            let replies = self.stored_replies.get_mut(origin)?;
+            Some(replies.take_unlogged(*origin, round, &mut room_for_reads))
         });
-        let command = self.effects.take_command(receipts.chain(time_bound).collect());
+        let command = self.effects.take_command(stored_replies.chain(time_bound).collect());
         self.sealed_origins = origins;
-        self.leader.commit(command)
+        Some(command)
     }
 
     /// `version` is that of the sealed round's writes, if it had any.
@@ -273,22 +289,20 @@ impl Rounds {
         self.committed_number = self.open_number - 1;
         self.effects.finish_sealed(version);
         self.clock.finish_sealed(version);
+        if !self.after_sealed.is_empty() && self.leader.is_deposed() {
+            self.run_after_sealed(CommitCertainty::Unknown);
+        }
         self.run_after_sealed(CommitCertainty::Committed);
         for origin in std::mem::take(&mut self.sealed_origins) {
-            self.receipts.entry(origin).and_modify(|receipts| receipts.version = version);
+            self.stored_replies.entry(origin).and_modify(|replies| replies.version = version);
         }
-        if self.receipts.len() > limits::RECEIPT_ORIGINS_MAX {
-            self.receipts.retain(|origin, _| self.open.origins.contains(origin));
+        if self.stored_replies.len() > limits::STORED_REPLY_ORIGINS_MAX {
+            self.stored_replies.retain(|origin, _| self.open.origins.contains(origin));
         }
     }
 
     pub(super) fn run_after_sealed(&mut self, certainty: CommitCertainty) {
         self.after_sealed.drain(..).for_each(|action| action(certainty));
-    }
-
-    pub(super) fn list_read_keys(&self) -> Vec<ValueKey> {
-        let read = self.effects.sealed().read_keys().chain(self.effects.open().read_keys());
-        read.cloned().collect()
     }
 
     /// Forgets all that is not committed.
@@ -298,8 +312,8 @@ impl Rounds {
         } else {
             self.effects = PendingRounds::default();
         }
-        for (origin, receipts) in &mut self.receipts {
-            receipts.reload(&self.leader.shard, origin, self.committed_number);
+        for (origin, stored_replies) in &mut self.stored_replies {
+            stored_replies.reload(&self.leader.shard, origin, self.committed_number);
         }
         self.clock.roll_back();
         self.open = OpenRound::default();

@@ -53,7 +53,7 @@ impl StepOutput {
 pub(super) fn run_step(
     steps: &dyn StepBatch,
     index: usize,
-    mut values: StepValues<'_>,
+    values: &mut StepValues<'_>,
     time: &mut StepTime,
     reply: &mut BytesMut,
 ) -> Option<StepHalt> {
@@ -61,12 +61,12 @@ pub(super) fn run_step(
     if reply.capacity() < REPLY_BUFFER_BYTES / 4 {
         *reply = BytesMut::with_capacity(REPLY_BUFFER_BYTES);
     }
-    if catch_unwind(AssertUnwindSafe(|| steps.run(index, &mut values, time, reply))).is_err() {
+    if catch_unwind(AssertUnwindSafe(|| steps.run(index, values, time, reply))).is_err() {
         values.effects().discard_writes();
         reply.clear();
         steps.refuse(&StepRefusal::Panicked, reply);
     }
-    values.into_halt()
+    values.take_halt()
 }
 
 type SlowResult = (StepOutput, Option<StepHalt>);
@@ -119,12 +119,16 @@ impl SlowStep {
         Self { steps, index, keys: Arc::new(keys), reservation: None, run: None }
     }
 
-    pub(super) fn list_keys(&self) -> Vec<ValueKey> {
+    fn list_keys(&self) -> Vec<ValueKey> {
         self.keys.iter().cloned().collect()
     }
 
     pub(super) fn has_reserved(&self) -> bool {
         self.reservation.is_some()
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        self.run.is_some()
     }
 
     /// Keys are granted in the order of arrival: `awaited` has those that earlier steps wait for.
@@ -187,7 +191,7 @@ impl SlowStep {
             let mut values =
                 StepValues::new(&shard, &no_rounds, &mut output.effects, context, None);
             values.pin(keys);
-            let halt = run_step(&*steps, index, values, &mut output.time, &mut output.reply);
+            let halt = run_step(&*steps, index, &mut values, &mut output.time, &mut output.reply);
             (output, halt)
         };
         Some(Box::pin(tasks::run_or_panic(run).inspect(|_| drop(permit))))

@@ -7,10 +7,10 @@ use switchboard_engine::LogId;
 
 use super::Group;
 use crate::NodeId;
+use crate::admission::DiskState;
 use crate::limits::{BEHIND_AFTER_MS, QUORUM_RECENT_MAX};
 use crate::openraft::codec::decode_vote;
 use crate::openraft::types::{RaftVote, vote_parts};
-use crate::propose::admission::DiskState;
 use crate::replica_health::ReplicaHealth;
 
 impl Group {

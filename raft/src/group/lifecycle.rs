@@ -10,7 +10,7 @@ use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use switchboard_engine::log::Log;
-use switchboard_engine::{GroupId, Shard};
+use switchboard_engine::{GroupId, META_GROUP, Shard};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -18,9 +18,10 @@ use tokio_util::task::TaskTracker;
 
 use super::Group;
 use super::new_replica::NewReplicaMark;
+use crate::admission::DiskAdmission;
 use crate::disk_history::DiskHistory;
 use crate::error::GroupOpenError;
-use crate::executor::{ExecutorHandle, ShardLeader};
+use crate::executor::{Executor, ShardLeader};
 use crate::limits::{GROUP_STOP_WAIT_MAX, ROLE_CHECK_PAUSE};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
@@ -32,9 +33,9 @@ use crate::openraft::network::NetworkFactory;
 use crate::openraft::snapshot::SnapshotDir;
 use crate::openraft::state_machine::StateMachine;
 use crate::openraft::transport::Transport;
-use crate::propose::admission::DiskAdmission;
 use crate::propose::proposer::Proposer;
 use crate::propose::queue::QueueBounds;
+use crate::propose::writer::GroupWriter;
 use crate::read::barrier::ReadBarrier;
 use crate::read::staleness::FollowerFreshness;
 use crate::replica_health::ReplicaHealth;
@@ -93,7 +94,7 @@ impl Group {
         }
         let proposer = Arc::new(Proposer::new(log_time.clone(), queue_bounds));
         if parts.is_on_event_loop {
-            store.write_on_loop(proposer.overlap());
+            store.write_on_loop(proposer.overlap().clone());
         }
         let last_at_open = log.group_state(id).last;
         let notifier =
@@ -102,7 +103,7 @@ impl Group {
             shard.clone(),
             health.clone(),
             notifier.clone(),
-            proposer.overlap(),
+            proposer.overlap().clone(),
             snapshots,
             log_users.token(),
         );
@@ -136,27 +137,28 @@ impl Group {
             applied,
             gate,
         };
-        let proposer_task = tasks::spawn(proposer.clone().run(sink));
         let lease_barrier = ReadBarrier::by_lease(raft.clone());
         let leader = ShardLeader {
-            log: log.clone(),
             shard: shard.clone(),
             raft: raft.clone(),
-            proposer: proposer.clone(),
             log_time,
             admission: admission.clone(),
             health: health.clone(),
             lease_barrier: lease_barrier.clone(),
         };
+        let (executor, executor_handle) = Executor::new(leader);
+        let executor = (id != META_GROUP).then_some(executor);
+        let writer = GroupWriter::new(proposer.clone(), executor, sink);
+        let writer_task = tasks::spawn(log_users.track_future(writer.run()));
         Ok(Arc::new(Self {
-            executor: ExecutorHandle::start(leader, log_users.token()),
+            executor: executor_handle,
             id,
             node_id,
             log,
             shard,
             notifier,
             proposer,
-            proposer_task: Mutex::new(Some(proposer_task)),
+            writer_task: Mutex::new(Some(writer_task)),
             log_users,
             admission,
             health,
@@ -176,6 +178,7 @@ impl Group {
             lease_barrier,
             read_index_barrier: ReadBarrier::by_read_index(raft.clone()),
             is_leaving: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             raft,
             no_votes_until,
         }))
@@ -185,16 +188,15 @@ impl Group {
     pub(crate) fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.proposer.close();
-            let proposer_task = self.proposer_task.lock().take();
+            let writer_task = self.writer_task.lock().take();
             if let Err(error) = self.raft.shutdown().await {
                 tracing::error!(group = self.id, %error, "group did not shut down cleanly");
             }
-            if let Some(task) = proposer_task
+            if let Some(task) = writer_task
                 && let Err(error) = task.await
             {
-                tracing::error!(group = self.id, %error, "proposer did not shut down cleanly");
+                tracing::error!(group = self.id, %error, "writer did not shut down cleanly");
             }
-            self.executor.stop();
             // openraft does not join the tasks that apply and replicate. Until they end, they keep
             // the data directory locked.
             self.log_users.close();

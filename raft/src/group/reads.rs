@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use switchboard_engine::{LogId, ValueKey};
 use tokio::sync::{broadcast, watch};
@@ -56,7 +57,13 @@ impl Group {
         let applied = self.shard.applied();
         // A replica that installs a snapshot is empty, however recently it was fresh.
         let follower_age = applied.and_then(|at| self.freshness.age(at.index));
-        Staleness::of_replica(&self.raft.metrics().borrow_watched(), applied, follower_age)
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let staleness = Staleness::of_replica(&metrics, applied, follower_age);
+        if metrics.state == ServerState::Leader && staleness.ms == Some(0) {
+            self.freshness.note_lead();
+        }
+        staleness
     }
 
     /// Whether this replica is recent enough to take part in a hand-over.

@@ -79,6 +79,10 @@ impl Group {
                 PeerRequest::MayDropReplica { node } => {
                     PeerResponse::MayDropReplica { is_certain: self.may_drop_replica(node).await }
                 }
+                // A leader asks this before a transfer or a change of voters, and then keeps serving.
+                PeerRequest::IsNewReplica if self.is_stopping() => {
+                    return Err(ReceiveError::Stopped);
+                }
                 PeerRequest::IsNewReplica => PeerResponse::IsNewReplica { is_new: self.is_new() },
             })
         })

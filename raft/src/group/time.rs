@@ -1,6 +1,6 @@
 //! The time of a group, and the entries with which its leader lets that time pass.
 
-use switchboard_engine::{Command, FORMAT_DATES, MetaState};
+use switchboard_engine::{Command, FormatFeature, MetaState};
 
 use super::Group;
 use crate::time::log_time::LogTime;
@@ -58,7 +58,8 @@ impl Group {
         }
         // The meta group has its format in the meta state.
         let format = self.shard.format().max(self.shard.meta(MetaState::format));
-        let due = self.log_time().find_due_command(self.is_leader(), format >= FORMAT_DATES);
+        let due =
+            self.log_time().find_due_command(self.is_leader(), FormatFeature::Dates.is_in(format));
         if let Some(command) = due {
             tracing::info!(group = self.id, ?command, "following the clocks");
             // After a failure, the next check finds the command again.

@@ -11,7 +11,9 @@ use super::Group;
 use super::status::ReplicaRole;
 use crate::NodeId;
 use crate::error::TransferError;
-use crate::limits::{SLOW_TRANSFER_WAIT_MAX, TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX};
+use crate::limits::{
+    SLOW_TRANSFER_WAIT_MAX, TRANSFER_APPLY_WAIT_MAX, TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX,
+};
 
 impl Group {
     /// Transfers leadership to another voter, and waits until this replica sees that voter lead.
@@ -39,6 +41,7 @@ impl Group {
             // The target gives up unless it has synced all entries within an election timeout.
             let closed_gate = self.entry_gate.lock().await;
             self.wait_for_target(to).await?;
+            self.wait_for_own_apply().await;
             let term = self.status().term;
             self.raft().start_transfer(to).await.map_err(|_| TransferError::Stopped)?;
             drop(closed_gate);
@@ -67,6 +70,16 @@ impl Group {
             if Instant::now() >= deadline {
                 return Err(TransferError::Refused { node: to });
             }
+            sleep(TRANSFER_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The publications of a round are lost if it is applied only after the transfer. A sick replica
+    /// may not apply at all, so the wait is short.
+    async fn wait_for_own_apply(&self) {
+        let deadline = Instant::now() + TRANSFER_APPLY_WAIT_MAX;
+        let last = Some(self.last_index());
+        while self.shard.applied().map(|id| id.index) < last && Instant::now() < deadline {
             sleep(TRANSFER_POLL_INTERVAL).await;
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use openraft::Membership;
 use switchboard_engine::codec::ByteReader;
-use switchboard_engine::{CellMove, EntryPayload, FORMAT_DATES, GroupId, LogId, MetaState, Shard};
+use switchboard_engine::{CellMove, EntryPayload, FormatFeature, GroupId, LogId, MetaState, Shard};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -98,7 +98,7 @@ impl<'a> ShardArrival<'a> {
     ) -> Result<(), ShardCopyError> {
         let (log, target) = (self.local.log().clone(), copy.clone());
         tasks::run_or_panic(move || copy::begin_log(&log, &target)).await?;
-        if is_copying(&copy) && copy.format() >= FORMAT_DATES {
+        if is_copying(&copy) && copy.supports(FormatFeature::Dates) {
             // The clocks of the two cells may differ, so only this tells how long the move takes.
             let log_time_ms = self.read(CopyPart::Time).await?.u64()?;
             installer.clocks().observe_arrival(self.successor, log_time_ms);

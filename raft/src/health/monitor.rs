@@ -16,10 +16,10 @@ use super::links::PeerLinks;
 use super::report::{HealthReport, ReplicaReport};
 use super::sickness::{HealthFinding, Sickness};
 use super::view::{HashVerdict, HealthBoard, HealthView, is_majority};
+use crate::admission::DiskState;
 use crate::group::Group;
 use crate::limits::{DISK_SPACE_INTERVAL, LINK_CUT_AFTER, RECOVERY_TIME};
 use crate::local_node::{GroupTable, LocalNode};
-use crate::propose::admission::DiskState;
 use crate::{NodeId, planted_bugs};
 
 /// A peer, and its answer if it gave one in time.

@@ -1,17 +1,17 @@
-//! Submits the proposer's entries to openraft.
+//! Submits the writer's entries to openraft.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
-use switchboard_engine::{FORMAT_STEPS, LogId, Shard, log::Log};
+use switchboard_engine::{FormatFeature, LogId, Shard, log::Log};
 use tokio::sync::{Mutex, oneshot, watch};
 
 use super::GroupRaft;
 use super::types::{EntryData, EntryResponder, TypeConfig};
 use crate::cut_off::CutOffSignal;
-use crate::propose::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
+use crate::entry_sink::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
 
 /// Writes entries to one group.
 pub(crate) struct RaftEntrySink {
@@ -39,7 +39,7 @@ impl EntrySink for RaftEntrySink {
 
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
         let _gate = self.gate.lock().await;
-        let may_pace = self.shard.format() >= FORMAT_STEPS;
+        let may_pace = self.shard.supports(FormatFeature::Steps);
         let entry = if may_pace { self.shard.pace_expiry(entry) } else { entry };
         let (sender, committed) = oneshot::channel();
         let on_result = Box::new(|result| on_outcome(to_outcome(result)));

@@ -1,21 +1,9 @@
-//! Group commit for proposals: all commands that are queued while one entry is in flight go into
-//! the next entry.
-//!
-//! An entry costs openraft and its followers about the same, whatever its size. A group is
-//! therefore fast if its entries grow with the load. The proposer delays an entry only while
-//! all its commands may wait; see [`Proposer::propose_within`].
+//! What callers share with the writer of a group: the queue of proposals, and the entry in flight.
 //!
 //! Invariants:
-//! - Commands are logged in the order of the proposals.
-//! - At most one entry is submitted but not committed yet. The next entry is submitted when the
-//!   entry in flight is committed, even if that entry is not applied yet. So an entry is applied
-//!   while the next entry is written. No caller waits for a commit longer than `COMMIT_WAIT_MAX`.
+//! - No caller waits for a commit longer than `COMMIT_WAIT_MAX`.
 //! - If a new leader refuses an entry because its lease is not confirmed yet, the proposer retries
 //!   with the same bytes. There are no other retries.
-//! - If a proposal spans several entries and one of them fails, no later part of the proposal is
-//!   submitted.
-//! - If an entry fails, all proposals that are queued at that moment fail too. So a proposal never
-//!   takes effect in place of an earlier one that it was queued behind.
 //! - A leader that is cut off submits nothing. The outcome of its entry in flight is unknown, and
 //!   the queued proposals fail without effect.
 
@@ -25,24 +13,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchboard_engine::command::ENTRY_HEAD_BYTES;
-use switchboard_engine::{Command, EntryBuilder};
+use switchboard_engine::Command;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::entry_size::EntrySizeLimit;
-use super::queue::{EntryDue, ProposalQueue};
-use super::queue::{FilledEntry, QueuedProposal, fill_entry, report_outcome, split_off_after};
-use super::queue::{QueueBounds, QueueUsage};
+use super::queue::{
+    EntryDue, FilledEntry, ProposalQueue, QueueBounds, QueueUsage, QueuedProposal, report_outcome,
+};
 use super::replies::PendingReplies;
-use super::{CommitFuture, EntryOutcome, EntrySink};
+use crate::entry_sink::{CommitFuture, EntryOutcome, EntrySink};
 use crate::error::{OverloadReason, Overloaded, ProposeError};
 use crate::limits;
-use crate::overlap::{Overlap, choose_share};
+use crate::overlap::Overlap;
 use crate::time::log_time::LogTime;
-
-#[cfg(test)]
-mod tests;
 
 /// Counters of a group's proposer since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -63,16 +47,14 @@ pub struct ProposerStats {
     pub waiting_bytes: usize,
 }
 
-/// Queues the proposals of one group and turns them into entries. [`Proposer::run`] is the task
-/// that empties the queue.
+/// Queues the proposals of one group for its [writer](super::writer).
 pub(crate) struct Proposer {
     /// The lock is held only to add one proposal, or to take or fail all of them.
     queue: Mutex<ProposalQueue>,
     wake: Notify,
+    closed: Notify,
     bounds: QueueBounds,
     log_time: Arc<LogTime>,
-    /// See [`Self::hold_time_before`].
-    stamp_limit_ms: AtomicU64,
     /// When the entry in flight was submitted. The lock is held for one access.
     submitted_at: Mutex<Option<Instant>>,
     entry_size: EntrySizeLimit,
@@ -81,7 +63,7 @@ pub(crate) struct Proposer {
 }
 
 /// Why the proposer has no commit for an entry. The entry's callers have their error.
-enum EntryFailure {
+pub(super) enum EntryFailure {
     /// The entry has ended. The proposals behind it get this error.
     Ended(ProposeError),
     /// The entry may still be committed.
@@ -112,9 +94,9 @@ impl Proposer {
         Self {
             queue: Mutex::default(),
             wake: Notify::new(),
+            closed: Notify::new(),
             bounds,
             log_time,
-            stamp_limit_ms: AtomicU64::new(u64::MAX),
             submitted_at: Mutex::default(),
             entry_size: EntrySizeLimit::new(),
             overlap: Arc::default(),
@@ -160,11 +142,11 @@ impl Proposer {
         Ok(replies)
     }
 
-    /// Ends [`Self::run`] after the entry in flight. Queued proposals fail with
+    /// Ends the writer after the entry in flight. Queued proposals fail with
     /// [`ProposeError::Stopped`].
     pub(crate) fn close(&self) {
         self.queue.lock().is_closed = true;
-        self.wake.notify_one();
+        self.closed.notify_one();
     }
 
     /// Ends the wait of the queued proposals that may wait for a later one.
@@ -173,18 +155,11 @@ impl Proposer {
         self.wake.notify_one();
     }
 
-    pub(crate) fn overlap(&self) -> Arc<Overlap> {
-        self.overlap.clone()
+    pub(crate) fn overlap(&self) -> &Arc<Overlap> {
+        &self.overlap
     }
 
-    /// Tells the proposer that the executor has other work while its queued round is committed.
-    pub(crate) fn overlap_round(&self) {
-        if self.queue.lock().has_round() {
-            self.overlap.set_active(true);
-        }
-    }
-
-    pub(crate) fn has_quick_commits(&self) -> bool {
+    pub(super) fn has_quick_commits(&self) -> bool {
         self.last_commit_time() < limits::OVERLAP_COMMIT_MAX
     }
 
@@ -194,7 +169,7 @@ impl Proposer {
         self.submitted_at.lock().is_some_and(|at| at.elapsed() > wait_max)
     }
 
-    fn last_commit_time(&self) -> Duration {
+    pub(super) fn last_commit_time(&self) -> Duration {
         Duration::from_micros(self.counters.commit_us.load(Ordering::Relaxed))
     }
 
@@ -211,89 +186,57 @@ impl Proposer {
         }
     }
 
-    /// Submits queued proposals until the proposer is closed.
-    pub(crate) async fn run<S: EntrySink>(self: Arc<Self>, sink: S) {
-        // Proposals leave the queue before entries are filled, so that the queue is not locked
-        // while bodies are copied.
-        let mut taken = VecDeque::new();
-        let mut last_commands = 0;
-        while self.take_queued(&mut taken).await {
-            let can_stamp = self.wait_for_clocks(&sink).await;
-            let usage = self.queue.lock().usage;
-            let answered = if self.overlap.is_active() { last_commands } else { 0 };
-            let may_divide = self.has_quick_commits() && !sink.has_slow_disk();
-            let share = choose_share(usage.commands, answered).filter(|_| may_divide);
-            let mut later = share.map(|it| split_off_after(&mut taken, it)).unwrap_or_default();
-            let stamp_ms = if can_stamp { self.stamp(&mut taken) } else { 0 };
-            let builder = EntryBuilder::with_capacity(stamp_ms, ENTRY_HEAD_BYTES + usage.bytes);
-            let (entry, removed) = fill_entry(&mut taken, builder, self.entry_size.bytes_max());
-            taken.append(&mut later);
-            last_commands = removed.commands;
-            self.queue.lock().usage.subtract(removed);
-            let Some(entry) = entry else { continue };
-            let submitted = if can_stamp {
-                self.submit(&sink, entry).await
-            } else {
-                report_outcome(entry.parts, EntryOutcome::NotLeader(None));
-                Err(EntryFailure::Ended(ProposeError::NotLeader { leader: None }))
-            };
-            match submitted {
-                Ok(()) => {}
-                Err(EntryFailure::Ended(error)) => self.fail_queued(&mut taken, &error),
-                Err(EntryFailure::Pending(committed)) => {
-                    self.fail_queued_until_committed(committed, &mut taken).await;
-                }
-            }
-            *self.submitted_at.lock() = None;
-        }
-        for proposal in taken {
-            proposal.fail(ProposeError::Stopped);
-        }
+    pub(super) fn log_time(&self) -> &LogTime {
+        &self.log_time
     }
 
-    /// Stamps further entries before `limit_ms`, unless that is long ago. A pending step has found a
-    /// value alive that expires then.
-    pub(crate) fn hold_time_before(&self, limit_ms: Option<u64>) {
-        self.stamp_limit_ms.store(limit_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub(super) fn entry_bytes_max(&self) -> usize {
+        self.entry_size.bytes_max()
     }
 
-    fn stamp(&self, proposals: &mut VecDeque<QueuedProposal>) -> u64 {
-        let now_ms = self.log_time.stamp();
-        let latest_ms = self.stamp_limit_ms.load(Ordering::Relaxed).saturating_sub(1);
-        let lag_ms @ 1..=limits::TIME_HOLD_MS_MAX = now_ms.saturating_sub(latest_ms) else {
-            return now_ms;
-        };
-        // A lifetime counts from the stamp, and must not end early.
-        proposals.iter_mut().for_each(|proposal| proposal.extend_lifetimes(lag_ms));
-        latest_ms
+    /// Of all commands that are not in an entry yet.
+    pub(super) fn usage(&self) -> QueueUsage {
+        self.queue.lock().usage
     }
 
-    /// Moves all queued proposals to the end of `taken`. If `taken` is empty, first waits until an
-    /// entry is due. Returns false once the proposer is closed.
-    async fn take_queued(&self, taken: &mut VecDeque<QueuedProposal>) -> bool {
-        let is_overlapping = {
-            let queue = self.queue.lock();
-            let is_due = !taken.is_empty() || queue.due() == EntryDue::Now;
-            is_due && queue.usage.commands >= limits::OVERLAP_COMMANDS_MIN
-        };
-        self.overlap.set_active(is_overlapping);
-        if taken.is_empty() {
-            self.wait_for_proposals().await;
-        }
-        // Yield, so that callers who just received replies can propose again before this entry is
-        // filled. With a fast disk, entries become large because of this yield, not because
-        // commands queue up during the commit. Measured without a disk, with 4 shards and 1,000
-        // callers: 108 commands per entry with the yield, 1.5 without it.
-        // A round of steps is complete already.
-        if !is_overlapping && !self.queue.lock().has_round() {
-            tokio::task::yield_now().await;
-        }
-        let mut queue = self.queue.lock();
-        queue.move_all_to(taken);
-        !queue.is_closed
+    pub(super) fn free_room(&self, removed: QueueUsage) {
+        self.queue.lock().usage.subtract(removed);
     }
 
-    async fn wait_for_proposals(&self) {
+    pub(super) fn is_closed(&self) -> bool {
+        self.queue.lock().is_closed
+    }
+
+    /// True if a queued proposal may not wait for a later one.
+    pub(super) fn is_due(&self) -> bool {
+        self.queue.lock().due() == EntryDue::Now
+    }
+
+    pub(super) fn move_queued_to(&self, taken: &mut VecDeque<QueuedProposal>) {
+        self.queue.lock().move_all_to(taken);
+    }
+
+    /// A round has bounds of its own, so a full queue does not refuse it.
+    pub(super) fn add_round(
+        &self,
+        round: Command,
+        taken: &mut VecDeque<QueuedProposal>,
+    ) -> PendingReplies {
+        self.queue.lock().usage.add_command(&round);
+        let (slot, replies) = PendingReplies::new();
+        taken.push_back(QueuedProposal::new(vec![round], slot));
+        replies
+    }
+
+    pub(super) fn note_entry_end(&self) {
+        *self.submitted_at.lock() = None;
+    }
+
+    pub(super) async fn wait_until_closed(&self) {
+        self.closed.notified().await;
+    }
+
+    pub(super) async fn wait_for_proposals(&self) {
         loop {
             let due = self.queue.lock().due();
             // A proposal that arrives from here on stores a permit in `wake`, so it is not missed.
@@ -309,7 +252,7 @@ impl Proposer {
 
     /// Waits until the current time is known well enough to timestamp entries. Returns false after
     /// `LEASE_WAIT_MAX`: a node that does not know the clocks of a majority cannot lead.
-    async fn wait_for_clocks(&self, sink: &impl EntrySink) -> bool {
+    pub(super) async fn wait_for_clocks(&self, sink: &impl EntrySink) -> bool {
         let deadline = Instant::now() + limits::LEASE_WAIT_MAX;
         let time = &self.log_time;
         while !time.is_settled() && (!time.can_stamp() || sink.has_unapplied_entries()) {
@@ -326,7 +269,11 @@ impl Proposer {
     ///
     /// If the commit takes too long, or the leader is cut off meanwhile, the entry's callers get
     /// [`ProposeError::OutcomeUnknown`].
-    async fn submit<S: EntrySink>(&self, sink: &S, entry: FilledEntry) -> Result<(), EntryFailure> {
+    pub(super) async fn submit<S: EntrySink>(
+        &self,
+        sink: &S,
+        entry: FilledEntry,
+    ) -> Result<(), EntryFailure> {
         let started = Instant::now();
         *self.submitted_at.lock() = Some(started);
         // The first outcome takes the parts: that of `apply`, or a failure seen here.
@@ -377,7 +324,7 @@ impl Proposer {
     }
 
     /// Fails all proposals that are not submitted yet.
-    fn fail_queued(&self, taken: &mut VecDeque<QueuedProposal>, error: &ProposeError) {
+    pub(super) fn fail_queued(&self, taken: &mut VecDeque<QueuedProposal>, error: &ProposeError) {
         // The lock keeps a new proposal from being queued behind one that is about to fail.
         let mut queue = self.queue.lock();
         queue.move_all_to(taken);
@@ -385,25 +332,6 @@ impl Proposer {
         let error = if queue.is_closed { &ProposeError::Stopped } else { error };
         for proposal in taken.drain(..) {
             proposal.fail(error.clone());
-        }
-    }
-
-    /// Fails queued proposals until the overdue entry in flight is committed or discarded.
-    ///
-    /// None of them was submitted, so their callers can safely try another node. If the callers had
-    /// to wait for a quorum that may never return, their requests to other shards would be delayed
-    /// too.
-    async fn fail_queued_until_committed(
-        &self,
-        mut committed: CommitFuture,
-        taken: &mut VecDeque<QueuedProposal>,
-    ) {
-        loop {
-            self.fail_queued(taken, &ProposeError::NotLeader { leader: None });
-            let is_closed = self.queue.lock().is_closed;
-            if is_closed || timeout(limits::FAIL_QUEUED_INTERVAL, &mut committed).await.is_ok() {
-                return;
-            }
         }
     }
 

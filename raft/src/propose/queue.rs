@@ -8,9 +8,10 @@ use bytes::Bytes;
 use switchboard_engine::{Command, EntryBuilder, Expiry, PushError, Reply};
 use tokio::time::Instant;
 
-use super::EntryOutcome;
 use super::replies::ReplySlot;
+use crate::entry_sink::EntryOutcome;
 use crate::error::ProposeError;
+use crate::executor::ProposalGuard;
 use crate::limits::{COMMAND_OVERHEAD_BYTES, DEFERRED_COMMANDS_MAX};
 
 /// Ordered from the earliest to the latest.
@@ -26,7 +27,7 @@ pub(super) enum EntryDue {
 pub(super) struct ProposalQueue {
     proposals: VecDeque<QueuedProposal>,
     due: EntryDue,
-    /// Includes commands that the running task has taken but not yet put into an entry.
+    /// Includes commands that the writer has taken but not yet put into an entry.
     pub(super) usage: QueueUsage,
     pub(super) is_closed: bool,
 }
@@ -40,13 +41,6 @@ impl ProposalQueue {
         let is_earlier = due < self.due;
         self.due = self.due.min(due);
         is_earlier
-    }
-
-    pub(super) fn has_round(&self) -> bool {
-        let is_round = |proposal: &QueuedProposal| {
-            matches!(proposal.commands.as_slice(), [Command::StepEffects(_)])
-        };
-        self.proposals.iter().any(is_round)
     }
 
     pub(super) fn due(&self) -> EntryDue {
@@ -118,6 +112,7 @@ pub(super) struct QueuedProposal {
     /// The number of earlier entries that hold a part of this proposal.
     parts_filled: usize,
     slot: ReplySlot,
+    guard: Option<ProposalGuard>,
 }
 
 /// The part of a proposal that went into one entry.
@@ -127,6 +122,7 @@ pub(super) struct ProposalPart {
     /// Zero-based index of this part within the proposal.
     number: usize,
     is_last: bool,
+    _guard: Option<ProposalGuard>,
 }
 
 /// An entry that is ready to be submitted.
@@ -192,7 +188,15 @@ pub(super) fn fill_entry(
 
 impl QueuedProposal {
     pub(super) fn new(commands: Vec<Command>, slot: ReplySlot) -> Self {
-        Self { commands: commands.into_iter(), next: None, parts_filled: 0, slot }
+        Self { commands: commands.into_iter(), next: None, parts_filled: 0, slot, guard: None }
+    }
+
+    pub(super) fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.next.iter().chain(self.commands.as_slice())
+    }
+
+    pub(super) fn keep_until_applied(&mut self, guard: ProposalGuard) {
+        self.guard = Some(guard);
     }
 
     pub(super) fn extend_lifetimes(&mut self, by_ms: u64) {
@@ -246,7 +250,8 @@ impl QueuedProposal {
         let (number, is_last) = (self.parts_filled, self.next.is_none());
         self.parts_filled += 1;
         let slot = if is_last { self.slot.take() } else { self.slot.share() };
-        let part = ProposalPart { slot, commands, number, is_last };
+        let _guard = self.guard.take_if(|_| is_last);
+        let part = ProposalPart { slot, commands, number, is_last, _guard };
         if is_last { FillResult::Complete(part) } else { FillResult::Partial(part) }
     }
 
@@ -272,6 +277,7 @@ impl QueuedProposal {
             commands,
             number: self.parts_filled,
             is_last: true,
+            _guard: self.guard.take(),
         })
     }
 }

@@ -94,6 +94,12 @@ impl FollowerFreshness {
         }
     }
 
+    /// Notes that this replica leads within its lease. Otherwise it would seem as old as its whole
+    /// term between stepping down and the first append of its successor.
+    pub(crate) fn note_lead(&self) {
+        self.state.lock().fresh_at = Some(Instant::now());
+    }
+
     /// How old the applied state may be. `None` after startup, until the follower has received a
     /// commit index and applied up to it.
     pub(crate) fn age(&self, applied: u64) -> Option<Duration> {

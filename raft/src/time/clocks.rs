@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use switchboard_engine::{Clock, GroupId};
 
 use super::{ClockPace, whole_millis};
@@ -113,7 +114,7 @@ impl ClusterClocks {
         let counted =
             peers.iter().filter(|(peer, _)| among.is_none_or(|nodes| nodes.contains(peer)));
         let known = counted.filter_map(|(_, reading)| (*reading)?.unix_ms_at(now));
-        let mut clocks: Vec<u64> = std::iter::once(own_ms).chain(known).collect();
+        let mut clocks: SmallVec<[u64; 8]> = std::iter::once(own_ms).chain(known).collect();
         clocks.sort_unstable();
         let majority_ms = *clocks.get(nodes / 2).filter(|_| nodes > 0)?;
         let unix_ms = clocks[(clocks.len() - 1) / 2];

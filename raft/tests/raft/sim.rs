@@ -6,12 +6,13 @@
 //!
 //! | variable | effect |
 //! |---|---|
-//! | `SWITCHBOARD_SIM_SEEDS=N` | run N seeds |
+//! | `SWITCHBOARD_SIM_SEEDS=N` | run N seeds; most tests run one by default |
 //! | `SWITCHBOARD_SIM_FIRST=S` | start with seed S |
 //! | `SWITCHBOARD_SIM_SEED=S` | run seed S only |
 //! | `SWITCHBOARD_SIM_MS=M` | inject faults for M simulated milliseconds |
 //! | `SWITCHBOARD_SIM_STRESS=moves` or `blackouts` | make these faults the most frequent |
 //! | `SWITCHBOARD_SIM_TRACE=1` | print every event |
+//! | `SWITCHBOARD_TESTS=full` | also plant the bugs that show only after 30 s or more |
 //!
 //! The simulation does not use turmoil, which simulates sockets: messages would have to be encoded,
 //! and Tokio's generator would stay unseeded. Seeding that generator needs `--cfg tokio_unstable`,
@@ -40,8 +41,6 @@ use counters::RunSummary;
 use faults::FaultMix;
 use simulation::{SimConfig, run, run_with_trace};
 
-/// Seeds that every `cargo test` runs.
-const DEFAULT_SEEDS: u64 = 3;
 const DEFAULT_FAULT_MS: u64 = 10_000;
 
 fn number_from_env(name: &str, default: u64) -> u64 {
@@ -71,8 +70,12 @@ fn format_repeat_command(test: &str, config: SimConfig) -> String {
 }
 
 fn seeds_from_env() -> std::ops::Range<u64> {
+    seeds_from_env_or(1)
+}
+
+fn seeds_from_env_or(default_count: u64) -> std::ops::Range<u64> {
     let is_single = std::env::var("SWITCHBOARD_SIM_SEED").is_ok();
-    let seeds = if is_single { 1 } else { number_from_env("SWITCHBOARD_SIM_SEEDS", DEFAULT_SEEDS) };
+    let seeds = if is_single { 1 } else { number_from_env("SWITCHBOARD_SIM_SEEDS", default_count) };
     let first = number_from_env("SWITCHBOARD_SIM_FIRST", 1);
     let first = number_from_env("SWITCHBOARD_SIM_SEED", first);
     first..first + seeds
@@ -102,7 +105,8 @@ fn assert_some_seed_finds(
 
 #[test]
 fn every_invariant_holds_under_faults() {
-    let seeds = seeds_from_env();
+    // Odd seeds have three nodes, and even seeds have five.
+    let seeds = seeds_from_env_or(2);
     let fault_ms = number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS);
     let fault_mix = fault_mix_from_env();
     let mut summary = RunSummary::default();

@@ -10,7 +10,7 @@ use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_controller::Controller;
 use switchboard_messaging::Leases;
 use switchboard_node::{
-    ClusterHistory, EventKind, Forwarder, Leaders, Replicas, StoreNode, Values, Watches,
+    ClusterHistory, EventKind, Forwarder, Leaders, NodeValues, Replicas, StoreNode, Watches,
 };
 use switchboard_service::Shutdown;
 use tokio::time::timeout;
@@ -37,7 +37,7 @@ use crate::{
 /// part knows this type.
 pub struct Admin {
     pub replicas: Arc<Replicas>,
-    pub values: Arc<Values>,
+    pub values: Arc<NodeValues>,
     pub(crate) leaders: Arc<Leaders>,
     pub forwarder: Arc<Forwarder>,
     pub leases: Arc<Leases>,

@@ -20,7 +20,7 @@ use std::{
 use bytes::BytesMut;
 use switchboard_api::v1::{self, backup_response::Content};
 use switchboard_engine::{GroupId, META_GROUP, Shard, ShardRange};
-use switchboard_node::{Replicas, ResponseStream, StreamSender, Values};
+use switchboard_node::{NodeValues, Replicas, ResponseStream, StreamSender};
 use switchboard_raft::Group;
 use switchboard_service::Shutdown;
 use tokio::{
@@ -36,7 +36,7 @@ use crate::{cluster::read_points::ReadPoints, errors, limits};
 /// Exports and verifies the replicas on this node.
 pub(crate) struct Backups {
     replicas: Arc<Replicas>,
-    values: Arc<Values>,
+    values: Arc<NodeValues>,
     read_points: Arc<ReadPoints>,
     shutdown: Shutdown,
     /// Limits the number of concurrent backups and verifications.
@@ -46,7 +46,7 @@ pub(crate) struct Backups {
 impl Backups {
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
-        values: &Arc<Values>,
+        values: &Arc<NodeValues>,
         read_points: &Arc<ReadPoints>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {

@@ -125,7 +125,7 @@ impl Bootstrap {
             .map_err(|error| errors::from_bootstrap_error(&error))?;
         // A new cluster never has to roll back to an older release, so it starts with the newest
         // format that all its nodes read.
-        let upgrade = || self.upgrades.upgrade(v1::UpgradeRequest::default());
+        let upgrade = || self.upgrades.commit_upgrade(v1::UpgradeRequest::default());
         upgrade_new_cluster(upgrade, Instant::now() + limits::NEW_CLUSTER_UPGRADE_TIMEOUT).await?;
         if named.is_none() && shards == 1 && self.replicas.meta().is_leader() {
             note_default_shards(self.replicas.raft()).await;
@@ -137,6 +137,7 @@ impl Bootstrap {
                 tracing::debug!(group = group.id(), %error, "format of a shard not raised");
             }
         }
+        self.upgrades.wait_for_format(self.replicas.active_format()).await;
         tracing::info!(shards, members = membership.members.len(), "cluster created");
         let cluster_id = hex(&membership.cluster_id);
         Ok(v1::InitClusterResponse { cluster_id, shards, ..Default::default() })

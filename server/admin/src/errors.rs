@@ -2,7 +2,7 @@
 
 use switchboard_controller::PlacementError;
 pub use switchboard_node::errors::{
-    cell_busy, check_applied, format_too_old, from_barrier_error, from_handshake_error, internal,
+    cell_busy, check_applied, from_barrier_error, from_handshake_error, internal,
     invalid_peer_message, invalid_request, no_leader, not_initialized, not_yet, placement_refused,
     shutting_down, split_under_way, status, unknown_shard,
 };

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_controller::Controller;
 pub(crate) use switchboard_controller::PlacementLock;
-use switchboard_node::{Forwarder, Replicas, StoreNode, Values};
+use switchboard_node::{Forwarder, NodeValues, Replicas, StoreNode};
 use switchboard_raft::Consistency;
 use tonic::Status;
 
@@ -37,7 +37,7 @@ use crate::{
 
 /// Checks and records the changes of placement that operators request.
 pub struct Placement {
-    values: Arc<Values>,
+    values: Arc<NodeValues>,
     replicas: Arc<Replicas>,
     forwarder: Arc<Forwarder>,
     read_points: Arc<ReadPoints>,

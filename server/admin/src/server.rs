@@ -267,7 +267,7 @@ impl StoreServer {
     async fn stop(self) -> ShutdownOutcome {
         self.readiness.stop();
         if !self.store.peers.is_alone() {
-            self.store.replicas.raft().hand_over_leadership().await;
+            self.store.replicas.raft().prepare_shutdown().await;
         }
         self.store.shutdown.trigger();
         let drained = self.store.shutdown.drain(limits::DRAIN_TIMEOUT).await;

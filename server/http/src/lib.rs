@@ -38,7 +38,7 @@ use futures::StreamExt as _;
 use serde_json::Value;
 use switchboard_messaging::Messaging;
 use switchboard_node::{
-    NodeHealth, Replicas, Scope, Values, check_api_key, limits::RETRY_AFTER, may_lack_api_key,
+    NodeHealth, NodeValues, Replicas, Scope, check_api_key, limits::RETRY_AFTER, may_lack_api_key,
 };
 use switchboard_process::{Shutdown, grpc::out_of_service};
 use tokio::{sync::Semaphore, time::timeout};
@@ -66,7 +66,7 @@ pub type ApiResult = Result<Value, ProblemDetails>;
 
 /// The state from which the routes for back ends answer.
 pub struct HttpApi {
-    values: Arc<Values>,
+    values: Arc<NodeValues>,
     store: Arc<Messaging>,
     uuid_recipients: UuidRecipients,
 }
@@ -84,7 +84,7 @@ struct RequestGuard {
 /// Builds the router for the paths under `/v1`, and for those that the console repeats under
 /// `/local`. It serves the routes for back ends and `further_routes`.
 pub fn http_router(
-    values: &Arc<Values>,
+    values: &Arc<NodeValues>,
     store: &Arc<Messaging>,
     local_access: LocalAccess,
     further_routes: Vec<BoundRoute>,

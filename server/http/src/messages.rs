@@ -11,7 +11,7 @@ use switchboard_api::{
     v1::{self, DeviceRef, ItemStatus, route_request},
     validate::{self, ValidationError},
 };
-use switchboard_engine::{FORMAT_DEVICE_KEYS, FORMAT_LISTED_DEVICES};
+use switchboard_engine::{FORMAT_DEVICE_KEYS, FormatFeature};
 use uuid::Uuid;
 
 use crate::{
@@ -50,8 +50,8 @@ pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let format = api.store.replicas.active_format();
     let given_uuid = id.as_deref().and_then(|id| Uuid::parse_str(id).ok());
     // Whether a shard would take the message for a repeat of one to another recipient.
-    let is_shared = (given_uuid.is_some() && format < FORMAT_LISTED_DEVICES)
-        || (id.is_some() && format < FORMAT_DEVICE_KEYS);
+    let is_shared = (given_uuid.is_some() && !FormatFeature::ListedDevices.is_in(format))
+        || (id.is_some() && !FormatFeature::DeviceKeys.is_in(format));
     let mut message_id =
         given_uuid.map_or_else(|| derive_message_id(id.clone(), &to, format), Ok)?;
     let uuid = is_shared.then_some(UuidUse { shard, from: &from, id: message_id });
@@ -136,7 +136,7 @@ fn derive_message_id(
         return Err(ProblemDetails::invalid(&fault));
     }
     let mut sha256 = digest::Context::new(&digest::SHA256);
-    if active_format >= FORMAT_DEVICE_KEYS {
+    if FormatFeature::DeviceKeys.is_in(active_format) {
         // The length prefix makes the boundary between `to` and `id` unambiguous.
         sha256.update(&(to.len() as u64).to_le_bytes());
         sha256.update(to);

@@ -14,7 +14,7 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     AccessChange, AccessCommand, AccessMark, AccessPolicy, AccessStatus, BudgetCharge, Command,
-    FORMAT_MUTES, SenderAccess, Shard, limits as engine_limits,
+    FormatFeature, SenderAccess, Shard, limits as engine_limits,
 };
 use switchboard_node::Replicas;
 use switchboard_wire::encode_policy;
@@ -49,7 +49,7 @@ impl AccessLists {
         request: v1::ChangeAccessRequest,
     ) -> Result<v1::ChangeAccessResponse, Status> {
         let users: Vec<_> = request.items.iter().map(|item| item.user.clone()).collect();
-        let keeps_mutes = self.replicas.active_format() >= FORMAT_MUTES;
+        let keeps_mutes = self.replicas.supports(FormatFeature::Mutes);
         let build = |item| build_change(item, keeps_mutes);
         let statuses =
             propose_items(&self.replicas, request.items, build, |it| status_of(&it)).await?;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use switchboard_api::limits::LEASE_MS;
-use switchboard_engine::{AccessPolicy, FORMAT_ACCESS};
+use switchboard_engine::{AccessPolicy, FormatFeature};
 use switchboard_node::{Forwarder, Leaders, NodeHealth, PeerNodes, Replicas, StoreNode, Watches};
 use switchboard_service::Shutdown;
 
@@ -122,7 +122,7 @@ async fn warn_of_ignored_policy(replicas: Arc<Replicas>) {
     while !replicas.shard_replicas().iter().any(|group| group.is_leader()) {
         tokio::time::sleep(RULES_CHECK_INTERVAL).await;
     }
-    if replicas.active_format() < FORMAT_ACCESS {
+    if !replicas.supports(FormatFeature::Access) {
         tracing::warn!("`access_policy` has no effect until `switchboard cluster upgrade`");
     }
 }

@@ -12,6 +12,7 @@ use switchboard_api::{
     validate::ValidationError,
 };
 use switchboard_engine::CommandStatus;
+use switchboard_engine::FormatFeature;
 use switchboard_raft::{BarrierError, Overloaded, ProposeError};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -136,7 +137,8 @@ pub fn from_barrier_error(error: &BarrierError) -> Status {
 }
 
 /// The cluster writes an old format, which lacks the commands that the call needs.
-pub fn format_too_old(call: &str, needed: u32) -> Status {
+pub fn format_too_old(call: &str, feature: FormatFeature) -> Status {
+    let needed = feature.first_format();
     let message = format!(
         "{call} needs storage format {needed}: run `switchboard cluster upgrade` once every node has \
          this release"

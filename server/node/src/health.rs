@@ -185,10 +185,11 @@ impl NodeHealth {
         let mut unserved_for = Duration::ZERO;
         loop {
             let serves_half = self.serves_half_of_the_shards();
-            unserved_for = match serves_half || self.replicas.shard_count().is_none() {
-                true => Duration::ZERO,
-                false => unserved_for + limits::READINESS_INTERVAL,
-            };
+            if serves_half || self.replicas.shard_count().is_none() {
+                unserved_for = Duration::ZERO;
+            } else {
+                unserved_for += self.choose_check_interval();
+            }
             let next = match self.find_outage(unserved_for) {
                 Some(reason) => Some(ServiceState::Out(reason)),
                 None => serves_half.then_some(ServiceState::Serving),
@@ -199,7 +200,15 @@ impl NodeHealth {
                 }
                 self.service.send_replace(next);
             }
-            sleep(limits::READINESS_INTERVAL).await;
+            sleep(self.choose_check_interval()).await;
+        }
+    }
+
+    /// A node that is out of service checks more often, so that it accepts clients again sooner.
+    fn choose_check_interval(&self) -> Duration {
+        match *self.service.borrow() {
+            ServiceState::Out(_) => limits::READY_CHECK_INTERVAL,
+            ServiceState::Starting | ServiceState::Serving => limits::READINESS_INTERVAL,
         }
     }
 

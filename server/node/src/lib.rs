@@ -76,7 +76,7 @@ pub use self::{
     },
     store_node::StoreNode,
     values::{
-        Values,
+        NodeValues,
         error::{ValueCallError, ValueResult},
         read::LocalReader,
         steps::{ClientSteps, KeyPlacement, PendingSteps, StepCounts, StepDecoder},

@@ -31,7 +31,7 @@ pub const HTTP2_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 /// It is at least this many election timeouts.
 pub(crate) const LEADERLESS_ELECTION_TIMEOUTS: u32 = 4;
-/// How often a starting node checks whether every shard has a leader.
+/// How often a node that starts, or is out of service, checks whether every shard has a leader.
 pub const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a node that was ready checks whether every shard still has a leader.
 pub(crate) const READINESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -49,6 +49,8 @@ pub const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub const CLIENT_NEWS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The commands and steps whose publications wait for one node. Further ones count as missed.
 pub(crate) const PUBLICATIONS_QUEUED_MAX: usize = 65_536;
+/// The size of the publications that wait for one node. A larger step passes if it is alone.
+pub(crate) const PUBLICATION_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The size of one call with publications.
 pub(crate) const PUBLICATION_BATCH_BYTES: usize = 256 << 10;
 /// How often a node with a Redis port checks that the leaders, which publish, have kept running.

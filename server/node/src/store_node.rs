@@ -25,7 +25,7 @@ use crate::{
     },
     health::NodeHealth,
     history::ClusterHistory,
-    values::Values,
+    values::NodeValues,
 };
 
 /// The parts of one node. The API passes each request to one of them; no part knows this type.
@@ -35,7 +35,7 @@ pub struct StoreNode {
     pub leaders: Arc<Leaders>,
     pub forwarder: Arc<Forwarder>,
     pub watches: Arc<Watches>,
-    pub values: Arc<Values>,
+    pub values: Arc<NodeValues>,
     pub(crate) memory: Arc<MemoryWatch>,
     pub health: Arc<NodeHealth>,
     pub history: Arc<ClusterHistory>,
@@ -65,7 +65,7 @@ impl StoreNode {
         let holder = CallHolder::new(&replicas, &leaders);
         let client_news = ClientNews::start(&replicas, &peers, &leaders, &shutdown);
         let values =
-            Values::new(&replicas, &peers, &leaders, &holder, &watches, &memory, &client_news);
+            NodeValues::new(&replicas, &peers, &leaders, &holder, &watches, &memory, &client_news);
         let health = NodeHealth::new(&replicas, &peers, &leaders, &holder);
 
         shutdown.spawn_until_triggered(health.clone().judge_service());

@@ -51,7 +51,7 @@ use crate::cluster::{
 pub(crate) type PendingResults<'a, T> = PendingOutcomes<'a, error::ValueResult<T>>;
 
 /// Reads, writes and lists values, on this node or through the leaders of their shards.
-pub struct Values {
+pub struct NodeValues {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,
@@ -73,7 +73,7 @@ pub struct Values {
     traffic: traffic::TrafficHistory,
 }
 
-impl Values {
+impl NodeValues {
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
         peers: &Arc<PeerNodes>,

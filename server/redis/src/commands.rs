@@ -1,6 +1,7 @@
-//! The table of commands, and the checks that all of them pass.
+//! The table of commands, and the checks that all of them pass. `commands/docs.txt` has their syntax.
 
 mod config;
+mod docs;
 mod expiries;
 mod fields;
 mod info;
@@ -37,7 +38,6 @@ use crate::{
     RespError, RespReply,
     limits::{RESP_ARGUMENTS_MAX, RESP_COMMAND_BYTES_MAX},
     notices::NoticeKind::{Publication, ShardPublication},
-    parser::ParsedCommand,
     plan::{CommandPlan, PlannedWork},
     replies::{parse_number, quote, unknown_subcommand},
     results::{RespResult, WHOLE_DATABASE},
@@ -212,7 +212,7 @@ const COMMANDS: &[RespCommand] = &[
 /// Each command that has subcommands, with those that are offered.
 const SUBCOMMANDS: [(&str, &[&str]); 5] = [
     ("client", &["id", "info", "list", "getname", "setname", "setinfo", "no-evict", "no-touch"]),
-    ("command", &["count", "info", "list"]),
+    ("command", &["count", "docs", "info", "list"]),
     ("config", &["get", "set"]),
     ("pubsub", &["channels", "numpat", "numsub", "shardchannels", "shardnumsub"]),
     ("script", &["exists", "flush", "load"]),
@@ -301,20 +301,20 @@ pub fn enable_executors(store: &StoreNode) {
     });
 }
 
-/// Adds the work for a command to the session's plan.
-pub(crate) fn plan(session: &mut RespSession, command: &ParsedCommand<'_>) {
-    let checked = match command {
-        ParsedCommand::Words(words @ [_, ..]) => check(session, words).map(|it| (it, *words)),
+/// Adds the work for a command to the session's plan. A command that was too large has no words.
+pub(crate) fn plan(session: &mut RespSession, words: &mut [Bytes]) {
+    let checked = match words {
+        [_, ..] => check(session, words),
         _ => Err(RespError::new(format!(
             "ERR the command is too large: the limits are {VALUE_BYTES_MAX} bytes for a value, \
              {RESP_COMMAND_BYTES_MAX} bytes in all, and {RESP_ARGUMENTS_MAX} arguments"
         ))),
     };
     let planned = match (checked, &mut session.transaction) {
-        (Ok((id, words)), Some(queued)) if !matches!(COMMANDS[id], (.., Transaction(_))) => {
+        (Ok(id), Some(queued)) if !matches!(COMMANDS[id], (.., Transaction(_))) => {
             queued.push(id, to_action(&COMMANDS[id]), &words[1..])
         }
-        (Ok((id, words)), _) => return to_action(&COMMANDS[id]).plan(session, words[1..].to_vec()),
+        (Ok(id), _) => return to_action(&COMMANDS[id]).plan(session, &mut words[1..]),
         (Err(error), _) => Err(error),
     };
     let confirmation = PlannedWork::Reply(Bytes::from_static(b"+QUEUED\r\n"));
@@ -390,8 +390,12 @@ fn describe_commands(plan: &mut CommandPlan, mut arguments: &[Bytes]) -> RespRes
         ("list", []) => plan.reply_later(|| {
             RespReply::Array(COMMANDS.iter().map(|it| RespReply::text(it.0)).collect())
         }),
-        // After this error for DOCS, `redis-cli` uses its own help.
-        (name, _) => Err(unknown_subcommand(name, "COUNT, INFO or LIST")),
+        ("docs", names) if names.len() <= ITEMS_PER_BATCH_MAX => {
+            let names = names.to_vec();
+            plan.reply_later(move || docs::describe(&names))
+        }
+        ("docs", _) => Err(RespError::argument_count("command|docs")),
+        (name, _) => Err(unknown_subcommand(name, "COUNT, DOCS, INFO or LIST")),
     }
 }
 

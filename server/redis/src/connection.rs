@@ -31,7 +31,7 @@ use crate::{
         VALUE_RESPONSE_BYTES,
     },
     parser::{ParsedCommand, RespParser},
-    pipeline::Pipeline,
+    pipeline::CommandPipeline,
     plan::PlannedWork,
     replies::ReplyWriter,
     server::stats::ReplyOrigin,
@@ -45,7 +45,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ClientSocket for T {}
 struct RespConnection {
     socket: Box<dyn ClientSocket>,
     session: RespSession,
-    pipeline: Pipeline,
+    pipeline: CommandPipeline,
     /// One for each reply that the pipeline owes.
     origins: VecDeque<ReplyOrigin>,
     /// The replies that wait for the socket.
@@ -164,6 +164,7 @@ impl RespConnection {
             let is_blocked =
                 !self.gathers_replies(context) && self.poll_write(context)?.is_pending();
             if is_blocked && self.output.len() >= RESP_REPLY_BYTES_MAX {
+                self.pipeline.collect_answers(context);
                 return self.poll_backlog(context).map(Err);
             }
             if has_more_replies || self.is_finished() || bytes_read >= RESP_BUFFER_BYTES / 2 {
@@ -359,7 +360,7 @@ impl RespConnection {
                 Ok(Some(ParsedCommand::TooLarge)) => {
                     session.plan.origin.command =
                         self.parser.command_name().and_then(commands::find_id);
-                    commands::plan(session, &ParsedCommand::TooLarge);
+                    commands::plan(session, &mut []);
                 }
                 Ok(Some(command)) => {
                     let key = if is_next { find_plain_get(session, &command) } else { None };
@@ -369,7 +370,7 @@ impl RespConnection {
                         answer_get(session, reader, &key, &mut self.output)
                     });
                     if !is_answered {
-                        commands::plan(session, &command);
+                        commands::plan(session, self.parser.words_mut());
                     }
                 }
                 Ok(None) => break,

@@ -19,7 +19,7 @@ use switchboard_node::{KeyPlacement, ValueCallError};
 use crate::{
     RespError, RespReply,
     limits::RESP_COMMAND_BYTES_MAX,
-    pipeline::Pipeline,
+    pipeline::CommandPipeline,
     replies::{ReplyWriter, encode_error, encode_reply, split_array, take_line},
     results::RespResult,
     server::{RespServer, StepOrder},
@@ -33,8 +33,8 @@ use crate::{
 const KEY_BY_KEY: KeyPlacement =
     KeyPlacement { shards: 0, routing: KeyRouting::WholeKey, has_executors: false };
 
-pub(crate) fn open_pipeline(server: Arc<RespServer>, order: StepOrder) -> Pipeline {
-    Pipeline::new(server, order, run_first)
+pub(crate) fn open_pipeline(server: Arc<RespServer>, order: StepOrder) -> CommandPipeline {
+    CommandPipeline::new(server, order, run_first)
 }
 
 /// Runs steps in a pipeline of their own.
@@ -171,7 +171,7 @@ async fn run_key_by_key(
 ) -> Bytes {
     let words_per_key = command.keys.words_per_key();
     let steps = (0..arguments.len()).step_by(words_per_key).map(|start| {
-        let target = CallTarget::Command(command, arguments[start..][..words_per_key].to_vec());
+        let target = CallTarget::Command(command, arguments[start..][..words_per_key].into());
         RespStep::Single(StepCall { target, ..*call })
     });
     if command.keys == KeyArguments::Listed {

@@ -19,20 +19,21 @@ use crate::{
     results::RespResult,
     server::{
         RespServer,
-        channels::{Channels, KeyEventTask, NameKind},
+        channels::{Channels, KEY_EVENT_PREFIX, KeyEventTask, NameKind},
         namespace_of_database,
     },
 };
 
-pub(crate) const SETTING: &str = "notify-keyspace-events";
-/// All channels of events begin with this.
-const CHANNEL_START: &[u8] = b"__key";
+/// The name of the setting for the events of keys, and the key of its value.
+pub const SETTING: &str = "notify-keyspace-events";
+/// The Redis port keeps its settings as values in this namespace.
+pub const SETTINGS_NAMESPACE: &str = "redis-settings";
 /// The letters of the setting, in the order in which Redis shows them. `l`, `z`, `t`, `d` and `e` stand
 /// for the events of types and of evictions, which never occur here.
 const LETTERS: &[u8] = b"AglzxetdKE";
 
 fn name_of_setting() -> ValueResult<ValueKey> {
-    Ok(ValueKey::new(&[], b"redis-settings", SETTING.as_bytes())?)
+    Ok(ValueKey::new(&[], SETTINGS_NAMESPACE.as_bytes(), SETTING.as_bytes())?)
 }
 
 pub(crate) async fn read_setting(store: &StoreNode) -> ValueResult<Bytes> {
@@ -46,19 +47,26 @@ pub(crate) fn write_setting(letters: &[u8]) -> RespResult<WriteValue> {
              only for deleted and expired keys: use 'K', 'E', 'g', 'x' or 'A'"
         )));
     }
-    let is_shown = |letter: &&u8| {
-        letters.contains(letter) && (letter.is_ascii_uppercase() || !letters.contains(&b'A'))
-    };
-    let shown = LETTERS.iter().filter(is_shown).copied().collect();
+    let shown = Bytes::from(normalize_letters(&String::from_utf8_lossy(letters)));
     Ok(WriteValue::new(name_of_setting()?, ValueOperation::Put(shown), Expiry::Never))
+}
+
+/// Returns the accepted letters as `CONFIG SET` stores them: `A` replaces those in lower case.
+#[must_use]
+pub fn normalize_letters(letters: &str) -> String {
+    let accepted = LETTERS.iter().copied().map(char::from);
+    let present = accepted.filter(|letter| letters.contains(*letter));
+    present.filter(|letter| letter.is_ascii_uppercase() || !letters.contains('A')).collect()
 }
 
 /// Whether a subscription may get events.
 pub(crate) fn may_match(kind: NameKind, name: &[u8]) -> bool {
     let literal = &name[..glob::literal_prefix_len(name)];
     match kind {
-        NameKind::Channel => name.starts_with(CHANNEL_START),
-        NameKind::Pattern => name.starts_with(CHANNEL_START) || CHANNEL_START.starts_with(literal),
+        NameKind::Channel => name.starts_with(KEY_EVENT_PREFIX),
+        NameKind::Pattern => {
+            name.starts_with(KEY_EVENT_PREFIX) || KEY_EVENT_PREFIX.starts_with(literal)
+        }
         NameKind::ShardChannel => false,
     }
 }

@@ -42,7 +42,8 @@ pub(crate) trait ValueSource {
         Ok(())
     }
 
-    fn write(&mut self, write: WriteValue) -> RespResult<ValueReply>;
+    /// `write` is of no use afterwards.
+    fn write(&mut self, write: &mut WriteValue) -> RespResult<ValueReply>;
 
     /// The Unix time of the whole step, in milliseconds.
     fn date_ms(&self) -> u64;
@@ -132,6 +133,7 @@ impl<'a> Keyspace<'a> {
     }
 
     /// Builds a write, to which the caller can add conditions.
+    #[inline]
     pub(crate) fn prepare(
         &self,
         key: &[u8],
@@ -141,8 +143,8 @@ impl<'a> Keyspace<'a> {
         Ok(WriteValue::new(name_key(self.database, key)?, operation, expiry))
     }
 
-    pub(crate) fn write(&mut self, write: WriteValue) -> RespResult<ValueReply> {
-        check_value_len(data_len(&write))?;
+    pub(crate) fn write(&mut self, write: &mut WriteValue) -> RespResult<ValueReply> {
+        check_value_len(data_len(write))?;
         check_write(Ok(self.source.write(write)?))
     }
 
@@ -152,7 +154,7 @@ impl<'a> Keyspace<'a> {
         operation: ValueOperation,
         expiry: Expiry,
     ) -> RespResult<ValueReply> {
-        self.write(self.prepare(key, operation, expiry)?)
+        self.write(&mut self.prepare(key, operation, expiry)?)
     }
 
     pub(crate) fn put(&mut self, key: &[u8], data: Bytes, expiry: Expiry) -> RespResult<()> {

@@ -16,7 +16,7 @@ mod connection;
 mod dump;
 mod fallback;
 mod glob;
-mod key_events;
+pub mod key_events;
 mod keyspace;
 pub mod limits;
 mod listener;

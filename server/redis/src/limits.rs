@@ -84,7 +84,7 @@ pub(crate) const RESP_REQUESTS_IN_FLIGHT_MAX: usize = 32;
 pub(crate) const RESP_GATHER_BYTES: usize = 4 << 10;
 /// Maximum time that a reply waits for more replies of its pipeline.
 pub(crate) const RESP_GATHER_TIME: Duration = Duration::from_millis(20);
-/// An older step is not repeated, because its receipt may have expired.
+/// Maximum age at which a step is repeated. Later, its stored reply may have expired.
 pub(crate) const RESP_REPEAT_AGE_MAX: Duration =
     Duration::from_millis(switchboard_engine::limits::VALUE_REPLY_LIFE_MS / 2);
 /// Maximum number of keys that a connection watches.

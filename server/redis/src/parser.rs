@@ -59,6 +59,11 @@ impl RespParser {
         self.words.first().map(|name| &name[..])
     }
 
+    /// The words of the command that was returned last, for a caller that keeps some.
+    pub fn words_mut(&mut self) -> &mut [Bytes] {
+        &mut self.words
+    }
+
     /// Takes the next command from `input`, or returns `None` if more bytes are needed.
     ///
     /// # Errors
@@ -124,9 +129,10 @@ impl RespParser {
             _ if self.is_too_large => self.to_skip = total,
             None => return Ok(false),
             Some(b"\r\n") => {
-                input.advance(head_len);
-                self.words.push(input.split_to(len).freeze());
-                input.advance(2);
+                let mut word = input.split_to(total).freeze();
+                word.advance(head_len);
+                word.truncate(len);
+                self.words.push(word);
             }
             Some(_) => return Err(invalid),
         }
@@ -149,14 +155,34 @@ fn find_line(
 }
 
 /// The number after the marker in the first line, and the length of that line.
+#[inline]
 fn peek_length(
     input: &[u8],
     invalid: RespSyntaxError,
 ) -> Result<Option<(i64, usize)>, RespSyntaxError> {
+    if let Some(found) = peek_short_length(input) {
+        return Ok(Some(found));
+    }
     let Some(len) = find_line(input, HEAD_BYTES_MAX, invalid)? else { return Ok(None) };
     let number = input.get(1..len).and_then(|line| parse_integer(line.strip_suffix(b"\r\n")?));
     let number = number.filter(|it| *it <= RESP_SKIPPED_BYTES_MAX as i64).ok_or(invalid)?;
     Ok(Some((number, len)))
+}
+
+/// Reads the usual lengths, from 1 to 999, without a loop.
+#[inline]
+fn peek_short_length(input: &[u8]) -> Option<(i64, usize)> {
+    let value = |digit: u8| i64::from(digit - b'0');
+    match *input {
+        [_, a @ b'1'..=b'9', b'\r', b'\n', ..] => Some((value(a), 4)),
+        [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Some((10 * value(a) + value(b), 5))
+        }
+        [_, a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Some((100 * value(a) + 10 * value(b) + value(c), 6))
+        }
+        _ => None,
+    }
 }
 
 /// Splits a line that a person has typed. `None` if a quote is not closed, or does not end its

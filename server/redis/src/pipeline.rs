@@ -50,7 +50,7 @@ enum PipelinePhase {
     Fallback(BoxFuture<'static, Vec<Bytes>>),
 }
 
-pub(crate) struct Pipeline {
+pub(crate) struct CommandPipeline {
     server: Arc<RespServer>,
     order: StepOrder,
     run_fallback: RunFallback,
@@ -60,7 +60,7 @@ pub(crate) struct Pipeline {
     last_pause: Duration,
 }
 
-impl Pipeline {
+impl CommandPipeline {
     pub(crate) fn new(
         server: Arc<RespServer>,
         order: StepOrder,
@@ -104,7 +104,12 @@ impl Pipeline {
         self.queue.push(size, QueueEntry::Publication(Box::new(publication)));
     }
 
-    /// The bytes of the commands without a reply.
+    /// Moves the answers that have arrived into the queue, where their bytes count. Sends nothing.
+    pub(crate) fn collect_answers(&mut self, context: &mut Context<'_>) {
+        while !self.requests.is_empty() && self.poll_answer(context).is_ready() {}
+    }
+
+    /// The bytes of the commands and replies in the queue.
     pub(crate) fn bytes(&self) -> usize {
         self.queue.bytes()
     }

@@ -58,6 +58,7 @@ impl CommandPlan {
         name_key(self.database, key)
     }
 
+    #[inline]
     pub(crate) fn push(&mut self, work: PlannedWork) -> RespResult<()> {
         self.work.push(work);
         Ok(())
@@ -71,6 +72,7 @@ impl CommandPlan {
         self.work.push(work);
     }
 
+    #[inline]
     pub(crate) fn call(&mut self, target: CallTarget) -> RespResult<()> {
         let call = StepCall { target, database: self.database, is_resp3: self.is_resp3 };
         self.push(PlannedWork::Step(RespStep::Single(call)))

@@ -1,8 +1,8 @@
 //! Encodes replies in RESP2 or RESP3, and takes encoded ones apart.
 
-use std::{borrow::Cow, fmt::Write as _};
+use std::borrow::Cow;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use switchboard_engine::parse_integer;
 
 use crate::{RespError, RespReply, limits::RESP_COMMAND_BYTES_MAX};
@@ -188,9 +188,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     fn put_number(&mut self, marker: u8, number: i64) {
-        self.bytes.put_u8(marker);
-        // Writing to memory cannot fail.
-        let _ = write!(self.bytes, "{number}\r\n");
+        self.put_line(marker, itoa::Buffer::new().format(number));
     }
 
     /// A line break from a client's word or from a script would begin another reply.
@@ -202,7 +200,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     fn put_line(&mut self, marker: u8, text: &str) {
-        self.bytes.put_u8(marker);
+        self.bytes.extend_from_slice(&[marker]);
         self.bytes.extend_from_slice(text.as_bytes());
         self.bytes.extend_from_slice(b"\r\n");
     }

@@ -182,16 +182,15 @@ impl RedisPort for NewsListener {
             News::Script(source) => self.scripts.load_from_peer(source),
             News::ForgetScripts(_) => self.scripts.forget_all(),
             News::MissedMsAgo(ms) => {
-                self.channels.close_subscribers(|_, _, age| age >= Duration::from_millis(*ms));
+                self.channels.close_after_lost_publication(Duration::from_millis(*ms));
             }
-            News::Relay(_) | News::Batch(_) => {}
+            News::Relay(_) => {}
         }
         0
     }
 
     fn close_subscribers_of_steps(&self) {
-        // The events of keys come from the log, so they survive their leader.
-        self.channels.close_subscribers(|_, name, _| !name.starts_with(b"__key"));
+        self.channels.close_after_lost_publication(Duration::ZERO);
     }
 
     fn count_subscriptions(

@@ -53,10 +53,14 @@ pub(crate) enum CommandAction {
 }
 
 impl CommandAction {
-    pub(crate) fn plan(self, session: &mut RespSession, arguments: Vec<Bytes>) {
+    /// May leave the arguments empty.
+    pub(crate) fn plan(self, session: &mut RespSession, arguments: &mut [Bytes]) {
         let planned = match self {
-            Self::Data(command) => session.plan.call(CallTarget::Command(command, arguments)),
-            Self::Session(handler) => handler(session, &arguments),
+            Self::Data(command) => {
+                let arguments = arguments.iter_mut().map(std::mem::take).collect();
+                session.plan.call(CallTarget::Command(command, arguments))
+            }
+            Self::Session(handler) => handler(session, arguments),
         };
         if let Err(error) = planned {
             session.refuse(error);

@@ -81,7 +81,10 @@ impl RespStep {
 
     /// Selects the shard.
     pub(crate) fn first_key(&self) -> &[u8] {
-        self.keys().next().unwrap_or_default()
+        match self {
+            Self::Single(call) => call.keys().next().unwrap_or_default(),
+            Self::Transaction(_) => self.keys().next().unwrap_or_default(),
+        }
     }
 
     /// Like [`Self::keys`], with their databases.

@@ -67,9 +67,11 @@ impl ValueBackend for NodeBackend {
 
     fn get_with_ttl(&self, key: ValueKey) -> BackendFuture<'_, Option<(Value, Duration)>> {
         Box::pin(async move {
-            let found = match self.get_now(&key) {
+            // Only a leader answers, because a stale replica may still have a deleted session.
+            let strict = Self { running: self.running.clone(), age_max: None };
+            let found = match strict.get_now(&key) {
                 Some(found) => found,
-                None => self.get(key.clone()).await?,
+                None => strict.get(key.clone()).await?,
             };
             let Some(value) = found else { return Ok(None) };
             let node = self.running.node.upgrade();

@@ -14,7 +14,7 @@ use switchboard_admin::{
     limits::{FOUNDING_SURVEY_INTERVAL, FOUNDING_WARNING_INTERVAL},
 };
 use switchboard_api::v1::{IdentifyResponse, Member, NodeInfo};
-use switchboard_engine::{FORMAT_OLDEST, FORMAT_VALUES, META_GROUP};
+use switchboard_engine::{FORMAT_OLDEST, FormatFeature, META_GROUP};
 use switchboard_node::Replicas;
 use tokio::{sync::watch, time::sleep};
 
@@ -67,7 +67,7 @@ impl<'a> Formation<'a> {
         let has_moved = self.has_left_old_address(&own).await;
         let is_moving = || has_moved && self.find_old_address().is_some();
         let ready = async {
-            while self.replicas().active_format() < FORMAT_VALUES || is_moving() {
+            while !self.replicas().supports(FormatFeature::Values) || is_moving() {
                 sleep(STATE_CHECK_INTERVAL).await;
             }
             self.server.ready().await;
@@ -141,8 +141,8 @@ impl<'a> Formation<'a> {
     fn explain_unready(&self) -> String {
         match self.server.node().peers.alarms().into_iter().next() {
             Some((_, alarm)) => alarm,
-            None if (FORMAT_OLDEST + 1..FORMAT_VALUES)
-                .contains(&self.replicas().active_format()) =>
+            None if self.replicas().active_format() > FORMAT_OLDEST
+                && !self.replicas().supports(FormatFeature::Values) =>
             {
                 "values need `switchboard cluster upgrade`".to_owned()
             }

@@ -113,7 +113,7 @@ settings! {
         /// The size of a log segment; 4 MiB to 256 MiB.
         pub segment_bytes: u64 = 64 << 20,
         /// Who may write to users who have no policy of their own: `everybody` or `allowed_only`.
-        /// Give all nodes the same value. Needs format 5.
+        /// Give all nodes the same value.
         pub access_policy: DefaultPolicy = DefaultPolicy::Everybody,
         /// The limits of mailboxes and devices.
         pub limits: LimitsConfig,

@@ -36,4 +36,6 @@ pub use switchboard_raft::{
     restore, restore_store_dir, restore_with_api_keys, restore_with_values, verify,
     verify_with_values,
 };
+#[doc(hidden)]
+pub use switchboard_redis::key_events;
 pub use switchboard_redis::{ParsedCommand, RespParser, RespSyntaxError, offers_command};

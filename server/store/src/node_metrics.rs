@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
 use switchboard_admin::Admin;
-use switchboard_node::{Replicas, Values};
+use switchboard_node::{NodeValues, Replicas};
 use switchboard_process::{
     Readiness,
     metrics::{report_at_scrapes, report_health},
@@ -184,7 +184,7 @@ fn report_disk(replicas: &Replicas) {
     gauge!("switchboard_store_sync_seconds").set(progress.sync_time.as_secs_f64());
 }
 
-fn report_traffic(values: &Values) {
+fn report_traffic(values: &NodeValues) {
     let totals = values.traffic().totals();
     for (name, text, total) in [
         (

@@ -10417,7 +10417,7 @@ pub struct ForwardedCall {
     pub waited_ms: u32,
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -10536,6 +10536,8 @@ pub mod forwarded_call {
         ReportedEntries(super::ReportedEntriesRequest),
         #[prost(message, tag = "101")]
         Events(super::ListEventsRequest),
+        #[prost(message, tag = "102")]
+        TellBatch(super::TellBatchRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -10612,9 +10614,9 @@ pub mod scan_shard_response {
     }
 }
 /// News for the Redis port of a node. A node of another cell passes it on within that cell.
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellClientsRequest {
-    #[prost(oneof = "tell_clients_request::News", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "tell_clients_request::News", tags = "1, 2, 3, 4, 5, 6")]
     pub news: ::core::option::Option<tell_clients_request::News>,
 }
 /// Nested message and enum types in `TellClientsRequest`.
@@ -10635,13 +10637,7 @@ pub mod tell_clients_request {
         #[prost(bytes = "bytes", tag = "2")]
         pub request: ::prost::bytes::Bytes,
     }
-    /// Publications, in their order.
-    #[derive(Clone, PartialEq, ::prost::Message)]
-    pub struct Batch {
-        #[prost(message, repeated, tag = "1")]
-        pub items: ::prost::alloc::vec::Vec<super::TellClientsRequest>,
-    }
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum News {
         #[prost(message, tag = "1")]
         Publication(Publication),
@@ -10658,11 +10654,9 @@ pub mod tell_clients_request {
         MissedMsAgo(u64),
         #[prost(message, tag = "6")]
         Relay(Relay),
-        #[prost(message, tag = "7")]
-        Batch(Batch),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellClientsResponse {
     /// The subscriptions that have got a publication.
     #[prost(uint64, tag = "1")]
@@ -10670,12 +10664,31 @@ pub struct TellClientsResponse {
     /// True if the node that a `Relay` names has answered.
     #[prost(bool, tag = "2")]
     pub is_relayed: bool,
-    /// The receivers of each item of a `Batch`. Empty if the node does not know batches.
-    #[prost(uint64, repeated, tag = "3")]
-    pub receivers_of_items: ::prost::alloc::vec::Vec<u64>,
     /// A random id that the node chose at its start. 0 before release 0.6.0.
     #[prost(uint64, tag = "4")]
     pub run_id: u64,
+    /// As in TellBatchRequest.
+    #[prost(bool, tag = "5")]
+    pub steps_publish: bool,
+}
+/// Publications, in their order. A release before 0.6.0 does not know this call.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TellBatchRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<TellClientsRequest>,
+    /// True if a transaction or a script is known to have published. A lost leader may then take
+    /// publications with it.
+    #[prost(bool, tag = "2")]
+    pub steps_publish: bool,
+    /// If set, the called node passes the batch on to this one, which the caller has no link to.
+    #[prost(uint64, optional, tag = "3")]
+    pub to_node_id: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TellBatchResponse {
+    /// The subscriptions that have got each item.
+    #[prost(uint64, repeated, tag = "1")]
+    pub receivers: ::prost::alloc::vec::Vec<u64>,
 }
 /// Asks the Redis port of a node. A node of another cell answers for that whole cell.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11145,7 +11158,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -11264,6 +11277,8 @@ pub mod forwarded_answer {
         ReportedEntries(super::ReportedEntriesResponse),
         #[prost(message, tag = "101")]
         Events(super::ListEventsResponse),
+        #[prost(message, tag = "102")]
+        TellBatch(super::TellBatchResponse),
     }
 }
 /// A gRPC status.
@@ -15251,5 +15266,6 @@ pub mod methods {
         Memory(v1::MemoryRequest) -> v1::MemoryResponse;
         ReportedEntries(v1::ReportedEntriesRequest) -> v1::ReportedEntriesResponse;
         Events(v1::ListEventsRequest) -> v1::ListEventsResponse;
+        TellBatch(v1::TellBatchRequest) -> v1::TellBatchResponse;
     }
 }

@@ -11,6 +11,10 @@ use super::Random;
 use super::SECTOR_BYTES;
 
 type Sector = [u8; SECTOR_BYTES];
+/// `None` stands for zeros. Most writes fill a new segment with zeros, and need no copy.
+type SectorVersion = Option<Box<Sector>>;
+
+const ZERO_SECTOR: Sector = [0; SECTOR_BYTES];
 
 #[derive(Default)]
 pub(super) struct SimInode {
@@ -21,7 +25,7 @@ pub(super) struct SimInode {
     /// The content on the disk.
     durable: Vec<u8>,
     /// For each sector, all versions that were written since the last sync, oldest first.
-    unsynced: BTreeMap<usize, Vec<Sector>>,
+    unsynced: BTreeMap<usize, Vec<SectorVersion>>,
     /// The smallest size to which the file was truncated since the last sync.
     truncated_to: Option<usize>,
     /// Number of maps that are alive.
@@ -80,7 +84,9 @@ impl SimInode {
 
     fn mark_unsynced(&mut self, start: usize, end: usize) {
         for sector in start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
-            self.unsynced.entry(sector).or_default().push(read_sector(&self.cached, sector));
+            let content = read_sector(&self.cached, sector);
+            let version = (content != ZERO_SECTOR).then(|| Box::new(content));
+            self.unsynced.entry(sector).or_default().push(version);
         }
     }
 
@@ -151,6 +157,7 @@ impl SimInode {
             else {
                 continue;
             };
+            let content = content.as_deref().unwrap_or(&ZERO_SECTOR);
             let start = sector * SECTOR_BYTES;
             let end = (start + SECTOR_BYTES).min(size);
             if self.durable.len() < end {
@@ -180,7 +187,7 @@ impl SimInode {
 }
 
 fn read_sector(content: &[u8], sector: usize) -> Sector {
-    let mut bytes = [0; SECTOR_BYTES];
+    let mut bytes = ZERO_SECTOR;
     let start = (sector * SECTOR_BYTES).min(content.len());
     let end = (start + SECTOR_BYTES).min(content.len());
     bytes[..end - start].copy_from_slice(&content[start..end]);

@@ -1,6 +1,6 @@
-//! Applies `StepEffects`, and keeps the receipts of their steps.
+//! Applies `StepEffects`, and stores the replies to their steps.
 //!
-//! The receipts of an origin are a hash under a reserved name. So they are in checkpoints and in both
+//! The replies to an origin are a hash under a reserved name. So they are in checkpoints and in both
 //! halves of a split, and they expire. Each commit adds one field, which is named by its last ticket.
 
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use super::{table::ValueTable, write::decide};
 use crate::{
     command::{
         RecordRef, StepEffects, ValueOperation, WriteValue, locate_writes,
-        step_effects::NewReceipts,
+        step_effects::NewStoredReplies,
     },
-    limits::{PREFETCH_COMMANDS, RECEIPT_BYTES_MAX, VALUE_REPLY_LIFE_MS},
+    limits::{ORIGIN_REPLIES_BYTES_MAX, PREFETCH_COMMANDS, VALUE_REPLY_LIFE_MS},
     reply::{ValueOutcome, ValueReply},
     state::ApplyContext,
     value::{Fields, ValueKey, ValueKind, ValueRecord},
@@ -22,17 +22,17 @@ const BOUNDS_FIELD: &[u8] = b"";
 
 /// What a shard remembers of the steps of one origin.
 #[derive(Debug, Default)]
-pub struct StoredReceipts {
+pub struct StoredReplies {
     /// 0 if the shard remembers nothing.
     pub version: u64,
-    /// See [`NewReceipts::answered_below`].
+    /// See [`NewStoredReplies::answered_below`].
     pub answered_below: u64,
-    /// Receipts with lower tickets may have been dropped for lack of room.
+    /// Stored replies with lower tickets may have been dropped for lack of room.
     pub forgotten_below: u64,
     fields: Fields,
 }
 
-impl StoredReceipts {
+impl StoredReplies {
     pub(crate) fn read(record: Option<&ValueRecord>) -> Self {
         let Some(record) = record else { return Self::default() };
         let fields = record.fields().unwrap_or_default().into_owned();
@@ -42,13 +42,13 @@ impl StoredReceipts {
         Self { version: record.version(), answered_below, forgotten_below, fields }
     }
 
-    /// The [`NewReceipts::data`] that is still kept.
+    /// The [`NewStoredReplies::data`] that is still kept.
     pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
         self.fields.iter().skip(1).map(|(_, data)| data)
     }
 
     /// Returns the fields with `new`, and without the parts that are answered or too old.
-    fn add(&self, new: &NewReceipts) -> Fields {
+    fn add(&self, new: &NewStoredReplies) -> Fields {
         let answered_below = self.answered_below.max(new.answered_below);
         let mut forgotten_below = self.forgotten_below;
         let mut bytes = self.fields.encoded_len() + new.data.len();
@@ -56,7 +56,7 @@ impl StoredReceipts {
         let mut changes = Vec::<(&[u8], &[u8])>::new();
         for (name, data) in self.fields.iter().skip(1) {
             let last_ticket = read_ticket(name);
-            if last_ticket >= answered_below && bytes <= RECEIPT_BYTES_MAX {
+            if last_ticket >= answered_below && bytes <= ORIGIN_REPLIES_BYTES_MAX {
                 break;
             }
             forgotten_below = forgotten_below.max(last_ticket.saturating_add(1));
@@ -94,8 +94,8 @@ impl ValueTable {
             for (write, in_entry) in locate_writes(&effects.writes, in_entry) {
                 self.apply_effect(write, in_entry, context);
             }
-            for new in &effects.receipts {
-                self.add_receipts(new, context);
+            for new in &effects.stored_replies {
+                self.add_stored_replies(new, context);
             }
         });
         // A short lifetime may have ended before the commit. No read would notice that value.
@@ -104,11 +104,11 @@ impl ValueTable {
     }
 
     fn is_unchanged(&mut self, effects: &StepEffects, now_ms: u64) -> bool {
-        let has_same_receipts = effects.receipts.iter().all(|new| {
-            let record = self.get_live(&ValueKey::of_receipts(&new.origin), now_ms);
+        let has_same_replies = effects.stored_replies.iter().all(|new| {
+            let record = self.get_live(&ValueKey::of_stored_replies(&new.origin), now_ms);
             record.map_or(0, |record| record.version()) == new.if_version
         });
-        has_same_receipts
+        has_same_replies
             && effects.reads.iter().all(|read| {
                 let record = self.get_live(&read.key, now_ms);
                 read.holds(record.map(|record| (record.version(), record.expires_at_ms())))
@@ -134,9 +134,9 @@ impl ValueTable {
         }
     }
 
-    fn add_receipts(&mut self, new: &NewReceipts, context: &ApplyContext) {
-        let key = ValueKey::of_receipts(&new.origin);
-        let fields = StoredReceipts::read(self.index.get(&key).as_ref()).add(new);
+    fn add_stored_replies(&mut self, new: &NewStoredReplies, context: &ApplyContext) {
+        let key = ValueKey::of_stored_replies(&new.origin);
+        let fields = StoredReplies::read(self.index.get(&key).as_ref()).add(new);
         let version = context.position.get();
         let until_ms = context.now_ms.saturating_add(VALUE_REPLY_LIFE_MS);
         self.insert(ValueRecord::with_fields(&key, version, until_ms, ValueKind::Hash, fields));

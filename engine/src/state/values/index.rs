@@ -57,8 +57,9 @@ impl ValueIndex {
     pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a ValueKey>) {
         type PerKey<T> = SmallVec<[T; PREFETCH_COMMANDS]>;
         let guard = &EpochGuard::pin();
-        let hashes = keys.map(|key| self.hashes.hash(key.name()));
-        let ids: PerKey<_> = hashes.filter_map(|hash| self.hashes.find(hash, Some)).collect();
+        let hashes: PerKey<_> = keys.map(|key| self.hashes.hash(key.name())).collect();
+        let mut ids = PerKey::new();
+        self.hashes.find_first_ids(&hashes, &mut ids);
         let blocks: PerKey<_> = ids.iter().filter_map(|id| self.cells.load(*id, guard)).collect();
         prefetch_blocks(blocks.iter().map(|block| &**block));
     }

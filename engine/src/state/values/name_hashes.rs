@@ -6,6 +6,7 @@
 
 use std::{
     hash::BuildHasher,
+    hint::black_box,
     sync::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -14,6 +15,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use foldhash::quality::RandomState;
+use smallvec::SmallVec;
 
 use super::cells::RecordId;
 use crate::{
@@ -63,6 +65,13 @@ impl HashTable {
         after.iter().chain(before)
     }
 
+    #[inline]
+    fn find<T>(&self, hash: u32, check: impl Fn(RecordId) -> Option<T>) -> Option<T> {
+        let entries = self.probe(hash).map(|it| it.load(Ordering::Acquire));
+        let mut candidates = entries.take_while(|it| *it != EMPTY);
+        candidates.find_map(|it| if it >> 32 == u64::from(hash) { check(it as u32) } else { None })
+    }
+
     fn add(&self, entry: u64) {
         let is_free = |it: &&AtomicU64| it.load(Ordering::Relaxed) <= REMOVED;
         let free = self.probe((entry >> 32) as u32).find(is_free).expect("no table is full");
@@ -109,11 +118,22 @@ impl NameHashes {
     /// Calls `check` for each id with this hash, until it accepts one.
     #[inline]
     pub(super) fn find<T>(&self, at: NameHash, check: impl Fn(RecordId) -> Option<T>) -> Option<T> {
-        let table = self.tables[at.bucket].load();
-        let entries = table.probe(at.hash).map(|it| it.load(Ordering::Acquire));
-        let mut candidates = entries.take_while(|it| *it != EMPTY);
-        candidates
-            .find_map(|it| if it >> 32 == u64::from(at.hash) { check(it as u32) } else { None })
+        self.tables[at.bucket].load().find(at.hash, check)
+    }
+
+    /// The first id for each of these hashes. Their waits for memory overlap, because no guard is
+    /// taken or dropped between them.
+    pub(super) fn find_first_ids(&self, hashes: &[NameHash], ids: &mut impl Extend<RecordId>) {
+        // A thread gets this many guards of an `ArcSwap` cheaply, if it holds two others.
+        const GUARDS: usize = 6;
+        for hashes in hashes.chunks(GUARDS) {
+            let tables: SmallVec<[_; GUARDS]> =
+                hashes.iter().map(|at| self.tables[at.bucket].load()).collect();
+            let searches = || tables.iter().zip(hashes);
+            let starts = searches().filter_map(|(table, at)| table.probe(at.hash).next());
+            black_box(starts.fold(0, |sum, entry| sum ^ entry.load(Ordering::Relaxed)));
+            ids.extend(searches().filter_map(|(table, at)| table.find(at.hash, Some)));
+        }
     }
 
     pub(super) fn insert(&self, at: NameHash, id: RecordId) {

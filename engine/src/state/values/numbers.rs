@@ -4,6 +4,7 @@ use crate::reply::ValueOutcome;
 
 /// Reads a decimal number in its shortest form, as an increment writes it: no `+`, space or leading 0.
 #[must_use]
+#[inline]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let (sign, digits) = match text {
         b"0" | [b'1'..=b'9', ..] => (1, text),

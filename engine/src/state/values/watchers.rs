@@ -24,6 +24,10 @@ impl ValueWatchers {
         ValueSubscription { _alive: alive }
     }
 
+    pub(super) fn has_any(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     pub(crate) fn end_all(&mut self) {
         self.0.clear();
     }

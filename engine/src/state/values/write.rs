@@ -118,8 +118,11 @@ impl ValueTable {
         let (id, old) = old.unzip();
         let is_touch = old.is_some_and(|old| old.is_same_allocation(&new));
         let change = if is_touch { ValueChange::Touched } else { ValueChange::Written };
-        self.insert_at(id, new.clone());
-        self.watchers.notify(change, &new, self.date_offset_ms);
+        let watched = self.watchers.has_any().then(|| new.clone());
+        self.insert_at(id, new);
+        if let Some(new) = watched {
+            self.watchers.notify(change, &new, self.date_offset_ms);
+        }
     }
 
     fn check_room(
@@ -208,7 +211,7 @@ pub(crate) fn decide(
     Ok((Some(new).filter(|it| it.expires_at_ms() > now_ms && !has_no_fields), number))
 }
 
-fn resolve_expiry(expiry: Expiry, old_ms: Option<u64>, now_ms: u64) -> u64 {
+pub(crate) fn resolve_expiry(expiry: Expiry, old_ms: Option<u64>, now_ms: u64) -> u64 {
     // An expiry fits the signed integers of other languages.
     let latest_ms = i64::MAX as u64;
     match expiry {

@@ -3,6 +3,7 @@
 use std::{
     io::{self, Read},
     ops::Range,
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use super::{
 };
 use crate::{
     GroupId,
+    budget::BackgroundBudget,
     fs::{FileHandle, map::FileMap},
 };
 
@@ -29,6 +31,20 @@ pub(crate) struct MappedBodyFile {
     map: FileMap,
     /// `None` in version 1.
     index: Option<BlockIndex>,
+    /// Declared after `map`, so that the file is unmapped before it is truncated.
+    removed: OnceLock<RemovedFile>,
+}
+
+/// Dropping this value frees the file's space in the background.
+struct RemovedFile {
+    budget: Arc<BackgroundBudget>,
+    handle: Arc<dyn FileHandle>,
+}
+
+impl Drop for RemovedFile {
+    fn drop(&mut self) {
+        self.budget.free_later(self.handle.clone());
+    }
 }
 
 /// The block that a group has decompressed last, by file number and offset in the file. The
@@ -47,7 +63,16 @@ impl MappedBodyFile {
                 Some(index.ok_or(BodyReadError::Damaged(blocks::WRONG_INDEX))?)
             }
         };
-        Ok(Self { number, map, index })
+        Ok(Self { number, map, index, removed: OnceLock::new() })
+    }
+
+    /// `handle` is this file, whose name has been removed.
+    pub(super) fn free_after_last_reader(
+        &self,
+        budget: &Arc<BackgroundBudget>,
+        handle: Arc<dyn FileHandle>,
+    ) {
+        self.removed.get_or_init(|| RemovedFile { budget: budget.clone(), handle });
     }
 
     /// Reads the record at `offset`, and verifies its CRC.

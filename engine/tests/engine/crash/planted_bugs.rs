@@ -40,10 +40,10 @@ impl CrashRun {
 /// The known run only saves time. A change of the code can make it miss the bug. Then the output
 /// names a run that can replace it.
 fn assert_bug_found(bug: PlantedBug, known_run: CrashRun) {
-    let default_runs = (0..RUNS).flat_map(|seed| [Store(seed), Node(seed)]);
-    assert!(default_runs.clone().any(|run| run == known_run), "{known_run:?} is no default run");
+    let all_runs = (0..RUNS).flat_map(|seed| [Store(seed), Node(seed)]);
+    assert!(all_runs.clone().any(|run| run == known_run), "{known_run:?} is outside a full run");
     let guard = bug.plant();
-    let mut runs = once(known_run).chain(default_runs.filter(|run| *run != known_run));
+    let mut runs = once(known_run).chain(all_runs.filter(|run| *run != known_run));
     let found = runs.find_map(|run| Some((run, run.find_failure()?)));
     drop(guard);
     let Some((run, what)) = found else { panic!("{bug:?} was not found") };

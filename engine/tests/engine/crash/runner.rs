@@ -11,7 +11,7 @@ use super::crash_plan::{CrashKind, CrashPlan, ProcessPlan};
 use super::crash_trigger::CrashTrigger;
 use super::point_names::{CrashPoint, CrashPointHits};
 
-/// The default number of runs for each system.
+/// The number of runs for each system in a full run of the tests.
 pub(crate) const RUNS: u64 = 200;
 const RUNS_VARIABLE: &str = "SWITCHBOARD_CRASH_RUNS";
 const SEED_VARIABLE: &str = "SWITCHBOARD_CRASH_SEED";
@@ -119,11 +119,16 @@ fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
 /// Runs the seeds that the environment variables select, and prints how often each point was hit.
 pub(crate) fn run_all<S: SystemUnderTest>(test: &str, points: &[CrashPoint]) {
     let seed = std::env::var(SEED_VARIABLE).ok().map(|seed| seed.parse().expect("a seed"));
-    let run_count = std::env::var(RUNS_VARIABLE).ok().map(|runs| runs.parse().expect("a number"));
-    let runs = run_count.unwrap_or(RUNS);
-    let seeds = seed.map_or(0..runs, |seed: u64| seed..seed + 1);
+    let run_count =
+        std::env::var(RUNS_VARIABLE).ok().map(|runs| runs.parse::<u64>().expect("a number"));
+    let seeds: Vec<u64> = match (seed, run_count) {
+        (Some(seed), _) => vec![seed],
+        (None, Some(count)) => (0..count).collect(),
+        (None, None) => crate::sample_cases(0..RUNS).collect(),
+    };
+    let runs = seeds.len() as u64;
     let mut hits = CrashPointHits::default();
-    if let Some((seed, what)) = find_first_failure::<S>(seeds, points, &mut hits) {
+    if let Some((seed, what)) = find_first_failure::<S>(seeds.into_iter(), points, &mut hits) {
         panic!(
             "seed {seed}: {what}\nagain: {SEED_VARIABLE}={seed} cargo test -p switchboard-engine \
              --test engine {test}"

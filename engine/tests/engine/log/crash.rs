@@ -144,7 +144,7 @@ impl CrashRun {
 fn seeds(count: u64) -> Vec<u64> {
     match std::env::var(SEED_VARIABLE) {
         Ok(seed) => vec![seed.parse().unwrap()],
-        Err(_) => (0..count).collect(),
+        Err(_) => crate::sample_cases(0..count).collect(),
     }
 }
 

@@ -9,7 +9,7 @@ use switchboard_engine::{
     SetDeviceList, ShardOptions, ValueKey, ValueOperation, WriteValue,
     fs::sim::{DiskOperation, DiskOperationKind},
     log::Record,
-    steps::NewReceipts,
+    steps::NewStoredReplies,
 };
 
 use super::support::{GROUP, LogDriver, START_MS, TestReplica, device, enqueue, id};
@@ -93,7 +93,7 @@ fn debug_prints_no_body_value_or_secret() {
     assert_redacted(&shard.find_value(&ValueKey::new(b"bob", b"", &SECRET).unwrap()).unwrap());
 
     // These reach a shard by other ways, or belong to the meta group.
-    assert_redacted(&NewReceipts {
+    assert_redacted(&NewStoredReplies {
         origin: id(1),
         if_version: 0,
         answered_below: 0,

@@ -16,7 +16,7 @@ const STEPS: usize = 500;
 
 #[test]
 fn checkpoints_and_restarts_do_not_change_a_shard() {
-    for seed in 1..=6 {
+    for seed in crate::sample_cases(1..=6) {
         let options = ShardOptions { purge_after_checkpoint: true };
         let pair = (TestReplica::new(seed, options), TestReplica::new(seed + 100, options));
         run_with_seed(seed, pair, any_command);
@@ -25,7 +25,7 @@ fn checkpoints_and_restarts_do_not_change_a_shard() {
 
 #[test]
 fn checkpoints_and_restarts_do_not_change_the_meta_group() {
-    for seed in 1..=3 {
+    for seed in crate::sample_cases(1..=3) {
         let pair = (
             TestReplica::of_group(seed, META_GROUP),
             TestReplica::of_group(seed + 100, META_GROUP),
@@ -36,7 +36,7 @@ fn checkpoints_and_restarts_do_not_change_the_meta_group() {
 
 #[test]
 fn checkpoints_and_restarts_do_not_change_lists_budgets_and_shares() {
-    for seed in 1..=4 {
+    for seed in crate::sample_cases(1..=4) {
         let [often, seldom] = [seed, seed + 100].map(|it| TestReplica::new(it, <_>::default()));
         run_with_seed(seed, (often, seldom), super::access::any_access_command);
     }

@@ -18,7 +18,7 @@ const SEEDS: u64 = 12;
 
 #[test]
 fn two_replicas_and_a_model_agree_at_every_step() {
-    for seed in 1..=SEEDS {
+    for seed in crate::sample_cases(1..=SEEDS) {
         let run = std::panic::catch_unwind(|| run_with_seed(seed));
         assert!(run.is_ok(), "failed with seed {seed}: run_with_seed({seed}) repeats it");
     }

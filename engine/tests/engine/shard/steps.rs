@@ -1,13 +1,13 @@
-//! The effects and receipts of steps, on a replica.
+//! The effects and stored replies of steps, on a replica.
 
 use bytes::Bytes;
 use switchboard_engine::{
     Command, Expiry, KeyRouting, Reply, Rules, Shard, ShardOptions, ValueKey, ValueOperation,
     ValueOutcome, WriteValue,
-    limits::RECEIPT_BYTES_MAX,
+    limits::ORIGIN_REPLIES_BYTES_MAX,
     steps::{
-        NOT_ABSENT, NewReceipts, PendingEffects, PendingRounds, StepContext, StepValues,
-        find_receipts,
+        NOT_ABSENT, NewStoredReplies, PendingEffects, PendingRounds, StepContext, StepValues,
+        find_stored_replies,
     },
 };
 
@@ -25,17 +25,17 @@ fn increment(name: &str) -> WriteValue {
     WriteValue::new(key(name), ValueOperation::Increment(1), Expiry::AfterMs(60_000))
 }
 
-/// A round with a step for each write, and with one part of receipts.
+/// A round with a step for each write, and with one part of stored replies.
 fn build_round(shard: &Shard, writes: &[WriteValue], last_ticket: u64, data: Bytes) -> Command {
     let mut rounds = PendingRounds::default();
     let mut effects = PendingEffects::default();
     for write in writes {
-        StepValues::new(shard, &rounds, &mut effects, CONTEXT, None).write(write.clone());
+        StepValues::new(shard, &rounds, &mut effects, CONTEXT, None).write(&mut write.clone());
         rounds.add_step(&mut effects);
     }
     rounds.seal();
-    let if_version = find_receipts(shard, &ORIGIN).version;
-    rounds.take_command(vec![NewReceipts {
+    let if_version = find_stored_replies(shard, &ORIGIN).version;
+    rounds.take_command(vec![NewStoredReplies {
         origin: ORIGIN,
         if_version,
         answered_below: 1,
@@ -81,7 +81,7 @@ fn a_value_whose_lifetime_ends_before_its_commit_is_not_counted() {
     let round = sample_round(&replica.shard);
     driver.now_ms += 60_000;
     driver.propose_one(&[&replica], round);
-    assert_eq!(find_receipts(&replica.shard, &ORIGIN).parts().count(), 1);
+    assert_eq!(find_stored_replies(&replica.shard, &ORIGIN).parts().count(), 1);
     assert_eq!(replica.shard.value_stats().values, 0);
 }
 
@@ -101,8 +101,8 @@ fn a_watched_key_that_pending_effects_create_and_delete_counts_as_changed() {
 
     let mut effects = PendingEffects::default();
     let delete = WriteValue::new(key("a"), ValueOperation::Delete, Expiry::Never);
-    for write in [increment("a"), delete] {
-        StepValues::new(&replica.shard, &rounds, &mut effects, CONTEXT, None).write(write);
+    for mut write in [increment("a"), delete] {
+        StepValues::new(&replica.shard, &rounds, &mut effects, CONTEXT, None).write(&mut write);
         rounds.add_step(&mut effects);
     }
     assert_ne!(mark(&rounds), watched, "in the open round");
@@ -114,16 +114,16 @@ fn a_watched_key_that_pending_effects_create_and_delete_counts_as_changed() {
 }
 
 #[test]
-fn receipts_beyond_their_limit_are_dropped_from_the_oldest_on() {
+fn stored_replies_beyond_their_limit_are_dropped_from_the_oldest_on() {
     let replica = TestReplica::new(1, ShardOptions::default());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
-    let part = Bytes::from(vec![0; RECEIPT_BYTES_MAX / 512]);
+    let part = Bytes::from(vec![0; ORIGIN_REPLIES_BYTES_MAX / 512]);
     for ticket in 1..=600 {
         driver.propose_one(&[&replica], build_round(&replica.shard, &[], ticket, part.clone()));
     }
-    let receipts = find_receipts(&replica.shard, &ORIGIN);
-    assert_eq!(receipts.parts().count(), 511);
-    assert_eq!(receipts.forgotten_below, 90);
+    let stored_replies = find_stored_replies(&replica.shard, &ORIGIN);
+    assert_eq!(stored_replies.parts().count(), 511);
+    assert_eq!(stored_replies.forgotten_below, 90);
 }
 
 /// The examples are those of the specification of Redis Cluster.

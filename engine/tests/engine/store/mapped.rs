@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use switchboard_engine::{
-    Durability, ManualClock, Options, Store, limits::VALUE_BYTES_MAX, log::WriterMode,
+    DeviceId, Durability, ManualClock, Options, Store, limits::VALUE_BYTES_MAX, log::WriterMode,
 };
 
 fn open(dir: &Path, writer: WriterMode, durability: Durability) -> Store {
@@ -109,6 +109,23 @@ fn during_a_wave_of_expiries_a_put_frees_few_values_and_a_replay_frees_the_same(
     let hash = store.state_hash();
     drop(store);
     assert_eq!(Store::open(&dir, options).unwrap().state_hash(), hash);
+}
+
+#[test]
+fn during_a_wave_of_expiries_a_fetch_frees_no_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::at_unix_ms(1 << 40));
+    let mut options = Options { clock: clock.clone(), ..Options::default() };
+    options.log.writer = WriterMode::Stepped;
+    let store = Store::open_with(&dir, options, Durability::Mapped).unwrap();
+    for key in 0..2_000_u16 {
+        store.put(key.to_be_bytes(), "", Duration::from_secs(1)).unwrap();
+    }
+    clock.advance(Duration::from_secs(1));
+    store.put("other", "", None).unwrap();
+    let backlog = store.value_stats().values;
+    store.fetch(&DeviceId::new("bob", 1), 0, 1).unwrap();
+    assert_eq!(store.value_stats().values, backlog);
 }
 
 #[test]

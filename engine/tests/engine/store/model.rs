@@ -149,7 +149,7 @@ fn all_calls_agree_with_a_sorted_map_through_kills_in_both_durabilities() {
 #[test]
 fn a_power_cut_at_any_operation_keeps_each_batch_whole() {
     let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
-    for crash_after in 1.. {
+    for crash_after in crate::sample_cases(1..) {
         let (files, mut random) = (SimFiles::new(crash_after), Random::new(1));
         let mut options = Options { checkpoint_bytes: 15_000, ..options(&files, &clock) };
         options.log.writer = WriterMode::Stepped;

@@ -23,7 +23,7 @@ fn an_interrupted_restore_never_opens_as_an_empty_store_and_can_be_repeated() {
     let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     // The second case interrupts a restore that removes the files of a failed one.
     for has_failed_before in [false, true] {
-        for operation in 1.. {
+        for operation in crate::sample_cases(1..) {
             let files = SimFiles::new(operation);
             let options = stepped_options(&files, &clock);
             let restore = |bytes| Store::restore("/store", options.clone(), Cursor::new(bytes));

@@ -71,12 +71,12 @@ impl SimStep {
         if let Some(id) = self.id {
             let longer = [&list, format!("{id:ID_BYTES$}").as_bytes()].concat();
             let append = ValueOperation::Put(longer.into());
-            values.write(WriteValue::new(name(self.family, LIST), append, Expiry::Never));
-            values.write(build_increment(self.family, LENGTH));
-            values.write(build_increment(self.family, COUNTER));
+            values.write(&mut WriteValue::new(name(self.family, LIST), append, Expiry::Never));
+            values.write(&mut build_increment(self.family, LENGTH));
+            values.write(&mut build_increment(self.family, COUNTER));
             let take = ValueOperation::Put(id.to_string().into());
             let renewal = if lease.is_empty() { take } else { ValueOperation::Touch };
-            values.write(WriteValue::new(name(self.family, LEASE), renewal, LEASE_LIFE));
+            values.write(&mut WriteValue::new(name(self.family, LEASE), renewal, LEASE_LIFE));
         }
         [(list.len() / ID_BYTES) as i64, number(&length), number(&counter), number(&lease)]
     }

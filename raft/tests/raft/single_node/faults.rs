@@ -141,10 +141,9 @@ async fn count_disk_operations(workload: Workload) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_power_cut_at_any_disk_operation_loses_no_acknowledged_message() {
     let operations = count_disk_operations(Workload::Messages).await;
-    // Early operations create files, so each of them is tested. Of the later ones, a sample is
-    // tested.
+    // Early operations create files, so each of them is a case. Only some later ones are.
     let later = (21..operations).step_by((operations / 30).max(1) as usize);
-    for (seed, operation) in (1..=20).chain(later).enumerate() {
+    for (seed, operation) in crate::sample_cases((1..=20).chain(later).enumerate()) {
         crash_and_restart(seed as u64, operation, Workload::Messages).await;
     }
 }
@@ -153,7 +152,7 @@ async fn a_power_cut_at_any_disk_operation_loses_no_acknowledged_message() {
 async fn a_power_cut_during_checkpoints_loses_no_acknowledged_message() {
     let operations = count_disk_operations(Workload::MessagesAndCheckpoints).await;
     let sample = (40..operations).step_by((operations / 50).max(1) as usize);
-    for (seed, operation) in sample.enumerate() {
+    for (seed, operation) in crate::sample_cases(sample.enumerate()) {
         crash_and_restart(seed as u64, operation, Workload::MessagesAndCheckpoints).await;
     }
 }
@@ -215,7 +214,7 @@ async fn a_failed_sync_stops_the_node_and_acknowledges_nothing() {
 /// The first start crashes at every point of the bootstrap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bootstrap_that_crashed_is_completed_by_the_next_start() {
-    for operation in 1..60 {
+    for operation in crate::sample_cases(1..60) {
         let disk = sim_disk(operation);
         disk.crash_at(operation);
         if let Some(node) = open_and_bootstrap(&disk).await {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use switchboard_api::file_storage::note_backup;
-use switchboard_engine::{Command, FORMAT_VALUES, planted};
-use switchboard_node::{Replicas, Values};
+use switchboard_engine::{Command, FormatFeature, planted};
+use switchboard_node::{NodeValues, Replicas};
 use switchboard_wire as wire;
 use tokio::time::Instant;
 
@@ -13,12 +13,12 @@ use crate::limits::BACKUP_NOTE_INTERVAL;
 /// The note of one running backup.
 pub(super) struct BackupNote {
     replicas: Arc<Replicas>,
-    values: Arc<Values>,
+    values: Arc<NodeValues>,
     attempted_at: Option<Instant>,
 }
 
 impl BackupNote {
-    pub(super) fn new(replicas: &Arc<Replicas>, values: &Arc<Values>) -> Self {
+    pub(super) fn new(replicas: &Arc<Replicas>, values: &Arc<NodeValues>) -> Self {
         Self { replicas: replicas.clone(), values: values.clone(), attempted_at: None }
     }
 
@@ -46,7 +46,7 @@ impl BackupNote {
         self.replicas.read_meta(|meta| {
             let has_gateways = meta.gateways().next().is_some()
                 || meta.other_gateways().any(|(_, cell)| cell.last_incarnation != 0);
-            has_gateways && meta.format() >= FORMAT_VALUES
+            has_gateways && meta.supports(FormatFeature::Values)
         })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aws_lc_rs::rand;
 use switchboard_api::{v1, validate};
 use switchboard_engine::{
-    AddApiKey, ApiKeyInfo, Command, FORMAT_API_KEYS, RemoveApiKey, limits::API_KEYS_MAX,
+    AddApiKey, ApiKeyInfo, Command, FormatFeature, RemoveApiKey, limits::API_KEYS_MAX,
 };
 use switchboard_node::{Forwarder, Replicas, Scope, hash_key, hex};
 use tonic::Status;
@@ -49,9 +49,7 @@ impl ApiKeys {
         let scopes = parse_scopes(&scopes)?;
         let sha256 = <[u8; 32]>::try_from(sha256.as_ref())
             .map_err(|_| errors::invalid_key_hash_length(sha256.len()))?;
-        if self.replicas.active_format() < FORMAT_API_KEYS {
-            return Err(errors::format_too_old("creating an API key", FORMAT_API_KEYS));
-        }
+        self.replicas.require(FormatFeature::ApiKeys, "creating an API key")?;
         if self.replicas.read_meta(|meta| meta.api_keys().count()) >= API_KEYS_MAX {
             return Err(errors::too_many_api_keys(API_KEYS_MAX));
         }

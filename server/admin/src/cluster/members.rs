@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::join_all;
 use switchboard_api::v1::{self, peer_service_client::PeerServiceClient};
-use switchboard_engine::{FORMAT_DISK_HISTORY, META_GROUP, NodeInfo, NodeState};
+use switchboard_engine::{FormatFeature, META_GROUP, NodeInfo, NodeState};
 use switchboard_node::{HandshakeError, Membership, PROTOCOL, PeerNodes, Replicas};
 use switchboard_raft::NodeId;
 use switchboard_service::Shutdown;
@@ -139,7 +139,7 @@ impl Members {
             return Err(errors::not_the_member(node_id, address));
         }
         // An earlier release would take the moved members for all members.
-        if response.format_newest < FORMAT_DISK_HISTORY {
+        if !FormatFeature::DiskHistory.is_in(response.format_newest) {
             return Err(errors::cannot_change_address(node_id));
         }
         Ok(found)

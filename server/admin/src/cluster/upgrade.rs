@@ -11,10 +11,11 @@ use switchboard_api::v1::{self, StatusResponse};
 use switchboard_engine::{Command, Formats, RaiseFormat};
 use switchboard_node::{Forwarder, Replicas, reported_formats};
 use switchboard_raft::NodeId;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::read_points::ReadPoints;
-use crate::{errors, inspection::status::NodeStatuses};
+use crate::{errors, inspection::status::NodeStatuses, limits};
 
 /// Raises the format that the cluster writes.
 pub(crate) struct Upgrades {
@@ -39,8 +40,37 @@ impl Upgrades {
         })
     }
 
-    /// Raises the format. If a node cannot read the new format, the error names the node.
+    /// Raises the format, and waits until the nodes use it.
     pub(crate) async fn upgrade(
+        &self,
+        request: v1::UpgradeRequest,
+    ) -> Result<v1::UpgradeResponse, Status> {
+        let response = self.commit_upgrade(request).await?;
+        if !request.dry_run {
+            self.wait_for_format(response.format_active).await;
+        }
+        Ok(response)
+    }
+
+    /// Waits until each node that answers has applied `format`. Until then, a follower refuses the
+    /// calls that need it. The format is committed, so a node that stays behind is no failure.
+    pub(crate) async fn wait_for_format(&self, format: u32) {
+        let applied = async {
+            loop {
+                let nodes = self.statuses.list_nodes().await.nodes;
+                if nodes.iter().flat_map(|node| &node.status).all(|it| it.format_active >= format) {
+                    return;
+                }
+                sleep(limits::READ_POINT_PAUSE).await;
+            }
+        };
+        if timeout(limits::FORMAT_APPLY_WAIT_MAX, applied).await.is_err() {
+            tracing::warn!(format, "a node has not applied the new format yet");
+        }
+    }
+
+    /// Raises the format. If a node cannot read the new format, the error names the node.
+    pub(crate) async fn commit_upgrade(
         &self,
         request: v1::UpgradeRequest,
     ) -> Result<v1::UpgradeResponse, Status> {

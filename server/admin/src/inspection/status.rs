@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use switchboard_api::v1::{self, list_nodes_response, list_shards_response as list};
 use switchboard_engine::{NodeInfo, NodeState, ShardRange};
 use switchboard_node::{
-    ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, PeerNodes, Replicas, StoreNode,
-    Values, describe_alarm, estimate_memory, hex, node_infos,
+    ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, NodeValues, PeerNodes, Replicas,
+    StoreNode, describe_alarm, estimate_memory, hex, node_infos,
 };
 use switchboard_raft::NodeId;
 use switchboard_service::{CertificateDates, explain_nearest_expiry, unix_seconds};
@@ -38,7 +38,7 @@ pub struct NodeStatuses {
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,
     forwarder: Arc<Forwarder>,
-    values: Arc<Values>,
+    values: Arc<NodeValues>,
     health: Arc<NodeHealth>,
     history: Arc<ClusterHistory>,
     redis_certificate: OnceLock<CertificateSource>,

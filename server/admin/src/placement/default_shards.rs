@@ -10,7 +10,7 @@ use switchboard_api::{
     v1::{self, change_placement_request::Change},
 };
 use switchboard_engine::{
-    Command, FORMAT_DEFAULT_SHARDS, MetaState, ReplicaMove, ShardRange, SplitCommand,
+    Command, FormatFeature, MetaState, ReplicaMove, ShardRange, SplitCommand,
 };
 use switchboard_raft::Node;
 use tonic::Status;
@@ -21,7 +21,7 @@ use crate::{errors, limits::FIRST_SPLIT_WAIT_MAX};
 /// Records that the new cluster of `node`, which leads its meta group, has the default number of
 /// shards.
 pub(crate) async fn note_default_shards(node: &Node) {
-    if node.meta().shard().meta(MetaState::format) < FORMAT_DEFAULT_SHARDS {
+    if !node.meta().shard().meta(|meta| meta.supports(FormatFeature::DefaultShards)) {
         return;
     }
     let proposed = node.meta().propose(vec![Command::Split(SplitCommand::NoteDefaultCount)]);

@@ -7,7 +7,7 @@ use switchboard_api::v1;
 use switchboard_controller::{
     ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ResourceBytes,
 };
-use switchboard_engine::{FORMAT_INTENT, MoveStep};
+use switchboard_engine::{FormatFeature, MoveStep};
 use switchboard_node::{ClusterHistory, EventKind, Forwarder, Leaders, StoreNode};
 use switchboard_raft::NodeId;
 
@@ -55,7 +55,7 @@ impl ControllerHost for ServerHost {
             // An earlier release would remove the new voter even after the old one has left.
             if request.is_undo && request.allowed >= MoveStep::Changing {
                 match self.statuses.poll_status(leader).await {
-                    Some(status) if status.format_newest >= FORMAT_INTENT => {}
+                    Some(status) if FormatFeature::Intent.is_in(status.format_newest) => {}
                     Some(_) => {
                         return Err(format!(
                             "node {leader}, the leader, cannot undo this move: upgrade it"

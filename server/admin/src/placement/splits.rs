@@ -3,7 +3,7 @@
 use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_controller::checks;
 use switchboard_engine::{
-    Command, FORMAT_SPLITS, MetaState, ShardRange, SplitCommand, limits::SHARDS_MAX,
+    Command, FormatFeature, MetaState, ShardRange, SplitCommand, limits::SHARDS_MAX,
 };
 use switchboard_raft::HandOverProgress;
 use tonic::Status;
@@ -17,9 +17,7 @@ impl Placement {
     pub async fn request_split_change(&self, change: Change) -> Result<(), Status> {
         self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
-        if self.replicas.active_format() < FORMAT_SPLITS {
-            return Err(errors::format_too_old("splitting shards", FORMAT_SPLITS));
-        }
+        self.replicas.require(FormatFeature::Splits, "splitting shards")?;
         self.request_change(change).await.map(drop)
     }
 

@@ -7,8 +7,8 @@ use switchboard_api::{
     v1::{self, DeviceRef, ItemStatus},
 };
 use switchboard_engine::{
-    Clock as _, Command, FORMAT_LISTED_DEVICES, SetDeviceList, SetListedDevices, Shard,
-    SystemClock, Unregister,
+    Clock as _, Command, FormatFeature, SetDeviceList, SetListedDevices, Shard, SystemClock,
+    Unregister,
 };
 use switchboard_wire::decode_device;
 use tonic::Status;
@@ -67,7 +67,7 @@ impl KeyDirectory {
     pub(super) async fn name_listed_devices(&self, user: Bytes) -> Result<(), Status> {
         let shard = self.replicas.replica_for_user(&user)?.shard().clone();
         let is_due =
-            shard.format() >= FORMAT_LISTED_DEVICES && shard.listed_devices(&user).is_none();
+            shard.supports(FormatFeature::ListedDevices) && shard.listed_devices(&user).is_none();
         if is_due
             && let Some((version, signed)) = shard.device_list(&user)
             && let Some(devices) = listed_devices(&signed)

@@ -6,7 +6,7 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     Command, CommandStatus, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply,
-    FORMAT_ACCESS, FORMAT_DEVICE_KEYS, Reply, Session,
+    FormatFeature, Reply, Session,
 };
 use switchboard_node::{BatchProposal, Replicas};
 use switchboard_raft::shard_of;
@@ -69,7 +69,7 @@ impl Mailboxes {
         self.held_removals.note_messages(request.items.iter().map(|it| convert::user_of(&it.to)));
         let format = self.replicas.active_format();
         // Before `FORMAT_DEVICE_KEYS`, no user has a device list, so there is nothing to check.
-        let can_check_devices = format >= FORMAT_DEVICE_KEYS;
+        let can_check_devices = FormatFeature::DeviceKeys.is_in(format);
         let commands = request.items.into_iter().map(|item| {
             validate::enqueue_item(&item).map_err(|fault| fault.status())?;
             let v1::enqueue_request::Item { to, message_id, from, ttl_ms, kind, body, .. } = item;
@@ -85,7 +85,7 @@ impl Mailboxes {
                 body,
             };
             Ok(match item.device_list_version.filter(|_| can_check_devices) {
-                version if item.is_from_user && format >= FORMAT_ACCESS => {
+                version if item.is_from_user && FormatFeature::Access.is_in(format) => {
                     let checked = EnqueueFromUser::new(self.default_policy, version, enqueue);
                     Command::EnqueueFromUser(checked)
                 }

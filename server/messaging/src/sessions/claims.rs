@@ -10,9 +10,8 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    Claim, ClaimReply, ClaimWithToken, Command, DeviceId, FORMAT_LISTED_DEVICES,
-    FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, ForgetPushToken, GroupId, Position, Release, Reply,
-    Session, Shard, Unregister,
+    Claim, ClaimReply, ClaimWithToken, Command, DeviceId, ForgetPushToken, FormatFeature, GroupId,
+    Position, Release, Reply, Session, Shard, Unregister,
     limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
 };
 use switchboard_node::{BatchProposal, ProposalFailure, Replicas};
@@ -167,7 +166,7 @@ impl Sessions {
         &self,
         claims: Vec<Result<(ClaimWithToken, ClaimDecision), ItemStatus>>,
     ) -> Result<Vec<v1::claim_response::Result>, Status> {
-        let can_check_revocations = self.replicas.active_format() >= FORMAT_REVOCATIONS;
+        let can_check_revocations = self.replicas.supports(FormatFeature::Revocations);
         let proposed = claims.iter().flatten().filter(|it| matches!(it.1, ClaimDecision::Propose));
         let proposed = Vec::from_iter(proposed.map(|(login, _)| login));
         let command = |login: &ClaimWithToken| {
@@ -233,7 +232,7 @@ impl Sessions {
             return String::new();
         }
         let is_too_early = token.len() > SHORT_PUSH_TOKEN_BYTES_MAX
-            && self.replicas.active_format() < FORMAT_PUSH_TOKENS;
+            && !self.replicas.supports(FormatFeature::PushTokens);
         let error = match validate::push_token(token) {
             Err(error) => error.to_string(),
             Ok(()) if is_too_early => format!(
@@ -251,7 +250,7 @@ impl Sessions {
         &self,
         request: v1::ForgetPushTokenRequest,
     ) -> Result<v1::ForgetPushTokenResponse, Status> {
-        let is_possible = self.replicas.active_format() >= FORMAT_PUSH_TOKENS;
+        let is_possible = self.replicas.supports(FormatFeature::PushTokens);
         let command = |item: v1::forget_push_token_request::Item| {
             validate::device("device", item.device.as_ref()).map_err(|fault| fault.status())?;
             validate::push_token(&item.push_token).map_err(|fault| fault.status())?;
@@ -364,7 +363,7 @@ impl Sessions {
     ) -> Option<v1::MailboxHistory> {
         let stored = shard.mailbox_history(device);
         let history = stored.unwrap_or_default();
-        (shard.format() >= FORMAT_LISTED_DEVICES).then(|| v1::MailboxHistory {
+        (shard.supports(FormatFeature::ListedDevices)).then(|| v1::MailboxHistory {
             generation: self.restore_number(Position::clamped(epoch).generation()),
             losses: history.losses,
             acknowledged_epoch: history.acknowledged_epoch,

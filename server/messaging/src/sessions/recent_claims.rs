@@ -17,7 +17,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use switchboard_engine::{Claim, ClaimReply, DeviceId, SessionRecord, Shard};
+use switchboard_engine::{Claim, ClaimReply, CommandStatus, DeviceId, SessionRecord, Shard};
 
 use crate::limits::{
     CLAIM_PENDING_MAX, CLAIMS_REMEMBERED_FOR, CLAIMS_REMEMBERED_MAX, LOST_ATTEMPT_AGE_MAX,
@@ -46,6 +46,8 @@ struct LatestClaim {
     connection: Fingerprint,
     /// When the client has made the claim, in Unix milliseconds.
     called_at_ms: u64,
+    /// True once the claim has got a session, even if that has ended since.
+    has_succeeded: bool,
 }
 
 #[derive(Default)]
@@ -164,7 +166,7 @@ impl RecentClaims {
         }
         let newer = &mut memory.generations[0];
         newer.connections.insert(connection, ConnectionMark::ProposedAt(now));
-        let latest = LatestClaim { connection, called_at_ms };
+        let latest = LatestClaim { connection, called_at_ms, has_succeeded: false };
         newer.devices.insert(self.hasher.hash_one(&claim.device), latest);
         ClaimDecision::Propose
     }
@@ -182,6 +184,11 @@ impl RecentClaims {
                 generation.connections.remove(&connection);
             }
         }
+        let device = self.hasher.hash_one(&claim.device);
+        let latest = memory.generations.iter_mut().find_map(|it| it.devices.get_mut(&device));
+        if let Some(latest) = latest.filter(|latest| latest.connection == connection) {
+            latest.has_succeeded = reply.is_some_and(|reply| reply.status == CommandStatus::Ok);
+        }
         if let Some(replaced) = replaced.filter(|replaced| *replaced != connection) {
             memory.generations[0].connections.insert(replaced, ConnectionMark::Replaced);
         }
@@ -192,7 +199,7 @@ impl RecentClaims {
         self.memory.lock().lost_attempts.expect(self.of_claim(claim));
     }
 
-    /// True if the device has a session, or is about to get one, that was claimed after `at_ms`.
+    /// True if a claim that was made after `at_ms` has got a session, or is about to get one.
     pub(super) fn has_login_after(&self, shard: &Shard, device: &DeviceId, at_ms: u64) -> bool {
         let memory = self.memory.lock();
         let session = shard.session(&device.user, device.device);
@@ -213,6 +220,7 @@ impl RecentClaims {
         };
         match latest {
             Some(latest) if has_session(latest) => latest.called_at_ms,
+            Some(latest) if latest.has_succeeded && session.is_none() => latest.called_at_ms,
             Some(latest) if memory.is_pending(latest.connection, Instant::now()) => {
                 latest.called_at_ms
             }

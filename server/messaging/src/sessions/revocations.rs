@@ -9,7 +9,7 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    Command, Erase, EraseReply, FORMAT_REVOCATIONS, Reply, Revoke, RevokeReply, Session,
+    Command, Erase, EraseReply, FormatFeature, Reply, Revoke, RevokeReply, Session,
 };
 use switchboard_node::Replicas;
 use switchboard_wire::decode_device;
@@ -46,10 +46,7 @@ impl Revocations {
     /// Fails if the cluster's format predates the revoke and erase commands. Older releases may
     /// still read the log then, and would not understand these commands.
     pub fn check_revocations_possible(&self) -> Result<(), Status> {
-        if self.replicas.active_format() >= FORMAT_REVOCATIONS {
-            return Ok(());
-        }
-        Err(errors::format_too_old("revoking a login or erasing a user", FORMAT_REVOCATIONS))
+        self.replicas.require(FormatFeature::Revocations, "revoking a login or erasing a user")
     }
 
     pub(crate) async fn revoke(

@@ -28,15 +28,16 @@ use switchboard_api::v1::{
     count_subscriptions_response::Count,
     tell_clients_request::{News, Relay},
 };
+use switchboard_engine::GroupId;
 use switchboard_raft::{NodeId, Sickness};
 use switchboard_service::Shutdown;
 use tokio::{
-    sync::{Notify, mpsc},
+    sync::Notify,
     time::{sleep, timeout},
 };
 use tonic::Status;
 
-use self::publisher::{END_OF_STEP, QueuedPublications, add_counts};
+use self::publisher::PublicationQueue;
 use super::{
     leaders::Leaders,
     peers::{PeerNodes, cells::node_of_cell},
@@ -105,10 +106,12 @@ pub struct ClientNews {
     /// When each node may last have missed a publication, until it has been told so.
     missed_at: Mutex<BTreeMap<NodeId, Instant>>,
     has_missed: Notify,
-    /// True once the publication of a step has reached this node.
-    has_heard_steps: AtomicBool,
+    /// True once a script or a transaction may have published. Nodes pass this flag on.
+    steps_publish: AtomicBool,
+    /// The last term of each group in which this node has announced that its steps publish.
+    announced_terms: Mutex<BTreeMap<GroupId, u64>>,
     /// The lock is held while one call publishes on this node.
-    publications: Mutex<BTreeMap<NodeId, mpsc::Sender<QueuedPublications>>>,
+    publications: Mutex<BTreeMap<NodeId, PublicationQueue>>,
 }
 
 impl ClientNews {
@@ -125,7 +128,8 @@ impl ClientNews {
             port: OnceLock::new(),
             missed_at: Mutex::default(),
             has_missed: Notify::new(),
-            has_heard_steps: AtomicBool::new(false),
+            steps_publish: AtomicBool::new(false),
+            announced_terms: Mutex::default(),
             publications: Mutex::default(),
         });
         shutdown.spawn_until_triggered(news.clone().report_misses());
@@ -159,26 +163,17 @@ impl ClientNews {
     /// Passes on the news of another cell.
     pub(crate) async fn tell_cell(&self, request: &TellClientsRequest) -> TellClientsResponse {
         let mut answer = self.answer_here(request);
-        let members = self.list_other_members();
-        if let Some(News::Batch(batch)) = &request.news {
-            add_counts(
-                &mut answer.receivers_of_items,
-                self.tell_in_order(members, &batch.items).await,
-            );
-        } else {
-            answer.receivers += self.tell_nodes(members, request).await;
-        }
+        answer.receivers += self.tell_nodes(self.list_other_members(), request).await;
         answer
     }
 
     fn answer_here(&self, request: &TellClientsRequest) -> TellClientsResponse {
-        let mut answer = TellClientsResponse { run_id: self.peers.run_id, ..Default::default() };
-        if let Some(News::Batch(batch)) = &request.news {
-            answer.receivers_of_items = self.tell_batch_here(&batch.items);
-        } else {
-            answer.receivers = self.tell_here(request);
+        TellClientsResponse {
+            receivers: self.tell_here(request),
+            is_relayed: false,
+            run_id: self.peers.run_id,
+            steps_publish: self.steps_publish.load(Relaxed),
         }
-        answer
     }
 
     /// Answers another node of this cell.
@@ -191,13 +186,6 @@ impl ClientNews {
         };
         let answer = self.peers.forward(relay.to_node_id, request).await;
         answer.map(|it| TellClientsResponse { is_relayed: true, ..it }).unwrap_or_default()
-    }
-
-    fn tell_batch_here(&self, items: &[TellClientsRequest]) -> Vec<u64> {
-        if items.contains(&END_OF_STEP) {
-            self.has_heard_steps.store(true, Relaxed);
-        }
-        items.iter().map(|item| self.tell_here(item)).collect()
     }
 
     fn tell_here(&self, request: &TellClientsRequest) -> u64 {

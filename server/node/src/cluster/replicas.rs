@@ -9,8 +9,8 @@ use std::{
 };
 
 use switchboard_engine::{
-    CellId, CellPhase, Clock, Command, CommandStatus, FORMAT_ACCESS, FORMAT_DEVICE_KEYS, GroupId,
-    KeyRouting, MetaState, Reply, Shard, ShardRange, ShardSplit, ValueKey, log::SpaceLevel,
+    CellId, CellPhase, Clock, Command, CommandStatus, FormatFeature, GroupId, KeyRouting,
+    MetaState, Reply, Shard, ShardRange, ShardSplit, ValueKey, log::SpaceLevel,
 };
 use switchboard_raft::{Consistency, Group, Node, NodeId, shard_of};
 use tonic::Status;
@@ -238,6 +238,15 @@ impl Replicas {
         self.read_meta(MetaState::format)
     }
 
+    pub fn supports(&self, feature: FormatFeature) -> bool {
+        feature.is_in(self.active_format())
+    }
+
+    /// Refuses `call` until the active format has the feature.
+    pub fn require(&self, feature: FormatFeature, call: &str) -> Result<(), Status> {
+        if self.supports(feature) { Ok(()) } else { Err(errors::format_too_old(call, feature)) }
+    }
+
     /// True if this cluster is one of several cells.
     pub fn is_cell(&self) -> bool {
         self.cell_phase().is_some()
@@ -365,19 +374,13 @@ impl Replicas {
 
     /// Fails if the cluster's format predates access lists, budgets and reports.
     pub fn check_format_supports_access(&self) -> Result<(), Status> {
-        if self.active_format() >= FORMAT_ACCESS {
-            return Ok(());
-        }
-        Err(errors::format_too_old("using access lists, budgets or reports", FORMAT_ACCESS))
+        self.require(FormatFeature::Access, "using access lists, budgets or reports")
     }
 
     /// Fails if the cluster's format predates the public-key commands. Older releases may still
     /// read the log then, and would not understand these commands.
     pub fn check_format_supports_keys(&self) -> Result<(), Status> {
-        if self.active_format() >= FORMAT_DEVICE_KEYS {
-            return Ok(());
-        }
-        Err(errors::format_too_old("publishing keys of devices", FORMAT_DEVICE_KEYS))
+        self.require(FormatFeature::DeviceKeys, "publishing keys of devices")
     }
 }
 

@@ -103,6 +103,8 @@ rpc_table! {
             => values::answer_batches(&store.values, request).await,
         TellClients => Ok(store.client_news.answer(&request).await);
             from_cell: Ok(store.client_news.tell_cell(&request).await),
+        TellBatch => store.client_news.answer_batch(request).await;
+            from_cell: Ok(store.client_news.tell_batch_in_cell(&request).await),
         CountSubscriptions => Ok(store.client_news.count_here(&request));
             from_cell: Ok(store.client_news.count_in_cell(&request).await),
         RunSteps to UserLeader(&request.routing_key) => store.values.answer_steps(request).await,

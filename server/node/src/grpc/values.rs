@@ -17,7 +17,7 @@ use crate::{
     limits::{RETRY_AFTER, STREAM_RESPONSES_MAX, VALUE_PAGE_DEFAULT},
     responses::ResponseStream,
     values::{
-        Values,
+        NodeValues,
         error::{ValueCallError, ValueResult},
         read::ReadCall,
         view::{ChangedValue, DataSelection, ListedValue, ShardScan, ValueView, WatchFilter},
@@ -26,7 +26,7 @@ use crate::{
 };
 
 pub(super) async fn get(
-    values: &Values,
+    values: &NodeValues,
     request: v1::GetValuesRequest,
     reach: Reach,
 ) -> Result<v1::GetValuesResponse, Status> {
@@ -66,7 +66,7 @@ pub(super) async fn get(
 
 /// `ValueService.Write`, which the HTTP API uses too.
 pub fn serve_writes(
-    values: &Arc<Values>,
+    values: &Arc<NodeValues>,
     messages: Vec<v1::ValueWrite>,
 ) -> BoxFuture<'_, Result<v1::WriteValuesResponse, Status>> {
     let (writes, invalid) = separate_invalid(messages.into_iter().map(wire::decode_write));
@@ -77,14 +77,14 @@ pub fn serve_writes(
     })
 }
 
-fn count_refused_writes(values: &Values, replies: &[ValueResult<ValueReply>]) {
+fn count_refused_writes(values: &NodeValues, replies: &[ValueResult<ValueReply>]) {
     let is_taken = |reply: &&ValueReply| reply.outcome != ValueOutcome::MemoryFull;
     let taken = replies.iter().flatten().filter(is_taken).count();
     values.traffic().count_refusals(replies.len() - taken);
 }
 
 pub(super) async fn apply(
-    values: &Values,
+    values: &NodeValues,
     request: v1::ApplyValuesRequest,
 ) -> Result<v1::WriteValuesResponse, Status> {
     let batch = wire::decode_batch(request.writes).ok_or(ValueCallError::Invalid)?;
@@ -94,7 +94,7 @@ pub(super) async fn apply(
 }
 
 pub(super) async fn answer_writes(
-    values: &Values,
+    values: &NodeValues,
     request: v1::WriteValuesRequest,
     reach: Reach,
 ) -> Result<v1::WriteValuesResponse, Status> {
@@ -104,7 +104,7 @@ pub(super) async fn answer_writes(
 }
 
 pub(super) async fn answer_batches(
-    values: &Values,
+    values: &NodeValues,
     request: v1::WriteBatchesRequest,
 ) -> Result<v1::WriteValuesResponse, Status> {
     let batches = request.batches.into_iter().map(|batch| wire::decode_batch(batch.writes));
@@ -127,7 +127,7 @@ fn separate_invalid<T>(items: impl ExactSizeIterator<Item = Option<T>>) -> (Vec<
 
 /// The node that the client has called repeats the writes.
 async fn write_once(
-    values: &Values,
+    values: &NodeValues,
     commands: Vec<Command>,
     reach: Reach,
 ) -> Vec<ValueResult<ValueReply>> {
@@ -135,7 +135,7 @@ async fn write_once(
 }
 
 fn encode_replies(
-    values: &Values,
+    values: &NodeValues,
     mut replies: Vec<ValueResult<ValueReply>>,
     invalid: &[usize],
 ) -> Result<v1::WriteValuesResponse, Status> {
@@ -157,7 +157,7 @@ fn encode_replies(
 }
 
 pub(super) async fn scan(
-    values: &Values,
+    values: &NodeValues,
     request: v1::ScanValuesRequest,
 ) -> Result<v1::ScanValuesResponse, Status> {
     let prefix = decode_key(&request.prefix.unwrap_or_default())?;
@@ -169,7 +169,7 @@ pub(super) async fn scan(
 }
 
 pub(super) async fn count(
-    values: &Values,
+    values: &NodeValues,
     request: v1::CountValuesRequest,
 ) -> Result<v1::CountValuesResponse, Status> {
     let scope = decode_scope(&request.user, &request.namespace)?;
@@ -177,7 +177,7 @@ pub(super) async fn count(
 }
 
 pub(super) async fn list_namespaces(
-    values: &Values,
+    values: &NodeValues,
     request: v1::ListNamespacesRequest,
     is_visible: impl Fn(&[u8]) -> bool,
 ) -> Result<v1::ListNamespacesResponse, Status> {
@@ -187,7 +187,7 @@ pub(super) async fn list_namespaces(
 }
 
 pub(super) async fn answer_shard_scan(
-    values: &Values,
+    values: &NodeValues,
     request: v1::ScanShardRequest,
 ) -> Result<v1::ScanShardResponse, Status> {
     let v1::ScanShardRequest {
@@ -223,7 +223,7 @@ pub(super) async fn answer_shard_scan(
 }
 
 pub(super) async fn watch(
-    values: &Values,
+    values: &NodeValues,
     request: v1::WatchValuesRequest,
 ) -> Result<ResponseStream<v1::WatchValuesResponse>, Status> {
     let filter = if request.all_removals {

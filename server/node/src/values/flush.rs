@@ -8,12 +8,12 @@ use switchboard_engine::{Expiry, ValueKey, ValueOperation, ValueOutcome, WriteVa
 use switchboard_raft::shard_of;
 
 use super::{
-    Values,
+    NodeValues,
     error::{ValueCallError, ValueResult},
 };
 use crate::errors;
 
-impl Values {
+impl NodeValues {
     /// Removes all values without a user.
     pub async fn flush(self: &Arc<Self>, namespaces: &[Bytes]) -> ValueResult<()> {
         let mut flushed = 0;

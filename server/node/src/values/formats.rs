@@ -1,38 +1,39 @@
 //! Refuses what the active format does not have yet.
 
 use switchboard_engine::{
-    Command, FORMAT_BATCHES, FORMAT_FIELDS, FORMAT_LONG_KEYS, FORMAT_SORTED_SETS, FORMAT_VALUES,
-    ValueCondition, ValueKind, ValueOperation, WriteValue,
+    Command, FormatFeature, ValueCondition, ValueKind, ValueOperation, WriteValue,
     limits::{SHORT_KEY_BYTES_MAX, SHORT_VALUE_BYTES_MAX},
 };
 
 use super::{
-    Values,
+    NodeValues,
     error::{ValueCallError, ValueResult},
     view::{ShardScan, key_in_scope},
 };
 use crate::errors;
 
 /// The format that a write needs beyond that of values, and what it is needed for.
-pub(super) fn find_needed_format(write: &WriteValue) -> Option<(u32, &'static str)> {
+pub(super) fn find_needed_feature(write: &WriteValue) -> Option<(FormatFeature, &'static str)> {
     if write.key.key().len() > SHORT_KEY_BYTES_MAX {
-        return Some((FORMAT_LONG_KEYS, "a key above 1 KiB"));
+        return Some((FormatFeature::LongKeys, "a key above 1 KiB"));
     }
     let has_new_operation = match &write.operation {
         ValueOperation::Fields(ValueKind::SortedSet, ..) | ValueOperation::RemoveRanks(_) => {
-            return Some((FORMAT_SORTED_SETS, "a sorted set"));
+            return Some((FormatFeature::SortedSets, "a sorted set"));
         }
         ValueOperation::Put(data) => data.len() > SHORT_VALUE_BYTES_MAX,
         ValueOperation::Fields(..) | ValueOperation::Flush | ValueOperation::DeleteRenamed => true,
         _ => false,
     };
-    (has_new_operation || write.condition == ValueCondition::ExpiresThen)
-        .then_some((FORMAT_FIELDS, "a hash, a set, a flush, a new name or a value above 512 KiB"))
+    (has_new_operation || write.condition == ValueCondition::ExpiresThen).then_some((
+        FormatFeature::Fields,
+        "a hash, a set, a flush, a new name or a value above 512 KiB",
+    ))
 }
 
-impl Values {
-    fn check_format(&self, needed: u32, call: &str) -> ValueResult<()> {
-        if self.replicas.active_format() >= needed {
+impl NodeValues {
+    fn check_format(&self, needed: FormatFeature, call: &str) -> ValueResult<()> {
+        if self.replicas.supports(needed) {
             Ok(())
         } else if self.replicas.shard_count().is_none() {
             Err(errors::not_initialized().into())
@@ -42,11 +43,11 @@ impl Values {
     }
 
     pub(super) fn check_format_supports_values(&self) -> ValueResult<()> {
-        self.check_format(FORMAT_VALUES, "using values")
+        self.check_format(FormatFeature::Values, "using values")
     }
 
     pub(super) fn check_format_supports_batches(&self) -> ValueResult<()> {
-        self.check_format(FORMAT_BATCHES, "a batch or a transaction")
+        self.check_format(FormatFeature::Batches, "a batch or a transaction")
     }
 
     /// The check of the node that proposes `command`.
@@ -54,8 +55,8 @@ impl Values {
         if !matches!(command, Command::WriteValue(_)) {
             self.check_format_supports_batches()?;
         }
-        let mut needed = command.value_writes().iter().filter_map(find_needed_format);
-        if needed.any(|(format, _)| self.replicas.active_format() < format) {
+        let mut needed = command.value_writes().iter().filter_map(find_needed_feature);
+        if needed.any(|(feature, _)| !self.replicas.supports(feature)) {
             return Err(ValueCallError::Invalid);
         }
         Ok(())
@@ -65,19 +66,19 @@ impl Values {
     /// 0.3.0 would take an operation that it does not know for a put.
     pub async fn check_format_supports_writes(&self, writes: &[WriteValue]) -> ValueResult<()> {
         for write in writes {
-            let Some((needed, call)) = find_needed_format(write) else { continue };
+            let Some((needed, call)) = find_needed_feature(write) else { continue };
             self.check_format(needed, call)?;
             if !self.replicas.is_cell() {
                 continue;
             }
             let shard = self.shard_of(self.replicas.route_value(&write.key));
             let Some(cell) = self.replicas.other_cell_of(shard) else { continue };
-            if self.cell_formats.lock().get(&cell).is_some_and(|format| *format >= needed) {
+            if self.cell_formats.lock().get(&cell).is_some_and(|format| needed.is_in(*format)) {
                 continue;
             }
             let page =
                 self.scan_shard(ShardScan::new(shard, key_in_scope(&write.key, &[])?)).await?;
-            if page.format < needed {
+            if !needed.is_in(page.format) {
                 let call = format!("in another cell, {call}");
                 return Err(errors::format_too_old(&call, needed).into());
             }

@@ -10,7 +10,7 @@ use switchboard_engine::{
 use switchboard_raft::Group;
 
 use super::{
-    Values,
+    NodeValues,
     error::ValueCallError,
     is_expired,
     read::load,
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::cluster::holding::RetrySchedule;
 
-impl Values {
+impl NodeValues {
     /// Reads from memory: under a lease, or from a replica that is at most `age_max` behind. `None` if
     /// the read has to wait; the caller then uses [`Self::read`].
     pub fn read_now(&self, key: &ValueKey, age_max: Option<Duration>) -> Option<Option<Value>> {

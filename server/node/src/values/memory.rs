@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use switchboard_engine::{
-    Command, FORMAT_COMPACT_VALUES, GroupId, META_GROUP, ShardRange, ValueKey, ValueOutcome,
-    ValueReply,
+    Command, FormatFeature, GroupId, META_GROUP, ShardRange, ValueKey, ValueOutcome, ValueReply,
 };
 use switchboard_raft::shard_of;
 
-use super::{Values, error::ValueResult};
+use super::{NodeValues, error::ValueResult};
 use crate::{cluster::memory_watch::MemoryAllowance, limits::VALUE_MEMORY_ALARM_TIME};
 
 impl MemoryAllowance {
@@ -20,7 +19,7 @@ impl MemoryAllowance {
     }
 }
 
-impl Values {
+impl NodeValues {
     /// The memory that the values of all shards together may take, if the shards are equally large.
     pub fn memory_bytes_max(&self) -> u64 {
         self.memory.allowance().shares.total_bytes_max
@@ -50,7 +49,7 @@ impl Values {
     pub(super) fn memory_limiter(&self) -> impl Fn(&mut Command) {
         let allowance = self.memory.allowance();
         let shards = self.replicas.shard_table();
-        let counts_compactly = self.replicas.active_format() >= FORMAT_COMPACT_VALUES;
+        let counts_compactly = self.replicas.supports(FormatFeature::CompactValues);
         move |command| {
             let count = (shards.len() as u32).max(1);
             let shard = self.replicas.route_command(command).map(|key| shard_of(key, count));

@@ -12,7 +12,7 @@ use switchboard_raft::{Consistency, Group, NodeId, shard_of};
 use switchboard_service::grpc::Patience;
 
 use super::{
-    PendingResults, Values,
+    NodeValues, PendingResults,
     error::{ValueCallError, ValueResult},
     forwarding::forward_reads,
     is_expired,
@@ -36,7 +36,7 @@ type ReadResult = ValueResult<Option<ValueView>>;
 type FoundValue = (Arc<Group>, ValueInfo, u64);
 
 pub(crate) struct ReadCall<'a> {
-    pub(crate) values: &'a Values,
+    pub(crate) values: &'a NodeValues,
     pub(crate) selection: &'a DataSelection,
 }
 
@@ -84,7 +84,7 @@ impl LeaderCall for ReadCall<'_> {
     }
 }
 
-impl Values {
+impl NodeValues {
     /// Returns a result for each key. The first value always fits into the response.
     pub fn get_values<'a>(
         &'a self,
@@ -209,7 +209,7 @@ impl Drop for LocalReader<'_> {
 }
 
 impl<'a> LocalReader<'a> {
-    pub fn new(values: &'a Values) -> Self {
+    pub fn new(values: &'a NodeValues) -> Self {
         Self {
             replicas: &values.replicas,
             shards: values.replicas.shard_table(),
@@ -221,7 +221,7 @@ impl<'a> LocalReader<'a> {
     }
 
     /// Reads a small value. Returns `None` if the read has to wait; the caller
-    /// then uses [`Values::get_values`].
+    /// then uses [`NodeValues::get_values`].
     pub fn get(&mut self, key: &ValueKey) -> Option<Option<Value>> {
         let found = self.find(key)?;
         // The caller refuses other kinds on the usual way, where they are counted.

@@ -15,7 +15,7 @@ use switchboard_engine::{
 use switchboard_raft::{Group, shard_of};
 
 use super::{
-    Values,
+    NodeValues,
     error::{ValueCallError, ValueResult},
     forwarding::forward_scan,
     is_expired,
@@ -27,10 +27,10 @@ use super::{
 use crate::{
     cluster::{holding::RetrySchedule, replicas::pass_time},
     errors,
-    limits::{SCAN_SHARDS_IN_FLIGHT_MAX, VALUE_PAGE_KEY_BYTES},
+    limits::{SCAN_SHARDS_IN_FLIGHT_MAX, VALUE_PAGE_KEY_BYTES, VALUE_RESPONSE_BYTES},
 };
 
-impl Values {
+impl NodeValues {
     /// The shards that can have values under a prefix.
     pub fn shards_of_prefix(&self, prefix: &ValueKey) -> ValueResult<Range<u32>> {
         self.check_format_supports_values()?;
@@ -135,6 +135,14 @@ impl Values {
         let results = self.get_values(&keys, selection).await;
         let is_full = |result: &ValueResult<_>| matches!(result, Err(ValueCallError::ResponseFull));
         shorten(&mut page, results.iter().position(is_full).unwrap_or(results.len()));
+        // A large hash or set gets a page of its own. With other keys, it could exceed a response.
+        let large_position = results.iter().position(|result| match result {
+            Ok(Some(view)) => view.data.len() > VALUE_RESPONSE_BYTES,
+            _ => false,
+        });
+        if let Some(position) = large_position {
+            shorten(&mut page, position.max(1));
+        }
         let (user, ..) = scope.parts();
         for (listed, result) in std::mem::take(&mut page.values).into_iter().zip(results) {
             let current = result?;

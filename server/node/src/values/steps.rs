@@ -14,7 +14,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_api::v1::{
     self, forwarded_answer::Answer, forwarded_call::Call, run_steps_response::Stop,
 };
-use switchboard_engine::{FORMAT_STEPS, KeyRouting};
+use switchboard_engine::{FormatFeature, KeyRouting};
 use switchboard_raft::{
     Group, NodeId,
     executor::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets},
@@ -23,7 +23,7 @@ use switchboard_raft::{
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use super::{Values, tickets::TicketBook, traffic::AnsweredCalls};
+use super::{NodeValues, tickets::TicketBook, traffic::AnsweredCalls};
 use crate::{
     cluster::client_news::ClientNews,
     errors,
@@ -105,7 +105,7 @@ impl SplitLossHistory {
     }
 }
 
-impl Values {
+impl NodeValues {
     /// Only the first call has an effect.
     pub fn set_step_decoder(&self, decoder: StepDecoder) {
         self.step_decoder.get_or_init(|| decoder);
@@ -119,7 +119,7 @@ impl Values {
         self.replicas.read_meta(|meta| KeyPlacement {
             shards: meta.shards(),
             routing: meta.key_routing(),
-            has_executors: meta.format() >= FORMAT_STEPS,
+            has_executors: meta.supports(FormatFeature::Steps),
         })
     }
 

@@ -17,7 +17,7 @@ struct OpenRanges {
     first_tickets: BTreeSet<u64>,
 }
 
-/// Consecutive tickets. The shards keep their receipts until this is dropped.
+/// Consecutive tickets. The shards keep their stored replies until this is dropped.
 pub struct TicketRange {
     pub first: u64,
     open: Arc<Mutex<OpenRanges>>,

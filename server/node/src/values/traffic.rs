@@ -14,7 +14,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use switchboard_api::v1;
 
-use super::Values;
+use super::NodeValues;
 use crate::{
     latencies::LatencyCounts,
     limits::{ACTIVITY_SECONDS, TRAFFIC_STRIPES},
@@ -174,7 +174,7 @@ impl TrafficHistory {
     }
 }
 
-impl Values {
+impl NodeValues {
     pub fn traffic(&self) -> &TrafficHistory {
         &self.traffic
     }

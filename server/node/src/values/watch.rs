@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, transport::Channel};
 
 use super::{
-    Values,
+    NodeValues,
     error::ValueResult,
     forwarding::forward_watch,
     view::{ChangedValue, ListedValue, WatchFilter},
@@ -22,7 +22,7 @@ use crate::{cluster::watches::ShardWatch, limits::VALUE_CHANGES_MAX};
 /// It never skips a change: it ends with an error instead.
 pub type ValueChanges = BoxStream<'static, ValueResult<ChangedValue>>;
 
-impl Values {
+impl NodeValues {
     /// Returns when the watch has started. Only other nodes name `shards`; empty means all.
     pub fn watch_values(
         &self,

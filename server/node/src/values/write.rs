@@ -13,9 +13,9 @@ use switchboard_raft::{NodeId, shard_of};
 use switchboard_service::grpc::Patience;
 
 use super::{
-    PendingResults, Values,
+    NodeValues, PendingResults,
     error::{ValueCallError, ValueResult},
-    formats::find_needed_format,
+    formats::find_needed_feature,
     forwarding::forward_writes,
     traffic::AnsweredCalls,
 };
@@ -26,7 +26,7 @@ use crate::cluster::{
 
 /// The items of one call are either all single writes or all batches.
 pub(crate) struct WriteCall<'a> {
-    values: &'a Values,
+    values: &'a NodeValues,
     /// True if the writes have request ids, by which a leader recognises their repeats.
     has_ids: bool,
     /// The writes that wait through an overload, unless a disk has no room for them.
@@ -35,7 +35,7 @@ pub(crate) struct WriteCall<'a> {
 
 impl<'a> WriteCall<'a> {
     /// For a call that gets one attempt.
-    pub(crate) fn once(values: &'a Values) -> Self {
+    pub(crate) fn once(values: &'a NodeValues) -> Self {
         Self { values, has_ids: false, held: &[] }
     }
 }
@@ -86,14 +86,14 @@ impl LeaderCall for WriteCall<'_> {
     }
 }
 
-impl Values {
+impl NodeValues {
     /// Returns a result for each write. The writes of one shard take effect in their order.
     pub async fn write_values(
         self: &Arc<Self>,
         writes: Vec<WriteValue>,
     ) -> ValueResult<Vec<ValueResult<ValueReply>>> {
         self.check_format_supports_values()?;
-        if writes.iter().any(|write| find_needed_format(write).is_some()) {
+        if writes.iter().any(|write| find_needed_feature(write).is_some()) {
             Box::pin(self.check_format_supports_writes(&writes)).await?;
         }
         let Some(first) = writes.first() else { return Ok(Vec::new()) };

@@ -14,7 +14,7 @@ use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
 use switchboard_engine::{Command, ValueReply, WriteValue};
 use tokio::{runtime, sync::oneshot};
 
-use super::{Values, error::ValueResult, write::data_len};
+use super::{NodeValues, error::ValueResult, write::data_len};
 use crate::limits::VALUE_BATCH_BYTES_MAX;
 
 type WriteResults = Vec<ValueResult<ValueReply>>;
@@ -28,7 +28,7 @@ type BatchKey = (ThreadId, runtime::Id, u32);
 
 /// The duty to send an open batch. If a runtime ends first, the batch is dropped with its task.
 struct BatchClaim {
-    values: Arc<Values>,
+    values: Arc<NodeValues>,
     key: Option<BatchKey>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct WriteBatch {
     callers: Vec<(usize, oneshot::Sender<WriteResults>)>,
 }
 
-impl Values {
+impl NodeValues {
     /// Adds writes of one shard to the current batch. They stay together and in order.
     pub(super) fn join_batch(
         self: &Arc<Self>,
@@ -88,7 +88,7 @@ impl Values {
 }
 
 impl WriteBatch {
-    async fn send(mut self, values: &Values) {
+    async fn send(mut self, values: &NodeValues) {
         let all_have_left = async {
             for (_, caller) in &mut self.callers {
                 caller.closed().await;

@@ -72,7 +72,7 @@ fn touch(
 ) -> RespResult {
     let mut touch = keyspace.prepare(key, ValueOperation::Touch, expiry)?;
     touch.condition = condition;
-    keyspace.write(touch).map(count_applied)
+    keyspace.write(&mut touch).map(count_applied)
 }
 
 fn parse_condition(options: &[Bytes]) -> RespResult<ValueCondition> {

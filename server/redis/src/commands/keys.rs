@@ -108,5 +108,5 @@ pub(super) fn restore(keyspace: &mut Keyspace<'_>, arguments: &[Bytes]) -> RespR
     let mut put = keyspace.prepare(key, operation, expiry)?;
     put.if_version = if_version;
     let busy = RespError::new("BUSYKEY Target key name already exists.");
-    if is_applied(keyspace.write(put)?) { Ok(RespReply::OK) } else { Err(busy) }
+    if is_applied(keyspace.write(&mut put)?) { Ok(RespReply::OK) } else { Err(busy) }
 }

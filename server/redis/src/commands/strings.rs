@@ -1,6 +1,7 @@
 //! The commands that read and write whole strings.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use switchboard_engine::{Expiry, ValueCondition, ValueKind, ValueOperation, ValueOutcome};
 
 use super::{
@@ -44,7 +45,9 @@ impl StringOptions {
         let mut words = words.iter();
         let Self { condition, expiry, returns_old } = &mut options;
         while let Some(word) = words.next() {
-            match (&word.to_ascii_lowercase()[..], is_set) {
+            let mut name = SmallVec::<[u8; 8]>::from_slice(word);
+            name.make_ascii_lowercase();
+            match (&name[..], is_set) {
                 (b"nx", true) => choose(condition, SetCondition::Absent, word)?,
                 (b"xx", true) => choose(condition, SetCondition::Present, word)?,
                 (b"ifeq", true) => choose(condition, SetCondition::Equal, words.next()?)?,
@@ -81,6 +84,9 @@ pub(super) fn set(
     data: &Bytes,
     options: &[Bytes],
 ) -> RespResult {
+    if options.is_empty() {
+        return keyspace.put(key, data.clone(), Expiry::Never).map(|()| RespReply::OK);
+    }
     let options = StringOptions::parse(options, true).ok_or(RespError::SYNTAX)?;
     let expiry = match &options.expiry {
         Some((Some(unit), time)) => unit.parse_positive(keyspace, time, "set")?,
@@ -96,12 +102,12 @@ pub(super) fn set(
             let old = keyspace.string(key)?;
             let is_due = options.allows(old.as_ref());
             if is_due {
-                keyspace.write(put)?;
+                keyspace.write(&mut put)?;
             }
             return Ok(if options.returns_old { RespReply::Bulk(old) } else { ok_or_null(is_due) });
         }
     }
-    Ok(ok_or_null(is_applied(keyspace.write(put)?)))
+    Ok(ok_or_null(is_applied(keyspace.write(&mut put)?)))
 }
 
 pub(super) fn set_with_ttl(
@@ -119,7 +125,7 @@ pub(super) fn set_with_ttl(
 pub(super) fn set_if_absent(keyspace: &mut Keyspace<'_>, key: &[u8], data: &Bytes) -> RespResult {
     let mut put = keyspace.prepare(key, ValueOperation::Put(data.clone()), Expiry::Never)?;
     put.if_version = Some(0);
-    keyspace.write(put).map(count_applied)
+    keyspace.write(&mut put).map(count_applied)
 }
 
 pub(super) fn set_many(keyspace: &mut Keyspace<'_>, pairs: &[Bytes]) -> RespResult {

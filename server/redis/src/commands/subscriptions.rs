@@ -63,7 +63,7 @@ pub(super) fn build_publish_call(publication: &Notice, database: u8) -> StepCall
     // Like a write, it must not run twice.
     let command = DataCommand { name, keys: KeyArguments::NoKey, may_write: true, handler };
     let arguments = vec![publication.subject.clone(), publication.text.clone()];
-    StepCall { target: CallTarget::Command(command, arguments), database, is_resp3: false }
+    StepCall { target: CallTarget::Command(command, arguments.into()), database, is_resp3: false }
 }
 
 /// The message leaves after the commit, so its receivers are unknown.

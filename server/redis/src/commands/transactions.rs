@@ -101,8 +101,10 @@ async fn add_stamps(
 }
 
 async fn mark_absence(server: &Arc<RespServer>, database: u8, key: &ValueKey) -> u64 {
-    let target =
-        CallTarget::Command(DataCommand::MARK_ABSENCE, vec![Bytes::copy_from_slice(key.key())]);
+    let target = CallTarget::Command(
+        DataCommand::MARK_ABSENCE,
+        smallvec::smallvec![Bytes::copy_from_slice(key.key())],
+    );
     let mut reply =
         run_step(server, RespStep::Single(StepCall { target, database, is_resp3: false })).await;
     match take_line(&mut reply) {
@@ -120,8 +122,8 @@ pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {
     }
     let is_resp3 = session.plan.is_resp3;
     session.plan.origin.queued = queued.ids;
-    for (action, arguments) in queued.commands {
-        action.plan(session, arguments);
+    for (action, mut arguments) in queued.commands {
+        action.plan(session, &mut arguments);
     }
     let plan = &mut session.plan;
     add_publications_to_step(&mut plan.work, plan.database);
@@ -135,7 +137,11 @@ pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {
         return plan.push(PlannedWork::Step(RespStep::Transaction(transaction)));
     }
     let task = run_mixed(plan.server.clone(), std::mem::take(&mut plan.work), watched, is_resp3);
-    plan.push(PlannedWork::Task(Box::pin(async { task.await.unwrap_or_else(encode_error) })))
+    let charge = session.client.buffers.charge_task(queued.bytes);
+    plan.push(PlannedWork::Task(Box::pin(async move {
+        let _charge = charge;
+        task.await.unwrap_or_else(encode_error)
+    })))
 }
 
 /// Publications stay apart if there is no step, or if they would make it too large to be atomic.

@@ -9,7 +9,7 @@ use switchboard_engine::{
     Expiry, FieldAction, Fields, SortedSet, ValueBatch, ValueCondition, ValueDraft, ValueKey,
     ValueOperation, ValueOutcome, ValueReply, WriteValue,
 };
-use switchboard_node::{DataSelection, KeyPlacement, StoreNode, ValueView, Values, data_len};
+use switchboard_node::{DataSelection, KeyPlacement, NodeValues, StoreNode, ValueView, data_len};
 use tokio::time::Instant;
 
 use crate::{
@@ -131,7 +131,7 @@ impl KeyDraft {
     }
 
     /// Returns false if the value has changed since it was read.
-    async fn commit(&self, values: &Arc<Values>) -> RespResult<bool> {
+    async fn commit(&self, values: &Arc<NodeValues>) -> RespResult<bool> {
         let Some(name) = &self.name else { return Ok(true) };
         let mut writes = self.list_effects(name);
         let ValueStamp { version, expires_at_ms, .. } = self.read_stamp;
@@ -207,12 +207,12 @@ impl ValueSource for KeyDraft {
         self.after.info().as_ref().map(expect_sorted_set).transpose()
     }
 
-    fn write(&mut self, write: WriteValue) -> RespResult<ValueReply> {
+    fn write(&mut self, write: &mut WriteValue) -> RespResult<ValueReply> {
         self.check_key(&write.key)?;
         let is_new = self.after.info().is_none();
         self.needs_same_expiry |=
             !matches!(write.condition, ValueCondition::Always | ValueCondition::Exists);
-        let result = self.after.write(&write);
+        let result = self.after.write(write);
         if is_applied(result) {
             self.is_written |= write.operation != ValueOperation::Touch;
             let sets_expiry = matches!(

@@ -1,36 +1,43 @@
 //! Refuses a step that would run in parts, if the whole would pass the memory limit.
 //!
-//! The growth is estimated from the arguments, so what a script writes is not counted.
+//! The growth is estimated from the arguments. A script is assumed to store its arguments in its
+//! declared keys.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ValueKey, ValueKind,
-    limits::{SMALL_VALUE_BYTES_MAX, VALUE_RECORD_BYTES},
+    Fields, ValueKey, ValueKind,
+    limits::{SMALL_VALUE_BYTES_MAX, SORTED_SET_OVERHEAD_BYTES, VALUE_RECORD_BYTES},
 };
-use switchboard_node::{DataSelection, Values};
+use switchboard_node::{DataSelection, NodeValues, ValueView};
 
 use crate::{
+    LuaScript,
     keyspace::name_key,
-    limits::RESP_KEYS_PER_READ_MAX,
+    limits::{RESP_KEYS_PER_READ_MAX, RESP_REQUEST_BYTES_MAX},
     results::{MEMORY_FULL, RespResult},
     step::{RespStep, call::CallTarget},
 };
 
 /// What the commands of a step leave of one key.
-#[derive(Clone, Copy)]
-enum KeyEstimate {
-    Removed,
-    /// A string of this length.
-    Replaced(usize),
-    /// Bytes that are added to the present value, or that overwrite a part of it.
-    Extended(usize),
+#[derive(Default)]
+struct KeyEstimate {
+    /// True if the step replaces or removes the present value.
+    drops_old: bool,
+    /// The kind of a value that the step creates. `None` if it creates none.
+    kind: Option<ValueKind>,
+    string_bytes: usize,
+    /// The size of each field that the step writes, by name.
+    fields: BTreeMap<Bytes, usize>,
+    /// This key's part of the arguments of scripts.
+    script_bytes: usize,
 }
 
-pub(super) async fn check_room(values: &Values, step: &RespStep) -> RespResult<()> {
+pub(super) async fn check_room(values: &NodeValues, step: &RespStep) -> RespResult<()> {
     let (keys, estimates): (Vec<_>, Vec<_>) = estimate_keys(step).into_iter().unzip();
-    let mut growth = Vec::from_iter(keys.iter().zip(&estimates).map(|(key, it)| it.growth(key, 0)));
+    let mut growth =
+        Vec::from_iter(keys.iter().zip(&estimates).map(|(key, it)| it.growth(key, None)));
     if values.has_memory_for(keys.iter().zip(growth.iter().copied())) {
         return Ok(());
     }
@@ -39,8 +46,12 @@ pub(super) async fn check_room(values: &Values, step: &RespStep) -> RespResult<(
     for chunk in keys.chunks(RESP_KEYS_PER_READ_MAX) {
         for (key, old) in chunk.iter().zip(values.get_values(chunk, &DataSelection::Nothing).await)
         {
-            let old_bytes = old?.map_or(0, |old| measure(key, old.kind, old.size as usize));
-            growth.push(estimates[growth.len()].growth(key, old_bytes));
+            let estimate = &estimates[growth.len()];
+            let mut old = old?;
+            if old.is_some() && !estimate.drops_old && !estimate.fields.is_empty() {
+                old = values.get_selected(key, &estimate.select_fields()).await?;
+            }
+            growth.push(estimate.growth(key, old.as_ref()));
         }
     }
     if values.has_memory_for(keys.iter().zip(growth)) {
@@ -51,47 +62,137 @@ pub(super) async fn check_room(values: &Values, step: &RespStep) -> RespResult<(
 }
 
 impl KeyEstimate {
-    fn growth(self, key: &ValueKey, old_bytes: i64) -> i64 {
-        match self {
-            Self::Removed => -old_bytes,
-            Self::Replaced(len) => measure(key, ValueKind::String, len) - old_bytes,
-            Self::Extended(len) => (measure(key, ValueKind::Hash, len) - old_bytes).max(0),
+    /// `key_index` says which of the command's keys this one is.
+    fn add_command(&mut self, command: &str, arguments: &[Bytes], key_index: usize) {
+        let len_at = |place: usize| arguments.get(place).map_or(0, Bytes::len);
+        let words = arguments.get(1..).unwrap_or_default();
+        // Options stand before the pairs.
+        let (_, pairs) = words.as_rchunks::<2>();
+        match command {
+            "del" | "unlink" | "getdel" => self.remove(),
+            "set" | "setnx" | "getset" | "mset" | "msetnx" => {
+                self.replace(len_at(2 * key_index + 1))
+            }
+            "setex" | "psetex" | "restore" => self.replace(len_at(2)),
+            "incr" | "decr" | "incrby" | "decrby" | "incrbyfloat" => self.append(0),
+            "append" => self.append(len_at(1)),
+            "hset" | "hmset" | "hsetnx" | "hincrby" | "hincrbyfloat" => {
+                for [name, value] in pairs {
+                    self.set_field(ValueKind::Hash, name, value.len());
+                }
+            }
+            "sadd" => words.iter().for_each(|name| self.set_field(ValueKind::Set, name, 0)),
+            "zadd" | "zincrby" => {
+                for [_, name] in pairs {
+                    self.set_field(ValueKind::SortedSet, name, size_of::<f64>());
+                }
+            }
+            _ => {}
         }
+    }
+
+    fn remove(&mut self) {
+        *self = Self { drops_old: true, ..Self::default() };
+    }
+
+    fn replace(&mut self, len: usize) {
+        self.remove();
+        self.append(len);
+    }
+
+    fn append(&mut self, len: usize) {
+        self.kind = Some(ValueKind::String);
+        self.string_bytes += len;
+    }
+
+    fn set_field(&mut self, kind: ValueKind, name: &Bytes, value_len: usize) {
+        self.kind = Some(kind);
+        self.fields.insert(name.clone(), measure_field(name, value_len));
+    }
+
+    /// Selects the fields that the step writes, or all if their names would not fit a request.
+    fn select_fields(&self) -> DataSelection {
+        let name_bytes: usize = self.fields.keys().map(|name| measure_field(name, 0)).sum();
+        if name_bytes > RESP_REQUEST_BYTES_MAX {
+            return DataSelection::All;
+        }
+        DataSelection::Fields(self.fields.keys().cloned().collect())
+    }
+
+    fn growth(&self, key: &ValueKey, old: Option<&ValueView>) -> i64 {
+        let old_bytes = old.map_or(0, |old| measure(key, old.kind, old.size as usize));
+        let kept = old.filter(|_| !self.drops_old);
+        let Some(kind) = kept.map(|it| it.kind).or(self.kind) else { return -old_bytes };
+        let kept_len = kept.map_or(0, |it| self.measure_kept(it));
+        let len = kept_len + self.string_bytes + self.fields.values().sum::<usize>();
+        // A script usually replaces a string, but adds to a collection.
+        let len = if kind == ValueKind::String {
+            len.max(self.script_bytes)
+        } else {
+            len + self.script_bytes
+        };
+        measure(key, kind, len) - old_bytes
+    }
+
+    /// The length of a value without the fields that the step overwrites.
+    fn measure_kept(&self, old: &ValueView) -> usize {
+        let fields = Fields::decode(&old.data).unwrap_or_default();
+        let overwritten = fields.iter().filter(|(name, _)| self.fields.contains_key(*name));
+        let bytes: usize = overwritten.map(|(name, value)| measure_field(name, value.len())).sum();
+        (old.size as usize).saturating_sub(bytes)
     }
 }
 
-/// A large string stays on the disk.
+/// The name and the value each follow their length.
+fn measure_field(name: &[u8], value_len: usize) -> usize {
+    2 + name.len() + value_len
+}
+
 fn measure(key: &ValueKey, kind: ValueKind, len: usize) -> i64 {
-    let is_in_memory = kind != ValueKind::String || len <= SMALL_VALUE_BYTES_MAX;
-    let data_bytes = if is_in_memory { len } else { 0 };
-    VALUE_RECORD_BYTES as i64 + (key.key().len() + data_bytes) as i64
+    let data_bytes = match kind {
+        // A large string stays on the disk.
+        ValueKind::String if len > SMALL_VALUE_BYTES_MAX => 0,
+        // Members are kept by name and by score.
+        ValueKind::SortedSet => 2 * len + SORTED_SET_OVERHEAD_BYTES,
+        _ => len,
+    };
+    (VALUE_RECORD_BYTES + key.key().len() + data_bytes) as i64
+}
+
+/// Goes by the commands that the source names. A script that only reads or removes must work when
+/// the memory is full.
+fn guess_stored_kind(script: &LuaScript) -> Option<ValueKind> {
+    let source = String::from_utf8_lossy(script.source()).to_ascii_lowercase();
+    let names_any = |commands: &[&str]| source.split(['"', '\'']).any(|it| commands.contains(&it));
+    if names_any(&["hset", "hmset", "hsetnx", "sadd", "zadd"]) {
+        return Some(ValueKind::Hash);
+    }
+    names_any(&["set", "setex", "psetex", "setnx", "mset", "append"]).then_some(ValueKind::String)
 }
 
 fn estimate_keys(step: &RespStep) -> BTreeMap<ValueKey, KeyEstimate> {
-    let mut estimates = BTreeMap::new();
-    for call in step.calls() {
-        let CallTarget::Command(command, arguments) = &call.target else { continue };
-        for (index, key) in call.keys().enumerate() {
-            let Ok(key) = name_key(call.database, key) else { continue };
-            let len_at = |place: usize| arguments.get(place).map_or(0, Bytes::len);
-            let earlier = estimates.get(&key).copied();
-            let estimate = match (command.name, earlier) {
-                ("del" | "unlink" | "getdel", _) => KeyEstimate::Removed,
-                ("set" | "setnx" | "getset" | "mset" | "msetnx", _) => {
-                    KeyEstimate::Replaced(len_at(2 * index + 1))
+    let mut estimates = BTreeMap::<ValueKey, KeyEstimate>::new();
+    let mut stored_kinds = BTreeMap::new();
+    for call in step.calls().iter().filter(|call| call.may_write()) {
+        let keys = call.keys().filter_map(|key| name_key(call.database, key).ok());
+        match &call.target {
+            CallTarget::Command(command, arguments) => {
+                for (index, key) in keys.enumerate() {
+                    estimates.entry(key).or_default().add_command(command.name, arguments, index);
                 }
-                ("setex" | "psetex" | "restore", _) => KeyEstimate::Replaced(len_at(2)),
-                ("incr" | "decr" | "incrby" | "decrby" | "incrbyfloat", None) => {
-                    KeyEstimate::Extended(0)
+            }
+            CallTarget::Script(run) => {
+                let kind = stored_kinds
+                    .entry(run.script.digest())
+                    .or_insert_with(|| guess_stored_kind(&run.script));
+                let Some(kind) = *kind else { continue };
+                let bytes: usize = run.input.arguments.iter().map(Bytes::len).sum();
+                for key in keys {
+                    let estimate = estimates.entry(key).or_default();
+                    estimate.kind.get_or_insert(kind);
+                    estimate.script_bytes += bytes / run.input.keys.len();
                 }
-                ("hset" | "hmset" | "hsetnx" | "hincrby" | "sadd" | "zadd" | "zincrby", _) => {
-                    let before =
-                        if let Some(KeyEstimate::Extended(len)) = earlier { len } else { 0 };
-                    KeyEstimate::Extended(before + (1..arguments.len()).map(len_at).sum::<usize>())
-                }
-                _ => continue,
-            };
-            estimates.insert(key, estimate);
+            }
         }
     }
     estimates

@@ -49,8 +49,8 @@ impl ValueSource for PreparedSource {
         self.read.clone()
     }
 
-    fn write(&mut self, write: WriteValue) -> RespResult<ValueReply> {
-        self.call = Some(StoreCall::Write(write));
+    fn write(&mut self, write: &mut WriteValue) -> RespResult<ValueReply> {
+        self.call = Some(StoreCall::Write(write.clone()));
         self.written.clone()
     }
 

@@ -25,7 +25,7 @@ use crate::{RespError, RespReply};
 
 thread_local! {
     /// Empty during a run, so that a panic drops the interpreter.
-    static IDLE_INTERPRETER: Cell<Option<Interpreter>> = const { Cell::new(None) };
+    static IDLE_INTERPRETER: Cell<Option<Box<Interpreter>>> = const { Cell::new(None) };
 }
 
 scoped_thread_local! {
@@ -70,7 +70,7 @@ pub(super) struct Interpreter {
 }
 
 impl Interpreter {
-    fn new() -> mlua::Result<Self> {
+    fn new() -> mlua::Result<Box<Self>> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
         let run = Rc::new(RunState::new());
         let helpers = libraries::install(&lua, &run)?;
@@ -92,7 +92,7 @@ impl Interpreter {
         lua.set_global_hook(triggers, move |_, _| {
             hooked_run.budget.charge(STEPS_PER_CHECK).map(|()| VmState::Continue)
         })?;
-        Ok(Self {
+        Ok(Box::new(Self {
             compiled: HashMap::new(),
             environment,
             globals,
@@ -101,7 +101,7 @@ impl Interpreter {
             error_handler: create_function(&lua, &run, "record", failure::record)?,
             run,
             lua,
-        })
+        }))
     }
 
     pub(super) fn compile(&mut self, script: &LuaScript) -> Result<Function, RespError> {

@@ -28,7 +28,7 @@ pub(super) enum QueueEntry {
 pub(super) struct QueuedStep {
     pub(super) step: Arc<RespStep>,
     pub(super) size: usize,
-    /// With the range that keeps its receipt.
+    /// With the range that keeps its stored reply.
     pub(super) ticket: Option<(u64, Arc<TicketRange>)>,
     pub(super) first_sent_at: Option<Instant>,
     /// True if an attempt may have taken effect.
@@ -55,7 +55,7 @@ impl QueuedStep {
 
 #[derive(Default)]
 pub(super) struct CommandQueue {
-    /// Each with the size that it had when it was added.
+    /// Each with the size that it had when it was added, plus that of a step's reply.
     entries: VecDeque<(usize, QueueEntry)>,
     bytes: usize,
     first_position: usize,
@@ -149,6 +149,10 @@ impl CommandQueue {
         self.bytes
     }
 
+    pub(super) fn count_unsent(&self) -> usize {
+        self.first_position + self.entries.len() - self.next_position
+    }
+
     pub(super) fn mark_next_sent(&mut self) {
         self.next_position += 1;
     }
@@ -168,7 +172,11 @@ impl CommandQueue {
     }
 
     pub(super) fn answer(&mut self, position: usize, reply: Bytes) {
-        if let Some(entry) = self.entry_at(position) {
+        if let Some(index) = position.checked_sub(self.first_position)
+            && let Some((size, entry)) = self.entries.get_mut(index)
+        {
+            *size += reply.len();
+            self.bytes += reply.len();
             *entry = match entry {
                 QueueEntry::Step(queued) if Notice::is_next(&reply) => {
                     QueueEntry::Notices(queued.step.clone(), reply)
@@ -204,5 +212,22 @@ impl CommandQueue {
                 QueueEntry::Reply(_) | QueueEntry::Task(_) | QueueEntry::Publication(_) => {}
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::step::Transaction;
+
+    #[test]
+    fn a_reply_counts_until_it_leaves_the_queue() {
+        let mut queue = CommandQueue::default();
+        let empty = Transaction { calls: Vec::new(), watched: Vec::new(), is_resp3: false };
+        queue.push_step(RespStep::Transaction(empty));
+        queue.answer(0, Bytes::from_static(b"*0\r\n"));
+        assert_eq!(queue.bytes(), 4);
+        queue.pop_front();
+        assert_eq!(queue.bytes(), 0);
     }
 }

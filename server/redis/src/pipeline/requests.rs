@@ -7,14 +7,17 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use switchboard_node::{KeyPlacement, PendingSteps, Values};
+use switchboard_node::{KeyPlacement, NodeValues, PendingSteps};
 use switchboard_raft::executor::{StepStop, StepTickets};
 use tokio::time::Instant;
 
 use super::queue::{CommandQueue, QueuedStep};
 use super::split_forecast::SplitForecast;
 use crate::{
-    limits::{HOLD_MAX, RESP_REPEAT_AGE_MAX, RESP_REQUEST_BYTES_MAX, RESP_REQUESTS_IN_FLIGHT_MAX},
+    limits::{
+        HOLD_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_REPEAT_AGE_MAX, RESP_REQUEST_BYTES_MAX,
+        RESP_REQUESTS_IN_FLIGHT_MAX,
+    },
     server::{RespServer, StepOrder},
     step::batch::RespBatch,
 };
@@ -31,9 +34,9 @@ struct RequestDraft {
 }
 
 impl RequestDraft {
-    fn new(first: &QueuedStep, is_idle: bool) -> Self {
+    fn new(first: &QueuedStep, is_idle: bool, room: usize) -> Self {
         Self {
-            positions: Vec::new(),
+            positions: Vec::with_capacity(room.min(RESP_QUEUE_ENTRIES_KEPT)),
             size: 0,
             first_ticket: first.ticket.as_ref().map(|(ticket, _)| *ticket),
             is_repeat: first.is_repeat,
@@ -84,7 +87,7 @@ impl SentRequests {
     pub(super) fn send(
         &mut self,
         queue: &mut CommandQueue,
-        values: &Arc<Values>,
+        values: &Arc<NodeValues>,
         order: StepOrder,
     ) {
         self.waits_for_other_shard = false;
@@ -101,6 +104,7 @@ impl SentRequests {
         }
         let lost_shards = values.holder().update_lost_shards();
         let mut drafts = BTreeMap::<u32, RequestDraft>::new();
+        let unsent = queue.count_unsent();
         let mut last_shard = self.in_flight.back().map(|request| request.shard);
         while let Some((position, queued)) = queue.next_step()
             && self.in_flight.len() < RESP_REQUESTS_IN_FLIGHT_MAX
@@ -118,8 +122,9 @@ impl SentRequests {
                 self.waits_for_other_shard = true;
                 break;
             }
-            let draft =
-                drafts.entry(shard).or_insert_with(|| RequestDraft::new(queued, self.is_empty()));
+            let draft = drafts
+                .entry(shard)
+                .or_insert_with(|| RequestDraft::new(queued, self.is_empty(), unsent));
             if draft.positions.is_empty() || draft.can_take(queued) {
                 draft.positions.push(position);
                 draft.size += queued.size;
@@ -142,7 +147,7 @@ impl SentRequests {
         shard: u32,
         draft: RequestDraft,
         queue: &mut CommandQueue,
-        values: &Arc<Values>,
+        values: &Arc<NodeValues>,
     ) {
         let RequestDraft { positions, first_ticket, is_repeat, .. } = draft;
         let mut new_range = None;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use switchboard_engine::limits::SHARDS_MAX;
-use switchboard_node::{KeyPlacement, Values};
+use switchboard_node::{KeyPlacement, NodeValues};
 use tokio::time::Instant;
 
 use crate::step::RespStep;
@@ -30,7 +30,7 @@ impl SplitForecast {
         self.write_shard = step.may_write().then_some(shard);
     }
 
-    pub(super) fn report(&mut self, values: &Values) {
+    pub(super) fn report(&mut self, values: &NodeValues) {
         let count = std::mem::take(&mut self.unreported);
         if count == 0 {
             return;

@@ -58,17 +58,26 @@ pub(crate) struct ClientBuffers {
     budget: Arc<BufferBudget>,
     /// Commands and replies.
     own_bytes: AtomicUsize,
+    /// Transactions that run as tasks, whose size the pipeline does not know.
+    task_bytes: AtomicUsize,
     /// Publications that wait for the connection.
     pub(super) inbox_bytes: AtomicUsize,
 }
 
 impl ClientBuffers {
     pub(crate) fn new(budget: Arc<BufferBudget>) -> Arc<Self> {
-        Arc::new(Self { budget, own_bytes: 0.into(), inbox_bytes: 0.into() })
+        Arc::new(Self { budget, own_bytes: 0.into(), task_bytes: 0.into(), inbox_bytes: 0.into() })
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.own_bytes.load(Relaxed) + self.inbox_bytes.load(Relaxed)
+        self.own_bytes.load(Relaxed)
+            + self.task_bytes.load(Relaxed)
+            + self.inbox_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn charge_task(self: &Arc<Self>, bytes: usize) -> TaskCharge {
+        self.task_bytes.fetch_add(bytes, Relaxed);
+        TaskCharge { client: Arc::clone(self), charge: BufferCharge::new(&self.budget, bytes) }
     }
 
     /// Only the connection's task calls it. Small changes are ignored, because all loops share the total.
@@ -86,6 +95,18 @@ impl ClientBuffers {
 impl Drop for ClientBuffers {
     fn drop(&mut self) {
         self.set_own_bytes(0);
+    }
+}
+
+/// Counts the bytes of a task for its connection, until it is dropped.
+pub(crate) struct TaskCharge {
+    client: Arc<ClientBuffers>,
+    charge: BufferCharge,
+}
+
+impl Drop for TaskCharge {
+    fn drop(&mut self) {
+        self.client.task_bytes.fetch_sub(self.charge.bytes, Relaxed);
     }
 }
 

@@ -20,6 +20,9 @@ use super::{
 };
 use crate::{RespReply, glob, limits::RESP_REPLY_BYTES_MAX};
 
+/// All channels for the events of keys begin with this.
+pub(crate) const KEY_EVENT_PREFIX: &[u8] = b"__key";
+
 /// What a subscription names.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NameKind {
@@ -122,6 +125,16 @@ impl Channels {
                 missing.for_each(|inbox| inbox.close_connection.cancel());
             }
         }
+    }
+
+    /// Closes the connections that were listening when a publication was lost, `ago` before now.
+    /// The events of keys come from the log, so their subscribers have missed nothing.
+    pub(crate) fn close_after_lost_publication(&self, ago: Duration) {
+        self.close_subscribers(|kind, name, age| {
+            let is_for_events =
+                kind != NameKind::ShardChannel && name.starts_with(KEY_EVENT_PREFIX);
+            age >= ago && !is_for_events
+        });
     }
 
     pub(crate) fn count_subscribers(

@@ -187,3 +187,34 @@ impl ClientEntry {
         Ok(RespReply::OK)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::limits::RESP_BUFFER_STEP_BYTES;
+
+    #[tokio::test]
+    async fn only_the_largest_client_is_closed_and_its_running_transaction_counts() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let table = ClientTable::new(BufferBudget::new(6 * RESP_BUFFER_STEP_BYTES));
+        let mut clients = Vec::new();
+        for (id, size) in [(1, 2), (2, 1), (3, 2)] {
+            let socket = SharedSocket::new(TcpStream::connect(address).await.unwrap());
+            let client = table.add(id, address, socket, CancellationToken::new());
+            client.buffers.set_own_bytes(size * RESP_BUFFER_STEP_BYTES);
+            clients.push(client);
+        }
+        let enforce_limit = || {
+            assert!(table.clone().enforce_buffer_limit().now_or_never().is_none());
+            Vec::from_iter(table.by_id.lock().values().map(|it| it.stop.is_cancelled()))
+        };
+        drop(clients[0].buffers.charge_task(2 * RESP_BUFFER_STEP_BYTES));
+        assert_eq!(enforce_limit(), [false; 3]);
+        let _running = clients[1].buffers.charge_task(2 * RESP_BUFFER_STEP_BYTES);
+        assert_eq!(enforce_limit(), [false, true, false]);
+    }
+}

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use switchboard_node::Values;
+use switchboard_node::NodeValues;
 
 use crate::limits::{MADE_UP_NAME_BYTES_MAX, MADE_UP_NAMES_MAX, REFUSAL_LOG_INTERVAL};
 
@@ -52,14 +52,14 @@ struct RefusalCount {
 
 pub(super) struct Refusals {
     /// They have the sum for all interfaces.
-    values: Arc<Values>,
+    values: Arc<NodeValues>,
     /// By command and cause.
     counts: BTreeMap<(String, &'static str), RefusalCount>,
     made_up_names: usize,
 }
 
 impl Refusals {
-    pub(super) fn new(values: Arc<Values>) -> Self {
+    pub(super) fn new(values: Arc<NodeValues>) -> Self {
         Self { values, counts: BTreeMap::new(), made_up_names: 0 }
     }
 

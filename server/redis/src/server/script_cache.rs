@@ -73,9 +73,12 @@ impl ScriptCache {
     }
 
     pub(crate) fn find(&self, digest: &[u8]) -> Option<Arc<LuaScript>> {
-        let digest = str::from_utf8(digest).ok()?.to_ascii_lowercase();
+        const DIGEST_DIGITS: usize = 40;
+        let mut digits = <[u8; DIGEST_DIGITS]>::try_from(digest).ok()?;
+        digits.make_ascii_lowercase();
+        let digest = str::from_utf8(&digits).ok()?;
         let KnownScripts { loaded, evictable } = &mut *self.known.lock();
-        loaded.find(&digest).or_else(|| evictable.find(&digest))
+        loaded.find(digest).or_else(|| evictable.find(digest))
     }
 
     pub(crate) fn forget(&self, digest: &str) {

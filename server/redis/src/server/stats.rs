@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchboard_node::Values;
+use switchboard_node::NodeValues;
 
 use super::refusals::Refusals;
 use crate::{
@@ -69,7 +69,7 @@ pub(crate) struct CommandStats {
 
 impl CommandStats {
     /// `names` are those in the table of commands.
-    pub(crate) fn new(names: impl Iterator<Item = &'static str>, values: Arc<Values>) -> Self {
+    pub(crate) fn new(names: impl Iterator<Item = &'static str>, values: Arc<NodeValues>) -> Self {
         let build =
             |name| CommandCounts { name, calls: 0.into(), rejected: 0.into(), failed: 0.into() };
         Self {

@@ -17,7 +17,11 @@ use switchboard_raft::{
     limits::STEP_BYTES_MAX,
 };
 
-use super::{RespStep, encoding::encode_steps, publications::StepPublisher};
+use super::{
+    RespStep,
+    encoding::encode_steps,
+    publications::{StepPublisher, announce_before_commit},
+};
 use crate::{
     RespError, RespReply,
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
@@ -68,12 +72,17 @@ impl StepBatch for RespBatch {
         reply: &mut BytesMut,
     ) {
         let step = &*self.steps[index];
-        let _core = (values.context().may_block && step.has_script()).then(CoreShare::take);
+        let core = (values.context().may_block && step.has_script()).then(CoreShare::take);
         let mut source =
             ShardSource { values, time, step, placement: self.placement, used_bytes: 0 };
         let mut keyspace = Keyspace::new(&mut source);
         let is_accepted = step.run(&mut keyspace, reply);
+        let has_published = keyspace.notices.iter().any(Notice::is_publication);
         let Keyspace { hits, misses, .. } = keyspace;
+        drop(core);
+        if has_published && let Some(news) = self.news.get() {
+            announce_before_commit(news, values);
+        }
         if values.is_halted() {
             return;
         }
@@ -150,8 +159,11 @@ fn count_split_loss(step: &RespStep, effects: &PendingEffects, counts: &mut Step
     let after_split = KeyPlacement { shards: 2, routing: KeyRouting::HashTag, has_executors: true };
     let mut keys = effects.keys();
     let first = keys.next();
+    if keys.all(|key| Some(key) == first) {
+        return;
+    }
     let used = effects.keys().map(ValueKey::key).chain(step.keys()).chain([step.first_key()]);
-    if keys.all(|key| Some(key) == first) || after_split.can_join(used) {
+    if after_split.can_join(used) {
         return;
     }
     let would_run = match step {
@@ -221,7 +233,7 @@ impl ValueSource for ShardSource<'_, '_> {
         if self.values.is_halted() { Err(INTERRUPTED) } else { Ok(()) }
     }
 
-    fn write(&mut self, write: WriteValue) -> RespResult<ValueReply> {
+    fn write(&mut self, write: &mut WriteValue) -> RespResult<ValueReply> {
         self.admit(&write.key)?;
         Ok(self.values.write(write))
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use smallvec::SmallVec;
 
 use crate::{
     LuaScript, RespError, RespReply, ScriptInput,
@@ -12,6 +13,8 @@ use crate::{
     results::{RespResult, check_value_len},
 };
 
+/// Most commands have at most three, which need no allocation.
+pub(crate) type CallArguments = SmallVec<[Bytes; 3]>;
 /// A command gets its arguments, whose number has been checked, and returns its reply.
 pub(crate) type DataHandler = fn(&mut Keyspace<'_>, &[Bytes]) -> RespResult;
 /// Finds the command for a name with its arguments.
@@ -124,7 +127,7 @@ impl ScriptCall {
 
 #[derive(Clone)]
 pub(crate) enum CallTarget {
-    Command(DataCommand, Vec<Bytes>),
+    Command(DataCommand, CallArguments),
     Script(ScriptCall),
 }
 

@@ -91,8 +91,12 @@ impl<'a> StepEncoder<'a> {
 
 /// `None` if the bytes are damaged, or name a command that this build lacks.
 pub(crate) fn decode_steps(bytes: Bytes, find_command: FindCommand) -> Option<Vec<Arc<RespStep>>> {
-    let mut parser =
-        StepParser { reader: ByteReader::new(bytes), scripts: Vec::new(), find_command };
+    let mut parser = StepParser {
+        reader: ByteReader::new(bytes),
+        scripts: Vec::new(),
+        words: Vec::new(),
+        find_command,
+    };
     parser.reader.version("steps", VERSION).ok()?;
     let steps = parser.list(|parser| parser.step().map(Arc::new))?;
     parser.reader.expect_end().is_ok().then_some(steps)
@@ -101,6 +105,8 @@ pub(crate) fn decode_steps(bytes: Bytes, find_command: FindCommand) -> Option<Ve
 struct StepParser {
     reader: ByteReader,
     scripts: Vec<Arc<LuaScript>>,
+    /// Memory to reuse.
+    words: Vec<Bytes>,
     find_command: FindCommand,
 }
 
@@ -130,15 +136,18 @@ impl StepParser {
             self.reader.u8().ok().filter(|number| usize::from(*number) < NAMESPACES.len())?;
         let target = match kind {
             COMMAND => {
-                let mut words = self.list(Self::word)?;
-                let command = match &words[..] {
+                self.words.clear();
+                for _ in 0..self.reader.varint_count(1).ok()? {
+                    let word = self.word()?;
+                    self.words.push(word);
+                }
+                let command = match &self.words[..] {
                     [name, _] if name == DataCommand::MARK_ABSENCE.name => {
                         DataCommand::MARK_ABSENCE
                     }
                     words => (self.find_command)(words).ok()?,
                 };
-                words.remove(0);
-                CallTarget::Command(command, words)
+                CallTarget::Command(command, self.words.drain(..).skip(1).collect())
             }
             SCRIPT => {
                 let script = self.script()?;

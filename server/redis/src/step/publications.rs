@@ -4,10 +4,26 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
+use switchboard_engine::steps::{StepHalt, StepValues};
 use switchboard_node::{ClientNews, PendingReceivers};
 use switchboard_raft::executor::{AfterCommit, CommitCertainty, StepAnswer};
+use tokio::runtime::Handle;
 
 use crate::notices::Notice;
+
+/// Holds back a step that publishes until the other nodes know that steps do so. Only a thread can
+/// wait for them, so the first such step of a leader runs again on one.
+pub(super) fn announce_before_commit(news: &Arc<ClientNews>, values: &mut StepValues<'_>) {
+    let (group, term) = values.group_and_term();
+    if news.has_announced_steps(group, term) || values.is_halted() {
+        return;
+    }
+    if values.context().may_block {
+        Handle::current().block_on(news.announce_steps(group, term));
+    } else {
+        values.halt(StepHalt::NeedsThread);
+    }
+}
 
 /// The publications of one batch of steps.
 pub(super) struct StepPublisher {
@@ -45,8 +61,7 @@ impl StepPublisher {
         Some(Box::new(move |certainty| match certainty {
             CommitCertainty::Unknown => this.news.note_lost_publications(),
             CommitCertainty::Committed => {
-                let receivers =
-                    this.news.publish_for_step(publications.iter().map(Notice::to_news));
+                let receivers = this.news.publish(publications.iter().map(Notice::to_news));
                 this.sent.lock().push(SentPublications { step_index, publications, receivers });
             }
         }))

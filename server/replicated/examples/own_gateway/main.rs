@@ -33,7 +33,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         return Err("usage: own_gateway NAME SECRET_FILE LISTEN".into());
     };
     let secret = std::fs::read(secret_file).map_err(|error| format!("{secret_file}: {error}"))?;
-    let login_key = DecodingKey::from_secret(secret.trim_ascii());
+    let login_key = DecodingKey::from_secret(secret.trim_ascii())?;
     let serve = async |directory| serve(directory, name, &login_key, listen).await;
 
     if let Ok(addresses) = env::var("STORE") {

@@ -54,6 +54,22 @@ async fn stale_reads_go_on_without_a_majority_and_hide_what_has_expired() {
     three.close().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sliding_read_is_never_stale() {
+    let copies = Copies::new(3);
+    let [one, two, three] = copies.start([1, 2, 3]).await;
+    let stale = three.allow_stale(Duration::MAX);
+    let lifetime = Duration::from_hours(24);
+    one.put("login", "ann", lifetime).await.unwrap();
+    wait_until("it is replicated", async || read(&stale, "login").await.is_some()).await;
+    close_all([one, two]).await;
+
+    let is_refused = async || stale.get_sliding("login", lifetime).await.is_err();
+    wait_until("the lease has ended", is_refused).await;
+    assert_eq!(read(&stale, "login").await.as_deref(), Some("ann"));
+    three.close().await.unwrap();
+}
+
 #[tokio::test]
 async fn the_memory_limit_counts_a_value_with_about_80_bytes_beyond_its_own() {
     let dir = tempfile::tempdir().unwrap();

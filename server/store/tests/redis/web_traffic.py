@@ -18,6 +18,8 @@ from typing import Any
 from resp import Command, Connection, ErrorReply, command, decode, expect, pairs
 
 USERS_PER_CONNECTION = 32
+# Leaves time for a split, which yields to clients, and for a comparison of the replicas.
+PAUSE_S = 0.2
 LIFETIME_S = 86_400
 KEY_FORMS = ["%d:%s", "{%d}:%s", "a:{%d}:%s", "%d:{%s}", "{}{%d}:%s", "}%d{%s", "{{%d}}{%s}"]
 HOT_KEY = "requests:{all}"
@@ -165,7 +167,7 @@ class WebServer:
         while not stop.is_set():
             try:
                 connection = self.connect()
-                while not stop.is_set():
+                while not stop.wait(PAUSE_S):
                     self.send_requests(connection)
             except ConnectionError:
                 time.sleep(0.1)
@@ -206,8 +208,7 @@ def main(nodes: list[str]) -> None:
         rounds = 0
         while not any(run.done() for run in runs):
             time.sleep(0.3)
-            # In 0.4.0, one node can starve the scripts of the others, so one connection is enough.
-            if {server.load for server in servers if server.has_progressed.is_set()} == LOADS:
+            if all(server.has_progressed.is_set() for server in servers):
                 rounds += 1
                 print(f"round {rounds}", flush=True)
                 for server in servers:

@@ -28,7 +28,7 @@ pub(crate) struct TestStores {
 
 impl TestStores {
     /// Starts three nodes that do not belong to a cluster yet.
-    async fn start_unjoined() -> Self {
+    pub(crate) async fn start_unjoined() -> Self {
         Self::start_unjoined_with_formats([Formats::OF_THIS_BUILD; 3]).await
     }
 

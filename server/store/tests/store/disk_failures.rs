@@ -8,6 +8,7 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::{Condvar, Mutex};
 use switchboard_api::v1::{self, ItemStatus};
 use switchboard_engine::fs::{FileHandle, FileLock, Files, OpenMode, RealFiles, sim::SimFiles};
+use switchboard_harness::is_full_run;
 use tonic::{Code, Status};
 
 use crate::{
@@ -203,9 +204,10 @@ async fn a_node_that_is_not_ready_yet_stops_when_its_disk_fails() {
 /// The power fails at many different points. Messages without a response may or may not be stored.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_message_is_lost_in_a_power_failure() {
+    let seeds = (0..12).step_by(if is_full_run() { 1 } else { 3 });
     // The runs are concurrent, because each spends most of its time waiting for the interrupted
     // request.
-    futures::stream::iter(0..12).for_each_concurrent(4, cut_power_and_restart).await;
+    futures::stream::iter(seeds).for_each_concurrent(4, cut_power_and_restart).await;
 }
 
 async fn cut_power_and_restart(seed: u64) {

@@ -93,6 +93,24 @@ async fn an_old_claim_release_or_removal_ends_no_later_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_old_removal_spares_a_device_that_has_logged_in_and_out_since() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let gateway = store.register("one", Kind::Gateway).await;
+    store.enqueue(message("alice", "bob", 1, b"hello")).await;
+    let epoch = store.claim(gateway, device("bob", 1), 1).await.epoch;
+    let bob = Some(device("bob", 1));
+    let items = vec![v1::release_request::Item { device: bob.clone(), epoch }];
+    store.sessions.release(v1::ReleaseRequest { items }).await.unwrap();
+
+    let items = vec![v1::unregister_request::Item { device: bob }];
+    let removed = store.sessions.unregister(made_long_ago(v1::UnregisterRequest { items })).await;
+    assert_eq!(single(removed.unwrap().into_inner().results).status(), ItemStatus::Fenced);
+    assert_eq!(store.fetch(device("bob", 1)).await.messages.len(), 1);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_first_attempt_that_arrives_after_the_release_brings_no_session_back() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;

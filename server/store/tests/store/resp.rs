@@ -137,7 +137,10 @@ async fn a_client_logs_in_over_tls_and_loses_access_with_its_key() {
 
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(authority.certificate()).unwrap()).unwrap();
-    let tls = Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+    let provider = tokio_rustls::rustls::crypto::aws_lc_rs::default_provider();
+    let builder = ClientConfig::builder_with_provider(provider.into());
+    let builder = builder.with_safe_default_protocol_versions().unwrap();
+    let tls = Arc::new(builder.with_root_certificates(roots).with_no_client_auth());
     let resp = address(&store.server, "store-resp");
     let socket =
         TlsConnector::from(tls).connect(resp.ip().into(), TcpStream::connect(resp).await.unwrap());

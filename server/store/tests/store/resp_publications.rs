@@ -1,20 +1,22 @@
 //! A publication is an effect of its step, and does not depend on the client that has sent it.
 
 use futures::future::join_all;
+use switchboard_api::v1::tell_clients_request::{News, Publication};
 use tokio::io::AsyncWriteExt;
 
 use crate::{
+    cells,
     cluster::TestStores,
     harness::TestStore,
     resp_client::RespClient,
     resp_steps::{BEFORE_STEPS, count_commits, start_with},
-    retries::wait_until,
+    retries::{wait_for, wait_until},
 };
 
 const COUNT_AND_PUBLISH: &str =
     "EVAL \"redis.call('publish', 'news', redis.call('incr', KEYS[1]))\" 1 count";
 
-async fn subscribe(store: &TestStore) -> RespClient {
+pub(crate) async fn subscribe(store: &TestStore) -> RespClient {
     let mut subscriber = RespClient::connect(store).await;
     subscriber.expect("SUBSCRIBE news => [subscribe news 1]").await;
     subscriber
@@ -48,6 +50,28 @@ async fn the_publications_of_all_nodes_arrive_once_and_in_the_order_of_their_ste
             join_all(subscribers.into_iter().map(|it| read_messages(it, expected.len()))).await;
         heard.iter().flatten().for_each(|messages| assert_eq!(*messages, expected));
         heard.iter().all(Option::is_some)
+    })
+    .await;
+    nodes.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_new_leader_waits_for_the_publications_that_the_old_one_is_still_sending() {
+    let nodes = TestStores::start().await;
+    let [old, new] = [0, 1].map(|index| &nodes.stores[index].server.node().client_news);
+    let build = |channel: &'static str, message: Vec<u8>| {
+        News::Publication(Publication { channel: channel.into(), message: message.into() })
+    };
+    // A node that takes more than a second is not waited for, and closes its subscribers.
+    wait_until("the subscriber has both in order", async || {
+        let subscriber = subscribe(&nodes.stores[2]).await;
+        // Each of these fills a batch.
+        old.publish(vec![build("other", vec![0; 130 << 10]); 4]);
+        old.publish([build("news", "1".into())]);
+        new.announce_steps(1, 1).await;
+        new.publish([build("news", "2".into())]);
+        let heard = read_messages(subscriber, 2).await;
+        heard.is_some_and(|heard| heard == ["[message news 1]", "[message news 2]"])
     })
     .await;
     nodes.shutdown().await;
@@ -124,4 +148,23 @@ async fn the_complete_commands_of_a_client_that_has_left_still_run() {
     .await;
     reader.expect("GET count => 20").await;
     store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_publications_of_steps_reach_another_cell_in_their_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let home = cells::start(dir.path(), "a").await;
+    let other = cells::start(dir.path(), "b").await;
+    cells::join(&home, &other).await;
+    let lines = ["MULTI", "SET a 1", "PUBLISH news 1", "PUBLISH news 2", "EXEC"];
+    let heard = wait_for("the other cell has answered in time", async || {
+        let mut subscriber = RespClient::connect(&other).await;
+        subscriber.call("SUBSCRIBE news").await;
+        let replies = RespClient::connect(&home).await.pipeline(lines.map(str::to_owned)).await;
+        if replies[4] == "[OK 1 1]" { read_messages(subscriber, 2).await } else { None }
+    })
+    .await;
+    assert_eq!(heard, ["[message news 1]", "[message news 2]"]);
+    home.server.shutdown().await;
+    other.server.shutdown().await;
 }

@@ -112,3 +112,22 @@ async fn a_dry_run_and_the_port_agree_on_the_subcommands() {
     }
     store.server.shutdown().await;
 }
+
+#[tokio::test]
+async fn command_docs_describes_every_command_with_its_arguments() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let mut client = RespClient::connect(&store).await;
+    let all = client.call("COMMAND DOCS").await.replace('[', " ");
+    let names = client.call("COMMAND LIST").await;
+    for name in names.trim_matches(['[', ']']).split(' ').chain(["config|get"]) {
+        assert!(all.contains(&format!(" {name}  summary ")), "{name} is missing in docs.txt");
+    }
+    let expected = "[mset [summary Writes several strings. group string arguments \
+                    [[name key-value type block flags [multiple] arguments \
+                    [[name key type key] [name value type string]]]]]]";
+    assert_eq!(client.call("COMMAND DOCS MSET unknown").await, expected);
+    let flush = client.call("COMMAND DOCS flushdb").await;
+    let choice = "type oneof flags [optional] arguments [[name async type pure-token token ASYNC]";
+    assert!(flush.contains(choice), "{flush}");
+    store.server.shutdown().await;
+}

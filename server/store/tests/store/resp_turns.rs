@@ -89,3 +89,35 @@ async fn a_transaction_in_parts_is_refused_whole_if_it_would_pass_the_memory_lim
     }
     store.server.shutdown().await;
 }
+
+#[tokio::test]
+async fn the_memory_of_a_transaction_in_parts_includes_new_fields_and_the_arguments_of_scripts() {
+    let (_dir, store) = start_with(|config| config.limits.value_memory_bytes_max = 3 << 20).await;
+    let mut client = RespClient::connect(&store).await;
+    let value = "x".repeat(40_000);
+    let script = "EVAL \"return redis.call('hset', KEYS[1], ARGV[1], ARGV[2])\" 1";
+    for (command, field, expected) in [
+        ("HSET", "old", "[1 1"),
+        ("HSET", "old", "[0 0"),
+        ("HSET", "new", "-OOM"),
+        (script, "new", "-OOM"),
+        ("EVAL \"return redis.call('hdel', KEYS[1], ARGV[1])\" 1", "new", "[0 0"),
+    ] {
+        let writes = (0..50).map(|n| format!("{command} k{n} {field} {value}"));
+        let reply = client.pipeline(in_transaction(writes)).await.pop().unwrap();
+        assert!(reply.starts_with(expected), "{command} {field}: {reply}");
+        client.expect("HLEN k0 => 1").await;
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_node_that_has_not_joined_yet_refuses_a_transaction_whole() {
+    let (_dir, store) = start_with(|config| config.single = false).await;
+    let steps = "MULTI => OK
+                 INCR {shop}:a => QUEUED
+                 INCR {shop}:b => QUEUED
+                 EXEC => -TRYAGAIN";
+    RespClient::connect(&store).await.expect(steps).await;
+    store.server.shutdown().await;
+}

@@ -3,6 +3,7 @@
 
 mod gateways;
 mod links;
+mod subscribers;
 
 use std::{os::unix::fs::FileExt as _, sync::Arc};
 

@@ -12,7 +12,7 @@ use tonic::Code;
 use crate::{
     cluster::{TestStores, fetch_message_ids, send},
     disk_failures::GatedFiles,
-    harness::{assert_error, config, device, single, start, start_configured, start_on},
+    harness::{assert_error, config, device, message, single, start, start_configured, start_on},
     retries::{retry_unavailable, wait_for, wait_until},
     values::{connect, write_at},
 };
@@ -115,6 +115,35 @@ async fn scans_and_batches_meet_each_key_once_while_a_split_outlasts_a_restart()
     })
     .await;
     assert_eq!(client.list_shards().await.unwrap().len(), 16);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_never_repeats_stores_each_message_once_during_a_split() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let client = connect(&store);
+    begin_split(&client, 8).await;
+    let mut sent = Vec::new();
+    // Fewer than a mailbox holds.
+    for id in 1..=1_000 {
+        let items = users().map(|user| message("alice", &user, id, b"hello")).collect();
+        let response = store.mailboxes.enqueue(v1::EnqueueRequest { items }).await.unwrap();
+        for result in response.into_inner().results {
+            assert!(
+                matches!(result.status(), ItemStatus::Ok | ItemStatus::Duplicate),
+                "{result:?}"
+            );
+        }
+        sent.push(id);
+        if has_ended(&client).await {
+            break;
+        }
+    }
+    wait_until("the split has ended", async || has_ended(&client).await).await;
+    for user in users() {
+        assert_eq!(fetch_message_ids(&mut store, &user).await, sent);
+    }
     store.server.shutdown().await;
 }
 

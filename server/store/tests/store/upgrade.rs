@@ -93,3 +93,14 @@ async fn the_format_is_raised_only_when_every_node_reads_it() {
     assert!(is_refused, "{restarted:?}");
     nodes.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_has_the_newest_format_when_a_cluster_is_created() {
+    let mut nodes = TestStores::start_unjoined().await;
+    let request = nodes.init_request();
+    nodes.stores[0].cluster.init_cluster(request).await.unwrap();
+    for store in &nodes.stores {
+        assert_eq!(store.server.node().replicas.active_format(), Formats::OF_THIS_BUILD.newest);
+    }
+    nodes.shutdown().await;
+}

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use serde_json::json;
 use switchboard_api::{
-    limits::VALUE_BYTES_MAX,
+    limits::{VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX},
     v1::{
         self, ValueRef, ValueWrite, value_service_client::ValueServiceClient,
         watch_values_response::Change,
@@ -18,7 +18,9 @@ use crate::{
     cluster::TestStores,
     harness::{TestStore, address, single, start, start_at},
     http_api::{assert_valid, create_back_end},
-    retries::{DEADLINE, retry_unavailable, wait_for},
+    resp_client::RespClient,
+    resp_steps::start_with,
+    retries::{DEADLINE, expect_refusal, retry_unavailable, wait_for},
 };
 
 pub(crate) fn connect(store: &TestStore) -> Client {
@@ -92,6 +94,62 @@ async fn a_scan_merges_the_shards_in_order_whatever_ends_a_page() {
         request.after = page.next_after;
     }
     assert_eq!(listed, keys);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_client_scans_a_large_hash_that_follows_long_keys() {
+    let (_dir, store) = start_with(|config| config.shards = 1).await;
+    // Together, the keys and the hash exceed 4 MiB.
+    for number in 0..50 {
+        let key = ValueRef::new(format!("{number:0VALUE_KEY_BYTES_MAX$}"));
+        write_at(&store, ValueWrite::put(key, "")).await;
+    }
+    let mut redis = RespClient::connect(&store).await;
+    let data = vec![7_u8; 1_000_000];
+    for field in ["a", "b", "c", "d"] {
+        let words: [&[u8]; 4] = [b"HSET", b"hash", field.as_bytes(), &data];
+        assert_eq!(redis.call_with(&words).await, "1");
+    }
+    write_at(&store, ValueWrite::put(ValueRef::new("last"), "v")).await;
+
+    let mut values = ValueServiceClient::new(store.channel.clone());
+    let mut request = v1::ScanValuesRequest::default();
+    for expected_len in [50, 1, 1] {
+        let page =
+            retry_unavailable(async || values.scan(request.clone()).await).await.into_inner();
+        assert_eq!(page.values.len(), expected_len);
+        assert!(page.values.iter().all(|value| value.data.len() == value.size as usize));
+        request.after = page.next_after;
+    }
+    assert_eq!(request.after, None);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_client_steps_over_a_hash_above_its_limit_and_the_sdk_gets_it_whole() {
+    let (_dir, store) = start_with(|config| config.shards = 1).await;
+    let mut redis = RespClient::connect(&store).await;
+    let data = vec![7_u8; 1_000_000];
+    for field in ["a", "b", "c", "d", "e"] {
+        let words: [&[u8]; 4] = [b"HSET", b"hash", field.as_bytes(), &data];
+        assert_eq!(redis.call_with(&words).await, "1");
+    }
+    write_at(&store, ValueWrite::put(ValueRef::new("last"), "v")).await;
+
+    let mut values = ValueServiceClient::new(store.channel.clone());
+    let refusal =
+        expect_refusal(async || values.scan(v1::ScanValuesRequest::default()).await).await;
+    assert_eq!(refusal.code(), tonic::Code::OutOfRange);
+    let request = v1::ScanValuesRequest { limit: 1, without_data: true, ..Default::default() };
+    let listed = retry_unavailable(async || values.scan(request.clone()).await).await.into_inner();
+    assert_eq!(listed.values[0].key, "hash");
+    let request = v1::ScanValuesRequest { after: listed.next_after, ..Default::default() };
+    let rest = retry_unavailable(async || values.scan(request.clone()).await).await.into_inner();
+    assert_eq!(rest.values[0].data, "v");
+
+    let whole = connect(&store).scan_values(v1::ScanValuesRequest::default()).await.unwrap();
+    assert_eq!(whole.values[0].data.len(), listed.values[0].size as usize);
     store.server.shutdown().await;
 }
 

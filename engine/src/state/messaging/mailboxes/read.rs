@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::{
     DeviceId, MessageKind,
@@ -35,7 +36,7 @@ pub struct MailboxStat {
 /// Consecutive messages of a mailbox, each with the value that `pin` returned for it.
 #[derive(Debug)]
 pub(crate) struct MailboxPage<P> {
-    pub(crate) messages: Vec<(QueuedMessage, P)>,
+    pub(crate) messages: SmallVec<[(QueuedMessage, P); 2]>,
     /// Whether the mailbox has messages after this page.
     pub(crate) more: bool,
     pub(crate) tail: u64,
@@ -144,7 +145,7 @@ impl ReplicatedState {
         let now_ms = now_ms.max(logged_ms);
         self.users.read(&device.user, |user| {
             let mut page = MailboxPage {
-                messages: Vec::new(),
+                messages: SmallVec::new(),
                 more: false,
                 tail: 0,
                 has_newly_expired: false,

@@ -29,7 +29,7 @@ const CELLS: [&str; 3] = ["a", "b", "c"];
 /// The nodes of all three cells.
 const NODES: u64 = 9;
 /// How many seeds are tried for each planted bug.
-const SEEDS_MAX: u64 = 20;
+const SEEDS_MAX: u64 = 80;
 /// Milliseconds between two comparisons of the maps, which have to be copied for that.
 const OWNER_CHECK_INTERVAL_MS: u64 = 4;
 
@@ -280,11 +280,13 @@ fn planted_bugs_of_a_move_between_cells_are_found() {
         "linearizability of values",
         "replicas agree",
     ][..];
-    for (bug, known_seed, invariants) in [
-        (planted::WRITE_AFTER_SEAL, 1, lost),
-        (planted_bugs::STALE_SUCCESSOR, 1, lost),
-        (planted_bugs::DROP_BEFORE_TAKEOVER, 4, &["recovery"]),
-    ] {
+    let mut bugs =
+        vec![(planted::WRITE_AFTER_SEAL, 1, lost), (planted_bugs::STALE_SUCCESSOR, 1, lost)];
+    // This bug shows only when the time for the recovery has run out.
+    if crate::is_full_run() {
+        bugs.push((planted_bugs::DROP_BEFORE_TAKEOVER, 14, &["recovery"][..]));
+    }
+    for (bug, known_seed, invariants) in bugs {
         let _guard = bug.plant();
         let seeds = (1..=SEEDS_MAX).filter(|seed| !seed.is_multiple_of(3));
         assert_some_seed_finds(bug, known_seed, seeds, |seed| {

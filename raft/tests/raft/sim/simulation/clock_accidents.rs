@@ -18,7 +18,7 @@ use super::{SimConfig, Simulation};
 use crate::sim::faults::{FaultMix, FaultSchedule, SimFault};
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::process::NodeCrash;
-use crate::sim::{format_repeat_command, number_from_env, seeds_from_env};
+use crate::sim::{format_repeat_command, seeds_from_env};
 
 const SHARD: GroupId = 1;
 pub(super) const HOUR_MS: u64 = 3_600_000;
@@ -206,8 +206,7 @@ const AHEAD_AT_BOOT: Option<(i64, bool)> = Some((2 * HOUR_MS.cast_signed(), true
 
 #[test]
 fn lifetimes_are_right_after_all_clocks_were_wrong() {
-    // A run simulates up to a minute, so one seed is the default.
-    for seed in seeds_from_env().take(number_from_env("SWITCHBOARD_SIM_SEEDS", 1) as usize) {
+    for seed in seeds_from_env() {
         if let Err(violation) = run_with_wrong_clocks(seed, None) {
             panic!("{violation}\n{}", format_repeat_command("lifetimes_are_right", config(seed)));
         }

@@ -228,13 +228,18 @@ fn a_move_that_loses_both_its_replicas_leaves_neither_in_the_placement() {
 #[test]
 fn planted_bugs_of_the_controller_are_found() {
     let stuck = ["replacement without a command", "removal of dead nodes"];
-    for (bug, known_seed, invariants) in [
-        (planted_bugs::MOVE_WAITS_FOR_ALL_VOTERS, 1, &stuck[..]),
-        (planted_bugs::LATE_MOVE_STAYS, 12, &stuck),
-        (planted_bugs::TARGET_WITHOUT_ROOM, 4, &["fit targets"]),
-        (planted_bugs::SICK_TARGET, 1, &["fit targets"]),
-        (planted_bugs::LOST_COPIES_STAY, 2, &stuck[..1]),
-    ] {
+    let unfit = ["fit targets"];
+    let mut bugs = vec![
+        (planted_bugs::TARGET_WITHOUT_ROOM, 4, &unfit[..]),
+        (planted_bugs::SICK_TARGET, 1, &unfit[..]),
+    ];
+    // These bugs show only when `REPAIR_MS_MAX` has run out.
+    if crate::is_full_run() {
+        bugs.push((planted_bugs::MOVE_WAITS_FOR_ALL_VOTERS, 1, &stuck[..]));
+        bugs.push((planted_bugs::LATE_MOVE_STAYS, 12, &stuck[..]));
+        bugs.push((planted_bugs::LOST_COPIES_STAY, 2, &stuck[..1]));
+    }
+    for (bug, known_seed, invariants) in bugs {
         let _guard = bug.plant();
         assert_some_seed_finds(bug, known_seed, 1..=SEEDS_MAX, |seed| {
             let config = SimConfig { seed, fault_ms: FAULT_MS, fault_mix: FaultMix::Even };

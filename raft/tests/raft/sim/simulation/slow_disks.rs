@@ -23,8 +23,7 @@ pub(super) type TaskResult<T> = Arc<Mutex<Option<T>>>;
 
 /// Runs a test with one seed, or with those that the environment asks for.
 pub(super) fn check(test: impl Fn(&mut Simulation) -> CheckResult) {
-    let has_count = std::env::var_os("SWITCHBOARD_SIM_SEEDS").is_some();
-    for seed in seeds_from_env().take(if has_count { usize::MAX } else { 1 }) {
+    for seed in seeds_from_env() {
         let config = SimConfig { seed, fault_ms: 0, fault_mix: FaultMix::Even };
         if let Err(violation) = run_on_three_nodes(config, &test) {
             panic!("seed {seed}: {violation}");
@@ -185,6 +184,26 @@ fn a_transfer_to_a_disk_that_hangs_is_refused_without_an_election() {
             is_refused && group.status().term == term
         });
         assert!(it.finish_task(&moved)?);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_stops_does_not_get_its_leadership_back() {
+    check(|it| {
+        it.create_cluster()?;
+        let leader = it.wait_for_service()?;
+        let node = it.processes[leader].node().expect("the node is up");
+        let stopping = node.node_id();
+        let successor = it.start_task(leader, async move |group| {
+            node.prepare_shutdown().await;
+            group.leader()
+        });
+        let successor = it.finish_task(&successor)?.expect("a successor leads");
+        let transfer = it.start_task(successor as usize - 1, async move |group| {
+            (group.transfer_leader(stopping).await.is_err(), group.leader())
+        });
+        assert_eq!(it.finish_task(&transfer)?, (true, Some(successor)));
         Ok(())
     });
 }

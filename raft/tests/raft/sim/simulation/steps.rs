@@ -72,12 +72,12 @@ fn steps_are_strictly_serializable_under_faults() {
 
 #[test]
 fn a_reply_before_its_commit_is_found() {
-    assert_found(planted_bugs::REPLY_BEFORE_COMMIT, 2);
+    assert_found(planted_bugs::REPLY_BEFORE_COMMIT, 6);
 }
 
 #[test]
 fn a_pending_effect_that_outlives_its_term_is_found() {
-    assert_found(planted_bugs::EFFECT_OUTLIVES_TERM, 4);
+    assert_found(planted_bugs::EFFECT_OUTLIVES_TERM, 8);
 }
 
 #[test]

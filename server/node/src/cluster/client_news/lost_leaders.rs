@@ -13,6 +13,19 @@ use super::ClientNews;
 use crate::{cluster::leaders::Leaders, limits::PUBLISHER_CHECK_INTERVAL};
 
 impl ClientNews {
+    /// Also asks the other nodes, because this one may have missed the announcement.
+    async fn may_steps_have_published(&self) -> bool {
+        if self.steps_publish.load(Relaxed) {
+            return true;
+        }
+        let mut nodes = self.list_other_members();
+        nodes.retain(|node| self.peers.is_connected(*node));
+        let asked =
+            nodes.into_iter().map(|node| self.tell_node(node, TellClientsRequest::default()));
+        let answers = join_all(asked).await;
+        answers.iter().flatten().any(|it| it.steps_publish)
+    }
+
     /// Does not return.
     pub(super) async fn watch_leaders(self: Arc<Self>, leaders: Arc<Leaders>) {
         // The other nodes that have led since their last answer, with the run id in that answer.
@@ -28,6 +41,9 @@ impl ClientNews {
             let asked =
                 watched.keys().map(|node| self.tell_node(*node, TellClientsRequest::default()));
             let answers = join_all(asked).await;
+            // A node that has just started has heard no publication yet.
+            let steps_publish = answers.iter().flatten().any(|it| it.steps_publish);
+            self.steps_publish.fetch_or(steps_publish, Relaxed);
             let mut is_any_lost = false;
             for ((node, known_run), answer) in watched.iter_mut().zip(answers) {
                 is_any_lost |= match answer {
@@ -38,7 +54,7 @@ impl ClientNews {
             }
             watched.retain(|node, _| current.contains(node));
             // If only `PUBLISH` is used, nothing was lost, and closing would cause a gap.
-            if is_any_lost && self.has_heard_steps.load(Relaxed) {
+            if is_any_lost && self.may_steps_have_published().await {
                 port.close_subscribers_of_steps();
                 let others = self.list_all_others().into_iter();
                 self.note_misses(others.filter(|node| self.peers.is_other_cell(*node)));

@@ -1,32 +1,64 @@
 //! Sends the publications of this node in their order. Each other node has a queue of its own, and one
 //! batch in flight.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, atomic::Ordering::Relaxed};
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use prost::Message;
 use switchboard_api::v1::{
-    TellClientsRequest,
-    tell_clients_request::{Batch, News},
+    TellBatchRequest, TellBatchResponse, TellClientsRequest, tell_clients_request::News,
 };
+use switchboard_engine::GroupId;
 use switchboard_raft::NodeId;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::{Instant, timeout_at},
 };
+use tonic::Status;
 
-use super::ClientNews;
-use crate::limits::{CLIENT_NEWS_TIMEOUT, PUBLICATION_BATCH_BYTES, PUBLICATIONS_QUEUED_MAX};
-
-/// The item of a batch that follows the publications of a step.
-pub(super) const END_OF_STEP: TellClientsRequest = TellClientsRequest { news: None };
+use super::{ClientNews, ask_nodes};
+use crate::errors;
+use crate::limits::{
+    CLIENT_NEWS_TIMEOUT, PUBLICATION_BATCH_BYTES, PUBLICATION_QUEUE_BYTES_MAX,
+    PUBLICATIONS_QUEUED_MAX,
+};
 
 /// The publications of one command or step, for one node.
-pub(crate) struct QueuedPublications {
+struct QueuedPublications {
     items: Arc<[TellClientsRequest]>,
     /// When they count as missed.
     deadline: Instant,
     caller: oneshot::Sender<Vec<u64>>,
+    _room: OwnedSemaphorePermit,
+}
+
+/// The publications that one node has not confirmed yet.
+pub(super) struct PublicationQueue {
+    sender: mpsc::Sender<QueuedPublications>,
+    free_bytes: Arc<Semaphore>,
+}
+
+impl PublicationQueue {
+    fn new() -> (Self, mpsc::Receiver<QueuedPublications>) {
+        let (sender, receiver) = mpsc::channel(PUBLICATIONS_QUEUED_MAX);
+        let free_bytes = Arc::new(Semaphore::new(PUBLICATION_QUEUE_BYTES_MAX));
+        (Self { sender, free_bytes }, receiver)
+    }
+
+    /// Returns a channel for the counts of receivers, or `None` if the queue is full.
+    fn push(
+        &self,
+        items: &Arc<[TellClientsRequest]>,
+        deadline: Instant,
+    ) -> Option<oneshot::Receiver<Vec<u64>>> {
+        let bytes: usize = items.iter().map(|item| size_of_val(item) + item.encoded_len()).sum();
+        let permits = bytes.min(PUBLICATION_QUEUE_BYTES_MAX) as u32;
+        let _room = self.free_bytes.clone().try_acquire_many_owned(permits).ok()?;
+        let (caller, counts) = oneshot::channel();
+        let queued = QueuedPublications { items: items.clone(), deadline, caller, _room };
+        self.sender.try_send(queued).ok()?;
+        Some(counts)
+    }
 }
 
 /// Publications on their way. Dropping this stops nothing.
@@ -47,37 +79,37 @@ impl PendingReceivers {
 }
 
 impl ClientNews {
+    /// True once [`Self::announce_steps`] has returned.
+    pub fn has_announced_steps(&self, group: GroupId, term: u64) -> bool {
+        self.announced_terms.lock().get(&group) == Some(&term)
+    }
+
+    /// Tells all nodes that a lost leader may take publications with it, and waits for those that
+    /// earlier leaders are still sending. A leader does this before its first step that publishes.
+    pub async fn announce_steps(&self, group: GroupId, term: u64) {
+        self.steps_publish.store(true, Relaxed);
+        self.wait_for_queues_of(self.list_all_others()).await;
+        self.announced_terms.lock().insert(group, term);
+    }
+
+    /// A node that does not answer in time reports its publications as missed, or counts as lost.
+    async fn wait_for_queues_of(&self, nodes: Vec<NodeId>) {
+        ask_nodes(nodes, |node| self.send_batch(node, Vec::new())).await;
+    }
+
     /// Queues publications for all nodes, after those of earlier calls.
     pub fn publish(self: &Arc<Self>, news: impl IntoIterator<Item = News>) -> PendingReceivers {
-        self.queue_items(news.into_iter().map(build_item))
-    }
-
-    /// Like [`Self::publish`]. The nodes also learn that a lost leader may take publications with it.
-    pub fn publish_for_step(
-        self: &Arc<Self>,
-        news: impl IntoIterator<Item = News>,
-    ) -> PendingReceivers {
-        let mut pending = self.queue_items(news.into_iter().map(build_item).chain([END_OF_STEP]));
-        pending.here.pop();
-        pending
-    }
-
-    fn queue_items(
-        self: &Arc<Self>,
-        items: impl Iterator<Item = TellClientsRequest>,
-    ) -> PendingReceivers {
-        let items: Arc<[_]> = items.collect();
+        let items: Arc<[_]> = news.into_iter().map(build_item).collect();
         let others = self.list_all_others();
         let deadline = Instant::now() + CLIENT_NEWS_TIMEOUT;
         // Under this lock, all nodes get the publications of two threads in the same order.
         let mut queues = self.publications.lock();
         queues.retain(|node, _| others.contains(node));
-        let here = self.tell_batch_here(&items);
-        let elsewhere = others.into_iter().map(|node| {
-            let (caller, counts) = oneshot::channel();
-            let queued = QueuedPublications { items: items.clone(), deadline, caller };
+        let here = self.tell_items_here(&items);
+        let elsewhere = others.into_iter().filter_map(|node| {
             let queue = queues.entry(node).or_insert_with(|| self.open_queue(node));
-            if queue.try_send(queued).is_err() {
+            let counts = queue.push(&items, deadline);
+            if counts.is_none() {
                 self.note_misses([node]);
             }
             counts
@@ -86,10 +118,10 @@ impl ClientNews {
     }
 
     /// Steps still commit during a shutdown, so the task ends only with its queue.
-    fn open_queue(self: &Arc<Self>, node: NodeId) -> mpsc::Sender<QueuedPublications> {
-        let (sender, queue) = mpsc::channel(PUBLICATIONS_QUEUED_MAX);
-        tokio::spawn(Self::send_publications(Arc::downgrade(self), node, queue));
-        sender
+    fn open_queue(self: &Arc<Self>, node: NodeId) -> PublicationQueue {
+        let (queue, receiver) = PublicationQueue::new();
+        tokio::spawn(Self::send_publications(Arc::downgrade(self), node, receiver));
+        queue
     }
 
     async fn send_publications(
@@ -110,19 +142,47 @@ impl ClientNews {
         }
     }
 
-    /// Returns the receivers of each item at these nodes.
-    pub(super) async fn tell_in_order(
-        &self,
-        nodes: Vec<NodeId>,
-        items: &[TellClientsRequest],
-    ) -> Vec<u64> {
-        let deadline = Instant::now() + CLIENT_NEWS_TIMEOUT;
-        let answers = nodes.into_iter().map(|node| self.tell_until(deadline, node, items));
-        let mut totals = vec![0; items.len()];
-        for counts in join_all(answers).await {
-            add_counts(&mut totals, counts);
+    /// Answers another node of this cell.
+    pub(crate) async fn answer_batch(
+        self: &Arc<Self>,
+        mut batch: TellBatchRequest,
+    ) -> Result<TellBatchResponse, Status> {
+        match batch.to_node_id.take() {
+            Some(node) => self.peers.forward(node, batch).await,
+            None => Ok(self.answer_batch_here(&batch).await),
         }
-        totals
+    }
+
+    /// Passes on the publications of another cell.
+    pub(crate) async fn tell_batch_in_cell(
+        self: &Arc<Self>,
+        batch: &TellBatchRequest,
+    ) -> TellBatchResponse {
+        if batch.items.is_empty() {
+            let members = self.wait_for_queues_of(self.list_other_members());
+            return join(self.answer_batch_here(batch), members).await.0;
+        }
+        let mut answer = self.answer_batch_here(batch).await;
+        let deadline = Instant::now() + CLIENT_NEWS_TIMEOUT;
+        let members = self.list_other_members().into_iter();
+        let told = members.map(|node| self.tell_until(deadline, node, &batch.items));
+        for counts in join_all(told).await {
+            add_counts(&mut answer.receivers, counts);
+        }
+        answer
+    }
+
+    async fn answer_batch_here(self: &Arc<Self>, batch: &TellBatchRequest) -> TellBatchResponse {
+        self.steps_publish.fetch_or(batch.steps_publish, Relaxed);
+        if batch.items.is_empty() {
+            // An empty list passes through each queue behind all that waits there.
+            self.publish([]).count().await;
+        }
+        TellBatchResponse { receivers: self.tell_items_here(&batch.items) }
+    }
+
+    fn tell_items_here(&self, items: &[TellClientsRequest]) -> Vec<u64> {
+        items.iter().map(|item| self.tell_here(item)).collect()
     }
 
     /// Returns the receivers of the items that the node has confirmed in time.
@@ -140,6 +200,17 @@ impl ClientNews {
         counts
     }
 
+    async fn send_batch(
+        &self,
+        node: NodeId,
+        items: Vec<TellClientsRequest>,
+    ) -> Result<TellBatchResponse, Status> {
+        let relay = self.find_relay(node);
+        let steps_publish = self.steps_publish.load(Relaxed);
+        let batch = TellBatchRequest { items, steps_publish, to_node_id: relay.map(|_| node) };
+        self.peers.forward(relay.unwrap_or(node), batch).await
+    }
+
     /// Stops at the first item that the node may have missed.
     async fn tell_in_batches(
         &self,
@@ -149,15 +220,16 @@ impl ClientNews {
     ) -> Option<()> {
         while !rest.is_empty() {
             let items = rest.split_off(..count_in_batch(rest))?;
-            let news = Some(News::Batch(Batch { items: items.to_vec() }));
-            let answer = self.tell_node(node, TellClientsRequest { news }).await?;
-            // A release before 0.6.0 ignores a batch.
-            if answer.receivers_of_items.is_empty() {
-                for item in items {
-                    counts.push(self.tell_node(node, item.clone()).await?.receivers);
+            match self.send_batch(node, items.to_vec()).await {
+                Ok(answer) => counts.extend(answer.receivers),
+                // A release before 0.6.0 takes one publication at a time.
+                Err(error) if errors::is_unknown_peer_call(&error) => {
+                    for item in items {
+                        counts.push(self.tell_node(node, item.clone()).await?.receivers);
+                    }
                 }
+                Err(_) => return None,
             }
-            counts.extend(answer.receivers_of_items);
         }
         Some(())
     }
@@ -177,8 +249,24 @@ fn count_in_batch(items: &[TellClientsRequest]) -> usize {
     fitting.count().max(1)
 }
 
-pub(super) fn add_counts(totals: &mut [u64], counts: impl IntoIterator<Item = u64>) {
+fn add_counts(totals: &mut [u64], counts: impl IntoIterator<Item = u64>) {
     for (total, count) in totals.iter_mut().zip(counts) {
         *total += count;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_refuses_publications_beyond_its_bytes_until_some_have_left() {
+        let item = build_item(News::Script(vec![0_u8; PUBLICATION_QUEUE_BYTES_MAX / 64].into()));
+        let half: Arc<[_]> = vec![item; 32].into();
+        let (queue, mut receiver) = PublicationQueue::new();
+        assert!(queue.push(&half, Instant::now()).is_some());
+        assert!(queue.push(&half, Instant::now()).is_none());
+        drop(receiver.try_recv());
+        assert!(queue.push(&half, Instant::now()).is_some());
     }
 }

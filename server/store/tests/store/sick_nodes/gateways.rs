@@ -164,7 +164,11 @@ async fn a_node_that_is_cut_off_ends_watches_and_serves_only_stale_reads_and_ope
     let request = v1::WatchGatewaysRequest::default();
     let processes = retry_unavailable(async || lone.gateways.clone().watch(request).await).await;
     let maps = lone.cluster.clone().watch_shard_map(v1::WatchShardMapRequest {}).await.unwrap();
+    let values = v1::value_service_client::ValueServiceClient::new(lone.channel.clone());
+    let watch_values = async || values.clone().watch(v1::WatchValuesRequest::default()).await;
+    let changes = retry_unavailable(watch_values).await.into_inner();
     cluster.isolate_first();
+    assert_eq!(wait_for_error(changes).await.code(), Code::Unavailable);
     assert_eq!(wait_for_error(sessions).await.code(), Code::Unavailable);
     assert_eq!(wait_for_error(processes.into_inner()).await.code(), Code::Unavailable);
     assert_error(

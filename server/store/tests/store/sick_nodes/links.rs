@@ -1,6 +1,6 @@
 //! Links between nodes that a test can cut.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll};
 
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -60,9 +60,18 @@ async fn relay(
         }
         Some(())
     };
+    let mut copy_responses = pin!(tokio::io::copy(&mut from_node, &mut to_caller));
+    let backward = poll_fn(|context| {
+        // A cut waits for this borrow to end, so no response passes after the cut.
+        let cut_from = refused.borrow();
+        if is_cut(*caller_id.lock(), *cut_from) {
+            return Poll::Ready(());
+        }
+        copy_responses.as_mut().poll(context).map(drop)
+    });
     tokio::select! {
         _ = forward => None,
-        _ = tokio::io::copy(&mut from_node, &mut to_caller) => None,
+        () = backward => None,
         _ = cut.wait_for(|id| is_cut(*caller_id.lock(), *id)) => None,
     }
 }

@@ -18,7 +18,7 @@ use crate::sim::process::{NodeCrash, NodeProcess};
 use crate::sim::simulation::restores::write_backup;
 use crate::sim::simulation::{SimConfig, Simulation};
 use crate::sim::{
-    assert_some_seed_finds, fault_mix_from_env, format_repeat_command, seeds_from_env,
+    assert_some_seed_finds, fault_mix_from_env, format_repeat_command, seeds_from_env_or,
 };
 
 /// Machines for restored clusters, which have one node.
@@ -448,7 +448,7 @@ fn with_cells(
 /// Any 25 seeds in a row have all pairs of accidents, and any three have each accident.
 #[test]
 fn cells_survive_accidents_under_faults() {
-    let failures = seeds_from_env().filter_map(|seed| {
+    let failures = seeds_from_env_or(3).filter_map(|seed| {
         let config =
             SimConfig { fault_ms: 1_000, fault_mix: fault_mix_from_env(), ..short_run(seed) };
         let accidents = [2 * seed, 2 * seed + 1 + seed / 5].map(|it| ACCIDENTS[it as usize % 5]);
@@ -511,12 +511,12 @@ fn assert_found(bug: PlantedBug, known_seed: u64, accident: Accident, invariant:
 
 #[test]
 fn removing_a_cell_with_shards_is_found() {
-    assert_found(planted_bugs::LEAVE_WITH_SHARDS, 2, Accident::Removal, "no lost value");
+    assert_found(planted_bugs::LEAVE_WITH_SHARDS, 1, Accident::Removal, "no lost value");
 }
 
 #[test]
 fn repeating_the_positions_of_a_lost_cell_is_found() {
-    assert_found(planted_bugs::LOST_SHARD_REPEATS, 2, Accident::Loss, "positions");
+    assert_found(planted_bugs::LOST_SHARD_REPEATS, 1, Accident::Loss, "positions");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use switchboard_raft::{CellChange, shard_of};
 use super::{CELLS, Simulation, run_with_cells, short_run};
 use crate::sim::invariants::CheckResult;
 use crate::sim::simulation::clock_accidents::HOUR_MS;
-use crate::sim::{format_repeat_command, seeds_from_env};
+use crate::sim::{format_repeat_command, seeds_from_env_or};
 
 const KEY: &str = "moved";
 const PAUSE_MS: u64 = 6_000;
@@ -53,7 +53,7 @@ impl Simulation {
 #[test]
 fn a_shard_keeps_its_lifetimes_in_a_slow_move_to_a_cell_with_wrong_clocks() {
     // Only every third seed has three cells and the newest format.
-    for config in seeds_from_env().filter(|seed| seed.is_multiple_of(3)).map(short_run) {
+    for config in seeds_from_env_or(3).filter(|seed| seed.is_multiple_of(3)).map(short_run) {
         run_with_cells(config, Simulation::move_to_cell_with_wrong_clocks).unwrap_or_else(|it| {
             panic!("{it}\n{}", format_repeat_command("a_shard_keeps_its_lifetimes", config))
         });

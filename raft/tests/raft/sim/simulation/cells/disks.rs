@@ -6,7 +6,7 @@ use crate::sim::invariants::CheckResult;
 use crate::sim::simulation::SimConfig;
 use crate::sim::simulation::disk_accidents::Shortage;
 use crate::sim::simulation::old_disk::copy_disk;
-use crate::sim::{format_repeat_command, number_from_env, seeds_from_env};
+use crate::sim::{format_repeat_command, number_from_env, seeds_from_env_or};
 
 /// Long enough for two exchanges of disk reports.
 const REPORTS_MS: u64 = 2_100;
@@ -55,7 +55,7 @@ impl Simulation {
 #[test]
 fn cells_outlast_accidents_of_disks_during_moves() {
     let fault_ms = number_from_env("SWITCHBOARD_SIM_MS", 2_000);
-    for seed in seeds_from_env().filter(|seed| seed.is_multiple_of(3)) {
+    for seed in seeds_from_env_or(3).filter(|seed| seed.is_multiple_of(3)) {
         let config = SimConfig { fault_ms, ..short_run(seed) };
         run_with_cells(config, Simulation::move_with_disk_accident).unwrap_or_else(|it| {
             panic!("{it}\n{}", format_repeat_command("cells_outlast", config))

@@ -1,7 +1,7 @@
-//! Remembers the replies that their origin may not have received yet.
+//! Stores the replies that their origin may not have received yet.
 //!
-//! Reads get receipts too, because a repeated read must not see the writes that have followed it. They
-//! cause no commit, but are logged with the next round of their origin.
+//! Replies to reads are stored too, because a repeated read must not see the writes that have
+//! followed it. They cause no commit, but are logged with the next round of their origin.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -9,25 +9,25 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use switchboard_engine::{
     DecodeError, Shard,
     codec::{ByteReader, put_varint},
-    limits::RECEIPT_BYTES_MAX,
-    steps::{NewReceipts, OriginId, find_receipts},
+    limits::ORIGIN_REPLIES_BYTES_MAX,
+    steps::{NewStoredReplies, OriginId, find_stored_replies},
 };
 
-use crate::limits::{RECEIPT_RUN_BYTES, RECEIPT_RUN_OVERHEAD_BYTES};
+use crate::limits::{REPLY_RUN_BYTES, REPLY_RUN_OVERHEAD_BYTES};
 
 /// Rounds count from 1. Round 0 stands for what is committed anyway.
 pub(super) type RoundNumber = u64;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Receipt<B = Bytes> {
+pub(super) enum StoredReply<B = Bytes> {
     /// The reply to a write was too long to be kept.
     Lost,
     /// The hash of the long reply to a read.
     Digest(u64),
-    Reply(B),
+    Whole(B),
 }
 
-impl Receipt<&[u8]> {
+impl StoredReply<&[u8]> {
     fn encode(&self, out: &mut BytesMut) {
         match self {
             Self::Lost => out.put_u8(0),
@@ -35,7 +35,7 @@ impl Receipt<&[u8]> {
                 out.put_u8(1);
                 out.put_u64_le(*digest);
             }
-            Self::Reply(reply) => {
+            Self::Whole(reply) => {
                 put_varint(out, 2 + reply.len() as u64);
                 out.put_slice(reply);
             }
@@ -43,58 +43,58 @@ impl Receipt<&[u8]> {
     }
 }
 
-impl Receipt {
+impl StoredReply {
     fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
         Ok(match reader.varint()? {
             0 => Self::Lost,
             1 => Self::Digest(reader.u64()?),
-            len => Self::Reply(reader.bytes(len as usize - 2)?),
+            len => Self::Whole(reader.bytes(len as usize - 2)?),
         })
     }
 }
 
-/// The receipts of consecutive tickets in one round.
-struct ReceiptRun {
+/// The stored replies of consecutive tickets in one round.
+struct ReplyRun {
     /// The ticket after the last one.
     end: u64,
     round: RoundNumber,
     encoded: BytesMut,
 }
 
-impl ReceiptRun {
+impl ReplyRun {
     fn size(&self) -> usize {
-        RECEIPT_RUN_OVERHEAD_BYTES + self.encoded.len()
+        REPLY_RUN_OVERHEAD_BYTES + self.encoded.len()
     }
 }
 
-/// The receipts of one origin: those in the shard, and the newer ones.
+/// The stored replies of one origin: those in the shard, and the newer ones.
 #[derive(Default)]
-pub(super) struct OriginReceipts {
-    /// The version of the receipts in the shard.
+pub(super) struct OriginReplies {
+    /// The version of the stored replies in the shard.
     pub(super) version: u64,
     answered_below: u64,
     forgotten_below: u64,
     /// By their first ticket.
-    runs: BTreeMap<u64, ReceiptRun>,
+    runs: BTreeMap<u64, ReplyRun>,
     /// The first tickets of the runs that are not logged, in the order of their creation.
     unlogged: Vec<u64>,
     size: usize,
 }
 
-impl OriginReceipts {
+impl OriginReplies {
     pub(super) fn load(shard: &Shard, origin: &OriginId) -> Self {
-        let stored = find_receipts(shard, origin);
-        let mut receipts = Self {
+        let stored = find_stored_replies(shard, origin);
+        let mut replies = Self {
             version: stored.version,
             answered_below: stored.answered_below,
             forgotten_below: stored.forgotten_below,
             ..Self::default()
         };
-        if let Err(error) = stored.parts().try_for_each(|part| receipts.decode_runs(part)) {
-            tracing::error!(%error, "cannot read the receipts of steps");
-            receipts.forgotten_below = u64::MAX;
+        if let Err(error) = stored.parts().try_for_each(|part| replies.decode_runs(part)) {
+            tracing::error!(%error, "cannot read the stored replies of steps");
+            replies.forgotten_below = u64::MAX;
         }
-        receipts
+        replies
     }
 
     /// Forgets the rounds after `committed`, and learns what other leaders have added.
@@ -123,7 +123,7 @@ impl OriginReceipts {
                 self.forgotten_below = self.forgotten_below.max(end);
                 continue;
             }
-            let run = ReceiptRun { end, round: 0, encoded: reader.bytes(len)?.into() };
+            let run = ReplyRun { end, round: 0, encoded: reader.bytes(len)?.into() };
             self.size += run.size();
             self.runs.insert(first, run);
         }
@@ -134,7 +134,7 @@ impl OriginReceipts {
         ticket < self.answered_below
     }
 
-    /// True if the step may have run although it has no receipt.
+    /// True if the step may have run although it has no stored reply.
     pub(super) fn may_be_forgotten(&self, ticket: u64) -> bool {
         ticket < self.forgotten_below
     }
@@ -145,14 +145,17 @@ impl OriginReceipts {
         round.or(self.is_answered(ticket).then_some(0))
     }
 
-    pub(super) fn find(&self, ticket: u64) -> Option<Receipt> {
+    pub(super) fn find(&self, ticket: u64) -> Option<StoredReply> {
         let (first, run) = self.find_run(ticket)?;
         let mut reader = ByteReader::new(run.encoded.clone().freeze());
-        let last = (*first..=ticket).try_fold(Receipt::Lost, |_, _| Receipt::decode(&mut reader));
-        Some(last.unwrap_or(Receipt::Lost))
+        let last =
+            (*first..=ticket).try_fold(StoredReply::Lost, |_, _| StoredReply::decode(&mut reader));
+        Some(last.unwrap_or(StoredReply::Lost))
     }
 
-    fn find_run(&self, ticket: u64) -> Option<(&u64, &ReceiptRun)> {
+    fn find_run(&self, ticket: u64) -> Option<(&u64, &ReplyRun)> {
+        // Most tickets are new, and need no search.
+        self.runs.last_key_value().filter(|(_, newest)| ticket < newest.end)?;
         self.runs.range(..=ticket).next_back().filter(|(_, run)| ticket < run.end)
     }
 
@@ -161,33 +164,33 @@ impl OriginReceipts {
         &mut self,
         ticket: u64,
         round: RoundNumber,
-        receipt: &Receipt<&[u8]>,
+        stored_reply: &StoredReply<&[u8]>,
     ) -> usize {
         let size_before = self.size;
         let newest = self.unlogged.last().and_then(|first| self.runs.get_mut(first));
-        let has_room = |run: &ReceiptRun| run.encoded.len() < RECEIPT_RUN_BYTES;
+        let has_room = |run: &ReplyRun| run.encoded.len() < REPLY_RUN_BYTES;
         let run = match newest {
             Some(run) if run.end == ticket && run.round == round && has_room(run) => run,
             _ => {
                 self.unlogged.push(ticket);
-                self.size += RECEIPT_RUN_OVERHEAD_BYTES;
-                let encoded = BytesMut::with_capacity(RECEIPT_RUN_OVERHEAD_BYTES);
-                self.runs.entry(ticket).or_insert(ReceiptRun { end: ticket, round, encoded })
+                self.size += REPLY_RUN_OVERHEAD_BYTES;
+                let encoded = BytesMut::with_capacity(REPLY_RUN_OVERHEAD_BYTES);
+                self.runs.entry(ticket).or_insert(ReplyRun { end: ticket, round, encoded })
             }
         };
         let len_before = run.encoded.len();
-        receipt.encode(&mut run.encoded);
+        stored_reply.encode(&mut run.encoded);
         run.end += 1;
         self.size += run.encoded.len() - len_before;
         self.size - size_before
     }
 
-    /// Drops the committed receipts that are answered, and the oldest beyond the limit.
+    /// Drops the committed replies that are answered, and the oldest beyond the limit.
     pub(super) fn trim(&mut self, answered_below: u64, committed: RoundNumber) {
         self.answered_below = self.answered_below.max(answered_below);
         while let Some(oldest) = self.runs.first_entry()
             && oldest.get().round <= committed
-            && (oldest.get().end <= self.answered_below || self.size > RECEIPT_BYTES_MAX)
+            && (oldest.get().end <= self.answered_below || self.size > ORIGIN_REPLIES_BYTES_MAX)
         {
             let run = oldest.remove();
             self.size -= run.size();
@@ -198,14 +201,14 @@ impl OriginReceipts {
         }
     }
 
-    /// Takes the receipts of `round` for the log, and as many of the latest reads before it as fit
+    /// Takes the replies of `round` for the log, and as many of the latest reads before it as fit
     /// into `room_for_reads`.
     pub(super) fn take_unlogged(
         &mut self,
         origin: OriginId,
         round: RoundNumber,
         room_for_reads: &mut usize,
-    ) -> NewReceipts {
+    ) -> NewStoredReplies {
         let mut data = BytesMut::new();
         let mut last_ticket = 0;
         let mut left_out_below = 0;
@@ -225,13 +228,13 @@ impl OriginReceipts {
             put_run(&mut data, left_out_below..left_out_below, &[]);
         }
         let Self { version: if_version, answered_below, .. } = *self;
-        NewReceipts { origin, if_version, answered_below, last_ticket, data: data.freeze() }
+        NewStoredReplies { origin, if_version, answered_below, last_ticket, data: data.freeze() }
     }
 }
 
-/// A run without tickets says that receipts below its start were left out.
+/// A run without tickets says that stored replies below its start were left out.
 fn put_run(out: &mut BytesMut, tickets: Range<u64>, encoded: &[u8]) {
-    out.reserve(RECEIPT_RUN_OVERHEAD_BYTES + encoded.len());
+    out.reserve(REPLY_RUN_OVERHEAD_BYTES + encoded.len());
     for number in [tickets.start, tickets.end - tickets.start, encoded.len() as u64] {
         put_varint(out, number);
     }
@@ -243,42 +246,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logged_receipts_keep_their_bytes_and_are_found_again() {
-        let mut receipts = OriginReceipts::default();
-        receipts.add(5, 0, &Receipt::Digest(7));
-        receipts.add(8, 1, &Receipt::Reply(b"ok"));
-        receipts.add(9, 1, &Receipt::Lost);
-        let new = receipts.take_unlogged([0; 16], 1, &mut 1_000);
+    fn logged_replies_keep_their_bytes_and_are_found_again() {
+        let mut replies = OriginReplies::default();
+        replies.add(5, 0, &StoredReply::Digest(7));
+        replies.add(8, 1, &StoredReply::Whole(b"ok"));
+        replies.add(9, 1, &StoredReply::Lost);
+        let new = replies.take_unlogged([0; 16], 1, &mut 1_000);
         assert_eq!(new.data, b"\x08\x02\x04\x04ok\0\x05\x01\x09\x01\x07\0\0\0\0\0\0\0"[..]);
-        let mut loaded = OriginReceipts::default();
+        let mut loaded = OriginReplies::default();
         loaded.decode_runs(&new.data).expect("the runs are whole");
-        assert_eq!(loaded.find(5), Some(Receipt::Digest(7)));
+        assert_eq!(loaded.find(5), Some(StoredReply::Digest(7)));
         assert_eq!(loaded.find(6), None);
-        assert_eq!(loaded.find(8), Some(Receipt::Reply("ok".into())));
-        assert_eq!(loaded.find(9), Some(Receipt::Lost));
+        assert_eq!(loaded.find(8), Some(StoredReply::Whole("ok".into())));
+        assert_eq!(loaded.find(9), Some(StoredReply::Lost));
     }
 
     #[test]
-    fn a_read_whose_receipt_has_found_no_room_does_not_pass_for_a_new_one() {
-        let mut receipts = OriginReceipts::default();
-        receipts.add(1, 0, &Receipt::Reply(b"read"));
-        receipts.add(2, 1, &Receipt::Reply(b"write"));
-        let mut loaded = OriginReceipts::default();
+    fn a_read_whose_stored_reply_has_found_no_room_does_not_pass_for_a_new_one() {
+        let mut replies = OriginReplies::default();
+        replies.add(1, 0, &StoredReply::Whole(b"read"));
+        replies.add(2, 1, &StoredReply::Whole(b"write"));
+        let mut loaded = OriginReplies::default();
         loaded
-            .decode_runs(&receipts.take_unlogged([0; 16], 1, &mut 0).data)
+            .decode_runs(&replies.take_unlogged([0; 16], 1, &mut 0).data)
             .expect("the runs are whole");
         assert!(loaded.may_be_forgotten(1) && loaded.find(2).is_some());
     }
 
     #[test]
     fn an_origin_that_confirms_nothing_takes_bounded_memory() {
-        let mut receipts = OriginReceipts::default();
+        let mut replies = OriginReplies::default();
         for ticket in 1..=200 {
-            receipts.add(ticket, ticket, &Receipt::Reply(&[0; 50_000]));
-            receipts.trim(1, ticket);
+            replies.add(ticket, ticket, &StoredReply::Whole(&[0; 50_000]));
+            replies.trim(1, ticket);
         }
-        assert!(receipts.size <= RECEIPT_BYTES_MAX);
-        assert!(receipts.find(1).is_none() && receipts.may_be_forgotten(1));
-        assert!(receipts.find(200).is_some() && !receipts.may_be_forgotten(201));
+        assert!(replies.size <= ORIGIN_REPLIES_BYTES_MAX);
+        assert!(replies.find(1).is_none() && replies.may_be_forgotten(1));
+        assert!(replies.find(200).is_some() && !replies.may_be_forgotten(201));
     }
 }

@@ -1,20 +1,27 @@
-//! Tests of the proposer. Their sink can delay or refuse entries.
+//! Tests of the writer without steps. Their sink can delay or refuse entries.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use switchboard_engine::command::{Ack, Enqueue};
 use switchboard_engine::{
-    AckReply, CommandStatus, DeviceId, EntryReader, ManualClock, MessageKind, Reply,
+    AckReply, Command, CommandStatus, DeviceId, EntryReader, ManualClock, MessageKind, Reply,
 };
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use super::*;
 use crate::cut_off::CutOffSignal;
-use crate::propose::OutcomeCallback;
+use crate::entry_sink::OutcomeCallback;
+use crate::error::{OverloadReason, Overloaded};
+use crate::propose::queue::{FilledEntry, QueueBounds};
+use crate::propose::replies::PendingReplies;
 use crate::time::clocks::ClusterClocks;
+use crate::time::log_time::LogTime;
 
 const BOUNDS: QueueBounds = QueueBounds { commands_max: 1_000, bytes_max: 8 << 20 };
 
@@ -92,6 +99,10 @@ impl EntrySink for TestSink {
 }
 
 impl Proposer {
+    async fn run(self: Arc<Self>, sink: TestSink) {
+        GroupWriter::new(self, None, sink).run().await;
+    }
+
     fn propose(&self, commands: Vec<Command>) -> Result<PendingReplies, Overloaded> {
         self.propose_within(commands, Duration::ZERO)
     }

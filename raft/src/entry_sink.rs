@@ -1,0 +1,51 @@
+//! What the writer of a group needs of the replicated log.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use switchboard_engine::Reply;
+
+use crate::NodeId;
+use crate::cut_off::CutOffSignal;
+
+/// The outcome of a submitted entry.
+#[derive(Debug)]
+pub(crate) enum EntryOutcome {
+    /// The entry was applied. There is one reply for each command.
+    Applied(Vec<Reply>),
+    /// The entry was refused before it was appended, because the leader has no lease yet.
+    LeaseExpired,
+    /// The entry was refused before it was appended. Contains the leader if it is known.
+    NotLeader(Option<NodeId>),
+    /// The entry was refused because the group is stopped.
+    Stopped,
+    /// The entry may have been applied already, may be applied later, or may never be applied.
+    Unknown,
+}
+
+/// Resolves when an entry is committed, or else with its outcome.
+pub(crate) type CommitFuture = Pin<Box<dyn Future<Output = Result<(), EntryOutcome>> + Send>>;
+
+/// Gets the outcome of a committed entry. It must not block. If the group stops first, it is
+/// dropped.
+pub(crate) type OutcomeCallback = Box<dyn FnOnce(EntryOutcome) + Send>;
+
+/// Appends entries to a log: to openraft, or in tests to a test double.
+pub(crate) trait EntrySink: Send + Sync + 'static {
+    /// Whether the log has entries that are not applied yet.
+    fn has_unapplied_entries(&self) -> bool;
+
+    /// Whether a commit takes much longer than the work on its commands.
+    fn has_slow_disk(&self) -> bool;
+
+    /// Set while no majority answers this leader.
+    fn cut_off(&self) -> &CutOffSignal;
+
+    /// Submits an entry. Entries are appended in the order of the calls.
+    fn submit(
+        &self,
+        entry: Bytes,
+        on_outcome: OutcomeCallback,
+    ) -> impl Future<Output = CommitFuture> + Send;
+}

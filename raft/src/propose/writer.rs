@@ -1,0 +1,264 @@
+//! The one task that writes the log of a group. It runs the steps, and decides when an entry leaves.
+//!
+//! An entry costs openraft and its followers about the same, whatever its size. So all steps and
+//! proposals that arrive while one entry is in flight go into the next one: first the round of the
+//! steps, and then the proposals.
+//!
+//! Invariants:
+//! - Commands are logged in the order of the proposals.
+//! - At most one entry is submitted but not committed yet. Without steps, the next entry leaves when
+//!   that one is committed, even if it is not applied yet.
+//! - A round leaves only after the previous round is applied.
+//! - If a proposal spans several entries and one of them fails, no later part of the proposal is
+//!   submitted.
+//! - If an entry fails, all proposals that are queued at that moment fail too. So a proposal never
+//!   takes effect in place of an earlier one that it was queued behind.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::future::OptionFuture;
+use switchboard_engine::EntryBuilder;
+use switchboard_engine::command::ENTRY_HEAD_BYTES;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use super::proposer::{EntryFailure, Proposer};
+use super::queue::{QueuedProposal, fill_entry, report_outcome, split_off_after};
+use crate::entry_sink::{CommitFuture, EntryOutcome, EntrySink};
+use crate::error::ProposeError;
+use crate::executor::{Executor, TurnEnd};
+use crate::limits;
+use crate::overlap::choose_share;
+
+#[cfg(test)]
+mod tests;
+
+const NO_LEADER: ProposeError = ProposeError::NotLeader { leader: None };
+
+pub(crate) struct GroupWriter<S> {
+    /// `None` for the meta group, which runs no steps.
+    executor: Option<Executor>,
+    entries: EntryFiller<S>,
+}
+
+/// The part of the writer that works while the executor runs further steps.
+struct EntryFiller<S> {
+    proposer: Arc<Proposer>,
+    sink: S,
+    /// Rounds and proposals in the order of the log. They leave the proposer's queue first, so that
+    /// it is not locked while bodies are copied.
+    taken: VecDeque<QueuedProposal>,
+    /// The number of commands in the previous entry.
+    last_commands: usize,
+}
+
+impl<S: EntrySink> GroupWriter<S> {
+    pub(crate) fn new(proposer: Arc<Proposer>, executor: Option<Executor>, sink: S) -> Self {
+        let entries = EntryFiller { proposer, sink, taken: VecDeque::new(), last_commands: 0 };
+        Self { executor, entries }
+    }
+
+    /// Ends when the proposer is closed.
+    pub(crate) async fn run(mut self) {
+        let proposer = self.entries.proposer.clone();
+        let mut closed = pin!(proposer.wait_until_closed());
+        loop {
+            let has_unapplied = self.executor.as_ref().is_some_and(Executor::waits_for_apply);
+            // What the executor waits for may still be among the taken commands.
+            if self.entries.taken.is_empty() || !has_unapplied {
+                tokio::select! {
+                    biased;
+                    () = self.take_work() => {}
+                    () = &mut closed => break,
+                }
+            }
+            if proposer.is_closed() {
+                break;
+            }
+            self.write_entry().await;
+        }
+        self.entries.fail_all(&ProposeError::Stopped);
+        if let Some(executor) = self.executor {
+            executor.stop().await;
+        }
+    }
+
+    async fn take_work(&mut self) {
+        self.wait_for_work().await;
+        if let Some(executor) = &mut self.executor {
+            executor.confirm_reads().await;
+        }
+        self.take_round();
+        if !self.executor.as_ref().is_some_and(Executor::is_behind_proposals) {
+            self.take_proposals();
+        }
+    }
+
+    /// Runs steps until the next entry should leave, and decides whether it [overlaps](crate::overlap).
+    async fn wait_for_work(&mut self) {
+        let Self { executor, entries } = self;
+        let proposer = &*entries.proposer;
+        let overlap = proposer.overlap();
+        overlap.set_active(false);
+        if let Some(executor) = executor {
+            executor.serve_until_applied().await;
+        }
+        if entries.should_leave_before_replies(executor.as_ref().map_or(0, Executor::ready_steps)) {
+            return overlap.set_active(true);
+        }
+        let may_divide = entries.may_divide();
+        if entries.taken.is_empty() {
+            let round = executor.as_mut().map(|executor| executor.serve_until_ready(may_divide));
+            tokio::select! {
+                biased;
+                Some(end) = OptionFuture::from(round) => if end == TurnEnd::StepsAreLeft {
+                    return overlap.set_active(true);
+                },
+                () = proposer.wait_for_proposals() => {}
+            }
+        }
+        // Callers who have just received replies can call again before the entry is filled. With a
+        // fast disk, this is what makes entries large. Measured without a disk, with 4 shards and
+        // 1,000 callers: 108 commands per entry with the yield, 1.5 without it.
+        yield_now().await;
+        if let Some(executor) = executor {
+            overlap.set_active(executor.take_turn(may_divide).await == TurnEnd::StepsAreLeft);
+        }
+    }
+
+    fn take_round(&mut self) {
+        let Some(executor) = &mut self.executor else { return };
+        let EntryFiller { proposer, taken, .. } = &mut self.entries;
+        executor.seal(|round| proposer.add_round(round, taken));
+    }
+
+    fn take_proposals(&mut self) {
+        let EntryFiller { proposer, taken, .. } = &mut self.entries;
+        let first = taken.len();
+        proposer.move_queued_to(taken);
+        let commands = taken.range(first..).flat_map(QueuedProposal::commands);
+        let guard = self.executor.as_mut().and_then(|executor| executor.note_proposals(commands));
+        if let Some((last, guard)) = taken.back_mut().zip(guard) {
+            last.keep_until_applied(guard);
+        }
+    }
+
+    async fn write_entry(&mut self) {
+        let first_expiry_ms = self.executor.as_ref().and_then(Executor::first_expiry_ms);
+        let is_overlapping = self.entries.proposer.overlap().is_active();
+        let written = self.entries.write_next(first_expiry_ms);
+        match serve_during(&mut self.executor, is_overlapping, written).await {
+            Ok(()) => {}
+            Err(EntryFailure::Ended(error)) => self.entries.fail_all(&error),
+            Err(EntryFailure::Pending(committed)) => self.fail_all_until(committed).await,
+        }
+        self.entries.proposer.note_entry_end();
+    }
+
+    /// Fails rounds and proposals until the overdue entry in flight is committed or discarded.
+    ///
+    /// None of them was submitted, so their callers can safely try another node. If the callers had
+    /// to wait for a quorum that may never return, their requests to other shards would be delayed
+    /// too.
+    async fn fail_all_until(&mut self, mut committed: CommitFuture) {
+        loop {
+            self.take_round();
+            self.entries.fail_all(&NO_LEADER);
+            let wait = timeout(limits::FAIL_QUEUED_INTERVAL, &mut committed);
+            if self.entries.proposer.is_closed()
+                || serve_during(&mut self.executor, false, wait).await.is_ok()
+            {
+                return;
+            }
+        }
+    }
+}
+
+/// Runs steps until `work` has ended, and at least one turn of them. If `is_urgent`, the tasks that
+/// `work` wakes run before the steps.
+async fn serve_during<T>(
+    executor: &mut Option<Executor>,
+    is_urgent: bool,
+    work: impl Future<Output = T>,
+) -> T {
+    let Some(executor) = executor else { return work.await };
+    let mut has_served = false;
+    let serve = async {
+        if is_urgent {
+            yield_now().await;
+        }
+        has_served = true;
+        executor.serve().await
+    };
+    let result = tokio::select! {
+        biased;
+        result = work => result,
+        never = serve => match never {},
+    };
+    if !has_served && executor.take_turn(false).await == TurnEnd::StepsAreLeft {
+        yield_now().await;
+    }
+    result
+}
+
+impl<S: EntrySink> EntryFiller<S> {
+    /// True if the disks should work on the next entry while the replies to the last one are written.
+    fn should_leave_before_replies(&self, steps: usize) -> bool {
+        let is_due = steps > 0 || !self.taken.is_empty() || self.proposer.is_due();
+        let is_large = steps + self.proposer.usage().commands >= limits::OVERLAP_COMMANDS_MIN;
+        (is_due && is_large) || (steps > 0 && self.sink.has_slow_disk())
+    }
+
+    /// True if a large load is better committed in two halves.
+    fn may_divide(&self) -> bool {
+        self.proposer.has_quick_commits() && !self.sink.has_slow_disk()
+    }
+
+    /// Fills an entry with the first taken commands, and waits until it is committed.
+    async fn write_next(&mut self, first_expiry_ms: Option<u64>) -> Result<(), EntryFailure> {
+        if self.taken.is_empty() {
+            return Ok(());
+        }
+        let can_stamp = self.proposer.wait_for_clocks(&self.sink).await;
+        let usage = self.proposer.usage();
+        let answered = if self.proposer.overlap().is_active() { self.last_commands } else { 0 };
+        let share = choose_share(usage.commands, answered).filter(|_| self.may_divide());
+        let mut later = share.map(|it| split_off_after(&mut self.taken, it)).unwrap_or_default();
+        let stamp_ms = if can_stamp { self.stamp(first_expiry_ms) } else { 0 };
+        let builder = EntryBuilder::with_capacity(stamp_ms, ENTRY_HEAD_BYTES + usage.bytes);
+        let (entry, removed) =
+            fill_entry(&mut self.taken, builder, self.proposer.entry_bytes_max());
+        self.taken.append(&mut later);
+        self.last_commands = removed.commands;
+        self.proposer.free_room(removed);
+        let Some(entry) = entry else { return Ok(()) };
+        if !can_stamp {
+            report_outcome(entry.parts, EntryOutcome::NotLeader(None));
+            return Err(EntryFailure::Ended(NO_LEADER));
+        }
+        self.proposer.submit(&self.sink, entry).await
+    }
+
+    /// A pending step has found a value alive that expires at `first_expiry_ms`. So the stamp is
+    /// before that time, unless it is long ago.
+    fn stamp(&mut self, first_expiry_ms: Option<u64>) -> u64 {
+        let now_ms = self.proposer.log_time().stamp();
+        let latest_ms = first_expiry_ms.unwrap_or(u64::MAX).saturating_sub(1);
+        let lag_ms = now_ms.saturating_sub(latest_ms);
+        // A step may have waited in the open round for the whole last commit.
+        let last_commit_ms = self.proposer.last_commit_time().as_millis() as u64;
+        let lag_ms_max = limits::TIME_HOLD_MS_MAX.min(last_commit_ms + limits::TIME_HOLD_MARGIN_MS);
+        if lag_ms == 0 || lag_ms > lag_ms_max {
+            return now_ms;
+        }
+        // A lifetime counts from the stamp, and must not end early.
+        self.taken.iter_mut().for_each(|proposal| proposal.extend_lifetimes(lag_ms));
+        latest_ms
+    }
+
+    fn fail_all(&mut self, error: &ProposeError) {
+        self.proposer.fail_queued(&mut self.taken, error);
+    }
+}
