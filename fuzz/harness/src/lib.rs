@@ -23,3 +23,9 @@ pub use inbox::{InboxMessage, check_inbox};
 pub use process::{ErrorOutput, TIMEOUT, TestProcess, http_get, wait_until};
 pub use switchboard_loadgen::checker;
 pub use switchboard_loadgen::process::{ChildProcess, Signal};
+
+/// True if `SWITCHBOARD_TESTS=full` asks for the large form of each test.
+#[must_use]
+pub fn is_full_run() -> bool {
+    std::env::var_os("SWITCHBOARD_TESTS").is_some_and(|value| value == "full")
+}

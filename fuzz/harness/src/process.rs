@@ -137,6 +137,16 @@ impl TestProcess {
         self.process.process().signal(signal).with_context(|| format!("cannot signal {self}"))
     }
 
+    /// Sends SIGSTOP. On Linux, also waits until all threads have stopped, because they run on
+    /// until one of them handles the signal. Panics after [`TIMEOUT`].
+    pub fn pause(&self) -> Result<()> {
+        self.signal(Signal::STOP)?;
+        if cfg!(target_os = "linux") {
+            wait_until("all threads have stopped", || is_stopped(self.pid()));
+        }
+        Ok(())
+    }
+
     /// Sends SIGKILL, and waits for the exit.
     pub fn kill(&mut self) -> Result<()> {
         self.child().kill().map(drop).with_context(|| format!("cannot kill {self}"))
@@ -238,6 +248,15 @@ impl Drop for TestProcess {
 fn spawn(command: &mut Command) -> Result<SwitchboardProcess> {
     let process = SwitchboardProcess::spawn(command);
     process.with_context(|| format!("cannot start `{}`", describe(command)))
+}
+
+/// True if `/proc` shows each thread of the process as stopped by a signal.
+fn is_stopped(pid: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process exists");
+    threads.flatten().all(|thread| {
+        let status = std::fs::read_to_string(thread.path().join("status"));
+        status.is_ok_and(|status| status.contains("State:\tT"))
+    })
 }
 
 fn file_length(file: Option<&File>) -> u64 {

@@ -8,6 +8,7 @@ pub mod appends;
 #[cfg(feature = "grpc")]
 pub mod grpc_client;
 mod model;
+pub mod publications;
 #[cfg(feature = "grpc")]
 pub mod redis_client;
 #[cfg(feature = "grpc")]

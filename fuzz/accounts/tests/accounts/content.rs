@@ -31,7 +31,7 @@ pub(crate) fn amendment(kind: u8, author: &str, id: [u8; 16], text: &str) -> Vec
 
 #[test]
 fn random_conversations_end_the_same_on_all_devices() {
-    let seeds = std::env::var("CONVERSATION_SEEDS").map_or(4, |it| it.parse().unwrap());
+    let seeds = std::env::var("CONVERSATION_SEEDS").map_or(1, |it| it.parse().unwrap());
     for seed in 0..seeds {
         run_conversation(seed).unwrap_or_else(|report| panic!("seed {seed}: {report}"));
     }

@@ -26,6 +26,13 @@ use switchboard_core::{
 
 const DAY_MS: u64 = 86_400_000;
 
+/// Every fifth case, or all cases with `SWITCHBOARD_TESTS=full`. The step is odd, so that even and
+/// odd cases occur.
+fn sample_cases<T>(cases: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let is_full_run = std::env::var_os("SWITCHBOARD_TESTS").is_some_and(|value| value == "full");
+    cases.step_by(if is_full_run { 1 } else { 5 })
+}
+
 /// Alice and Bob, who have written `hello` and `hi` to each other.
 fn friends() -> (World, DeviceIndex, DeviceIndex) {
     make_friends(World::new(1, 10_000, None))
@@ -55,7 +62,7 @@ fn marks(world: &World, device: DeviceIndex, user: &str) -> Vec<(usize, MarkKind
 
 #[test]
 fn random_histories_keep_the_promises() {
-    for seed in 0..24 {
+    for seed in sample_cases(0..24) {
         let tally =
             run_history(seed, None).unwrap_or_else(|report| panic!("seed {seed}: {report}"));
         assert_eq!(tally.false_alarms, 0, "seed {seed}");

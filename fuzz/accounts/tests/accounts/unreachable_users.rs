@@ -86,7 +86,7 @@ fn messages_of_a_stranger_whose_keys_are_unreachable_hold_up_no_others() {
 
 #[test]
 fn random_histories_with_partitions_keep_the_promises() {
-    for seed in 1_000_000..1_000_003 {
+    for seed in sample_cases(1_000_000..1_000_003) {
         let tally =
             run_history(seed, None).unwrap_or_else(|report| panic!("seed {seed}: {report}"));
         assert_eq!(tally.false_alarms, 0, "seed {seed}");

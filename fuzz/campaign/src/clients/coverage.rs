@@ -17,7 +17,10 @@ pub(super) const ATOMIC_APPENDS: &str = "committed scripts and transactions in c
 pub(super) const REDIS_READS: &str = "values that they have found by the Redis protocol";
 pub(super) const PIPELINED_STEPS: &str = "steps in checked histories of pipelines";
 pub(super) const MULTI_KEY_SCRIPTS: &str = "committed scripts on two keys in checked histories";
+pub(super) const ORDERED_PUBLICATIONS: &str = "publications checked for order and gaps";
 
+/// Faults close subscribers, but among this many committed scripts, some reach one that stays open.
+const SCRIPTS_WITH_PUBLICATION: u64 = 500;
 /// About one step in seven is a script, so this many steps have one that is committed.
 const STEPS_WITH_SCRIPT: u64 = 500;
 /// About one call in ten finds a value by the Redis protocol, so this many calls have such a one.
@@ -47,6 +50,11 @@ pub(crate) fn ensure_histories_were_checked(record: &SeedRecord) -> Result<()> {
     ensure!(
         count(record, PIPELINED_STEPS) < STEPS_WITH_SCRIPT || count(record, MULTI_KEY_SCRIPTS) > 0,
         "no script on two keys with one hash tag was committed"
+    );
+    ensure!(
+        count(record, MULTI_KEY_SCRIPTS) < SCRIPTS_WITH_PUBLICATION
+            || count(record, ORDERED_PUBLICATIONS) > 0,
+        "no publication has reached a subscriber that stayed open"
     );
     Ok(())
 }
@@ -105,6 +113,17 @@ mod tests {
     fn a_seed_fails_if_all_scripts_on_two_keys_are_refused() {
         for (scripts, is_enough) in [(0, false), (1, true)] {
             let counts = [(PIPELINED_STEPS, STEPS_WITH_SCRIPT), (MULTI_KEY_SCRIPTS, scripts)];
+            assert_eq!(ensure_histories_were_checked(&record(9, &counts)).is_ok(), is_enough);
+        }
+    }
+
+    #[test]
+    fn a_seed_fails_if_no_publication_was_checked() {
+        for (publications, is_enough) in [(0, false), (1, true)] {
+            let counts = [
+                (MULTI_KEY_SCRIPTS, SCRIPTS_WITH_PUBLICATION),
+                (ORDERED_PUBLICATIONS, publications),
+            ];
             assert_eq!(ensure_histories_were_checked(&record(9, &counts)).is_ok(), is_enough);
         }
     }

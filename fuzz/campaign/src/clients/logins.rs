@@ -21,7 +21,7 @@ pub(super) fn unix_ms() -> u64 {
 
 /// Signs a token for the gateway of one's own.
 pub(super) fn mint_with_secret(user: &str) -> Result<String> {
-    let key = EncodingKey::from_secret(&std::fs::read(SECRET_FILE)?);
+    let key = EncodingKey::from_secret(&std::fs::read(SECRET_FILE)?)?;
     sign_token(user, Algorithm::HS256, &key)
 }
 

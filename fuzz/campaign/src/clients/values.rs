@@ -14,8 +14,8 @@ use switchboard_sdk::Client;
 use tokio::time::{sleep, timeout};
 
 use super::coverage::{
-    ATOMIC_APPENDS, MULTI_KEY_SCRIPTS, PIPELINED_STEPS, REDIS_READS, VALUE_CALLS,
-    VALUES_UNANSWERED, VALUES_UNDECIDED,
+    ATOMIC_APPENDS, MULTI_KEY_SCRIPTS, ORDERED_PUBLICATIONS, PIPELINED_STEPS, REDIS_READS,
+    VALUE_CALLS, VALUES_UNANSWERED, VALUES_UNDECIDED,
 };
 use super::list_node_addresses;
 use crate::limits::{
@@ -91,7 +91,7 @@ fn find_redis_access(nodes: &[String], password: String) -> Option<RedisAccess> 
     (!addresses.is_empty()).then_some(RedisAccess { addresses, password })
 }
 
-/// Records and checks pipelines and steps on several keys.
+/// Records and checks pipelines, steps on several keys, and their publications.
 async fn check_steps(round: &ValueRound, plan: &SeedPlan, end: Instant, journal: &SeedJournal) {
     // A cluster with several shards from before format 7 ignores hash tags, also after its upgrade.
     if plan.old_binary.is_some() {
@@ -102,6 +102,9 @@ async fn check_steps(round: &ValueRound, plan: &SeedPlan, end: Instant, journal:
     let history = steps.history.lock();
     journal.count(PIPELINED_STEPS, history.count_steps() as u64);
     journal.count(MULTI_KEY_SCRIPTS, history.count_committed_scripts() as u64);
+    if let Ok(publications) = &checked {
+        journal.count(ORDERED_PUBLICATIONS, *publications as u64);
+    }
     journal.check(Guarantee::Values, checked.is_ok(), || {
         format!("steps-{} {}", round.seed, checked.err().unwrap_or_default())
     });

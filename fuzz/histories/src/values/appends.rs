@@ -12,6 +12,12 @@ pub(super) fn format_id(id: u64) -> String {
     format!("{id:0ID_BYTES$}")
 }
 
+/// Returns 0, which no call has, for bytes that are not an id.
+#[must_use]
+pub fn decode_id(bytes: &[u8]) -> u64 {
+    u64::try_from(super::decode_number(bytes)).unwrap_or_default()
+}
+
 /// What a client has learned from a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {

@@ -6,7 +6,9 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use super::appends::{AppendOutcome, ID_BYTES, format_id};
+use super::appends::{AppendOutcome, ID_BYTES, decode_id, format_id};
+use super::publications::SubscriberHistory;
+use crate::grpc_client::ATTEMPT_TIMEOUT;
 
 /// No value of a history is longer.
 const REPLY_BYTES_MAX: usize = 1 << 20;
@@ -124,6 +126,14 @@ impl RedisClient<'_> {
         replies
     }
 
+    pub(super) async fn subscribe(&mut self, channel: &str) -> Option<RedisSubscriber> {
+        let steps = [vec![encode_command(&["SUBSCRIBE", channel])]];
+        let reply = self.run_pipeline(&steps, ATTEMPT_TIMEOUT).await.pop()?;
+        let stream = self.idle.take()?;
+        let history = SubscriberHistory { is_open: true, ..Default::default() };
+        (reply == ["subscribe", channel, "1"]).then_some(RedisSubscriber { stream, history })
+    }
+
     async fn take_stream(&mut self) -> io::Result<RedisStream> {
         if let Some(stream) = self.idle.take() {
             return Ok(stream);
@@ -133,6 +143,34 @@ impl RedisClient<'_> {
         let mut stream = RedisStream(BufReader::new(stream));
         stream.call(&["AUTH", self.password]).await?;
         Ok(stream)
+    }
+}
+
+/// A connection that has subscribed to the ids of steps.
+pub(super) struct RedisSubscriber {
+    stream: RedisStream,
+    pub(super) history: SubscriberHistory,
+}
+
+impl RedisSubscriber {
+    /// Records the publications so far. Only a `PING` tells a quiet node from a lost one.
+    pub(super) async fn receive_publications(&mut self) {
+        let result = tokio::time::timeout(ATTEMPT_TIMEOUT, self.read_until_pong()).await;
+        self.history.is_open &= matches!(result, Ok(Ok(())));
+    }
+
+    async fn read_until_pong(&mut self) -> io::Result<()> {
+        self.stream.0.write_all(encode_command(&["PING"]).as_bytes()).await?;
+        loop {
+            let reply = self.stream.read_elements().await?;
+            match reply.as_slice() {
+                [kind, _, id] if kind == "message" => {
+                    self.history.received.push(decode_id(id.as_bytes()));
+                }
+                [kind, _] if kind == "pong" => return Ok(()),
+                _ => return Err(io::Error::other(reply.join(" "))),
+            }
+        }
     }
 }
 

@@ -1,12 +1,16 @@
 //! Histories of pipelines, and of steps on several keys.
 //!
-//! A history has four keys. Scripts and transactions append their id to the *log* and to its *copy*.
+//! A history has five keys. Scripts and transactions append their id to the *log* and to its *copy*.
 //! Other writers append to the log only. The final log shows the order of all of them, and so tells
 //! what the copy held at each point. `MSET` writes its id to the two keys of the *pair*.
+//! Scripts and transactions also publish their id, and share a *counter* with increments by gRPC.
 
 use std::collections::BTreeSet;
 
 use super::appends::{AppendHistory, AppendOutcome, CallSpan, ID_BYTES, format_id};
+
+/// What an increment by gRPC adds to the counter. A step adds 1, so the sum shows both counts.
+pub const GRPC_INCREMENT: i64 = 1_000_000;
 
 /// What a step does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,6 +168,18 @@ impl MultiKeyHistory {
     }
 }
 
+/// Compares the final counter with the numbers of committed steps and of increments by gRPC.
+///
+/// # Errors
+/// An update was lost, or took effect twice.
+pub fn check_counter(counter: &str, steps: usize, increments: u64) -> Result<(), String> {
+    let expected = steps as i64 + increments.cast_signed() * GRPC_INCREMENT;
+    if counter == expected.to_string() || (counter.is_empty() && expected == 0) {
+        return Ok(());
+    }
+    Err(format!("ends with the counter at `{counter}` instead of {expected}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{MultiKeyCall::*, MultiKeyOutcome::*, *};
@@ -212,6 +228,22 @@ mod tests {
         assert!(!is_valid(&[(Script, found(1, 1)), (Script, found(0, 0))], &[2, 1], &[2, 1]));
         assert!(!is_valid(&[(Script, found(0, 0)), (ReadLengths, found(0, 0))], &[1], &[1]));
         assert!(!is_valid(&[(ReadLengths, found(1, 1)), (Script, found(0, 0))], &[2], &[2]));
+    }
+
+    #[test]
+    fn a_lost_or_doubled_update_of_the_counter_is_found() {
+        assert_eq!(check_counter("", 0, 0), Ok(()));
+        assert_eq!(check_counter("2000003", 3, 2), Ok(()));
+        for counter in ["", "1000003", "3000003", "2000002", "2000004", "1000004"] {
+            assert!(check_counter(counter, 3, 2).is_err(), "{counter}");
+        }
+    }
+
+    #[test]
+    fn a_step_must_not_overwrite_a_conditional_put() {
+        let put = (AppendToLog, Lengths { log: 0, copy: None });
+        assert!(is_valid(&[put.clone(), (Script, found(1, 0))], &[1, 2], &[2]));
+        assert!(!is_valid(&[put, (Script, found(0, 0))], &[2], &[2]));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::process::{Output, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
@@ -16,8 +17,9 @@ use crate::support::{
 
 const KEYS: [&str; 4] = ["ann", "bob", "carol", "dave"];
 
-/// One cluster runs at a time, because twenty unoptimized nodes starve each other on a small machine.
-static CLUSTER_TURN: Mutex<()> = Mutex::new(());
+/// Two clusters run at a time, because twenty unoptimized nodes starve each other on a small machine.
+static CLUSTER_TURNS: [Mutex<()>; 2] = [Mutex::new(()), Mutex::new(())];
+static CLUSTER_COUNT: AtomicUsize = AtomicUsize::new(0);
 
 struct MortalCluster {
     /// The running nodes.
@@ -29,7 +31,8 @@ struct MortalCluster {
 impl MortalCluster {
     /// Nodes 1 to 3 have all replicas, and the others none.
     fn start(node_count: u64, shards: u32, settings: &str) -> Self {
-        let _turn = CLUSTER_TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = CLUSTER_COUNT.fetch_add(1, Ordering::Relaxed) % CLUSTER_TURNS.len();
+        let _turn = CLUSTER_TURNS[index].lock().unwrap_or_else(PoisonError::into_inner);
         let dir = tempfile::tempdir().unwrap();
         let nodes = (1..).zip(start_cluster_with_settings(settings, dir.path(), shards)).collect();
         let mut cluster = Self { nodes, dir, _turn };

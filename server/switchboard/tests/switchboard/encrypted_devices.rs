@@ -246,7 +246,7 @@ fn a_chat_shows_all_messages_that_another_chat_has_received_at_once() {
         waiting.write_line("two");
         waiting.wait_for_line("✓ two");
         // Bob's messages pile up while the connected chat is stopped.
-        connected.signal(Signal::STOP).unwrap();
+        connected.pause().unwrap();
         let mut bob = start_process(devices.args("bob", &["chat", "alice"]));
         let texts: Vec<String> = (0..50).map(|n| format!("message {n:02}")).collect();
         texts.iter().for_each(|text| bob.write_line(text));

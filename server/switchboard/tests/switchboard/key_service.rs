@@ -133,7 +133,7 @@ fn a_token_can_forbid_a_reset() {
         let now_s = chrono::Utc::now().timestamp();
         let claims =
             json!({ "sub": "bob", "device": device, "reset": may_reset, "exp": now_s + 600 });
-        let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes());
+        let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes()).unwrap();
         let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap();
         let data = devices.path().join(device.to_string()).display().to_string();
         run(dev.device_args("bob/auto", &["--data", &data, "--token", &token, command]))

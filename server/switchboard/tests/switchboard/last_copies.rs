@@ -166,7 +166,7 @@ fn writes_that_the_majority_has_lost_are_set_aside_and_an_alarm_until_they_are_d
     absent.kill().unwrap();
     give_lead_to(&whole);
     expect_reply(&whole, "SET common 1", "+OK");
-    forgetful.signal(Signal::STOP).unwrap();
+    forgetful.pause().unwrap();
     let earlier_disk = read_files(&data_of(&forgetful));
     forgetful.signal(Signal::CONT).unwrap();
     (0..10).for_each(|key| expect_reply(&whole, &format!("SET lost-{key} alice"), "+OK"));

@@ -41,6 +41,7 @@ mod store_files;
 mod subscribers;
 mod support;
 mod terminal_chat;
+mod tls_provider;
 mod tls_proxy;
 mod top;
 mod traces;

@@ -44,11 +44,17 @@ fn write_values(store: &TestProcess, keys: impl Iterator<Item = u64>, len: u64) 
     let socket = TcpStream::connect(store.address("store-resp").unwrap()).unwrap();
     let mut replies = BufReader::new(&socket).lines().map(Result::unwrap);
     let value = "x".repeat(len as usize);
-    let set = |key| format!("*3\r\n$3\r\nSET\r\n$8\r\n{key:08}\r\n${len}\r\n{value}\r\n");
+    let encode_mset = |keys: &[u64]| {
+        let pairs = keys.iter().map(|key| format!("$8\r\n{key:08}\r\n${len}\r\n{value}\r\n"));
+        format!("*{}\r\n$4\r\nMSET\r\n{}", 1 + 2 * keys.len(), String::from_iter(pairs))
+    };
+    // A command for each key would take an unoptimized node several times as long.
+    let keys_per_command = (MIB / 16 / len).clamp(1, 256) as usize;
     for keys in Vec::from_iter(keys).chunks((MIB / 4 / len) as usize) {
+        let commands = Vec::from_iter(keys.chunks(keys_per_command).map(encode_mset));
         wait_until("the values are written", || {
-            (&socket).write_all(keys.iter().map(set).collect::<String>().as_bytes()).unwrap();
-            replies.by_ref().take(keys.len()).filter(|it| it == "+OK").count() == keys.len()
+            (&socket).write_all(commands.concat().as_bytes()).unwrap();
+            replies.by_ref().take(commands.len()).filter(|it| it == "+OK").count() == commands.len()
         });
     }
 }

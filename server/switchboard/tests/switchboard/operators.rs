@@ -332,6 +332,16 @@ fn query_leader_and_applied_indexes(stores: &str) -> (usize, Vec<u64>) {
     (shards[0]["leader"].as_u64().unwrap() as usize, applied)
 }
 
+/// Returns the leader's id. A node knows no leader during an election or just after its restart.
+fn wait_for_leader(stores: &str) -> usize {
+    let mut leader = 0;
+    wait_until("a leader is known", || {
+        (leader, _) = query_leader_and_applied_indexes(stores);
+        leader != 0
+    });
+    leader
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
     let dir = tempfile::tempdir().unwrap();
@@ -376,13 +386,13 @@ async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
     // command and the leader have been killed.
     let (_, before) = query_leader_and_applied_indexes(&all);
     let before = before.into_iter().max();
-    gateways.iter().for_each(|gateway| gateway.signal(Signal::STOP).unwrap());
+    gateways.iter().for_each(|gateway| gateway.pause().unwrap());
     let mut command = start_process(revoke);
     wait_until("every replica has the revocation", || {
         query_leader_and_applied_indexes(&all).1.into_iter().min() > before
     });
     command.kill().unwrap();
-    let (leader, _) = query_leader_and_applied_indexes(&all);
+    let leader = wait_for_leader(&all);
     stores[leader - 1].kill().unwrap();
     gateways.iter().for_each(|gateway| gateway.signal(Signal::CONT).unwrap());
     let started = Instant::now();
@@ -437,12 +447,7 @@ fn a_back_end_revokes_and_erases_users_while_the_leader_is_dead() {
     for (request, count) in
         [("POST /v1/users/alice/revoke", "sessions"), ("DELETE /v1/users/alice", "devices")]
     {
-        let mut leader = 0;
-        // A node that has just restarted knows no leader yet.
-        wait_until("a leader is known", || {
-            (leader, _) = query_leader_and_applied_indexes(&all);
-            leader != 0
-        });
+        let leader = wait_for_leader(&all);
         // Nodes have the ids 1 to 3, so this is the index of another node.
         let other = stores[leader % stores.len()].arg("--http");
         stores[leader - 1].kill().unwrap();

@@ -100,7 +100,11 @@ fn the_wake_up_of_push_test_expires_like_a_real_one() {
 fn push_test_explains_the_answer() {
     let dir = tempfile::tempdir().unwrap();
     let (key, config) = (dir.path().join("key.p8"), dir.path().join("chat.toml"));
-    fs::write(&key, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    fs::write(
+        &key,
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem(),
+    )
+    .unwrap();
     for (status, body, token, code, explanation) in [
         (StatusCode::OK, "", "apns:00ff", 0, "accepted"),
         (StatusCode::BAD_REQUEST, r#"{"reason":"BadDeviceToken"}"#, "apns:00ff", 1, "sandbox"),

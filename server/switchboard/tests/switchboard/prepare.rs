@@ -263,7 +263,7 @@ fn age_certificate(out: &Path, days_left: i64) -> [PathBuf; 2] {
         .push(rcgen::SanType::URI(CertificateRole::Node.uri().try_into().unwrap()));
     params.not_before = time::OffsetDateTime::now_utc() - time::Duration::days(365);
     params.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(days_left);
-    let pair = rcgen::KeyPair::generate().unwrap();
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let files = ["node-1/node-1.pem", "node-1/node-1.key"].map(|name| out.join(name));
     fs::write(&files[0], params.signed_by(&pair, &authority).unwrap().pem()).unwrap();
     fs::write(&files[1], pair.serialize_pem()).unwrap();

@@ -40,9 +40,11 @@ fn this_file_has_each_rust_example_word_for_word() {
 
 #[test]
 #[rustfmt::skip]
-fn the_store_in_one_process_keeps_a_value_and_a_message() -> Result<(), Box<dyn Error>> {
+fn the_store_in_one_process_keeps_a_value_a_session_and_a_message() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
-    let (dir, id, issued_at) = (dir.path(), 1_000, std::time::SystemTime::now());
+    let dir = dir.path();
+    let message_id = 1_000;
+    let login_time = std::time::SystemTime::now();
     let earlier_run = Store::open(dir, Options::default())?;
     for earlier_id in 0..300 {
         earlier_run.directory().send(("carol", 1), earlier_id, "bob", "earlier")?;
@@ -50,17 +52,19 @@ fn the_store_in_one_process_keeps_a_value_and_a_message() -> Result<(), Box<dyn 
     earlier_run.close()?;
 
     let store = Store::open(dir, Options::default())?;
-    store.put("greeting", "hello", Duration::from_secs(3600))?; // on disk when it returns
+    store.put("greeting", "hello", Duration::from_secs(3600))?; // a value, on disk when it returns
     let greeting = store.get("greeting")?; // `None` after an hour
 
     let directory = store.directory();
-    directory.send(("alice", 1), id, "bob", "hello")?; // waits up to 30 days, once for each id
-    let bob = directory.gateway("edge-1")?.connect(("bob", 1), issued_at)?; // bob is online
+    directory.send(("alice", 1), message_id, "bob", "hello")?; // waits up to 30 days for bob
+    let bob = directory.gateway("edge-1")?.connect(("bob", 1), login_time)?; // a session
+    let sessions = directory.locate("bob")?; // device 1 is at "edge-1"
     if let Some(message) = bob.next()? {
         bob.ack(&message)?; // removes this message alone
     }
 
     assert_eq!(greeting.as_deref(), Some(&b"hello"[..]));
+    assert_eq!(&*sessions[0].gateway, "edge-1");
     assert_eq!(store.stat(bob.device())?.messages, 300);
     Ok(())
 }

@@ -7,7 +7,7 @@
 //! | variable | default | meaning |
 //! |---|---|---|
 //! | `SWITCHBOARD_TEST_KILLS` | 3 | number of kills |
-//! | `SWITCHBOARD_TEST_KILL_EVERY_MS` | 4,000 | mean time between kills |
+//! | `SWITCHBOARD_TEST_KILL_EVERY_MS` | 2,000; 4,000 in a full run | mean time between kills |
 //! | `SWITCHBOARD_TEST_RESTARTS` | 0 | every n-th time, restart a node cleanly instead; 0: never |
 //! | `SWITCHBOARD_TEST_REPLAY_FILE` | generated | file of conversations |
 //! | `SWITCHBOARD_TEST_REPLAY_ARGS` | `--speedup 2` | further arguments of `bench replay` |
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use switchboard_harness::store_addresses;
+use switchboard_harness::{is_full_run, store_addresses};
 
 use crate::support::{self, env_or, spawn, start_cluster, start_server, text, write_conversations};
 
@@ -26,7 +26,8 @@ fn prepare_corpus_file(dir: &Path, length: usize) -> PathBuf {
         return path.into();
     }
     let path = dir.join("conversations.jsonl");
-    write_conversations(&path, 40, 80, length);
+    let users = if is_full_run() { 40 } else { 16 };
+    write_conversations(&path, users, 2 * users, length);
     path
 }
 
@@ -34,8 +35,9 @@ fn prepare_corpus_file(dir: &Path, length: usize) -> PathBuf {
 fn no_message_is_lost_while_store_nodes_are_killed() {
     let kills: usize = env_or("SWITCHBOARD_TEST_KILLS", 3);
     // A message takes 0.7 to 1.1 s: a pause of half a second, and the time until its users are
-    // online. A kill with its restart takes about 6 s. A busy machine needs longer conversations.
-    let lengths = [1, 4, 16].map(|factor| factor * (24 + 8 * kills));
+    // online. A restart takes about 2 s. A busy machine needs longer conversations.
+    let length = if is_full_run() { 24 + 8 * kills } else { 6 + 4 * kills };
+    let lengths = [1, 4, 16].map(|factor| factor * length);
     let had_all_kills = lengths.into_iter().any(|length| replay_and_check(length, kills) == kills);
     assert!(had_all_kills, "the conversations were too short");
 }
@@ -43,7 +45,8 @@ fn no_message_is_lost_while_store_nodes_are_killed() {
 /// Returns how many kills happened before the conversations ended.
 fn replay_and_check(conversation_length: usize, kills_wanted: usize) -> usize {
     let seed = env_or("SWITCHBOARD_TEST_SEED", u64::from(std::process::id()));
-    let every_ms: u64 = env_or("SWITCHBOARD_TEST_KILL_EVERY_MS", 4_000);
+    let default_ms = if is_full_run() { 4_000 } else { 2_000 };
+    let every_ms: u64 = env_or("SWITCHBOARD_TEST_KILL_EVERY_MS", default_ms);
     let restarts: usize = env_or("SWITCHBOARD_TEST_RESTARTS", 0);
     eprintln!("seed {seed} (SWITCHBOARD_TEST_SEED)");
     let mut random = StdRng::seed_from_u64(seed);

@@ -5,7 +5,7 @@
 //!
 //! | variable | default | meaning |
 //! |---|---|---|
-//! | `SWITCHBOARD_TEST_KILLS` | 3 | number of kills of each process |
+//! | `SWITCHBOARD_TEST_KILLS` | 1; 3 in a full run | number of kills of each process |
 //! | `SWITCHBOARD_TEST_KILL_EVERY_MS` | 1,500 | mean time between kills |
 //! | `SWITCHBOARD_TEST_REPLAY_FILE` | generated | file of conversations |
 //! | `SWITCHBOARD_TEST_REPLAY_ARGS` | `--speedup 2` | further arguments of `bench replay` |
@@ -15,19 +15,16 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use switchboard_harness::TestProcess;
+use switchboard_harness::{TestProcess, is_full_run};
 
 use crate::support::{self, env_or, spawn, start_server, text, write_conversations};
 
-fn prepare_corpus_file(dir: &Path) -> PathBuf {
+fn prepare_corpus_file(dir: &Path, length: usize) -> PathBuf {
     if let Some(path) = std::env::var_os("SWITCHBOARD_TEST_REPLAY_FILE") {
         return path.into();
     }
-    let kills: usize = env_or("SWITCHBOARD_TEST_KILLS", 3);
     let path = dir.join("conversations.jsonl");
-    // Messages are a second apart. The replay halves these pauses, but also waits for offline
-    // users. With this many messages, it lasts longer than the kills.
-    write_conversations(&path, 50, 120, 16 + 12 * kills);
+    write_conversations(&path, 50, 120, length);
     path
 }
 
@@ -56,8 +53,20 @@ fn start_servers(data: &Path) -> [TestProcess; 3] {
 
 #[test]
 fn no_message_is_lost_while_every_kind_of_process_is_killed() {
+    let kills: usize = env_or("SWITCHBOARD_TEST_KILLS", if is_full_run() { 3 } else { 1 });
+    // Messages are a second apart. The replay halves these pauses, but also waits for offline
+    // users. If a short replay ends too early or repeats no message, a long one follows.
+    if !is_full_run() && replay_and_check(12 * kills, kills, &[]) {
+        return;
+    }
+    let kills: usize = env_or("SWITCHBOARD_TEST_KILLS", 3);
+    let is_conclusive = replay_and_check(16 + 12 * kills, kills, &["--require-repeats"]);
+    assert!(is_conclusive, "the conversations were too short, or no message was in flight");
+}
+
+/// Returns true if all kills happened before the conversations ended, and a message was repeated.
+fn replay_and_check(conversation_length: usize, kills_wanted: usize, flags: &[&str]) -> bool {
     let seed = env_or("SWITCHBOARD_TEST_SEED", u64::from(std::process::id()));
-    let kills_wanted: usize = env_or("SWITCHBOARD_TEST_KILLS", 3);
     let every_ms: u64 = env_or("SWITCHBOARD_TEST_KILL_EVERY_MS", 1_500);
     eprintln!("seed {seed} (SWITCHBOARD_TEST_SEED)");
     let mut random = StdRng::seed_from_u64(seed);
@@ -67,8 +76,8 @@ fn no_message_is_lost_while_every_kind_of_process_is_killed() {
     let gateways = format!("{},ws://{}", gateway.arg("--listen-tcp"), gateway.arg("--listen-ws"));
     let report_path = dir.path().join("report.json");
     let mut replay = support::command(["bench", "replay"]);
-    replay.arg(prepare_corpus_file(dir.path()));
-    replay.args(["--gateway", &gateways, "--require-repeats", "--offline-mean", "2"]);
+    replay.arg(prepare_corpus_file(dir.path(), conversation_length));
+    replay.args(["--gateway", &gateways, "--offline-mean", "2"]).args(flags);
     replay
         .args(["--drain-timeout", "120", "--seed", &seed.to_string()])
         .arg("--json")
@@ -98,14 +107,13 @@ fn no_message_is_lost_while_every_kind_of_process_is_killed() {
     let report = std::fs::read(&report_path).map(|bytes| text(&bytes)).unwrap_or_default();
     eprintln!("{report}");
     assert!(status.success(), "seed {seed}: {errors}");
-    assert_eq!(kills, servers.len() * kills_wanted, "the conversations were too short");
     let report: serde_json::Value = serde_json::from_str(&report).unwrap();
     for field in ["lost", "out_of_order", "shown_twice", "body_mismatches", "unaccepted"] {
         assert_eq!(report[field], 0, "{field}");
     }
     assert_eq!(report["accepted"], report["messages"]);
-    assert!(report["repeats"].as_u64() > Some(0), "no message was in flight");
     for server in servers.iter_mut().rev() {
         assert!(server.terminate().unwrap().success(), "{server} stops cleanly");
     }
+    kills == servers.len() * kills_wanted && report["repeats"].as_u64() > Some(0)
 }

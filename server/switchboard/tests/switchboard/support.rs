@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use switchboard_harness::{ErrorOutput, TIMEOUT, TestBinary, TestProcess};
+use switchboard_harness::{ErrorOutput, TIMEOUT, TestBinary, TestProcess, is_full_run};
 
 /// Nodes of a test cluster.
 pub(crate) const NODES: u32 = 3;
@@ -19,21 +19,34 @@ pub(crate) fn binary() -> TestBinary {
         .with_errors(ErrorOutput::Temporary)
 }
 
+/// The binary for a command, or for a server such as `store-1`. Except in a full run, a store gets
+/// the smallest segments, because it fills two of them with zeros when it starts.
+fn binary_for(name: &str) -> TestBinary {
+    let has_log = name.starts_with("store") || name == "dev";
+    if has_log && !is_full_run() {
+        binary().with_variables([("SWITCHBOARD_SEGMENT_BYTES", "4194304")])
+    } else {
+        binary()
+    }
+}
+
 /// The binary for one server. If `SWITCHBOARD_TEST_LOGS` names a directory, a file there keeps the
 /// server's standard error across restarts.
 pub(crate) fn server_binary(name: &str) -> TestBinary {
     static SERVERS: AtomicU32 = AtomicU32::new(0);
     let Some(dir) = std::env::var_os("SWITCHBOARD_TEST_LOGS").map(PathBuf::from) else {
-        return binary();
+        return binary_for(name);
     };
     std::fs::create_dir_all(&dir).expect("the directory can be created");
     let (run, number) = (std::process::id(), SERVERS.fetch_add(1, Ordering::Relaxed));
-    binary().with_errors(ErrorOutput::File(dir.join(format!("{run}-{number}-{name}.log"))))
+    binary_for(name).with_errors(ErrorOutput::File(dir.join(format!("{run}-{number}-{name}.log"))))
 }
 
 /// The command `switchboard ARGS`.
 pub(crate) fn command(args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
-    binary().command(args)
+    let args = Vec::from_iter(args);
+    let name = args.first().and_then(|name| name.as_ref().to_str()).unwrap_or_default();
+    binary_for(name).command(&args)
 }
 
 /// Starts `switchboard ARGS`, without waiting for it.

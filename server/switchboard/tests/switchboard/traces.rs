@@ -101,7 +101,7 @@ fn one_trace_id_follows_a_message_and_its_receipt_through_all_processes() {
     let [first, second] = gateways.each_ref().map(|gateway| gateway.arg("--listen-tcp"));
     // The recipient is paused until the sender is connected again, so that the receipt is pushed.
     let recipient = connect_device(RECIPIENT, &second);
-    recipient.signal(Signal::STOP).unwrap();
+    recipient.pause().unwrap();
     let sender = ["device", "--as", SENDER, "--gateway", &first, "--output", "json"];
     let sent = run_successfully([&sender[..], &["send", RECIPIENT, TEXT, "--trace"]].concat());
     let sent: Value = serde_json::from_str(&sent).unwrap();

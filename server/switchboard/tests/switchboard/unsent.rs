@@ -51,7 +51,7 @@ impl LinkedDevices {
 fn a_chat_ends_only_when_its_deletion_has_left() {
     let devices = LinkedDevices::introduced();
     devices.run("alice", &["send", "bob", "the password"]);
-    devices.dev.process.signal(Signal::STOP).unwrap();
+    devices.dev.process.pause().unwrap();
     let mut chat = start_process(devices.args("alice", &["chat", "bob"]));
     chat.write_line("/delete\n/quit");
     wait_until("it is deleted", || devices.run("alice", &["search", "password"]).is_empty());

@@ -76,7 +76,7 @@ async fn log_in<'a>(
 ) -> Result<DeviceSession<'a>> {
     let login: Value = serde_json::from_str(&lines.next_line().await?.context("no login")?)?;
     let token = login["token"].as_str().context("the login has no token")?;
-    let key = DecodingKey::from_secret(&std::fs::read(SECRET_FILE)?);
+    let key = DecodingKey::from_secret(&std::fs::read(SECRET_FILE)?)?;
     let validation = Validation::new(Algorithm::HS256);
     let claims: TokenClaims = jsonwebtoken::decode(token, &key, &validation)?.claims;
     let device = DeviceRef { user: claims.sub.into(), device: 1 };

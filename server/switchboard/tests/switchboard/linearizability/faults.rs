@@ -56,7 +56,7 @@ impl FaultInjector {
                     "was restarted"
                 }
                 _ => {
-                    store.signal(Signal::STOP).unwrap();
+                    store.pause().unwrap();
                     self.sleep(OUTAGE_MS);
                     store.signal(Signal::CONT).unwrap();
                     "was paused"

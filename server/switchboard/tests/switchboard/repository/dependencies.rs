@@ -68,6 +68,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "switchboard-terminal",
         &["api", "transport", "core", "device", "messenger", "process", "output"],
     ),
+    ("switchboard-import", &["api", "engine", "loadgen", "output", "process", "sdk", "store"]),
     ("switchboard-allocator", &[]),
     ("switchboard", &["allocator", "cli"]),
     (
@@ -85,6 +86,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "chat",
             "loadgen",
             "output",
+            "import",
             "terminal",
         ],
     ),

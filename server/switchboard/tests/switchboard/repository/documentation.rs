@@ -18,6 +18,9 @@ const FOLDERS: &[&str] = &[
     "server/",
 ];
 
+/// A word in the manual with at least this many underscores must exist in the code.
+const NAME_UNDERSCORES_MIN: usize = 3;
+
 fn read(file: &Path) -> String {
     std::fs::read_to_string(file).unwrap()
 }
@@ -45,6 +48,28 @@ fn read_anchors(file: &Path) -> BTreeSet<String> {
     headings.map(|line| heading_to_anchor(line.trim_start_matches('#'))).collect()
 }
 
+/// The words with enough underscores. Unoptimized, a loop over bytes is much faster than `split`.
+fn find_long_names(code: &str) -> BTreeSet<&str> {
+    let mut names = BTreeSet::new();
+    let bytes = code.as_bytes();
+    let mut start = 0;
+    let mut end = 0;
+    let mut underscores = 0;
+    while end < bytes.len() {
+        if bytes[end] == b'_' {
+            underscores += 1;
+        } else if !bytes[end].is_ascii_alphanumeric() {
+            if underscores >= NAME_UNDERSCORES_MIN {
+                names.insert(&code[start..end]);
+            }
+            start = end + 1;
+            underscores = 0;
+        }
+        end += 1;
+    }
+    names
+}
+
 #[test]
 fn paths_and_names_in_the_documentation_exist() {
     let code: String = list_files(&[".rs", ".toml", ".proto", ".sh"])
@@ -52,18 +77,18 @@ fn paths_and_names_in_the_documentation_exist() {
         .chain(&list_files(&["scripts/python-client"]))
         .map(|file| read(file))
         .collect();
-    let words: BTreeSet<_> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+    let names = find_long_names(&code);
     let mut missing = Vec::new();
     for page in list_files(&[".md"]) {
         for word in code_words(&strip_code_blocks(&read(&page))) {
             let is_path = FOLDERS.iter().any(|folder| word.starts_with(folder));
             let is_plain = !word.contains([' ', '*', '{', '<', '…']);
-            let is_name = word.matches('_').count() >= 3
+            let is_name = word.matches('_').count() >= NAME_UNDERSCORES_MIN
                 && word.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
             let exists = if is_path && is_plain {
                 repository_root().join(word.split(':').next().unwrap()).exists()
             } else {
-                !is_name || words.contains(word)
+                !is_name || names.contains(word)
             };
             if !exists {
                 missing.push(format!(

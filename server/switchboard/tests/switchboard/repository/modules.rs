@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use cargo_metadata::MetadataCommand;
-use syn::visit::{self, Visit};
-use syn::{Item, ItemMod, ItemUse, UseTree, Visibility};
+use syn::{Item, UseTree, Visibility};
 
 /// The path of a module below its crate's root.
 type ModulePath = Vec<String>;
@@ -89,27 +88,70 @@ impl References<'_> {
     }
 }
 
-impl<'ast> Visit<'ast> for References<'_> {
-    fn visit_item_use(&mut self, item: &'ast ItemUse) {
-        let is_export = !matches!(item.vis, Visibility::Inherited);
-        self.add_use(&item.tree, &mut Vec::new(), is_export);
+/// Removes `pub`, `pub(crate)` or the like from the start of a line.
+fn strip_visibility(code: &str) -> &str {
+    match code.strip_prefix("pub(") {
+        Some(rest) => rest.split_once(") ").map_or(code, |(_, item)| item),
+        None => code.strip_prefix("pub ").unwrap_or(code),
     }
+}
 
-    fn visit_path(&mut self, path: &'ast syn::Path) {
-        let segments: Vec<_> = path.segments.iter().map(|part| part.ident.to_string()).collect();
-        self.found.references.extend(absolute_path(self.module, &segments));
-        visit::visit_path(self, path);
-    }
-
-    fn visit_item_mod(&mut self, item: &'ast ItemMod) {
-        let is_test = item.attrs.iter().any(|attribute| {
-            attribute.path().is_ident("cfg")
-                && attribute.parse_args::<syn::Ident>().is_ok_and(|name| name == "test")
-        });
-        if !is_test {
-            visit::visit_item_mod(self, item);
+/// Reduces a file to its `mod` and `use` items, without modules of tests. Any other path into the
+/// crate becomes a `use` item too. Relies on the layout of rustfmt.
+///
+/// The outline is about a twentieth of the text. An unoptimized parser is too slow for all of it.
+fn extract_outline(text: &str) -> Vec<Item> {
+    let mut items = Vec::new();
+    let mut pending_attributes = String::new();
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
+        let code = line.trim_ascii_start();
+        match code.as_bytes() {
+            [] | [b'/', b'/', ..] => continue,
+            [b'#', b'[', .., b']'] => {
+                pending_attributes.push_str(code);
+                continue;
+            }
+            _ => {}
+        }
+        let attributes = std::mem::take(&mut pending_attributes);
+        let item = strip_visibility(code);
+        if item.starts_with("mod ") {
+            if item.ends_with(';') {
+                items.push(format!("{attributes} {item}"));
+            } else if item.ends_with('{') && attributes.contains("#[cfg(test)]") {
+                let end = line.replace(code, "}");
+                assert!(lines.any(|line| line == end), "`{code}` has no end");
+            }
+        } else if item.starts_with("use ") {
+            let mut import = code.to_owned();
+            while !import.contains(';') {
+                import.push('\n');
+                import.push_str(lines.next().unwrap_or(";"));
+            }
+            items.push(import);
+        } else if code.contains(':') {
+            items.extend(find_own_paths(code).iter().map(|path| format!("use {path};")));
         }
     }
+    // A line of a string or of a macro may only look like an item.
+    items.iter().filter_map(|item| syn::parse_str::<Item>(item).ok()).collect()
+}
+
+/// The paths in a line of code that begin with `crate`, `self` or `super`.
+fn find_own_paths(code: &str) -> Vec<&str> {
+    let is_in_path = |c: char| c.is_alphanumeric() || matches!(c, '_' | ':' | '$');
+    let mut paths = Vec::new();
+    for (colon, _) in code.match_indices(':') {
+        for root in ["crate", "self", "super"] {
+            let Some(before) = code[..colon].strip_suffix(root) else { continue };
+            if !before.ends_with(is_in_path) {
+                let path = code[before.len()..].split(|c: char| !is_in_path(c)).next().unwrap();
+                paths.push(path.trim_end_matches(':'));
+            }
+        }
+    }
+    paths
 }
 
 /// Reads the file of a module, and the files of its children that are not tests.
@@ -120,11 +162,15 @@ fn read(
     modules: &mut BTreeMap<ModulePath, Module>,
 ) {
     let text = std::fs::read_to_string(file).unwrap();
-    let parsed = syn::parse_file(&text).unwrap();
+    let items = extract_outline(&text);
     let mut references = References { module: &module, found: Module::default() };
-    references.visit_file(&parsed);
+    for item in &items {
+        let Item::Use(import) = item else { continue };
+        let is_export = !matches!(import.vis, Visibility::Inherited);
+        references.add_use(&import.tree, &mut Vec::new(), is_export);
+    }
     let found = references.found;
-    for item in &parsed.items {
+    for item in &items {
         let Item::Mod(child) = item else { continue };
         // Skips conditionally compiled modules, and modules whose file is in another folder.
         let is_skipped = child
@@ -134,7 +180,7 @@ fn read(
         let name = child.ident.to_string();
         // Modules of deprecated names are skipped, because they import the modules of the new
         // names.
-        if child.content.is_some() || is_skipped || name == "deprecated" {
+        if is_skipped || name == "deprecated" {
             continue;
         }
         let (flat, nested) = (folder.join(format!("{name}.rs")), folder.join(&name).join("mod.rs"));
@@ -191,6 +237,18 @@ fn find_cycle(graph: &Graph) -> Option<Vec<String>> {
     }
     let mut done = BTreeSet::new();
     graph.keys().find_map(|node| walk(graph, node, &mut Vec::new(), &mut done))
+}
+
+#[test]
+fn an_outline_has_imports_and_paths_but_no_comments_or_tests() {
+    for (text, count) in [
+        ("pub(crate) use crate::{\n    a::A,\n    b,\n};", 1),
+        ("let a = super::super::a::<u8>(crate::B, other_crate::C);", 2),
+        ("/// See [`crate::A`].", 0),
+        ("#[cfg(test)]\nmod tests {\n    use crate::A;\n}\npub mod b;", 1),
+    ] {
+        assert_eq!(extract_outline(text).len(), count, "{text}");
+    }
 }
 
 #[test]
