@@ -166,7 +166,7 @@ impl ReportEntry {
     #[must_use]
     pub fn peer<T>(mut self, peer: &PeerOutcome<T>, figure: impl Fn(&T) -> f64) -> Self {
         match &peer.figures {
-            Ok(figures) => self.baseline(peer.name, figure(figures)),
+            Ok(figures) => self.baseline(&peer.name, figure(figures)),
             Err(error) => {
                 let note = if error.is::<NotInstalled>() { NOT_INSTALLED } else { "" };
                 self.peer = Some(format!("{}{note}", peer.name));

@@ -25,6 +25,7 @@ use crate::{callers::call_from_tasks, measure::Throughput, run::BenchRun};
 pub use failover::measure_failover;
 pub(crate) use gets::measure_gets;
 
+pub(super) const PROGRAM: &str = "etcd";
 const NODES: usize = 3;
 const CONNECTIONS: usize = 8;
 const LEASES: usize = 100;
@@ -99,7 +100,7 @@ impl EtcdCluster {
         std::fs::create_dir_all(&dir)?;
         let client_url = format!("http://{}", self.client_addresses[node]);
         let peer_url = format!("http://{}", self.peer_addresses[node]);
-        let mut command = Command::new("etcd");
+        let mut command = Command::new(PROGRAM);
         command.arg("--data-dir").arg(dir.join("data"));
         command.args(["--name", &format!("e{node}"), "--initial-cluster", &peers]);
         command.args(["--listen-client-urls", &client_url]);

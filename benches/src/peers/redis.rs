@@ -15,6 +15,9 @@ use super::server::{PeerProcess, free_addresses};
 use crate::measure::Throughput;
 use crate::workload::{self, user};
 
+/// Valkey installs a link with this name.
+pub(super) const PROGRAM: &str = "redis-server";
+
 /// Options of a server that syncs every command before it answers.
 pub const DURABLE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 /// Options of a server that writes nothing to disk.
@@ -49,7 +52,7 @@ impl RedisServer {
         variables: &[(&str, &str)],
     ) -> Result<Self> {
         let [address] = free_addresses()?;
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(PROGRAM);
         command.args(["--port", &address.port().to_string(), "--bind", "127.0.0.1", "--save", ""]);
         command.args(["--daemonize", "no", "--dir"]).arg(dir).args(options);
         command.envs(variables.iter().copied());

@@ -29,14 +29,14 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let deep = cluster.bench(&deep)?.throughput();
     let shallow = cluster.bench(&SHALLOW.arguments("claim", 1, seconds))?.throughput();
     drop(cluster);
-    let measure_etcd = |name, requests, puts_per_request| {
-        run.print_progress(format_args!("C8: {name}, {requests} requests in flight"));
+    let measure_etcd = |setup: &str, requests, puts_per_request| {
+        run.print_progress(format_args!("C8: etcd, {setup}, {requests} requests in flight"));
         let duration = Duration::from_secs(seconds);
-        PeerOutcome::new(name, etcd::measure_puts(run, requests, puts_per_request, duration))
+        PeerOutcome::of_etcd(setup, etcd::measure_puts(run, requests, puts_per_request, duration))
     };
-    let puts = |depth: LoadDepth| measure_etcd("etcd, single puts", depth.items(), 1);
+    let puts = |depth: LoadDepth| measure_etcd("single puts", depth.items(), 1);
     let transactions =
-        |depth: LoadDepth| measure_etcd("etcd, transactions", depth.batches, depth.batch_items);
+        |depth: LoadDepth| measure_etcd("transactions", depth.batches, depth.batch_items);
     let etcd = puts(DEEP);
     Ok(vec![
         load("C8.rate", DEEP.describe(CLAIMS), deep).peer_load(&etcd),

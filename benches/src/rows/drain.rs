@@ -50,7 +50,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     };
     let results = [drain(recipients / 4)?, drain(recipients)?, drain(recipients * 4)?];
     run.print_progress("C9: Redis");
-    let redis = PeerOutcome::new("Redis over TCP, synced", measure_redis_drain(run, recipients));
+    let redis = PeerOutcome::of_redis("over TCP, synced", measure_redis_drain(run, recipients));
     let throughput = results[1];
     let costs = results.map(|result| 1e6 / result.per_second);
     let [small, base, large] = costs;

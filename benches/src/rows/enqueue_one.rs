@@ -50,7 +50,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let duration = Duration::from_secs(seconds);
     run.print_progress("C6: Redis");
     let [redis, shallow_redis, single_redis] = [DEEP, SHALLOW, SINGLE]
-        .map(|depth| PeerOutcome::new("Redis XADD, synced", measure_redis(run, depth, duration)));
+        .map(|depth| PeerOutcome::of_redis("XADD, synced", measure_redis(run, depth, duration)));
     run.print_progress("C6: NATS");
     let [nats, shallow_nats] = [DEEP, SHALLOW].map(|depth| {
         let figures = nats::measure_publishing(run, 1, SyncMode::Always, depth.items(), duration);

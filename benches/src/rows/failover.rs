@@ -17,7 +17,6 @@ use crate::run::BenchRun;
 
 const KILLS: u64 = 11;
 const SHARDS: u32 = 16;
-const ETCD: &str = "etcd, three nodes";
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let kills = run.scaled(KILLS).max(1);
@@ -28,7 +27,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     drop(cluster);
     run.print_progress("C14: etcd");
     let scratch = run.scratch_dir()?;
-    let etcd = PeerOutcome::new(ETCD, etcd::measure_failover(scratch.path(), kills));
+    let etcd = PeerOutcome::of_etcd("three nodes", etcd::measure_failover(scratch.path(), kills));
     let entry = |id: &str, description: &str, quantile: f64, target_ms: f64| {
         let ms = |outages: &Vec<Duration>| {
             percentile(&mut outages.clone(), quantile).as_secs_f64() * 1e3

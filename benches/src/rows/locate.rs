@@ -40,7 +40,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let sizes = [bench_locate(users / 16)?, bench_locate(users / 4)?, bench_locate(users)?];
     run.print_progress("C5: Redis");
     let redis = measure_redis(run, users, Duration::from_secs(seconds));
-    let redis = PeerOutcome::new("Redis MGET", redis);
+    let redis = PeerOutcome::of_redis("MGET", redis);
     let (own, costs) = (sizes[2], sizes.map(|size| 1e6 / size.per_second));
     Ok(vec![
         load("C5.rate", DEEP.describe("look-ups, one node"), own).peer_load(&redis),

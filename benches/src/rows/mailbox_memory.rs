@@ -92,7 +92,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     };
     let (key_bytes, unlisted_bytes) = (measure_keys(true)?, measure_keys(false)?);
     run.print_progress("C4: Redis");
-    let redis = PeerOutcome::new("Redis streams, bodies in memory", measure_redis(run, messages));
+    let redis = PeerOutcome::of_redis("streams, bodies in memory", measure_redis(run, messages));
     let sizes = [quarter, ten, fourfold].map(|figures| figures.bytes_per_message);
     let [small, base, large] = sizes;
     let growth =

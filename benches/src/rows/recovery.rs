@@ -67,7 +67,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     run.print_progress(format_args!("C3: store with {sessions} sessions and messages"));
     let start = measure_start(run, sessions)?;
     run.print_progress("C3: Redis");
-    let redis = PeerOutcome::new("Redis, rewritten AOF", measure_redis(run, sessions));
+    let redis = PeerOutcome::of_redis("rewritten AOF", measure_redis(run, sessions));
     Ok(vec![
         cost("C3.log", format!("open a log of {log_bytes} bytes"), log, "s").limit("0.18 s"),
         cost("C3.replay", format!("replay {log_bytes} bytes"), replay, "s"),

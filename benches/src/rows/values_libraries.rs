@@ -22,7 +22,7 @@ const LOADS: [(&str, &str); 2] = [("hset", "HSET"), ("unlock", "a script that fr
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let (one, three) = (measure_cluster::<1>(run)?, measure_cluster::<3>(run)?);
-    let redis = PeerOutcome::new("Redis, synced", measure_redis(run));
+    let redis = PeerOutcome::of_redis("synced", measure_redis(run));
     let mut entries = Vec::new();
     for (index, (id, description)) in LOADS.into_iter().enumerate() {
         for (suffix, system, figures) in [("", "one node", one), (".three", "three nodes", three)] {

@@ -79,7 +79,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let large = server(keys)?;
     let own = large.measure_filled(large.fill()?)?;
     drop(node);
-    let redis = PeerOutcome::new("Redis, synced", measure_redis(run, keys));
+    let redis = PeerOutcome::of_redis("synced", measure_redis(run, keys));
     let [at_leader, at_follower] = measure_three_nodes(run, keys)?;
     let systems = [
         ("", "one node", Some(0), &own.loads),

@@ -56,7 +56,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         let with_log: f64 = probe::run_embedded("sessions-open", &store)?;
         let without_log: f64 = probe::run_embedded("sessions-open", &store)?;
         drop(scratch);
-        let redis = PeerOutcome::new("Redis", measure_redis(run, keys));
+        let redis = PeerOutcome::of_redis("rewritten AOF", measure_redis(run, keys));
         let figure = |name, what, value, unit| {
             cost(&format!("C22.{name}.{id}"), format!("{keys} sessions: {what}"), value, unit)
         };

@@ -36,7 +36,8 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     ];
     let mut entries = Vec::new();
     for (call, times_peer, own, etcd) in loads {
-        let (id, etcd) = (format!("C21.{call}"), PeerOutcome::new("etcd", etcd));
+        let id = format!("C21.{call}");
+        let etcd = PeerOutcome::of_etcd("three nodes", etcd);
         let rate = load(&id, format!("{call}s, three nodes, {CALLERS} calls in flight"), own);
         let cpu =
             cost(&format!("{id}.cpu"), format!("CPU of all nodes per {call}"), own.cpu_us, "us");

@@ -70,7 +70,7 @@ impl WebLoad<'_> {
     fn compare(&self) -> Result<Vec<ReportEntry>> {
         let description = format!("{}, {}", self.name, self.disk.description);
         self.run.print_progress(format_args!("C23: {description}"));
-        let redis = PeerOutcome::new("Redis, synced", self.measure_redis());
+        let redis = PeerOutcome::of_redis("synced", self.measure_redis());
         let mut entries = Vec::new();
         for (suffix, system, target, figures) in [
             ("", "one node", self.disk.one_node, self.measure_cluster::<1>()?),

@@ -44,7 +44,7 @@ const LATE_ACK_INTERVAL: u64 = 20;
 const WARM_UP_MESSAGES: u64 = 2_000_000;
 const MESSAGES: u64 = 4_000_000;
 const REDIS_MESSAGES: u64 = 600_000;
-const REDIS: &str = "Redis XADD + XDEL, synced";
+const REDIS_SETUP: &str = "XADD + XDEL, synced";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct WriteArguments {
@@ -74,7 +74,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let arguments = WriteArguments { dir: run.dir().to_owned(), warm_up_messages, messages };
     let figures: WriteFigures = probe::run("write-amplification", &arguments)?;
     run.print_progress("C10: Redis");
-    let redis = PeerOutcome::new(REDIS, measure_redis(run, run.scaled(REDIS_MESSAGES)));
+    let redis = PeerOutcome::of_redis(REDIS_SETUP, measure_redis(run, run.scaled(REDIS_MESSAGES)));
     let written = format!("bytes written per byte of bodies, {} checkpoints", figures.checkpoints);
     let mut entries = vec![
         cost("C10.written", &written, figures.written, "B/B")
