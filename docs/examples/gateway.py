@@ -45,9 +45,9 @@ def enum_name(message: Any, field: str) -> Any:
     return values[getattr(message, field)].name
 
 
-def needs_repeat(response: Any) -> bool:
+def needs_repeat(response: Any, repeated: set[str]) -> bool:
     return any(
-        enum_name(result, "status") == "UNAVAILABLE" and not getattr(result, "is_overtaken", False)
+        enum_name(result, "status") in repeated and not getattr(result, "is_overtaken", False)
         for result in getattr(response, "results", [])
     )
 
@@ -77,13 +77,17 @@ class Gateway:
         send, request = self.method(service, name)
         called_at = time.monotonic()
         waited: list[tuple[str, str]] = []
+        repeated = {"UNAVAILABLE"}
+        # A release that is given up leaves its device online.
+        if name == "Release":
+            repeated |= {"OVERLOADED", "RESOURCE_EXHAUSTED"}
         while True:
             try:
                 response = await send(request(**fields), metadata=waited, wait_for_ready=True)
-                if not needs_repeat(response):
+                if not needs_repeat(response, repeated):
                     return response
             except grpc.RpcError as error:
-                if error.code() != grpc.StatusCode.UNAVAILABLE:
+                if error.code().name not in repeated:
                     raise
             await asyncio.sleep(0.1)
             waited = [("switchboard-waited-ms", str(int((time.monotonic() - called_at) * 1000)))]
@@ -193,7 +197,8 @@ class Connection:
                 seq, kind = message.seq, enum_name(message, "kind")
                 sender = getattr(message, "from").user.decode(errors="replace")
                 text = message.body.decode(errors="replace") if kind == "CONTENT" else None
-                await self.send(seq=str(seq), kind=kind, sender=sender, text=text)
+                message_id = str(UUID(bytes=message.message_id))
+                await self.send(seq=str(seq), id=message_id, kind=kind, sender=sender, text=text)
             if not page.more:
                 await self.has_mail.wait()
 
