@@ -95,7 +95,7 @@ pub struct Group {
     runtime: Handle,
     /// Held during a change of members, so that there is only one change at a time.
     membership_lock: tokio::sync::Mutex<()>,
-    /// No entry of the proposer reaches openraft while a transfer of leadership holds this lock.
+    /// No entry of the writer reaches openraft while a transfer of leadership holds this lock.
     entry_gate: Arc<tokio::sync::Mutex<()>>,
     election_pause: Arc<ElectionPause>,
     lease_barrier: Arc<ReadBarrier>,

@@ -115,7 +115,7 @@ pub(crate) const COMMIT_STALL_MIN: Duration = Duration::from_millis(250);
 pub(crate) const COMMIT_STALL_FACTOR: u32 = 4;
 /// A group that stops waits this long for tasks that still use its disk or wait for a peer.
 pub(crate) const GROUP_STOP_WAIT_MAX: Duration = Duration::from_secs(2);
-/// While the outcome of the entry in flight is unknown, the proposer fails all queued proposals at
+/// While the outcome of the entry in flight is unknown, the writer fails all queued proposals at
 /// this interval.
 pub const FAIL_QUEUED_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -239,7 +239,7 @@ impl PendingEffects {
         self.reads.push(read);
     }
 
-    /// Logs the key, the operation and the expiry of `write`, and takes the operation out of it.
+    /// Adds the key, the operation and the expiry of `write`. The operation is moved, not copied.
     pub(super) fn add_write(&mut self, write: &mut WriteValue, result: WriteResult) {
         let operation = replace(&mut write.operation, ValueOperation::Touch);
         if let Some(KeyPlace::Write(index)) = self.find_place(&write.key) {

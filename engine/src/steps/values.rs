@@ -137,7 +137,9 @@ impl<'a> StepValues<'a> {
 
     /// Makes a write as `apply` would, but without a memory limit. It must be for one key, and must pass
     /// [`Command::check`](crate::Command::check).
-    /// `write` is of no use afterwards. It is borrowed because it is large.
+    ///
+    /// The call may take the operation out of `write`, so do not use `write` again. It is borrowed
+    /// only because moving it would copy many bytes.
     pub fn write(&mut self, write: &mut WriteValue) -> ValueReply {
         let StepContext { now_ms, date_offset_ms, .. } = self.context;
         if let Expiry::AtMs(at_ms) = &mut write.expiry {
@@ -169,7 +171,8 @@ impl<'a> StepValues<'a> {
         ValueReply { number, ..ValueReply::new(ValueOutcome::Applied, 0) }
     }
 
-    /// Returns false unless `write` leaves a small string.
+    /// Adds the put of a small string, and builds no record for it. Returns false and does nothing for
+    /// any other write, or if the string has already expired.
     fn put_without_record(&mut self, write: &mut WriteValue) -> bool {
         let ValueOperation::Put(data) = &write.operation else { return false };
         let expires_at_ms = resolve_expiry(write.expiry, None, self.context.now_ms);

@@ -38,7 +38,8 @@ impl StoreUpkeep {
     }
 
     pub(super) fn run_round(&self, is_stopping: impl Fn() -> bool) {
-        let (mut schedule, committer) = (self.schedule.lock(), &self.committer);
+        let mut schedule = self.schedule.lock();
+        let committer = &self.committer;
         self.check_surroundings();
         self.free_expired(is_stopping);
         committer.checkpointer.update_reserve();
@@ -93,8 +94,8 @@ impl StoreUpkeep {
         }
     }
 
-    /// Waits for the budget, and then for `pause`. Each write frees some expired values too, so ticks
-    /// between frequent writes would only delay them.
+    /// Waits for the budget, and then for `pause`. Returns true if this job yields to clients and
+    /// their writes have freed data meanwhile. A tick would then only delay these writes.
     #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
     fn do_writers_free_during(&self, pause: Duration) -> bool {
         let live_bytes = self.shard.live_bytes();

@@ -9,18 +9,20 @@ use switchboard_engine::{Command, ValueKey, ValueOperation, WriteValue};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Has to be dropped when its proposals are applied or have failed.
+/// Holds back the steps that read the keys of some proposals. Drop the guard when these proposals
+/// are applied or have failed.
 pub(crate) type ProposalGuard = oneshot::Sender<()>;
 
 struct ProposedBatch {
-    /// Sorted. A collision only makes a step wait.
+    /// The sorted hashes of the routing keys, so all values of a user count as one key. A collision
+    /// only makes a step wait.
     key_hashes: Vec<u64>,
     /// True if a command removes values without naming them.
     is_barrier: bool,
     ended: oneshot::Receiver<()>,
 }
 
-/// In the order of the log.
+/// The keys of the proposals in flight, in the order of the log.
 #[derive(Default)]
 pub(super) struct ProposedKeys(VecDeque<ProposedBatch>);
 

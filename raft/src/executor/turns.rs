@@ -59,7 +59,8 @@ pub(crate) enum TurnEnd {
     StepsAreLeft,
 }
 
-/// Has no task of its own: the writer of the group gives it its turns, and takes its rounds.
+/// Runs the steps of a shard. The executor has no task: the group's writer calls it for each turn,
+/// and takes its rounds.
 pub(crate) struct Executor {
     requests: mpsc::Receiver<BoxedRequest>,
     /// The requests with steps that have not run, in the order of their arrival.
@@ -76,7 +77,7 @@ pub(crate) struct Executor {
     is_paused: bool,
     /// True if a step waits until proposals are applied.
     is_behind_proposals: bool,
-    /// Of the last round, until an answer has carried it.
+    /// How long the commit of the last round took. The next answer takes this value.
     commit_time: Option<Duration>,
 }
 
@@ -100,7 +101,8 @@ impl Executor {
         (executor, ExecutorHandle { inbox, contended })
     }
 
-    /// True if the open round cannot leave yet, or is about to get steps that have waited.
+    /// True while the sealed round has not ended, or while a step waits for proposals and the open
+    /// round has room for that step.
     pub(crate) fn waits_for_apply(&self) -> bool {
         self.commit.is_some() || (self.is_behind_proposals && !self.is_paused)
     }
@@ -120,7 +122,8 @@ impl Executor {
         self.rounds.effects.first_expiry_ms()
     }
 
-    /// These commands will be logged before the open round.
+    /// Notes commands that will be logged before the open round. Steps that read their keys wait
+    /// until the guard is dropped.
     pub(crate) fn note_proposals<'a>(
         &mut self,
         commands: impl Iterator<Item = &'a Command>,
@@ -152,7 +155,8 @@ impl Executor {
         }
     }
 
-    /// Returns before the replies to the sealed round leave, so that the next round can go first.
+    /// Runs steps while [`Self::waits_for_apply`] holds. Returns before the replies to the sealed
+    /// round leave, so that the next round can go first.
     pub(crate) async fn serve_until_applied(&mut self) {
         loop {
             self.take_outcome().await;
@@ -367,7 +371,8 @@ impl Executor {
         }
     }
 
-    /// The origins send these steps again. Other steps go on, slow ones too.
+    /// Fails the requests with steps in the sealed or the open round. Their origins send them again.
+    /// All other requests go on, slow ones too.
     fn fail_uncommitted(&mut self) {
         self.answer_committed();
         let is_uncommitted =

@@ -184,7 +184,7 @@ impl Group {
         }))
     }
 
-    /// Stops the proposer, then the replica. Queued proposals fail.
+    /// Stops the writer and the replica. Queued proposals and steps fail.
     pub(crate) fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.proposer.close();

@@ -79,7 +79,8 @@ impl Group {
                 PeerRequest::MayDropReplica { node } => {
                     PeerResponse::MayDropReplica { is_certain: self.may_drop_replica(node).await }
                 }
-                // A leader asks this before a transfer or a change of voters, and then keeps serving.
+                // A leader asks this before a transfer or a change of voters. After this error, it
+                // does not count on this replica.
                 PeerRequest::IsNewReplica if self.is_stopping() => {
                     return Err(ReceiveError::Stopped);
                 }

@@ -104,7 +104,7 @@ pub struct EntryResponder<T> {
 
 impl<C: RaftTypeConfig, T: Send + 'static> Responder<C, T> for EntryResponder<T> {
     fn on_commit(&mut self, _: LogIdOf<C>) {
-        // Sending fails if the proposer has stopped.
+        // Sending fails if the writer has stopped.
         drop(self.committed.take().map(|committed| committed.send(Ok(()))));
     }
 

@@ -194,7 +194,7 @@ impl Proposer {
         self.entry_size.bytes_max()
     }
 
-    /// Of all commands that are not in an entry yet.
+    /// The number and size of all commands that are not in an entry yet.
     pub(super) fn usage(&self) -> QueueUsage {
         self.queue.lock().usage
     }
@@ -216,7 +216,7 @@ impl Proposer {
         self.queue.lock().move_all_to(taken);
     }
 
-    /// A round has bounds of its own, so a full queue does not refuse it.
+    /// Appends a round to `taken`. A round has bounds of its own, so a full queue does not refuse it.
     pub(super) fn add_round(
         &self,
         round: Command,
@@ -278,8 +278,9 @@ impl Proposer {
         *self.submitted_at.lock() = Some(started);
         // The first outcome takes the parts: that of `apply`, or a failure seen here.
         let parts = Arc::new(Mutex::new(entry.parts));
-        let (counters, commands, bytes) =
-            (self.counters.clone(), entry.commands, entry.bytes.len());
+        let counters = self.counters.clone();
+        let commands = entry.commands;
+        let bytes = entry.bytes.len();
         let report = move |outcome| {
             if matches!(outcome, EntryOutcome::Applied(_)) {
                 counters.count_entry(commands, bytes);

@@ -112,6 +112,7 @@ pub(super) struct QueuedProposal {
     /// The number of earlier entries that hold a part of this proposal.
     parts_filled: usize,
     slot: ReplySlot,
+    /// Only the last of the proposals that the writer takes together has the guard for all of them.
     guard: Option<ProposalGuard>,
 }
 
@@ -236,8 +237,8 @@ impl QueuedProposal {
                     self.next = Some(command);
                     break;
                 }
-                // This cannot happen: commands are checked when they are proposed, and an empty
-                // entry has room for any valid command.
+                // This cannot happen: proposals are checked when they are queued, a round has only
+                // checked writes, and an empty entry has room for any valid command.
                 Err(PushError::Refused(_) | PushError::Full) => {
                     removed.add_command(&command);
                     return self.abandon(commands, removed);
@@ -247,7 +248,8 @@ impl QueuedProposal {
         if commands == 0 {
             return FillResult::EntryFull;
         }
-        let (number, is_last) = (self.parts_filled, self.next.is_none());
+        let number = self.parts_filled;
+        let is_last = self.next.is_none();
         self.parts_filled += 1;
         let slot = if is_last { self.slot.take() } else { self.slot.share() };
         let _guard = self.guard.take_if(|_| is_last);

@@ -40,7 +40,8 @@ impl Future for PendingReplies {
     type Output = ProposalResult;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        // The sender is dropped without a result only if the proposer's task ended unexpectedly.
+        // The sender is dropped without a result only if the group stops before it has applied the
+        // entry, or if the writer's task ends unexpectedly.
         Pin::new(&mut self.receiver)
             .poll(cx)
             .map(|received| received.unwrap_or(Err(ProposeError::OutcomeUnknown)))

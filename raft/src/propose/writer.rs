@@ -65,9 +65,9 @@ impl<S: EntrySink> GroupWriter<S> {
         let proposer = self.entries.proposer.clone();
         let mut closed = pin!(proposer.wait_until_closed());
         loop {
-            let has_unapplied = self.executor.as_ref().is_some_and(Executor::waits_for_apply);
-            // What the executor waits for may still be among the taken commands.
-            if self.entries.taken.is_empty() || !has_unapplied {
+            let waits_for_apply = self.executor.as_ref().is_some_and(Executor::waits_for_apply);
+            // The executor may wait for a taken command. Then `take_work` would never return.
+            if self.entries.taken.is_empty() || !waits_for_apply {
                 tokio::select! {
                     biased;
                     () = self.take_work() => {}
@@ -105,8 +105,10 @@ impl<S: EntrySink> GroupWriter<S> {
         if let Some(executor) = executor {
             executor.serve_until_applied().await;
         }
-        if entries.should_leave_before_replies(executor.as_ref().map_or(0, Executor::ready_steps)) {
-            return overlap.set_active(true);
+        let ready_steps = executor.as_ref().map_or(0, Executor::ready_steps);
+        if entries.should_leave_before_replies(ready_steps) {
+            overlap.set_active(true);
+            return;
         }
         let may_divide = entries.may_divide();
         if entries.taken.is_empty() {
@@ -114,7 +116,8 @@ impl<S: EntrySink> GroupWriter<S> {
             tokio::select! {
                 biased;
                 Some(end) = OptionFuture::from(round) => if end == TurnEnd::StepsAreLeft {
-                    return overlap.set_active(true);
+                    overlap.set_active(true);
+                    return;
                 },
                 () = proposer.wait_for_proposals() => {}
             }
@@ -124,7 +127,8 @@ impl<S: EntrySink> GroupWriter<S> {
         // 1,000 callers: 108 commands per entry with the yield, 1.5 without it.
         yield_now().await;
         if let Some(executor) = executor {
-            overlap.set_active(executor.take_turn(may_divide).await == TurnEnd::StepsAreLeft);
+            let end = executor.take_turn(may_divide).await;
+            overlap.set_active(end == TurnEnd::StepsAreLeft);
         }
     }
 
@@ -241,8 +245,8 @@ impl<S: EntrySink> EntryFiller<S> {
         self.proposer.submit(&self.sink, entry).await
     }
 
-    /// A pending step has found a value alive that expires at `first_expiry_ms`. So the stamp is
-    /// before that time, unless it is long ago.
+    /// Returns the time for the next entry. A value that a pending step has found alive expires at
+    /// `first_expiry_ms`. So the stamp stays before that time, unless it would lag too far.
     fn stamp(&mut self, first_expiry_ms: Option<u64>) -> u64 {
         let now_ms = self.proposer.log_time().stamp();
         let latest_ms = first_expiry_ms.unwrap_or(u64::MAX).saturating_sub(1);
