@@ -16,7 +16,8 @@ use crate::{
     LuaScript,
     keyspace::name_key,
     limits::{RESP_KEYS_PER_READ_MAX, RESP_REQUEST_BYTES_MAX},
-    results::{MEMORY_FULL, RespResult},
+    replies::parse_number,
+    results::{MEMORY_FULL, RespResult, check_value_len},
     step::{RespStep, call::CallTarget},
 };
 
@@ -27,7 +28,10 @@ struct KeyEstimate {
     drops_old: bool,
     /// The kind of a value that the step creates. `None` if it creates none.
     kind: Option<ValueKind>,
+    /// The bytes that the step appends to the string that it keeps or creates.
     string_bytes: usize,
+    /// The length of the string if the key had no value. `SETRANGE` raises only this length.
+    string_len_min: usize,
     /// The size of each field that the step writes, by name.
     fields: BTreeMap<Bytes, usize>,
     /// This key's part of the arguments of scripts.
@@ -76,6 +80,11 @@ impl KeyEstimate {
             "setex" | "psetex" | "restore" => self.replace(len_at(2)),
             "incr" | "decr" | "incrby" | "decrby" | "incrbyfloat" => self.append(0),
             "append" => self.append(len_at(1)),
+            "setrange" => {
+                if let Some(end) = find_range_end(words) {
+                    self.extend_to(end);
+                }
+            }
             "hset" | "hmset" | "hsetnx" | "hincrby" | "hincrbyfloat" => {
                 for [name, value] in pairs {
                     self.set_field(ValueKind::Hash, name, value.len());
@@ -103,6 +112,12 @@ impl KeyEstimate {
     fn append(&mut self, len: usize) {
         self.kind = Some(ValueKind::String);
         self.string_bytes += len;
+        self.string_len_min += len;
+    }
+
+    fn extend_to(&mut self, len: usize) {
+        self.kind = Some(ValueKind::String);
+        self.string_len_min = self.string_len_min.max(len);
     }
 
     fn set_field(&mut self, kind: ValueKind, name: &Bytes, value_len: usize) {
@@ -127,7 +142,7 @@ impl KeyEstimate {
         let len = kept_len + self.string_bytes + self.fields.values().sum::<usize>();
         // A script usually replaces a string, but adds to a collection.
         let len = if kind == ValueKind::String {
-            len.max(self.script_bytes)
+            len.max(self.string_len_min).max(self.script_bytes)
         } else {
             len + self.script_bytes
         };
@@ -141,6 +156,14 @@ impl KeyEstimate {
         let bytes: usize = overwritten.map(|(name, value)| measure_field(name, value.len())).sum();
         (old.size as usize).saturating_sub(bytes)
     }
+}
+
+/// The end of the bytes that `SETRANGE` writes, or `None` if it writes none. `words` follow the key.
+fn find_range_end(words: &[Bytes]) -> Option<usize> {
+    let [offset, part] = words else { return None };
+    let offset = usize::try_from(parse_number(offset).ok()?).ok()?;
+    let end = offset.checked_add(part.len())?;
+    (!part.is_empty() && check_value_len(end).is_ok()).then_some(end)
 }
 
 /// The name and the value each follow their length.
@@ -167,7 +190,9 @@ fn guess_stored_kind(script: &LuaScript) -> Option<ValueKind> {
     if names_any(&["hset", "hmset", "hsetnx", "sadd", "zadd"]) {
         return Some(ValueKind::Hash);
     }
-    names_any(&["set", "setex", "psetex", "setnx", "mset", "append"]).then_some(ValueKind::String)
+    let stores_string =
+        names_any(&["set", "setex", "psetex", "setnx", "mset", "append", "setrange"]);
+    stores_string.then_some(ValueKind::String)
 }
 
 fn estimate_keys(step: &RespStep) -> BTreeMap<ValueKey, KeyEstimate> {

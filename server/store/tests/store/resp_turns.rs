@@ -112,6 +112,20 @@ async fn the_memory_of_a_transaction_in_parts_includes_new_fields_and_the_argume
 }
 
 #[tokio::test]
+async fn the_memory_of_a_transaction_in_parts_includes_the_padding_of_setrange() {
+    let (_dir, store) = start_with(|config| config.limits.value_memory_bytes_max = 3 << 20).await;
+    let mut client = RespClient::connect(&store).await;
+    // The second transaction writes within the strings of the first.
+    for (prefix, expected) in [("a", "[4000 4000"), ("a", "[4000 4000"), ("b", "-OOM")] {
+        let writes = (0..500).map(|n| format!("SETRANGE {prefix}{n} 3999 x"));
+        let reply = client.pipeline(in_transaction(writes)).await.pop().unwrap();
+        assert!(reply.starts_with(expected), "{reply}");
+        client.expect("DBSIZE => 500").await;
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_node_that_has_not_joined_yet_refuses_a_transaction_whole() {
     let (_dir, store) = start_with(|config| config.single = false).await;
     let steps = "MULTI => OK
