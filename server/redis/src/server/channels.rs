@@ -22,6 +22,8 @@ use crate::{RespReply, glob, limits::RESP_REPLY_BYTES_MAX};
 
 /// All channels for the events of keys begin with this.
 pub(crate) const KEY_EVENT_PREFIX: &[u8] = b"__key";
+/// The full prefixes of the two kinds of these channels.
+const KEY_EVENT_CHANNEL_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 
 /// What a subscription names.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,6 +36,18 @@ pub(crate) enum NameKind {
 
 impl NameKind {
     const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
+}
+
+/// True if a subscription is meant for the events of keys, like `__key*__:*`. An application's own
+/// channel may have the same first letters, like `__keystore`.
+fn is_for_key_events(kind: NameKind, name: &[u8]) -> bool {
+    let literal = &name[..glob::literal_prefix_len(name)];
+    let has_wildcard = kind == NameKind::Pattern && literal.len() < name.len();
+    let begins_like =
+        |prefix: &[u8]| name.starts_with(prefix) || (has_wildcard && prefix.starts_with(literal));
+    kind != NameKind::ShardChannel
+        && name.starts_with(KEY_EVENT_PREFIX)
+        && KEY_EVENT_CHANNEL_PREFIXES.into_iter().any(begins_like)
 }
 
 /// For each channel or pattern, its subscribers by id.
@@ -130,11 +144,7 @@ impl Channels {
     /// Closes the connections that were listening when a publication was lost, `ago` before now.
     /// The events of keys come from the log, so their subscribers have missed nothing.
     pub(crate) fn close_after_lost_publication(&self, ago: Duration) {
-        self.close_subscribers(|kind, name, age| {
-            let is_for_events =
-                kind != NameKind::ShardChannel && name.starts_with(KEY_EVENT_PREFIX);
-            age >= ago && !is_for_events
-        });
+        self.close_subscribers(|kind, name, age| age >= ago && !is_for_key_events(kind, name));
     }
 
     pub(crate) fn count_subscribers(
@@ -254,5 +264,28 @@ impl Drop for Subscriber {
             self.list(kind).iter().for_each(|name| self.remove(kind, name));
         }
         self.inbox.buffers.inbox_bytes.store(0, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_publication_spares_only_the_subscriptions_to_key_events() {
+        for (kind, name, is_spared) in [
+            (NameKind::Channel, "__keyevent@0__:expired", true),
+            (NameKind::Channel, "__keyspace@0__:session", true),
+            (NameKind::Pattern, "__keyevent@*", true),
+            (NameKind::Pattern, "__key*__:*", true),
+            (NameKind::Channel, "__keystore", false),
+            (NameKind::Channel, "__key*", false),
+            (NameKind::Pattern, "__keystore:*", false),
+            (NameKind::Pattern, "__keys", false),
+            (NameKind::Pattern, "*", false),
+            (NameKind::ShardChannel, "__keyevent@0__:expired", false),
+        ] {
+            assert_eq!(is_for_key_events(kind, name.as_bytes()), is_spared, "{name}");
+        }
     }
 }
