@@ -6,13 +6,42 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use futures::future::join_all;
 use switchboard_api::v1::TellClientsRequest;
+use switchboard_engine::GroupId;
 use switchboard_raft::NodeId;
 use tokio::time::sleep;
 
 use super::ClientNews;
 use crate::{cluster::leaders::Leaders, limits::PUBLISHER_CHECK_INTERVAL};
 
+/// Notices a leader that has come and gone between two checks.
+#[derive(Default)]
+struct LeaderTerms {
+    /// The last term in which a check has found a leader, for each group with a local replica.
+    last_seen: BTreeMap<GroupId, u64>,
+}
+
+impl LeaderTerms {
+    /// Takes the term of each group's present leader, if there is one. Returns true if a group has
+    /// skipped a term. A failed election does that too, and cannot be told from a lost leader.
+    fn update(&mut self, terms: &BTreeMap<GroupId, Option<u64>>) -> bool {
+        self.last_seen.retain(|group, _| terms.contains_key(group));
+        let mut has_skipped = false;
+        for (&group, &term) in terms {
+            let Some(term) = term else { continue };
+            let previous = self.last_seen.insert(group, term);
+            has_skipped |= previous.is_some_and(|previous| term > previous + 1);
+        }
+        has_skipped
+    }
+}
+
 impl ClientNews {
+    /// The term of the leader that each local replica of a shard knows.
+    fn read_leader_terms(&self) -> BTreeMap<GroupId, Option<u64>> {
+        let statuses = self.replicas.local_shards().into_iter().map(|(_, group)| group.status());
+        statuses.map(|it| (it.group, it.leader.is_some().then_some(it.term))).collect()
+    }
+
     /// Also asks the other nodes, because this one may have missed the announcement.
     async fn may_steps_have_published(&self) -> bool {
         if self.steps_publish.load(Relaxed) {
@@ -30,9 +59,11 @@ impl ClientNews {
     pub(super) async fn watch_leaders(self: Arc<Self>, leaders: Arc<Leaders>) {
         // The other nodes that have led since their last answer, with the run id in that answer.
         let mut watched = BTreeMap::<NodeId, Option<u64>>::new();
+        let mut terms = LeaderTerms::default();
         loop {
             sleep(PUBLISHER_CHECK_INTERVAL).await;
             let Some(port) = self.port.get() else { continue };
+            let has_skipped_term = terms.update(&self.read_leader_terms());
             let current =
                 BTreeSet::from_iter(leaders.remote_leaders_in_cell().into_iter().flatten());
             for node in &current {
@@ -44,7 +75,7 @@ impl ClientNews {
             // A node that has just started has heard no publication yet.
             let steps_publish = answers.iter().flatten().any(|it| it.steps_publish);
             self.steps_publish.fetch_or(steps_publish, Relaxed);
-            let mut is_any_lost = false;
+            let mut is_any_lost = has_skipped_term;
             for ((node, known_run), answer) in watched.iter_mut().zip(answers) {
                 is_any_lost |= match answer {
                     Some(it) => known_run.replace(it.run_id).is_some_and(|run| run != it.run_id),
@@ -60,5 +91,30 @@ impl ClientNews {
                 self.note_misses(others.filter(|node| self.peers.is_other_cell(*node)));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_that_came_and_went_between_two_checks_counts_as_lost() {
+        let mut terms = LeaderTerms::default();
+        let mut check = |term: Option<u64>| terms.update(&BTreeMap::from([(1, term)]));
+        assert!(!check(Some(5)));
+        assert!(!check(Some(6)));
+        // No check finds the leader of term 7.
+        assert!(!check(None));
+        assert!(check(Some(8)));
+        assert!(!check(Some(8)));
+    }
+
+    #[test]
+    fn a_replica_that_returns_to_this_node_has_skipped_no_term() {
+        let mut terms = LeaderTerms::default();
+        assert!(!terms.update(&BTreeMap::from([(1, Some(5))])));
+        assert!(!terms.update(&BTreeMap::new()));
+        assert!(!terms.update(&BTreeMap::from([(1, Some(9))])));
     }
 }
