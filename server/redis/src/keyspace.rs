@@ -42,7 +42,7 @@ pub(crate) trait ValueSource {
         Ok(())
     }
 
-    /// `write` is of no use afterwards.
+    /// May take the data out of `write`, so the caller must not use `write` again.
     fn write(&mut self, write: &mut WriteValue) -> RespResult<ValueReply>;
 
     /// The Unix time of the whole step, in milliseconds.

@@ -13,7 +13,7 @@ use crate::{
     results::{RespResult, check_value_len},
 };
 
-/// Most commands have at most three, which need no allocation.
+/// The words after a command's name. Up to three need no allocation, and most commands have no more.
 pub(crate) type CallArguments = SmallVec<[Bytes; 3]>;
 /// A command gets its arguments, whose number has been checked, and returns its reply.
 pub(crate) type DataHandler = fn(&mut Keyspace<'_>, &[Bytes]) -> RespResult;

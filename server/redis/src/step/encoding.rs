@@ -105,7 +105,7 @@ pub(crate) fn decode_steps(bytes: Bytes, find_command: FindCommand) -> Option<Ve
 struct StepParser {
     reader: ByteReader,
     scripts: Vec<Arc<LuaScript>>,
-    /// Memory to reuse.
+    /// The words of the current command. All commands reuse this memory.
     words: Vec<Bytes>,
     find_command: FindCommand,
 }

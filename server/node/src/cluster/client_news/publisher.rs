@@ -84,14 +84,16 @@ impl ClientNews {
         self.announced_terms.lock().get(&group) == Some(&term)
     }
 
-    /// Tells all nodes that a lost leader may take publications with it, and waits for those that
-    /// earlier leaders are still sending. A leader does this before its first step that publishes.
+    /// Tells all nodes that steps publish, so that they close their subscribers if a leader is lost.
+    /// Also waits for the publications that earlier leaders are still sending. A leader calls this
+    /// before the first step of its term that publishes.
     pub async fn announce_steps(&self, group: GroupId, term: u64) {
         self.steps_publish.store(true, Relaxed);
         self.wait_for_queues_of(self.list_all_others()).await;
         self.announced_terms.lock().insert(group, term);
     }
 
+    /// Sends an empty batch, which a node answers after its queued publications have left.
     /// A node that does not answer in time reports its publications as missed, or counts as lost.
     async fn wait_for_queues_of(&self, nodes: Vec<NodeId>) {
         ask_nodes(nodes, |node| self.send_batch(node, Vec::new())).await;
