@@ -118,18 +118,6 @@ pub(crate) fn no_connection(address: &str, status: &Status) -> Error {
     retryable(NO_CONNECTION, message)
 }
 
-/// Whether there was no connection, so that the call cannot have been executed.
-pub(crate) fn was_never_sent(status: &Status) -> bool {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
-}
-
 /// The reason in the status details, or an empty string.
 pub(crate) fn reason(status: &Status) -> String {
     status.get_details_error_info().map(|info| info.reason).unwrap_or_default()

@@ -9,6 +9,7 @@
 //! | [`InProcessNetwork`] | calls and streams between servers in one process |
 //! | [`InboundStreams`] | whether other processes can reach this process |
 //! | [`RequestIdPool`] | ids that make a request safe to repeat |
+//! | [`was_never_sent`] | whether a failed call certainly had no effect |
 //! | [`Backoff`] | the waits between attempts |
 //! | [`read_pem_file`], [`read_text_file`] | files as editors and shells save them |
 //!
@@ -25,6 +26,7 @@ mod pipe;
 mod retries;
 mod streams;
 mod text_file;
+mod unsent_calls;
 
 pub use credentials::{
     CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, prefer_fast_curves, read_key_pair,
@@ -44,3 +46,4 @@ pub use streams::{
 pub use text_file::{
     decode_text, hash_file_content, normalize_pem, read_pem_file, read_text_file, text_from_bytes,
 };
+pub use unsent_calls::was_never_sent;

@@ -10,6 +10,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use switchboard_api::rpc::{Method, Single, Streamed};
+use switchboard_transport::was_never_sent;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Status, Streaming};
 use tracing::debug;
@@ -173,10 +174,11 @@ impl ClientCore {
                     );
                 }
             };
-            let is_sent = !error::was_never_sent(&status);
-            let error = match is_sent {
-                true => error::from_status(&status),
-                false => error::no_connection(node.health.address(), &status),
+            let is_sent = !was_never_sent(&status);
+            let error = if is_sent {
+                error::from_status(&status)
+            } else {
+                error::no_connection(node.health.address(), &status)
             };
             *has_unanswered |= matches!(error, Error::OutcomeUnknown { .. });
             let wait = match &error {

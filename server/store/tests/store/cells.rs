@@ -23,7 +23,7 @@ use crate::{
         TestStore, address, config, device, member_config, message, single, start_configured,
         start_on,
     },
-    retries::{retry_unavailable, wait_for, wait_until},
+    retries::{is_temporary, retry_unavailable, wait_for, wait_until},
     values::{connect, write_at},
 };
 
@@ -65,7 +65,7 @@ pub(crate) async fn change_with_losses(
     store: &TestStore,
     change: Change,
 ) -> Result<Vec<u32>, String> {
-    let mut cells = CellServiceClient::new(store.channel.clone());
+    let mut cells = CellServiceClient::new(store.operator_channel.clone());
     wait_for("an answer", async || {
         let request = v1::ChangeCellsRequest { change: Some(change.clone()) };
         let status = match cells.change(request).await {
@@ -84,7 +84,7 @@ pub(crate) async fn assert_refused(store: &TestStore, request: Change, words: &s
 }
 
 pub(crate) async fn list(store: &TestStore) -> v1::ListCellsResponse {
-    let mut cells = CellServiceClient::new(store.channel.clone());
+    let mut cells = CellServiceClient::new(store.operator_channel.clone());
     retry_unavailable(async || cells.list(v1::ListCellsRequest {}).await).await.into_inner()
 }
 
@@ -121,7 +121,7 @@ pub(crate) async fn is_unavailable(store: &mut TestStore, user: &str) -> bool {
     let request = v1::EnqueueRequest { items: vec![message("alice", user, 99, b"")] };
     match store.mailboxes.enqueue(request).await {
         Ok(it) => single(it.into_inner().results).status() == ItemStatus::Unavailable,
-        Err(status) => status.code() == Code::Unavailable,
+        Err(status) => is_temporary(&status),
     }
 }
 
@@ -173,7 +173,8 @@ async fn a_shard_takes_messages_ids_values_and_sessions_to_another_cell_and_back
     assert!(is_unavailable(&mut a, &user).await);
     send(&mut a, &user_in(0), 0).await;
     let request = v1::ChangeCellsRequest { change: Some(begin_move(1, "a")) };
-    let refusal = CellServiceClient::new(a.channel.clone()).change(request).await.unwrap_err();
+    let refusal =
+        CellServiceClient::new(a.operator_channel.clone()).change(request).await.unwrap_err();
     assert_eq!(refusal.code(), Code::Unavailable, "only the owner gives a shard away");
     a.server.shutdown().await;
 }

@@ -17,7 +17,7 @@ use crate::{
         TestStore, address, assert_error, assert_status, config, device, member_config, message,
         single, start_configured,
     },
-    retries::{DEADLINE, expect_refusal, retry_unavailable, wait_until},
+    retries::{DEADLINE, expect_refusal, is_temporary, retry_unavailable, wait_until},
 };
 
 /// The nodes of a cluster, by ascending id, and their data directories.
@@ -119,7 +119,7 @@ pub(crate) async fn send_through(mailboxes: &mut MailboxServiceClient<Channel>, 
                 Ok(ItemStatus::Ok | ItemStatus::Duplicate) => return,
                 Ok(ItemStatus::Unavailable | ItemStatus::Overloaded) => {}
                 Ok(other) => panic!("{other:?}"),
-                Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status:?}"),
+                Err(status) => assert!(is_temporary(&status), "{status:?}"),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -28,6 +28,8 @@ pub(crate) struct TestStore {
     pub(crate) gateways: GatewayServiceClient<Channel>,
     pub(crate) cluster: ClusterServiceClient<Channel>,
     pub(crate) channel: Channel,
+    /// The connection of `cluster`. A node that is out of service keeps it, and closes `channel`.
+    pub(crate) operator_channel: Channel,
 }
 
 /// Returns the configuration for a one-node cluster that has few shards and listens on free ports.
@@ -92,7 +94,7 @@ async fn connect(server: StoreServer) -> TestStore {
     let address = address(&server, "store-grpc");
     let endpoint = Channel::from_shared(format!("http://{address}")).expect("a URI");
     let channel = endpoint.connect().await.expect("the store listens");
-    TestStore::new(server, channel)
+    TestStore::with_channels(server, channel, endpoint.connect_lazy())
 }
 
 /// Returns the address of the store's listener `name`.
@@ -103,6 +105,10 @@ pub(crate) fn address(server: &StoreServer, name: &str) -> SocketAddr {
 
 impl TestStore {
     pub(crate) fn new(server: StoreServer, channel: Channel) -> Self {
+        Self::with_channels(server, channel.clone(), channel)
+    }
+
+    fn with_channels(server: StoreServer, channel: Channel, operator_channel: Channel) -> Self {
         let max = switchboard_api::limits::GRPC_MESSAGE_BYTES_MAX;
         Self {
             sessions: SessionServiceClient::new(channel.clone()),
@@ -110,8 +116,9 @@ impl TestStore {
                 .max_decoding_message_size(max)
                 .max_encoding_message_size(usize::MAX),
             gateways: GatewayServiceClient::new(channel.clone()),
-            cluster: ClusterServiceClient::new(channel.clone()),
+            cluster: ClusterServiceClient::new(operator_channel.clone()),
             channel,
+            operator_channel,
             server,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use switchboard_transport::was_never_sent;
 use tonic::{Code, Status};
 
 /// Longer than any wait on a busy machine. So a test that reaches this deadline is stuck.
@@ -27,12 +28,17 @@ pub(crate) async fn wait_for<T>(what: &str, mut get: impl AsyncFnMut() -> Option
     tokio::time::timeout(DEADLINE, value).await.expect(what)
 }
 
+/// True for UNAVAILABLE, and for a call that has met the GOAWAY of a node that lets go of its clients.
+pub(crate) fn is_temporary(status: &Status) -> bool {
+    status.code() == Code::Unavailable || was_never_sent(status)
+}
+
 /// Repeats a call while it fails with UNAVAILABLE, for example because a shard has no leader.
 pub(crate) async fn retry_unavailable<R>(mut call: impl AsyncFnMut() -> Result<R, Status>) -> R {
     wait_for("a response", async || match call().await {
         Ok(response) => Some(response),
         Err(status) => {
-            assert_eq!(status.code(), Code::Unavailable, "{status:?}");
+            assert!(is_temporary(&status), "{status:?}");
             None
         }
     })
@@ -43,7 +49,7 @@ pub(crate) async fn retry_unavailable<R>(mut call: impl AsyncFnMut() -> Result<R
 pub(crate) async fn expect_refusal<R>(mut call: impl AsyncFnMut() -> Result<R, Status>) -> Status {
     retry_unavailable(async || match call().await {
         Ok(_) => panic!("the call must be refused"),
-        Err(status) if status.code() == Code::Unavailable => Err(status),
+        Err(status) if is_temporary(&status) => Err(status),
         Err(status) => Ok(status),
     })
     .await
