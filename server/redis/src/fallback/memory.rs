@@ -30,7 +30,7 @@ struct KeyEstimate {
     kind: Option<ValueKind>,
     /// The bytes that the step appends to the string that it keeps or creates.
     string_bytes: usize,
-    /// The length of the string if the key had no value. `SETRANGE` raises only this length.
+    /// The length of the string if the key had no value. `SETRANGE` and `SETNX` raise only this length.
     string_len_min: usize,
     /// The size of each field that the step writes, by name.
     fields: BTreeMap<Bytes, usize>,
@@ -74,9 +74,12 @@ impl KeyEstimate {
         let (_, pairs) = words.as_rchunks::<2>();
         match command {
             "del" | "unlink" | "getdel" => self.remove(),
-            "set" | "setnx" | "getset" | "mset" | "msetnx" => {
-                self.replace(len_at(2 * key_index + 1))
+            // These keep an old value, so they free nothing.
+            "setnx" | "msetnx" => self.extend_to(len_at(2 * key_index + 1)),
+            "set" if words.iter().skip(1).any(|it| it.eq_ignore_ascii_case(b"nx")) => {
+                self.extend_to(len_at(1));
             }
+            "set" | "getset" | "mset" => self.replace(len_at(2 * key_index + 1)),
             "setex" | "psetex" | "restore" => self.replace(len_at(2)),
             "incr" | "decr" | "incrby" | "decrby" | "incrbyfloat" => self.append(0),
             "append" => self.append(len_at(1)),

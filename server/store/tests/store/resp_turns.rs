@@ -126,6 +126,22 @@ async fn the_memory_of_a_transaction_in_parts_includes_the_padding_of_setrange()
 }
 
 #[tokio::test]
+async fn a_write_that_keeps_an_old_value_frees_no_memory_for_a_transaction_in_parts() {
+    let (_dir, store) = start_with(|config| config.limits.value_memory_bytes_max = 3 << 20).await;
+    let mut client = RespClient::connect(&store).await;
+    let value = "x".repeat(4_000);
+    client.pipeline(in_transaction((0..500).map(|n| format!("SET old{n} {value}")))).await;
+    for (command, option) in [("SETNX", ""), ("SET", " NX")] {
+        let kept = (0..500).map(|n| format!("{command} old{n} x{option}"));
+        let added = (0..500).map(|n| format!("SET new{n} {value}"));
+        let reply = client.pipeline(in_transaction(kept.chain(added))).await.pop().unwrap();
+        assert!(reply.starts_with("-OOM"), "{command}: {reply}");
+        client.expect("DBSIZE => 500").await;
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_node_that_has_not_joined_yet_refuses_a_transaction_whole() {
     let (_dir, store) = start_with(|config| config.single = false).await;
     let steps = "MULTI => OK
