@@ -5,17 +5,17 @@ mod messages;
 mod refusals;
 mod sessions;
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use futures::FutureExt as _;
 use switchboard_engine::{Durability, Options, Store};
 use switchboard_harness::TIMEOUT;
 use switchboard_replicated::{
-    Directory,
+    Directory, ReplicatedStore,
     directory::{Connection, Gateway, Message, PresenceWatch},
 };
 
-use crate::copies::{Copies, close_all};
+use crate::copies::{Copies, close_all, start_all, wait_until};
 
 /// Three ways into the same store, with a gateway on each of the first two.
 struct Setup {
@@ -107,6 +107,20 @@ async fn run_embedded(durability: Durability) {
     run_suite([directory.clone(), directory.clone(), directory]).await;
 }
 
+/// A change of leaders can lose an answer. The send is then repeated, and reported as a repeat.
+async fn start_with_steady_leaders(copies: &Copies) -> [ReplicatedStore; 3] {
+    let options = [1, 2, 3].map(|id| copies.options(id).election_timeout(Duration::from_secs(2)));
+    let stores = start_all(options).await;
+    let operator = copies.operator(1);
+    wait_until("the two shards have different leaders", async || {
+        let Ok(map) = operator.shard_map().await else { return false };
+        let leaders = Vec::from_iter(map.placement.iter().map(|shard| shard.leader_node_id));
+        !leaders.contains(&0) && leaders[0] != leaders[1]
+    })
+    .await;
+    stores
+}
+
 #[tokio::test]
 async fn embedded() {
     run_embedded(Durability::Synced).await;
@@ -128,7 +142,7 @@ async fn replicated_on_one_node_and_one_thread() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replicated_on_three_nodes() {
     let copies = Copies::new(3);
-    let stores = copies.start([1, 2, 3]).await;
+    let stores = start_with_steady_leaders(&copies).await;
     run_suite(stores.clone().map(Directory::from)).await;
     close_all(stores).await;
 }
@@ -136,7 +150,7 @@ async fn replicated_on_three_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_on_three_nodes() {
     let copies = Copies::new(3);
-    let stores = copies.start([1, 2, 3]).await;
+    let stores = start_with_steady_leaders(&copies).await;
     run_suite([1, 2, 3].map(|id| copies.operator(id).into())).await;
     close_all(stores).await;
 }
