@@ -73,6 +73,8 @@ pub const FOUNDING_SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 /// How often such a node logs what it waits for.
 pub const FOUNDING_WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long one attempt of `node add` waits for the new member's first answer.
+pub(crate) const NEW_MEMBER_WAIT_MAX: Duration = Duration::from_secs(3);
 /// How long `cluster init` and `cluster upgrade` wait for all nodes to apply a new format.
 pub(crate) const FORMAT_APPLY_WAIT_MAX: Duration = Duration::from_secs(3);
 /// How long `cluster init` retries raising the format while a leader or a node is unavailable.

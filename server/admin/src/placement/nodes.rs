@@ -8,10 +8,11 @@ use switchboard_engine::{
 };
 use switchboard_node::{HandshakeError, Membership, reported_formats};
 use switchboard_raft::NodeId;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::Placement;
-use crate::{cluster::members::identified_member, errors};
+use crate::{cluster::members::identified_member, errors, limits};
 
 impl Placement {
     pub(super) async fn add_node(&self, request: v1::AddNodeRequest) -> Result<(), Status> {
@@ -50,7 +51,20 @@ impl Placement {
         let zone = if request.zone.is_empty() { role.zone } else { request.zone };
         let role = SetNodeState { node_id, state: role.state, zone };
         self.replicas.change_meta(Command::SetNodeState(role)).await?;
-        self.invite_member(&member, cluster.cluster_id).await
+        self.invite_member(&member, cluster.cluster_id).await?;
+        self.wait_for_answer(node_id).await
+    }
+
+    /// The link to a new member opens a moment after its invitation. Until then, a plan takes the
+    /// member for a silent one, and gives it no replica.
+    async fn wait_for_answer(&self, node_id: NodeId) -> Result<(), Status> {
+        let answered = async {
+            while self.statuses.poll_status(node_id).await.is_none() {
+                sleep(limits::READY_CHECK_INTERVAL).await;
+            }
+        };
+        let message = format!("node {node_id} is added, but does not answer");
+        timeout(limits::NEW_MEMBER_WAIT_MAX, answered).await.map_err(|_| errors::not_yet(&message))
     }
 
     /// Whether a node is being readmitted after it lost its disk.

@@ -191,6 +191,20 @@ impl SendLoad {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_first_plan_after_a_node_is_added_gives_it_replicas() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = start(dir.path()).await;
+    let mut cluster = first.cluster.clone();
+    let mut nodes = TestStores { stores: vec![first], dirs: vec![dir] };
+    let node = start_unjoined_node(&mut nodes, 2, Arc::new(RealFiles)).await;
+    let request = v1::AddNodeRequest { node: Some(node), ..Default::default() };
+    retry_unavailable(async || cluster.add_node(request.clone()).await).await;
+    let plan = cluster.plan_rebalance(v1::PlanRebalanceRequest::default()).await.unwrap();
+    assert_eq!(plan.get_ref().moves.len(), 4, "{plan:?}");
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_message_is_lost_when_shards_move_under_load() {
     let mut nodes = start_with_spare_node().await;
     let load = SendLoad::start(&nodes.stores);
