@@ -8,6 +8,7 @@ pub(crate) mod table;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_engine::{Command, EndIncarnation, GatewayInfo, MetaState, RegisterGateway, Reply};
 use switchboard_node::{
@@ -29,6 +30,8 @@ pub struct Leases {
     replicas: Arc<Replicas>,
     shutdown: Shutdown,
     table: LeaseTable,
+    /// The lock is held while a new leader extends the leases, so that none expires meanwhile.
+    was_leader: Mutex<bool>,
     login_limit: LoginLimit,
 }
 
@@ -43,6 +46,7 @@ impl Leases {
             replicas: replicas.clone(),
             shutdown: shutdown.clone(),
             table: LeaseTable::new(duration),
+            was_leader: Mutex::new(false),
             login_limit,
         })
     }
@@ -63,7 +67,7 @@ impl Leases {
             Incarnation { gateway_id: registered.gateway_id, incarnation: registered.incarnation };
         // If the process has registered again meanwhile, this incarnation has ended. The process
         // learns that from its first renewal.
-        self.table.renew(incarnation, ProcessReport::default(), self.replicas.clock().monotonic());
+        self.renew(incarnation, ProcessReport::default(), self.replicas.clock().monotonic());
         Ok(v1::RegisterResponse {
             gateway_id: incarnation.gateway_id,
             incarnation: incarnation.incarnation,
@@ -102,14 +106,38 @@ impl Leases {
         }
         let incarnation = Incarnation { gateway_id, incarnation };
         let alarms = alarms.into_iter().take(limits::ALARMS_MAX).map(shorten_alarm).collect();
-        let (report, now) =
-            (ProcessReport { connections, load, alarms }, self.replicas.clock().monotonic());
-        let Some(lease) = self.table.renew(incarnation, report, now) else { return Ok(ended) };
+        let report = ProcessReport { connections, load, alarms };
+        let now = self.replicas.clock().monotonic();
+        let Some(lease) = self.renew(incarnation, report, now) else { return Ok(ended) };
         Ok(v1::KeepAliveResponse {
             lease_ms_left: as_ms(lease),
             reconnect_budget_per_s: self.login_budget(now),
             store_time_ms: self.replicas.meta().date_now_ms(),
         })
+    }
+
+    /// The table may be from an earlier leadership, and the next check may not have seen this one.
+    fn renew(
+        &self,
+        incarnation: Incarnation,
+        report: ProcessReport,
+        now: Duration,
+    ) -> Option<Duration> {
+        self.follow_leadership(now);
+        self.table.renew(incarnation, report, now)
+    }
+
+    /// Returns whether this node grants leases. A new leader has missed renewals, so it extends all.
+    fn follow_leadership(&self, now: Duration) -> bool {
+        let mut was_leader = self.was_leader.lock();
+        let meta = self.replicas.meta();
+        // No renewal reaches a leader that is cut off.
+        let is_leader = meta.is_leader() && !meta.is_cut_off_leader();
+        if is_leader && !*was_leader {
+            self.table.extend_all(now);
+        }
+        *was_leader = is_leader;
+        is_leader
     }
 
     /// Lists the processes of a kind as this node knows them.
@@ -201,31 +229,26 @@ impl Leases {
     pub(crate) async fn expire_leases(self: Arc<Self>) {
         let mut checks = tokio::time::interval(limits::LEASE_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut last_check, mut was_leader) = (Instant::now(), false);
+        let mut last_check = Instant::now();
         let mut last_check_at = self.replicas.clock().monotonic();
         loop {
             checks.tick().await;
-            // This node may have missed renewals if its process was paused, or if it has just
-            // become the leader. Tokio's clock does not count the time in which the machine slept,
-            // but the node's clock does.
+            // This node may have missed renewals if its process was paused. Tokio's clock does not
+            // count the time in which the machine slept, but the node's clock does.
             let now = self.replicas.clock().monotonic();
             let has_slept = now.saturating_sub(last_check_at) > 2 * self.table.duration();
-            let was_paused = has_slept || last_check.elapsed() > self.table.duration() / 2;
-            // No renewal reaches a leader that is cut off.
-            let meta = self.replicas.meta();
-            let is_leader = meta.is_leader() && !meta.is_cut_off_leader();
-            if was_paused || (is_leader && !was_leader) {
+            if has_slept || last_check.elapsed() > self.table.duration() / 2 {
                 self.table.extend_all(now);
             }
-            (last_check, last_check_at, was_leader) = (Instant::now(), now, is_leader);
-            if is_leader {
-                self.end_expired_incarnations().await;
+            last_check = Instant::now();
+            last_check_at = now;
+            if self.follow_leadership(now) {
+                self.end_expired_incarnations(now).await;
             }
         }
     }
 
-    async fn end_expired_incarnations(&self) {
-        let now = self.replicas.clock().monotonic();
+    async fn end_expired_incarnations(&self, now: Duration) {
         let expired = self.replicas.read_meta(|meta| self.table.expire(meta, now));
         for Incarnation { gateway_id, incarnation } in expired {
             tracing::warn!(gateway_id, incarnation, "lease expired: hiding the process's sessions");
