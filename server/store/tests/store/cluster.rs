@@ -62,6 +62,31 @@ impl TestStores {
         Self::start_unjoined_with_formats(formats).await.form_cluster().await
     }
 
+    /// Starts a cluster of three nodes whose leaders stay: the first balancing is over, and a pause
+    /// of the machine causes no election. This takes at least 5 s.
+    pub(crate) async fn start_with_steady_leaders(formats: Formats) -> Self {
+        /// The leader that the balancing gives to each shard.
+        const BALANCED_LEADERS: [u64; 4] = [2, 3, 1, 2];
+        let mut nodes = Self { dirs: Vec::new(), stores: Vec::new() };
+        for node_id in 1..=3 {
+            let dir = tempfile::tempdir().unwrap();
+            let member = member_config(dir.path(), node_id);
+            let config = StoreConfig { formats, election_timeout_ms: 2_000, ..member };
+            nodes.stores.push(start_configured(config).await.expect("the store starts"));
+            nodes.dirs.push(dir);
+        }
+        let mut nodes = nodes.form_cluster().await;
+        for store in &mut nodes.stores {
+            wait_until("the leaders are balanced", async || {
+                let map = store.cluster.shard_map(v1::ShardMapRequest {}).await.unwrap();
+                let shards = map.into_inner().placement;
+                shards.iter().map(|shard| shard.leader_node_id).eq(BALANCED_LEADERS)
+            })
+            .await;
+        }
+        nodes
+    }
+
     /// Forms a cluster of nodes that do not belong to one yet.
     pub(crate) async fn form_cluster(self) -> Self {
         let mut nodes = self;

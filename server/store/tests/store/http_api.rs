@@ -18,7 +18,7 @@ use crate::{
     cluster::TestStores,
     harness::{TestStore, address, assert_error, device, start},
     json_schema,
-    retries::{wait_for, wait_until},
+    retries::{expect_refusal, retry_unavailable, wait_for, wait_until},
 };
 
 const UUID: &str = "0198c5a0-7c1e-7000-8000-0123456789ab";
@@ -116,7 +116,8 @@ fn api_key_client(store: &TestStore) -> ApiKeyServiceClient<Channel> {
 pub(crate) async fn create_back_end(store: &TestStore, scopes: &[&str]) -> (BackEnd, String) {
     let scopes = scopes.iter().map(|scope| (*scope).to_owned()).collect();
     let request = v1::CreateApiKeyRequest { name: "shop".to_owned(), scopes, ..Default::default() };
-    let created = api_key_client(store).create(request).await.unwrap().into_inner();
+    let mut keys = api_key_client(store);
+    let created = retry_unavailable(async || keys.create(request.clone()).await).await.into_inner();
     let store = address(&store.server, "store-http");
     (BackEnd { store, key: created.secret }, created.key.unwrap().id)
 }
@@ -202,7 +203,8 @@ async fn before_format_4_a_uuid_that_another_node_has_sent_is_refused_for_anothe
 }
 
 async fn send_one_uuid_through_two_nodes(formats: Formats) {
-    let nodes = TestStores::start_with_formats([formats; 3]).await;
+    // A change of leaders can lose an answer. The send is then repeated, and reported as a repeat.
+    let nodes = TestStores::start_with_steady_leaders(formats).await;
     let (first, _) = create_back_end(&nodes.stores[0], &[]).await;
     let store = address(&nodes.stores[1].server, "store-http");
     let second = BackEnd { store, key: first.key.clone() };
@@ -384,16 +386,18 @@ async fn a_key_works_at_every_node_until_it_is_revoked() {
         .await;
     }
     let mut keys = api_key_client(&nodes.stores[2]);
-    let listed = keys.list(v1::ListApiKeysRequest {}).await.unwrap().into_inner().keys;
+    let listed = retry_unavailable(async || keys.list(v1::ListApiKeysRequest {}).await).await;
+    let listed = listed.into_inner().keys;
     assert_eq!((listed.len(), &listed[0].id, listed[0].scopes.len()), (1, &id, 8));
-    keys.revoke(v1::RevokeApiKeyRequest { id: id.clone() }).await.unwrap();
+    let revocation = v1::RevokeApiKeyRequest { id };
+    retry_unavailable(async || keys.revoke(revocation.clone()).await).await;
     for back_end in &back_ends {
         wait_until("the key is refused", async || {
             back_end.request("GET", "/v1/users/bob", "").await.status != 200
         })
         .await;
     }
-    let again = keys.revoke(v1::RevokeApiKeyRequest { id }).await.unwrap_err();
+    let again = expect_refusal(async || keys.revoke(revocation.clone()).await).await;
     assert_error(&again, Code::NotFound, "UNKNOWN_API_KEY", false);
     nodes.shutdown().await;
 }

@@ -1,12 +1,14 @@
 //! Publications and the events of keys.
 
+use switchboard_engine::Formats;
 use tokio::io::AsyncReadExt as _;
 
 use crate::{cluster::TestStores, harness::start, resp_client::RespClient, retries::wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publications_and_removals_reach_the_subscribers_of_another_node() {
-    let nodes = TestStores::start().await;
+    // Once a script has published, a change of leaders may close the subscribers.
+    let nodes = TestStores::start_with_steady_leaders(Formats::OF_THIS_BUILD).await;
     let mut writer = RespClient::connect(&nodes.stores[0]).await;
     let mut reader = RespClient::connect(&nodes.stores[1]).await;
     let steps = "CONFIG SET notify-keyspace-events E$ => -ERR CONFIG SET failed
@@ -39,7 +41,8 @@ async fn publications_and_removals_reach_the_subscribers_of_another_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_subscribers_of_all_nodes_are_counted_and_sharded_channels_stay_apart() {
-    let nodes = TestStores::start().await;
+    // Once a script has published, a change of leaders may close the subscribers.
+    let nodes = TestStores::start_with_steady_leaders(Formats::OF_THIS_BUILD).await;
     let mut subscribers = Vec::new();
     for store in &nodes.stores {
         let mut subscriber = RespClient::connect(store).await;
