@@ -13,9 +13,9 @@ use tonic::Code;
 use crate::cluster::{TestStores, send};
 use crate::harness::{
     address, assert_error, claim_with_token, device, forget_push_token, member_config, push_token,
-    start_configured,
+    single, start_configured,
 };
-use crate::retries::{expect_refusal, retry_unavailable, wait_until};
+use crate::retries::{expect_refusal, retry_unavailable, wait_for, wait_until};
 
 const OLD: Formats = Formats { oldest: 1, newest: 1 };
 const NEW: Formats = Formats { oldest: 1, newest: 2 };
@@ -50,6 +50,8 @@ async fn the_format_is_raised_only_when_every_node_reads_it() {
     let refused = claim_with_token(&mut nodes.stores[0], gateway, &long).await;
     assert!(refused.contains("cluster upgrade"), "{refused}");
     assert_eq!(forget_push_token(&mut nodes.stores[0], &short).await, ItemStatus::Unavailable);
+    // `Stat` reads the node's own replica, which may not have applied the claims yet.
+    nodes.assert_equal_replicas().await;
     assert_eq!(push_token(&mut nodes.stores[0]).await, short);
     let mut users = UserServiceClient::new(nodes.stores[0].channel.clone());
     let revocation = v1::RevokeRequest { devices: vec![device("bob", 0)] };
@@ -58,7 +60,7 @@ async fn the_format_is_raised_only_when_every_node_reads_it() {
     assert!(refusal.message().contains("cluster upgrade"), "{refusal:?}");
     let mut keys = ApiKeyServiceClient::new(nodes.stores[0].channel.clone());
     let key = v1::CreateApiKeyRequest { name: "shop".to_owned(), ..Default::default() };
-    let refusal = keys.create(key).await.unwrap_err();
+    let refusal = expect_refusal(async || keys.create(key.clone()).await).await;
     assert_error(&refusal, Code::FailedPrecondition, "FORMAT_TOO_OLD", false);
 
     restart_third(&mut nodes, NEW).await.expect("the store starts");
@@ -80,9 +82,20 @@ async fn the_format_is_raised_only_when_every_node_reads_it() {
     assert_eq!(claim_with_token(&mut nodes.stores[0], gateway, &long).await, "");
     let item = v1::release_request::Item { device: Some(device("bob", 1)), epoch: 0 };
     let release = v1::ReleaseRequest { items: vec![item] };
-    retry_unavailable(async || nodes.stores[0].sessions.release(release.clone()).await).await;
-    let revoked = users.revoke(revocation).await.unwrap().into_inner();
-    assert_eq!(revoked.results[0].status(), ItemStatus::Ok);
+    // A node repeats neither of these two calls if a change of leaders has lost the answer.
+    let mut sessions = nodes.stores[0].sessions.clone();
+    wait_until("the session is released", async || {
+        let released = retry_unavailable(async || sessions.release(release.clone()).await).await;
+        single(released.into_inner().results).status() != ItemStatus::Unavailable
+    })
+    .await;
+    let revoked = wait_for("a final result", async || {
+        let revoked = retry_unavailable(async || users.revoke(revocation.clone()).await).await;
+        let status = single(revoked.into_inner().results).status();
+        (status != ItemStatus::Unavailable).then_some(status)
+    })
+    .await;
+    assert_eq!(revoked, ItemStatus::Ok);
     nodes.assert_equal_replicas().await;
 
     let restarted = restart_third(&mut nodes, OLD).await;
