@@ -8,7 +8,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-use crate::harness::{TestStore, assert_error, assert_status, device, start, start_at};
+use crate::harness::{
+    TestStore, assert_error, assert_status, config, device, start, start_at, start_configured,
+};
 use crate::retries::wait_for;
 
 async fn next_list(lists: &mut Streaming<v1::WatchGatewaysResponse>) -> (u64, Vec<(u32, u64)>) {
@@ -28,7 +30,7 @@ async fn list_processes(
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_are_listed_by_kind_and_renew_their_leases() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = start(dir.path()).await;
+    let mut store = start_configured(config(dir.path())).await.unwrap();
     let one = store.register("one", Kind::Gateway).await;
     let chat = store.register("one", Kind::Chat).await;
     assert_ne!(one.0, chat.0, "a gateway and a chat process with the same name have different ids");

@@ -32,6 +32,9 @@ pub(crate) struct TestStore {
     pub(crate) operator_channel: Channel,
 }
 
+/// Longer than every test, because no gateway renews its lease.
+const LONG_LEASE_MS: u64 = 3_600_000;
+
 /// Returns the configuration for a one-node cluster that has few shards and listens on free ports.
 pub(crate) fn config(data: &Path) -> StoreConfig {
     // The tests of this process together need more than the 256 open files that macOS starts with.
@@ -50,15 +53,15 @@ pub(crate) fn config(data: &Path) -> StoreConfig {
     config
 }
 
-/// The configuration of a node of a larger cluster. Leases are longer than every test, because no
-/// gateway renews them.
+/// The configuration of a node of a larger cluster. Its leases outlast the test.
 pub(crate) fn member_config(data: &Path, node_id: u64) -> StoreConfig {
-    StoreConfig { node_id, single: false, lease_ms: 3_600_000, ..config(data) }
+    StoreConfig { node_id, single: false, lease_ms: LONG_LEASE_MS, ..config(data) }
 }
 
-/// Starts a one-node cluster in a directory.
+/// Starts a one-node cluster in a directory. Its leases outlast the test.
 pub(crate) async fn start(data: &Path) -> TestStore {
-    connect(switchboard_store::start(config(data)).await.expect("the store starts")).await
+    let config = StoreConfig { lease_ms: LONG_LEASE_MS, ..config(data) };
+    start_configured(config).await.expect("the store starts")
 }
 
 /// Starts a one-node cluster with a clock that the test controls.
