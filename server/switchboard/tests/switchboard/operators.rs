@@ -342,6 +342,13 @@ fn wait_for_leader(stores: &str) -> usize {
     leader
 }
 
+/// True if the node leads a shard with revoked sessions that their gateways have yet to close.
+fn has_revoked_sessions(store: &TestProcess) -> bool {
+    let metrics = store.metrics();
+    let name = "switchboard_store_revoked_sessions ";
+    metrics.lines().filter_map(|line| line.strip_prefix(name)).any(|count| count != "0")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
     let dir = tempfile::tempdir().unwrap();
@@ -388,6 +395,8 @@ async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
     let before = before.into_iter().max();
     gateways.iter().for_each(|gateway| gateway.pause().unwrap());
     let mut command = start_process(revoke);
+    // A new leader raises the applied indexes too, so they alone do not show the revocation.
+    wait_until("the leader has the revocation", || stores.iter().any(has_revoked_sessions));
     wait_until("every replica has the revocation", || {
         query_leader_and_applied_indexes(&all).1.into_iter().min() > before
     });
