@@ -112,10 +112,11 @@ async fn start_with_steady_leaders(copies: &Copies) -> [ReplicatedStore; 3] {
     let options = [1, 2, 3].map(|id| copies.options(id).election_timeout(Duration::from_secs(2)));
     let stores = start_all(options).await;
     let operator = copies.operator(1);
-    wait_until("the two shards have different leaders", async || {
+    // Node 1 leads both shards at first, and gives them away one after the other.
+    wait_until("the leaders are balanced", async || {
         let Ok(map) = operator.shard_map().await else { return false };
         let leaders = Vec::from_iter(map.placement.iter().map(|shard| shard.leader_node_id));
-        !leaders.contains(&0) && leaders[0] != leaders[1]
+        leaders == [2, 3]
     })
     .await;
     stores
