@@ -22,7 +22,9 @@ pub(super) struct PeerLinks {
 }
 
 struct PeerLink {
-    /// At first, the time at which the node became a peer.
+    /// When the node became a peer, or when this node started.
+    added_at: Duration,
+    /// At first, the same as `added_at`.
     answered_at: Duration,
     /// `None` while a question is open.
     next_poll_at: Option<Duration>,
@@ -37,7 +39,8 @@ impl PeerLinks {
     pub(super) fn set_members(&mut self, members: &BTreeSet<NodeId>, now: Duration) {
         self.peers.retain(|peer, _| members.contains(peer));
         for peer in members.iter().filter(|member| **member != self.node_id) {
-            let link = PeerLink { answered_at: now, next_poll_at: Some(now), report: None };
+            let link =
+                PeerLink { added_at: now, answered_at: now, next_poll_at: Some(now), report: None };
             self.peers.entry(*peer).or_insert(link);
         }
     }
@@ -99,11 +102,14 @@ impl PeerLinks {
     }
 
     pub(super) fn is_unlinked(&self, peer: NodeId, now: Duration) -> bool {
-        self.peers.get(&peer).is_some_and(|link| {
-            let misses_this_node =
-                |report: &Arc<HealthReport>| report.silent.contains(&self.node_id);
-            self.is_silent(link, now) || link.report.as_ref().is_some_and(misses_this_node)
-        })
+        let Some(link) = self.peers.get(&peer) else { return false };
+        self.is_silent(link, now) || self.is_missed_by(link)
+    }
+
+    /// A peer's first reports do not count. They describe the time in which this node was down.
+    fn is_missed_by(&self, link: &PeerLink) -> bool {
+        let has_had_time = link.answered_at - link.added_at >= self.timing.peer_silence_max();
+        has_had_time && link.report.as_ref().is_some_and(|it| it.silent.contains(&self.node_id))
     }
 
     fn is_silent(&self, link: &PeerLink, now: Duration) -> bool {
@@ -115,5 +121,22 @@ impl PeerLinks {
     fn fresh(&self, now: Duration) -> impl Iterator<Item = (&NodeId, &PeerLink)> {
         let age_max = self.timing.peer_silence_max() / 2;
         self.peers.iter().filter(move |(_, link)| now - link.answered_at <= age_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::{ELECTION_TIMEOUT, PEER_SILENCE_MAX};
+
+    #[test]
+    fn a_restarted_node_is_not_cut_off_by_reports_of_its_downtime() {
+        let mut links = PeerLinks::new(1, ElectionTiming(ELECTION_TIMEOUT));
+        links.set_members(&[1, 2].into(), Duration::ZERO);
+        let report = HealthReport { silent: vec![1], ..HealthReport::default() };
+        for (now, is_unlinked) in [(HEALTH_POLL_INTERVAL, false), (PEER_SILENCE_MAX, true)] {
+            links.note_answer(2, Some(report.clone()), now);
+            assert_eq!(links.is_unlinked(2, now), is_unlinked);
+        }
     }
 }
