@@ -26,7 +26,6 @@ use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_controller::Controller;
 pub(crate) use switchboard_controller::PlacementLock;
 use switchboard_node::{Forwarder, NodeValues, Replicas, StoreNode};
-use switchboard_raft::Consistency;
 use tonic::Status;
 
 use crate::{
@@ -84,7 +83,7 @@ impl Placement {
         // this one is committed. The barrier makes sure that this node has applied every earlier
         // change.
         let _placement = self.lock.lock().await;
-        let is_leader = self.replicas.meta().barrier(Consistency::Lease).await;
+        let is_leader = self.replicas.confirm_meta_leadership().await;
         let why = "the meta group has no leader with a majority (see `switchboard cluster status`)";
         is_leader.map_err(|_| errors::not_yet(why))?;
         match request.change {

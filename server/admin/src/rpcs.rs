@@ -221,7 +221,7 @@ rpc_table! {
     [between nodes] {
         // The leader of the meta group answers.
         ChangePlacement => admin.placement.change_placement(request).await,
-        Moves => Ok(admin.placement.list_moves()),
+        Moves => admin.placement.list_confirmed_moves().await,
         RaiseFormat => admin.upgrades.raise_format(request).await,
         // The leader of a shard answers.
         AdvanceMove => admin.move_steps.advance_move(request).await,

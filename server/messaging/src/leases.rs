@@ -14,7 +14,6 @@ use switchboard_engine::{Command, EndIncarnation, GatewayInfo, MetaState, Regist
 use switchboard_node::{
     Replicas, StreamSender, end_with_error, end_with_shutdown_error, fit_processes,
 };
-use switchboard_raft::Consistency;
 use switchboard_service::Shutdown;
 use tokio::time::Instant;
 use tonic::Status;
@@ -89,15 +88,13 @@ impl Leases {
         Ok(v1::DeregisterResponse {})
     }
 
-    /// Renews a lease. Called on the leader of the meta group. The barrier makes a new leader wait
-    /// until it has applied all entries of earlier leaders, because one of these entries may
-    /// register the process.
+    /// Renews a lease. Called on the leader of the meta group. A new leader first applies all
+    /// entries of earlier leaders, because one of these entries may register the process.
     pub(crate) async fn renew_lease(
         &self,
         request: v1::KeepAliveRequest,
     ) -> Result<v1::KeepAliveResponse, Status> {
-        let is_leader = self.replicas.meta().barrier(Consistency::Lease).await;
-        is_leader.map_err(|error| errors::from_barrier_error(&error))?;
+        self.replicas.confirm_meta_leadership().await?;
         let v1::KeepAliveRequest { gateway_id, incarnation, connections, load, alarms } = request;
         // A response without a lease tells the process that its incarnation has ended.
         let ended = v1::KeepAliveResponse::default();

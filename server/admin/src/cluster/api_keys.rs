@@ -69,6 +69,8 @@ impl ApiKeys {
         &self,
         request: v1::RevokeApiKeyRequest,
     ) -> Result<v1::RevokeApiKeyResponse, Status> {
+        // Otherwise a key that was just created could be reported as unknown, and stay valid.
+        self.replicas.confirm_meta_leadership().await?;
         let find = |key: &&ApiKeyInfo| hex(&key.id()) == request.id;
         let id = self.replicas.read_meta(|m| m.api_keys().find(find).map(ApiKeyInfo::id));
         let id = id.ok_or_else(|| errors::unknown_api_key(&request.id))?;

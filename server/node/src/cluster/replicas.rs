@@ -209,6 +209,12 @@ impl Replicas {
         !self.peers.is_alone() && group.is_leader() && group.staleness().ms.is_none_or(is_stale)
     }
 
+    /// Fails unless this node leads the meta group. Waits until the entries of earlier leaders are applied.
+    pub async fn confirm_meta_leadership(&self) -> Result<(), Status> {
+        let confirmed = self.meta().barrier(Consistency::Lease).await;
+        confirmed.map(drop).map_err(|error| errors::from_barrier_error(&error))
+    }
+
     /// Proposes a command to the meta group and returns its reply.
     pub async fn propose_meta(&self, command: Command) -> Result<Reply, Status> {
         propose(self.meta(), command).await

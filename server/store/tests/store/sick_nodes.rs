@@ -7,7 +7,10 @@ mod subscribers;
 
 use std::{os::unix::fs::FileExt as _, sync::Arc};
 
-use switchboard_api::v1::{self, ItemStatus, value_service_client::ValueServiceClient};
+use switchboard_api::v1::{
+    self, ItemStatus, api_key_service_client::ApiKeyServiceClient,
+    value_service_client::ValueServiceClient,
+};
 use switchboard_engine::{Expiry, ValueKey, ValueOperation, WriteValue};
 use switchboard_raft::Node;
 use tokio::io::AsyncReadExt as _;
@@ -17,6 +20,7 @@ use crate::{
     cluster::TestStores,
     disk_failures::GatedFiles,
     harness::{TestStore, address, config, member_config, start_on},
+    http_api::create_back_end,
     resp_client::RespClient,
     retries::{DEADLINE, retry_unavailable, wait_for, wait_until},
 };
@@ -234,4 +238,16 @@ async fn a_write_that_a_full_disk_refuses_fails_alone() {
     let statuses = send(&[put("new"), write("old", ValueOperation::Delete)]).await;
     assert_eq!(statuses, [ItemStatus::Overloaded, ItemStatus::Ok]);
     store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_does_not_call_a_new_api_key_unknown() {
+    let cluster = SickCluster::start().await;
+    cluster.isolate_first();
+    let (_, id) = create_back_end(cluster.store(1), &[]).await;
+    wait_until("the first node is cut off", async || cluster.has_alarm(0, "cut_off")).await;
+    let mut keys = ApiKeyServiceClient::new(cluster.store(0).operator_channel.clone());
+    let failure = keys.revoke(v1::RevokeApiKeyRequest { id }).await.unwrap_err();
+    assert_eq!(failure.code(), tonic::Code::Unavailable, "{failure:?}");
+    cluster.nodes.shutdown().await;
 }
