@@ -38,7 +38,9 @@ pub use self::{
         Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, hash_key, may_lack_api_key,
     },
     cluster::{
-        client_news::{ClientNews, PendingReceivers, RedisPort, SubscriptionCounts},
+        client_news::{
+            ChannelPrefixes, ClientNews, PendingReceivers, RedisPort, SubscriptionCounts,
+        },
         forwarding::{Forwarder, PendingAnswer, RpcTable, held_request::HoldRule},
         holding::{AttemptVerdict, CallHolder, Destination, LeaderCall, PendingOutcomes, Reach},
         leaders::Leaders,

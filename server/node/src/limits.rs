@@ -53,6 +53,10 @@ pub(crate) const PUBLICATIONS_QUEUED_MAX: usize = 65_536;
 pub(crate) const PUBLICATION_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The size of one call with publications.
 pub(crate) const PUBLICATION_BATCH_BYTES: usize = 256 << 10;
+/// Maximum number of prefixes that describe the channels of steps. Each new one costs a round trip.
+pub(crate) const CHANNEL_PREFIXES_MAX: usize = 16;
+/// Maximum length of one of these prefixes.
+pub(crate) const CHANNEL_PREFIX_BYTES_MAX: usize = 32;
 /// How often a node with a Redis port checks that the leaders, which publish, have kept running.
 pub(crate) const PUBLISHER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum size of the channels that `PUBSUB` names or lists.

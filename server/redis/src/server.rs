@@ -24,7 +24,7 @@ use switchboard_api::v1::{
     CountSubscriptionsRequest,
     tell_clients_request::{News, Publication},
 };
-use switchboard_node::{RedisPort, StoreNode, SubscriptionCounts, hex};
+use switchboard_node::{ChannelPrefixes, RedisPort, StoreNode, SubscriptionCounts, hex};
 use tokio::sync::Semaphore;
 
 use self::{
@@ -189,8 +189,8 @@ impl RedisPort for NewsListener {
         0
     }
 
-    fn close_subscribers_of_steps(&self) {
-        self.channels.close_after_lost_publication(Duration::ZERO);
+    fn close_subscribers_of(&self, channels: &ChannelPrefixes) {
+        self.channels.close_subscribers_of(channels);
     }
 
     fn count_subscriptions(

@@ -10656,7 +10656,7 @@ pub mod tell_clients_request {
         Relay(Relay),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellClientsResponse {
     /// The subscriptions that have got a publication.
     #[prost(uint64, tag = "1")]
@@ -10668,21 +10668,21 @@ pub struct TellClientsResponse {
     #[prost(uint64, tag = "4")]
     pub run_id: u64,
     /// As in TellBatchRequest.
-    #[prost(bool, tag = "5")]
-    pub steps_publish: bool,
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub step_channel_prefixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Publications, in their order. A release before 0.6.0 does not know this call.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TellBatchRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<TellClientsRequest>,
-    /// True if a transaction or a script is known to have published. A lost leader may then take
-    /// publications with it.
-    #[prost(bool, tag = "2")]
-    pub steps_publish: bool,
     /// If set, the called node passes the batch on to this one, which the caller has no link to.
     #[prost(uint64, optional, tag = "3")]
     pub to_node_id: ::core::option::Option<u64>,
+    /// Each channel to which a transaction or a script is known to have published begins with one of
+    /// these. A lost leader may take publications for such channels with it.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub step_channel_prefixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellBatchResponse {

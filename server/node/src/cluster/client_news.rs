@@ -7,15 +7,13 @@
 //! it answers again, it is told so and closes their connections. That is how a subscriber of Redis
 //! learns of a gap.
 
+mod channel_prefixes;
 mod lost_leaders;
 mod publisher;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, OnceLock},
     time::Instant,
 };
 
@@ -45,15 +43,15 @@ use super::{
 };
 use crate::limits::{CHANNEL_LIST_BYTES_MAX, CLIENT_NEWS_TIMEOUT, PEER_DIAL_PAUSE};
 
-pub use self::publisher::PendingReceivers;
+pub use self::{channel_prefixes::ChannelPrefixes, publisher::PendingReceivers};
 
 /// The Redis port of this node, which a crate above this one has.
 pub trait RedisPort: Send + Sync {
     /// Returns the number of subscriptions that have got the news.
     fn tell(&self, news: &News) -> u64;
 
-    /// Closes the connections that may have missed the publication of a step.
-    fn close_subscribers_of_steps(&self);
+    /// Closes the connections that may have missed a publication for one of `channels`.
+    fn close_subscribers_of(&self, channels: &ChannelPrefixes);
 
     fn count_subscriptions(
         &self,
@@ -106,10 +104,10 @@ pub struct ClientNews {
     /// When each node may last have missed a publication, until it has been told so.
     missed_at: Mutex<BTreeMap<NodeId, Instant>>,
     has_missed: Notify,
-    /// True once a script or a transaction may have published. Nodes pass this flag on.
-    steps_publish: AtomicBool,
-    /// The last term of each group in which this node has announced that its steps publish.
-    announced_terms: Mutex<BTreeMap<GroupId, u64>>,
+    /// The channels to which a script or a transaction may have published. Nodes pass them on.
+    step_channels: Mutex<ChannelPrefixes>,
+    /// The channels that this node has announced for each group, with the term of its leadership.
+    announcements: Mutex<BTreeMap<GroupId, (u64, ChannelPrefixes)>>,
     /// The lock is held while one call publishes on this node.
     publications: Mutex<BTreeMap<NodeId, PublicationQueue>>,
 }
@@ -128,8 +126,8 @@ impl ClientNews {
             port: OnceLock::new(),
             missed_at: Mutex::default(),
             has_missed: Notify::new(),
-            steps_publish: AtomicBool::new(false),
-            announced_terms: Mutex::default(),
+            step_channels: Mutex::default(),
+            announcements: Mutex::default(),
             publications: Mutex::default(),
         });
         shutdown.spawn_until_triggered(news.clone().report_misses());
@@ -145,9 +143,17 @@ impl ClientNews {
     /// Closes the subscribers of all nodes, because a step with publications may have been committed.
     pub fn note_lost_publications(&self) {
         if let Some(port) = self.port.get() {
-            port.close_subscribers_of_steps();
+            port.close_subscribers_of(&self.copy_step_channels());
         }
         self.note_misses(self.list_all_others());
+    }
+
+    fn copy_step_channels(&self) -> ChannelPrefixes {
+        self.step_channels.lock().clone()
+    }
+
+    fn list_step_channel_prefixes(&self) -> Vec<Bytes> {
+        self.step_channels.lock().as_slice().to_vec()
     }
 
     fn note_misses(&self, nodes: impl IntoIterator<Item = NodeId>) {
@@ -172,7 +178,7 @@ impl ClientNews {
             receivers: self.tell_here(request),
             is_relayed: false,
             run_id: self.peers.run_id,
-            steps_publish: self.steps_publish.load(Relaxed),
+            step_channel_prefixes: self.list_step_channel_prefixes(),
         }
     }
 

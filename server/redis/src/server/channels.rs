@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::v1::{CountSubscriptionsRequest, count_subscriptions_request::Kind};
-use switchboard_node::SubscriptionCounts;
+use switchboard_node::{ChannelPrefixes, SubscriptionCounts};
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -145,6 +145,17 @@ impl Channels {
     /// The events of keys come from the log, so their subscribers have missed nothing.
     pub(crate) fn close_after_lost_publication(&self, ago: Duration) {
         self.close_subscribers(|kind, name, age| age >= ago && !is_for_key_events(kind, name));
+    }
+
+    /// Closes the connections that would have got a publication for one of `channels`.
+    pub(crate) fn close_subscribers_of(&self, channels: &ChannelPrefixes) {
+        let may_match = |kind, name: &[u8]| match kind {
+            NameKind::Channel | NameKind::ShardChannel => channels.covers(name),
+            NameKind::Pattern => channels.overlaps(&name[..glob::literal_prefix_len(name)]),
+        };
+        self.close_subscribers(|kind, name, _| {
+            may_match(kind, name) && !is_for_key_events(kind, name)
+        });
     }
 
     pub(crate) fn count_subscribers(

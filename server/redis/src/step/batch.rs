@@ -77,11 +77,14 @@ impl StepBatch for RespBatch {
             ShardSource { values, time, step, placement: self.placement, used_bytes: 0 };
         let mut keyspace = Keyspace::new(&mut source);
         let is_accepted = step.run(&mut keyspace, reply);
-        let has_published = keyspace.notices.iter().any(Notice::is_publication);
+        let publications = keyspace.notices.iter().filter(|notice| notice.is_publication());
+        let channels = Vec::from_iter(publications.map(|notice| notice.subject.clone()));
         let Keyspace { hits, misses, .. } = keyspace;
         drop(core);
-        if has_published && let Some(news) = self.news.get() {
-            announce_before_commit(news, values);
+        if !channels.is_empty()
+            && let Some(news) = self.news.get()
+        {
+            announce_before_commit(news, &channels, values);
         }
         if values.is_halted() {
             return;

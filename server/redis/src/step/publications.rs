@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use switchboard_engine::steps::{StepHalt, StepValues};
 use switchboard_node::{ClientNews, PendingReceivers};
@@ -11,15 +11,19 @@ use tokio::runtime::Handle;
 
 use crate::notices::Notice;
 
-/// Holds back a step that publishes until the other nodes know that steps do so. Only a thread can
-/// wait for them, so the first such step of a leader runs again on one.
-pub(super) fn announce_before_commit(news: &Arc<ClientNews>, values: &mut StepValues<'_>) {
+/// Holds back a step that publishes until the other nodes know its channels. Only a thread can
+/// wait for them, so a step with a new channel runs again on one.
+pub(super) fn announce_before_commit(
+    news: &Arc<ClientNews>,
+    channels: &[Bytes],
+    values: &mut StepValues<'_>,
+) {
     let (group, term) = values.group_and_term();
-    if news.has_announced_steps(group, term) || values.is_halted() {
+    if news.has_announced_channels(group, term, channels) || values.is_halted() {
         return;
     }
     if values.context().may_block {
-        Handle::current().block_on(news.announce_steps(group, term));
+        Handle::current().block_on(news.announce_channels(group, term, channels));
     } else {
         values.halt(StepHalt::NeedsThread);
     }

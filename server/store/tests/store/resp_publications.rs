@@ -68,7 +68,7 @@ async fn a_new_leader_waits_for_the_publications_that_the_old_one_is_still_sendi
         // Each of these fills a batch.
         old.publish(vec![build("other", vec![0; 130 << 10]); 4]);
         old.publish([build("news", "1".into())]);
-        new.announce_steps(1, 1).await;
+        new.announce_channels(1, 1, &["news".into()]).await;
         new.publish([build("news", "2".into())]);
         let heard = read_messages(subscriber, 2).await;
         heard.is_some_and(|heard| heard == ["[message news 1]", "[message news 2]"])

@@ -2,15 +2,15 @@
 //! sending its publications, and no other node knows them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::Arc;
 
 use futures::future::join_all;
-use switchboard_api::v1::TellClientsRequest;
+use switchboard_api::v1::{TellClientsRequest, TellClientsResponse};
 use switchboard_engine::GroupId;
 use switchboard_raft::NodeId;
 use tokio::time::sleep;
 
-use super::ClientNews;
+use super::{ChannelPrefixes, ClientNews};
 use crate::{cluster::leaders::Leaders, limits::PUBLISHER_CHECK_INTERVAL};
 
 /// Notices a leader that has come and gone between two checks.
@@ -42,17 +42,22 @@ impl ClientNews {
         statuses.map(|it| (it.group, it.leader.is_some().then_some(it.term))).collect()
     }
 
-    /// Also asks the other nodes, because this one may have missed the announcement.
-    async fn may_steps_have_published(&self) -> bool {
-        if self.steps_publish.load(Relaxed) {
-            return true;
-        }
+    /// Also asks the other nodes, because this one may have missed an announcement.
+    async fn gather_step_channels(&self) -> ChannelPrefixes {
         let mut nodes = self.list_other_members();
         nodes.retain(|node| self.peers.is_connected(*node));
-        let asked =
-            nodes.into_iter().map(|node| self.tell_node(node, TellClientsRequest::default()));
-        let answers = join_all(asked).await;
-        answers.iter().flatten().any(|it| it.steps_publish)
+        self.poll_nodes(nodes).await;
+        self.copy_step_channels()
+    }
+
+    /// Returns an answer for each node, and learns the channels that it knows.
+    async fn poll_nodes(&self, nodes: Vec<NodeId>) -> Vec<Option<TellClientsResponse>> {
+        let ask = |node| self.tell_node(node, TellClientsRequest::default());
+        let answers = join_all(nodes.into_iter().map(ask)).await;
+        for answer in answers.iter().flatten() {
+            self.step_channels.lock().add_all(&answer.step_channel_prefixes);
+        }
+        answers
     }
 
     /// Does not return.
@@ -69,12 +74,7 @@ impl ClientNews {
             for node in &current {
                 watched.entry(*node).or_default();
             }
-            let asked =
-                watched.keys().map(|node| self.tell_node(*node, TellClientsRequest::default()));
-            let answers = join_all(asked).await;
-            // A node that has just started has heard no publication yet.
-            let steps_publish = answers.iter().flatten().any(|it| it.steps_publish);
-            self.steps_publish.fetch_or(steps_publish, Relaxed);
+            let answers = self.poll_nodes(watched.keys().copied().collect()).await;
             let mut is_any_lost = has_skipped_term;
             for ((node, known_run), answer) in watched.iter_mut().zip(answers) {
                 is_any_lost |= match answer {
@@ -84,9 +84,13 @@ impl ClientNews {
                 };
             }
             watched.retain(|node, _| current.contains(node));
-            // If only `PUBLISH` is used, nothing was lost, and closing would cause a gap.
-            if is_any_lost && self.may_steps_have_published().await {
-                port.close_subscribers_of_steps();
+            if !is_any_lost {
+                continue;
+            }
+            // A channel that only `PUBLISH` uses has lost nothing, and closing would cause a gap.
+            let channels = self.gather_step_channels().await;
+            if !channels.as_slice().is_empty() {
+                port.close_subscribers_of(&channels);
                 let others = self.list_all_others().into_iter();
                 self.note_misses(others.filter(|node| self.peers.is_other_cell(*node)));
             }

@@ -1,8 +1,9 @@
 //! Sends the publications of this node in their order. Each other node has a queue of its own, and one
 //! batch in flight.
 
-use std::sync::{Arc, Weak, atomic::Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use futures::future::{join, join_all};
 use prost::Message;
 use switchboard_api::v1::{
@@ -79,18 +80,21 @@ impl PendingReceivers {
 }
 
 impl ClientNews {
-    /// True once [`Self::announce_steps`] has returned.
-    pub fn has_announced_steps(&self, group: GroupId, term: u64) -> bool {
-        self.announced_terms.lock().get(&group) == Some(&term)
+    /// True once [`Self::announce_channels`] has returned for these channels, or for similar ones.
+    pub fn has_announced_channels(&self, group: GroupId, term: u64, channels: &[Bytes]) -> bool {
+        let announcements = self.announcements.lock();
+        let Some((announced_term, announced)) = announcements.get(&group) else { return false };
+        *announced_term == term && channels.iter().all(|channel| announced.covers(channel))
     }
 
-    /// Tells all nodes that steps publish, so that they close their subscribers if a leader is lost.
-    /// Also waits for the publications that earlier leaders are still sending. A leader calls this
-    /// before the first step of its term that publishes.
-    pub async fn announce_steps(&self, group: GroupId, term: u64) {
-        self.steps_publish.store(true, Relaxed);
+    /// Tells all nodes that steps publish to `channels`, so that they close the subscribers if a leader
+    /// is lost. Also waits for the publications that earlier leaders are still sending. A leader calls
+    /// this before the commit of a step whose channels it has not announced in its term.
+    pub async fn announce_channels(&self, group: GroupId, term: u64, channels: &[Bytes]) {
+        self.step_channels.lock().add_all(channels);
+        let announced = self.copy_step_channels();
         self.wait_for_queues_of(self.list_all_others()).await;
-        self.announced_terms.lock().insert(group, term);
+        self.announcements.lock().insert(group, (term, announced));
     }
 
     /// Sends an empty batch, which a node answers after its queued publications have left.
@@ -175,7 +179,7 @@ impl ClientNews {
     }
 
     async fn answer_batch_here(self: &Arc<Self>, batch: &TellBatchRequest) -> TellBatchResponse {
-        self.steps_publish.fetch_or(batch.steps_publish, Relaxed);
+        self.step_channels.lock().add_all(&batch.step_channel_prefixes);
         if batch.items.is_empty() {
             // An empty list passes through each queue behind all that waits there.
             self.publish([]).count().await;
@@ -208,8 +212,11 @@ impl ClientNews {
         items: Vec<TellClientsRequest>,
     ) -> Result<TellBatchResponse, Status> {
         let relay = self.find_relay(node);
-        let steps_publish = self.steps_publish.load(Relaxed);
-        let batch = TellBatchRequest { items, steps_publish, to_node_id: relay.map(|_| node) };
+        let batch = TellBatchRequest {
+            items,
+            to_node_id: relay.map(|_| node),
+            step_channel_prefixes: self.list_step_channel_prefixes(),
+        };
         self.peers.forward(relay.unwrap_or(node), batch).await
     }
 

@@ -54,6 +54,21 @@ async fn a_lost_leader_closes_no_subscriber_if_no_step_publishes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lost_leader_closes_only_the_subscribers_of_the_channels_of_steps() {
+    let cluster = SickCluster::start().await;
+    let script = "return redis.call('publish', 'locks:1', 'x') * 0";
+    wait_until("one subscriber is closed, and the other stays", async || {
+        let mut waiter = RespClient::connect(cluster.store(1)).await;
+        waiter.expect("PSUBSCRIBE lock* => [psubscribe lock* 1]").await;
+        let other = lose_leader_after(&cluster, script, "0").await;
+        is_closed_within(waiter, Duration::from_secs(5)).await
+            && !is_closed_within(other, Duration::from_secs(1)).await
+    })
+    .await;
+    cluster.nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_outcome_spares_the_subscribers_of_key_events_on_other_nodes() {
     let cluster = SickCluster::start().await;
     let mut listener = RespClient::connect(cluster.store(1)).await;
