@@ -60,7 +60,16 @@ def check_gateway_limiter() -> None:
 
 
 def check_redisson_lock(prefix: str) -> None:
-    """Redisson uses sharded channels, with the prefix S, if the server has them."""
+    """A lost leader closes the connection of a waiter, and Redisson then subscribes again."""
+    is_notified = pass_redisson_lock(prefix) or pass_redisson_lock(prefix)
+    assert is_notified, "two waiters in a row have lost their connections"
+
+
+def pass_redisson_lock(prefix: str) -> bool:
+    """Returns False if the waiter's connection was closed.
+
+    Redisson uses sharded channels, with the prefix S, if the server has them.
+    """
     redis, waiter, name = Connection(ADDRESS), Connection(ADDRESS), new_id()
     channel = f"redisson_lock__channel:{{{name}}}"
     expect(redis.ask("PUBSUB", "SHARDNUMSUB"), [], "the probe for sharded channels")
@@ -74,10 +83,17 @@ def check_redisson_lock(prefix: str) -> None:
 
     expect([lock("a:1"), lock("a:1")], [None, None], "locking twice")
     assert lock("b:1"), "a second owner has got the lock"
-    waiter.ask(f"{prefix}SUBSCRIBE", channel)
+    try:
+        waiter.ask(f"{prefix}SUBSCRIBE", channel)
+    except ConnectionError:
+        return False
     expect([unlock("b:1"), unlock("a:1"), unlock("a:1")], [None, 0, 1], "unlocking")
-    expect(waiter.read()[1][2], (b"$", b"0"), "the message for those who wait")
+    try:
+        expect(waiter.read()[1][2], (b"$", b"0"), "the message for those who wait")
+    except ConnectionError:
+        return False
     expect([lock("b:1"), unlock("b:1")], [None, 1], "the next owner")
+    return True
 
 
 class Handler(BaseHTTPRequestHandler):
