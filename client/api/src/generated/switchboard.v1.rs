@@ -10656,7 +10656,7 @@ pub mod tell_clients_request {
         Relay(Relay),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellClientsResponse {
     /// The subscriptions that have got a publication.
     #[prost(uint64, tag = "1")]
@@ -10664,12 +10664,6 @@ pub struct TellClientsResponse {
     /// True if the node that a `Relay` names has answered.
     #[prost(bool, tag = "2")]
     pub is_relayed: bool,
-    /// A random id that the node chose at its start. 0 before release 0.6.0.
-    #[prost(uint64, tag = "4")]
-    pub run_id: u64,
-    /// As in TellBatchRequest.
-    #[prost(bytes = "bytes", repeated, tag = "6")]
-    pub step_channel_prefixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Publications, in their order. A release before 0.6.0 does not know this call.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10689,6 +10683,12 @@ pub struct TellBatchResponse {
     /// The subscriptions that have got each item.
     #[prost(uint64, repeated, tag = "1")]
     pub receivers: ::prost::alloc::vec::Vec<u64>,
+    /// A random id that the node chose at its start.
+    #[prost(uint64, tag = "2")]
+    pub run_id: u64,
+    /// As in TellBatchRequest.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub step_channel_prefixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Asks the Redis port of a node. A node of another cell answers for that whole cell.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -152,10 +152,6 @@ impl ClientNews {
         self.step_channels.lock().clone()
     }
 
-    fn list_step_channel_prefixes(&self) -> Vec<Bytes> {
-        self.step_channels.lock().as_slice().to_vec()
-    }
-
     fn note_misses(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.missed_at.lock().extend(nodes.into_iter().map(|node| (node, Instant::now())));
         self.has_missed.notify_one();
@@ -174,12 +170,7 @@ impl ClientNews {
     }
 
     fn answer_here(&self, request: &TellClientsRequest) -> TellClientsResponse {
-        TellClientsResponse {
-            receivers: self.tell_here(request),
-            is_relayed: false,
-            run_id: self.peers.run_id,
-            step_channel_prefixes: self.list_step_channel_prefixes(),
-        }
+        TellClientsResponse { receivers: self.tell_here(request), is_relayed: false }
     }
 
     /// Answers another node of this cell.

@@ -5,13 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::join_all;
-use switchboard_api::v1::{TellClientsRequest, TellClientsResponse};
+use switchboard_api::v1::TellClientsRequest;
 use switchboard_engine::GroupId;
 use switchboard_raft::NodeId;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{ChannelPrefixes, ClientNews};
-use crate::{cluster::leaders::Leaders, limits::PUBLISHER_CHECK_INTERVAL};
+use crate::{
+    cluster::leaders::Leaders,
+    errors,
+    limits::{CLIENT_NEWS_TIMEOUT, PUBLISHER_CHECK_INTERVAL},
+};
 
 /// Notices a leader that has come and gone between two checks.
 #[derive(Default)]
@@ -46,18 +50,22 @@ impl ClientNews {
     async fn gather_step_channels(&self) -> ChannelPrefixes {
         let mut nodes = self.list_other_members();
         nodes.retain(|node| self.peers.is_connected(*node));
-        self.poll_nodes(nodes).await;
+        join_all(nodes.into_iter().map(|node| self.poll_node(node))).await;
         self.copy_step_channels()
     }
 
-    /// Returns an answer for each node, and learns the channels that it knows.
-    async fn poll_nodes(&self, nodes: Vec<NodeId>) -> Vec<Option<TellClientsResponse>> {
-        let ask = |node| self.tell_node(node, TellClientsRequest::default());
-        let answers = join_all(nodes.into_iter().map(ask)).await;
-        for answer in answers.iter().flatten() {
-            self.step_channels.lock().add_all(&answer.step_channel_prefixes);
+    /// Returns the run id of a node that answers, and learns the channels that it knows.
+    async fn poll_node(&self, node: NodeId) -> Option<u64> {
+        // An item without news has no effect. An empty batch would wait for the node's queues.
+        let asked = self.send_batch(node, vec![TellClientsRequest::default()]);
+        match timeout(CLIENT_NEWS_TIMEOUT, asked).await.ok()? {
+            Ok(answer) => {
+                self.step_channels.lock().add_all(&answer.step_channel_prefixes);
+                Some(answer.run_id)
+            }
+            // A release before 0.6.0 has no run id, and its leaders do not publish.
+            Err(error) => errors::is_unknown_peer_call(&error).then_some(0),
         }
-        answers
     }
 
     /// Does not return.
@@ -74,11 +82,11 @@ impl ClientNews {
             for node in &current {
                 watched.entry(*node).or_default();
             }
-            let answers = self.poll_nodes(watched.keys().copied().collect()).await;
+            let answers = join_all(watched.keys().map(|node| self.poll_node(*node))).await;
             let mut is_any_lost = has_skipped_term;
             for ((node, known_run), answer) in watched.iter_mut().zip(answers) {
                 is_any_lost |= match answer {
-                    Some(it) => known_run.replace(it.run_id).is_some_and(|run| run != it.run_id),
+                    Some(run_id) => known_run.replace(run_id).is_some_and(|run| run != run_id),
                     // A leader that is only slow still publishes, or reports what was missed.
                     None => !current.contains(node),
                 };

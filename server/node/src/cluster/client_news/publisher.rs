@@ -184,7 +184,15 @@ impl ClientNews {
             // An empty list passes through each queue behind all that waits there.
             self.publish([]).count().await;
         }
-        TellBatchResponse { receivers: self.tell_items_here(&batch.items) }
+        TellBatchResponse {
+            receivers: self.tell_items_here(&batch.items),
+            run_id: self.peers.run_id,
+            step_channel_prefixes: self.list_step_channel_prefixes(),
+        }
+    }
+
+    fn list_step_channel_prefixes(&self) -> Vec<Bytes> {
+        self.step_channels.lock().as_slice().to_vec()
     }
 
     fn tell_items_here(&self, items: &[TellClientsRequest]) -> Vec<u64> {
@@ -206,7 +214,7 @@ impl ClientNews {
         counts
     }
 
-    async fn send_batch(
+    pub(super) async fn send_batch(
         &self,
         node: NodeId,
         items: Vec<TellClientsRequest>,
