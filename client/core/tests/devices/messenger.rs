@@ -244,6 +244,22 @@ fn a_removed_device_gets_no_further_messages() {
 }
 
 #[test]
+fn a_user_stays_reachable_if_a_new_device_removes_the_old_one_before_it_has_published_keys() {
+    let mut cluster = alice_and_bob();
+    cluster.start(BOB_2);
+    let publishing = cluster.hold_back_publishing(BOB_2);
+    let code = cluster.device(BOB_2).messenger.link_code();
+    cluster.call(BOB, |bob, now_ms| bob.link(&code, now_ms).unwrap());
+    cluster.call(BOB_2, |bob, now_ms| bob.remove_device(1, now_ms).unwrap());
+    cluster.execute(BOB_2, publishing);
+    cluster.run();
+    assert!(!cluster.device(BOB_2).messenger.is_removing_devices());
+    cluster.send(ALICE, "bob", "hello");
+    cluster.run();
+    assert_eq!(cluster.device(BOB_2).texts("alice"), ["hello"]);
+}
+
+#[test]
 fn a_device_never_removes_itself() {
     let mut cluster = alice_and_bob();
     let now_ms = cluster.now_ms;

@@ -97,6 +97,11 @@ impl Account {
             return;
         }
         let (removed, current) = (self.stored.next_removal(), contacts.own_devices());
+        // The store drops the list of a user who has no device with keys. So a removal must not
+        // overtake the keys of this device.
+        if removed.is_some() && self.is_publishing {
+            return;
+        }
         let mut devices = current.to_vec();
         devices.retain(|known| {
             Some(known.device) != removed && !added.iter().any(|new| new.device == known.device)

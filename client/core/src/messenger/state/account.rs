@@ -231,7 +231,7 @@ impl MessengerState {
             {
                 contacts.request_own_devices(io);
             }
-            (ItemStatus::Ok, None) => {}
+            (ItemStatus::Ok, None) => self.change_device_list(),
             // Another device has changed the list at the same time.
             (ItemStatus::Fenced, _) => contacts.request_changed_devices(account.user(), io),
             (status, list) => {

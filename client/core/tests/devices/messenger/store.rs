@@ -341,6 +341,21 @@ impl TestCluster {
         (id, self.answer(name, request))
     }
 
+    /// Lets a device act until it would publish keys, and returns that request. Later requests pass
+    /// it, as they pass one that a gateway has refused as unavailable.
+    pub(crate) fn hold_back_publishing(&mut self, name: DeviceName) -> Action {
+        let is_publishing = |action: &mut Action| {
+            matches!(action, Action::RequestKeys { request: Request::Publish(_), .. })
+        };
+        loop {
+            assert!(self.has_work(name), "{name:?} publishes no keys");
+            match self.device(name).actions.pop_front_if(is_publishing) {
+                Some(action) => return action,
+                None => self.take_turn(name),
+            }
+        }
+    }
+
     /// Lets the devices take turns until nothing is left to do.
     pub(crate) fn run(&mut self) {
         loop {
@@ -399,7 +414,7 @@ impl TestCluster {
         device.store(output);
     }
 
-    fn execute(&mut self, name: DeviceName, action: Action) {
+    pub(crate) fn execute(&mut self, name: DeviceName, action: Action) {
         let now_ms = self.time_of(name);
         let output = match action {
             Action::Send(message) => {
@@ -550,6 +565,9 @@ impl TestCluster {
                     self.keys.remove(&name);
                     self.mailboxes.remove(&name);
                     self.devices.remove(&name);
+                    if !self.keys.keys().any(|(user, _)| *user == from.0) {
+                        self.lists.remove(from.0);
+                    }
                 }
                 Response::Remove(v1::RemoveDeviceResponse { status: status.into() })
             }
