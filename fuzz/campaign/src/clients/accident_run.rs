@@ -1,8 +1,11 @@
 //! The steps of an accident: what its writer, its reader and their back end do.
 
+use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use parking_lot::Mutex;
 use switchboard_api::v1::{ItemStatus, unregister_request};
 use switchboard_device::{Device, DeviceOptions};
 use switchboard_messenger::{DatabaseKey, MessageState, Messenger, MessengerEvent, Update};
@@ -11,8 +14,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::first_device;
-use super::logins::DeviceLogins;
-use crate::limits::POLL_INTERVAL;
+use super::logins::{DeviceLogins, unix_ms};
+use crate::limits::{ACCIDENT_UPDATES_MAX, POLL_INTERVAL};
 
 pub(crate) struct AccidentRun<'a> {
     pub(super) client: &'a Client,
@@ -24,8 +27,8 @@ pub(crate) struct AccidentRun<'a> {
     pub(super) other_gateway: Option<String>,
     /// The current step, for the report of a violation.
     pub(crate) awaited: &'static str,
-    /// Why a device has last stopped connecting, for the same report.
-    pub(super) stop_reason: watch::Sender<Option<String>>,
+    /// The last updates of the devices, oldest first, for the same report.
+    last_updates: Arc<Mutex<VecDeque<String>>>,
     /// The state in which the writer must see all texts in the end.
     pub(super) final_state: MessageState,
 }
@@ -48,7 +51,7 @@ impl<'a> AccidentRun<'a> {
             key,
             other_gateway: None,
             awaited: "",
-            stop_reason: watch::Sender::new(None),
+            last_updates: Arc::default(),
             final_state: MessageState::Delivered,
         }
     }
@@ -157,21 +160,26 @@ impl<'a> AccidentRun<'a> {
         let (messenger, mut updates) =
             Messenger::open(user, number, &dir.join("messages.db"), &self.key, connection).await?;
         let (code_sender, link_code) = watch::channel(None);
-        let (stop_reason, name) = (self.stop_reason.clone(), format!("{user}/{number}"));
+        let last_updates = self.last_updates.clone();
+        let name = format!("{user}/{number}");
         tokio::spawn(async move {
             while let Some(update) = updates.recv().await {
-                match update {
-                    Update::Messenger(MessengerEvent::NotLinked { code, .. }) => {
-                        code_sender.send_replace(Some(code));
-                    }
-                    Update::Offline { reason, fatal, replaced, .. } if fatal || replaced => {
-                        stop_reason.send_replace(Some(format!("{name} stays offline: {reason}")));
-                    }
-                    _ => {}
+                let mut last_updates = last_updates.lock();
+                if last_updates.len() == ACCIDENT_UPDATES_MAX {
+                    last_updates.pop_front();
+                }
+                last_updates.push_back(format!("{} {name}: {update:?}\n", unix_ms()));
+                if let Update::Messenger(MessengerEvent::NotLinked { code, .. }) = update {
+                    code_sender.send_replace(Some(code));
                 }
             }
         });
         Ok(App { messenger, link_code })
+    }
+
+    /// Returns a line for each of the last updates of the devices, with its Unix time in ms.
+    pub(super) fn describe_last_updates(&self) -> String {
+        self.last_updates.lock().iter().map(String::as_str).collect()
     }
 
     /// Returns a new device of the reader, and its link code.

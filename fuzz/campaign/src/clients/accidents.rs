@@ -76,11 +76,10 @@ pub(crate) async fn check_accidents(
             () = timeout => false,
         };
         journal.check(Guarantee::TicksAreTrue, is_kept, || {
-            let stop = run.stop_reason.borrow().as_ref().map(|it| format!("; {it}"));
-            let stop = stop.unwrap_or_default();
-            format!("{} ({accident:?}) fails at this step: {}{stop}", run.reader, run.awaited)
+            format!("{} ({accident:?}) fails at this step: {}", run.reader, run.awaited)
         });
         if !is_kept {
+            eprint!("the last updates of its devices:\n{}", run.describe_last_updates());
             break;
         }
         if is_repeated {
