@@ -108,7 +108,7 @@ pub struct ClientNews {
     step_channels: Mutex<ChannelPrefixes>,
     /// The channels that this node has announced for each group, with the term of its leadership.
     announcements: Mutex<BTreeMap<GroupId, (u64, ChannelPrefixes)>>,
-    /// The lock is held while one call publishes on this node.
+    /// A queue for each other node. The lock is held while one call publishes on this node.
     publications: Mutex<BTreeMap<NodeId, PublicationQueue>>,
 }
 

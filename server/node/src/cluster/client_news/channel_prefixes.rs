@@ -25,7 +25,7 @@ impl ChannelPrefixes {
 
     pub(super) fn add_all(&mut self, channels: &[Bytes]) {
         for channel in channels {
-            self.add_start(channel, CHANNEL_PREFIX_BYTES_MAX);
+            self.add_prefix(channel, CHANNEL_PREFIX_BYTES_MAX);
             while self.prefixes.len() > CHANNEL_PREFIXES_MAX {
                 self.shorten();
             }
@@ -36,7 +36,7 @@ impl ChannelPrefixes {
         &self.prefixes
     }
 
-    fn add_start(&mut self, channel: &[u8], bytes_max: usize) {
+    fn add_prefix(&mut self, channel: &[u8], bytes_max: usize) {
         let start = &channel[..channel.len().min(bytes_max)];
         if !self.covers(start) {
             self.prefixes.retain(|prefix| !prefix.starts_with(start));
@@ -47,7 +47,7 @@ impl ChannelPrefixes {
     fn shorten(&mut self) {
         let longest = self.prefixes.iter().map(Bytes::len).max().unwrap_or(0);
         for prefix in std::mem::take(&mut self.prefixes) {
-            self.add_start(&prefix, longest / 2);
+            self.add_prefix(&prefix, longest / 2);
         }
     }
 }

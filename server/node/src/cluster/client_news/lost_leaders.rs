@@ -10,12 +10,16 @@ use switchboard_engine::GroupId;
 use switchboard_raft::NodeId;
 use tokio::time::{sleep, timeout};
 
-use super::{ChannelPrefixes, ClientNews};
+use super::ClientNews;
 use crate::{
     cluster::leaders::Leaders,
     errors,
     limits::{CLIENT_NEWS_TIMEOUT, PUBLISHER_CHECK_INTERVAL},
 };
+
+/// Stands for the run id of a release before 0.6.0. Its leaders do not publish, and it does not
+/// watch leaders.
+const OLD_RELEASE_RUN_ID: u64 = 0;
 
 /// Notices a leader that has come and gone between two checks.
 #[derive(Default)]
@@ -46,12 +50,14 @@ impl ClientNews {
         statuses.map(|it| (it.group, it.leader.is_some().then_some(it.term))).collect()
     }
 
-    /// Also asks the other nodes, because this one may have missed an announcement.
-    async fn gather_step_channels(&self) -> ChannelPrefixes {
+    /// Polls the connected members, and returns those that run an old release.
+    async fn poll_members(&self) -> Vec<NodeId> {
         let mut nodes = self.list_other_members();
         nodes.retain(|node| self.peers.is_connected(*node));
-        join_all(nodes.into_iter().map(|node| self.poll_node(node))).await;
-        self.copy_step_channels()
+        let run_ids = join_all(nodes.iter().map(|node| self.poll_node(*node))).await;
+        let answers = nodes.into_iter().zip(run_ids);
+        let old = answers.filter(|(_, run_id)| *run_id == Some(OLD_RELEASE_RUN_ID));
+        old.map(|(node, _)| node).collect()
     }
 
     /// Returns the run id of a node that answers, and learns the channels that it knows.
@@ -63,8 +69,7 @@ impl ClientNews {
                 self.step_channels.lock().add_all(&answer.step_channel_prefixes);
                 Some(answer.run_id)
             }
-            // A release before 0.6.0 has no run id, and its leaders do not publish.
-            Err(error) => errors::is_unknown_peer_call(&error).then_some(0),
+            Err(error) => errors::is_unknown_peer_call(&error).then_some(OLD_RELEASE_RUN_ID),
         }
     }
 
@@ -95,12 +100,15 @@ impl ClientNews {
             if !is_any_lost {
                 continue;
             }
+            // The poll also brings the announcements that this node has missed.
+            let old_members = self.poll_members().await;
             // A channel that only `PUBLISH` uses has lost nothing, and closing would cause a gap.
-            let channels = self.gather_step_channels().await;
+            let channels = self.copy_step_channels();
             if !channels.as_slice().is_empty() {
                 port.close_subscribers_of(&channels);
                 let others = self.list_all_others().into_iter();
-                self.note_misses(others.filter(|node| self.peers.is_other_cell(*node)));
+                let cells = others.filter(|node| self.peers.is_other_cell(*node));
+                self.note_misses(cells.chain(old_members));
             }
         }
     }

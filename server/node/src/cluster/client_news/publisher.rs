@@ -80,7 +80,7 @@ impl PendingReceivers {
 }
 
 impl ClientNews {
-    /// True once [`Self::announce_channels`] has returned for these channels, or for similar ones.
+    /// True once [`Self::announce_channels`] has announced prefixes that cover these channels.
     pub fn has_announced_channels(&self, group: GroupId, term: u64, channels: &[Bytes]) -> bool {
         let announcements = self.announcements.lock();
         let Some((announced_term, announced)) = announcements.get(&group) else { return false };
@@ -256,7 +256,7 @@ fn build_item(news: News) -> TellClientsRequest {
     TellClientsRequest { news: Some(news) }
 }
 
-/// At least one.
+/// The number of items that go into the next batch. An oversized item goes alone.
 fn count_in_batch(items: &[TellClientsRequest]) -> usize {
     let mut bytes = 0;
     let fitting = items.iter().take_while(|item| {
