@@ -12,6 +12,9 @@ conda_tools=$PWD/target/ci-tools/$(basename "$0")
 PATH=$conda_tools/bin:$PATH
 # The test command that the README documents.
 test_command=$(sed -n '/<!-- test command -->/,/```$/p' README.md | grep '^cargo ')
+# Cargo's options for all code of the workspace, with the optional parts.
+# shellcheck disable=SC2034 # The scripts use it.
+whole_workspace=(--quiet --workspace --features "switchboard-benches/peers,switchboard-fuzz/libfuzzer")
 
 # With huge pages in its allocator, rustc needs about a tenth less time.
 with_huge_pages() { MALLOC_CONF=thp:always,metadata_thp:always "$@"; }
