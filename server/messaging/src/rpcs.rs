@@ -79,6 +79,7 @@ rpc_table! {
     }
     SessionService::Watch for [Chat, Operator] {
         check: check_session_watch(&request),
+        check: store.replicas.check_initialized(),
         serve: store.watches.clone().spawn_watch(STREAM_RESPONSES_MAX, async move |responses| {
             store.session_events.clone().serve_session_watch(request, responses).await;
         }),
@@ -169,6 +170,7 @@ rpc_table! {
         answer: Ok(store.leases.list_processes(request)),
     }
     GatewayService::Watch for [Gateway, Chat, Operator] {
+        check: store.replicas.check_initialized(),
         serve: store.watches.clone().spawn_watch(1, async move |lists| {
             store.leases.serve_process_list(request, lists).await;
         }),

@@ -52,14 +52,14 @@ impl CellCommands {
             }
             Change::Remove(it) => CellChange::Remove { names: it.names, force: it.force },
         };
-        self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
+        self.replicas.check_initialized()?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
         self.replicas.raft().change_cells(change).await.map_err(errors::from_cell_error)
     }
 
     /// Lists the cells and their shards. Where cells disagree on an owner, the newest version wins.
     pub(crate) async fn list_cells(&self) -> Result<v1::ListCellsResponse, Status> {
-        self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
+        self.replicas.check_initialized()?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
         let Ok(mut map) = self.replicas.raft().cell_map() else { return Ok(Default::default()) };
         let reports: Vec<_> =

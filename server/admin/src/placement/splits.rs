@@ -15,7 +15,7 @@ impl Placement {
     /// Begins or aborts a split. This node checks the format, because a leader of an older release
     /// does not know the request.
     pub async fn request_split_change(&self, change: Change) -> Result<(), Status> {
-        self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
+        self.replicas.check_initialized()?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
         self.replicas.require(FormatFeature::Splits, "splitting shards")?;
         self.request_change(change).await.map(drop)

@@ -106,9 +106,6 @@ impl Sessions {
         let is_live = address.is_some();
         let decide = |item: v1::claim_request::Item| {
             validate::claim_item(&item).map_err(|fault| fault.status())?;
-            if !is_live {
-                return Err(ItemStatus::UnknownGateway);
-            }
             let claim = Claim {
                 device: decode_device(item.device),
                 gateway_id,
@@ -118,6 +115,11 @@ impl Sessions {
             };
             let waited = waited + Duration::from_millis(item.waited_ms.into());
             let (group, called_at_ms) = led.find(&claim.device, waited)?;
+            // Only the leader refuses for good. Another node may have lost its disk, while an earlier
+            // attempt of this claim takes effect.
+            if !is_live {
+                return Err(ItemStatus::UnknownGateway);
+            }
             let decision =
                 self.recent_claims.decide(group.shard(), &claim, called_at_ms, !waited.is_zero());
             Ok((ClaimWithToken { claim, token_issued_at_ms: item.token_issued_at_ms }, decision))

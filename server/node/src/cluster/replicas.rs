@@ -70,6 +70,12 @@ impl Replicas {
         self.raft.shard_count()
     }
 
+    /// Fails until this node belongs to a cluster. A member that has lost its disk still gets the
+    /// calls of the cluster's clients, and must not answer them from its empty state.
+    pub fn check_initialized(&self) -> Result<(), Status> {
+        self.shard_count().map(drop).ok_or_else(errors::not_initialized)
+    }
+
     /// For each shard, its replica on this node.
     pub fn shard_table(&self) -> Arc<[Option<Arc<Group>>]> {
         self.raft.shard_table()
@@ -250,7 +256,11 @@ impl Replicas {
 
     /// Refuses `call` until the active format has the feature.
     pub fn require(&self, feature: FormatFeature, call: &str) -> Result<(), Status> {
-        if self.supports(feature) { Ok(()) } else { Err(errors::format_too_old(call, feature)) }
+        if self.supports(feature) {
+            return Ok(());
+        }
+        self.check_initialized()?;
+        Err(errors::format_too_old(call, feature))
     }
 
     /// True if this cluster is one of several cells.

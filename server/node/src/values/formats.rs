@@ -33,13 +33,7 @@ pub(super) fn find_needed_feature(write: &WriteValue) -> Option<(FormatFeature, 
 
 impl NodeValues {
     fn check_format(&self, needed: FormatFeature, call: &str) -> ValueResult<()> {
-        if self.replicas.supports(needed) {
-            Ok(())
-        } else if self.replicas.shard_count().is_none() {
-            Err(errors::not_initialized().into())
-        } else {
-            Err(errors::format_too_old(call, needed).into())
-        }
+        Ok(self.replicas.require(needed, call)?)
     }
 
     pub(super) fn check_format_supports_values(&self) -> ValueResult<()> {

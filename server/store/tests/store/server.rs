@@ -14,7 +14,7 @@ use tonic_health::pb::{
 use tonic_reflection::pb::{self, v1::server_reflection_client::ServerReflectionClient};
 
 use crate::harness::{
-    TestStore, address, assert_error, assert_status, member_config, message, start,
+    TestStore, address, assert_error, assert_status, device, member_config, message, start,
     start_configured,
 };
 
@@ -96,6 +96,33 @@ async fn a_node_without_a_cluster_is_not_healthy() {
     let mut health = HealthClient::new(store.channel.clone());
     let answer = health.check(HealthCheckRequest::default()).await.unwrap().into_inner();
     assert_eq!(answer.status(), ServingStatus::NotServing);
+    store.server.shutdown().await;
+}
+
+/// A load balancer needs a moment to notice that a member has restarted with an empty disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_cluster_asks_clients_to_repeat_their_calls() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start_configured(member_config(dir.path(), 1)).await.unwrap();
+    let bob = device("bob", 1);
+
+    let item = v1::claim_request::Item { device: Some(bob.clone()), ..Default::default() };
+    let claim = v1::ClaimRequest { items: vec![item], gateway_id: 1, incarnation: 1 };
+    let claimed = store.sessions.claim(claim).await.unwrap().into_inner();
+    assert_status(claimed.results[0].status, v1::ItemStatus::Unavailable);
+
+    let mut users = v1::user_service_client::UserServiceClient::new(store.channel.clone());
+    let mut keys = v1::key_service_client::KeyServiceClient::new(store.channel.clone());
+    let watch = v1::WatchRequest { users: vec![bob.user.clone()], ..Default::default() };
+    let refusals = [
+        keys.devices(v1::DevicesRequest { user: bob.user.clone() }).await.unwrap_err(),
+        users.revoke(v1::RevokeRequest { devices: vec![bob] }).await.unwrap_err(),
+        store.sessions.watch(watch).await.unwrap_err(),
+        store.gateways.watch(v1::WatchGatewaysRequest::default()).await.unwrap_err(),
+    ];
+    for refusal in &refusals {
+        assert_error(refusal, Code::Unavailable, "NOT_INITIALIZED", true);
+    }
     store.server.shutdown().await;
 }
 
