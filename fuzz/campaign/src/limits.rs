@@ -111,7 +111,7 @@ pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) const SESSION_CHECK_PAUSE: Duration = Duration::from_secs(2);
 /// Pause between two accidents of devices. Each leaves a few databases behind.
 pub(super) const ACCIDENT_PAUSE: Duration = Duration::from_secs(3);
-/// How many updates of its devices are printed when an accident fails.
+/// How many of the devices' last updates are printed when an accident fails its check.
 pub(super) const ACCIDENT_UPDATES_MAX: usize = 100;
 /// The longest ttl of the server on which messages expire.
 pub(super) const SHORT_TTL: Duration = Duration::from_secs(10);

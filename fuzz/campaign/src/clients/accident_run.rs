@@ -27,7 +27,7 @@ pub(crate) struct AccidentRun<'a> {
     pub(super) other_gateway: Option<String>,
     /// The current step, for the report of a violation.
     pub(crate) awaited: &'static str,
-    /// The last updates of the devices, oldest first, for the same report.
+    /// The last updates of the devices, oldest first. They are printed after a violation.
     last_updates: Arc<Mutex<VecDeque<String>>>,
     /// The state in which the writer must see all texts in the end.
     pub(super) final_state: MessageState,

@@ -115,8 +115,8 @@ impl Sessions {
             };
             let waited = waited + Duration::from_millis(item.waited_ms.into());
             let (group, called_at_ms) = led.find(&claim.device, waited)?;
-            // Only the leader refuses for good. Another node may have lost its disk, while an earlier
-            // attempt of this claim takes effect.
+            // UNKNOWN_GATEWAY is final, so only the shard's leader may answer it. A node that has
+            // lost its disk knows no gateway, and an earlier attempt may still take effect.
             if !is_live {
                 return Err(ItemStatus::UnknownGateway);
             }

@@ -17,8 +17,8 @@ use crate::{
     limits::{CLIENT_NEWS_TIMEOUT, PUBLISHER_CHECK_INTERVAL},
 };
 
-/// Stands for the run id of a release before 0.6.0. Its leaders do not publish, and it does not
-/// watch leaders.
+/// The run id assumed for a node before release 0.6.0, which has none. Such a node does not send
+/// the publications of steps as a leader, and does not notice a lost leader.
 const OLD_RELEASE_RUN_ID: u64 = 0;
 
 /// Notices a leader that has come and gone between two checks.
