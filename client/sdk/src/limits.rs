@@ -87,6 +87,9 @@ pub(crate) const PRESENCE_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A watch locates its users again this long after the end of a gateway. The leader of a shard may
 /// have learned of the end later than the node of the stream.
 pub(crate) const EXPIRY_RECHECK_DELAY: Duration = Duration::from_millis(500);
+/// How long a gateway that the store did not list counts as unknown. During an election, the list may
+/// lack a gateway that has just registered.
+pub(crate) const UNKNOWN_GATEWAY_TTL: Duration = Duration::from_secs(5);
 
 const _: () = assert!(HOLD_MAX.as_millis() < ATTEMPT_MIN.as_millis());
 const _: () = assert!(BATCH_ITEMS_MAX <= limits::ITEMS_PER_BATCH_MAX);
