@@ -1,6 +1,6 @@
 //! Tells how far moves and rebalances have come.
 
-use std::{collections::BTreeSet, future::ready};
+use std::collections::BTreeSet;
 
 use switchboard_api::v1;
 use switchboard_controller::MoveStepReport;
@@ -13,14 +13,15 @@ use super::{Placement, move_steps::move_step_message, moves::replica_move_messag
 use crate::limits;
 
 impl Placement {
-    /// Asks the leader of the meta group for the moves and their progress. Without a leader, the
-    /// answer is this node's own, and may lack the latest moves.
+    /// Asks the leader of the meta group for the moves and their progress. Fails without a leader,
+    /// because a replica that has not applied the start of a move would report it as ended.
     pub async fn ask_for_moves(&self) -> Result<v1::MovesResponse, Status> {
-        self.forwarder.ask_meta_leader(v1::MovesRequest {}, |_| ready(Ok(self.list_moves()))).await
+        self.forwarder.ask_meta_leader(v1::MovesRequest {}, |_| self.list_confirmed_moves()).await
     }
 
     /// Like [`Self::list_moves`], but fails unless this node leads and has applied all earlier entries.
     pub(crate) async fn list_confirmed_moves(&self) -> Result<v1::MovesResponse, Status> {
+        self.replicas.check_initialized()?;
         self.replicas.confirm_meta_leadership().await?;
         Ok(self.list_moves())
     }
@@ -60,11 +61,8 @@ impl Placement {
     ) {
         let moves_total = u32::try_from(shards.len()).unwrap_or(u32::MAX);
         loop {
-            // A replica that has not applied the start of the moves would report them as ended.
-            let answer_here = |_| self.list_confirmed_moves();
-            let listed = self.forwarder.ask_meta_leader(v1::MovesRequest {}, answer_here).await;
             // An error means that the meta group has no leader at the moment. The moves continue.
-            if let Ok(v1::MovesResponse { mut moves, .. }) = listed {
+            if let Ok(v1::MovesResponse { mut moves, .. }) = self.ask_for_moves().await {
                 moves.retain(|moving| {
                     moving.replica.is_some_and(|replica| shards.contains(&replica.shard))
                 });
