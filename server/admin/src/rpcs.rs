@@ -181,6 +181,7 @@ rpc_table! {
         answer: admin.api_keys.store_api_key_hash(request).await,
     }
     ApiKeyService::List for [Operator] {
+        check: admin.replicas.check_initialized(),
         forward: ListApiKeys,
         to: MetaLeader,
         answer: Ok(admin.api_keys.list_api_keys()),

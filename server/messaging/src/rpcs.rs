@@ -165,6 +165,7 @@ rpc_table! {
         answer: store.leases.deregister(request).await,
     }
     GatewayService::List for [Gateway, Chat, Operator] {
+        check: store.replicas.check_initialized(),
         forward: List,
         to: MetaLeader,
         answer: Ok(store.leases.list_processes(request)),

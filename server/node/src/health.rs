@@ -95,6 +95,13 @@ impl NodeHealth {
             && self.replicas.meta().shard().last_position().generation() > 0
     }
 
+    /// Whether this node has no cluster, while a running cluster calls it as a member. Clients reach
+    /// it until their balancer notices, and would keep those connections.
+    fn has_lost_disk(&self) -> bool {
+        self.peers.address_claim() == Some(AddressClaim::Member)
+            && self.replicas.shard_count().is_none()
+    }
+
     /// Why this node is out of service, if it is.
     pub fn explain_outage(&self) -> Option<String> {
         match &*self.service.borrow() {
@@ -219,6 +226,9 @@ impl NodeHealth {
         }
         if self.replicas.raft().has_old_disk() {
             return Some("it runs on an older copy of its disk".to_owned());
+        }
+        if self.has_lost_disk() {
+            return Some("its disk is empty, but a running cluster knows its address".to_owned());
         }
         if self.is_restored_beside_cluster() {
             return Some(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use switchboard_api::v1::{CountSubscriptionsRequest, count_subscriptions_request::Kind};
-use switchboard_node::limits::CHANNEL_LIST_BYTES_MAX;
+use switchboard_node::{ValueCallError, limits::CHANNEL_LIST_BYTES_MAX};
 
 use crate::{
     RespError, RespReply, key_events,
@@ -32,6 +32,12 @@ fn check_name(kind: NameKind, name: &[u8]) -> RespResult<()> {
     if name.len() <= bytes_max { Ok(()) } else { Err(limit()) }
 }
 
+/// A member that has lost its disk knows no other node, so it would miss all their subscribers.
+fn check_cluster(plan: &CommandPlan) -> RespResult<()> {
+    let checked = plan.server.store.replicas.check_initialized();
+    checked.map_err(|status| ValueCallError::from(status).into())
+}
+
 fn confirm(command: &'static str, name: Option<Bytes>, subscriptions: usize) -> RespReply {
     let count = RespReply::Integer(subscriptions as i64);
     RespReply::Push(vec![RespReply::text(command), RespReply::Bulk(name), count])
@@ -48,6 +54,7 @@ pub(super) fn publish(
     kind: NoticeKind,
     arguments: &[Bytes],
 ) -> RespResult<()> {
+    check_cluster(plan)?;
     plan.push(PlannedWork::Publication(build_publication(kind, arguments)?))
 }
 
@@ -191,6 +198,7 @@ fn ask_all_nodes(
     pattern: Bytes,
     build_reply: impl FnOnce(BTreeMap<Bytes, u64>) -> RespReply + Send + 'static,
 ) -> RespResult<()> {
+    check_cluster(plan)?;
     let request = CountSubscriptionsRequest { kind: kind.into(), names, pattern };
     let store = plan.server.store.clone();
     plan.run(Box::pin(async move {

@@ -113,12 +113,16 @@ async fn a_node_without_a_cluster_asks_clients_to_repeat_their_calls() {
 
     let mut users = v1::user_service_client::UserServiceClient::new(store.channel.clone());
     let mut keys = v1::key_service_client::KeyServiceClient::new(store.channel.clone());
+    let mut api_keys = v1::api_key_service_client::ApiKeyServiceClient::new(store.channel.clone());
     let watch = v1::WatchRequest { users: vec![bob.user.clone()], ..Default::default() };
     let refusals = [
         keys.devices(v1::DevicesRequest { user: bob.user.clone() }).await.unwrap_err(),
         users.revoke(v1::RevokeRequest { devices: vec![bob] }).await.unwrap_err(),
         store.sessions.watch(watch).await.unwrap_err(),
         store.gateways.watch(v1::WatchGatewaysRequest::default()).await.unwrap_err(),
+        store.gateways.list(v1::ListRequest::default()).await.unwrap_err(),
+        api_keys.list(v1::ListApiKeysRequest::default()).await.unwrap_err(),
+        store.cluster.list_moves(v1::ListMovesRequest {}).await.unwrap_err(),
     ];
     for refusal in &refusals {
         assert_error(refusal, Code::Unavailable, "NOT_INITIALIZED", true);

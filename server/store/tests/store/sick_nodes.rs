@@ -13,13 +13,14 @@ use switchboard_api::v1::{
 };
 use switchboard_engine::{Expiry, ValueKey, ValueOperation, WriteValue};
 use switchboard_raft::Node;
+use switchboard_store::StoreConfig;
 use tokio::io::AsyncReadExt as _;
 
-use self::links::{ALL_NODES, NodeRelay};
+use self::links::{ALL_NODES, NO_NODE, NodeRelay};
 use crate::{
     cluster::TestStores,
     disk_failures::GatedFiles,
-    harness::{TestStore, address, config, member_config, start_on},
+    harness::{TestStore, address, config, member_config, start_configured, start_on},
     http_api::create_back_end,
     resp_client::RespClient,
     retries::{DEADLINE, retry_unavailable, wait_for, wait_until},
@@ -214,6 +215,39 @@ async fn a_node_that_is_cut_off_calls_no_key_wrong_and_fails_the_check() {
     cluster.expect_reply(0, &[b"PING"], "-LOADING").await;
     assert!(switchboard_node::may_lack_api_key(&cluster.store(0).server.node().replicas, "sb_new"));
     wait_until("an alarm", async || cluster.has_alarm(0, "cut_off")).await;
+    cluster.nodes.shutdown().await;
+}
+
+/// These clients connect before the balancer has noticed that the node is back without its data.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_an_empty_disk_lets_go_of_its_clients_until_it_is_readmitted() {
+    let mut cluster = SickCluster::start().await;
+    let lost = cluster.nodes.stores.pop().unwrap();
+    let listen = address(&lost.server, "store-grpc");
+    lost.server.shutdown().await;
+    cluster.relays[2].cut_from.send_replace(ALL_NODES);
+    let empty = tempfile::tempdir().unwrap();
+    let config = StoreConfig { listen, ..member_config(empty.path(), 3) };
+    cluster.nodes.stores.push(start_configured(config).await.unwrap());
+
+    let mut client = RespClient::connect(cluster.store(2)).await;
+    for command in ["GET session", "PUBLISH news hello", "PUBSUB NUMSUB news"] {
+        let reply = client.call(command).await;
+        assert!(reply.starts_with("-TRYAGAIN"), "{command}: {reply}");
+    }
+    let mut subscriber = RespClient::connect(cluster.store(2)).await;
+    subscriber.call("SUBSCRIBE news").await;
+
+    cluster.relays[2].cut_from.send_replace(NO_NODE);
+    wait_until_closed(client).await;
+    wait_until_closed(subscriber).await;
+    cluster.expect_reply(2, &[b"GET", b"session"], "-LOADING").await;
+
+    let node = v1::NodeInfo { node_id: 3, address: cluster.relays[2].address.to_string() };
+    let add = v1::AddNodeRequest { node: Some(node), lost_disk: true, ..Default::default() };
+    let mut operator = cluster.store(0).cluster.clone();
+    retry_unavailable(async || operator.add_node(add.clone()).await).await;
+    cluster.expect_reply(2, &[b"SET", b"session", b"alice"], "OK").await;
     cluster.nodes.shutdown().await;
 }
 

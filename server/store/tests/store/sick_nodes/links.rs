@@ -13,6 +13,8 @@ use tokio::{
 
 /// As `cut_from`, cuts the connections of all nodes.
 pub(super) const ALL_NODES: u64 = 0;
+/// As `cut_from`, cuts no connection.
+pub(super) const NO_NODE: u64 = u64::MAX;
 
 /// Forwards the connections to one node, except those of the node that is set.
 pub(super) struct NodeRelay {
@@ -23,7 +25,7 @@ pub(super) struct NodeRelay {
 impl NodeRelay {
     pub(super) async fn start(node: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, (cut_from, cut)) = (listener.local_addr().unwrap(), watch::channel(u64::MAX));
+        let (address, (cut_from, cut)) = (listener.local_addr().unwrap(), watch::channel(NO_NODE));
         tokio::spawn(async move {
             while let Ok((caller, _)) = listener.accept().await {
                 tokio::spawn(relay(caller, node, cut.clone()));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{SickCluster, wait_until_closed};
+use super::{SickCluster, links::NO_NODE, wait_until_closed};
 use crate::{
     resp_client::RespClient,
     resp_publications::subscribe,
@@ -13,7 +13,7 @@ use crate::{
 /// A test can repeat this, because a busy machine causes further elections.
 async fn lose_leader_after(cluster: &SickCluster, script: &str, reply: &str) -> RespClient {
     for relay in &cluster.relays {
-        relay.cut_from.send_replace(u64::MAX);
+        relay.cut_from.send_replace(NO_NODE);
     }
     retry_unavailable(async || cluster.give_lead_to_first().await).await;
     cluster.expect_reply(1, &[b"EVAL", script.as_bytes(), b"1", b"key"], reply).await;
