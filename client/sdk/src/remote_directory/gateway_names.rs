@@ -32,7 +32,14 @@ impl GatewayNames {
         if let Some(name) = find_cached() {
             return Ok(name);
         }
-        let gateways = store.repeat(|| store.client.list_gateways(Kind::Gateway, true)).await?;
+        let list = || store.client.list_gateways(Kind::Gateway, true);
+        let has_expired_name = self.cache.lock().by_id.contains_key(&gateway_id);
+        let gateways = if has_expired_name {
+            // The id still serves as the name, so a failed call does not fail the look-up.
+            list().await.unwrap_or_default()
+        } else {
+            store.repeat(list).await?
+        };
         Ok(self.cache.lock().add_and_find(gateways, gateway_id))
     }
 }
