@@ -95,8 +95,8 @@ impl NodeHealth {
             && self.replicas.meta().shard().last_position().generation() > 0
     }
 
-    /// Whether this node has no cluster, while a running cluster calls it as a member. Clients reach
-    /// it until their balancer notices, and would keep those connections.
+    /// Whether this node has no cluster, while a running cluster calls it as a member. Clients that
+    /// connect before the balancer removes this node would otherwise stay connected.
     fn has_lost_disk(&self) -> bool {
         self.peers.address_claim() == Some(AddressClaim::Member)
             && self.replicas.shard_count().is_none()

@@ -146,7 +146,7 @@ impl Client {
         self.core.call_any_node(ClusterService::AbortMove, AfterFailure, request).await.map(drop)
     }
 
-    /// Lists the moves in progress.
+    /// Lists the moves in progress. Fails while the meta group has no leader.
     pub async fn list_moves(&self) -> Result<Vec<v1::MoveInfo>, Error> {
         Ok(self.placement_progress().await?.moves)
     }

@@ -32,7 +32,8 @@ fn check_name(kind: NameKind, name: &[u8]) -> RespResult<()> {
     if name.len() <= bytes_max { Ok(()) } else { Err(limit()) }
 }
 
-/// A member that has lost its disk knows no other node, so it would miss all their subscribers.
+/// Fails until this node belongs to a cluster. A member that has lost its disk knows no other node, so
+/// it would miss their subscribers.
 fn check_cluster(plan: &CommandPlan) -> RespResult<()> {
     let checked = plan.server.store.replicas.check_initialized();
     checked.map_err(|status| ValueCallError::from(status).into())

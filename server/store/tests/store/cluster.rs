@@ -241,22 +241,6 @@ async fn shards_without_a_majority_are_listed_without_a_leader() {
     nodes.shutdown().await;
 }
 
-/// The node's own list may lack a move that the majority has begun.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_majority_does_not_report_that_no_move_runs() {
-    let mut nodes = TestStores::start().await;
-    for _ in 0..2 {
-        nodes.stores.pop().expect("a running node").server.shutdown().await;
-    }
-    let mut cluster = nodes.stores[0].cluster.clone();
-    wait_until("the node asks for a retry", async || {
-        let listed = cluster.list_moves(v1::ListMovesRequest {}).await;
-        listed.is_err_and(|status| status.code() == Code::Unavailable)
-    })
-    .await;
-    nodes.shutdown().await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_shuts_down_completes_all_accepted_calls() {
     let mut nodes = TestStores::start().await;

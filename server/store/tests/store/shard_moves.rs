@@ -643,3 +643,20 @@ async fn a_plan_of_any_node_includes_every_acknowledged_change() {
     }
     nodes.shutdown().await;
 }
+
+/// The node's own list may lack a move that the majority has begun.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_majority_does_not_report_that_no_move_runs() {
+    let mut nodes = TestStores::start().await;
+    let leader_index = find_meta_leader_index(&mut nodes.stores[0]).await;
+    let mut leader = nodes.stores.remove(leader_index);
+    for follower in nodes.stores.drain(..) {
+        follower.server.shutdown().await;
+    }
+    wait_until("the node asks for a retry", async || {
+        let listed = leader.cluster.list_moves(v1::ListMovesRequest {}).await;
+        listed.is_err_and(|status| status.code() == Code::Unavailable)
+    })
+    .await;
+    leader.server.shutdown().await;
+}

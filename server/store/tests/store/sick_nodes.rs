@@ -218,7 +218,7 @@ async fn a_node_that_is_cut_off_calls_no_key_wrong_and_fails_the_check() {
     cluster.nodes.shutdown().await;
 }
 
-/// These clients connect before the balancer has noticed that the node is back without its data.
+/// A balancer sends clients to a restarted node until its checks fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_an_empty_disk_lets_go_of_its_clients_until_it_is_readmitted() {
     let mut cluster = SickCluster::start().await;
