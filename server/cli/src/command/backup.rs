@@ -119,8 +119,10 @@ impl BackupVerifyArgs {
         bar.finish_and_clear();
         let (manifest, parts, values) = verified.map_err(|error| {
             let error = format_with_causes(&error);
-            CommandError::new(format!("{file} is not a valid backup: {error}"))
-                .with_help("use another backup; no part of this one can be restored")
+            CommandError::new(format!("{file} is not a valid backup: {error}")).with_help(
+                "if a later release has made this backup, verify it with that release. Otherwise \
+                 use another one, because no part of it can be restored",
+            )
         })?;
         let (groups, table) = describe_groups(&parts, &values);
         let backup = object! {
