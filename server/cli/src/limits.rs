@@ -10,8 +10,8 @@ pub(crate) const PLAN_BYTES_MAX: u64 = 1 << 20;
 pub(crate) const REVOCATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest wait for blocked threads at the end of a command. They cannot be cancelled.
 pub(crate) const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a command that has met a cut-off node waits for the answers of the other nodes.
-pub(crate) const MAJORITY_SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a command that has met a silent or cut-off node waits for the answers of the others.
+pub(crate) const NODE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a command polls the progress of moves.
 pub(crate) const MOVES_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Such a command gives up if no node answers for this long.

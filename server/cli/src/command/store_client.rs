@@ -14,7 +14,7 @@ use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, transport::Channel};
 
 use super::credentials::{CredentialArgs, is_about_expiry};
-use crate::limits::MAJORITY_SEARCH_TIMEOUT;
+use crate::limits::NODE_PROBE_TIMEOUT;
 
 /// How long a command waits for a connection, and for each answer.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,7 +85,7 @@ impl StoreArgs {
         }
         let checks = self.store.iter().map(|address| {
             let check = check_majority(address, client.credentials());
-            tokio::time::timeout(MAJORITY_SEARCH_TIMEOUT, check)
+            tokio::time::timeout(NODE_PROBE_TIMEOUT, check)
         });
         let results = join_all(checks).await;
         let Some(address) = results.into_iter().find_map(|result| result.ok().flatten()) else {
@@ -115,8 +115,8 @@ impl StoreArgs {
         Ok(client)
     }
 
-    /// Returns the error to show if no node answers. It says why, if only one address is given or a
-    /// certificate has expired.
+    /// Returns the error to show if no member of a cluster answers. It says why, if only one address
+    /// is given or a certificate has expired.
     async fn no_answer_error(&self, credentials: &Credentials) -> CommandError {
         let attempts = join_all(self.store.iter().map(|address| channel(address, credentials)));
         let mut errors = Vec::from_iter(attempts.await.into_iter().filter_map(Result::err));
@@ -128,7 +128,7 @@ impl StoreArgs {
         }
         let error = match errors.pop() {
             Some(error) if self.store.len() == 1 => error,
-            _ => CommandError::new(no_answer_message(&self.store.join(", "))),
+            _ => CommandError::new(self.describe_silence(credentials).await),
         };
         error.with_help(
             "start a store with `switchboard dev`, or give the address of another store node \
@@ -137,25 +137,48 @@ impl StoreArgs {
         )
     }
 
-    /// Returns the error to show if the nodes answer, but cannot serve the command: they refuse the
-    /// role of the certificate, or none of them belongs to a cluster.
-    async fn find_refusal(&self, credentials: &Credentials) -> Option<CommandError> {
-        let shard_maps = self.store.iter().map(|address| async move {
-            let mut node = ClusterServiceClient::new(channel(address, credentials).await.ok()?);
-            Some((address, node.shard_map(ShardMapRequest {}).await))
-        });
-        let mut without_cluster = None;
-        for (address, shard_map) in join_all(shard_maps).await.into_iter().flatten() {
-            match shard_map {
-                Ok(map) if map.get_ref().shards > 0 => return None,
-                Ok(_) => without_cluster = without_cluster.or(Some(address)),
-                Err(status) if status.code() == Code::PermissionDenied => {
-                    return Some(wrong_role_error(status.message()));
-                }
-                Err(_) => {}
+    /// Names the nodes that do not answer, apart from those that have no cluster.
+    async fn describe_silence(&self, credentials: &Credentials) -> String {
+        let answers = self.ask_for_membership(credentials, NODE_PROBE_TIMEOUT).await;
+        let (mut empty, mut silent) = (Vec::new(), Vec::new());
+        for (address, answer) in self.store.iter().zip(answers) {
+            match answer {
+                Membership::NoCluster => empty.push(address.as_str()),
+                _ => silent.push(address.as_str()),
             }
         }
-        without_cluster.map(|address| no_cluster_error(address))
+        if empty.is_empty() || silent.is_empty() {
+            return no_answer_message(&self.store.join(", "));
+        }
+        let no_answer = no_answer_message(&silent.join(", "));
+        format!("{no_answer}, and there is no cluster at {}", empty.join(", "))
+    }
+
+    /// Returns the error to show if the nodes answer, but cannot serve the command: they refuse the
+    /// role of the certificate, or none of them belongs to a cluster.
+    ///
+    /// A silent node may be a member that is starting, so it is worth waiting for.
+    async fn find_refusal(&self, credentials: &Credentials) -> Option<CommandError> {
+        let mut is_any_silent = false;
+        for answer in self.ask_for_membership(credentials, CALL_TIMEOUT).await {
+            match answer {
+                Membership::Member => return None,
+                Membership::Refused(reason) => return Some(wrong_role_error(&reason)),
+                Membership::Silent => is_any_silent = true,
+                Membership::NoCluster => {}
+            }
+        }
+        (!is_any_silent).then(|| no_cluster_error(self.first_address()))
+    }
+
+    /// Returns one answer for each address of `--store`.
+    async fn ask_for_membership(
+        &self,
+        credentials: &Credentials,
+        timeout: Duration,
+    ) -> Vec<Membership> {
+        join_all(self.store.iter().map(|address| Membership::ask(address, credentials, timeout)))
+            .await
     }
 
     /// Says on standard error why the first node cannot be called, if that is the case.
@@ -195,6 +218,32 @@ impl StoreArgs {
             }
         }
         Ok((self.first_channel().await?, self.first_address()))
+    }
+}
+
+/// What a node says when it is asked whether it belongs to a cluster.
+enum Membership {
+    Member,
+    NoCluster,
+    /// The node does not accept the role of the certificate.
+    Refused(String),
+    Silent,
+}
+
+impl Membership {
+    async fn ask(address: &str, credentials: &Credentials, timeout: Duration) -> Self {
+        let shard_map = async {
+            let mut node = ClusterServiceClient::new(channel(address, credentials).await.ok()?);
+            Some(node.shard_map(ShardMapRequest {}).await)
+        };
+        match tokio::time::timeout(timeout, shard_map).await.ok().flatten() {
+            Some(Ok(map)) if map.get_ref().shards > 0 => Self::Member,
+            Some(Ok(_)) => Self::NoCluster,
+            Some(Err(status)) if status.code() == Code::PermissionDenied => {
+                Self::Refused(status.message().to_owned())
+            }
+            _ => Self::Silent,
+        }
     }
 }
 

@@ -81,6 +81,19 @@ fn a_node_without_a_cluster_is_distinguished_from_one_that_is_down() {
     }
 }
 
+#[test]
+fn a_new_cluster_is_not_advised_while_a_silent_node_may_be_a_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let fixed = ["--data", data.to_str().unwrap()];
+    let store = start_server("store", &fixed, &["--listen", "--http"]);
+    let (empty, silent) = (store.arg("--listen"), free_address());
+    let errors = run_failing(&["node", "list", "--store", &format!("{empty},{silent}")]);
+    assert!(errors.contains(&format!("no answer from a store at {silent},")), "{errors}");
+    assert!(errors.contains(&format!("no cluster at {empty}")), "{errors}");
+    assert!(!errors.contains("cluster init"), "{errors}");
+}
+
 /// The flags for the certificate `name` in `dir`.
 fn certificate_flags(dir: &str, name: &str) -> Vec<String> {
     let files = ["ca.pem".to_owned(), format!("{name}.pem"), format!("{name}.key")];
