@@ -128,7 +128,7 @@ impl StoreArgs {
         }
         let error = match errors.pop() {
             Some(error) if self.store.len() == 1 => error,
-            _ => CommandError::new(self.describe_silence(credentials).await),
+            _ => CommandError::new(self.describe_unreachable_nodes(credentials).await),
         };
         error.with_help(
             "start a store with `switchboard dev`, or give the address of another store node \
@@ -137,13 +137,14 @@ impl StoreArgs {
         )
     }
 
-    /// Names the nodes that do not answer, apart from those that have no cluster.
-    async fn describe_silence(&self, credentials: &Credentials) -> String {
-        let answers = self.ask_for_membership(credentials, NODE_PROBE_TIMEOUT).await;
-        let (mut empty, mut silent) = (Vec::new(), Vec::new());
+    /// Lists the nodes that do not answer, and then the nodes that have no cluster.
+    async fn describe_unreachable_nodes(&self, credentials: &Credentials) -> String {
+        let answers = self.query_join_status(credentials, NODE_PROBE_TIMEOUT).await;
+        let mut empty = Vec::new();
+        let mut silent = Vec::new();
         for (address, answer) in self.store.iter().zip(answers) {
             match answer {
-                Membership::NoCluster => empty.push(address.as_str()),
+                JoinStatus::NoCluster => empty.push(address.as_str()),
                 _ => silent.push(address.as_str()),
             }
         }
@@ -160,25 +161,27 @@ impl StoreArgs {
     /// A silent node may be a member that is starting, so it is worth waiting for.
     async fn find_refusal(&self, credentials: &Credentials) -> Option<CommandError> {
         let mut is_any_silent = false;
-        for answer in self.ask_for_membership(credentials, CALL_TIMEOUT).await {
+        for answer in self.query_join_status(credentials, CALL_TIMEOUT).await {
             match answer {
-                Membership::Member => return None,
-                Membership::Refused(reason) => return Some(wrong_role_error(&reason)),
-                Membership::Silent => is_any_silent = true,
-                Membership::NoCluster => {}
+                JoinStatus::Member => return None,
+                JoinStatus::Refused(reason) => return Some(wrong_role_error(&reason)),
+                JoinStatus::Silent => is_any_silent = true,
+                JoinStatus::NoCluster => {}
             }
         }
         (!is_any_silent).then(|| no_cluster_error(self.first_address()))
     }
 
-    /// Returns one answer for each address of `--store`.
-    async fn ask_for_membership(
+    /// Asks each node whether it belongs to a cluster. The replies have the order of `--store`.
+    async fn query_join_status(
         &self,
         credentials: &Credentials,
         timeout: Duration,
-    ) -> Vec<Membership> {
-        join_all(self.store.iter().map(|address| Membership::ask(address, credentials, timeout)))
-            .await
+    ) -> Vec<JoinStatus> {
+        join_all(
+            self.store.iter().map(|address| JoinStatus::request(address, credentials, timeout)),
+        )
+        .await
     }
 
     /// Says on standard error why the first node cannot be called, if that is the case.
@@ -222,7 +225,7 @@ impl StoreArgs {
 }
 
 /// What a node says when it is asked whether it belongs to a cluster.
-enum Membership {
+enum JoinStatus {
     Member,
     NoCluster,
     /// The node does not accept the role of the certificate.
@@ -230,8 +233,8 @@ enum Membership {
     Silent,
 }
 
-impl Membership {
-    async fn ask(address: &str, credentials: &Credentials, timeout: Duration) -> Self {
+impl JoinStatus {
+    async fn request(address: &str, credentials: &Credentials, timeout: Duration) -> Self {
         let shard_map = async {
             let mut node = ClusterServiceClient::new(channel(address, credentials).await.ok()?);
             Some(node.shard_map(ShardMapRequest {}).await)

@@ -87,7 +87,8 @@ fn a_new_cluster_is_not_advised_while_a_silent_node_may_be_a_member() {
     let data = dir.path().join("data");
     let fixed = ["--data", data.to_str().unwrap()];
     let store = start_server("store", &fixed, &["--listen", "--http"]);
-    let (empty, silent) = (store.arg("--listen"), free_address());
+    let empty = store.arg("--listen");
+    let silent = free_address();
     let errors = run_failing(&["node", "list", "--store", &format!("{empty},{silent}")]);
     assert!(errors.contains(&format!("no answer from a store at {silent},")), "{errors}");
     assert!(errors.contains(&format!("no cluster at {empty}")), "{errors}");
