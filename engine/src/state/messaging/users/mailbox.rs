@@ -11,6 +11,10 @@
 mod message_queue;
 mod usage;
 
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
 pub(crate) use message_queue::MessageQueue;
 pub(crate) use usage::MailboxUsage;
 use usage::UsageByKind;
@@ -113,8 +117,7 @@ impl Mailbox {
 
     /// The messages after `seq`, in order.
     pub(crate) fn messages_after(&self, seq: u64) -> impl Iterator<Item = &QueuedMessage> {
-        let messages = self.as_slice();
-        messages[messages.partition_point(|message| message.seq <= seq)..].iter()
+        self.as_slice()[self.count_up_to(seq)..].iter()
     }
 
     pub(crate) fn get(&self, seq: u64) -> Option<&QueuedMessage> {
@@ -167,19 +170,9 @@ impl Mailbox {
         while !self.has_room_for(MessageKind::Content, body_len, rules, 1) {
             let oldest = self.iter().position(|message| message.kind() == MessageKind::Content);
             let Some(oldest) = oldest else { break };
-            self.drop_at(oldest);
-            dropped += 1;
+            dropped += self.remove_within(oldest..oldest + 1, |_| true) as u32;
         }
         dropped
-    }
-
-    /// Drops the message at `index`. Closes the gap by shifting the earlier messages, because
-    /// `index` is near the front.
-    fn drop_at(&mut self, index: usize) {
-        if let Some(up_to_index) = self.as_mut_slice().get_mut(..=index) {
-            up_to_index.rotate_right(1);
-            self.drop_first(1);
-        }
     }
 
     /// Appends a message. Its seq must be above the tail.
@@ -199,23 +192,28 @@ impl Mailbox {
         if self.next_expiry_ms() > now_ms {
             return 0;
         }
-        let len_before = self.len();
-        self.retain(|message| !message.is_expired(now_ms));
-        (len_before - self.len()) as u64
+        let dropped = self.remove_within(0..self.len(), |message| message.is_expired(now_ms));
+        if let Self::Many(queue) = self {
+            queue.update_next_expiry();
+        }
+        dropped as u64
     }
 
     /// Removes the messages up to `up_to_seq` and those in `seqs`, and returns the number of
     /// removed messages. `seqs` need not be sorted and may contain seqs that are not in the
     /// mailbox.
+    ///
+    /// The cost of removing the oldest or the newest messages does not depend on the others.
     pub(crate) fn ack(&mut self, up_to_seq: u64, seqs: &[u64]) -> u32 {
-        let len_before = self.len();
-        self.drop_first(self.as_slice().partition_point(|message| message.seq <= up_to_seq));
-        let mut seqs: Vec<u64> = seqs.iter().copied().filter(|seq| *seq > up_to_seq).collect();
-        if !seqs.is_empty() && !self.is_empty() {
-            seqs.sort_unstable();
-            self.retain(|message| seqs.binary_search(&message.seq).is_err());
+        let mut removed = self.remove_within(0..self.count_up_to(up_to_seq), |_| true);
+        let mut seqs = SmallVec::<[u64; 4]>::from_slice(seqs);
+        seqs.sort_unstable();
+        if let (Some(lowest), Some(highest)) = (seqs.first(), seqs.last()) {
+            let range = self.count_up_to(lowest.saturating_sub(1))..self.count_up_to(*highest);
+            let is_named = |message: &QueuedMessage| seqs.binary_search(&message.seq).is_ok();
+            removed += self.remove_within(range, is_named);
         }
-        u32::try_from(len_before - self.len()).unwrap_or(u32::MAX)
+        u32::try_from(removed).unwrap_or(u32::MAX)
     }
 
     /// Removes all messages, and returns their count and total body size.
@@ -223,26 +221,35 @@ impl Mailbox {
         std::mem::take(self).usage()
     }
 
-    fn drop_first(&mut self, count: usize) {
-        if count == 0 {
-            return;
+    /// The number of messages whose seq is `seq` or lower.
+    fn count_up_to(&self, seq: u64) -> usize {
+        self.as_slice().partition_point(|message| message.seq <= seq)
+    }
+
+    /// Removes those messages at the indexes `range` that `is_removed` selects, and returns their
+    /// number.
+    fn remove_within(
+        &mut self,
+        range: Range<usize>,
+        is_removed: impl Fn(&QueuedMessage) -> bool,
+    ) -> usize {
+        if range.is_empty() {
+            return 0;
         }
-        match self.as_slice().get(count..).unwrap_or(&[]) {
-            [] => *self = Self::Empty,
-            [last] => *self = Self::One(*last),
-            _ => {
-                if let Self::Many(queue) = self {
-                    queue.drop_first(count);
+        let len_before = self.len();
+        match self {
+            Self::One(message) if is_removed(message) => *self = Self::Empty,
+            Self::Empty | Self::One(_) => {}
+            Self::Many(queue) => {
+                queue.remove_within(range, is_removed);
+                match queue.as_slice() {
+                    [] => *self = Self::Empty,
+                    [last] => *self = Self::One(*last),
+                    _ => {}
                 }
             }
         }
-    }
-
-    fn retain(&mut self, is_retained: impl Fn(&QueuedMessage) -> bool) {
-        let mut retained = Self::default();
-        let messages = self.iter().filter(|message| is_retained(message));
-        messages.for_each(|message| retained.push(*message));
-        *self = retained;
+        len_before - self.len()
     }
 }
 

@@ -5,7 +5,9 @@
 //!                                          └── start
 //! ```
 //! Messages removed from the front leave a gap. The gap is closed when it takes half of the array,
-//! so a removal takes amortized constant time.
+//! so a removal takes amortized constant time. A removal further back shifts the shorter side.
+
+use std::ops::Range;
 
 use super::usage::UsageByKind;
 use crate::state::messaging::users::QueuedMessage;
@@ -70,26 +72,61 @@ impl MessageQueue {
         self.messages.push(message);
     }
 
-    /// Removes the first `count` messages. At least one message must remain.
-    pub(super) fn drop_first(&mut self, count: usize) {
-        let end = (self.start as usize + count).min(self.messages.len());
-        for removed in &self.messages[self.start as usize..end] {
-            self.usage.subtract(removed);
+    /// Removes those messages at the indexes `range` that `is_removed` selects.
+    pub(super) fn remove_within(
+        &mut self,
+        range: Range<usize>,
+        is_removed: impl Fn(&QueuedMessage) -> bool,
+    ) {
+        let start = self.start as usize;
+        let range = start + range.start..start + range.end;
+        let mut kept_end = range.start;
+        for index in range.clone() {
+            let message = self.messages[index];
+            if is_removed(&message) {
+                self.usage.subtract(&message);
+            } else {
+                self.messages[kept_end] = message;
+                kept_end += 1;
+            }
         }
-        // The limits of a mailbox keep the array far below 2^32 messages.
-        self.start = u32::try_from(end).unwrap_or(u32::MAX);
+        let hole = kept_end..range.end;
+        if hole.is_empty() {
+            return;
+        }
+        let messages_before = hole.start - start;
+        let messages_after = self.messages.len() - hole.end;
+        if messages_before <= messages_after {
+            let new_start = start + hole.len();
+            self.messages.copy_within(start..hole.start, new_start);
+            // The limits of a mailbox keep the array far below 2^32 messages.
+            self.start = u32::try_from(new_start).unwrap_or(u32::MAX);
+        } else {
+            self.messages.drain(hole);
+        }
         self.close_gap();
+        self.release_spare_capacity();
+    }
+
+    /// Makes the lower bound of the earliest expiry exact again. Visits every message.
+    pub(super) fn update_next_expiry(&mut self) {
+        let expiries = self.as_slice().iter().map(QueuedMessage::expires_at_ms);
+        self.next_expiry_ms = expiries.min().unwrap_or(u64::MAX);
     }
 
     fn close_gap(&mut self) {
-        let (start, len) = (self.start as usize, self.messages.len());
-        if start * 2 < len {
-            return;
+        let start = self.start as usize;
+        if start * 2 >= self.messages.len() {
+            self.messages.drain(..start);
+            self.start = 0;
         }
-        self.messages.drain(..start);
-        self.start = 0;
+    }
+
+    fn release_spare_capacity(&mut self) {
         let len = self.messages.len();
-        if self.messages.capacity() > SHRINK_MIN && len * 2 < self.messages.capacity() {
+        let is_mostly_spare = len * 2 < self.messages.capacity();
+        // A mailbox drops a queue that has fewer than two messages.
+        if is_mostly_spare && self.messages.capacity() > SHRINK_MIN && len >= 2 {
             self.messages.shrink_to(capacity_for(len + 1));
         }
     }

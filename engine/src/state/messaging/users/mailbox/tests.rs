@@ -139,3 +139,27 @@ fn long_queue_shrinks_as_messages_are_removed() {
     mailbox.ack(10_000, &[]);
     assert!(mailbox.is_empty());
 }
+
+/// Acknowledges each of 10,000 messages alone. Returns how many messages were moved in memory.
+fn count_moves(acknowledged: impl Iterator<Item = u64>, watched_seq: u64) -> usize {
+    let mut mailbox = Mailbox::default();
+    (1..=10_000).for_each(|seq| mailbox.push(message(seq, 0, 9)));
+    let address = |mailbox: &Mailbox| std::ptr::from_ref(mailbox.get(watched_seq).unwrap());
+    let mut moves = 0;
+    for seq in acknowledged {
+        let address_before = address(&mailbox);
+        assert_eq!(mailbox.ack(0, &[seq]), 1);
+        if address(&mailbox) != address_before {
+            moves += mailbox.len();
+        }
+    }
+    moves
+}
+
+#[test]
+fn acknowledging_the_oldest_or_the_newest_message_hardly_moves_the_others() {
+    assert!(count_moves(1..10_000, 10_000) < 20_000);
+    assert!(count_moves((2..=10_000).rev(), 1) < 20_000);
+    // The device never acknowledges the first message.
+    assert!(count_moves(2..10_000, 10_000) < 20_000);
+}
