@@ -42,7 +42,7 @@ pub use placement::{
 };
 pub use revocation::{ClaimWithToken, Erase, Revoke};
 pub use session::{Claim, ForgetPushToken, NO_PUSH_TOKEN, Release, Sweep, Unregister};
-pub use shard::{Init, Rules};
+pub use shard::{Init, RequireFormat, Rules};
 pub use split::{HandOverCommand, SplitCommand};
 pub use step_effects::StepEffects;
 pub use value::{FieldAction, ValueCondition, ValueOperation, WriteValue};
@@ -170,9 +170,22 @@ commands! {
     6 UseHashTags;
     /// Replaces what the controller has been asked to do.
     62 SetIntent(c: PlacementIntent);
+    /// Raises the format of an embedded store, and keeps releases out that lack this format.
+    7 RequireFormat(c: RequireFormat);
 }
 
 impl Command {
+    /// The message of a command that stores one. Other commands have none.
+    #[must_use]
+    pub fn message(&self) -> Option<&Enqueue> {
+        match self {
+            Self::Enqueue(message) => Some(message),
+            Self::EnqueueForDevices(command) => Some(&command.enqueue),
+            Self::EnqueueFromUser(command) => Some(&command.enqueue),
+            _ => None,
+        }
+    }
+
     /// The writes of a `WriteValue`, a `WriteBatch` or `StepEffects`. Other commands have none.
     #[must_use]
     pub fn value_writes(&self) -> &[WriteValue] {

@@ -82,6 +82,18 @@ impl Calendar {
         unix_ms <= old_ms.max(new_ms) && !(was_far_ahead && follows_correction)
     }
 
+    /// The date of the past event `event_ms`, for a record that later corrections must not change.
+    /// It follows the rules of [`Self::may_precede`].
+    pub(crate) fn final_unix_ms(&self, event_ms: u64) -> u64 {
+        let old_ms = self.recorded_unix_ms(event_ms);
+        let new_ms = self.to_unix_ms(event_ms);
+        let was_far_ahead = old_ms.saturating_sub(new_ms) > LEAP_FOLLOWED_MS_MAX;
+        match self.corrections.last() {
+            Some(&(corrected_at_ms, _)) if was_far_ahead => self.to_unix_ms(corrected_at_ms),
+            _ => old_ms.max(new_ms),
+        }
+    }
+
     pub(crate) fn has_corrections(&self) -> bool {
         !self.corrections.is_empty()
     }
@@ -167,6 +179,7 @@ mod tests {
         let revoked_ms = 9 * HOUR_MS + HOUR_MS / 2;
         assert!(calendar.may_precede(issued_ms, revoked_ms, 11 * HOUR_MS));
         assert!(!calendar.may_precede(revoked_ms + 1, revoked_ms, 11 * HOUR_MS));
+        assert_eq!(calendar.final_unix_ms(revoked_ms), revoked_ms);
     }
 
     #[test]
@@ -178,5 +191,6 @@ mod tests {
         // Issued before the revocation by a right clock and by the wrong one, and after it.
         let issued = [8 * HOUR_MS, revoked_ms - 1, 11 * HOUR_MS];
         assert_eq!(issued.map(is_revoked), [true, true, false]);
+        assert_eq!(calendar.final_unix_ms(revoked_ms), 10 * HOUR_MS);
     }
 }

@@ -21,11 +21,12 @@
 //! | | hashes, sets, values above 512 KiB, flushes |
 //! | 7 | `StepEffects`, `UseHashTags`, sorted sets, keys above 1 KiB |
 //! | 8 | `SetIntent`; a trim goes by names, in pieces that the leader chooses |
+//! | 9 | messages for one device, lasting revocations, `RequireFormat` |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
 /// The newest format that this build reads.
-pub const FORMAT_NEWEST: u32 = 8;
+pub const FORMAT_NEWEST: u32 = 9;
 /// The first format with push tokens of more than 512 bytes and with `ForgetPushToken`.
 pub const FORMAT_PUSH_TOKENS: u32 = 2;
 /// The first format in which receipts have the same limits as content. In earlier formats, the
@@ -82,6 +83,10 @@ pub const FORMAT_LONG_KEYS: u32 = 7;
 pub const FORMAT_INTENT: u32 = 8;
 /// From this format on, the leader chooses how much each step of a trim visits.
 pub(crate) const FORMAT_SMALL_TRIMS: u32 = 8;
+/// From this format on, a message for the primary device alone is not copied to a new device.
+pub(crate) const FORMAT_MESSAGES_FOR_ONE_DEVICE: u32 = 9;
+/// From this format on, the time of a revocation stays with its user after it has left the table.
+pub(crate) const FORMAT_LASTING_REVOCATIONS: u32 = 9;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

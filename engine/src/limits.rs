@@ -106,11 +106,11 @@ pub const ID_FILE_SECTION_IDS: usize = 32_768;
 
 /// Longest time from the issue of a login token to its expiry: 30 days.
 pub const TOKEN_LIFE_MAX_MS: u64 = 30 * DAY_MS;
-/// A revocation is forgotten after this time, when every token that it covers has expired. The
-/// additional hour allows for clock skew. All replicas must forget a revocation at the same log
-/// time, so changing this value requires a new format.
+/// A revocation leaves the table of its shard after this time, and an erased user is forgotten. The
+/// additional hour allows for clock skew. All replicas must do that at the same log time, so
+/// changing this value requires a new format.
 pub const REVOCATION_LIFE_MS: u64 = TOKEN_LIFE_MAX_MS + 60 * 60 * 1000;
-/// Maximum number of revocations that a shard remembers. A further revocation is refused. Changing
+/// Maximum number of revocations in the table of a shard. A further revocation is refused. Changing
 /// this number requires a new format.
 pub const REVOCATIONS_MAX: usize = 100_000;
 

@@ -79,7 +79,7 @@ use self::{
     messaging::{dedup::MessageIdHash, user_map::UserMap, users::DeviceRecord},
     values::ValueState,
 };
-use crate::{FORMAT_LISTED_DEVICES, Position, command::Rules};
+use crate::{Position, command::Rules};
 
 /// The inputs that a command needs in addition to its own fields.
 #[derive(Debug)]
@@ -103,9 +103,9 @@ impl ApplyContext {
         self.expired_messages.set(self.expired_messages.get() + expired);
     }
 
-    /// Whether the shard writes [`FORMAT_LISTED_DEVICES`].
-    fn lists_devices(&self) -> bool {
-        u32::from(self.format) >= FORMAT_LISTED_DEVICES
+    /// True if the shard writes `format` or a later one.
+    fn has_format(&self, format: u32) -> bool {
+        u32::from(self.format) >= format
     }
 }
 

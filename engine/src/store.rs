@@ -25,6 +25,7 @@ mod embedded_directory;
 mod error;
 mod fences;
 mod file_watch;
+mod formats;
 #[cfg(feature = "serde")]
 mod json;
 mod maintenance;
@@ -63,8 +64,9 @@ use self::{
 
 use crate::{
     Ack, AckReply, CheckpointError, Claim, ClaimReply, Clock, Command, CommandStatus, DeviceId,
-    Enqueue, EnqueueReply, LogId, MailboxStat, Page, Purge, PurgeReply, Release, Reply, Rules,
-    SessionRecord, Shard, ShardStats, SystemClock, Unregister, UnregisterReply, UserPresence,
+    Enqueue, EnqueueReply, FORMAT_ACCESS, LogId, MailboxStat, Page, Purge, PurgeReply, Release,
+    Reply, Rules, SessionRecord, Shard, ShardStats, SystemClock, Unregister, UnregisterReply,
+    UserPresence,
     fs::{Files, RealFiles},
     limits::STORE_CHECKPOINT_BYTES,
     log::LogOptions,
@@ -256,8 +258,14 @@ impl Store {
     /// messages are refused as [`CommandStatus::Overloaded`].
     pub fn enqueue(&self, items: &[Enqueue]) -> Result<Vec<EnqueueReply>, StoreError> {
         self.check_space()?;
-        let commands = items.iter().cloned().map(Command::Enqueue);
-        self.commit_batch(commands.collect(), EnqueueReply::refused, |reply| match reply {
+        let commands: Vec<_> = items.iter().cloned().map(Command::Enqueue).collect();
+        // Only a store whose directory is in use copies waiting messages to new devices.
+        let format = self.shard.format();
+        let has_directory = format >= FORMAT_ACCESS || self.committer.listeners.is_listening();
+        if has_directory && let Some(raise) = formats::find_format_raise(format, &commands) {
+            self.commit_one(raise)?;
+        }
+        self.commit_batch(commands, EnqueueReply::refused, |reply| match reply {
             Reply::Enqueued(enqueued) => Ok(enqueued),
             reply => Err(refused_error(&reply)),
         })

@@ -82,22 +82,17 @@ pub(crate) fn may_use_reserve(
     space: impl FnOnce() -> Space,
     has_messages: impl FnOnce(&DeviceId) -> bool,
 ) -> bool {
-    let message = match command {
+    match command {
         Command::Claim(claim) | Command::ClaimWithToken(ClaimWithToken { claim, .. }) => {
             let Space { free_bytes, reserve_bytes, level } = space();
             let used_bytes = reserve_bytes.saturating_sub(free_bytes);
             // With ample space here, it is the followers whose reserve is in use.
             let is_hardly_used = level == SpaceLevel::Reserve
                 && used_bytes <= LOGIN_RESERVE_BYTES_MAX.min(reserve_bytes / 4);
-            return is_hardly_used
-                || (used_bytes <= reserve_bytes / 2 && has_messages(&claim.device));
+            is_hardly_used || (used_bytes <= reserve_bytes / 2 && has_messages(&claim.device))
         }
-        Command::Enqueue(message) => message,
-        Command::EnqueueForDevices(command) => &command.enqueue,
-        Command::EnqueueFromUser(command) => &command.enqueue,
-        _ => return false,
-    };
-    message.kind == MessageKind::Receipt
+        other => other.message().is_some_and(|message| message.kind == MessageKind::Receipt),
+    }
 }
 
 #[cfg(test)]

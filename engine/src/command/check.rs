@@ -6,6 +6,7 @@
 
 use super::{Claim, Command, Enqueue, PublishKeys, RegisterGateway, ReplicaMove, SplitCommand};
 use crate::{
+    FORMAT_NEWEST,
     codec::varint_len,
     device::{DeviceId, is_valid_user},
     limits::{
@@ -74,6 +75,7 @@ impl Command {
             Self::Cell(c) => c.is_valid().then_some(()).ok_or(CommandStatus::Invalid),
             Self::SetIntent(c) => c.is_valid().then_some(()).ok_or(CommandStatus::Invalid),
             Self::AddApiKey(c) => check_text(&c.name, NAME_BYTES_MAX),
+            Self::RequireFormat(c) => check_at_most(c.format as usize, FORMAT_NEWEST as usize),
             Self::Init(_)
             | Self::SetRules(_)
             | Self::Sweep(_)
@@ -149,7 +151,7 @@ impl Command {
             Self::SetNode(c) => 8 + 2 + c.address.len() + 16,
             Self::RegisterGateway(c) => 1 + 2 + c.name.len() + 2 + c.address.len(),
             Self::EndIncarnation(_) => 4 + 8,
-            Self::RaiseFormat(_) => 4,
+            Self::RaiseFormat(_) | Self::RequireFormat(_) => 4,
             Self::SetNodeState(c) => 8 + 1 + 2 + c.zone.len(),
             Self::SetPlacement(c) => 4 + 4 + 8 * c.replicas.len(),
             Self::BeginMoves(c) => 8 + 4 + ReplicaMove::BYTES * c.moves.len(),

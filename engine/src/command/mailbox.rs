@@ -164,6 +164,12 @@ pub(super) fn decode_record(
 }
 
 impl Enqueue {
+    /// True for content that is sent to the primary device alone. Only that device's mailbox also
+    /// holds messages for devices that do not exist yet, so only there the two must be told apart.
+    pub(crate) fn is_for_primary_alone(&self) -> bool {
+        self.to_device == crate::PRIMARY_DEVICE && self.kind == MessageKind::Content
+    }
+
     pub(super) fn encode(&self, out: &mut BytesMut) {
         put_varint(out, u64::from(self.to_device));
         put_bytes_with_u8_len(out, &self.to_user);

@@ -1,8 +1,9 @@
-//! Commands that initialize a shard or change its limits.
+//! Commands that initialize a shard, or change its limits or its format.
 
 use bytes::{BufMut, BytesMut};
 
 use crate::{
+    FORMAT_NEWEST,
     codec::{ByteReader, DecodeError},
     limits,
     redacted::redacted_debug,
@@ -119,6 +120,37 @@ impl Init {
             dedup_key: reader.array()?,
             rules: Rules::decode(reader)?,
         })
+    }
+}
+
+/// Like [`RaiseFormat`](crate::RaiseFormat), but a release that lacks the format cannot decode it.
+///
+/// A node learns from its cluster that it is too old. An embedded store has only its log for that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RequireFormat {
+    /// The new format, at most [`FORMAT_NEWEST`].
+    pub format: u32,
+}
+
+impl RequireFormat {
+    /// Creates the command that raises a store to `format`.
+    #[must_use]
+    pub fn new(format: u32) -> Self {
+        Self { format }
+    }
+
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        out.put_u32_le(self.format);
+    }
+
+    pub(super) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
+        let at = reader.offset();
+        let format = reader.u32()?;
+        if format > FORMAT_NEWEST {
+            return Err(DecodeError::Range { what: "format of a later release", at });
+        }
+        Ok(Self { format })
     }
 }
 

@@ -171,7 +171,7 @@ impl Shard {
             MessageLocation::InBodyFile { file, .. } => {
                 Ok(PinnedBody::InBodyFile(self.body_files.map_file(file)?))
             }
-            MessageLocation::Expired => Err(FetchError::Gone { seq: message.seq }),
+            MessageLocation::Expired => Err(FetchError::Gone { seq: message.seq() }),
         }
     }
 
@@ -190,7 +190,7 @@ impl Shard {
                 Ok(self.body_files.read_record(file, offset, len, crc)?)
             }
             // Unreachable: the caller has pinned the location of this very message.
-            _ => Err(FetchError::Gone { seq: message.seq }),
+            _ => Err(FetchError::Gone { seq: message.seq() }),
         }
     }
 
@@ -203,11 +203,11 @@ impl Shard {
             self.read_record(message, pinned).inspect_err(|it| self.note_failed_read(it))?;
         let split = RecordHead::split(record);
         let (head, body) =
-            split.map_err(|source| FetchError::Record { seq: message.seq, source })?;
+            split.map_err(|source| FetchError::Record { seq: message.seq(), source })?;
         Ok(StoredMessage {
             message_id: head.message_id,
             from: head.from,
-            seq: message.seq,
+            seq: message.seq(),
             prev_seq: message.prev_seq(),
             enqueued_at_ms: message.enqueued_at_ms(),
             expires_at_ms: message.expires_at_ms(),

@@ -48,7 +48,7 @@ impl BucketRelocations {
     /// Puts the new locations into the state in memory.
     pub(super) fn apply_to(&self, state: &ReplicatedState) {
         state.relocate_messages(self.bucket, |message| {
-            let found = self.bodies.binary_search_by_key(&message.seq, |body| body.seq).ok()?;
+            let found = self.bodies.binary_search_by_key(&message.seq(), |body| body.seq).ok()?;
             let RelocatedBody { file, offset, .. } = *self.bodies.get(found)?;
             Some(MessageLocation::InBodyFile { file, offset })
         });
@@ -148,7 +148,7 @@ impl<'a> SnapshotWriter<'a> {
         let mut relocated = Vec::new();
         for EncodedMessage { location_offset, message, may_have_copies } in messages {
             count_record();
-            let location_of_copy = locations_by_seq.get(&message.seq).copied();
+            let location_of_copy = locations_by_seq.get(&message.seq()).copied();
             let location = match location_of_copy {
                 // Several devices may have a copy of this message. If the record has to move, it
                 // moves once, and all copies use the new location. If it stays, each copy keeps its
@@ -160,13 +160,13 @@ impl<'a> SnapshotWriter<'a> {
             if location_of_copy != Some(location) {
                 self.written.body_file_usage.add_message(location, message);
                 if *may_have_copies {
-                    locations_by_seq.insert(message.seq, location);
+                    locations_by_seq.insert(message.seq(), location);
                 }
             }
             if let MessageLocation::InBodyFile { file, offset } = location
                 && location != message.location()
             {
-                relocated.push(RelocatedBody { seq: message.seq, file, offset });
+                relocated.push(RelocatedBody { seq: message.seq(), file, offset });
             }
             put_location(users, *location_offset, location);
         }

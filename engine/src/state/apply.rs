@@ -15,10 +15,7 @@ use super::{
 };
 use crate::{
     DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, KeyRouting, LogId, META_GROUP, Position,
-    command::{
-        Command, DecodedCommand, EnqueueForDevices, EnqueueFromUser, EntryReader, Init,
-        RaiseFormat, RecordRef, Rules, ValueOperation,
-    },
+    command::{Command, DecodedCommand, EntryReader, Init, RecordRef, Rules, ValueOperation},
     dates::{CorrectDate, subtract_offset},
     limits::{
         EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, GENERATION_MAX,
@@ -102,7 +99,7 @@ impl ReplicatedState {
             (previous_ms, header.log_time_ms, header.rules, header.format)
         };
         self.dedup.lock().forget_old_slices(now_ms, &rules);
-        self.forget_revocations(now_ms);
+        self.retire_revocations(now_ms, format);
         self.drop_expired(previous_ms, now_ms, &rules, format);
         now_ms
     }
@@ -183,9 +180,10 @@ impl ReplicatedState {
             (header.is_initialized, header.dedup_key, header.format)
         };
         // The hashes depend on the format, and on the key that `Init` sets.
-        if !is_initialized
-            || commands.iter().any(|it| matches!(it.command, Command::RaiseFormat(_)))
-        {
+        let raises_format = commands
+            .iter()
+            .any(|it| matches!(it.command, Command::RaiseFormat(_) | Command::RequireFormat(_)));
+        if !is_initialized || raises_format {
             return SmallVec::from_elem(None, commands.len());
         }
         self.users.prefetch(commands.iter().filter_map(|decoded| user_of(&decoded.command)));
@@ -196,13 +194,8 @@ impl ReplicatedState {
             }));
         }
         let hashes = commands.iter().map(|decoded| {
-            let (Command::Enqueue(enqueue)
-            | Command::EnqueueForDevices(EnqueueForDevices { enqueue, .. })
-            | Command::EnqueueFromUser(EnqueueFromUser { enqueue, .. })) = &decoded.command
-            else {
-                return None;
-            };
-            Some(MessageIdHash::of(&key, enqueue, format))
+            let message = decoded.command.message()?;
+            Some(MessageIdHash::of(&key, message, format))
         });
         let hashes: SmallVec<_> = hashes.collect();
         let dedup = self.dedup.lock();
@@ -263,7 +256,8 @@ impl ReplicatedState {
                 Reply::Done(CommandStatus::Ok)
             }
             Command::SetRules(c) => Reply::Done(self.set_rules(c)),
-            Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(&context, c)),
+            Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(&context, c.to)),
+            Command::RequireFormat(c) => Reply::Done(self.raise_shard_format(&context, c.format)),
             Command::Claim(c) => Reply::Claimed(self.claim(&context, c)),
             Command::ClaimWithToken(c) => Reply::Claimed(self.claim_with_token(&context, c)),
             Command::Release(c) => Reply::Released(self.release(&context, c)),
@@ -371,12 +365,12 @@ impl ReplicatedState {
         CommandStatus::Ok
     }
 
-    fn raise_shard_format(&self, context: &ApplyContext, command: &RaiseFormat) -> CommandStatus {
-        let Some(format) = u8::try_from(command.to).ok().filter(|it| *it >= context.format) else {
+    fn raise_shard_format(&self, context: &ApplyContext, to: u32) -> CommandStatus {
+        let Some(format) = u8::try_from(to).ok().filter(|it| *it >= context.format) else {
             return CommandStatus::Invalid;
         };
         self.header.write().format = format;
-        if !context.lists_devices() && command.to >= FORMAT_LISTED_DEVICES {
+        if !context.has_format(FORMAT_LISTED_DEVICES) && to >= FORMAT_LISTED_DEVICES {
             let seq = context.position.get();
             self.dedup.lock().mark_format_change(seq, context.now_ms, &context.rules);
         }
@@ -390,10 +384,7 @@ fn user_of(command: &Command) -> Option<&[u8]> {
         Command::Claim(c) => Some(&c.device.user),
         Command::ClaimWithToken(c) => Some(&c.claim.device.user),
         Command::Release(c) => Some(&c.device.user),
-        Command::Enqueue(c) => Some(&c.to_user),
-        Command::EnqueueForDevices(c) => Some(&c.enqueue.to_user),
-        Command::EnqueueFromUser(c) => Some(&c.enqueue.to_user),
         Command::Ack(c) => Some(&c.device.user),
-        _ => None,
+        other => other.message().map(|message| &message.to_user[..]),
     }
 }

@@ -3,9 +3,9 @@
 //! | module | content |
 //! |---|---|
 //! | `sessions` | claim, release, unregister, revoke and sweep; session look-ups |
-//! | `revocations` | which login tokens are revoked |
+//! | `revocations` | the recent revocations of login tokens |
 //! | `mailboxes` | enqueue, acknowledge and purge; mailbox reads |
-//! | `access` | who may write to a user; budgets, shares of a mailbox and reports |
+//! | `access` | who may write to a user; budgets, shares of a mailbox, reports and old revocations |
 //! | `expiry` | drops expired messages |
 //! | `dedup` | recognises repeated message ids |
 //! | `device_keys` | the public keys of devices |

@@ -476,7 +476,7 @@ fn take_entry(
 
 /// True for a message and for a large value, which are read from the log.
 fn is_read_later(command: &Command) -> bool {
-    matches!(command, Command::Enqueue(_) | Command::EnqueueFromUser(_))
+    command.message().is_some()
         || command.value_writes().iter().any(|write| write.large_value().is_some())
 }
 

@@ -20,14 +20,15 @@ use super::{
             EnqueueResult, GatewayBackend, LocalGateways, WatchGuard,
         },
     },
+    formats::find_format_raise,
     process::{OwnerProcess, unblock},
     refused_error,
     session_listeners::SessionListeners,
 };
 use crate::{
     AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Claim, ClaimWithToken, Clock,
-    Command, CommandStatus, DeviceId, Enqueue, EnqueueFromUser, Erase, FORMAT_ACCESS, Page,
-    RaiseFormat, Release, Reply, Revoke, Session, Sweep,
+    Command, CommandStatus, DeviceId, Enqueue, EnqueueFromUser, Erase, Page, Release, Reply,
+    Revoke, Session, Sweep,
     limits::{
         DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES, EMBEDDED_GATEWAY_ID, SENDER_RULES_MAX,
         SWEEP_SESSIONS_MAX,
@@ -80,9 +81,8 @@ impl EmbeddedDirectory {
             if committer.mode == CommitMode::ReadOnly {
                 return Err(DirectoryError::ReadOnly);
             }
-            // In a lower format, one id could not be used for two recipients, as it can in a cluster.
-            if committer.shard.format() < FORMAT_ACCESS {
-                commands.insert(0, Command::RaiseFormat(RaiseFormat { to: FORMAT_ACCESS }));
+            if let Some(raise) = find_format_raise(committer.shard.format(), &commands) {
+                commands.insert(0, raise);
             }
             Ok((commands.len(), committer.submit(commands)))
         });

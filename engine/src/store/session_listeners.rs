@@ -31,9 +31,13 @@ impl SessionListeners {
         self.is_used.store(true, Ordering::SeqCst);
     }
 
+    pub(super) fn is_listening(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
+    }
+
     /// Called after an entry is applied, and before its callers get their replies.
     pub(super) fn note_entry(&self, payload: &Bytes, replies: &[Reply]) {
-        if !self.is_used.load(Ordering::SeqCst) {
+        if !self.is_listening() {
             return;
         }
         let mut tables = None;

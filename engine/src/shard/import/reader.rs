@@ -50,7 +50,7 @@ pub(super) fn read_state(
                     let message = users.take_next_message(at)?;
                     let is_intact = crc32fast::hash(&record) == message.crc;
                     if !is_intact || record.len() != message.record_len() {
-                        return Err(ImportError::Record { seq: message.seq });
+                        return Err(ImportError::Record { seq: message.seq() });
                     }
                     let location = store_record(message.expires_at_ms(), &record, message.crc);
                     message.set_location(location.map_err(CheckpointError::from)?);

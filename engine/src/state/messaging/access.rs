@@ -7,10 +7,12 @@
 //! | `budgets` | recipients: after the first message; debts: until the budgets are full again |
 //! | `shares` | while a mailbox is deep |
 //! | `reports` | until the back end has removed them |
+//! | `old_revocations` | from 30 days after a revocation until the user is erased |
 
 mod budgets;
 mod encode;
 mod list;
+mod old_revocations;
 mod reports;
 mod shares;
 
@@ -53,6 +55,7 @@ struct AccessBucket {
     paid_at_ns: ByUser<[u64; BUDGETS]>,
     /// By device and kind of message.
     ledgers: ByUser<BTreeMap<(u16, u8), shares::SenderLedger>>,
+    old_revocations: ByUser<old_revocations::OldRevocations>,
 }
 
 impl AccessTable {
@@ -73,11 +76,13 @@ impl AccessTable {
 
     pub(in crate::state) fn trim_bucket(&mut self, index: usize, own: ShardRange) {
         let Some(bucket) = self.buckets.get_mut(index) else { return };
-        let AccessBucket { lists, recipients, paid_at_ns, ledgers } = Arc::make_mut(bucket);
+        let AccessBucket { lists, recipients, paid_at_ns, ledgers, old_revocations } =
+            Arc::make_mut(bucket);
         lists.retain(|user, _| own.contains(user));
         recipients.retain(|user, _| own.contains(user));
         paid_at_ns.retain(|user, _| own.contains(user));
         ledgers.retain(|user, _| own.contains(user));
+        old_revocations.retain(|user, _| own.contains(user));
     }
 
     pub(in crate::state) fn trim_reports(&mut self, own: ShardRange) {
@@ -86,11 +91,13 @@ impl AccessTable {
 
     /// Reports stay, because they are the back end's.
     pub(in crate::state) fn erase(&mut self, user: &[u8]) {
-        let AccessBucket { lists, recipients, paid_at_ns, ledgers } = self.bucket_mut(user);
+        let AccessBucket { lists, recipients, paid_at_ns, ledgers, old_revocations } =
+            self.bucket_mut(user);
         lists.remove(user);
         recipients.remove(user);
         paid_at_ns.remove(user);
         ledgers.remove(user);
+        old_revocations.remove(user);
     }
 }
 

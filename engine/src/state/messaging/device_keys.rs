@@ -53,14 +53,14 @@ impl ReplicatedState {
     ) -> KeyClaimReply {
         let secret = self.header.read().dedup_key;
         let claim = KeyClaim::new(&secret, command);
-        let is_stranger = u32::from(context.format) >= FORMAT_ACCESS
+        let is_stranger = context.has_format(FORMAT_ACCESS)
             && self.access.read().is_stranger(&secret, &command.device.user, &command.claimer.user);
         let key = self.users.write(&command.device.user, |user| {
             let keys = user.device_mut(command.device.device)?.keys.as_mut()?;
             let left_before = keys.one_time_keys_left();
             let one_time_key = keys.claim(claim, is_stranger);
             let one_time_keys_left = keys.one_time_keys_left();
-            let (published_at, is_new) = (keys.record.seq, one_time_keys_left < left_before);
+            let (published_at, is_new) = (keys.record.seq(), one_time_keys_left < left_before);
             Some(ClaimedKey { published_at, one_time_key, one_time_keys_left, is_new })
         });
         KeyClaimReply { status: CommandStatus::Ok, key }

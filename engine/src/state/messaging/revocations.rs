@@ -1,8 +1,9 @@
-//! Which login tokens are revoked. Few users have an entry, and users without an entry take no
+//! The table of recent revocations. Few users have an entry, and users without an entry take no
 //! memory.
 //!
 //! A revocation covers all tokens issued up to a given time, so the store need not know the tokens
-//! themselves. An entry is forgotten when every token that it covers has expired.
+//! themselves. An entry leaves the table after [`REVOCATION_LIFE_MS`]. Its time then stays with the
+//! user, in the access table, unless the user was erased.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -15,6 +16,9 @@ use crate::{
     limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX},
 };
 
+/// In an encoded position, which has only 63 bits.
+const IS_LASTING: u64 = 1 << 63;
+
 /// The position and the time of a revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Revocation {
@@ -22,6 +26,9 @@ pub(crate) struct Revocation {
     pub(crate) position: u64,
     /// Tokens that were issued at this log time or earlier are revoked.
     pub(crate) at_ms: u64,
+    /// False for an erasure. Earlier formats do not tell erasures apart, so it is false for all their
+    /// revocations.
+    pub(crate) is_lasting: bool,
 }
 
 /// The revocations of one shard.
@@ -96,7 +103,7 @@ impl Revocations {
         revocations.any(|revocation| revocation.position > epoch)
     }
 
-    /// Whether [`Self::forget_expired`] would remove something.
+    /// Whether [`Self::pop_expired`] would return something.
     pub(crate) fn has_expired_revocation(&self, now_ms: u64) -> bool {
         let oldest = self.by_age.first_key_value();
         oldest.is_some_and(|(revocation, _)| {
@@ -104,12 +111,14 @@ impl Revocations {
         })
     }
 
-    /// Removes the revocations whose tokens have all expired.
-    pub(crate) fn forget_expired(&mut self, now_ms: u64) {
-        while self.has_expired_revocation(now_ms) {
-            let Some((_, device)) = self.by_age.pop_first() else { return };
-            self.by_device.remove(&device);
+    /// Removes and returns the oldest revocation, if its time in the table is over.
+    pub(crate) fn pop_expired(&mut self, now_ms: u64) -> Option<(Revocation, DeviceId)> {
+        if !self.has_expired_revocation(now_ms) {
+            return None;
         }
+        let (revocation, device) = self.by_age.pop_first()?;
+        self.by_device.remove(&device);
+        Some((revocation, device))
     }
 
     /// The revocations after a position, oldest first.
@@ -117,7 +126,7 @@ impl Revocations {
         &self,
         position: u64,
     ) -> impl Iterator<Item = (&Revocation, &DeviceId)> {
-        let last = Revocation { position, at_ms: u64::MAX };
+        let last = Revocation { position, at_ms: u64::MAX, is_lasting: true };
         self.by_age.range((Bound::Excluded(last), Bound::Unbounded))
     }
 }
@@ -125,7 +134,8 @@ impl Revocations {
 /// Appends all revocations, oldest first.
 pub(crate) fn encode_revocations(out: &mut BytesMut, revocations: &Revocations) {
     for (revocation, device) in &revocations.by_age {
-        out.put_u64_le(revocation.position);
+        let flag = if revocation.is_lasting { IS_LASTING } else { 0 };
+        out.put_u64_le(revocation.position | flag);
         out.put_u64_le(revocation.at_ms);
         out.put_u16_le(device.device);
         put_bytes_with_u8_len(out, &device.user);
@@ -142,7 +152,12 @@ pub(crate) fn decode_revocations(
     let mut revocations = Revocations::default();
     let mut previous = 0;
     while reader.remaining() > 0 {
-        let revocation = Revocation { position: reader.u64()?, at_ms: reader.u64()? };
+        let flagged_position = reader.u64()?;
+        let revocation = Revocation {
+            position: flagged_position & !IS_LASTING,
+            at_ms: reader.u64()?,
+            is_lasting: flagged_position & IS_LASTING != 0,
+        };
         let number = reader.u16()?;
         // Copied, so that the user id does not keep the whole input in memory.
         let user = Bytes::copy_from_slice(&reader.bytes_with_u8_len()?);
@@ -165,7 +180,7 @@ mod tests {
     use super::*;
 
     fn revocation(position: u64) -> Revocation {
-        Revocation { position, at_ms: 1_000 * position }
+        Revocation { position, at_ms: 1_000 * position, is_lasting: position.is_multiple_of(2) }
     }
 
     fn issued(token_ms: u64) -> impl Fn(u64) -> bool {
@@ -211,14 +226,14 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_is_forgotten_when_its_tokens_have_expired() {
+    fn a_revocation_leaves_the_table_when_its_time_is_over() {
         let mut revocations = Revocations::default();
         for position in 1..=2 {
             let device = DeviceId::new("ann", position as u16);
             assert!(revocations.insert(&device, revocation(position)));
         }
         for (now_ms, len) in [(999, 2), (1_000, 1), (1_999, 1), (2_000, 0)] {
-            revocations.forget_expired(REVOCATION_LIFE_MS + now_ms);
+            while revocations.pop_expired(REVOCATION_LIFE_MS + now_ms).is_some() {}
             assert_eq!(revocations.len(), len);
         }
         assert_eq!(revocations, Revocations::default());

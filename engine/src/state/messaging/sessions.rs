@@ -17,6 +17,7 @@ mod revoke;
 
 use super::users::{SessionRecord, UserRecord};
 use crate::{
+    FORMAT_LISTED_DEVICES,
     command::{Claim, ForgetPushToken, Release, Rules, Sweep, Unregister},
     limits::{SWEEP_SESSIONS_MAX, USER_BUCKETS},
     reply::{ClaimReply, CommandStatus, ReleaseReply, SweepReply, UnregisterReply},
@@ -36,7 +37,7 @@ impl ReplicatedState {
                 Ok(evicted) => evicted,
                 Err(status) => return ClaimReply::refused(status),
             };
-            if context.lists_devices() && user.device(number).is_none() {
+            if context.has_format(FORMAT_LISTED_DEVICES) && user.device(number).is_none() {
                 let waiting = user.messages_for_first_device();
                 user.device_or_insert(number).mailbox = waiting;
             }

@@ -78,6 +78,7 @@ impl ReplicatedState {
             | Command::Ack(_)
             | Command::Purge(_)
             | Command::UseHashTags
+            | Command::RequireFormat(_)
             | Command::StepEffects(_)
             | Command::WriteValue(_)
             | Command::WriteBatch(_) => command.build_refusal(CommandStatus::Invalid),

@@ -55,7 +55,7 @@ pub(super) fn convert_ttl(ttl: Duration) -> Result<u64, DirectoryError> {
     Ok(ttl_ms.min(TTL_MS_MAX))
 }
 
-/// The store forgets a revocation after [`TOKEN_LIFE_MAX_MS`], so an older login would work again. A
+/// The store forgets an erased user after [`TOKEN_LIFE_MAX_MS`], so an older login would work again. A
 /// login from the future would outlive each revocation.
 pub(super) fn convert_login_time(
     issued_at: SystemTime,

@@ -245,6 +245,25 @@ fn only_the_first_device_gets_the_messages_from_before_its_login() {
 }
 
 #[test]
+fn a_message_for_the_primary_device_alone_reaches_no_new_device() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let raise_format = |to| Command::RaiseFormat(RaiseFormat { to });
+    driver.propose(&[&replica], &[raise_format(8), enqueue("bob", 1, 1, "before the upgrade")]);
+    driver.propose(&[&replica], &[raise_format(9), enqueue("bob", 1, 2, "open the door")]);
+    driver.propose(&[&replica], &[enqueue("bob", 0, 3, "welcome")]);
+    replica.shard.checkpoint().expect("checkpoint");
+    let replica = replica.reopen();
+    driver.propose(&[&replica], &[claim(&device("bob", 2), 1)]);
+    let bodies = |number| {
+        let messages = replica.fetch(&device("bob", number)).messages;
+        Vec::from_iter(messages.into_iter().map(|message| message.body))
+    };
+    assert_eq!(bodies(1), ["before the upgrade", "open the door", "welcome"]);
+    assert_eq!(bodies(2), ["before the upgrade", "welcome"]);
+}
+
+#[test]
 fn the_history_has_the_last_acknowledged_message_of_another_device() {
     let (replica, mut driver) = replica_with_listed_device();
     let bob = device("bob", 2);

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ClaimKey, Command, EntryBuilder, Erase, FORMAT_INTENT, GatewayKind, HandOverCommand,
-    InitCluster, META_GROUP, MessageKind, PlacementIntent, PublishKeys, RaiseFormat,
-    RegisterGateway, Revoke, Rules, SetDeviceList, SetNode, Shard, ShardOptions, ShardRange,
-    SplitCommand, fs::write_atomic,
+    ClaimKey, Command, EntryBuilder, EntryReader, Erase, FORMAT_INTENT, FORMAT_NEWEST, GatewayKind,
+    HandOverCommand, InitCluster, META_GROUP, MessageKind, PlacementIntent, PublishKeys,
+    RaiseFormat, RegisterGateway, RequireFormat, Revoke, Rules, SetDeviceList, SetNode, Shard,
+    ShardOptions, ShardRange, SplitCommand, fs::write_atomic, limits::REVOCATION_LIFE_MS,
 };
 
 use super::support::{
@@ -18,6 +18,7 @@ use super::support::{
 const CHECKPOINT: &str = include_str!("golden/checkpoint-v1.hex");
 const EXPORT: &str = include_str!("golden/export-v1.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
+const EXPORT_9: &str = include_str!("golden/export-v9.hex");
 const EXPORT_KEYS: &str = include_str!("golden/export-keys-v3.hex");
 const EXPORT_ACCESS: &str = include_str!("golden/export-access-v5.hex");
 const ENTRY_FIELDS: &str = include_str!("golden/entry-fields-v6.hex");
@@ -136,6 +137,34 @@ fn the_bytes_of_an_export_with_revocations_are_stable_and_can_be_imported() {
     let other = TestReplica::new(2, ShardOptions::default());
     other.shard.import(&mut &from_hex(EXPORT_2)[..]).expect("import");
     assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn the_bytes_of_lasting_revocations_and_of_a_message_for_one_device_are_stable() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let revoke = |user, number| Command::Revoke(Revoke { device: device(user, number) });
+    let format = Command::RequireFormat(RequireFormat::new(9));
+    driver.propose(&[&replica], &[format, revoke("ann", 0), revoke("bob", 3)]);
+    driver.now_ms += REVOCATION_LIFE_MS;
+    driver.propose(&[&replica], &[revoke("bob", 0), enqueue("bob", 1, 1, "alone")]);
+    let mut export = Vec::new();
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-v9.hex", &export, EXPORT_9);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &from_hex(EXPORT_9)[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn an_entry_that_requires_a_later_format_cannot_be_read() {
+    let mut builder = EntryBuilder::new(1);
+    builder.push(&Command::RequireFormat(RequireFormat::new(9))).expect("room");
+    let entry = builder.finish();
+    assert!(entry.ends_with(&[7, 9, 0, 0, 0]));
+    let later = [&entry[..entry.len() - 4], &(FORMAT_NEWEST + 1).to_le_bytes()].concat();
+    let error = EntryReader::new(later.into()).expect("a head").next().expect("one").unwrap_err();
+    assert!(error.to_string().contains("format of a later release"), "{error}");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Revoked login tokens, and erased users.
 
 use switchboard_engine::{
-    ALL_DEVICES, ClaimReply, Command, CommandStatus, Erase, EraseReply, MessageKind, Reply, Revoke,
-    RevokeReply, Rules, ShardOptions, limits::REVOCATION_LIFE_MS,
+    ALL_DEVICES, ClaimReply, Command, CommandStatus, CorrectDate, Erase, EraseReply, MessageKind,
+    RaiseFormat, Reply, Revoke, RevokeReply, Rules, ShardOptions, limits::REVOCATION_LIFE_MS,
 };
 
 use super::support::{
@@ -44,6 +44,30 @@ impl TestShard {
         reply
     }
 
+    fn raise_to_format_9(&mut self) {
+        self.propose(Command::RaiseFormat(RaiseFormat { to: 9 }));
+    }
+
+    /// Lets so much time pass that all revocations leave the table.
+    fn wait_a_month(&mut self) {
+        self.driver.now_ms += REVOCATION_LIFE_MS;
+        self.propose(Command::Tick);
+        assert_eq!(self.replica.shard.revocation_count(), 0);
+    }
+
+    fn is_revoked(&mut self, number: u16, token_issued_at_ms: u64) -> bool {
+        let reply = self.log_in(number, token_issued_at_ms);
+        self.propose(release(&device("bob", number), 0));
+        reply.status == CommandStatus::Fenced
+    }
+
+    /// True if the name is anywhere in the state.
+    fn knows_bob(&self) -> bool {
+        let mut export = Vec::new();
+        self.replica.shard.export(&mut export).expect("export");
+        export.windows(4).any(|bytes| bytes == b"\x03bob")
+    }
+
     /// The epochs of the revoked sessions that have not been released yet.
     fn revoked_epochs(&self) -> Vec<u64> {
         let revoked = self.replica.shard.revoked_sessions(0);
@@ -74,7 +98,7 @@ impl TestShard {
 }
 
 #[test]
-fn a_revoked_token_is_refused_until_it_has_expired() {
+fn before_format_9_a_revoked_token_is_refused_until_it_has_expired() {
     let mut shard = TestShard::new(1);
     let first = shard.log_in(1, START_MS);
     shard.driver.now_ms += 1_000;
@@ -152,4 +176,74 @@ fn a_device_that_logs_in_again_after_the_erasure_stays() {
     assert_eq!(new.replaced.map(|session| session.epoch), Some(old));
     shard.propose(release(&device("bob", 2), new.epoch));
     assert_eq!(shard.replica.shard.locate(b"bob").devices.as_slice(), [1, 2]);
+}
+
+#[test]
+fn a_revoked_token_stays_out_however_old_it_is() {
+    let mut shard = TestShard::new(1);
+    shard.raise_to_format_9();
+    let all_at_ms = shard.revoke(ALL_DEVICES).revoked_at_ms;
+    shard.driver.now_ms += 1_000;
+    let second_at_ms = shard.revoke(2).revoked_at_ms;
+    let mut shard = shard.restart();
+    for seed in 2..5 {
+        shard.wait_a_month();
+        shard = shard.restart().move_to_new_replica(seed);
+        assert!(shard.is_revoked(1, all_at_ms) && shard.is_revoked(2, second_at_ms));
+        assert!(!shard.is_revoked(1, all_at_ms + 1), "this token was never revoked");
+        assert!(!shard.is_revoked(2, second_at_ms + 1));
+    }
+
+    let later_at_ms = shard.revoke(ALL_DEVICES).revoked_at_ms;
+    shard.wait_a_month();
+    assert!(shard.is_revoked(1, later_at_ms) && shard.is_revoked(2, later_at_ms));
+}
+
+#[test]
+fn a_later_correction_of_the_date_does_not_move_an_old_revocation() {
+    let mut shard = TestShard::new(1);
+    shard.raise_to_format_9();
+    let revoked_at_ms = shard.revoke(1).revoked_at_ms;
+    shard.wait_a_month();
+    for offset_ms in [-3_600_000, 3_600_000] {
+        shard.propose(Command::CorrectDate(CorrectDate { offset_ms }));
+        assert!(shard.is_revoked(1, revoked_at_ms) && !shard.is_revoked(1, revoked_at_ms + 1));
+    }
+}
+
+#[test]
+fn an_erased_user_is_forgotten_with_all_revocations() {
+    let mut shard = TestShard::new(1);
+    shard.raise_to_format_9();
+    shard.revoke(2);
+    shard.wait_a_month();
+    assert!(shard.knows_bob());
+    shard.revoke(3);
+    shard.erase();
+    shard.driver.now_ms += 3_600_000 * 24;
+    shard.propose(enqueue("bob", ALL_DEVICES, 1, "waits while the erasure leaves the table"));
+    shard.driver.now_ms += REVOCATION_LIFE_MS - 3_600_000 * 24;
+    shard.propose(Command::Tick);
+    shard.wait_a_month();
+    assert!(!shard.knows_bob());
+}
+
+#[test]
+fn a_revocation_from_before_format_9_stays_unless_it_may_be_an_erasure() {
+    let is_kept = |prepare: fn(&mut TestShard)| {
+        let mut shard = TestShard::new(1);
+        prepare(&mut shard);
+        shard.raise_to_format_9();
+        shard.wait_a_month();
+        shard.is_revoked(2, START_MS)
+    };
+    assert!(is_kept(|shard| _ = shard.revoke(2)));
+    assert!(is_kept(|shard| {
+        shard.log_in(2, START_MS);
+        shard.revoke(ALL_DEVICES);
+    }));
+    assert!(!is_kept(|shard| {
+        shard.log_in(2, START_MS);
+        shard.erase();
+    }));
 }

@@ -5,9 +5,13 @@ use switchboard_engine::{
     AccessCommand, Command, CommandStatus, EntryBuilder, Expiry, HandOverCommand, InitCluster,
     META_GROUP, MetaState, Position, PublishKeys, RaiseFormat, Reply, Revoke, Rules, SetNode,
     SetPlacement, ShardRange, SplitCommand, ValueKey, ValueOperation, WriteValue,
+    limits::REVOCATION_LIFE_MS,
 };
 
-use super::support::{GROUP, LogDriver, TestReplica, claim, device, enqueue, enqueue_reply};
+use super::support::{
+    GROUP, LogDriver, TestReplica, claim, claim_reply, claim_with_token, device, enqueue,
+    enqueue_reply,
+};
 
 const OK: Reply = Reply::Done(CommandStatus::Ok);
 const FENCED: Reply = Reply::Done(CommandStatus::Fenced);
@@ -123,6 +127,39 @@ fn a_trim_frees_no_more_than_its_leader_has_chosen_and_replicas_agree_after_each
         assert_eq!(steady.shard.find_value(&key).is_some(), steady.shard.owns_value(&key));
     }
     assert!((100..200).contains(&steady.shard.stats().users));
+}
+
+#[test]
+fn old_revocations_stay_in_the_half_of_their_users_also_if_they_grow_old_during_the_trim() {
+    let shard = TestReplica::of_group(1, GROUP);
+    let mut driver = LogDriver::initialize(&[&shard], Rules::default());
+    let name = |number: u64| format!("revoked-{number:03}");
+    let revoke = |number| Command::Revoke(Revoke { device: device(&name(number), 0) });
+    driver.propose_one(&[&shard], Command::RaiseFormat(RaiseFormat { to: 9 }));
+    driver.propose(&[&shard], &Vec::from_iter((0..50).map(revoke)));
+    driver.now_ms += REVOCATION_LIFE_MS;
+    driver.propose(&[&shard], &Vec::from_iter((50..100).map(revoke)));
+    let connect = |number| claim(&device(&format!("user-{number}"), 1), number);
+    driver.propose(&[&shard], &Vec::from_iter((0..100).map(connect)));
+
+    driver.propose_one(&[&shard], Command::HandOver(HandOverCommand::Begin(ShardRange::ALL)));
+    let id = shard.shard.hand_over().unwrap().id;
+    let trim = Command::HandOver(HandOverCommand::TrimPiece(id, 50));
+    let seal = Command::HandOver(HandOverCommand::Seal(id));
+    assert_eq!(driver.propose(&[&shard], &[seal, trim.clone(), trim.clone()]), [OK; 3]);
+    driver.now_ms += REVOCATION_LIFE_MS;
+    while driver.propose_one(&[&shard], trim.clone()) == OK {}
+
+    let mut export = Vec::new();
+    shard.shard.export(&mut export).unwrap();
+    for name in (0..100).map(name) {
+        let is_own = shard.shard.range().contains(name.as_bytes());
+        let is_known = export.windows(name.len()).any(|bytes| bytes == name.as_bytes());
+        assert_eq!(is_known, is_own, "{name}");
+        let login = driver.propose_one(&[&shard], claim_with_token(&device(&name, 1), 1, 1));
+        let expected = if is_own { CommandStatus::Fenced } else { CommandStatus::Unavailable };
+        assert_eq!(claim_reply(login).status, expected);
+    }
 }
 
 #[test]

@@ -98,6 +98,20 @@ fn a_mailbox_command_names_the_devices_that_it_does_not_cover() {
 }
 
 #[test]
+fn a_message_for_one_device_reaches_no_other_through_a_gateway() {
+    let data = tempfile::tempdir().unwrap();
+    let dev = DevServer::start(data.path());
+    run_successfully(dev.device_args("app", &["send", "home/1", "open the door"]));
+    run_successfully(dev.device_args("app", &["send", "home", "welcome"]));
+    let texts = |device| {
+        let received = run_successfully(dev.device_args(device, &["recv"]));
+        Vec::from_iter(received.lines().map(|line| parse_json(line)["text"].clone()))
+    };
+    assert_eq!(texts("home/2"), ["welcome"]);
+    assert_eq!(texts("home/1"), ["open the door", "welcome"]);
+}
+
+#[test]
 fn dev_runs_in_a_shell_with_the_certificate_of_an_operator() {
     let (data, certs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let path = |file: &str| certs.path().join(file).display().to_string();

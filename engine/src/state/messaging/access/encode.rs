@@ -9,6 +9,7 @@ use super::{
     AccessBucket, AccessMarks, AccessTable,
     budgets::RecipientSet,
     list::AccessList,
+    old_revocations::OldRevocations,
     shares::{LedgerEntry, SenderLedger},
 };
 use crate::{
@@ -24,6 +25,7 @@ const LEDGER: u8 = 4;
 const REPORT: u8 = 5;
 /// This record has no user.
 const DISCARD: u8 = 6;
+const OLD_REVOCATIONS: u8 = 7;
 
 fn begin_record(out: &mut BytesMut, kind: u8, user: &[u8]) {
     out.put_u8(kind);
@@ -86,6 +88,9 @@ impl AccessTable {
                     Arc::make_mut(&mut self.discard_times).push_back((seq, at_ms));
                     seq <= last_position
                 }
+                OLD_REVOCATIONS => {
+                    bucket.old_revocations.insert(name, OldRevocations::decode(reader)?).is_none()
+                }
                 tag => return Err(DecodeError::Tag { what: "access record", tag, at }),
             };
             if !is_valid {
@@ -130,6 +135,10 @@ impl AccessBucket {
                     out.put_u32_le(entry.body_bytes);
                 }
             }
+        }
+        for (user, revocations) in &self.old_revocations {
+            begin_record(out, OLD_REVOCATIONS, user);
+            revocations.encode(out);
         }
     }
 }

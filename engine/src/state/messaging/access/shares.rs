@@ -83,7 +83,7 @@ impl SenderLedger {
             return;
         }
         let mut entries = std::mem::take(&mut self.entries);
-        let mut seqs = mailbox.iter().map(|message| message.seq).peekable();
+        let mut seqs = mailbox.iter().map(|message| message.seq()).peekable();
         entries.retain(|entry| {
             while seqs.next_if(|seq| *seq < entry.seq).is_some() {}
             let is_waiting = seqs.peek() == Some(&entry.seq);

@@ -12,6 +12,7 @@ use super::EnqueueChecks;
 use crate::{
     ALL_DEVICES, MessageKind, PRIMARY_DEVICE, Reply, SenderAccess,
     command::{Enqueue, RecordRef},
+    format::FORMAT_MESSAGES_FOR_ONE_DEVICE,
     limits::EXPIRY_MS_MAX,
     reply::{CommandStatus, DeviceEnqueueReply, EnqueueReply},
     state::{
@@ -200,7 +201,11 @@ fn enqueue_to_device(
     // keeps such a message out of the history of the mailbox.
     let is_own = device.history_mut(context.format).is_some()
         && (&command.from.user, command.from.device) == (&command.to_user, number);
-    device.mailbox.push(build_message(prev_seq, is_own.into()));
+    let mut message = build_message(prev_seq, is_own.into());
+    if command.is_for_primary_alone() && context.has_format(FORMAT_MESSAGES_FOR_ONE_DEVICE) {
+        message.mark_for_primary_alone();
+    }
+    device.mailbox.push(message);
     let seq = context.position.get();
     (DeviceEnqueueReply { device: number, seq, prev_seq, status: CommandStatus::Ok }, dropped)
 }

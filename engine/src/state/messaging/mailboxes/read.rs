@@ -71,11 +71,11 @@ impl ReplicatedState {
             for message in mailbox.iter().filter(|m| !m.is_expired(now_ms)) {
                 if stat.messages == 0 {
                     stat.oldest_at_ms = message.enqueued_at_ms();
-                    stat.ack_floor = message.seq.saturating_sub(1);
+                    stat.ack_floor = message.seq().saturating_sub(1);
                 }
                 stat.messages += 1;
                 stat.bytes += message.body_len() as u64;
-                stat.tail = message.seq;
+                stat.tail = message.seq();
             }
             stat
         });

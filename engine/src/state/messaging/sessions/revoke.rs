@@ -11,10 +11,14 @@ use smallvec::SmallVec;
 use crate::{
     ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ValueKey,
     command::{ClaimWithToken, Erase, Revoke},
+    format::FORMAT_LASTING_REVOCATIONS,
     reply::{ClaimReply, CommandStatus, EraseReply, RevokeReply},
     state::{
         ApplyContext, ReplicatedState,
-        messaging::{revocations::Revocation, users::DeviceRecord},
+        messaging::{
+            revocations::Revocation,
+            users::{DeviceRecord, UserRecord},
+        },
     },
 };
 
@@ -42,7 +46,8 @@ impl ReplicatedState {
 
     #[inline(never)]
     pub(in crate::state) fn revoke(&self, context: &ApplyContext, command: &Revoke) -> RevokeReply {
-        if !self.add_revocation(context, &command.device) {
+        let is_lasting = context.has_format(FORMAT_LASTING_REVOCATIONS);
+        if !self.add_revocation(context, &command.device, is_lasting) {
             return RevokeReply::refused(CommandStatus::Overloaded);
         }
         let sessions = self.sessions_claimed_before(&command.device, context.position.get());
@@ -52,7 +57,7 @@ impl ReplicatedState {
     #[inline(never)]
     pub(in crate::state) fn erase(&self, context: &ApplyContext, command: &Erase) -> EraseReply {
         let user = DeviceId { user: command.user.clone(), device: ALL_DEVICES };
-        if !self.add_revocation(context, &user) {
+        if !self.add_revocation(context, &user, false) {
             return EraseReply::refused(CommandStatus::Overloaded);
         }
         let sessions = self.sessions_claimed_before(&user, context.position.get());
@@ -72,22 +77,48 @@ impl ReplicatedState {
 
     /// Whether a revocation covers what was issued to a device at the Unix time `issued_at_ms`.
     pub(in crate::state) fn is_revoked(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
-        self.revocations.read().covers(device, |revoked_at_ms| {
+        // The table is read first, because revocations move from there to the access table.
+        let is_recently_revoked = self.revocations.read().covers(device, |revoked_at_ms| {
             let header = self.header.read();
             header.calendar.may_precede(issued_at_ms, revoked_at_ms, header.log_time_ms)
-        })
+        });
+        is_recently_revoked || self.access.read().has_old_revocation(device, issued_at_ms)
     }
 
-    fn add_revocation(&self, context: &ApplyContext, device: &DeviceId) -> bool {
-        let revocation = Revocation { position: context.position.get(), at_ms: context.now_ms };
+    fn add_revocation(&self, context: &ApplyContext, device: &DeviceId, is_lasting: bool) -> bool {
+        let position = context.position.get();
+        let revocation = Revocation { position, at_ms: context.now_ms, is_lasting };
         Arc::make_mut(&mut self.revocations.write()).insert(device, revocation)
     }
 
-    /// Forgets revocations whose tokens have all expired.
-    pub(in crate::state) fn forget_revocations(&self, now_ms: u64) {
-        if self.revocations.read().has_expired_revocation(now_ms) {
-            Arc::make_mut(&mut self.revocations.write()).forget_expired(now_ms);
+    /// Takes the revocations out of the table whose time there is over, and keeps their dates.
+    pub(in crate::state) fn retire_revocations(&self, now_ms: u64, format: u8) {
+        if !self.revocations.read().has_expired_revocation(now_ms) {
+            return;
         }
+        let keeps_dates = u32::from(format) >= FORMAT_LASTING_REVOCATIONS;
+        let calendar = self.calendar();
+        // The lock stays held, so that a reader finds each revocation in one of the two tables.
+        let mut table = self.revocations.write();
+        while let Some((revocation, device)) = Arc::make_mut(&mut table).pop_expired(now_ms) {
+            if keeps_dates && self.stays_with_user(revocation, &device) {
+                let date_ms = calendar.final_unix_ms(revocation.at_ms);
+                self.access.write().add_old_revocation(&device, date_ms);
+            }
+        }
+    }
+
+    /// False if keeping the revocation could keep the name of an erased user.
+    fn stays_with_user(&self, revocation: Revocation, device: &DeviceId) -> bool {
+        // During a split, the trim may already have passed a user of the other half.
+        if !self.range().contains(&device.user) {
+            return false;
+        }
+        let may_be_erasure = !revocation.is_lasting && device.device == ALL_DEVICES;
+        if !may_be_erasure {
+            return true;
+        }
+        self.users.read(&device.user, |user| user.is_some_and(|it| it.is_in_use(revocation)))
     }
 
     /// Returns the sessions claimed before a position, for one device or for all of a user's
@@ -119,6 +150,18 @@ impl ReplicatedState {
             }
         }
         found
+    }
+}
+
+impl UserRecord {
+    /// True if the user has something that an erasure at the time of `revocation` would have removed.
+    /// Messages do not count, because anybody can write to an erased user.
+    fn is_in_use(&self, revocation: Revocation) -> bool {
+        self.devices().iter().any(|device| {
+            let is_registered = device.number != PRIMARY_DEVICE && !device.is_erased;
+            let has_new_session = device.session.is_some_and(|it| it.epoch > revocation.position);
+            is_registered || has_new_session || device.keys.is_some() || device.push_token.is_some()
+        })
     }
 }
 

@@ -30,7 +30,7 @@ impl MailboxTable {
             0 => self.singles.get(number)?,
             _ => self.queues.get(number)?.as_ref()?.as_slice().last()?,
         };
-        Some(newest.seq)
+        Some(newest.seq())
     }
 
     /// Takes a mailbox out, to be read or changed. Its index stays reserved until
@@ -147,7 +147,7 @@ mod tests {
         let moved = mailboxes.store(Some(first), mailbox).expect("an index");
         assert_ne!(moved, first);
         let mut mailbox = mailboxes.take(moved);
-        assert_eq!(mailbox.iter().map(|m| m.seq).collect::<Vec<_>>(), [1, 3]);
+        assert_eq!(mailbox.iter().map(|m| m.seq()).collect::<Vec<_>>(), [1, 3]);
         mailbox.ack(1, &[]);
         assert_eq!(mailboxes.store(Some(moved), mailbox), Some(first));
         assert_eq!(mailboxes.take(second).tail(), 2);

@@ -106,9 +106,9 @@ impl DeviceRecord {
         if self.history_mut(format).is_none() {
             return;
         }
-        let prefix = self.mailbox.iter().take_while(|it| it.seq <= ack.up_to_seq);
+        let prefix = self.mailbox.iter().take_while(|it| it.seq() <= ack.up_to_seq);
         let acknowledged = prefix.chain(ack.seqs.iter().filter_map(|seq| self.mailbox.get(*seq)));
-        let seq = acknowledged.filter(|it| is_in_history(it, rules)).map(|it| it.seq).max();
+        let seq = acknowledged.filter(|it| is_in_history(it, rules)).map(|it| it.seq()).max();
         if let Some(history) = self.history_mut(format) {
             history.acknowledged_epoch = history.acknowledged_epoch.max(ack.epoch);
             history.acknowledged_seq = history.acknowledged_seq.max(seq.unwrap_or(0));

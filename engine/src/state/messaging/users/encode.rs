@@ -139,12 +139,12 @@ fn encode_message(
     message: &QueuedMessage,
     on_location: &mut Option<LocationCallback<'_>>,
 ) {
-    out.put_u64_le(message.seq);
+    out.put_u64_le(message.seq());
     out.put_u64_le(message.prev_seq());
     out.put_u64_le(message.expires_at_ms());
     out.put_u32_le(message.ttl_ms);
     out.put_u32_le(message.crc);
-    out.put_u32_le(message.lengths_and_kind());
+    out.put_u32_le(message.shape());
     if let Some(on_location) = on_location {
         on_location(message, out.len());
         encode_location(out, message.location());
@@ -340,7 +340,7 @@ fn decode_message(
         expires_at_ms: reader.u64()?,
         ttl_ms: reader.u32()?,
         crc: reader.u32()?,
-        lengths_and_kind: reader.u32()?,
+        shape: reader.u32()?,
         location: if context.has_locations {
             decode_location(reader)?
         } else {

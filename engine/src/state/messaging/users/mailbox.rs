@@ -88,14 +88,14 @@ impl Mailbox {
 
     /// The highest seq; 0 if the mailbox is empty.
     pub(crate) fn tail(&self) -> u64 {
-        self.as_slice().last().map_or(0, |message| message.seq)
+        self.as_slice().last().map_or(0, |message| message.seq())
     }
 
     /// The highest seq of a message that has not expired at `now_ms`; 0 if there is no such
     /// message.
     pub(crate) fn tail_at(&self, now_ms: u64) -> u64 {
         let message = self.iter().rev().find(|message| !message.is_expired(now_ms));
-        message.map_or(0, |message| message.seq)
+        message.map_or(0, |message| message.seq())
     }
 
     /// A lower bound of the earliest expiry. Before that time no message has to be dropped.
@@ -121,12 +121,12 @@ impl Mailbox {
     }
 
     pub(crate) fn get(&self, seq: u64) -> Option<&QueuedMessage> {
-        self.messages_after(seq.checked_sub(1)?).next().filter(|message| message.seq == seq)
+        self.messages_after(seq.checked_sub(1)?).next().filter(|message| message.seq() == seq)
     }
 
     /// The seq of the first message, minus 1; 0 if the mailbox is empty.
     pub(crate) fn ack_floor(&self) -> u64 {
-        self.as_slice().first().map_or(0, |message| message.seq.saturating_sub(1))
+        self.as_slice().first().map_or(0, |message| message.seq().saturating_sub(1))
     }
 
     /// Whether one more message of this kind and size is within the limits. `format` is the shard's
@@ -177,7 +177,7 @@ impl Mailbox {
 
     /// Appends a message. Its seq must be above the tail.
     pub(crate) fn push(&mut self, message: QueuedMessage) {
-        debug_assert!(self.tail() < message.seq);
+        debug_assert!(self.tail() < message.seq());
         match self {
             Self::Empty => *self = Self::One(message),
             Self::One(first) => {
@@ -210,7 +210,7 @@ impl Mailbox {
         seqs.sort_unstable();
         if let (Some(lowest), Some(highest)) = (seqs.first(), seqs.last()) {
             let range = self.count_up_to(lowest.saturating_sub(1))..self.count_up_to(*highest);
-            let is_named = |message: &QueuedMessage| seqs.binary_search(&message.seq).is_ok();
+            let is_named = |message: &QueuedMessage| seqs.binary_search(&message.seq()).is_ok();
             removed += self.remove_within(range, is_named);
         }
         u32::try_from(removed).unwrap_or(u32::MAX)
@@ -223,7 +223,7 @@ impl Mailbox {
 
     /// The number of messages whose seq is `seq` or lower.
     fn count_up_to(&self, seq: u64) -> usize {
-        self.as_slice().partition_point(|message| message.seq <= seq)
+        self.as_slice().partition_point(|message| message.seq() <= seq)
     }
 
     /// Removes those messages at the indexes `range` that `is_removed` selects, and returns their

@@ -1,7 +1,7 @@
 //! A queued message as it is held in memory: 40 bytes, without its body.
 //!
 //! ```text
-//!   seq       64 bits
+//!   address   is for the primary device alone 1 │ seq 63
 //!   link      distance to the previous message 56 │ length of the record's head 7 │ kind 1
 //!   expiry    expiry time 47 │ length of the body 17
 //!   ttl 32 │ CRC of the record 32 │ file 32 │ offset 32
@@ -24,6 +24,9 @@ const BODY_LEN_MASK: u32 = (1 << BODY_LEN_BITS) - 1;
 const HEAD_LEN_BITS: u32 = 7;
 const HEAD_LEN_MASK: u32 = (1 << HEAD_LEN_BITS) - 1;
 const KIND_SHIFT: u32 = BODY_LEN_BITS + HEAD_LEN_BITS;
+const PRIMARY_ALONE_SHIFT: u32 = KIND_SHIFT + 1;
+/// No seq has this bit.
+const IS_FOR_PRIMARY_ALONE: u64 = 1 << 63;
 const DISTANCE_BITS: u32 = 56;
 const DISTANCE_MAX: u64 = (1 << DISTANCE_BITS) - 1;
 const NEVER_EXPIRES: u64 = EXPIRY_MS_MAX << BODY_LEN_BITS;
@@ -66,15 +69,15 @@ pub(crate) struct MessageFields {
     pub(crate) expires_at_ms: u64,
     pub(crate) ttl_ms: u32,
     pub(crate) crc: u32,
-    /// See [`QueuedMessage::lengths_and_kind`].
-    pub(crate) lengths_and_kind: u32,
+    /// See [`QueuedMessage::shape`].
+    pub(crate) shape: u32,
     pub(crate) location: MessageLocation,
 }
 
 /// One queued message. The default value stands for no message, because no message has seq 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueuedMessage {
-    pub(crate) seq: u64,
+    address: u64,
     link: u64,
     expiry: u64,
     pub(crate) ttl_ms: u32,
@@ -96,17 +99,23 @@ impl QueuedMessage {
     ) -> Self {
         let head_len = usize::try_from(record.len).unwrap_or(0).saturating_sub(body_len);
         let location = MessageLocation::InLog { index: seq.index(), offset: record.offset };
-        let lengths_and_kind = pack_lengths_and_kind(head_len, body_len, kind);
-        let (seq, crc) = (seq.get(), record.crc);
-        let fields =
-            MessageFields { seq, prev_seq, expires_at_ms, ttl_ms, crc, lengths_and_kind, location };
+        let fields = MessageFields {
+            seq: seq.get(),
+            prev_seq,
+            expires_at_ms,
+            ttl_ms,
+            crc: record.crc,
+            shape: pack_lengths_and_kind(head_len, body_len, kind),
+            location,
+        };
         Self::pack(&fields, (IN_LOG, record.offset))
     }
 
     /// Packs decoded fields; `None` if one of them is out of range.
     pub(crate) fn from_fields(fields: MessageFields) -> Option<Self> {
         let MessageFields { seq, prev_seq, .. } = fields;
-        let is_valid = fields.lengths_and_kind >> (KIND_SHIFT + 1) == 0
+        let is_valid = fields.shape >> (PRIMARY_ALONE_SHIFT + 1) == 0
+            && seq & IS_FOR_PRIMARY_ALONE == 0
             && fields.expires_at_ms <= EXPIRY_MS_MAX
             && (prev_seq == 0 || prev_seq < seq && seq - prev_seq <= DISTANCE_MAX);
         let location = pack_location(fields.location).filter(|_| is_valid)?;
@@ -118,10 +127,15 @@ impl QueuedMessage {
             0 => 0,
             prev_seq => fields.seq.saturating_sub(prev_seq),
         };
-        let body_len = fields.lengths_and_kind & BODY_LEN_MASK;
-        let head_len_and_kind = fields.lengths_and_kind >> BODY_LEN_BITS;
+        let body_len = fields.shape & BODY_LEN_MASK;
+        let head_len_and_kind = (fields.shape >> BODY_LEN_BITS) as u8;
+        let is_for_primary_alone = fields.shape >> PRIMARY_ALONE_SHIFT != 0;
         Self {
-            seq: fields.seq,
+            address: if is_for_primary_alone {
+                fields.seq | IS_FOR_PRIMARY_ALONE
+            } else {
+                fields.seq
+            },
             link: distance.min(DISTANCE_MAX) | u64::from(head_len_and_kind) << DISTANCE_BITS,
             expiry: fields.expires_at_ms.min(EXPIRY_MS_MAX) << BODY_LEN_BITS | u64::from(body_len),
             ttl_ms: fields.ttl_ms,
@@ -134,8 +148,8 @@ impl QueuedMessage {
     /// Appends all fields. They are shortest for the record of published keys, which has no
     /// predecessor and never expires.
     pub(super) fn pack_varints(&self, out: &mut Vec<u8>) {
-        let Self { seq, link, expiry, ttl_ms, crc, file, offset } = *self;
-        for number in [seq, link.rotate_right(DISTANCE_BITS), expiry ^ NEVER_EXPIRES] {
+        let Self { address, link, expiry, ttl_ms, crc, file, offset } = *self;
+        for number in [address, link.rotate_right(DISTANCE_BITS), expiry ^ NEVER_EXPIRES] {
             put_number(out, number);
         }
         for number in [!ttl_ms, crc, file, offset] {
@@ -145,7 +159,7 @@ impl QueuedMessage {
 
     pub(super) fn unpack_varints(packed: &mut &[u8]) -> Self {
         Self {
-            seq: take_number(packed),
+            address: take_number(packed),
             link: take_number(packed).rotate_left(DISTANCE_BITS),
             expiry: take_number(packed) ^ NEVER_EXPIRES,
             ttl_ms: !(take_number(packed) as u32),
@@ -155,12 +169,25 @@ impl QueuedMessage {
         }
     }
 
+    pub(crate) fn seq(&self) -> u64 {
+        self.address & !IS_FOR_PRIMARY_ALONE
+    }
+
+    /// True if the message was sent to the primary device alone, so that no new device gets a copy.
+    pub(crate) fn is_for_primary_alone(&self) -> bool {
+        self.address & IS_FOR_PRIMARY_ALONE != 0
+    }
+
+    pub(crate) fn mark_for_primary_alone(&mut self) {
+        self.address |= IS_FOR_PRIMARY_ALONE;
+    }
+
     pub(crate) fn location(&self) -> MessageLocation {
         match self.file {
             IN_LOG => {
                 // The seq is the position of the enqueue, so it contains the index of the log
                 // entry.
-                let index = Position::clamped(self.seq).index();
+                let index = Position::clamped(self.seq()).index();
                 MessageLocation::InLog { index, offset: self.offset }
             }
             EXPIRED => MessageLocation::Expired,
@@ -184,7 +211,7 @@ impl QueuedMessage {
     pub(crate) fn prev_seq(&self) -> u64 {
         match self.link & DISTANCE_MAX {
             0 => 0,
-            distance => self.seq.saturating_sub(distance),
+            distance => self.seq().saturating_sub(distance),
         }
     }
 
@@ -204,9 +231,13 @@ impl QueuedMessage {
         self.body_len() + ((self.link >> DISTANCE_BITS) as u32 & HEAD_LEN_MASK) as usize
     }
 
-    /// Packs the body length (17 bits), the record head length (7 bits) and the kind (1 bit).
-    pub(crate) fn lengths_and_kind(&self) -> u32 {
-        self.expiry as u32 & BODY_LEN_MASK | ((self.link >> DISTANCE_BITS) as u32) << BODY_LEN_BITS
+    /// Packs, from the lowest bit on: the body length (17 bits), the record head length (7 bits),
+    /// the kind (1 bit) and whether it is for the primary device alone (1 bit).
+    pub(crate) fn shape(&self) -> u32 {
+        let body_len = self.expiry as u32 & BODY_LEN_MASK;
+        let head_len_and_kind = (self.link >> DISTANCE_BITS) as u32;
+        let is_for_primary_alone = u32::from(self.is_for_primary_alone());
+        body_len | head_len_and_kind << BODY_LEN_BITS | is_for_primary_alone << PRIMARY_ALONE_SHIFT
     }
 
     pub(crate) fn enqueued_at_ms(&self) -> u64 {
@@ -228,7 +259,7 @@ fn pack_location(location: MessageLocation) -> Option<(u32, u32)> {
     }
 }
 
-/// Packs the fields as in `lengths_and_kind`. The caller has checked both lengths; excess bits are
+/// Packs the fields as in `shape`. The caller has checked both lengths; excess bits are
 /// masked off.
 fn pack_lengths_and_kind(head_len: usize, body_len: usize, kind: MessageKind) -> u32 {
     let body_len = u32::try_from(body_len).unwrap_or(u32::MAX) & BODY_LEN_MASK;
@@ -246,7 +277,7 @@ impl QueuedMessage {
             expires_at_ms: 9,
             ttl_ms: 9,
             crc: 0,
-            lengths_and_kind: 0,
+            shape: 0,
             location: MessageLocation::InBodyFile { file: 1, offset: 24 },
         };
         Self::from_fields(fields).expect("fields are in range")
@@ -267,26 +298,27 @@ mod tests {
             expires_at_ms in 0..=EXPIRY_MS_MAX,
             (ttl_ms, crc, file, offset) in any::<(u32, u32, u32, u32)>(),
             (head_len, body_len) in (0..=RECORD_HEAD_BYTES_MAX, 0..=BODY_BYTES_MAX),
-            is_receipt in any::<bool>(),
+            (is_receipt, is_for_primary_alone) in any::<(bool, bool)>(),
         ) {
             let prev_seq = if distance == 0 { 0 } else { seq.saturating_sub(distance) };
             let location = MessageLocation::InBodyFile { file: file.clamp(1, u32::MAX - 1), offset };
             let kind = if is_receipt { MessageKind::Receipt } else { MessageKind::Content };
             let lengths_and_kind = pack_lengths_and_kind(head_len, body_len, kind);
+            let shape = lengths_and_kind | u32::from(is_for_primary_alone) << PRIMARY_ALONE_SHIFT;
             let message = QueuedMessage::from_fields(MessageFields {
                 seq,
                 prev_seq,
                 expires_at_ms,
                 ttl_ms,
                 crc,
-                lengths_and_kind,
+                shape,
                 location,
             });
             let message = message.expect("fields are in range");
-            prop_assert_eq!((message.seq, message.prev_seq()), (seq, prev_seq));
+            prop_assert_eq!((message.seq(), message.prev_seq()), (seq, prev_seq));
             prop_assert_eq!((message.expires_at_ms(), message.ttl_ms), (expires_at_ms, ttl_ms));
             prop_assert_eq!((message.crc, message.location()), (crc, location));
-            prop_assert_eq!(message.lengths_and_kind(), lengths_and_kind);
+            prop_assert_eq!((message.shape(), message.is_for_primary_alone()), (shape, is_for_primary_alone));
             prop_assert_eq!((message.kind(), message.body_len()), (kind, body_len));
             prop_assert_eq!(message.record_len(), head_len + body_len);
         }

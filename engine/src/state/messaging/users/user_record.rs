@@ -239,17 +239,20 @@ impl UserRecord {
         }
     }
 
-    /// The messages that wait for a primary device that has not logged in, and that no other device
-    /// has acknowledged. They stay for the primary device too, because the shard may have forgotten
-    /// its last login.
+    /// The messages for all devices that wait for a primary device that has not logged in, and that
+    /// no other device has acknowledged. They stay for the primary device too, because the shard may
+    /// have forgotten its last login.
     pub(crate) fn messages_for_first_device(&self) -> Mailbox {
         let mut mailbox = Mailbox::default();
         let Some((primary, others)) = self.devices().split_first() else { return mailbox };
         if primary.number == PRIMARY_DEVICE && primary.last_seen_ms == 0 && primary.keys.is_none() {
-            let content = primary.mailbox.iter().filter(|it| it.kind() == MessageKind::Content);
-            content
-                .filter(|message| others.iter().all(|it| it.mailbox.get(message.seq).is_some()))
-                .for_each(|message| mailbox.push(*message));
+            for message in primary.mailbox.iter() {
+                let is_for_all =
+                    message.kind() == MessageKind::Content && !message.is_for_primary_alone();
+                if is_for_all && others.iter().all(|it| it.mailbox.get(message.seq()).is_some()) {
+                    mailbox.push(*message);
+                }
+            }
         }
         mailbox
     }

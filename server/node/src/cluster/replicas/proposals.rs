@@ -82,13 +82,9 @@ impl CommandAdmission {
 
     fn admit(&mut self, command: &Command, has_room: bool) -> Result<(), ProposalFailure> {
         let keys = || command.value_writes().iter().map(|write| &write.key);
-        let recipient = match command {
-            // A receipt has no order with messages, and is needed to make room.
-            Command::Enqueue(message) if message.kind == MessageKind::Content => {
-                Some(&message.to_user)
-            }
-            _ => None,
-        };
+        // A receipt has no order with messages, and is needed to make room.
+        let content = command.message().filter(|message| message.kind == MessageKind::Content);
+        let recipient = content.map(|message| &message.to_user);
         let would_overtake = keys().any(|key| self.refused_keys.contains(key))
             || recipient.is_some_and(|user| self.refused_recipients.contains(user));
         if has_room && !would_overtake {
@@ -343,12 +339,15 @@ fn fail_items<E: From<ProposalFailure>>(
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::{DeviceId, Enqueue, MessageKind};
+    use switchboard_engine::{
+        AccessPolicy, DeviceId, Enqueue, EnqueueForDevices, EnqueueFromUser, MessageKind,
+    };
 
     use super::*;
 
-    fn message(to_user: &'static str) -> Command {
-        Command::Enqueue(Enqueue {
+    /// The same message in each command that can carry one.
+    fn commands_with_message(to_user: &'static str) -> [Command; 3] {
+        let enqueue = Enqueue {
             to_user: to_user.into(),
             to_device: 1,
             message_id: [0; 16],
@@ -356,14 +355,27 @@ mod tests {
             ttl_ms: 0,
             kind: MessageKind::Content,
             body: Bytes::new(),
-        })
+        };
+        let from_user = EnqueueFromUser::new(AccessPolicy::Everybody, None, enqueue.clone());
+        let for_devices = EnqueueForDevices { device_list_version: 1, enqueue: enqueue.clone() };
+        [
+            Command::Enqueue(enqueue),
+            Command::EnqueueFromUser(from_user),
+            Command::EnqueueForDevices(for_devices),
+        ]
     }
 
     #[test]
     fn no_message_overtakes_one_that_had_no_room() {
-        let mut admission = CommandAdmission::default();
-        assert!(admission.admit(&message("bob"), false).is_err());
-        assert!(admission.admit(&message("bob"), true).is_err());
-        assert!(admission.admit(&message("carol"), true).is_ok());
+        for refused in commands_with_message("bob") {
+            let mut admission = CommandAdmission::default();
+            assert!(admission.admit(&refused, false).is_err());
+            for later in commands_with_message("bob") {
+                assert!(admission.admit(&later, true).is_err(), "{later:?} after {refused:?}");
+            }
+            for other in commands_with_message("carol") {
+                assert!(admission.admit(&other, true).is_ok());
+            }
+        }
     }
 }

@@ -15,7 +15,7 @@ fn message(seq: u64, body_len: u32, expires_at_ms: u64) -> QueuedMessage {
         expires_at_ms,
         ttl_ms: 0,
         crc: 0,
-        lengths_and_kind: body_len | ((seq % 2) as u32) << 24,
+        shape: body_len | ((seq % 2) as u32) << 24,
         location: MessageLocation::InBodyFile { file: 1, offset: 0 },
     };
     QueuedMessage::from_fields(fields).expect("fields are in range")
@@ -44,7 +44,7 @@ fn apply_step(
     seq: u64,
     step: MailboxStep,
 ) {
-    let front = model.front().map_or(0, |m| m.seq);
+    let front = model.front().map_or(0, |m| m.seq());
     match step {
         MailboxStep::Push(len, expires_at_ms) => {
             model.push_back(message(seq, len, expires_at_ms));
@@ -52,12 +52,12 @@ fn apply_step(
         }
         MailboxStep::Ack(ahead) => {
             let before = model.len();
-            model.retain(|m| m.seq > front + ahead);
+            model.retain(|m| m.seq() > front + ahead);
             assert_eq!(mailbox.ack(front + ahead, &[]) as usize, before - model.len());
         }
         MailboxStep::AckSeqs(ahead) => {
             let seqs: Vec<u64> = ahead.iter().map(|ahead| front + ahead).collect();
-            model.retain(|m| !seqs.contains(&m.seq));
+            model.retain(|m| !seqs.contains(&m.seq()));
             mailbox.ack(0, &seqs);
         }
         MailboxStep::Expire(now_ms) => {
@@ -84,11 +84,11 @@ proptest! {
             prop_assert_eq!(matches!(mailbox, Mailbox::One(_)), model.len() == 1);
             let earliest = model.iter().map(QueuedMessage::expires_at_ms).min();
             prop_assert!(mailbox.next_expiry_ms() <= earliest.unwrap_or(u64::MAX));
-            prop_assert_eq!(mailbox.tail(), model.back().map_or(0, |m| m.seq));
+            prop_assert_eq!(mailbox.tail(), model.back().map_or(0, |m| m.seq()));
             let middle = mailbox.tail().saturating_sub(3);
-            let expected = model.iter().filter(|m| m.seq > middle);
+            let expected = model.iter().filter(|m| m.seq() > middle);
             prop_assert!(mailbox.messages_after(middle).eq(expected));
-            prop_assert_eq!(mailbox.get(middle), model.iter().find(|m| m.seq == middle));
+            prop_assert_eq!(mailbox.get(middle), model.iter().find(|m| m.seq() == middle));
         }
     }
 }
@@ -105,7 +105,7 @@ fn drop_oldest_drops_content_and_keeps_receipts() {
     (1..=19).for_each(|seq| mailbox.push(message(seq, 5, 9)));
     let content = |mailbox: &Mailbox| {
         let content = mailbox.iter().filter(|m| m.kind() == MessageKind::Content);
-        content.map(|m| m.seq).collect::<Vec<_>>()
+        content.map(|m| m.seq()).collect::<Vec<_>>()
     };
     assert_eq!(content(&mailbox), (2..=18).step_by(2).collect::<Vec<_>>());
     assert_eq!(mailbox.drop_oldest(5, &rules), 0, "nine of ten messages leave room for one");
@@ -117,7 +117,7 @@ fn drop_oldest_drops_content_and_keeps_receipts() {
     assert_eq!(content(&mailbox), [14, 16, 18, 20]);
     assert_eq!(mailbox.drop_oldest(101, &rules), 0, "too large for any mailbox");
     assert_eq!(mailbox.len(), 14);
-    assert!(mailbox.iter().zip(mailbox.iter().skip(1)).all(|(a, b)| a.seq < b.seq));
+    assert!(mailbox.iter().zip(mailbox.iter().skip(1)).all(|(a, b)| a.seq() < b.seq()));
     assert_eq!(mailbox.usage().bytes, 14 * 5);
     assert_eq!(mailbox.drop_oldest(100, &rules), 4);
     assert_eq!(mailbox.len(), 10);
