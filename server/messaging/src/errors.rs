@@ -33,6 +33,14 @@ pub(crate) fn list_refused(error: &switchboard_api::signed_list::ListChangeError
     status(Code::InvalidArgument, "LIST_REFUSED", error.to_string(), None)
 }
 
+/// It has no reason, because those of UNAVAILABLE say that nothing has happened.
+pub(crate) fn removal_awaits_keys() -> Status {
+    Status::unavailable(
+        "the device is locked out, but stays until another device has published its keys: repeat \
+         the request",
+    )
+}
+
 pub(crate) fn no_room_for_revocation() -> Status {
     let message = "the login of the device was not revoked, because its shard has too many \
                    revocations: ask the operator to revoke it. It gets no more encrypted messages";

@@ -7,8 +7,8 @@ use switchboard_api::{
     v1::{self, DeviceRef, ItemStatus},
 };
 use switchboard_engine::{
-    Clock as _, Command, FormatFeature, SetDeviceList, SetListedDevices, Shard, SystemClock,
-    Unregister,
+    Clock as _, Command, DeviceId, FormatFeature, SetDeviceList, SetListedDevices, Shard,
+    SystemClock, Unregister,
 };
 use switchboard_wire::decode_device;
 use tonic::Status;
@@ -92,12 +92,16 @@ impl KeyDirectory {
             // serves it. The list comes first, so a stolen device leaves it even if this step
             // fails.
             let revoked =
-                v1::RevokeRequest { devices: vec![self.choose_revocation(user, number)?] };
+                v1::RevokeRequest { devices: vec![self.choose_revocation(user.clone(), number)?] };
             let results = self.revocations.revoke(revoked).await?.results;
             status = results.first().map_or(ItemStatus::Unavailable, |result| result.status());
         }
         if status == ItemStatus::Ok {
             let device = decode_device(request.device);
+            let would_lose_list = |shard: &Shard| would_lose_list(shard, &device);
+            if self.replicas.read_on_leader(&user, would_lose_list).await? {
+                return Err(errors::removal_awaits_keys());
+            }
             status = propose_for_status(&self.replicas, Command::Unregister(Unregister { device }))
                 .await?;
         }
@@ -118,6 +122,27 @@ impl KeyDirectory {
             _ => Ok(DeviceRef { user, device }),
         }
     }
+}
+
+/// True if removing `removed` has to wait for the keys of a device that was just linked.
+///
+/// A shard drops the list of a user who has no device with keys. No contact could then write to the
+/// user.
+fn would_lose_list(shard: &Shard, removed: &DeviceId) -> bool {
+    let listed = shard.listed_devices(&removed.user).unwrap_or_default();
+    let mut has_listed_device = false;
+    for number in shard.locate(&removed.user).devices {
+        if number == removed.device {
+            continue;
+        }
+        let device = DeviceId::new(removed.user.clone(), number);
+        let has_keys = shard.mailbox_history(&device).is_some();
+        if has_keys {
+            return false;
+        }
+        has_listed_device |= listed.contains(&number) && shard.last_seen_ms(&device) > 0;
+    }
+    has_listed_device
 }
 
 /// The device numbers in a signed list; `None` if the list has an unknown format.

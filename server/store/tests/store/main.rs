@@ -5,6 +5,7 @@ mod cell_accidents;
 mod cells;
 mod cluster;
 mod console;
+mod devices;
 mod disk_failures;
 mod enqueue;
 mod fetch;
