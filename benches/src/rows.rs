@@ -1,6 +1,7 @@
 //! The rows of the report, one file each. Each file's module comment says what is measured, and how
 //! peers are configured.
 
+mod backlog;
 mod claim_three;
 mod cluster_messages;
 mod connections;
@@ -59,6 +60,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C7", name: "enqueue-three-nodes", measure: enqueue_three::measure },
     ReportRow { id: "C8", name: "claims", measure: claim_three::measure },
     ReportRow { id: "C9", name: "drain", measure: drain::measure },
+    ReportRow { id: "C9acks", name: "backlog", measure: backlog::measure },
     ReportRow { id: "C10", name: "written-bytes", measure: write_amplification::measure },
     ReportRow { id: "C11", name: "messages", measure: end_to_end::measure },
     ReportRow { id: "C11three", name: "messages-three-nodes", measure: cluster_messages::measure },
