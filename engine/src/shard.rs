@@ -231,7 +231,7 @@ impl Shard {
         self.state().revoked_sessions(after)
     }
 
-    /// Number of revocations that the shard remembers.
+    /// Number of revocations of the last 30 days.
     #[must_use]
     pub fn revocation_count(&self) -> usize {
         self.state().revocation_count()
@@ -329,7 +329,9 @@ impl Shard {
     }
 
     /// Like [`Self::stat`], without the messages that have expired by the log time `now_ms`.
-    pub(crate) fn stat_at(&self, device: &DeviceId, now_ms: u64) -> MailboxStat {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stat_at(&self, device: &DeviceId, now_ms: u64) -> MailboxStat {
         self.state().mailbox_stat(device, now_ms)
     }
 

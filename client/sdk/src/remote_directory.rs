@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `connector` | makes single calls, in batches, and repeats them |
 //! | `conversations` | keeps the messages of one device to one user in order |
+//! | `devices` | lists and removes the devices of a user |
 //! | `gateway` | the lease and the events of a gateway; its claims and releases |
 //! | `gateway_names` | the names that look-ups return |
 //! | `presence` | the stream behind a watch |
 
 mod connector;
 mod conversations;
+mod devices;
 mod gateway;
 mod gateway_names;
 mod presence;
@@ -26,7 +28,7 @@ use switchboard_api::v1::{
 use switchboard_engine::{
     AccessPolicy, DeviceId, Directory, DirectoryError, Enqueue, Page,
     directory::{
-        DeviceSession, SenderRule,
+        DeviceSession, DeviceStatus, SenderRule,
         backend::{
             ChangedUsers, ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult,
             GatewayBackend, LocalGateways, WatchGuard,
@@ -229,6 +231,16 @@ impl DirectoryBackend for RemoteDirectory {
                 (status, _) => Err(unexpected_status(status)),
             }
         })
+    }
+
+    fn devices(self: Arc<Self>, user: Bytes) -> DirectoryFuture<'static, Vec<DeviceStatus>> {
+        Box::pin(
+            async move { self.store.repeat(|| devices::list(&self.store.client, &user)).await },
+        )
+    }
+
+    fn unregister(&self, device: DeviceId) -> DirectoryFuture<'_, ()> {
+        Box::pin(devices::unregister(&self.store, device))
     }
 
     fn erase(&self, user: Bytes) -> DirectoryFuture<'_, ()> {

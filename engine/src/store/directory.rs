@@ -49,7 +49,7 @@ use bytes::Bytes;
 use self::backend::{DirectoryBackend, EnqueueResult};
 pub use self::{
     connection::Connection,
-    devices::{DeviceSession, Devices},
+    devices::{DeviceSession, DeviceStatus, Devices},
     error::{ConnectionEnd, DirectoryError},
     gateway::Gateway,
     message::{Message, SendOutcome, SenderRule},
@@ -185,6 +185,27 @@ impl Directory {
         let devices = devices.into();
         checks::check_user(devices.user())?;
         self.backend.revoke(devices.into_id()).await.map(message::to_system_time)
+    }
+
+    /// The devices of a user, by ascending number. Device 1 exists without a login. Sees every call
+    /// that has returned.
+    pub async fn devices(
+        &self,
+        user: impl AsRef<[u8]>,
+    ) -> Result<Vec<DeviceStatus>, DirectoryError> {
+        let user = checks::copy_user(user.as_ref())?;
+        self.backend.clone().devices(user).await
+    }
+
+    /// Revokes the logins of a device, and removes the device with its messages. That makes room for
+    /// another device. Device 1 only loses its messages, because it always exists. Removing an unknown
+    /// device is no error. In a cluster, it needs the role `operator`.
+    pub async fn remove_device(&self, device: impl Into<DeviceId>) -> Result<(), DirectoryError> {
+        let device = device.into();
+        checks::check_user(&device.user)?;
+        checks::check_sender(&device)?;
+        self.backend.revoke(device.clone()).await?;
+        self.backend.unregister(device).await
     }
 
     /// Revokes a user's logins, and removes the user's devices, messages, rules and values. In a

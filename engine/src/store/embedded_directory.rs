@@ -14,7 +14,7 @@ use super::{
     CommitMode, StoreError,
     committer::Committer,
     directory::{
-        DeviceSession, DirectoryError, SenderRule,
+        DeviceSession, DeviceStatus, DirectoryError, SenderRule,
         backend::{
             ChangedUsers, ClaimResult, ConnectionTable, DirectoryBackend, DirectoryFuture,
             EnqueueResult, GatewayBackend, LocalGateways, WatchGuard,
@@ -28,7 +28,7 @@ use super::{
 use crate::{
     AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Claim, ClaimWithToken, Clock,
     Command, CommandStatus, DeviceId, Enqueue, EnqueueFromUser, Erase, Page, Release, Reply,
-    Revoke, Session, Sweep,
+    Revoke, Session, Sweep, Unregister,
     limits::{
         DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES, EMBEDDED_GATEWAY_ID, SENDER_RULES_MAX,
         SWEEP_SESSIONS_MAX,
@@ -131,6 +131,25 @@ impl EmbeddedDirectory {
         }
         *is_swept = true;
         Ok(())
+    }
+
+    fn describe_devices(
+        &self,
+        committer: &Committer,
+        user: &Bytes,
+    ) -> Result<Vec<DeviceStatus>, DirectoryError> {
+        let presence = committer.shard.locate(user);
+        let mut devices = Vec::new();
+        for number in presence.devices {
+            let device = DeviceId::new(user.clone(), number);
+            let session = presence.sessions.iter().find(|session| session.device == device);
+            let gateway = session.and_then(|session| self.listeners.find_gateway_name(session));
+            let now_ms = committer.prepare_mailbox_read(&device)?;
+            let messages = committer.shard.stat_at(&device, now_ms).messages;
+            let last_seen_ms = committer.shard.last_seen_ms(&device);
+            devices.push(DeviceStatus::new(device, gateway.is_some(), last_seen_ms, messages));
+        }
+        Ok(devices)
     }
 
     fn change_access(&self, user: Bytes, mut change: AccessChange) -> DirectoryFuture<'_, ()> {
@@ -242,6 +261,20 @@ impl DirectoryBackend for EmbeddedDirectory {
                     Ok(revoked.revoked_at_ms)
                 }
                 reply => Err(explain_refused_revocation(&reply)),
+            }
+        })
+    }
+
+    fn devices(self: Arc<Self>, user: Bytes) -> DirectoryFuture<'static, Vec<DeviceStatus>> {
+        // Reading a mailbox can commit a tick, which blocks.
+        Box::pin(unblock(move || self.with_committer(|it| self.describe_devices(it, &user))))
+    }
+
+    fn unregister(&self, device: DeviceId) -> DirectoryFuture<'_, ()> {
+        Box::pin(async move {
+            match self.submit(vec![Command::Unregister(Unregister { device })]).await? {
+                Reply::Unregistered(removed) if removed.status == CommandStatus::Ok => Ok(()),
+                reply => Err(refused_error(&reply).into()),
             }
         })
     }

@@ -368,7 +368,7 @@ impl HistoryClient {
 
     async fn stat(&self, node: usize, device: DeviceRef) -> AttemptResult {
         let item = v1::stat_request::Item { device: Some(device), with_push_token: false };
-        let request = v1::StatRequest { items: vec![item] };
+        let request = v1::StatRequest { items: vec![item], ..Default::default() };
         let mut mailboxes = self.nodes[node].mailboxes.clone();
         let answer = await_response(mailboxes.stat(request)).await;
         read_result(item_result(

@@ -1,6 +1,6 @@
 //! `/v1/users/{user}` describes a user, revokes their logins, or erases a device or all their data.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -10,7 +10,7 @@ use switchboard_api::{
     validate,
 };
 use switchboard_messaging::{BatchRequest, Messaging};
-use switchboard_node::{Destination::UserLeader, HoldRule, Reach};
+use switchboard_node::{Destination::UserLeader, HoldRule};
 use switchboard_process::grpc::Patience;
 
 use crate::{
@@ -33,9 +33,9 @@ pub(crate) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
         device: Some(DeviceRef { user: user.clone(), device: *device }),
         with_push_token: true,
     };
-    let request = v1::StatRequest { items: located.devices.iter().map(item).collect() };
-    let mailboxes =
-        api.store.answer_once(request, Reach::AnyReplica, Duration::ZERO).await?.results;
+    let items = located.devices.iter().map(item).collect();
+    let request = v1::StatRequest { items, asks_leader: true };
+    let mailboxes = api.store.answer_by_leaders(request, PATIENCE).await?.results;
     let list = read_device_list(&api.store, &user).await?;
     let mut devices = Vec::with_capacity(mailboxes.len());
     for (device, mailbox) in located.devices.iter().zip(&mailboxes) {

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!  rpcs, local_calls   check a request, and send it to its leader; so do `batches` and `enqueue_stream`
+//!  led_shards          confirms once for a batch that this node leads its shards
 //!    ▼
 //!  messaging           holds the parts below, and starts their tasks
 //!    ▼
@@ -27,6 +28,7 @@ mod enqueue_stream;
 mod errors;
 mod keys;
 mod leases;
+mod led_shards;
 pub mod limits;
 mod local_calls;
 mod mailboxes;

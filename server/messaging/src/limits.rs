@@ -38,8 +38,8 @@ pub(crate) const CLAIMS_REMEMBERED_MAX: usize = 100_000;
 pub(crate) const LOST_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(600);
 /// For how long the repeat of a claim waits for the commit of the first attempt.
 pub(crate) const CLAIM_PENDING_MAX: Duration = Duration::from_secs(5);
-/// How long the claims of several shards wait until one of them has confirmed its leader.
-pub(crate) const CLAIM_BARRIER_WAIT_MAX: Duration = Duration::from_millis(250);
+/// How long a batch for several shards waits until one of them has confirmed its leader.
+pub(crate) const BATCH_BARRIER_WAIT_MAX: Duration = Duration::from_millis(250);
 
 // Events for the back end
 

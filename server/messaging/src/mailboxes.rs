@@ -23,7 +23,9 @@ use switchboard_wire::decode_device;
 use tonic::Status;
 
 use self::held_removals::HeldRemovals;
-use crate::{batch_request::BatchRequest as _, convert, errors, proposals::status_of};
+use crate::{
+    batch_request::BatchRequest as _, convert, errors, led_shards::LedShards, proposals::status_of,
+};
 
 /// Enqueues, fetches and removes the messages of devices.
 pub struct Mailboxes {
@@ -82,22 +84,32 @@ impl Mailboxes {
     }
 
     /// Returns mailbox statistics from this node's replicas.
-    pub(crate) fn stat(&self, request: v1::StatRequest) -> v1::StatResponse {
+    pub(crate) async fn stat(&self, request: v1::StatRequest) -> Result<v1::StatResponse, Status> {
+        let mut led = None;
+        if request.asks_leader {
+            let devices = request.items.iter().map(|item| decode_device(item.device.clone()));
+            led = Some(LedShards::confirm(&self.replicas, &Vec::from_iter(devices)).await?);
+        }
         // Push tokens may be long. If some do not fit into the response, the client has to ask for
         // them again.
         let mut room = FETCH_BYTES_MAX as usize;
         let stat = |item| {
-            let result = self.stat_mailbox(item);
+            let result = self.stat_mailbox(item, led.as_ref());
             match room.checked_sub(result.push_token.len()) {
                 Some(left) => room = left,
                 None => return v1::StatRequest::status_only_result(ItemStatus::Overloaded),
             }
             result
         };
-        v1::StatResponse { results: request.items.into_iter().map(stat).collect() }
+        Ok(v1::StatResponse { results: request.items.into_iter().map(stat).collect() })
     }
 
-    fn stat_mailbox(&self, item: v1::stat_request::Item) -> v1::stat_response::Result {
+    /// With `led`, only these shards answer.
+    fn stat_mailbox(
+        &self,
+        item: v1::stat_request::Item,
+        led: Option<&LedShards<'_>>,
+    ) -> v1::stat_response::Result {
         if let Err(fault) = validate::device("device", item.device.as_ref()) {
             return v1::StatRequest::status_only_result(fault.status());
         }
@@ -107,9 +119,13 @@ impl Mailboxes {
         let Some(group) = group else {
             return v1::StatRequest::status_only_result(ItemStatus::Unavailable);
         };
+        if led.is_some_and(|led| !led.contains(&group)) {
+            return v1::StatRequest::status_only_result(ItemStatus::Unavailable);
+        }
         let shard = group.shard();
         let applied = shard.applied().map_or(0, |log_id| log_id.index);
-        let stat = shard.stat(&device);
+        // Applied log time stands still in an idle shard, while messages expire.
+        let stat = shard.stat_at(&device, group.known_time_ms().unwrap_or(0));
         let (mut epoch, mut log_index) = (0, 0);
         let (mut connected, mut push_token) = (false, String::new());
         let (mut expires_at_ms, mut last_seen_ms) = (0, 0);

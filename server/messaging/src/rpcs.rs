@@ -123,12 +123,16 @@ rpc_table! {
     }
     MailboxService::Stat for [Gateway, Chat, Operator] {
         check: check_batch(&request, request.items.len()),
-        serve: store.answer_once(request, Reach::AnyReplica, Duration::ZERO).await,
+        serve: if request.asks_leader {
+            store.answer_by_leaders(request, caller.patience).await
+        } else {
+            store.answer_once(request, Reach::AnyReplica, Duration::ZERO).await
+        },
         forward: Stat,
         split: StatRequest.items[v1::stat_request::Item] => stat_response,
         by: |item| user_of(&item.device),
         hold: HoldRule::REPEAT,
-        answer: Ok(store.mailboxes.stat(request)),
+        answer: store.mailboxes.stat(request).await,
     }
     MailboxService::Purge for [Operator] {
         check: valid(validate::device("device", request.device.as_ref())),

@@ -981,7 +981,8 @@ pub mod claim_request {
         #[prost(string, tag = "3")]
         pub push_token: ::prost::alloc::string::String,
         /// When the login token of the device was issued, Unix milliseconds. If it was revoked since,
-        /// the result is FENCED. 0: the device has no such token, and nothing is checked.
+        /// the result is FENCED, however old the revocation is. A token with whole seconds has to be issued
+        /// at least a second after a revocation. 0: the device has no such token, and nothing is checked.
         #[prost(uint64, tag = "4")]
         pub token_issued_at_ms: u64,
         /// For a repeat: the time since the first attempt. The claim then replaces no later one.
@@ -2676,7 +2677,7 @@ pub struct EnqueueRequest {
 pub mod enqueue_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Item {
-        /// Device 0: all devices of the user.
+        /// Device 0: all devices of the user, and the first one if the user has never logged in.
         #[prost(message, optional, tag = "1")]
         pub to: ::core::option::Option<super::DeviceRef>,
         #[prost(bytes = "bytes", tag = "2")]
@@ -2831,6 +2832,10 @@ pub mod ack_response {
 pub struct StatRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<stat_request::Item>,
+    /// Ask the leaders of the shards, so that the results include every write that was answered before.
+    /// Otherwise any replica answers. Nodes of release 0.6.0 and earlier ignore this field.
+    #[prost(bool, tag = "2")]
+    pub asks_leader: bool,
 }
 /// Nested message and enum types in `StatRequest`.
 pub mod stat_request {

@@ -199,7 +199,7 @@ impl Client {
                 WhenSlow,
                 items,
                 |item| user_of(item.device.as_ref()),
-                |items| v1::StatRequest { items },
+                |items| v1::StatRequest { items, asks_leader: false },
             )
             .await
     }

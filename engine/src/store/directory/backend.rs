@@ -11,7 +11,11 @@ pub use super::{
     changed_users::ChangedUsers,
     connection_table::{ConnectionSignal, ConnectionTable, LocalGateways, SessionChange},
 };
-use super::{devices::DeviceSession, error::DirectoryError, message::SenderRule};
+use super::{
+    devices::{DeviceSession, DeviceStatus},
+    error::DirectoryError,
+    message::SenderRule,
+};
 use crate::{AccessPolicy, DeviceId, Enqueue, Page, Session};
 
 pub type DirectoryFuture<'a, T> =
@@ -67,6 +71,9 @@ pub trait DirectoryBackend: Send + Sync {
     fn watch(&self, changes: Arc<ChangedUsers>) -> DirectoryFuture<'_, WatchGuard>;
     /// Returns the Unix time of the revocation, once the revoked sessions have ended.
     fn revoke(&self, devices: DeviceId) -> DirectoryFuture<'_, u64>;
+    fn devices(self: Arc<Self>, user: Bytes) -> DirectoryFuture<'static, Vec<DeviceStatus>>;
+    /// Removes a device with its session and its mailbox.
+    fn unregister(&self, device: DeviceId) -> DirectoryFuture<'_, ()>;
     fn erase(&self, user: Bytes) -> DirectoryFuture<'_, ()>;
     fn set_policy(&self, user: Bytes, policy: AccessPolicy) -> DirectoryFuture<'_, ()>;
     fn set_sender_rule(

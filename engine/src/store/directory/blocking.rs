@@ -11,8 +11,8 @@ use std::{
 };
 
 use super::{
-    ConnectionEnd, DeviceSession, Devices, DirectoryError, Message, Presence, SendOutcome,
-    SenderRule,
+    ConnectionEnd, DeviceSession, DeviceStatus, Devices, DirectoryError, Message, Presence,
+    SendOutcome, SenderRule,
 };
 use crate::{AccessPolicy, DeviceId};
 
@@ -65,6 +65,16 @@ impl Directory {
     /// See [`Directory::revoke`](super::Directory::revoke).
     pub fn revoke(&self, devices: impl Into<Devices>) -> Result<SystemTime, DirectoryError> {
         wait(self.0.revoke(devices))
+    }
+
+    /// See [`Directory::devices`](super::Directory::devices).
+    pub fn devices(&self, user: impl AsRef<[u8]>) -> Result<Vec<DeviceStatus>, DirectoryError> {
+        wait(self.0.devices(user))
+    }
+
+    /// See [`Directory::remove_device`](super::Directory::remove_device).
+    pub fn remove_device(&self, device: impl Into<DeviceId>) -> Result<(), DirectoryError> {
+        wait(self.0.remove_device(device))
     }
 
     /// See [`Directory::erase`](super::Directory::erase).

@@ -1,4 +1,4 @@
-//! How calls name devices, and what they say of a connected one.
+//! How calls name devices, and what they report of a device.
 
 use std::{fmt, sync::Arc, time::SystemTime};
 
@@ -97,5 +97,35 @@ impl DeviceSession {
     pub fn new(session: Session, gateway: Arc<str>) -> Self {
         let Session { device, incarnation, epoch, connected_at_ms, .. } = session;
         Self { device, gateway, incarnation, epoch, connected_at: to_system_time(connected_at_ms) }
+    }
+}
+
+/// A device that the store knows, from [`Directory::devices`](super::Directory::devices).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeviceStatus {
+    /// The user and the number of the device.
+    pub device: DeviceId,
+    /// True if the device has a session at a gateway.
+    pub is_connected: bool,
+    /// When the device has last connected or disconnected. The store keeps this time for device 1
+    /// only while that device has a session, messages, keys or a push token.
+    pub last_seen: Option<SystemTime>,
+    /// The number of messages that the device has not acknowledged, including receipts.
+    pub waiting_messages: u64,
+}
+
+impl DeviceStatus {
+    /// A `last_seen_ms` of 0 stands for an unknown time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(
+        device: DeviceId,
+        is_connected: bool,
+        last_seen_ms: u64,
+        waiting_messages: u64,
+    ) -> Self {
+        let last_seen = (last_seen_ms > 0).then(|| to_system_time(last_seen_ms));
+        Self { device, is_connected, last_seen, waiting_messages }
     }
 }

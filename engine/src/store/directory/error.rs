@@ -53,11 +53,18 @@ pub enum DirectoryError {
     /// The message is from another connection.
     #[error("the message {seq} was not handed out by this connection of {device:?}")]
     NotHandedOut { device: DeviceId, seq: u64 },
-    /// The login was issued before a revocation.
-    #[error("the login of {device:?} is revoked: issue a new one")]
+    /// The login was issued before a revocation. A time in whole seconds is rounded down, so that
+    /// includes a new login from the second of the revocation.
+    #[error(
+        "the login of {device:?} is revoked: issue a new one, at least a second after the \
+         revocation if its time has whole seconds"
+    )]
     LoginRevoked { device: DeviceId },
     /// The user has 16 devices by default, and none has been idle for 60 days.
-    #[error("{device:?} would be one device too many: use a known number, or remove a device")]
+    #[error(
+        "{device:?} would be one device too many: use a known number, or remove a device with \
+         `remove_device`"
+    )]
     TooManyDevices { device: DeviceId },
     /// Only device 1 gets messages before its first connection.
     #[error("unknown device {recipient}: it has never connected, or was removed")]

@@ -112,3 +112,31 @@ fn a_read_only_store_locates_and_refuses_changes() {
     assert!(matches!(directory.gateway("edge"), Err(DirectoryError::ReadOnly)));
     assert!(matches!(directory.send(("ann", 1), 1, "bob", ""), Err(DirectoryError::ReadOnly)));
 }
+
+#[test]
+fn a_message_for_device_1_reaches_no_other_after_a_power_cut() {
+    let (files, clock, store) = start();
+    let gateway = store.directory().gateway("edge").unwrap();
+    store.enqueue(&[message(1, &DeviceId::new("bob", 1), b"by the store")]).unwrap();
+    store.directory().send(("alice", 1), 2, ("bob", 1), "by the directory").unwrap();
+    store.directory().send(("alice", 1), 3, "bob", "for all").unwrap();
+    drop((gateway, store));
+    files.power_cut();
+
+    let store = open(&files, &clock);
+    let gateway = store.directory().gateway("edge").unwrap();
+    let laptop = gateway.connect(("bob", 2), login_time()).unwrap();
+    assert_eq!(laptop.next().unwrap().unwrap().body(), "for all");
+    let devices = store.directory().devices("bob").unwrap();
+    assert_eq!(Vec::from_iter(devices.iter().map(|it| it.waiting_messages)), [3, 1]);
+}
+
+#[test]
+fn expired_messages_do_not_count_as_waiting() {
+    let (_files, clock, store) = start();
+    let ttl = Duration::from_millis(100);
+    store.directory().send_with_ttl(("alice", 1), 1, "bob", "", ttl).unwrap();
+    assert_eq!(store.directory().devices("bob").unwrap()[0].waiting_messages, 1);
+    clock.advance(ttl);
+    assert_eq!(store.directory().devices("bob").unwrap()[0].waiting_messages, 0);
+}

@@ -1,21 +1,19 @@
 //! Claims, releases and unregisters devices whose shards this node leads. Also stores and forgets
 //! their push tokens.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures::future::join_all;
 use switchboard_api::{
     NO_ADDRESS, NO_PUSH_TOKEN,
     v1::{self, ItemStatus},
     validate,
 };
 use switchboard_engine::{
-    Claim, ClaimReply, ClaimWithToken, Command, DeviceId, ForgetPushToken, FormatFeature, GroupId,
-    Position, Release, Reply, Session, Shard, Unregister,
+    Claim, ClaimReply, ClaimWithToken, Command, DeviceId, ForgetPushToken, FormatFeature, Position,
+    Release, Reply, Session, Shard, Unregister,
     limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
 };
 use switchboard_node::{BatchProposal, ProposalFailure, Replicas};
-use switchboard_raft::{Consistency, Group};
 use switchboard_wire::decode_device;
 use tonic::Status;
 
@@ -25,7 +23,9 @@ use super::{
 };
 use crate::{
     batch_request::BatchRequest as _,
-    convert, errors, limits,
+    convert, errors,
+    led_shards::LedShards,
+    limits,
     proposals::{propose_items, status_of},
 };
 
@@ -36,56 +36,10 @@ pub(crate) struct Sessions {
     recent_claims: RecentClaims,
 }
 
-/// The shards that this node is sure to lead, each with its date in Unix milliseconds.
-struct LedShards<'a> {
-    replicas: &'a Replicas,
-    dates_ms: BTreeMap<GroupId, u64>,
-}
-
-impl LedShards<'_> {
-    /// The replica for a device, and the time at which a call was made `waited` ago.
-    fn find(&self, device: &DeviceId, waited: Duration) -> Result<(Arc<Group>, u64), ItemStatus> {
-        let group = self.replicas.shard_for(&device.user).filter(|it| it.owns(&device.user));
-        let group = group.ok_or(ItemStatus::Unavailable)?;
-        let now_ms = self.dates_ms.get(&group.id()).ok_or(ItemStatus::Unavailable)?;
-        Ok((group, now_ms.saturating_sub(waited.as_millis() as u64)))
-    }
-}
-
 impl Sessions {
     pub(crate) fn new(replicas: &Arc<Replicas>, notices: &Arc<GatewayNotices>) -> Arc<Self> {
         let recent_claims = RecentClaims::new();
         Arc::new(Self { replicas: replicas.clone(), notices: notices.clone(), recent_claims })
-    }
-
-    /// Waits until the shards of `devices` have applied all entries of earlier leaders. Fails if this
-    /// node leads none of them.
-    async fn confirm_leadership(&self, devices: &[DeviceId]) -> Result<LedShards<'_>, Status> {
-        let groups = devices.iter().filter_map(|device| self.replicas.shard_for(&device.user));
-        let groups: BTreeMap<_, _> = groups.map(|group| (group.id(), group)).collect();
-        // A shard that has stalled must not delay the others.
-        let wait_max =
-            if groups.len() > 1 { limits::CLAIM_BARRIER_WAIT_MAX } else { Duration::MAX };
-        let confirm = async |group: &Arc<Group>| match tokio::time::timeout(
-            wait_max,
-            group.barrier(Consistency::Lease),
-        )
-        .await
-        {
-            Ok(Ok(_)) => Ok((group.id(), group.date_now_ms())),
-            Ok(Err(error)) => Err(errors::from_barrier_error(&error)),
-            Err(_) => Err(errors::no_leader_in_time()),
-        };
-        let mut confirmations = Vec::new();
-        for group in groups.values() {
-            confirmations.push(confirm(group));
-        }
-        let confirmations = join_all(confirmations).await;
-        let dates_ms: BTreeMap<_, _> = confirmations.iter().flatten().copied().collect();
-        match confirmations.into_iter().find_map(Result::err) {
-            Some(error) if dates_ms.is_empty() => Err(error),
-            _ => Ok(LedShards { replicas: &self.replicas, dates_ms }),
-        }
     }
 
     pub(crate) async fn claim(
@@ -99,7 +53,7 @@ impl Sessions {
         let devices: Vec<DeviceId> =
             items.iter().map(|item| decode_device(item.device.clone())).collect();
         self.wait_for_registration(gateway_id, incarnation).await;
-        let led = self.confirm_leadership(&devices).await?;
+        let led = LedShards::confirm(&self.replicas, &devices).await?;
         // If the incarnation ends after this check, the new sessions are hidden like its other
         // sessions.
         let address = self.replicas.gateway_address(gateway_id, incarnation);
@@ -214,8 +168,11 @@ impl Sessions {
         devices: Vec<DeviceId>,
         waited: Duration,
     ) -> Result<impl Fn(&DeviceId) -> Result<(), ItemStatus>, Status> {
-        let led =
-            if waited.is_zero() { None } else { Some(self.confirm_leadership(&devices).await?) };
+        let led = if waited.is_zero() {
+            None
+        } else {
+            Some(LedShards::confirm(&self.replicas, &devices).await?)
+        };
         Ok(move |device: &DeviceId| {
             let Some(led) = &led else { return Ok(()) };
             let (group, called_at_ms) = led.find(device, waited)?;

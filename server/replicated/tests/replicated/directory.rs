@@ -1,5 +1,6 @@
 //! One suite for the calls of `Directory`, on an embedded, a replicated and a remote store.
 
+mod devices;
 mod faults;
 mod messages;
 mod refusals;
@@ -83,6 +84,9 @@ async fn run_suite(directories: [Directory; 3]) {
         messages::check_several_devices(&setup).boxed_local(),
         messages::check_expiry_in_a_fetched_page(&setup).boxed_local(),
         messages::check_sends_beside_reconnects(&setup).boxed_local(),
+        devices::check_message_for_one_device(&setup).boxed_local(),
+        devices::check_list(&setup).boxed_local(),
+        devices::check_removal(&setup).boxed_local(),
         sessions::check_newest_connection_wins(&setup).boxed_local(),
         sessions::check_presence(&setup).boxed_local(),
         sessions::check_dropped_connect(&setup).boxed_local(),

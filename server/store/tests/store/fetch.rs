@@ -19,7 +19,15 @@ async fn fill_mailbox(store: &mut TestStore, count: u64, body: &[u8]) -> Vec<u64
 
 async fn stat(store: &mut TestStore) -> v1::stat_response::Result {
     let items = vec![stat_request::Item { device: Some(device("bob", 1)), ..Default::default() }];
-    single(store.mailboxes.stat(v1::StatRequest { items }).await.unwrap().into_inner().results)
+    single(
+        store
+            .mailboxes
+            .stat(v1::StatRequest { items, ..Default::default() })
+            .await
+            .unwrap()
+            .into_inner()
+            .results,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,7 +158,7 @@ async fn a_fetch_returns_everything_up_to_its_min_position() {
 
 async fn query_connected_and_push_token(store: &mut TestStore) -> (bool, String) {
     let item = stat_request::Item { device: Some(device("bob", 1)), with_push_token: true };
-    let request = v1::StatRequest { items: vec![item] };
+    let request = v1::StatRequest { items: vec![item], ..Default::default() };
     let result = single(store.mailboxes.stat(request).await.unwrap().into_inner().results);
     (result.connected, result.push_token)
 }

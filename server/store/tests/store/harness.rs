@@ -239,7 +239,7 @@ pub(crate) async fn claim_with_token(
 pub(crate) async fn push_token(store: &mut TestStore) -> String {
     let device = Some(device("bob", 1));
     let item = v1::stat_request::Item { device, with_push_token: true };
-    let request = v1::StatRequest { items: vec![item] };
+    let request = v1::StatRequest { items: vec![item], ..Default::default() };
     single(store.mailboxes.stat(request).await.unwrap().into_inner().results).push_token
 }
 

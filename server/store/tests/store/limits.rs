@@ -84,8 +84,13 @@ async fn claims_acks_and_stats_of_invalid_devices_fail() {
     results.iter().for_each(|result| assert_status(result.status, ItemStatus::Invalid));
 
     let items = bad.map(|device| stat_request::Item { device, ..Default::default() }).to_vec();
-    let results =
-        store.mailboxes.stat(v1::StatRequest { items }).await.unwrap().into_inner().results;
+    let results = store
+        .mailboxes
+        .stat(v1::StatRequest { items, ..Default::default() })
+        .await
+        .unwrap()
+        .into_inner()
+        .results;
     results.iter().for_each(|result| assert_status(result.status, ItemStatus::Invalid));
     store.server.shutdown().await;
 }
@@ -119,7 +124,8 @@ async fn requests_above_a_limit_fail_as_a_whole() {
     assert_error(&error, Code::InvalidArgument, "TOO_MANY_ITEMS", false);
     let items =
         vec![stat_request::Item { device: Some(device("bob", 1)), ..Default::default() }; 1_025];
-    let error = store.mailboxes.stat(v1::StatRequest { items }).await.unwrap_err();
+    let error =
+        store.mailboxes.stat(v1::StatRequest { items, ..Default::default() }).await.unwrap_err();
     assert_error(&error, Code::InvalidArgument, "TOO_MANY_ITEMS", false);
     let items = vec![ack_request::Item::default(); 1_025];
     let error =

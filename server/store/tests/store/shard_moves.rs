@@ -532,7 +532,7 @@ async fn a_node_without_replicas_answers_every_request() {
         send_through(&mut through.mailboxes, user, n).await;
         assert_eq!(fetch_message_ids(through, user).await, [n]);
         let item = stat_request::Item { device: Some(device(user, 1)), ..Default::default() };
-        let stat = v1::StatRequest { items: vec![item] };
+        let stat = v1::StatRequest { items: vec![item], ..Default::default() };
         let status = wait_for("a final result", async || {
             let stat = retry_unavailable(async || through.mailboxes.stat(stat.clone()).await).await;
             let status = stat.into_inner().results[0].status();
