@@ -1,7 +1,8 @@
 //! One budget for all background work of a node or an embedded store (`docs/design/background.md`).
 //!
 //! ```text
-//!  with clients      █···█···█···█···     short pieces, each followed by a longer pause
+//!  full load         █···█···█···█···     short pieces, each followed by a longer pause
+//!  light load        ███████·███████·
 //!  idle, or urgent   ████████████████
 //! ```
 //!
@@ -10,6 +11,7 @@
 
 mod chores;
 mod job;
+mod load;
 #[cfg(test)]
 mod tests;
 
@@ -21,15 +23,18 @@ use parking_lot::Mutex;
 pub use job::{JobGuard, exclude_wait, pause_if_due};
 pub(crate) use job::{count_record, disk_piece_bytes, is_job_urgent, is_job_yielding};
 
-use crate::limits::{BACKGROUND_PAUSE_FACTOR, BACKGROUND_PAUSE_MAX, CLIENT_SILENCE};
+use self::load::{ClientLoad, LoadMeter};
+use crate::limits::{
+    BACKGROUND_PAUSE_MAX, BACKGROUND_PAUSE_MIN, CLIENT_CALL_BYTES, CLIENT_CALL_US, EMBEDDED_READ_US,
+};
 use crate::os::monotonic_time;
 
 /// When a job pauses between its pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// Always.
+    /// Always, as under full load.
     Low,
-    /// While there are clients.
+    /// In proportion to the load.
     Normal,
     /// Never.
     High,
@@ -40,8 +45,9 @@ pub enum Urgency {
 pub struct BackgroundBudget {
     /// A simulation must not depend on real time, so its work never pauses.
     is_simulated: bool,
-    /// Clients only set this flag, so that they read no clock.
-    has_new_clients: AtomicBool,
+    /// True if clients read on their own threads, and not on an event loop.
+    is_embedded: AtomicBool,
+    meter: LoadMeter,
     is_disk_filling: AtomicBool,
     /// How long the recent syncs of the log took.
     sync_us: AtomicU64,
@@ -53,10 +59,11 @@ pub struct BackgroundBudget {
     chores: chores::ChoreQueue,
 }
 
-/// Monotonic times.
 #[derive(Debug, Default)]
 struct PauseSchedule {
-    has_clients_until: Duration,
+    /// The sum of the pauses that were too short to take.
+    deferred: Duration,
+    /// A monotonic time.
     last_pause_ends_at: Duration,
 }
 
@@ -65,13 +72,31 @@ impl BackgroundBudget {
         Self { is_simulated, ..Self::default() }
     }
 
-    /// Notes that a client has read or written.
+    pub(crate) fn set_embedded(&self) {
+        self.is_embedded.store(true, Relaxed);
+    }
+
+    /// Notes a call of a client.
     #[inline]
     pub fn note_client(&self) {
-        // A store for each call would move the flag between the caches of the cores.
-        if !self.has_new_clients.load(Relaxed) {
-            self.has_new_clients.store(true, Relaxed);
-        }
+        self.meter.add(CLIENT_CALL_US);
+    }
+
+    #[inline]
+    pub(crate) fn note_reads(&self, count: usize) {
+        let us = if self.is_embedded.load(Relaxed) { EMBEDDED_READ_US } else { CLIENT_CALL_US };
+        self.meter.add(count as u64 * us);
+    }
+
+    /// The entry's sync counts too, so one client that writes without a break is a full load on any disk.
+    pub(crate) fn note_client_entry(&self, commands: usize, bytes: usize) {
+        let calls = (commands + bytes / CLIENT_CALL_BYTES) as u64;
+        self.meter.add(self.sync_us.load(Relaxed).saturating_add(calls * CLIENT_CALL_US));
+    }
+
+    /// Call it once a second. Otherwise old calls would count as the load when a job begins.
+    pub fn refresh_load(&self) {
+        self.meter.measure(monotonic_time());
     }
 
     pub(crate) fn note_logged(&self, bytes: u64) {
@@ -80,6 +105,10 @@ impl BackgroundBudget {
 
     pub(crate) fn note_sync_time(&self, us: u64) {
         self.sync_us.store(us, Relaxed);
+    }
+
+    pub(crate) fn sync_time(&self) -> Duration {
+        Duration::from_micros(self.sync_us.load(Relaxed))
     }
 
     pub(crate) fn set_disk_filling(&self, is_filling: bool) {
@@ -93,28 +122,26 @@ impl BackgroundBudget {
         HurryGuard(self)
     }
 
-    /// True if work of this urgency should now take small pieces, and pause between them.
+    /// True from half of the full load on. It decides for work that has only a gentle and a fast way.
     #[must_use]
     pub fn should_yield(&self, urgency: Urgency) -> bool {
-        self.should_yield_at(urgency, monotonic_time())
+        self.load_for(urgency, monotonic_time()) >= ClientLoad::HALF
     }
 
-    fn should_yield_at(&self, urgency: Urgency, now: Duration) -> bool {
+    /// The size of the next piece, between `min` at full load and `max` without clients.
+    pub(crate) fn choose_piece(&self, urgency: Urgency, min: u64, max: u64) -> u64 {
+        self.load_for(urgency, monotonic_time()).scale_piece(min, max)
+    }
+
+    /// The load that work of this urgency yields to.
+    fn load_for(&self, urgency: Urgency, now: Duration) -> ClientLoad {
         let must_hurry = self.is_disk_filling.load(Relaxed) || self.hurry_guards.load(Relaxed) > 0;
         match urgency {
-            _ if must_hurry || self.is_simulated => false,
-            Urgency::Low => true,
-            Urgency::Normal => self.has_clients(now),
-            Urgency::High => false,
+            _ if must_hurry || self.is_simulated => ClientLoad::NONE,
+            Urgency::Low => ClientLoad::FULL,
+            Urgency::Normal => self.meter.measure(now),
+            Urgency::High => ClientLoad::NONE,
         }
-    }
-
-    fn has_clients(&self, now: Duration) -> bool {
-        let mut schedule = self.schedule.lock();
-        if self.has_new_clients.swap(false, Relaxed) {
-            schedule.has_clients_until = now + CLIENT_SILENCE;
-        }
-        now < schedule.has_clients_until
     }
 
     /// Returns the pause after a piece that has just taken `duration`. That time includes waits for
@@ -125,11 +152,16 @@ impl BackgroundBudget {
     }
 
     fn charge_at(&self, urgency: Urgency, duration: Duration, now: Duration) -> Duration {
-        if !self.should_yield_at(urgency, now) {
+        let load = self.load_for(urgency, now);
+        if load == ClientLoad::NONE {
             return Duration::ZERO;
         }
-        let pause = duration.saturating_mul(BACKGROUND_PAUSE_FACTOR).min(BACKGROUND_PAUSE_MAX);
         let mut schedule = self.schedule.lock();
+        schedule.deferred += load.scale_pause(duration).min(BACKGROUND_PAUSE_MAX);
+        if schedule.deferred < BACKGROUND_PAUSE_MIN {
+            return Duration::ZERO;
+        }
+        let pause = std::mem::take(&mut schedule.deferred);
         schedule.last_pause_ends_at = schedule.last_pause_ends_at.max(now) + pause;
         schedule.last_pause_ends_at - now
     }

@@ -174,11 +174,13 @@ pub const BATCH_BYTES_MAX: usize = VALUE_BYTES_MAX;
 pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 /// A paced entry frees nothing at its start, but this many expired values before each command.
 pub(crate) const EXPIRED_VALUES_PER_PACED_COMMAND: usize = 8;
-/// The ticks in one piece of a backlog of expired values, while there are clients.
+/// The ticks in one piece of a backlog of expired values, at full load.
 pub(crate) const STORE_EXPIRY_TICKS: usize = 4;
 /// A node takes more, because its entries cost more.
 pub const NODE_EXPIRY_TICKS: usize = 16;
-/// An embedded store leaves its backlog to writes that come this often.
+/// The expired values in one piece of a backlog, without clients.
+pub(crate) const HURRIED_EXPIRY_PIECE_VALUES: u64 = 2_048;
+/// An embedded store leaves its backlog to writes that come this often, apart from their syncs.
 pub(crate) const FREQUENT_WRITE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A snapshot yields the records that were replaced meanwhile once they have this part of the values'
@@ -323,7 +325,7 @@ pub const CELLS_MAX: usize = 256;
 pub(crate) const CELL_COMMAND_BYTES_MAX: usize = ENTRY_BYTES_MAX / 2;
 /// Before format 8, one step of a trim takes buckets until it has visited this many users and values.
 pub(crate) const TRIM_RECORDS_MAX: usize = 4_096;
-/// The users or values that one step of a trim visits while there are clients, and while there are none.
+/// The users or values that one step of a trim visits at full load, and without clients.
 pub(crate) const TRIM_PIECE_RECORDS: u16 = 256;
 pub(crate) const HURRIED_TRIM_PIECE_RECORDS: u16 = 4_096;
 /// Maximum number of nodes.
@@ -394,19 +396,30 @@ pub const REPLAY_READ_BYTES: usize = 4 * 1024 * 1024;
 
 /// A background job looks for clients after working this long.
 pub(crate) const BACKGROUND_PIECE: Duration = Duration::from_micros(200);
-/// A pause is this many times as long as the piece before it.
+/// At full load, a pause is this many times as long as the piece before it.
 pub(crate) const BACKGROUND_PAUSE_FACTOR: u32 = 3;
+/// Shorter pauses are collected, because a sleep would take much longer than they do.
+pub(crate) const BACKGROUND_PAUSE_MIN: Duration = Duration::from_micros(500);
 /// The longest pause for one piece. A longer piece has mostly waited.
 pub(crate) const BACKGROUND_PAUSE_MAX: Duration = Duration::from_millis(4);
 /// A job may pause at least until the log has grown by this much.
 pub(crate) const BACKGROUND_LOG_BYTES_MIN: u64 = 256 * 1024 * 1024;
-/// After this time without a client, background work stops pausing.
-pub(crate) const CLIENT_SILENCE: Duration = Duration::from_millis(100);
+/// The load of the clients is measured over at least this time.
+pub(crate) const LOAD_PERIOD: Duration = Duration::from_millis(100);
+/// A call counts as a load of this many microseconds, which is about the length of a large piece. So the
+/// load is full when a call would wait behind each such piece.
+pub(crate) const CLIENT_CALL_US: u64 = 2_000;
+/// A read of an embedded store waits for no lock and no event loop. It only needs a core.
+pub(crate) const EMBEDDED_READ_US: u64 = 50;
+/// So many written bytes count as one more call.
+pub(crate) const CLIENT_CALL_BYTES: usize = 4 * 1024;
+/// With this many microseconds the load of a period is full, and clients stop counting.
+pub(crate) const COUNTED_CLIENT_US_MAX: u64 = 1_000_000;
 /// Background work hurries while less than this multiple of the disk's reserve is free.
 pub(crate) const FILLING_DISK_RESERVES: u64 = 2;
 /// A job reads the clock once for this many records.
 pub(crate) const RECORDS_PER_CLOCK_READ: u32 = 64;
-/// A job that yields syncs or frees this many bytes at once, for each microsecond that a sync of the log
+/// At full load, a job syncs or frees this many bytes at once, for each microsecond that a sync of the log
 /// takes. The log waits for all that the disk has been given, so a fast disk needs smaller pieces.
 pub(crate) const DISK_PIECE_BYTES_PER_US: u64 = 128;
 pub(crate) const DISK_PIECE_BYTES_MIN: u64 = 64 * 1024;

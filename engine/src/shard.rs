@@ -157,9 +157,12 @@ impl Shard {
         let _guard = self.apply_lock.lock();
         let replies = self.state.load().apply(at, payload)?;
         // Ticks and the steps of a hand-over get only a status.
-        if self.group != META_GROUP && replies.iter().any(|reply| !matches!(reply, Reply::Done(_)))
+        let commands = replies.iter().filter(|reply| !matches!(reply, Reply::Done(_))).count();
+        if let EntryPayload::Commands(entry) = payload
+            && self.group != META_GROUP
+            && commands > 0
         {
-            self.budget.note_client();
+            self.budget.note_client_entry(commands, entry.len());
         }
         Ok(replies)
     }
@@ -264,7 +267,7 @@ impl Shard {
 
     /// Like [`Self::locate_each`], but allocates nothing for users with up to two devices.
     pub fn locate_devices(&self, users: &[&[u8]], mut on_located: impl FnMut(DeviceSessions)) {
-        self.budget.note_client();
+        self.budget.note_reads(users.len());
         self.state().locate_devices(users, |_, devices| on_located(devices));
     }
 
@@ -464,8 +467,9 @@ impl Shard {
                 TRIM_RECORDS_MAX as u32 / u32::from(TRIM_PIECE_RECORDS),
             );
         }
-        let has_clients = self.budget.should_yield(Urgency::Normal);
-        let records = if has_clients { TRIM_PIECE_RECORDS } else { HURRIED_TRIM_PIECE_RECORDS };
-        (HandOverCommand::TrimPiece(id, records), 1)
+        let min = TRIM_PIECE_RECORDS.into();
+        let max = HURRIED_TRIM_PIECE_RECORDS.into();
+        let records = self.budget.choose_piece(Urgency::Normal, min, max);
+        (HandOverCommand::TrimPiece(id, records as u16), 1)
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use switchboard_engine::budget::BackgroundBudget;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -62,7 +63,11 @@ impl Drop for BackgroundTasks {
 /// A leader proposes one tick a second, and only while something in its shard is due to expire. An
 /// idle cluster writes nothing. A tick frees few values, so ticks follow faster while many values
 /// have expired.
-pub(crate) async fn propose_ticks(groups: Arc<GroupTable>, stop: CancellationToken) {
+pub(crate) async fn propose_ticks(
+    groups: Arc<GroupTable>,
+    budget: Arc<BackgroundBudget>,
+    stop: CancellationToken,
+) {
     let mut interval = tokio::time::interval(TICK_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut with_backlog: Vec<Arc<Group>> = Vec::new();
@@ -77,6 +82,7 @@ pub(crate) async fn propose_ticks(groups: Arc<GroupTable>, stop: CancellationTok
             _ = interval.tick() => {}
             () = free_backlogs => {}
         }
+        budget.refresh_load();
         with_backlog.clear();
         for group in groups.all() {
             group.check_date();

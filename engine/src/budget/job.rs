@@ -117,11 +117,10 @@ pub(crate) fn is_job_yielding() -> bool {
 
 /// How many bytes this thread may sync or free at once.
 pub(crate) fn disk_piece_bytes() -> u64 {
-    if !is_job_yielding() {
-        return HURRIED_DISK_PIECE_BYTES;
-    }
-    let sync_us =
-        JOB.with_borrow(|job| job.as_ref().map_or(0, |it| it.budget.sync_us.load(Relaxed)));
-    let bytes = sync_us.saturating_mul(DISK_PIECE_BYTES_PER_US);
-    bytes.clamp(DISK_PIECE_BYTES_MIN, DISK_PIECE_BYTES_MAX).next_power_of_two()
+    JOB.with_borrow(|job| {
+        let Some(job) = job else { return HURRIED_DISK_PIECE_BYTES };
+        let bytes = job.budget.sync_us.load(Relaxed).saturating_mul(DISK_PIECE_BYTES_PER_US);
+        let min = bytes.clamp(DISK_PIECE_BYTES_MIN, DISK_PIECE_BYTES_MAX).next_power_of_two();
+        job.budget.choose_piece(job.current_urgency(), min, HURRIED_DISK_PIECE_BYTES)
+    })
 }

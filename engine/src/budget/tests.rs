@@ -3,7 +3,8 @@ use std::sync::Arc;
 use super::*;
 use crate::fs::{Files, RealFiles};
 use crate::limits::{
-    BACKGROUND_LOG_BYTES_MIN, BACKGROUND_PIECE, DISK_PIECE_BYTES_MIN, HURRIED_DISK_PIECE_BYTES,
+    BACKGROUND_LOG_BYTES_MIN, BACKGROUND_PAUSE_FACTOR, BACKGROUND_PIECE, COUNTED_CLIENT_US_MAX,
+    DISK_PIECE_BYTES_MIN, HURRIED_DISK_PIECE_BYTES, HURRIED_EXPIRY_PIECE_VALUES, LOAD_PERIOD,
 };
 
 const NOW: Duration = Duration::from_secs(100);
@@ -11,15 +12,111 @@ const PAUSE: Duration = BACKGROUND_PIECE.saturating_mul(BACKGROUND_PAUSE_FACTOR)
 
 fn budget_with_clients() -> Arc<BackgroundBudget> {
     let budget = Arc::new(BackgroundBudget::new(false));
-    budget.note_client();
+    budget.meter.add(COUNTED_CLIENT_US_MAX);
     budget
+}
+
+/// The load after a second in which `call` was made `count` times.
+fn measure_second(count: u32, call: impl Fn(&BackgroundBudget)) -> ClientLoad {
+    let budget = BackgroundBudget::new(false);
+    budget.meter.measure(NOW);
+    (0..count).for_each(|_| call(&budget));
+    budget.meter.measure(NOW + Duration::from_secs(1))
+}
+
+/// How long 300,000 expired values take to go, on a disk of 2 ms and beside so many calls a second.
+fn simulate_backlog(calls_per_second: u32) -> Duration {
+    let budget = BackgroundBudget::new(false);
+    let mut elapsed = Duration::ZERO;
+    let mut calls = 0;
+    let mut freed = 0;
+    while freed < 300_000 {
+        while calls < (elapsed * calls_per_second).as_secs() {
+            budget.note_client();
+            calls += 1;
+        }
+        let load = budget.load_for(Urgency::Normal, NOW + elapsed);
+        let values = load.scale_piece(128, HURRIED_EXPIRY_PIECE_VALUES);
+        let piece = Duration::from_micros(2_000 + values);
+        freed += values;
+        elapsed += piece;
+        elapsed += budget.charge_at(Urgency::Normal, piece, NOW + elapsed);
+    }
+    elapsed
+}
+
+#[test]
+fn a_few_reads_hardly_delay_a_backlog_of_expired_values() {
+    let delays = [0, 50, 250, 500].map(simulate_backlog);
+    assert!(delays[1] < Duration::from_secs(1), "{delays:?}");
+    assert!(delays.is_sorted_by(|lighter, heavier| lighter < heavier), "{delays:?}");
+}
+
+#[test]
+fn pauses_take_a_share_of_the_time_that_is_proportional_to_the_load() {
+    for (calls, paused_ms) in [(0, 0), (50, 75), (250, 375), (500, 750), (100_000, 750)] {
+        let load = measure_second(calls, BackgroundBudget::note_client);
+        let worked = Duration::from_millis(1_000 - paused_ms);
+        assert_eq!(load.scale_pause(worked), Duration::from_millis(paused_ms), "{calls} calls");
+    }
+}
+
+#[test]
+fn pieces_shrink_as_the_load_grows() {
+    for (calls, size) in [(0, 4_096), (50, 2_048), (250, 1_024), (400, 256), (100_000, 256)] {
+        let load = measure_second(calls, BackgroundBudget::note_client);
+        assert_eq!(load.scale_piece(256, 4_096), size, "{calls} calls");
+    }
+}
+
+#[test]
+fn one_client_that_writes_without_a_break_is_a_full_load_on_any_disk() {
+    for sync_us in [100, 2_000, 50_000] {
+        let load = measure_second(1_000_000 / sync_us, |budget| {
+            budget.note_sync_time(sync_us.into());
+            budget.note_client_entry(1, 100);
+        });
+        assert_eq!(load, ClientLoad::FULL, "a sync of {sync_us} us");
+    }
+}
+
+#[test]
+fn a_few_large_entries_are_a_full_load() {
+    assert_eq!(measure_second(5, |budget| budget.note_client_entry(100, 0)), ClientLoad::FULL);
+    assert_eq!(measure_second(2, |budget| budget.note_client_entry(1, 1 << 20)), ClientLoad::FULL);
+}
+
+#[test]
+fn reads_count_less_in_an_embedded_store() {
+    assert_eq!(measure_second(250, |budget| budget.note_reads(1)), ClientLoad::HALF);
+    let load = measure_second(10_000, |budget| {
+        budget.set_embedded();
+        budget.note_reads(1);
+    });
+    assert_eq!(load, ClientLoad::HALF);
+}
+
+#[test]
+fn a_burst_counts_before_its_period_ends() {
+    let budget = BackgroundBudget::new(false);
+    assert_eq!(budget.meter.measure(NOW), ClientLoad::NONE);
+    budget.note_reads(50);
+    assert_eq!(budget.meter.measure(NOW), ClientLoad::FULL);
+}
+
+#[test]
+fn pauses_that_are_too_short_for_a_sleep_are_taken_together() {
+    let budget = budget_with_clients();
+    let half = BACKGROUND_PIECE / 2;
+    assert_eq!(budget.charge_at(Urgency::Normal, half, NOW), Duration::ZERO);
+    assert_eq!(budget.charge_at(Urgency::Normal, half, NOW), PAUSE);
 }
 
 #[test]
 fn work_pauses_until_the_clients_fall_silent() {
     let budget = budget_with_clients();
     assert_eq!(budget.charge_at(Urgency::Normal, BACKGROUND_PIECE, NOW), PAUSE);
-    let later = NOW + CLIENT_SILENCE;
+    let later = NOW + LOAD_PERIOD;
     assert_eq!(budget.charge_at(Urgency::Normal, BACKGROUND_PIECE, later), Duration::ZERO);
     assert_eq!(budget.charge_at(Urgency::Low, BACKGROUND_PIECE, later), PAUSE);
 }

@@ -1,7 +1,7 @@
 //! Keeps a backlog of expired or flushed values out of the clients' way.
 //!
-//! An ordinary entry frees hundreds of them before its first command. A *paced* entry frees a few
-//! before each command, so the number of ticks in it says how many go.
+//! An ordinary entry frees hundreds of them before its first command, and two more for each write or
+//! tick. A *paced* entry only frees a few before each command. So the ticks in an entry say how many go.
 
 use bytes::Bytes;
 
@@ -11,20 +11,28 @@ use crate::{
     budget::Urgency,
     command::{copy_as_paced, read_stamp_ms},
     limits::{
-        EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, PACED_WRITE_MEMORY_MARGIN,
+        EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, HURRIED_EXPIRY_PIECE_VALUES,
+        PACED_WRITE_MEMORY_MARGIN,
     },
 };
 
 impl Shard {
-    /// The commands that free the next piece of a [backlog](Self::has_expiry_backlog).
+    /// The commands that free the next piece of a [backlog](Self::has_expiry_backlog). At full load,
+    /// these are `paced_ticks` ticks.
     #[must_use]
     pub fn list_expiry_ticks(&self, paced_ticks: usize) -> Vec<Command> {
-        let count = if self.budget.should_yield(Urgency::Normal) { paced_ticks } else { 1 };
-        vec![Command::Tick; count]
+        let min = (paced_ticks * EXPIRED_VALUES_PER_PACED_COMMAND) as u64;
+        let values = self.budget.choose_piece(Urgency::Normal, min, HURRIED_EXPIRY_PIECE_VALUES);
+        let paced_count = values as usize / EXPIRED_VALUES_PER_PACED_COMMAND;
+        let ordinary_count = (values as usize).saturating_sub(EXPIRED_VALUES_PER_ENTRY) / 2;
+        vec![Command::Tick; paced_count.max(ordinary_count)]
     }
 
     /// Makes a new entry a paced one, if clients would otherwise wait for a backlog. In a cluster,
     /// that needs [`FORMAT_STEPS`](crate::FORMAT_STEPS).
+    ///
+    /// An entry that waits for a slow disk should stay an ordinary one. Its sync takes far longer than
+    /// the freeing, and such entries are too few to free a backlog otherwise.
     #[must_use]
     pub fn pace_expiry(&self, entry: Bytes) -> Bytes {
         let should_pace = read_stamp_ms(&entry)

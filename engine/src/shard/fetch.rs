@@ -101,7 +101,7 @@ impl Shard {
         bytes_max: usize,
         now_ms: u64,
     ) -> Result<Page, FetchError> {
-        self.budget.note_client();
+        self.budget.note_reads(1);
         self.read_page(device, after_seq, messages_max, bytes_max, now_ms).map(|(page, _)| page)
     }
 

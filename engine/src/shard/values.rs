@@ -20,7 +20,7 @@ impl Shard {
     #[must_use]
     #[inline]
     pub fn find_value(&self, key: &ValueKey) -> Option<ValueInfo> {
-        self.budget.note_client();
+        self.budget.note_reads(1);
         self.state.load().values.get(key)
     }
 

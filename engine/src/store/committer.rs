@@ -31,6 +31,7 @@ use super::{
 use crate::{
     Clock, Command, CommandStatus, DeviceId, EntryBuilder, EntryPayload, Page, Reply, Shard,
     ValueOperation,
+    budget::Urgency,
     limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES, STORE_EXPIRY_TICKS},
     log::{AppendError, Log, Record},
 };
@@ -107,6 +108,7 @@ impl Committer {
         checkpointer: StoreCheckpointer,
         on_queued: Option<SyncSender<()>>,
     ) -> Self {
+        log.budget().set_embedded();
         Self {
             mode,
             owner,
@@ -262,7 +264,7 @@ impl Committer {
             let mut counts = Vec::new();
             let build_entry = |now_ms| {
                 let entry = take_entry(now_ms, &mut calls, &mut counts, &self.log);
-                self.shard.pace_expiry(entry)
+                if self.waits_for_slow_disk() { entry } else { self.shard.pace_expiry(entry) }
             };
             match self.commit_entry(build_entry) {
                 Ok(replies) => {
@@ -284,6 +286,15 @@ impl Committer {
             }
         }
         own_result
+    }
+
+    /// How long a commit waits for the disk.
+    pub(super) fn disk_wait(&self) -> Duration {
+        if self.mode == CommitMode::Synced { self.log.budget().sync_time() } else { Duration::ZERO }
+    }
+
+    fn waits_for_slow_disk(&self) -> bool {
+        self.mode == CommitMode::Synced && self.log.has_slow_disk()
     }
 
     /// Commits the entry that `build` makes for the current log time, after a correction of the date
@@ -337,7 +348,7 @@ impl Committer {
     }
 
     /// Commits a `Tick`, unless that would use the room that a full disk has left for removals.
-    fn tick_if_room(&self) -> CallResult {
+    pub(super) fn tick_if_room(&self) -> CallResult {
         if self.mode != CommitMode::ReadOnly {
             self.log.check_spare_room()?;
         }
@@ -407,13 +418,19 @@ impl Committer {
         if self.mode == CommitMode::ReadOnly { Ok(()) } else { Ok(self.log.flush()?) }
     }
 
-    /// Like [`Self::tick_if_due`], but frees a backlog in steps so small that mapped writes hardly wait.
-    pub(super) fn free_some_expired(&self) -> Result<(), StoreError> {
-        let has_backlog = self.shard.has_expiry_backlog(self.time.read().log_time_ms);
-        if has_backlog && self.try_write_mapped(Command::Tick, true).is_ok() {
+    pub(super) fn has_expiry_backlog(&self) -> bool {
+        self.shard.has_expiry_backlog(self.time.read().log_time_ms)
+    }
+
+    /// Frees a piece of a backlog. Under load, the piece is so small that mapped writes hardly wait.
+    pub(super) fn free_expiry_piece(&self) -> Result<(), StoreError> {
+        if self.log.budget().should_yield(Urgency::Normal)
+            && self.try_write_mapped(Command::Tick, true).is_ok()
+        {
             return Ok(());
         }
-        self.tick_if_due(ExpiryBacklog::Free).map(drop)
+        // These ticks remove many values, so they may use the room for removals.
+        self.commit(self.shard.list_expiry_ticks(STORE_EXPIRY_TICKS)).map(drop)
     }
 
     /// Commits a `Tick` if something is due to expire, because only new entries advance log time. That

@@ -5,7 +5,12 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
-use super::{Options, committer::Committer, file_watch::FileWatch, memory_limit::ValueMemoryLimit};
+use super::{
+    Options, StoreError,
+    committer::{Committer, ExpiryBacklog},
+    file_watch::FileWatch,
+    memory_limit::ValueMemoryLimit,
+};
 use crate::{
     CheckpointError, CompactionSchedule, MachineMemory, Shard,
     budget::{Urgency, exclude_wait, is_job_yielding, pause_if_due},
@@ -40,6 +45,7 @@ impl StoreUpkeep {
     pub(super) fn run_round(&self, is_stopping: impl Fn() -> bool) {
         let mut schedule = self.schedule.lock();
         let committer = &self.committer;
+        committer.log.budget().refresh_load();
         self.check_surroundings();
         self.free_expired(is_stopping);
         committer.checkpointer.update_reserve();
@@ -68,40 +74,48 @@ impl StoreUpkeep {
         Ok(is_complete)
     }
 
-    /// One tick frees a bounded number of values. If a tick fails, so do the callers' writes, and
-    /// they get the error.
+    /// If a tick fails, so do the callers' writes, and they get the error.
     fn free_expired(&self, is_stopping: impl Fn() -> bool) {
+        if self.committer.has_expiry_backlog() {
+            let _ = self.free_backlog(is_stopping);
+        } else {
+            let _ = self.committer.tick_if_due(ExpiryBacklog::Leave);
+        }
+    }
+
+    fn free_backlog(&self, is_stopping: impl Fn() -> bool) -> Result<(), StoreError> {
         // Expiry keeps no entries in the log, so a growing log is no reason to hurry.
         let _job = self.committer.log.budget().begin_job(Urgency::Normal, u64::MAX);
         let mut checked_at = monotonic_time();
         let mut pause = Duration::ZERO;
-        while !is_stopping() {
+        while self.committer.has_expiry_backlog() {
+            if is_stopping() {
+                return Ok(());
+            }
             // This loop can take minutes while it yields to clients, so it repeats the checks.
             if is_job_yielding() && monotonic_time() >= checked_at + UPKEEP_INTERVAL {
                 self.check_surroundings();
                 checked_at = monotonic_time();
             }
             if self.do_writers_free_during(pause) {
-                pause = FREQUENT_WRITE_INTERVAL;
-                continue;
-            }
-            pause = Duration::ZERO;
-            let live_bytes = self.shard.live_bytes();
-            let has_failed = self.committer.free_some_expired().is_err();
-            if has_failed || self.shard.live_bytes() >= live_bytes {
-                return;
+                pause = FREQUENT_WRITE_INTERVAL + self.committer.disk_wait();
+            } else {
+                pause = Duration::ZERO;
+                self.committer.free_expiry_piece()?;
             }
         }
+        // The rest is too small for a backlog, and would wait for the next round.
+        self.committer.tick_if_room().map(drop)
     }
 
-    /// Waits for the budget, and then for `pause`. Returns true if this job yields to clients and
-    /// their writes have freed data meanwhile. A tick would then only delay these writes.
+    /// Waits for the budget, and then for `pause`. Returns true if this job yields to clients and they
+    /// have written meanwhile. Each write frees a part of the backlog, and a tick would only delay them.
     #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
     fn do_writers_free_during(&self, pause: Duration) -> bool {
-        let live_bytes = self.shard.live_bytes();
+        let applied = self.shard.applied();
         pause_if_due();
         exclude_wait(|| std::thread::sleep(pause));
-        is_job_yielding() && self.shard.live_bytes() < live_bytes
+        is_job_yielding() && self.shard.applied() != applied
     }
 
     fn compact_once(&self) -> Result<bool, CheckpointError> {
@@ -111,5 +125,62 @@ impl StoreUpkeep {
         let compacted = self.shard.compact();
         checkpointer.update_reserve();
         Ok(compacted? && is_renewing && self.shard.wipe_mapped_tail() && log.finish_renewal())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::{Batch, ManualClock, Store, ValueChange, fs::sim::SimFiles, log::WriterMode};
+
+    const LIFETIME: Duration = Duration::from_secs(60);
+
+    /// A store without threads, in which `count` counters have just expired, and after them a session.
+    fn open_with_backlog(count: u32) -> Store {
+        let clock = Arc::new(ManualClock::at_unix_ms(1_700_000_000_000));
+        let files = Arc::new(SimFiles::new(1));
+        let mut options = Options { clock: clock.clone(), files, ..Options::default() };
+        options.log.writer = WriterMode::Stepped;
+        options.log.segment_bytes = 4 << 20;
+        options.log.reserve_bytes = 0;
+        let store = Store::open("/store", options).unwrap();
+        for counters in Vec::from_iter(0..count).chunks(1_000) {
+            let mut batch = Batch::new();
+            for counter in counters {
+                batch.put(counter.to_be_bytes(), "1", LIFETIME);
+            }
+            store.values().apply(&batch).unwrap();
+        }
+        store.put("session", "ann", LIFETIME + Duration::from_millis(1)).unwrap();
+        clock.advance(2 * LIFETIME);
+        store
+    }
+
+    #[test]
+    fn one_round_with_few_syncs_reports_an_expiry_behind_many_others() {
+        // The last hundred are left after the full pieces.
+        let store = open_with_backlog(10 * 2_048 + 100);
+        let watch = store.values().watch("session").unwrap();
+        let first_index = store.shard.next_log_id().index;
+        store.step_upkeep();
+        assert_eq!(store.value_stats().values, 0);
+        assert_eq!(store.shard.next_log_id().index - first_index, 11);
+        let (change, _) = watch.wait(Duration::ZERO).unwrap().unwrap();
+        assert_eq!(change, ValueChange::Expired);
+    }
+
+    #[test]
+    fn a_round_frees_the_whole_backlog_while_writes_add_more_bytes_than_it_frees() {
+        let store = open_with_backlog(10_000);
+        let written = Cell::new(0_u64);
+        store.upkeep.run_round(|| {
+            store.put(written.get().to_be_bytes(), vec![0; 500_000], LIFETIME).unwrap();
+            written.set(written.get() + 1);
+            false
+        });
+        assert!(written.get() > 1);
+        assert_eq!(store.value_stats().values, written.get());
     }
 }

@@ -26,10 +26,13 @@ impl Group {
 
     /// Frees a backlog of expired or flushed values, for as long as this replica leads.
     pub(crate) async fn free_expired(&self) {
-        while self.shard.has_expiry_backlog(self.log_time_now_ms())
-            && self.propose_pieces(self.shard.list_expiry_ticks(NODE_EXPIRY_TICKS), 1).await
-        {
+        while self.shard.has_expiry_backlog(self.log_time_now_ms()) {
+            if !self.propose_pieces(self.shard.list_expiry_ticks(NODE_EXPIRY_TICKS), 1).await {
+                return;
+            }
         }
+        // The rest is too small for a backlog, and would wait for the next regular tick.
+        self.tick_if_due();
     }
 
     /// Moves all values to new allocations; see `Shard::defragment_values`.

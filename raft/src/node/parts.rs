@@ -128,7 +128,8 @@ impl NodeParts {
         let Self { local, groups, health, tasks, .. } = self;
         tasks.spawn(|stop| self.disk_reports.clone().run(stop));
         tasks.spawn(|stop| heartbeats::run(groups.clone(), local.options().timing(), stop));
-        tasks.spawn(|stop| background::propose_ticks(groups.clone(), stop));
+        let budget = local.log().budget().clone();
+        tasks.spawn(|stop| background::propose_ticks(groups.clone(), budget, stop));
         tasks.spawn(|stop| {
             leadership::balance_leaders(local.id(), groups.clone(), health.clone(), stop)
         });
