@@ -30,9 +30,6 @@ impl Shard {
 
     /// Makes a new entry a paced one, if clients would otherwise wait for a backlog. In a cluster,
     /// that needs [`FORMAT_STEPS`](crate::FORMAT_STEPS).
-    ///
-    /// An entry that waits for a slow disk should stay an ordinary one. Its sync takes far longer than
-    /// the freeing, and such entries are too few to free a backlog otherwise.
     #[must_use]
     pub fn pace_expiry(&self, entry: Bytes) -> Bytes {
         let should_pace = read_stamp_ms(&entry)

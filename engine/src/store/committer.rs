@@ -32,7 +32,7 @@ use crate::{
     Clock, Command, CommandStatus, DeviceId, EntryBuilder, EntryPayload, Page, Reply, Shard,
     ValueOperation,
     budget::Urgency,
-    limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES, STORE_EXPIRY_TICKS},
+    limits::{ENTRY_HEAD_BYTES, FREQUENT_WRITE_INTERVAL, SPACE_CHECK_BYTES, STORE_EXPIRY_TICKS},
     log::{AppendError, Log, Record},
 };
 
@@ -263,8 +263,9 @@ impl Committer {
         while !calls.is_empty() {
             let mut counts = Vec::new();
             let build_entry = |now_ms| {
-                let entry = take_entry(now_ms, &mut calls, &mut counts, &self.log);
-                if self.waits_for_slow_disk() { entry } else { self.shard.pace_expiry(entry) }
+                let mut entry = take_entry(now_ms, &mut calls, &mut counts, &self.log);
+                self.add_expiry_piece(&mut entry, now_ms);
+                self.shard.pace_expiry(entry.finish())
             };
             match self.commit_entry(build_entry) {
                 Ok(replies) => {
@@ -293,8 +294,17 @@ impl Committer {
         if self.mode == CommitMode::Synced { self.log.budget().sync_time() } else { Duration::ZERO }
     }
 
-    fn waits_for_slow_disk(&self) -> bool {
-        self.mode == CommitMode::Synced && self.log.has_slow_disk()
+    /// A slow disk allows few entries, and ticks in an entry of their own would cost a writer a sync.
+    fn add_expiry_piece(&self, entry: &mut EntryBuilder, now_ms: u64) {
+        if self.disk_wait() > FREQUENT_WRITE_INTERVAL
+            && self.log.budget().should_yield(Urgency::Normal)
+            && self.shard.has_expiry_backlog(now_ms)
+        {
+            for _ in 0..STORE_EXPIRY_TICKS {
+                // A full entry frees enough without them.
+                let _ = entry.push(&Command::Tick);
+            }
+        }
     }
 
     /// Commits the entry that `build` makes for the current log time, after a correction of the date
@@ -473,7 +483,7 @@ fn take_entry(
     calls: &mut VecDeque<QueuedCall>,
     counts: &mut Vec<usize>,
     log: &Log,
-) -> Bytes {
+) -> EntryBuilder {
     let first = calls.front().and_then(|call| call.commands.as_slice().first());
     let capacity = ENTRY_HEAD_BYTES + first.map_or(0, Command::encoded_len);
     let mut builder = EntryBuilder::with_capacity(now_ms, capacity);
@@ -488,7 +498,7 @@ fn take_entry(
             break;
         }
     }
-    builder.finish()
+    builder
 }
 
 /// True for a message and for a large value, which are read from the log.

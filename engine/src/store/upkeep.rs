@@ -146,7 +146,8 @@ mod tests {
         options.log.segment_bytes = 4 << 20;
         options.log.reserve_bytes = 0;
         let store = Store::open("/store", options).unwrap();
-        for counters in Vec::from_iter(0..count).chunks(1_000) {
+        // The values of a batch are freed together, so a piece must consist of whole batches.
+        for counters in Vec::from_iter(0..count).chunks(128) {
             let mut batch = Batch::new();
             for counter in counters {
                 batch.put(counter.to_be_bytes(), "1", LIFETIME);

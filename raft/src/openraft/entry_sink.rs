@@ -39,7 +39,7 @@ impl EntrySink for RaftEntrySink {
 
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
         let _gate = self.gate.lock().await;
-        let may_pace = self.shard.supports(FormatFeature::Steps) && !self.has_slow_disk();
+        let may_pace = self.shard.supports(FormatFeature::Steps);
         let entry = if may_pace { self.shard.pace_expiry(entry) } else { entry };
         let (sender, committed) = oneshot::channel();
         let on_result = Box::new(|result| on_outcome(to_outcome(result)));
