@@ -21,6 +21,6 @@ use crate::{shard::Shard, value::ValueKey};
 
 #[must_use]
 pub fn find_stored_replies(shard: &Shard, origin: &OriginId) -> StoredReplies {
-    let info = shard.find_value(&ValueKey::of_stored_replies(origin));
+    let info = shard.peek_value(&ValueKey::of_stored_replies(origin));
     StoredReplies::read(info.as_ref().map(|info| &info.0))
 }

@@ -21,6 +21,12 @@ impl Shard {
     #[inline]
     pub fn find_value(&self, key: &ValueKey) -> Option<ValueInfo> {
         self.budget.note_reads(1);
+        self.peek_value(key)
+    }
+
+    /// Like [`Self::find_value`], for the store's own look-ups, which do not count as load.
+    #[inline]
+    pub(crate) fn peek_value(&self, key: &ValueKey) -> Option<ValueInfo> {
         self.state.load().values.get(key)
     }
 

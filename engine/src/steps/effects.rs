@@ -141,7 +141,7 @@ impl PendingEffects {
     #[must_use]
     pub fn is_current(&self, shard: &Shard) -> bool {
         self.reads.iter().all(|read| {
-            let found = shard.find_value(&read.key);
+            let found = shard.peek_value(&read.key);
             read.holds(found.map(|info| (info.version(), info.0.expires_at_ms())))
                 && shard.owns_value(&read.key)
         })

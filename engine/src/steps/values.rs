@@ -83,7 +83,7 @@ impl<'a> StepValues<'a> {
     /// Keeps these values from expiring for a long step, while log time goes on.
     pub fn pin(&mut self, keys: Vec<ValueKey>) {
         for key in keys {
-            let found = self.shard.find_value(&key).filter(|it| it.0.expires_at_ms() != NEVER);
+            let found = self.shard.peek_value(&key).filter(|it| it.0.expires_at_ms() != NEVER);
             self.pinned.extend(found.map(|info| (key, info.0)));
         }
         // A value that has expired during that loop must have expired for the step too.
