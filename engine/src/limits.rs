@@ -286,6 +286,9 @@ pub const DIRECTORY_PAGE_BYTES: usize = 256 * 1024;
 /// Maximum number of users in a watch of the directory.
 #[doc(hidden)]
 pub const WATCHED_USERS_MAX: usize = 1_024;
+/// Maximum number of users in all watches of one directory. A user counts once for each watch.
+#[doc(hidden)]
+pub const DIRECTORY_WATCHED_USERS_MAX: usize = 4 * 1024 * 1024;
 /// For each kind of rule, the senders to whom one user of the directory can give it.
 #[doc(hidden)]
 pub const SENDER_RULES_MAX: u32 = 1_000_000;

@@ -105,6 +105,10 @@ pub const FETCH_BYTES_DEFAULT: u32 = 1024 * 1024;
 pub const FETCH_BYTES_MAX: u32 = RESPONSE_BYTES_MAX as u32 - FETCH_MESSAGES_MAX * 256;
 /// Users in one `Watch`.
 pub const WATCH_USERS_MAX: usize = 1_024;
+/// Watches of sessions and of values on one connection.
+pub const WATCHES_PER_CONNECTION_MAX: usize = 4_096;
+/// The longest pause between two responses of `PresenceService.Watch`, in milliseconds.
+pub const PRESENCE_HEARTBEAT_MS: u64 = 1_000;
 /// Message ids in one `Receipts` of a Route stream.
 pub const RECEIPT_IDS_MAX: usize = 1_024;
 /// Maximum number of sends, and separately of receipts, in one `RouteRequest`.
@@ -269,7 +273,9 @@ mod tests {
             devices: vec![DEVICE_MAX; DEVICES_PER_USER_MAX],
         };
         let results = vec![result; ITEMS_PER_BATCH_MAX];
-        assert_fits("Locate", &v1::LocateResponse { results, staleness_ms: u64::MAX });
+        let gateway = v1::GatewayName { gateway_id: u32::MAX, name: "n".repeat(NAME_BYTES_MAX) };
+        let gateways = vec![gateway; ITEMS_PER_BATCH_MAX * DEVICES_PER_USER_MAX];
+        assert_fits("Locate", &v1::LocateResponse { results, staleness_ms: u64::MAX, gateways });
 
         let result = claim_response::Result {
             status,

@@ -17,7 +17,7 @@ use switchboard_api::{
 
 pub(crate) use self::{
     enqueue::enqueue_with_retries,
-    locate::locate_at_node,
+    locate::{LocatedUser, locate_at_node},
     split::{NodeBatch, ResultMerge, split_by_node},
 };
 use crate::{
@@ -62,7 +62,6 @@ batch_responses! {
     EraseResponse(erase_response),
     ForgetPushTokenResponse(forget_push_token_response),
     GetValuesResponse(get_values_response),
-    LocateResponse(locate_response),
     ReleaseResponse(release_response),
     RevokeResponse(revoke_response),
     StatResponse(stat_response),

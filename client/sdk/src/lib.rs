@@ -28,6 +28,7 @@ mod batch;
 mod client;
 mod core;
 mod error;
+mod gateway_names;
 mod holding;
 mod lane;
 mod limits;

@@ -81,16 +81,25 @@ pub(crate) const GROUP_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const SESSION_CHECKS_IN_FLIGHT_MAX: usize = 1_024;
 /// How often a gateway of the directory reads all mailboxes and sessions, while it gets no events.
 pub(crate) const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a watch of the directory locates all its users. With release 0.5.0, the stream of a node
-/// that is cut off stays open, and is silent.
-pub(crate) const PRESENCE_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A watch locates its users again this long after the end of a gateway. The leader of a shard may
-/// have learned of the end later than the node of the stream.
-pub(crate) const EXPIRY_RECHECK_DELAY: Duration = Duration::from_millis(500);
-/// How long a gateway that the store did not list counts as unknown. During an election, the list may
-/// lack a gateway that has just registered.
-pub(crate) const UNKNOWN_GATEWAY_TTL: Duration = Duration::from_secs(5);
 
+/// Watches on one connection. Half of a node's limit, because it may still count cancelled ones.
+pub(crate) const WATCHES_PER_CONNECTION: usize = limits::WATCHES_PER_CONNECTION_MAX / 2;
+/// HTTP/2 flow control window of a watch's stream.
+pub(crate) const WATCH_WINDOW_BYTES: u32 = 512 * 1024;
+/// Look-ups in flight for the watches of the directory, in each lane.
+pub(crate) const WATCH_LOOK_UPS_IN_FLIGHT_MAX: usize = 4_096;
+/// The pause before such a look-up is repeated.
+pub(crate) const WATCH_LOOK_UP_PAUSE: Duration = Duration::from_millis(250);
+/// The pause before watched users are offered again to a node that had no room for them.
+pub(crate) const REFUSED_USERS_PAUSE: Duration = Duration::from_secs(5);
+/// Ended gateways that a stream of watches remembers. Each is needed only until all nodes know it.
+pub(crate) const ENDED_GATEWAYS_MAX: usize = 16_384;
+/// How often all watched users are located while the node of their stream is of release 0.6.0 or
+/// older. Its streams have no heartbeat, and do not cover other cells.
+pub(crate) const OLD_NODE_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+// HTTP/2 allows no larger window.
+const _: () = assert!(WATCHES_PER_CONNECTION as u64 * (WATCH_WINDOW_BYTES as u64) < 1 << 31);
 const _: () = assert!(HOLD_MAX.as_millis() < ATTEMPT_MIN.as_millis());
 const _: () = assert!(BATCH_ITEMS_MAX <= limits::ITEMS_PER_BATCH_MAX);
 // A batch of claims with the longest push tokens fits into a request.

@@ -1,6 +1,7 @@
 //! The store nodes: the connections to each, and which of them leads which shard.
 
 mod routes;
+mod watch_connections;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -11,7 +12,7 @@ use switchboard_api::{
     v1::{
         cluster_service_client::ClusterServiceClient,
         gateway_event_service_client::GatewayEventServiceClient,
-        gateway_service_client::GatewayServiceClient, session_service_client::SessionServiceClient,
+        gateway_service_client::GatewayServiceClient,
     },
 };
 use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive};
@@ -24,7 +25,11 @@ use tonic::{client::Grpc, transport::Channel};
 
 #[cfg(test)]
 pub(crate) use self::routes::test_routes;
-pub(crate) use self::routes::{OtherCell, ShardRoutes};
+use self::watch_connections::WatchConnections;
+pub(crate) use self::{
+    routes::{OtherCell, ShardRoutes},
+    watch_connections::WatchStream,
+};
 use crate::{
     ClientOptions, Error, Lane,
     observed_health::ObservedHealth,
@@ -42,8 +47,8 @@ const PIPE_AUTHORITY: &str = "own-node:1";
 /// A store node, as one lane uses it.
 ///
 /// It has two connections, one for the pipelines and one for all other calls, so that
-/// a large page of messages does not delay the pipelines. Each connection is opened at its first
-/// use, and again after it breaks.
+/// a large page of messages does not delay the pipelines. Watches of sessions and values have further
+/// ones. Each connection is opened at its first use, and again after it breaks.
 pub(crate) struct NodeClient {
     pub(crate) lane: Lane,
     pub(crate) health: Arc<ObservedHealth>,
@@ -52,6 +57,7 @@ pub(crate) struct NodeClient {
     enqueue_by_runtime: Option<RuntimePipelines>,
     pub(crate) locate: CallPipeline<LocateCall>,
     unary_calls: Channel,
+    pub(crate) watches: WatchConnections,
     local: InProcessNetwork,
     /// Ends the pipelines when the node is dropped.
     _stop: DropGuard,
@@ -99,6 +105,7 @@ impl NodeClient {
                 DriverOptions { local: InProcessNetwork::default(), ..driver },
             ),
             unary_calls: endpoint.connect_lazy(),
+            watches: WatchConnections::new(endpoint),
             local: options.local.clone(),
             _stop: stop.drop_guard(),
         })
@@ -123,11 +130,6 @@ impl NodeClient {
     /// A client for any rpc.
     pub(crate) fn grpc(&self) -> Grpc<Channel> {
         Grpc::new(self.unary_calls.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-    }
-
-    pub(crate) fn sessions(&self) -> SessionServiceClient<Channel> {
-        SessionServiceClient::new(self.unary_calls.clone())
-            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
     }
 
     pub(crate) fn gateways(&self) -> GatewayServiceClient<Channel> {

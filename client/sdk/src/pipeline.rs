@@ -31,6 +31,8 @@ pub(crate) use calls::{EnqueueCall, LocateCall};
 pub(crate) use driver::DriverOptions;
 use queue::PipelineQueue;
 
+use crate::gateway_names::GatewayNames;
+
 /// A kind of call that is pipelined: its stream, and how items and results are encoded.
 pub(crate) trait PipelinedCall: Send + Sync + Sized + 'static {
     /// The name of the call in log lines.
@@ -65,15 +67,21 @@ pub(crate) struct BatchResults<R> {
     pub(crate) results: Vec<R>,
     /// For reads: an upper bound on the age of the data.
     pub(crate) staleness_ms: u64,
+    /// For look-ups: the gateways of the sessions.
+    pub(crate) gateways: GatewayNames,
 }
 
 impl<R> BatchResults<R> {
+    pub(crate) fn new(results: Vec<R>) -> Self {
+        Self { results, staleness_ms: 0, gateways: GatewayNames::default() }
+    }
+
     /// Returns the same status for each of `count` items.
     pub(crate) fn failed<C>(count: usize, status: ItemStatus) -> Self
     where
         C: PipelinedCall<ItemResult = R>,
     {
-        Self { results: (0..count).map(|_| C::failed_item(status)).collect(), staleness_ms: 0 }
+        Self::new((0..count).map(|_| C::failed_item(status)).collect())
     }
 }
 

@@ -6,14 +6,12 @@
 //! | `conversations` | keeps the messages of one device to one user in order |
 //! | `devices` | lists and removes the devices of a user |
 //! | `gateway` | the lease and the events of a gateway; its claims and releases |
-//! | `gateway_names` | the names that look-ups return |
-//! | `presence` | the stream behind a watch |
+//! | `presence` | the stream and the look-ups that all watches share |
 
 mod connector;
 mod conversations;
 mod devices;
 mod gateway;
-mod gateway_names;
 mod presence;
 
 use std::{
@@ -30,8 +28,8 @@ use switchboard_engine::{
     directory::{
         DeviceSession, DeviceStatus, SenderRule,
         backend::{
-            ChangedUsers, ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult,
-            GatewayBackend, LocalGateways, WatchGuard,
+            ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult, GatewayBackend,
+            LocalGateways, PresenceBackend,
         },
     },
     limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
@@ -43,7 +41,7 @@ use self::{
     connector::{StoreConnector, check_answered, take_only_result, unexpected_status},
     conversations::ConversationQueues,
     gateway::RemoteGateway,
-    gateway_names::GatewayNames,
+    presence::RemotePresence,
 };
 use crate::Client;
 
@@ -85,7 +83,7 @@ struct RemoteDirectory {
     store: Arc<StoreConnector>,
     conversations: Arc<ConversationQueues>,
     gateways: LocalGateways,
-    names: GatewayNames,
+    presence: RemotePresence,
 }
 
 impl RemoteDirectory {
@@ -93,9 +91,9 @@ impl RemoteDirectory {
         let store = StoreConnector::start(client);
         Self {
             conversations: ConversationQueues::start(store.clone()),
+            presence: RemotePresence::start(&store),
             store,
             gateways: LocalGateways::default(),
-            names: GatewayNames::default(),
         }
     }
 
@@ -205,17 +203,14 @@ impl DirectoryBackend for RemoteDirectory {
 
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>> {
         Box::pin(async move {
-            let mut located = Vec::new();
-            for session in self.store.locate(&user).await? {
-                let gateway = self.names.find(&self.store, session.gateway_id).await?;
-                located.push(DeviceSession::new(session, gateway));
-            }
-            Ok(located)
+            let attempt = || self.store.look_ups.locate_with_names(&user);
+            let sessions = self.store.repeat(attempt).await?;
+            Ok(sessions.into_iter().map(DeviceSession::from).collect())
         })
     }
 
-    fn watch(&self, changes: Arc<ChangedUsers>) -> DirectoryFuture<'_, WatchGuard> {
-        Box::pin(presence::start_watch(&self.store, changes))
+    fn presence(&self) -> &dyn PresenceBackend {
+        &self.presence
     }
 
     fn revoke(&self, devices: DeviceId) -> DirectoryFuture<'_, u64> {

@@ -226,9 +226,9 @@ impl ValueBackend for RemoteBackend {
         let prefix = Some(wire::encode_key(&prefix));
         let request = v1::WatchValuesRequest { prefix, ..Default::default() };
         Box::pin(async move {
-            let opening = self.core.open_at_any_node(ValueService::Watch, WhenSlow, request);
+            let opening = self.core.watch_at_any_node(ValueService::Watch, request);
             let mut responses = opening.await.map_err(refusal)?;
-            let started = responses.message().await;
+            let started = responses.next().await.transpose();
             started.map_err(|status| refusal(error::from_status(&status)))?;
             // An error is always the last response.
             let events =

@@ -1,11 +1,12 @@
 //! Watches that are kept open in the background: of sessions, and of gateway and chat processes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 use switchboard_api::v1::{
     GatewayInfo, WatchGatewaysRequest, WatchRequest, WatchResponse, register_request::Kind,
-    watch_response::Change,
+    session_service_client::SessionServiceClient, watch_response::Change,
 };
 use switchboard_transport::open_stream;
 use tokio::{
@@ -16,7 +17,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Status;
 use tracing::debug;
 
-use crate::{Error, core::ClientCore, error, limits::WATCH_EVENTS_MAX, nodes::NodeClient};
+use crate::{
+    Error,
+    core::ClientCore,
+    error,
+    limits::WATCH_EVENTS_MAX,
+    nodes::{NodeClient, WatchStream},
+};
 
 /// A stream of session changes. Dropping it ends the watch.
 ///
@@ -103,10 +110,8 @@ async fn watch_sessions_at(
     has_gap: &mut bool,
     sender: &mpsc::Sender<Result<WatchResponse, Error>>,
 ) -> Result<(), Status> {
-    let mut client = node.sessions();
-    let opening = client.watch(request.clone());
-    let mut stream = open_stream(core.options.stall_timeout, opening).await?;
-    while let Some(event) = stream.message().await? {
+    let mut stream = open_session_watch(node, request.clone(), core.options.stall_timeout).await?;
+    while let Some(event) = stream.try_next().await? {
         request.resume_version = event.version;
         let change = Change::Compacted.into();
         let gap = WatchResponse { version: event.version, change, session: None };
@@ -117,6 +122,16 @@ async fn watch_sessions_at(
         }
     }
     Ok(())
+}
+
+pub(crate) async fn open_session_watch(
+    node: &NodeClient,
+    request: WatchRequest,
+    wait_max: Duration,
+) -> Result<WatchStream<WatchResponse>, Status> {
+    let slot = node.watches.take_slot();
+    let mut service = SessionServiceClient::new(slot.channel());
+    Ok(slot.hold_for(open_stream(wait_max, service.watch(request)).await?))
 }
 
 type GatewayList = Arc<Vec<GatewayInfo>>;

@@ -215,6 +215,7 @@ impl Shard {
     /// Calls `on_change` for each change under `prefix`. It runs inside `apply`, so it must neither
     /// block nor use the shard. It is dropped when it returns false, when an import replaces the
     /// state, and when the shard is split.
+    #[expect(clippy::needless_pass_by_value, reason = "the signature is released")]
     pub fn watch_values(
         &self,
         prefix: ValueKey,
@@ -225,6 +226,6 @@ impl Shard {
         let if_owned = move |change, info: ValueInfo| {
             !own.contains(routing.of_value(&info.0.key())) || on_change(change, info)
         };
-        self.state().values.table.lock().watchers.add(prefix, Box::new(if_owned))
+        self.state().values.table.lock().watchers.add(&prefix, Box::new(if_owned))
     }
 }

@@ -36,6 +36,8 @@ mod gateway;
 mod mailbox_reader;
 mod message;
 mod presence;
+#[allow(missing_docs, reason = "only for the crates of this workspace")]
+mod watch_index;
 
 use std::{
     any::Any,
@@ -169,14 +171,15 @@ impl Directory {
         self.backend.locate(checks::copy_user(user.as_ref())?).await
     }
 
-    /// Follows who is online, among 1 to 1,024 users.
+    /// Follows who is online, among 1 to 1,024 users. Watches are cheap: those of one client share a
+    /// stream and their look-ups.
     pub async fn watch(
         &self,
         users: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Result<PresenceWatch, DirectoryError> {
-        let users = users.into_iter().map(|user| checks::copy_user(user.as_ref()));
-        let users = users.collect::<Result<_, _>>()?;
-        PresenceWatch::start(self.clone(), users).await
+        let mut watch = PresenceWatch::without_users(self.clone());
+        watch.set_users(users).await?;
+        Ok(watch)
     }
 
     /// Ends the connections of a user or a device, and refuses all logins that were issued up to the

@@ -17,7 +17,7 @@ use super::{
         DeviceSession, DeviceStatus, DirectoryError, SenderRule,
         backend::{
             ChangedUsers, ClaimResult, ConnectionTable, DirectoryBackend, DirectoryFuture,
-            EnqueueResult, GatewayBackend, LocalGateways, WatchGuard,
+            EnqueueResult, GatewayBackend, LocalGateways, PresenceBackend,
         },
     },
     formats::find_format_raise,
@@ -59,7 +59,7 @@ impl EmbeddedDirectory {
     pub(super) fn close(&self) {
         self.committer.write().take();
         self.listeners.gateways.close_all();
-        // The look-ups of the watches then fail.
+        // The watches then notice the end.
         self.listeners.mark_all_users();
     }
 
@@ -241,16 +241,11 @@ impl DirectoryBackend for EmbeddedDirectory {
     }
 
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>> {
-        let with_name = |session: Session| {
-            let gateway = self.listeners.find_gateway_name(&session)?;
-            Some(DeviceSession::new(session, gateway))
-        };
-        let sessions = self.with_committer(|committer| Ok(committer.shard.locate(&user).sessions));
-        Box::pin(ready(sessions.map(|it| it.into_iter().filter_map(with_name).collect())))
+        Box::pin(ready(self.read_sessions(&user)))
     }
 
-    fn watch(&self, changes: Arc<ChangedUsers>) -> DirectoryFuture<'_, WatchGuard> {
-        Box::pin(ready(self.with_committer(|_| Ok(self.listeners.add_watch(changes, self.owner)))))
+    fn presence(&self) -> &dyn PresenceBackend {
+        self
     }
 
     fn revoke(&self, devices: DeviceId) -> DirectoryFuture<'_, u64> {
@@ -306,6 +301,34 @@ impl DirectoryBackend for EmbeddedDirectory {
             (sender, AccessMark::Forbidden, rule == SenderRule::Forbidden),
         ];
         self.change_access(user, AccessChange { marks, ..AccessChange::default() })
+    }
+}
+
+impl PresenceBackend for EmbeddedDirectory {
+    fn subscribe(
+        &self,
+        users: &[Bytes],
+        changes: &Arc<ChangedUsers>,
+    ) -> Result<u64, DirectoryError> {
+        self.with_committer(|_| self.listeners.subscribe(users, changes))
+    }
+
+    fn unsubscribe(&self, users: &[(Bytes, u64)]) {
+        self.listeners.unsubscribe(users);
+    }
+
+    fn read_sessions(&self, user: &Bytes) -> Result<Vec<DeviceSession>, DirectoryError> {
+        let with_name = |session: Session| {
+            let gateway = self.listeners.find_gateway_name(&session)?;
+            Some(DeviceSession::new(session, gateway))
+        };
+        let sessions =
+            self.with_committer(|committer| Ok(committer.shard.locate(user).sessions))?;
+        Ok(sessions.into_iter().filter_map(with_name).collect())
+    }
+
+    fn check_open(&self) -> Result<(), DirectoryError> {
+        self.with_committer(|_| Ok(()))
     }
 }
 

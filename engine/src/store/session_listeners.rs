@@ -1,27 +1,27 @@
 //! Tells the connections and the watches of an embedded store what each entry has changed.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::directory::backend::{
-    ChangedUsers, ConnectionSignal, ConnectionTable, LocalGateways, SessionChange, WatchGuard,
+use super::directory::{
+    DirectoryError,
+    backend::{
+        ChangedUsers, ConnectionSignal, ConnectionTable, LocalGateways, SessionChange, UserMark,
+        WatchIndex,
+    },
 };
-use super::process::OwnerProcess;
 use crate::{Command, EntryReader, Reply, Session, limits::EMBEDDED_GATEWAY_ID};
 
 #[derive(Default)]
 pub(super) struct SessionListeners {
     pub(super) gateways: LocalGateways,
-    /// The watches of each user. The lock is not held while a watch is notified.
-    watches: Mutex<BTreeMap<Bytes, Vec<Arc<ChangedUsers>>>>,
+    /// The watches of each user. The lock is not held while a watch is woken.
+    watches: Mutex<WatchIndex<Arc<ChangedUsers>>>,
     /// False until the first gateway or watch. It saves other programs all work here.
     is_used: AtomicBool,
 }
@@ -73,30 +73,39 @@ impl SessionListeners {
     }
 
     pub(super) fn mark_user(&self, user: &[u8]) {
-        let watches = self.watches.lock().get(user).cloned();
-        for watch in watches.into_iter().flatten() {
-            watch.mark(user);
+        let mut marked = Vec::new();
+        if let Some((user, watched)) = self.watches.lock().get(user) {
+            watched.mark(user, .., &UserMark::Changed, &mut marked);
         }
+        ChangedUsers::wake_all(marked);
     }
 
     pub(super) fn mark_all_users(&self) {
-        let users: Vec<Bytes> = self.watches.lock().keys().cloned().collect();
-        for user in users {
-            self.mark_user(&user);
+        let mut marked = Vec::new();
+        for (user, watched) in self.watches.lock().iter_mut() {
+            watched.mark(user, .., &UserMark::Changed, &mut marked);
         }
+        ChangedUsers::wake_all(marked);
     }
 
-    pub(super) fn add_watch(
-        self: &Arc<Self>,
-        changes: Arc<ChangedUsers>,
-        owner: OwnerProcess,
-    ) -> WatchGuard {
+    pub(super) fn subscribe(
+        &self,
+        users: &[Bytes],
+        changes: &Arc<ChangedUsers>,
+    ) -> Result<u64, DirectoryError> {
         self.start_listening();
-        let mut watches = self.watches.lock();
-        for user in changes.watched() {
-            watches.entry(user.clone()).or_default().push(changes.clone());
+        let subscription = self.watches.lock().subscribe(users, changes)?;
+        for user in users {
+            changes.mark(user, UserMark::Changed);
         }
-        Box::new(AddedWatch { listeners: self.clone(), changes, owner })
+        Ok(subscription)
+    }
+
+    pub(super) fn unsubscribe(&self, users: &[(Bytes, u64)]) {
+        let mut watches = self.watches.lock();
+        for (user, subscription) in users {
+            watches.remove(user, *subscription);
+        }
     }
 
     /// The name of a session's gateway. `None` if its connection has ended, or belongs to an earlier
@@ -124,26 +133,4 @@ fn find_connection<'a>(
         return None;
     }
     tables.iter().find_map(|table| Some((&**table, table.get(session.connection_id)?)))
-}
-
-struct AddedWatch {
-    listeners: Arc<SessionListeners>,
-    changes: Arc<ChangedUsers>,
-    owner: OwnerProcess,
-}
-
-impl Drop for AddedWatch {
-    fn drop(&mut self) {
-        if self.owner.is_forked() {
-            return;
-        }
-        let mut watches = self.listeners.watches.lock();
-        for user in self.changes.watched() {
-            let Some(of_user) = watches.get_mut(user) else { continue };
-            of_user.retain(|watch| !Arc::ptr_eq(watch, &self.changes));
-            if of_user.is_empty() {
-                watches.remove(user);
-            }
-        }
-    }
 }

@@ -5,6 +5,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
+        atomic::{AtomicUsize, Ordering},
         mpsc::{self, Receiver, RecvTimeoutError},
     },
     task::{Context, Poll},
@@ -31,6 +32,8 @@ pub(super) type WatchedCommitter = Arc<Mutex<Option<Arc<Committer>>>>;
 #[derive(Debug)]
 pub struct ValueWatch {
     changes: Receiver<(ValueChange, ValueInfo)>,
+    /// The length of `changes`. A bounded channel would allocate all its slots at once.
+    unread_count: Arc<AtomicUsize>,
     committer: WatchedCommitter,
     owner: OwnerProcess,
     _subscription: ValueSubscription,
@@ -38,11 +41,17 @@ pub struct ValueWatch {
 
 impl ValueWatch {
     pub(super) fn start(store: &Store, prefix: ValueKey) -> Self {
-        let (sender, changes) = mpsc::sync_channel(WATCH_CHANGES_MAX);
-        let send = move |change, info| sender.try_send((change, info)).is_ok();
+        let (sender, changes) = mpsc::channel();
+        let unread_count = Arc::new(AtomicUsize::new(0));
+        let sent_count = unread_count.clone();
+        let send = move |change, info| {
+            sent_count.fetch_add(1, Ordering::Relaxed) < WATCH_CHANGES_MAX
+                && sender.send((change, info)).is_ok()
+        };
         let _subscription = store.shard.watch_values(prefix, send);
         Self {
             changes,
+            unread_count,
             committer: Arc::clone(&store.for_watches),
             owner: store.committer.owner,
             _subscription,
@@ -53,7 +62,15 @@ impl ValueWatch {
     ///
     /// # Errors
     /// [`ValueError::WatchEnded`] after the last change that the watch could keep.
-    pub fn wait(
+    pub fn wait(&self, timeout: Duration) -> Result<Option<(ValueChange, ValueInfo)>, ValueError> {
+        let change = self.receive(timeout)?;
+        if change.is_some() {
+            self.unread_count.fetch_sub(1, Ordering::Relaxed);
+        }
+        Ok(change)
+    }
+
+    fn receive(
         &self,
         mut timeout: Duration,
     ) -> Result<Option<(ValueChange, ValueInfo)>, ValueError> {

@@ -268,7 +268,7 @@ async fn apply_plan(
     caller: &Caller,
     mut request: v1::ApplyPlanRequest,
 ) -> Result<ResponseStream<v1::MoveProgress>, Status> {
-    let permit = admin.watches.acquire_watch_permit()?;
+    let permit = admin.watches.limits.admit_operator_stream()?;
     let is_done = admin.placement.remove_inherited_moves(&mut request.moves);
     admin.placement.split_for_moves(&request).await?;
     let shards = request.moves.iter().map(|replica_move| replica_move.shard).collect();

@@ -98,10 +98,24 @@ pub const REVOCATION_RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub const REVOCATION_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often a call checks whether the revoked sessions have ended.
 pub const REVOCATION_WAIT_PAUSE: Duration = Duration::from_millis(5);
+
+// Watches of sessions
+
 /// Maximum number of session events retained for watchers that lag or resume after reconnecting.
 pub const SESSION_EVENTS_MAX: usize = 64 * 1024;
 /// Maximum number of events that a watcher reads from the event log at a time.
 pub const WATCH_BATCH_MAX: usize = 256;
+/// Maximum number of separate places in the event log that a watcher has yet to read. Beyond them, it
+/// also reads the events in between.
+pub(crate) const UNREAD_RANGES_MAX: usize = 256;
+/// The estimated memory of a user of `PresenceService.Watch`.
+pub(crate) const PRESENCE_USER_BYTES: u64 = 256;
+/// The same for `SessionService.Watch`, which also keeps the user's sessions.
+pub(crate) const SESSION_WATCH_USER_BYTES: u64 = 512;
+/// Maximum number of responses that wait for a client of `PresenceService.Watch`.
+pub(crate) const PRESENCE_RESPONSES_MAX: usize = 2;
+/// How often that stream names the users whose events do not reach this node.
+pub(crate) const PRESENCE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause before a node subscribes again to the session events of a shard.
 pub const EVENTS_RETRY_PAUSE: Duration = Duration::from_millis(200);
 

@@ -21,8 +21,13 @@ use switchboard_transport::IncomingMessages;
 use tonic::Status;
 
 use crate::{
-    batch_request::impl_batch_request, convert::user_of, errors, limits::STREAM_RESPONSES_MAX,
-    mailboxes::removes_all, messaging::Messaging, reports,
+    batch_request::impl_batch_request,
+    convert::user_of,
+    errors,
+    limits::{PRESENCE_RESPONSES_MAX, SESSION_WATCH_USER_BYTES, STREAM_RESPONSES_MAX},
+    mailboxes::removes_all,
+    messaging::Messaging,
+    reports,
 };
 
 rpc_table! {
@@ -80,9 +85,23 @@ rpc_table! {
     SessionService::Watch for [Chat, Operator] {
         check: check_session_watch(&request),
         check: store.replicas.check_initialized(),
-        serve: store.watches.clone().spawn_watch(STREAM_RESPONSES_MAX, async move |responses| {
-            store.session_events.clone().serve_session_watch(request, responses).await;
-        }),
+        serve: {
+            let bytes = request.users.len() as u64 * SESSION_WATCH_USER_BYTES;
+            let permit = store.watches.limits.admit_watch(Some(&caller), bytes)?;
+            Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
+                store.session_events.clone().serve_session_watch(request, responses, permit)
+            }))
+        },
+    }
+    PresenceService::Watch for [Chat, Operator] {
+        check: store.replicas.check_initialized(),
+        check: store.session_events.check_meta_is_current(),
+        serve: {
+            let permit = store.watches.limits.admit_watch(Some(&caller), 0)?;
+            Ok(spawn_stream(&store.shutdown, PRESENCE_RESPONSES_MAX, |responses| {
+                store.session_events.clone().serve_presence(request, responses, permit)
+            }))
+        },
     }
 
     // Enqueuing, fetching and acknowledging messages.
@@ -176,7 +195,7 @@ rpc_table! {
     }
     GatewayService::Watch for [Gateway, Chat, Operator] {
         check: store.replicas.check_initialized(),
-        serve: store.watches.clone().spawn_watch(1, async move |lists| {
+        serve: store.watches.clone().spawn_cluster_stream(async move |lists| {
             store.leases.serve_process_list(request, lists).await;
         }),
     }

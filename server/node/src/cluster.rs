@@ -21,4 +21,5 @@ pub(crate) mod peers;
 pub(crate) mod replicas;
 pub(crate) mod rules;
 pub(crate) mod shard_map;
+pub(crate) mod watch_limits;
 pub(crate) mod watches;

@@ -67,9 +67,18 @@ pub fn stays_in_cell() -> Status {
     Status::unimplemented("this request does not cross cells")
 }
 
-pub(crate) fn too_many_watches(max: usize) -> Status {
-    let message =
-        format!("this node already has {max} open watches: close some or ask another node");
+pub(crate) fn too_many_streams(kind: &str, max: usize) -> Status {
+    too_many_watches(format!("too many {kind}: the limit is {max}, so close some"))
+}
+
+pub(crate) fn watch_memory_full(bytes_max: u64) -> Status {
+    too_many_watches(format!(
+        "too many watches at this node: the limit is {bytes_max} bytes of its memory, so close \
+         some or ask another node"
+    ))
+}
+
+fn too_many_watches(message: String) -> Status {
     status(Code::ResourceExhausted, "TOO_MANY_WATCHES", message, Some(RETRY_AFTER))
 }
 

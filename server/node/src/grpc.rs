@@ -22,7 +22,7 @@ use switchboard_api::{
     rpc::{Method as _, split_path},
     v1::methods::{
         AccessService, CellPeerService, GatewayEventService, GatewayService, KeyService,
-        MailboxService, PeerService, ReportService, SessionService, UserService,
+        MailboxService, PeerService, PresenceService, ReportService, SessionService, UserService,
         ValueCollectionService, ValueService,
     },
 };
@@ -44,10 +44,11 @@ const LARGE_REQUEST_SERVICES: [&str; 3] =
 const INTERNAL_SERVICES: [&str; 2] = [PeerService::NAME, CellPeerService::NAME];
 
 /// The services of clients, which a node that is out of service lets go.
-const CLIENT_SERVICES: [&str; 10] = [
+const CLIENT_SERVICES: [&str; 11] = [
     ValueService::NAME,
     ValueCollectionService::NAME,
     SessionService::NAME,
+    PresenceService::NAME,
     MailboxService::NAME,
     GatewayService::NAME,
     GatewayEventService::NAME,

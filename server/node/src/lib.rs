@@ -60,6 +60,7 @@ pub use self::{
         },
         rules::{SetRulesError, set_rules},
         shard_map::{list_shards_of, node_infos},
+        watch_limits::{StreamPermit, WatchLimits},
         watches::{ShardWatch, Watches},
     },
     grpc::{

@@ -11,14 +11,12 @@ pub use switchboard_raft::limits::REPLICAS_PER_SHARD;
 /// Maximum number of responses that wait for a client to read them. At the maximum, the client's
 /// requests are not read.
 pub const STREAM_RESPONSES_MAX: usize = 64;
-/// Maximum number of open watch streams, of all kinds together.
-pub const WATCHES_MAX: usize = 4_096;
 /// The retry delay suggested with a temporary error.
 pub const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// How often a request of messages checks whether the shards that it waits for have stalled.
 pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum number of concurrent streams on one HTTP/2 connection.
-pub const HTTP2_STREAMS_MAX: u32 = 4_096;
+/// Maximum number of concurrent streams on one HTTP/2 connection. Watches can take half of them.
+pub const HTTP2_STREAMS_MAX: u32 = 2 * limits::WATCHES_PER_CONNECTION_MAX as u32;
 /// Interval of pings on an idle connection.
 pub const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Flow-control window of a stream and of a connection.
@@ -105,8 +103,23 @@ pub const VALUE_PAGE_DEFAULT: u32 = 100;
 pub(crate) const SCAN_SHARDS_IN_FLIGHT_MAX: usize = 4;
 /// A watch ends if this many changes of one shard wait for its client.
 pub const VALUE_CHANGES_MAX: usize = 8_192;
-/// How often a watch checks that its replicas still follow their leaders.
+
+// Watches
+
+/// How often a node checks that the replicas of its watches still follow their leaders.
 pub const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of streams of the shard map, of process lists, and of the events of gateways.
+pub(crate) const CLUSTER_STREAMS_MAX: usize = 4_096;
+/// Maximum number of streams that report the progress of moves.
+pub(crate) const OPERATOR_STREAMS_MAX: usize = 256;
+/// Watches of sessions and values may take this part of the node's memory.
+pub(crate) const WATCH_MEMORY_DIVISOR: u64 = 4;
+/// The node's memory for that limit, if the system does not tell it.
+pub(crate) const ASSUMED_MEMORY_BYTES: u64 = 4 << 30;
+/// The estimated memory of a watch's stream, with its tasks and buffers.
+pub(crate) const WATCH_STREAM_BYTES: u64 = 32 << 10;
+/// The estimated memory that a watch of values needs for each shard.
+pub(crate) const WATCHED_SHARD_BYTES: u64 = 2 << 10;
 
 // Memory
 

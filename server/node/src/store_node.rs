@@ -60,8 +60,8 @@ impl StoreNode {
         let replicas = Replicas::new(&peers, raft);
         let leaders = Leaders::new(&replicas, &peers);
         let shard_map = ShardMap::new(&replicas, &leaders, &shutdown);
-        let watches = Watches::new(&replicas, &peers, &leaders, &shutdown);
         let memory = MemoryWatch::new(&replicas, &peers, machine, value_memory_bytes_max);
+        let watches = Watches::new(&replicas, &peers, &leaders, &memory, &shutdown);
         let holder = CallHolder::new(&replicas, &leaders);
         let client_news = ClientNews::start(&replicas, &peers, &leaders, &shutdown);
         let values =
@@ -73,6 +73,7 @@ impl StoreNode {
         shutdown.spawn_until_triggered(rules::keep_up_to_date(replicas.clone()));
         shutdown.spawn_until_triggered(leaders.clone().poll_leaders());
         shutdown.spawn_until_triggered(shard_map.clone().publish_shard_map());
+        shutdown.spawn_until_triggered(watches.clone().report_replica_changes());
         let watched = peers.clone();
         shutdown.spawn_until_triggered(async move { watched.watch_reachability().await });
         shutdown.spawn_until_triggered(values.clone().record_traffic());

@@ -108,7 +108,7 @@ async fn publish_removals(
     letters: &mut Bytes,
 ) -> ValueResult<()> {
     *letters = read_setting(store).await.unwrap_or(letters.clone());
-    let removals = store.values.watch_values(WatchFilter::Removals, Vec::new()).await?;
+    let removals = store.values.watch_values(None, WatchFilter::Removals, Vec::new()).await?;
     let mut removals = removals.ready_chunks(VALUE_CHANGES_MAX);
     has_started.cancel();
     let databases = Vec::from_iter((0..RESP_DATABASES).map(namespace_of_database));

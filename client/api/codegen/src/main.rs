@@ -14,7 +14,7 @@ use std::{
 use prost::Message as _;
 use protox::prost_reflect::DescriptorPool;
 
-const PROTO_FILES: [&str; 19] = [
+const PROTO_FILES: [&str; 20] = [
     "switchboard/v1/session.proto",
     "switchboard/v1/gateway.proto",
     "switchboard/v1/mailbox.proto",
@@ -30,6 +30,7 @@ const PROTO_FILES: [&str; 19] = [
     "switchboard/v1/report.proto",
     "switchboard/v1/value.proto",
     "switchboard/v1/gateway_event.proto",
+    "switchboard/v1/presence.proto",
     "switchboard/v1/split.proto",
     "switchboard/v1/cell.proto",
     "switchboard/v1/history.proto",

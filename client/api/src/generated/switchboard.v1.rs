@@ -1137,6 +1137,10 @@ pub struct LocateResponse {
     /// An upper bound on the age of the data; 0 for LEASE and LINEARIZABLE.
     #[prost(uint64, tag = "2")]
     pub staleness_ms: u64,
+    /// The gateways of the sessions, each once. One is missing if the node has not heard of it yet, or
+    /// is of release 0.6.0 or older: then ask `GatewayService.List`.
+    #[prost(message, repeated, tag = "3")]
+    pub gateways: ::prost::alloc::vec::Vec<GatewayName>,
 }
 /// Nested message and enum types in `LocateResponse`.
 pub mod locate_response {
@@ -1151,6 +1155,14 @@ pub mod locate_response {
         #[prost(uint32, repeated, tag = "3")]
         pub devices: ::prost::alloc::vec::Vec<u32>,
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayName {
+    #[prost(uint32, tag = "1")]
+    pub gateway_id: u32,
+    /// Empty for a gateway of another cell.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocateStreamRequest {
@@ -1407,7 +1419,7 @@ pub mod session_service_client {
             let request = request.into_streaming_request().map(client::OutgoingRequests::streamed);
             client::open_stream(&mut self.inner, path, request).await
         }
-        /// Sends changes of sessions as they are applied.
+        /// Sends changes of sessions as they are applied. For many watches, see PresenceService.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -1493,7 +1505,7 @@ pub mod session_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Sends changes of sessions as they are applied.
+        /// Sends changes of sessions as they are applied. For many watches, see PresenceService.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
@@ -14079,6 +14091,355 @@ pub mod gateway_event_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Each list has at most 1,024 users. Removals are applied first.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchPresenceRequest {
+    /// Adding a watched user again only names the user once more.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub added_users: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub removed_users: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// An empty response is a heartbeat.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchPresenceResponse {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub changed_users: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The sessions of these gateways have ended. Their users are named later, when the store has
+    /// released them.
+    #[prost(message, repeated, tag = "2")]
+    pub ended_gateways: ::prost::alloc::vec::Vec<watch_presence_response::EndedGateway>,
+    /// Changes are missing: locate all users again.
+    #[prost(bool, tag = "3")]
+    pub has_gap: bool,
+    /// These users were not added, because the node's watches have reached their memory limit. The
+    /// other users stay watched.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub refused_users: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// With `refused_users`: the number of users that fill the limit, for all clients together.
+    #[prost(uint64, tag = "5")]
+    pub users_max: u64,
+}
+/// Nested message and enum types in `WatchPresenceResponse`.
+pub mod watch_presence_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct EndedGateway {
+        #[prost(uint32, tag = "1")]
+        pub gateway_id: u32,
+        /// This incarnation has ended, and all earlier ones.
+        #[prost(uint64, tag = "2")]
+        pub incarnation: u64,
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod presence_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Tells a client whose sessions may have changed. One stream serves any number of users.
+    #[derive(Debug, Clone)]
+    pub struct PresenceServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl PresenceServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> PresenceServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PresenceServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PresenceServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Names each user once after it was added, and again after each change of its sessions. Locate
+        /// these users with LEASE. The node sends a response at least once a second, so a stream that is
+        /// silent for longer is broken. A stream is not resumed: open one at any node, and add the users
+        /// again. It goes on after the last request, until the client cancels it.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::WatchPresenceRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchPresenceResponse>>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.PresenceService/Watch";
+            let request = request.into_streaming_request().map(client::OutgoingRequests::streamed);
+            client::open_stream(&mut self.inner, path, request).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod presence_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PresenceServiceServer.
+    #[async_trait]
+    pub trait PresenceService: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchPresenceResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Names each user once after it was added, and again after each change of its sessions. Locate
+        /// these users with LEASE. The node sends a response at least once a second, so a stream that is
+        /// silent for longer is broken. A stream is not resumed: open one at any node, and add the users
+        /// again. It goes on after the last request, until the client cancels it.
+        async fn watch(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::WatchPresenceRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+    }
+    /// Tells a client whose sessions may have changed. One stream serves any number of users.
+    #[derive(Debug)]
+    pub struct PresenceServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PresenceServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PresenceServiceServer<T>
+    where
+        T: PresenceService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.PresenceService/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: PresenceService>(pub Arc<T>);
+                    impl<
+                        T: PresenceService,
+                    > tonic::server::StreamingService<super::WatchPresenceRequest>
+                    for WatchSvc<T> {
+                        type Response = super::WatchPresenceResponse;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::WatchPresenceRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PresenceService>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PresenceServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.PresenceService";
+    impl<T> tonic::server::NamedService for PresenceServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeCellsRequest {
     #[prost(oneof = "change_cells_request::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
@@ -15050,6 +15411,9 @@ pub mod methods {
             Watch(Single v1::WatchGatewayEventsRequest) -> Streamed v1::GatewayEvent;
             Changes(Single v1::SessionChangesRequest) -> Single v1::SessionChangesResponse;
         }
+        PresenceService {
+            Watch(Streamed v1::WatchPresenceRequest) -> Streamed v1::WatchPresenceResponse;
+        }
         CellService {
             Change(Single v1::ChangeCellsRequest) -> Single v1::ChangeCellsResponse;
             List(Single v1::ListCellsRequest) -> Single v1::ListCellsResponse;
@@ -15206,6 +15570,8 @@ pub mod methods {
         v1::WatchGatewayEventsRequest,
         v1::WatchGatewaysRequest,
         v1::WatchGatewaysResponse,
+        v1::WatchPresenceRequest,
+        v1::WatchPresenceResponse,
         v1::WatchRequest,
         v1::WatchResponse,
         v1::WatchShardMapRequest,

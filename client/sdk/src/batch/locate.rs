@@ -1,21 +1,45 @@
 //! Locates users at one node, and asks other replicas if this node does not answer.
 
 use bytes::Bytes;
-use switchboard_api::v1::{ItemStatus, Read, locate_response::Result as LocateResult};
+use switchboard_api::v1::{
+    ItemStatus, LocateResponse, Read, locate_response::Result as LocateResult,
+};
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout_at},
 };
 
 use super::{
-    NodeBatch,
+    BatchResponse, NodeBatch,
     split::{replace_results, unavailable_positions},
 };
 use crate::{
     core::ClientCore,
+    gateway_names::GatewayNames,
     nodes::{NodeClient, ShardRoutes},
-    pipeline::{BatchResults, LocateCall},
+    pipeline::{BatchResults, LocateCall, PipelinedCall as _},
 };
+
+/// The result for one user, with the names of the answer that it came in.
+pub(crate) struct LocatedUser {
+    pub(crate) result: LocateResult,
+    pub(crate) gateways: GatewayNames,
+}
+
+impl BatchResponse for LocateResponse {
+    type ItemResult = LocatedUser;
+
+    fn into_results(self) -> Vec<LocatedUser> {
+        let gateways = GatewayNames::from(self.gateways);
+        let with_names = |result| LocatedUser { result, gateways: gateways.clone() };
+        self.results.into_iter().map(with_names).collect()
+    }
+
+    fn unavailable_result() -> LocatedUser {
+        let result = LocateCall::failed_item(ItemStatus::Unavailable);
+        LocatedUser { result, gateways: GatewayNames::default() }
+    }
+}
 
 /// Locates the users of a batch, and returns `batch.positions` with the results. A LOCAL read may
 /// be answered by any replica, so users that come back UNAVAILABLE are retried on each other node

@@ -20,6 +20,7 @@ use crate::{
     Error, SessionWatch,
     batch::{ResultMerge, locate_at_node, split_by_node},
     core::RetryPolicy::WhenSlow,
+    gateway_names::GatewayNames,
     pipeline::{LocateCall, PipelinedCall as _},
 };
 
@@ -109,6 +110,18 @@ impl Client {
     /// # Errors
     /// `Rejected` for more than 1,024 users.
     pub async fn locate(&self, users: Vec<Bytes>, read: Read) -> Result<LocatedUsers, Error> {
+        let (results, staleness_ms) = self.locate_and_map(users, read, |result, _| result).await?;
+        Ok(LocatedUsers { results, staleness_ms })
+    }
+
+    /// Like [`Self::locate`]. `convert` gets each result with the names of its answer. Also returns
+    /// the staleness in milliseconds.
+    pub(crate) async fn locate_and_map<R>(
+        &self,
+        users: Vec<Bytes>,
+        read: Read,
+        convert: impl Fn(locate_response::Result, &GatewayNames) -> R,
+    ) -> Result<(Vec<R>, u64), Error> {
         validate::at_most("users", users.len(), limits::ITEMS_PER_BATCH_MAX)?;
         let (count, routes) = (users.len(), self.core.routes());
         let batches = split_by_node(&routes, users, 0, |user| user);
@@ -118,10 +131,12 @@ impl Client {
         let mut staleness_ms = 0;
         for (positions, located) in join_all(calls).await {
             staleness_ms = staleness_ms.max(located.staleness_ms);
-            merge.add(&positions, located.results);
+            let results = located.results.into_iter().map(|it| convert(it, &located.gateways));
+            merge.add(&positions, results.collect());
         }
-        let missing = || LocateCall::failed_item(ItemStatus::Unavailable);
-        Ok(LocatedUsers { results: merge.finish(missing), staleness_ms })
+        let missing =
+            || convert(LocateCall::failed_item(ItemStatus::Unavailable), &GatewayNames::default());
+        Ok((merge.finish(missing), staleness_ms))
     }
 
     /// Asks the leaders of shards what has happened to a gateway's sessions. Does not retry, and leaves

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt as _;
 use switchboard_api::{
     v1::{
         self, ItemStatus, StoredValue, ValueRef, ValueWrite, get_values_response,
@@ -10,13 +11,13 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::AsyncValues;
-use tonic::Streaming;
 
 use super::Client;
 use crate::{
     Error,
     core::{ClientCore, RetryPolicy::WhenSlow},
     error::{self, NO_ANSWER},
+    nodes::WatchStream,
 };
 
 impl From<Client> for AsyncValues {
@@ -132,7 +133,7 @@ impl Client {
 pub struct ValueWatch {
     core: Arc<ClientCore>,
     request: v1::WatchValuesRequest,
-    stream: Option<Streaming<v1::WatchValuesResponse>>,
+    stream: Option<WatchStream<v1::WatchValuesResponse>>,
 }
 
 impl std::fmt::Debug for ValueWatch {
@@ -149,13 +150,13 @@ impl ValueWatch {
     pub async fn next(&mut self) -> Result<v1::WatchValuesResponse, Error> {
         loop {
             if let Some(stream) = &mut self.stream
-                && let Ok(Some(change)) = stream.message().await
+                && let Some(Ok(change)) = stream.next().await
             {
                 return Ok(change);
             }
             self.stream = None;
             let request = self.request.clone();
-            let opening = self.core.open_at_any_node(ValueService::Watch, WhenSlow, request);
+            let opening = self.core.watch_at_any_node(ValueService::Watch, request);
             self.stream = Some(opening.await?);
         }
     }

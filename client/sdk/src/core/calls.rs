@@ -39,16 +39,16 @@ type PendingAttempt = BoxFuture<'static, Result<AnyResponse, Status>>;
 /// A call that can be sent several times.
 pub(crate) struct OutgoingCall {
     request: AnyMessage,
-    send: fn(Grpc<Channel>, Request<AnyMessage>) -> PendingAttempt,
+    send: fn(&NodeClient, Request<AnyMessage>) -> PendingAttempt,
 }
 
 impl OutgoingCall {
     pub(crate) fn unary<M: UnaryMethod>(request: Arc<M::Request>) -> Self {
         Self {
             request: AnyMessage::shared(request),
-            send: |grpc, request| {
+            send: |node, request| {
                 let decode = |encoded| M::Response::read_from(encoded).map(AnyResponse::new);
-                send_unary(grpc, M::PATH, request, decode)
+                send_unary(node.grpc(), M::PATH, request, decode)
             },
         }
     }
@@ -56,13 +56,25 @@ impl OutgoingCall {
     pub(super) fn streaming<M: Method>(request: M::Request) -> Self {
         Self {
             request: AnyMessage::new(request),
-            send: |mut grpc, request| {
+            send: |node, request| {
+                let mut grpc = node.grpc();
                 Box::pin(async move {
                     let request = request.map(Into::into);
                     let opening =
                         client::open_stream::<_, M::Response>(&mut grpc, M::PATH, request);
                     Ok(AnyResponse::new(opening.await?.into_inner()))
                 })
+            },
+        }
+    }
+
+    /// Like [`Self::streaming`], on a connection for watches.
+    pub(super) fn watch<M: Method>(request: M::Request) -> Self {
+        Self {
+            request: AnyMessage::new(request),
+            send: |node, request| {
+                let opening = node.watches.take_slot().open::<M::Response>(M::PATH, request);
+                Box::pin(async move { opening.await.map(AnyResponse::new) })
             },
         }
     }
@@ -81,7 +93,7 @@ impl OutgoingCall {
         if let Some(waited) = waited {
             mark_as_repeat(&mut request, waited);
         }
-        (self.send)(node.grpc(), request)
+        (self.send)(node, request)
     }
 }
 

@@ -19,7 +19,7 @@ use super::{AnyResponse, CallTarget, ClientCore, OutgoingCall, UnaryMethod};
 use crate::{
     Error, error,
     limits::{RETRY_SUCCESSES_PER_TOKEN, RETRY_TOKENS_MAX},
-    nodes::NodeClient,
+    nodes::{NodeClient, WatchStream},
 };
 
 /// When to repeat a call whose first attempt may have been executed.
@@ -104,6 +104,19 @@ impl ClientCore {
     ) -> Result<Streaming<M::Response>, Error> {
         let call = OutgoingCall::streaming::<M>(request);
         self.call_with_retries(policy, call, CallTarget::AnyNode).await.map(AnyResponse::into_typed)
+    }
+
+    /// Opens a watch at any node.
+    pub(crate) async fn watch_at_any_node<
+        M: Method<RequestForm = Single, ResponseForm = Streamed>,
+    >(
+        &self,
+        _: M,
+        request: M::Request,
+    ) -> Result<WatchStream<M::Response>, Error> {
+        let call = OutgoingCall::watch::<M>(request);
+        let opened = self.call_with_retries(RetryPolicy::WhenSlow, call, CallTarget::AnyNode).await;
+        opened.map(AnyResponse::into_typed)
     }
 
     /// Repeats a call until it succeeds or is rejected, or until the deadline or the retry budget

@@ -10,8 +10,9 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
         EnqueueRequest, EnqueueStreamRequest, EnqueueStreamResponse, ItemStatus, LocateRequest,
-        LocateStreamRequest, Read, enqueue_request, enqueue_response, locate_response,
-        mailbox_service_client::MailboxServiceClient, session_service_client::SessionServiceClient,
+        LocateResponse, LocateStreamRequest, Read, enqueue_request, enqueue_response,
+        locate_response, mailbox_service_client::MailboxServiceClient,
+        session_service_client::SessionServiceClient,
     },
 };
 use tonic::{Response, Status, Streaming, transport::Channel};
@@ -43,7 +44,7 @@ impl PipelinedCall for EnqueueCall {
 
     fn results(response: Self::Response) -> (u64, BatchResults<Self::ItemResult>) {
         let results = response.response.unwrap_or_default().results;
-        (response.id, BatchResults { results, staleness_ms: 0 })
+        (response.id, BatchResults::new(results))
     }
 
     fn failed_item(status: ItemStatus) -> Self::ItemResult {
@@ -84,8 +85,9 @@ impl PipelinedCall for LocateCall {
     }
 
     fn results(response: Self::Response) -> (u64, BatchResults<Self::ItemResult>) {
-        let inner = response.response.unwrap_or_default().into_message().unwrap_or_default();
-        (response.id, BatchResults { results: inner.results, staleness_ms: inner.staleness_ms })
+        let LocateResponse { results, staleness_ms, gateways } =
+            response.response.unwrap_or_default().into_message().unwrap_or_default();
+        (response.id, BatchResults { results, staleness_ms, gateways: gateways.into() })
     }
 
     fn failed_item(status: ItemStatus) -> Self::ItemResult {

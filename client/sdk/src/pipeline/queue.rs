@@ -93,13 +93,13 @@ impl<C: PipelinedCall> PipelineQueue<C> {
         let request = self.in_flight.remove(&id)?;
         self.items -= request.items;
         self.bytes -= request.bytes;
-        let BatchResults { results, staleness_ms } = results;
+        let BatchResults { results, staleness_ms, gateways } = results;
         let mut rest = results.into_iter();
         let completed = request.calls.into_iter().map(|(count, on_results)| {
             let mut results = Vec::with_capacity(count);
             results.extend(rest.by_ref().take(count));
             results.resize_with(count, || C::failed_item(ItemStatus::Unavailable));
-            (on_results, BatchResults { results, staleness_ms })
+            (on_results, BatchResults { results, staleness_ms, gateways: gateways.clone() })
         });
         Some(completed.collect())
     }

@@ -51,7 +51,7 @@ impl PipelinedCall for EchoCall {
 
 fn echo_results(items: &[usize]) -> BatchResults<EchoResult> {
     let results = items.iter().map(|n| EchoResult::Echoed(*n)).collect();
-    BatchResults { results, staleness_ms: 0 }
+    BatchResults::new(results)
 }
 
 struct TestPipeline {

@@ -1,24 +1,22 @@
 //! Makes the single calls of the directory. Each is safe to repeat, and is repeated until the client's
 //! deadline.
 
+mod look_ups;
+
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use switchboard_api::v1::{
-    ItemStatus, LocateRequest, Read, locate_response, methods::SessionService,
-};
-use switchboard_engine::{DirectoryError, Session};
+use switchboard_api::v1::ItemStatus;
+use switchboard_engine::DirectoryError;
 use switchboard_transport::Backoff;
-use switchboard_wire::decode_session;
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout_at},
 };
 
+use self::look_ups::LookUps;
+pub(super) use self::look_ups::NamedSession;
 use crate::{
-    Client, Error, PerLane,
-    core::RetryPolicy::WhenSlow,
-    error,
+    Client, Error, PerLane, error,
     limits::RESEND_PAUSE_MAX,
     session_calls::{RequestBatcher, SessionCalls, is_unanswered},
 };
@@ -26,8 +24,7 @@ use crate::{
 pub(super) struct StoreConnector {
     pub(super) client: Client,
     lanes: PerLane<SessionCalls>,
-    /// Look-ups that their stream has not answered. Only a single call tells why it is refused.
-    repeated_look_ups: PerLane<RequestBatcher<Bytes, locate_response::Result>>,
+    pub(super) look_ups: LookUps,
 }
 
 impl StoreConnector {
@@ -38,8 +35,7 @@ impl StoreConnector {
             let _entered = core.runtime.enter();
             SessionCalls::start(&lane_client, Duration::ZERO, &core.stop)
         });
-        let repeated_look_ups = start_batchers(client, locate_in_single_calls);
-        Arc::new(Self { client: client.clone(), lanes, repeated_look_ups })
+        Arc::new(Self { client: client.clone(), lanes, look_ups: LookUps::start(client) })
     }
 
     pub(super) fn calls_for(&self, user: &[u8]) -> Arc<SessionCalls> {
@@ -94,29 +90,18 @@ impl StoreConnector {
             () = core.stopped() => return Err(DirectoryError::Closed),
             result = call => result,
         };
-        result.map_err(|error| match error {
-            _ if core.has_stopped() || error == error::runtime_ended() => DirectoryError::Closed,
+        result.map_err(|error| self.convert_error(error))
+    }
+
+    pub(super) fn convert_error(&self, error: Error) -> DirectoryError {
+        match error {
+            _ if self.client.core().has_stopped() || error == error::runtime_ended() => {
+                DirectoryError::Closed
+            }
             Error::Rejected { reason, message } => DirectoryError::Rejected { reason, message },
             Error::Retryable { message, .. } | Error::OutcomeUnknown { message } => {
                 DirectoryError::Unavailable { message }
             }
-        })
-    }
-
-    /// The live sessions of a user, from the leader of the user's shard.
-    pub(super) async fn locate(&self, user: &Bytes) -> Result<Vec<Session>, DirectoryError> {
-        let calls = self.calls_for(user);
-        let attempt = || async {
-            let mut located = calls.look_ups.call(user.clone()).await?;
-            if located.status() == ItemStatus::Unavailable {
-                let batcher = self.repeated_look_ups.get(self.client.lane_of(user));
-                located = batcher.call(user.clone()).await?;
-            }
-            Ok((check_answered(located.status())?, located.sessions))
-        };
-        match self.repeat(attempt).await? {
-            (ItemStatus::Ok, sessions) => Ok(sessions.into_iter().map(decode_session).collect()),
-            (status, _) => Err(unexpected_status(status)),
         }
     }
 }
@@ -136,14 +121,6 @@ where
         let _entered = client.core().runtime.enter();
         RequestBatcher::start(client.clone(), send, &client.core().stop)
     })
-}
-
-async fn locate_in_single_calls(
-    client: Client,
-    users: Vec<Bytes>,
-) -> Result<Vec<locate_response::Result>, Error> {
-    let request = |users| LocateRequest { users, read: Read::Lease.into() };
-    client.core().call_by_node(SessionService::Locate, WhenSlow, users, |user| user, request).await
 }
 
 /// The pauses between the attempts of one call.

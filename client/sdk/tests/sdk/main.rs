@@ -2,4 +2,5 @@
 
 mod client;
 mod fake_store;
+mod presence;
 mod released;

@@ -1,6 +1,13 @@
 //! Tells subscribers of changed values. They are not part of the replicated state.
 
-use std::sync::{Arc, Weak};
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use crate::value::{ValueChange, ValueInfo, ValueKey, ValueRecord};
 
@@ -10,26 +17,54 @@ type OnChange = Box<dyn Fn(ValueChange, ValueInfo) -> bool + Send>;
 #[derive(Debug)]
 #[must_use]
 pub struct ValueSubscription {
-    _alive: Arc<()>,
+    alive: Option<Arc<()>>,
+    dropped_count: Arc<AtomicUsize>,
 }
 
+impl Drop for ValueSubscription {
+    fn drop(&mut self) {
+        // In this order, a sweep that sees the count also finds the watcher dropped.
+        self.alive.take();
+        self.dropped_count.fetch_add(1, Ordering::Release);
+    }
+}
+
+struct ValueWatcher {
+    alive: Weak<()>,
+    on_change: OnChange,
+}
+
+impl ValueWatcher {
+    fn is_alive(&self) -> bool {
+        self.alive.strong_count() > 0
+    }
+}
+
+/// A change visits only the watchers of its own prefixes.
 #[derive(Default)]
-pub(crate) struct ValueWatchers(Vec<(ValueKey, Weak<()>, OnChange)>);
+pub(crate) struct ValueWatchers {
+    by_prefix: BTreeMap<Box<[u8]>, Vec<ValueWatcher>>,
+    watcher_count: usize,
+    /// The subscriptions that were dropped since the last sweep. They take no lock for that.
+    dropped_count: Arc<AtomicUsize>,
+}
 
 impl ValueWatchers {
-    pub(crate) fn add(&mut self, prefix: ValueKey, on_change: OnChange) -> ValueSubscription {
-        self.0.retain(|(_, alive, _)| alive.strong_count() > 0);
+    pub(crate) fn add(&mut self, prefix: &ValueKey, on_change: OnChange) -> ValueSubscription {
+        self.sweep_if_due();
         let alive = Arc::new(());
-        self.0.push((prefix, Arc::downgrade(&alive), on_change));
-        ValueSubscription { _alive: alive }
+        let watcher = ValueWatcher { alive: Arc::downgrade(&alive), on_change };
+        self.by_prefix.entry(prefix.name().into()).or_default().push(watcher);
+        self.watcher_count += 1;
+        ValueSubscription { alive: Some(alive), dropped_count: self.dropped_count.clone() }
     }
 
     pub(super) fn has_any(&self) -> bool {
-        !self.0.is_empty()
+        self.watcher_count > 0
     }
 
     pub(crate) fn end_all(&mut self) {
-        self.0.clear();
+        *self = Self::default();
     }
 
     pub(super) fn notify(
@@ -38,10 +73,55 @@ impl ValueWatchers {
         record: &ValueRecord,
         date_offset_ms: i64,
     ) {
-        self.0.retain(|(prefix, alive, on_change)| {
-            let is_watched = record.name().starts_with(prefix.name());
-            alive.strong_count() > 0
-                && (!is_watched || on_change(change, ValueInfo(record.clone(), date_offset_ms)))
+        if !self.has_any() {
+            return;
+        }
+        self.sweep_if_due();
+        let mut name = record.name();
+        while let Some(prefix) = self.find_longest_prefix(name) {
+            self.retain_watchers(prefix, |watcher| {
+                watcher.is_alive()
+                    && (watcher.on_change)(change, ValueInfo(record.clone(), date_offset_ms))
+            });
+            let Some((_, shorter)) = prefix.split_last() else { return };
+            name = shorter;
+        }
+    }
+
+    /// The longest start of `name` that is watched.
+    fn find_longest_prefix<'a>(&self, mut name: &'a [u8]) -> Option<&'a [u8]> {
+        loop {
+            let up_to_name = (Bound::Unbounded, Bound::Included(name));
+            let (nearest, _) = self.by_prefix.range::<[u8], _>(up_to_name).next_back()?;
+            // A longer start of `name` would sort between `nearest` and `name`.
+            let shared = nearest.iter().zip(name).take_while(|(left, right)| left == right).count();
+            name = &name[..shared];
+            if shared == nearest.len() {
+                return Some(name);
+            }
+        }
+    }
+
+    fn retain_watchers(&mut self, prefix: &[u8], keep: impl FnMut(&ValueWatcher) -> bool) {
+        let Some(watchers) = self.by_prefix.get_mut(prefix) else { return };
+        self.watcher_count -= watchers.len();
+        watchers.retain(keep);
+        self.watcher_count += watchers.len();
+        if watchers.is_empty() {
+            self.by_prefix.remove(prefix);
+        }
+    }
+
+    /// Waits until half of the watchers are dropped, so that each drop has a constant cost.
+    fn sweep_if_due(&mut self) {
+        if 2 * self.dropped_count.load(Ordering::Relaxed) <= self.watcher_count {
+            return;
+        }
+        self.dropped_count.swap(0, Ordering::Acquire);
+        self.by_prefix.retain(|_, watchers| {
+            watchers.retain(ValueWatcher::is_alive);
+            !watchers.is_empty()
         });
+        self.watcher_count = self.by_prefix.values().map(Vec::len).sum();
     }
 }

@@ -3,13 +3,14 @@
 //!
 //! The arguments have been checked. A backend repeats a call as long as that is useful.
 
-use std::{any::Any, pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 
 pub use super::{
-    changed_users::ChangedUsers,
+    changed_users::{ChangedUsers, UserMark},
     connection_table::{ConnectionSignal, ConnectionTable, LocalGateways, SessionChange},
+    watch_index::{WatchIndex, WatchedUser},
 };
 use super::{
     devices::{DeviceSession, DeviceStatus},
@@ -20,9 +21,6 @@ use crate::{AccessPolicy, DeviceId, Enqueue, Page, Session};
 
 pub type DirectoryFuture<'a, T> =
     Pin<Box<dyn Future<Output = Result<T, DirectoryError>> + Send + 'a>>;
-
-/// Dropping it ends a watch.
-pub type WatchGuard = Box<dyn Any + Send + Sync>;
 
 #[derive(Debug)]
 pub enum EnqueueResult {
@@ -67,8 +65,7 @@ pub trait DirectoryBackend: Send + Sync {
     /// Removes one message. Returns false if the device has no session with `epoch`.
     fn ack(&self, device: DeviceId, epoch: u64, seq: u64) -> DirectoryFuture<'_, bool>;
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>>;
-    /// Marks users in `changes` whenever their sessions may have changed after the return.
-    fn watch(&self, changes: Arc<ChangedUsers>) -> DirectoryFuture<'_, WatchGuard>;
+    fn presence(&self) -> &dyn PresenceBackend;
     /// Returns the Unix time of the revocation, once the revoked sessions have ended.
     fn revoke(&self, devices: DeviceId) -> DirectoryFuture<'_, u64>;
     fn devices(self: Arc<Self>, user: Bytes) -> DirectoryFuture<'static, Vec<DeviceStatus>>;
@@ -82,6 +79,23 @@ pub trait DirectoryBackend: Send + Sync {
         sender: Bytes,
         rule: SenderRule,
     ) -> DirectoryFuture<'_, ()>;
+}
+
+/// What the watches of a directory share.
+pub trait PresenceBackend {
+    /// Marks each user in `changes` once its sessions are known as of this call or later, and again
+    /// whenever they may have changed. Returns the number of the subscription.
+    fn subscribe(
+        &self,
+        users: &[Bytes],
+        changes: &Arc<ChangedUsers>,
+    ) -> Result<u64, DirectoryError>;
+    /// Takes each user with the number of its subscription.
+    fn unsubscribe(&self, users: &[(Bytes, u64)]);
+    /// The sessions of a user that was marked as changed.
+    fn read_sessions(&self, user: &Bytes) -> Result<Vec<DeviceSession>, DirectoryError>;
+    /// Fails once the store is closed. Closing marks all users.
+    fn check_open(&self) -> Result<(), DirectoryError>;
 }
 
 pub trait GatewayBackend: Send + Sync {

@@ -216,6 +216,14 @@ impl Connection {
 pub struct PresenceWatch(super::PresenceWatch);
 
 impl PresenceWatch {
+    /// See [`PresenceWatch::set_users`](super::PresenceWatch::set_users).
+    pub fn set_users(
+        &mut self,
+        users: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<(), DirectoryError> {
+        wait(self.0.set_users(users))
+    }
+
     /// See [`PresenceWatch::next`](super::PresenceWatch::next).
     #[expect(clippy::should_implement_trait, reason = "a watch has no end, and can fail")]
     pub fn next(&mut self) -> Result<Presence, DirectoryError> {

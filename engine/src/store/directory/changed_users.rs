@@ -1,47 +1,87 @@
-//! The watched users whose sessions may have changed.
+//! The users of one watch whose sessions may have changed.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use event_listener::Event;
 use parking_lot::Mutex;
 
-use super::connection_table::wait_for;
+use super::{connection_table::wait_for, error::DirectoryError};
 
-/// A set, so that a watch that is not read takes no more memory than its users.
-#[derive(Debug)]
+/// The latest news about a watched user.
+#[derive(Clone, Debug)]
+pub enum UserMark {
+    Changed,
+    /// The store cannot say where the user is. `Changed` follows once it can.
+    Failed(Arc<DirectoryError>),
+}
+
+impl UserMark {
+    /// Many watches share one failure, and each needs an error of its own.
+    pub(super) fn check(&self) -> Result<(), DirectoryError> {
+        let Self::Failed(error) = self else { return Ok(()) };
+        Err(match &**error {
+            DirectoryError::Closed => DirectoryError::Closed,
+            DirectoryError::TooManyWatchedUsers { users_max } => {
+                DirectoryError::TooManyWatchedUsers { users_max: *users_max }
+            }
+            DirectoryError::Rejected { reason, message } => {
+                DirectoryError::Rejected { reason: reason.clone(), message: message.clone() }
+            }
+            DirectoryError::Unavailable { message } => {
+                DirectoryError::Unavailable { message: message.clone() }
+            }
+            other => DirectoryError::Unavailable { message: other.to_string() },
+        })
+    }
+}
+
+/// One mark for each user, so that a watch that is not read takes no more memory than its users.
+#[derive(Debug, Default)]
 pub struct ChangedUsers {
-    watched: BTreeSet<Bytes>,
-    /// The lock is held to add users, or to take all.
-    changed: Mutex<BTreeSet<Bytes>>,
+    /// The lock is held to change, check or take marks.
+    marks: Mutex<BTreeMap<Bytes, UserMark>>,
     marked: Event,
 }
 
 impl ChangedUsers {
-    /// All users count as changed at first.
-    pub(super) fn new(watched: BTreeSet<Bytes>) -> Self {
-        Self { changed: Mutex::new(watched.clone()), watched, marked: Event::new() }
+    /// Does not wake the watch, so the caller may hold a lock.
+    pub fn mark(&self, user: &Bytes, mark: UserMark) {
+        self.marks.lock().insert(user.clone(), mark);
     }
 
-    pub fn watched(&self) -> &BTreeSet<Bytes> {
-        &self.watched
+    pub fn wake_all(watches: Vec<Arc<Self>>) {
+        for watch in watches {
+            watch.marked.notify(1);
+        }
     }
 
-    pub fn mark(&self, user: &[u8]) {
-        self.changed.lock().extend(self.watched.get(user).cloned());
-        self.marked.notify(1);
+    pub(super) fn unmark(&self, user: &Bytes) {
+        self.marks.lock().remove(user);
     }
 
-    pub fn mark_all(&self) {
-        self.changed.lock().clone_from(&self.watched);
-        self.marked.notify(1);
+    /// Waits until all of `users` are marked, or one of them has failed. The marks stay.
+    pub(super) async fn wait_for_users(&self, users: &[Bytes]) -> Result<(), DirectoryError> {
+        let check = || {
+            let marks = self.marks.lock();
+            let mut is_complete = true;
+            for user in users {
+                match marks.get(user).map(UserMark::check) {
+                    Some(Ok(())) => {}
+                    Some(Err(error)) => return Some(Err(error)),
+                    None => is_complete = false,
+                }
+            }
+            is_complete.then_some(Ok(()))
+        };
+        wait_for(&self.marked, check).await
     }
 
     /// Waits until a user is marked, and takes all marks.
-    pub(super) async fn take(&self) -> BTreeSet<Bytes> {
+    pub(super) async fn take(&self) -> BTreeMap<Bytes, UserMark> {
         let take = || {
-            let changed = std::mem::take(&mut *self.changed.lock());
-            (!changed.is_empty()).then_some(changed)
+            let marks = std::mem::take(&mut *self.marks.lock());
+            (!marks.is_empty()).then_some(marks)
         };
         wait_for(&self.marked, take).await
     }

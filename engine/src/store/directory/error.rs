@@ -47,6 +47,11 @@ pub enum DirectoryError {
     /// A watch has no user, or too many.
     #[error("invalid watch of {users} users: it takes 1 to {WATCHED_USERS_MAX}")]
     InvalidWatchSize { users: usize },
+    /// All watches of this directory, or of its node, have as many users as their memory holds.
+    #[error(
+        "too many watched users: the limit is {users_max} for all watches together, so end some"
+    )]
+    TooManyWatchedUsers { users_max: u64 },
     /// The sender of a rule is the user who has it.
     #[error("invalid rule of {user} for {user}: name another sender")]
     RuleForOneself { user: Devices },

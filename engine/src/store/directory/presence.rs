@@ -1,24 +1,18 @@
 //! Follows who is online.
 //!
-//! The store only says whose sessions may have changed, and the watch then locates these users. So
-//! after a gap it needs no other means than at its start.
+//! The store only says whose sessions may have changed, and the watch then reads the present ones.
+//! So after a gap it needs no other means than at its start.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::Arc,
 };
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
-use parking_lot::Mutex;
 
 use super::{
-    Directory,
-    backend::{DirectoryFuture, WatchGuard},
-    changed_users::ChangedUsers,
-    devices::DeviceSession,
-    error::DirectoryError,
+    Directory, changed_users::ChangedUsers, checks, devices::DeviceSession, error::DirectoryError,
 };
 use crate::limits::WATCHED_USERS_MAX;
 
@@ -45,70 +39,125 @@ impl Presence {
 pub struct PresenceWatch {
     directory: Directory,
     changes: Arc<ChangedUsers>,
-    /// Outlives a dropped [`Self::next`]. The lock only makes the watch `Sync`.
-    look_up: Mutex<Option<DirectoryFuture<'static, Vec<Presence>>>>,
-    located: VecDeque<Presence>,
-    reported: BTreeMap<Bytes, Vec<DeviceSession>>,
-    _guard: WatchGuard,
+    users: BTreeMap<Bytes, UserSubscription>,
+    /// The users whose marks were taken. New marks wait, so a busy user delays no other.
+    unread: BTreeSet<Bytes>,
+}
+
+struct UserSubscription {
+    number: u64,
+    /// `None` until the first report.
+    reported: Option<Box<[DeviceSession]>>,
 }
 
 impl fmt::Debug for PresenceWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PresenceWatch({} users)", self.changes.watched().len())
+        write!(f, "PresenceWatch({} users)", self.users.len())
     }
 }
 
 impl PresenceWatch {
-    pub(super) async fn start(
-        directory: Directory,
-        users: BTreeSet<Bytes>,
-    ) -> Result<Self, DirectoryError> {
+    pub(super) fn without_users(directory: Directory) -> Self {
+        Self { directory, changes: Arc::default(), users: BTreeMap::new(), unread: BTreeSet::new() }
+    }
+
+    /// Replaces the users of the watch by 1 to 1,024 others. Each new user is reported once, a removed
+    /// one no more, and the others as before. If the call fails or is dropped, the old users stay.
+    pub async fn set_users(
+        &mut self,
+        users: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<(), DirectoryError> {
+        let users = users.into_iter().map(|user| checks::copy_user(user.as_ref()));
+        let users: BTreeSet<Bytes> = users.collect::<Result<_, _>>()?;
         if !(1..=WATCHED_USERS_MAX).contains(&users.len()) {
             return Err(DirectoryError::InvalidWatchSize { users: users.len() });
         }
-        let changes = Arc::new(ChangedUsers::new(users));
-        let guard = directory.backend.watch(changes.clone()).await?;
-        Ok(Self {
-            directory,
-            changes,
-            look_up: Mutex::new(None),
-            located: VecDeque::new(),
-            reported: BTreeMap::new(),
-            _guard: guard,
-        })
+        self.directory.check_process()?;
+        let added = users.iter().filter(|user| !self.users.contains_key(*user)).cloned().collect();
+        let removed = self.users.keys().filter(|user| !users.contains(*user)).cloned().collect();
+        self.add_users(added).await?;
+        self.remove_users(removed);
+        Ok(())
+    }
+
+    async fn add_users(&mut self, users: Vec<Bytes>) -> Result<(), DirectoryError> {
+        let number = self.directory.backend.presence().subscribe(&users, &self.changes)?;
+        for user in &users {
+            self.users.insert(user.clone(), UserSubscription { number, reported: None });
+        }
+        let mut unconfirmed = UnconfirmedUsers { watch: self, users };
+        unconfirmed.watch.changes.wait_for_users(&unconfirmed.users).await?;
+        unconfirmed.users.clear();
+        Ok(())
+    }
+
+    fn remove_users(&mut self, users: Vec<Bytes>) {
+        if users.is_empty() || self.directory.backend.is_forked() {
+            return;
+        }
+        let mut removed = Vec::new();
+        for user in users {
+            if let Some(subscription) = self.users.remove(&user) {
+                removed.push((user, subscription.number));
+            }
+        }
+        self.directory.backend.presence().unsubscribe(&removed);
+        for (user, _) in &removed {
+            self.changes.unmark(user);
+            self.unread.remove(user);
+        }
     }
 
     /// Waits for the next report. Nothing is lost if the future is dropped.
     ///
     /// # Errors
-    /// [`DirectoryError::Unavailable`] while the store cannot say who is online. The next call goes on.
+    /// [`DirectoryError::Unavailable`] while the store cannot say where one of the users is. The next
+    /// call goes on.
     pub async fn next(&mut self) -> Result<Presence, DirectoryError> {
         self.directory.check_process()?;
         loop {
-            while let Some(presence) = self.located.pop_front() {
-                if self.reported.get(&presence.user) != Some(&presence.sessions) {
-                    self.reported.insert(presence.user.clone(), presence.sessions.clone());
+            self.directory.backend.presence().check_open()?;
+            while let Some(user) = self.unread.pop_first() {
+                if let Some(presence) = self.read_if_changed(user)? {
                     return Ok(presence);
                 }
             }
-            let start = || locate_changed(self.directory.clone(), self.changes.clone());
-            let located = self.look_up.get_mut().get_or_insert_with(start).await;
-            *self.look_up.get_mut() = None;
-            self.located = located.inspect_err(|_| self.changes.mark_all())?.into();
+            let mut result = Ok(());
+            for (user, mark) in self.changes.take().await {
+                match mark.check() {
+                    Ok(()) => drop(self.unread.insert(user)),
+                    Err(error) => result = Err(error),
+                }
+            }
+            result?;
         }
+    }
+
+    fn read_if_changed(&mut self, user: Bytes) -> Result<Option<Presence>, DirectoryError> {
+        let Some(subscription) = self.users.get_mut(&user) else { return Ok(None) };
+        let sessions = self.directory.backend.presence().read_sessions(&user)?;
+        if subscription.reported.as_deref() == Some(&sessions) {
+            return Ok(None);
+        }
+        subscription.reported = Some(sessions.as_slice().into());
+        Ok(Some(Presence { user, sessions }))
     }
 }
 
-fn locate_changed(
-    directory: Directory,
-    changes: Arc<ChangedUsers>,
-) -> DirectoryFuture<'static, Vec<Presence>> {
-    Box::pin(async move {
-        let backend = &directory.backend;
-        let locate = |user: Bytes| async move {
-            let sessions = backend.locate(user.clone()).await?;
-            Ok(Presence { user, sessions })
-        };
-        try_join_all(changes.take().await.into_iter().map(locate)).await
-    })
+impl Drop for PresenceWatch {
+    fn drop(&mut self) {
+        self.remove_users(self.users.keys().cloned().collect());
+    }
+}
+
+/// Removes the users again if their addition fails or is dropped.
+struct UnconfirmedUsers<'a> {
+    watch: &'a mut PresenceWatch,
+    users: Vec<Bytes>,
+}
+
+impl Drop for UnconfirmedUsers<'_> {
+    fn drop(&mut self) {
+        self.watch.remove_users(std::mem::take(&mut self.users));
+    }
 }

@@ -36,6 +36,26 @@ fn an_idle_store_hides_a_value_from_its_expiry_on_and_tells_watchers() {
 }
 
 #[test]
+fn a_write_reaches_the_watches_of_all_its_prefixes_among_many_others() {
+    let (store, _) = start();
+    let values = store.values();
+    let others = Vec::from_iter((0..20_000).map(|n| values.watch(format!("ab{n}")).unwrap()));
+    let prefixes = ["", "a", "aa", "ab", "ab", "abb", "abc", "abcd", "abd", "b"];
+    let watches = prefixes.map(|prefix| values.watch(prefix).unwrap());
+    let check_write = |key: &str| {
+        store.put(key, "", None).unwrap();
+        for (prefix, watch) in prefixes.iter().zip(&watches) {
+            let changes = std::iter::from_fn(|| watch.wait(Duration::ZERO).unwrap()).count();
+            assert_eq!(changes, usize::from(key.starts_with(prefix)), "{key} under {prefix}");
+        }
+    };
+    ["a", "abc", "abca", "abz", "ac", "c"].into_iter().for_each(check_write);
+    assert!(others.iter().all(|watch| watch.wait(Duration::ZERO).unwrap().is_none()));
+    drop(others);
+    ["abc", "ab7"].into_iter().for_each(check_write);
+}
+
+#[test]
 fn a_refused_write_changes_nothing_and_evicts_nothing() {
     let (store, _) = start();
     let values = store.values();

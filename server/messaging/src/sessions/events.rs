@@ -3,17 +3,20 @@
 //! ```text
 //!  sources.rs       every shard, here or on another node
 //!       ▼
-//!  log.rs           the latest events, each with a version
+//!  log.rs           the latest events, each with a version, and who reads which
 //!       ▼
-//!  SessionWatcher   one client's view: the users or the gateway that it watches
+//!  SessionWatcher   `SessionService.Watch`: the events of some users, or of a gateway
+//!  presence.rs      `PresenceService.Watch`: only the names of changed users
 //! ```
 
 pub(super) mod changes;
 mod log;
+mod presence;
 mod sources;
+mod unread_versions;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Once},
 };
 
@@ -24,12 +27,13 @@ use switchboard_api::v1::{
     watch_response::Change,
 };
 use switchboard_engine::{GroupId, planted::PlantedBug};
-use switchboard_node::{Leaders, PeerNodes, Replicas, StreamSender, end_with_error};
+use switchboard_node::{Leaders, PeerNodes, Replicas, StreamPermit, StreamSender, end_with_error};
 use switchboard_raft::AppliedEntry;
 use switchboard_service::{Shutdown, grpc::Patience};
-use tokio::sync::broadcast::Receiver;
+use tokio::sync::{Notify, broadcast::Receiver};
+use tonic::Status;
 
-use self::log::SessionEventLog;
+use self::log::{LogPage, LogReader, SessionEventLog};
 use super::locate::Locator;
 use crate::{errors, limits};
 
@@ -43,13 +47,15 @@ pub(crate) struct SessionEvents {
     leaders: Arc<Leaders>,
     locator: Arc<Locator>,
     shutdown: Shutdown,
-    log: SessionEventLog,
+    log: Arc<SessionEventLog>,
+    /// Notified at intervals while events may not reach this node. So an idle watch needs no timer.
+    source_is_behind: Notify,
     /// The groups whose events another node is sending. The lock is held for one access.
     remote_sources: Mutex<BTreeSet<GroupId>>,
     /// The entries of the meta group whose events are not in the log yet. Locked before the log.
     unlogged_meta_entries: Mutex<Option<Receiver<Arc<AppliedEntry>>>>,
     /// The first watcher starts the tasks that add events to the log.
-    start_sources: Once,
+    sources_started: Once,
 }
 
 impl SessionEvents {
@@ -67,9 +73,10 @@ impl SessionEvents {
             locator: locator.clone(),
             shutdown: shutdown.clone(),
             log: SessionEventLog::new(replicas.node_id(), replicas.clock().unix_ms()),
+            source_is_behind: Notify::new(),
             remote_sources: Mutex::default(),
             unlogged_meta_entries: Mutex::default(),
-            start_sources: Once::new(),
+            sources_started: Once::new(),
         })
     }
 
@@ -78,27 +85,44 @@ impl SessionEvents {
         self: Arc<Self>,
         request: WatchRequest,
         responses: StreamSender<WatchResponse>,
+        _permit: StreamPermit,
     ) {
-        self.start_sources.call_once(|| self.follow_all());
-        let users = request.users.clone();
-        let error = tokio::select! {
-            () = self.send_events(request, &responses) => return,
-            () = responses.closed() => return,
-            () = self.shutdown.triggered() => errors::shutting_down(),
-            () = self.wait_until_behind(&users) => errors::watch_interrupted(),
+        self.start_sources();
+        let (mut watcher, version) = SessionWatcher::subscribe(&self.log, request);
+        let users = Vec::from_iter(watcher.reader.users().iter().cloned());
+        let serve = async {
+            tokio::select! {
+                () = self.send_events(&mut watcher, version, &responses) => Ok(()),
+                () = self.wait_until_behind(&users) => Err(errors::watch_interrupted()),
+            }
         };
-        // A client that has stopped reading must not delay the shutdown.
-        let _ =
-            tokio::time::timeout(limits::WATCH_CHECK_INTERVAL, end_with_error(&responses, error))
-                .await;
+        self.serve_until_shutdown(&responses, serve).await;
     }
 
-    async fn send_events(&self, request: WatchRequest, responses: &StreamSender<WatchResponse>) {
-        let mut latest_version = self.log.watch_version();
-        let mut version = match request.resume_version {
-            0 => *latest_version.borrow_and_update(),
-            resumed => resumed,
+    /// Runs `serve` until it ends or the client cancels, and tells the client of an error.
+    async fn serve_until_shutdown<T>(
+        &self,
+        responses: &StreamSender<T>,
+        serve: impl Future<Output = Result<(), Status>>,
+    ) {
+        let result = tokio::select! {
+            result = serve => result,
+            () = responses.closed() => Ok(()),
+            () = self.shutdown.triggered() => Err(errors::shutting_down()),
         };
+        if let Err(error) = result {
+            // A client that has stopped reading must not delay the shutdown.
+            let end = end_with_error(responses, error);
+            let _ = tokio::time::timeout(limits::WATCH_CHECK_INTERVAL, end).await;
+        }
+    }
+
+    async fn send_events(
+        &self,
+        watcher: &mut SessionWatcher,
+        mut version: u64,
+        responses: &StreamSender<WatchResponse>,
+    ) {
         let send_marker = async |change: Change, version: u64| {
             let marker = WatchResponse { version, change: change.into(), session: None };
             responses.send(Ok(marker)).await
@@ -106,29 +130,22 @@ impl SessionEvents {
         if send_marker(Change::Started, version).await.is_err() {
             return;
         }
-        if SILENT_WATCH.is_planted() && self.log.after(version, 0).is_none() {
+        if SILENT_WATCH.is_planted() && !self.log.has_events_after(version) {
             return std::future::pending().await;
         }
-        // If a gateway incarnation ended while the client was disconnected, its sessions may have
-        // been removed already. This node then cannot tell which devices were affected, so the
-        // client has to locate its users again.
-        let mut must_restart = self.log.has_incarnation_end_after(version);
-        let mut watcher = SessionWatcher::new(request);
         watcher.load_sessions(&self.locator).await;
         loop {
-            let events = self.log.after(version, limits::WATCH_BATCH_MAX);
-            let Some(events) = events.filter(|_| !must_restart) else {
-                must_restart = false;
-                version = *latest_version.borrow_and_update();
-                watcher.load_sessions(&self.locator).await;
-                if send_marker(Change::Compacted, version).await.is_err() {
-                    return;
+            let events = match watcher.reader.read().await {
+                LogPage::Events(events) => events,
+                LogPage::Gap { version: latest } => {
+                    version = latest;
+                    watcher.load_sessions(&self.locator).await;
+                    if send_marker(Change::Compacted, version).await.is_err() {
+                        return;
+                    }
+                    continue;
                 }
-                continue;
             };
-            if events.is_empty() && latest_version.changed().await.is_err() {
-                return;
-            }
             for event in events {
                 let version_before = std::mem::replace(&mut version, event.version);
                 let mut events = watcher.events_for_client(event);
@@ -146,7 +163,7 @@ impl SessionEvents {
 
 /// What a client watches: some users, or all sessions of a gateway.
 struct SessionWatcher {
-    users: HashSet<Bytes>,
+    reader: LogReader,
     gateway_id: u32,
     /// The live sessions of the watched users by user and device. The log has only one event for
     /// the end of an incarnation, so the affected sessions are looked up in this map. The size is
@@ -162,15 +179,17 @@ fn device_key(session: &SessionInfo) -> (Bytes, u32) {
 }
 
 impl SessionWatcher {
-    fn new(request: WatchRequest) -> Self {
-        let users = request.users.into_iter().collect();
-        let (sessions, expired) = Default::default();
-        Self { users, gateway_id: request.gateway_id, sessions, expired }
+    /// Also returns the version at which the watch starts.
+    fn subscribe(log: &Arc<SessionEventLog>, request: WatchRequest) -> (Self, u64) {
+        let WatchRequest { users, gateway_id, resume_version } = request;
+        let watched_gateway = users.is_empty().then_some(gateway_id);
+        let (reader, version) = log.subscribe(&users, watched_gateway, resume_version);
+        (Self { reader, gateway_id, sessions: BTreeMap::new(), expired: BTreeMap::new() }, version)
     }
 
     /// Looks up the current sessions of the watched users.
     async fn load_sessions(&mut self, locator: &Locator) {
-        let users = self.users.iter().cloned().collect();
+        let users = self.reader.users().iter().cloned().collect();
         let request = LocateRequest { users, read: Read::Local.into() };
         let response = locator.locate_users(request, Patience::NONE).await.into_response();
         let sessions = response.results.into_iter().flat_map(|result| result.sessions);
@@ -183,7 +202,7 @@ impl SessionWatcher {
         if self.expired.get(&session.gateway_id) >= Some(&session.incarnation) {
             return Vec::new();
         }
-        if self.users.is_empty() {
+        if self.reader.users().is_empty() {
             let is_watched = session.gateway_id == self.gateway_id;
             if is_watched && event.change() == Change::Expired {
                 self.expired.insert(session.gateway_id, session.incarnation);
@@ -204,7 +223,7 @@ impl SessionWatcher {
             return events;
         }
         let device = device_key(session);
-        if !self.users.contains(&device.0) {
+        if !self.reader.users().contains(&device.0) {
             return Vec::new();
         }
         match self.sessions.get(&device) {

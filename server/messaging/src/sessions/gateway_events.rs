@@ -128,7 +128,8 @@ impl GatewayEvents {
         {
             errors::check_applied(CommandStatus::UnknownGateway)?;
         }
-        self.watches.watch_shards(GatewayWatch(request), all_shards).await
+        let permit = self.watches.limits.admit_cluster_stream()?;
+        self.watches.watch_shards(GatewayWatch(request), permit, all_shards).await
     }
 }
 

@@ -134,17 +134,22 @@ impl Locator {
         let positions = Vec::from_iter(0..request.users.len());
         let located = self.forwarder.holder().ask(&call, positions, patience).await;
         let staleness_ms = call.staleness_ms.into_inner();
-        LocateResults { users: request.users, located, staleness_ms }
+        LocateResults::new(request.users, located, staleness_ms)
     }
 
-    /// A node that is out of service answers only reads that may be stale.
+    /// Answers a client, with the names of the gateways. A node that is out of service answers only
+    /// reads that may be stale.
     pub(crate) async fn locate_for(
         &self,
         caller: &Caller,
         request: v1::LocateRequest,
     ) -> Result<LocateResults, Status> {
         let may_be_stale = request.read() == Read::Local;
-        let located = async { Ok(self.locate_users(request, caller.patience).await) };
+        let located = async {
+            let mut located = self.locate_users(request, caller.patience).await;
+            self.replicas.read_meta(|meta| located.add_gateway_names(meta));
+            Ok(located)
+        };
         if may_be_stale { located.await } else { caller.while_in_service(located).await }
     }
 
@@ -165,7 +170,7 @@ impl Locator {
         let located =
             self.forwarder.holder().ask_once(&call, positions, reach, Duration::ZERO).await;
         let staleness_ms = call.staleness_ms.into_inner();
-        LocateResults { users: request.users, located, staleness_ms }
+        LocateResults::new(request.users, located, staleness_ms)
     }
 
     /// Like [`Self::look_up`], at another node.

@@ -127,9 +127,14 @@ impl MemoryWatch {
         own_bytes.or_else(|| self.known.lock().reported_bytes.get(&group).copied()).unwrap_or(0)
     }
 
+    /// The memory of this node. `None` if the system does not tell it.
+    pub(crate) fn machine_bytes(&self) -> Option<u64> {
+        self.known.lock().own.machine_bytes
+    }
+
     /// The limit for the values of all replicas on this node.
     pub(crate) fn own_bytes_max(&self) -> u64 {
-        self.choose_limit(self.known.lock().own.machine_bytes).bytes_max
+        self.choose_limit(self.machine_bytes()).bytes_max
     }
 
     /// The limit of a node with this memory, if it has the settings of this one.

@@ -14,13 +14,19 @@ use switchboard_raft::{Group, NodeId};
 use switchboard_service::Shutdown;
 use switchboard_transport::IncomingMessages;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{mpsc, watch},
     time::sleep,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, transport::Channel};
 
-use super::{leaders::Leaders, peers::PeerNodes, replicas::Replicas};
+use super::{
+    leaders::Leaders,
+    memory_watch::MemoryWatch,
+    peers::PeerNodes,
+    replicas::Replicas,
+    watch_limits::{StreamPermit, WatchLimits},
+};
 use crate::{
     errors, limits,
     responses::{ResponseStream, StreamSender, spawn_stream},
@@ -51,7 +57,9 @@ pub struct Watches {
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,
     shutdown: Shutdown,
-    permits: Arc<Semaphore>,
+    pub limits: Arc<WatchLimits>,
+    /// Makes all watches check their replicas. So an idle watch needs no timer.
+    replica_changes: watch::Sender<()>,
 }
 
 impl Watches {
@@ -59,6 +67,7 @@ impl Watches {
         replicas: &Arc<Replicas>,
         peers: &Arc<PeerNodes>,
         leaders: &Arc<Leaders>,
+        memory: &Arc<MemoryWatch>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -66,17 +75,40 @@ impl Watches {
             peers: peers.clone(),
             leaders: leaders.clone(),
             shutdown: shutdown.clone(),
-            permits: Arc::new(Semaphore::new(limits::WATCHES_MAX)),
+            limits: WatchLimits::new(memory),
+            replica_changes: watch::Sender::new(()),
         })
+    }
+
+    /// Wakes the watches when a replica has changed in a way that may end them, and while one is behind.
+    pub(crate) async fn report_replica_changes(self: Arc<Self>) {
+        let mut known = Vec::new();
+        loop {
+            sleep(limits::WATCH_CHECK_INTERVAL).await;
+            let mut is_any_behind = false;
+            let mut current = Vec::new();
+            for replica in self.replicas.shard_table().iter() {
+                is_any_behind |=
+                    replica.as_ref().is_some_and(|it| !self.replicas.is_up_to_date(it));
+                let describe =
+                    |it: &Group| (it.id(), it.shard().import_count(), it.shard().range());
+                current.push(replica.as_deref().map(describe));
+            }
+            if is_any_behind || current != known {
+                self.replica_changes.send_replace(());
+            }
+            known = current;
+        }
     }
 
     /// Streams the events of the shards that `list_shards` returns.
     pub async fn watch_shards<W: ShardWatch>(
         self: &Arc<Self>,
         mut request: W,
+        permit: StreamPermit,
         list_shards: impl FnOnce() -> Result<Range<u32>, Status>,
     ) -> Result<ResponseStream<W::Event>, Status> {
-        let permit = self.acquire_watch_permit()?;
+        let mut replica_changes = self.replica_changes.subscribe();
         let table = self.replicas.shard_table();
         let (count, shards) = (table.len() as u32, list_shards()?);
         let named = std::mem::take(request.shards_mut());
@@ -141,7 +173,8 @@ impl Watches {
                         })
                     })
                 {
-                    sleep(limits::WATCH_CHECK_INTERVAL).await;
+                    // `this` keeps the sender.
+                    let _ = replica_changes.changed().await;
                 }
             };
             last.send(Err(tokio::select! {
@@ -163,21 +196,12 @@ impl Watches {
         })
     }
 
-    /// Like [`spawn_stream`], for a stream that counts as a watch while it is open.
-    pub fn spawn_watch<T, F: Future<Output = ()> + Send + 'static>(
+    /// Like [`spawn_stream`], for a stream of the cluster's state. Only the latest state waits.
+    pub fn spawn_cluster_stream<T, F: Future<Output = ()> + Send + 'static>(
         &self,
-        buffer: usize,
         serve: impl FnOnce(StreamSender<T>) -> F,
     ) -> Result<ResponseStream<T>, Status> {
-        let permit = self.acquire_watch_permit()?;
-        Ok(spawn_stream(&self.shutdown, buffer, |responses| {
-            serve(responses).map(|()| drop(permit))
-        }))
-    }
-
-    /// Reserves one of the `WATCHES_MAX` watch slots until the permit is dropped.
-    pub fn acquire_watch_permit(&self) -> Result<OwnedSemaphorePermit, Status> {
-        let permit = Arc::clone(&self.permits).try_acquire_owned();
-        permit.map_err(|_| errors::too_many_watches(limits::WATCHES_MAX))
+        let permit = self.limits.admit_cluster_stream()?;
+        Ok(spawn_stream(&self.shutdown, 1, |responses| serve(responses).map(|()| drop(permit))))
     }
 }

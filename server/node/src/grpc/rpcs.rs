@@ -27,7 +27,7 @@ rpc_table! {
         serve: Ok(store.shard_map.current_shard_map()),
     }
     ClusterService::WatchShardMap for [Gateway, Chat, Application, Operator] {
-        serve: store.watches.clone().spawn_watch(1, async move |maps| {
+        serve: store.watches.clone().spawn_cluster_stream(async move |maps| {
             store.shard_map.serve_shard_map(maps, store.health.wait_for_outage()).await;
         }),
     }
@@ -59,7 +59,7 @@ rpc_table! {
     ValueService::Watch for [Node, Application, Operator] {
         check: check_watch(&caller, &request),
         check: check_names(request.prefix.as_slice()),
-        serve: values::watch(&store.values, request).await,
+        serve: values::watch(&store.values, &caller, request).await,
     }
     ValueCollectionService::Apply for [Application, Operator] {
         check: check_namespaces(&caller, request.writes.iter().map(|write| write.key.as_ref())),

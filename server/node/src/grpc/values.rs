@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt as _, future::BoxFuture};
 use switchboard_api::v1::{self, ItemStatus, get_values_response, write_values_response};
 use switchboard_engine::{Command, ValueKey, ValueOutcome, ValueReply};
-use switchboard_service::tasks;
+use switchboard_service::{grpc::Caller, tasks};
 use switchboard_wire as wire;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
@@ -224,6 +224,7 @@ pub(super) async fn answer_shard_scan(
 
 pub(super) async fn watch(
     values: &NodeValues,
+    caller: &Caller,
     request: v1::WatchValuesRequest,
 ) -> Result<ResponseStream<v1::WatchValuesResponse>, Status> {
     let filter = if request.all_removals {
@@ -231,7 +232,7 @@ pub(super) async fn watch(
     } else {
         WatchFilter::Prefix(decode_key(&request.prefix.unwrap_or_default())?)
     };
-    let mut changes = values.watch_values(filter, request.shards).await?;
+    let mut changes = values.watch_values(Some(caller), filter, request.shards).await?;
     let (responses, receiver) = mpsc::channel(STREAM_RESPONSES_MAX);
     // A shutdown does not wait for this task, because its client may have stopped reading.
     tasks::spawn(async move {

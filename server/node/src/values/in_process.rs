@@ -139,7 +139,7 @@ impl NodeValues {
     pub async fn watch(&self, prefix: &ValueKey) -> Result<AsyncValueWatch, ValueError> {
         let mut schedule = RetrySchedule::start();
         let changes = loop {
-            match self.watch_values(WatchFilter::Prefix(prefix.clone()), Vec::new()).await {
+            match self.watch_values(None, WatchFilter::Prefix(prefix.clone()), Vec::new()).await {
                 Err(error) if error.is_unavailable() && schedule.wait().await => {}
                 started => break started?,
             }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
 use switchboard_engine::{ValueChange, ValueKey};
 use switchboard_raft::Group;
+use switchboard_service::grpc::Caller;
 use switchboard_transport::IncomingMessages;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,23 +18,35 @@ use super::{
     forwarding::forward_watch,
     view::{ChangedValue, ListedValue, WatchFilter},
 };
-use crate::{cluster::watches::ShardWatch, limits::VALUE_CHANGES_MAX};
+use crate::{
+    cluster::watches::ShardWatch,
+    limits::{VALUE_CHANGES_MAX, WATCHED_SHARD_BYTES},
+};
 
 /// It never skips a change: it ends with an error instead.
 pub type ValueChanges = BoxStream<'static, ValueResult<ChangedValue>>;
 
 impl NodeValues {
-    /// Returns when the watch has started. Only other nodes name `shards`; empty means all.
-    pub fn watch_values(
-        &self,
+    /// Returns when the watch has started. `caller` is `None` within this process. Only other nodes
+    /// name `shards`; empty means all.
+    pub fn watch_values<'a>(
+        &'a self,
+        caller: Option<&'a Caller>,
         filter: WatchFilter,
         shards: Vec<u32>,
-    ) -> BoxFuture<'_, ValueResult<ValueChanges>> {
+    ) -> BoxFuture<'a, ValueResult<ValueChanges>> {
         Box::pin(async move {
             let request = ValueWatchRequest { filter, shards };
             let prefix = request.prefix();
+            let permit = match request.filter {
+                WatchFilter::Prefix(_) => {
+                    let bytes = self.shards_of_prefix(&prefix)?.len() as u64 * WATCHED_SHARD_BYTES;
+                    self.watches.limits.admit_watch(caller, bytes)?
+                }
+                WatchFilter::Removals => self.watches.limits.admit_cluster_stream()?,
+            };
             let list_shards = || Ok(self.shards_of_prefix(&prefix)?);
-            let events = self.watches.watch_shards(request, list_shards).await?;
+            let events = self.watches.watch_shards(request, permit, list_shards).await?;
             Ok(events.filter_map(|event| ready(event.map_err(Into::into).transpose())).boxed())
         })
     }

@@ -5,6 +5,7 @@ mod faults;
 mod messages;
 mod refusals;
 mod sessions;
+mod watches;
 
 use std::time::{Duration, SystemTime};
 
@@ -93,6 +94,9 @@ async fn run_suite(directories: [Directory; 3]) {
         sessions::check_revocation(&setup).boxed_local(),
         sessions::check_erasure(&setup).boxed_local(),
         sessions::check_end_of_gateway(&setup).boxed_local(),
+        watches::check_changed_users(&setup).boxed_local(),
+        watches::check_more_watches_than_a_connection_has_streams(&setup).boxed_local(),
+        watches::check_look_up_beside_an_abandoned_report(&setup).boxed_local(),
         refusals::check_bad_input(&setup).boxed_local(),
         refusals::check_foreign_acknowledgement(&setup).boxed_local(),
         refusals::check_policies(&setup).boxed_local(),

@@ -2,7 +2,11 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use switchboard_api::rpc::{HOLD_MS_HEADER, WAITED_MS_HEADER};
+use switchboard_api::{
+    limits::WATCHES_PER_CONNECTION_MAX,
+    rpc::{HOLD_MS_HEADER, WAITED_MS_HEADER},
+};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Code, Status, codegen::http::HeaderMap};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use tracing::warn;
@@ -24,6 +28,8 @@ pub struct Caller {
     certificate: Option<Arc<ProcessCertificate>>,
     /// `None` for a caller in this process, which has no other server to go to.
     pub(super) connection: Option<Arc<ClientConnection>>,
+    /// Shared by the calls of one connection.
+    watch_slots: Arc<Semaphore>,
     pub patience: Patience,
 }
 
@@ -63,7 +69,8 @@ fn read_milliseconds(headers: &HeaderMap, name: &str) -> Result<Option<Duration>
 
 impl Caller {
     pub(super) fn trusted() -> Self {
-        Self { certificate: None, connection: None, patience: Patience::default() }
+        let watch_slots = Arc::new(Semaphore::new(WATCHES_PER_CONNECTION_MAX));
+        Self { certificate: None, connection: None, watch_slots, patience: Patience::default() }
     }
 
     pub(super) fn certified(certificate: ProcessCertificate) -> Self {
@@ -80,6 +87,13 @@ impl Caller {
     #[must_use]
     pub fn has_role(&self, role: CertificateRole) -> bool {
         self.certificate.as_ref().is_none_or(|certificate| certificate.roles.contains(&role))
+    }
+
+    /// Counts a watch on the caller's connection until the result is dropped. `None` if the connection
+    /// needs its other streams for calls.
+    #[must_use]
+    pub fn take_watch_slot(&self) -> Option<OwnedSemaphorePermit> {
+        self.watch_slots.clone().try_acquire_owned().ok()
     }
 
     /// Lets go of the caller's connection as soon as the server is out of service.

@@ -18,10 +18,10 @@ const SMALL_LIMIT: u64 = (5 << 20) / 100 * 66;
 const VALUE_BYTES: usize = 3_000;
 
 /// The files of a container on a large machine.
-struct Container(TempDir);
+pub(crate) struct Container(TempDir);
 
 impl Container {
-    fn with_mib(limit: u64) -> Self {
+    pub(crate) fn with_mib(limit: u64) -> Self {
         let container = Self(tempfile::tempdir().unwrap());
         container.write("proc/meminfo", "MemTotal: 64000000 kB");
         container.write("proc/self/cgroup", "0::/");
@@ -47,7 +47,7 @@ impl Container {
         self.write("proc/self/status", &format!("VmRSS: 99999999 kB\nRssAnon: {kib} kB"));
     }
 
-    async fn start(&self, config: StoreConfig) -> TestStore {
+    pub(crate) async fn start(&self, config: StoreConfig) -> TestStore {
         let mut environment = Environment::default();
         environment.system_root = self.0.path().to_owned();
         start_in(environment, config).await.unwrap()

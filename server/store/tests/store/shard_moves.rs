@@ -70,7 +70,7 @@ async fn add_node_on(nodes: &mut TestStores, node_id: u64, files: Arc<dyn Files>
     nodes.stores[nodes.stores.len() - 1].server.ready().await;
 }
 
-fn replica_move(shard: u32, from_node_id: u64, to_node_id: u64) -> ReplicaMove {
+pub(crate) fn replica_move(shard: u32, from_node_id: u64, to_node_id: u64) -> ReplicaMove {
     ReplicaMove { shard, from_node_id, to_node_id }
 }
 
@@ -87,7 +87,7 @@ async fn wait_for_end(mut progress: Streaming<v1::MoveProgress>) {
     tokio::time::timeout(DEADLINE, read).await.expect("the moves end");
 }
 
-async fn move_shard(store: &mut TestStore, replica: ReplicaMove) {
+pub(crate) async fn move_shard(store: &mut TestStore, replica: ReplicaMove) {
     let mut cluster = store.cluster.clone();
     let request = v1::MoveShardRequest { replica: Some(replica) };
     wait_for_end(retry_unavailable(async || cluster.move_shard(request).await).await.into_inner())

@@ -49,6 +49,7 @@ mod unsent;
 mod usage;
 mod value_import;
 mod values;
+mod watches;
 mod web_chat;
 mod with_chat;
 mod zone_loss;

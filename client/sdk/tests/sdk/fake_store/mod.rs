@@ -5,6 +5,7 @@
 
 pub(crate) mod cells;
 mod services;
+mod watches;
 
 use std::{
     collections::HashMap,
@@ -24,7 +25,8 @@ use parking_lot::Mutex;
 use switchboard_api::v1::{
     GatewayInfo, ItemStatus, Message, SessionInfo, cluster_service_server::ClusterServiceServer,
     enqueue_request, enqueue_response, gateway_service_server::GatewayServiceServer,
-    mailbox_service_server::MailboxServiceServer, session_service_server::SessionServiceServer,
+    mailbox_service_server::MailboxServiceServer, presence_service_server::PresenceServiceServer,
+    session_service_server::SessionServiceServer,
 };
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -115,6 +117,7 @@ pub(crate) struct StoreState {
     /// Whether the shard map is empty, as on a node that waits for its cluster.
     pub(crate) has_no_cluster: AtomicBool,
     pub(crate) cells: cells::FakeCells,
+    pub(crate) watches: watches::FakeWatches,
     /// A reference to itself, for streams that outlive their call.
     pub(crate) this: Weak<Self>,
 }
@@ -225,6 +228,7 @@ impl FakeStore {
                 other: Mutex::default(),
                 has_no_cluster: AtomicBool::new(false),
                 cells: Default::default(),
+                watches: Default::default(),
                 this: this.clone(),
             }),
             runtime: None,
@@ -279,6 +283,7 @@ impl FakeStore {
             Server::builder()
                 .add_service(MailboxServiceServer::from_arc(shared.clone()))
                 .add_service(SessionServiceServer::from_arc(shared.clone()))
+                .add_service(PresenceServiceServer::from_arc(shared.clone()))
                 .add_service(GatewayServiceServer::from_arc(shared.clone()))
                 .add_service(ClusterServiceServer::from_arc(shared.clone()))
                 .serve_with_incoming(TcpIncoming::from(listener))

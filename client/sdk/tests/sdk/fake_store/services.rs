@@ -140,6 +140,7 @@ impl SessionService for StoreState {
                 epoch,
                 connected_at_ms: 1,
             };
+            self.watches.note_claim(&user, &session);
             let replaced = stored.sessions.insert(user, session);
             results.push(claim_response::Result { epoch, replaced, ..Default::default() });
         }
@@ -190,8 +191,8 @@ impl SessionService for StoreState {
         })))
     }
 
-    async fn watch(&self, _: Request<WatchRequest>) -> RpcResult<Self::WatchStream> {
-        unimplemented()
+    async fn watch(&self, request: Request<WatchRequest>) -> RpcResult<Self::WatchStream> {
+        Ok(Response::new(self.watches.open_session_stream(request.into_inner().users)))
     }
 }
 
@@ -202,7 +203,14 @@ fn locate_users(shared: &StoreState, request: &LocateRequest) -> LocateResponse 
         sessions: stored.sessions.get(user).cloned().into_iter().collect(),
         devices: vec![1],
     });
-    LocateResponse { results: results.collect(), staleness_ms: request.read as u64 }
+    shared.watches.located_users.fetch_add(request.users.len(), Ordering::Relaxed);
+    let mut gateways = Vec::new();
+    if shared.watches.is_new_release.load(Ordering::Relaxed) {
+        let name =
+            |it: &GatewayInfo| GatewayName { gateway_id: it.gateway_id, name: it.name.clone() };
+        gateways.extend(stored.gateways.iter().map(name));
+    }
+    LocateResponse { results: results.collect(), staleness_ms: request.read as u64, gateways }
 }
 
 #[tonic::async_trait]
@@ -270,6 +278,7 @@ impl GatewayService for StoreState {
     }
 
     async fn list(&self, request: Request<ListRequest>) -> RpcResult<ListResponse> {
+        self.watches.gateway_lists.fetch_add(1, Ordering::Relaxed);
         let ListRequest { kind, include_ended } = request.into_inner();
         let mut gateways = self.stored.lock().gateways.clone();
         gateways.retain(|g| g.kind == kind && (g.live || include_ended));

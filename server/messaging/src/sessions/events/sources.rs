@@ -6,7 +6,7 @@
 //! watcher gets COMPACTED.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
 };
 
@@ -32,8 +32,12 @@ use super::{SessionEvents, changes::events_of};
 use crate::{errors, limits};
 
 impl SessionEvents {
+    pub(super) fn start_sources(self: &Arc<Self>) {
+        self.sources_started.call_once(|| self.follow_all());
+    }
+
     /// Starts the tasks that add the events of the meta group and of every shard to the event log.
-    pub(super) fn follow_all(self: &Arc<Self>) {
+    fn follow_all(self: &Arc<Self>) {
         let meta = ReplicaEvents::subscribe(self.replicas.meta());
         *self.unlogged_meta_entries.lock() = Some(meta.entries.resubscribe());
         self.spawn(self.clone().follow_meta(meta));
@@ -45,6 +49,7 @@ impl SessionEvents {
             self.spawn(self.clone().follow_shard(id, entries));
         }
         self.spawn(self.clone().follow_new_groups(groups));
+        self.spawn(self.clone().report_sources_behind());
     }
 
     fn list_groups(&self) -> BTreeSet<GroupId> {
@@ -149,10 +154,19 @@ impl SessionEvents {
         }
     }
 
-    /// Resolves once the events of `users` may not reach this node. No users stand for all.
-    pub(super) async fn wait_until_behind(&self, users: &[Bytes]) {
+    async fn report_sources_behind(self: Arc<Self>) {
         loop {
             sleep(limits::WATCH_CHECK_INTERVAL).await;
+            if !self.is_current(&[]) {
+                self.source_is_behind.notify_waiters();
+            }
+        }
+    }
+
+    /// Resolves once the events of `users` may not reach this node. An empty `users` means all users.
+    pub(super) async fn wait_until_behind(&self, users: &[Bytes]) {
+        loop {
+            self.source_is_behind.notified().await;
             if !self.is_current(users) {
                 return;
             }
@@ -160,17 +174,39 @@ impl SessionEvents {
     }
 
     fn is_current(&self, users: &[Bytes]) -> bool {
-        let (count, groups) =
-            self.replicas.read_meta(|meta| (meta.shards(), Vec::from_iter(meta.shard_groups())));
-        let watched: BTreeSet<_> = users.iter().map(|user| shard_of(user, count.max(1))).collect();
-        let is_followed = |id: GroupId| {
-            let replica = self.replicas.raft().group(id).filter(|replica| !replica.is_learner());
-            replica.is_some_and(|replica| self.replicas.is_up_to_date(&replica))
-                || self.remote_sources.lock().contains(&id)
-        };
-        let mut groups =
-            groups.into_iter().filter(|it| users.is_empty() || watched.contains(&it.0));
-        self.replicas.is_up_to_date(self.replicas.meta()) && groups.all(|(_, id)| is_followed(id))
+        let behind = self.find_shards(|group| group.is_some_and(|id| !self.is_followed(id)));
+        let has_user_behind = users.iter().any(|user| behind.has_user(user));
+        let is_behind = if users.is_empty() { !behind.is_empty() } else { has_user_behind };
+        !is_behind && self.check_meta_is_current().is_ok()
+    }
+
+    /// A node that is cut off from the meta group misses the ends of gateways.
+    pub(crate) fn check_meta_is_current(&self) -> Result<(), Status> {
+        if self.replicas.is_up_to_date(self.replicas.meta()) {
+            Ok(())
+        } else {
+            Err(errors::watch_interrupted())
+        }
+    }
+
+    /// The shards whose events may not reach this node. They include those of other cells.
+    pub(super) fn find_unfollowed_shards(&self) -> ShardSet {
+        self.find_shards(|group| group.is_none_or(|id| !self.is_followed(id)))
+    }
+
+    /// `is_chosen` gets the group of each shard, or `None` for a shard of another cell.
+    fn find_shards(&self, is_chosen: impl Fn(Option<GroupId>) -> bool) -> ShardSet {
+        let (count, groups) = self
+            .replicas
+            .read_meta(|meta| (meta.shards(), BTreeMap::from_iter(meta.shard_groups())));
+        let shards = (0..count).filter(|shard| is_chosen(groups.get(shard).copied())).collect();
+        ShardSet { count, shards }
+    }
+
+    fn is_followed(&self, id: GroupId) -> bool {
+        let replica = self.replicas.raft().group(id).filter(|replica| !replica.is_learner());
+        replica.is_some_and(|replica| self.replicas.is_up_to_date(&replica))
+            || self.remote_sources.lock().contains(&id)
     }
 
     /// Adds a shard's events to the event log, streaming them from a node that has a replica.
@@ -230,6 +266,23 @@ impl SessionEvents {
             }
         });
         Ok(ReceiverStream::new(receiver))
+    }
+}
+
+/// Some of the `count` shards of a cluster.
+#[derive(PartialEq)]
+pub(super) struct ShardSet {
+    count: u32,
+    shards: BTreeSet<u32>,
+}
+
+impl ShardSet {
+    pub(super) fn is_empty(&self) -> bool {
+        self.shards.is_empty()
+    }
+
+    pub(super) fn has_user(&self, user: &[u8]) -> bool {
+        !self.is_empty() && self.shards.contains(&shard_of(user, self.count))
     }
 }
 

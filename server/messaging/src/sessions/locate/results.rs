@@ -4,13 +4,15 @@
 //! encoded directly. This avoids the lists and strings of the generated message types. A test
 //! checks that the bytes equal those of the generated code.
 
+use std::collections::BTreeMap;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::{
     Message as _,
-    encoding::{WireType, encode_key, encode_varint, encoded_len_varint},
+    encoding::{WireType, encode_key, encode_varint, encoded_len_varint, message},
 };
-use switchboard_api::v1::{ItemStatus, LocateResponse, locate_response};
-use switchboard_engine::{DeviceSessions, SessionRecord};
+use switchboard_api::v1::{GatewayName, ItemStatus, LocateResponse, locate_response};
+use switchboard_engine::{DeviceSessions, MetaState, SessionRecord};
 
 use crate::convert;
 
@@ -49,6 +51,19 @@ impl UserSessions {
         }
     }
 
+    /// Calls `visit` with the gateway and the incarnation of each session.
+    fn visit_gateways(&self, mut visit: impl FnMut(u32, u64)) {
+        match self {
+            Self::Refused(_) => {}
+            Self::Devices(devices) => {
+                connected(devices).for_each(|(_, it)| visit(it.gateway_id, it.incarnation));
+            }
+            Self::Response(result) => {
+                result.sessions.iter().for_each(|it| visit(it.gateway_id, it.incarnation));
+            }
+        }
+    }
+
     fn encoded_len(&self, user: &Bytes) -> usize {
         match self {
             Self::Refused(status) => varint_field_len(*status as u64),
@@ -82,16 +97,40 @@ impl UserSessions {
 
 /// The results for all users of a request, in their order.
 pub struct LocateResults {
-    pub(super) users: Vec<Bytes>,
-    pub(super) located: Vec<UserSessions>,
-    pub(super) staleness_ms: u64,
+    users: Vec<Bytes>,
+    located: Vec<UserSessions>,
+    staleness_ms: u64,
+    gateways: Vec<GatewayName>,
 }
 
 impl LocateResults {
+    pub(super) fn new(users: Vec<Bytes>, located: Vec<UserSessions>, staleness_ms: u64) -> Self {
+        Self { users, located, staleness_ms, gateways: Vec::new() }
+    }
+
     /// The result of a request that was refused as a whole.
     pub(super) fn refused(users: Vec<Bytes>, status: ItemStatus) -> Self {
         let located = vec![UserSessions::Refused(status); users.len()];
-        Self { users, located, staleness_ms: 0 }
+        Self::new(users, located, 0)
+    }
+
+    /// Names each gateway of the sessions once, also of those that other nodes have looked up.
+    pub(super) fn add_gateway_names(&mut self, meta: &MetaState) {
+        let mut incarnations = BTreeMap::new();
+        for located in &self.located {
+            located.visit_gateways(|gateway_id, incarnation| {
+                incarnations.insert(gateway_id, incarnation);
+            });
+        }
+        for (gateway_id, incarnation) in incarnations {
+            let name = match meta.gateway(gateway_id) {
+                Some(gateway) => gateway.name.clone(),
+                // Another cell reports only the addresses of its gateways.
+                None if meta.gateway_address(gateway_id, incarnation).is_some() => String::new(),
+                None => continue,
+            };
+            self.gateways.push(GatewayName { gateway_id, name });
+        }
     }
 
     pub fn into_response(self) -> LocateResponse {
@@ -99,6 +138,7 @@ impl LocateResults {
         LocateResponse {
             results: results.map(|(located, user)| located.into_locate_result(user)).collect(),
             staleness_ms: self.staleness_ms,
+            gateways: self.gateways,
         }
     }
 
@@ -107,12 +147,15 @@ impl LocateResults {
         let each = || self.located.iter().zip(&self.users);
         let lens: Vec<usize> = each().map(|(located, user)| located.encoded_len(user)).collect();
         let results: usize = lens.iter().map(|len| nested_field_len(*len)).sum();
-        let mut out = BytesMut::with_capacity(results + varint_field_len(self.staleness_ms));
+        let gateways = message::encoded_len_repeated(GATEWAYS, &self.gateways);
+        let mut out =
+            BytesMut::with_capacity(results + varint_field_len(self.staleness_ms) + gateways);
         for ((located, user), len) in each().zip(lens) {
             put_nested_header(RESULTS, len, &mut out);
             located.encode(user, &mut out);
         }
         put_varint(STALENESS_MS, self.staleness_ms, &mut out);
+        message::encode_repeated(GATEWAYS, &self.gateways, &mut out);
         out.freeze()
     }
 }
@@ -120,6 +163,7 @@ impl LocateResults {
 // Field numbers in LocateResponse, its Result, SessionInfo and DeviceRef.
 const RESULTS: u32 = 1;
 const STALENESS_MS: u32 = 2;
+const GATEWAYS: u32 = 3;
 const STATUS: u32 = 1;
 const SESSIONS: u32 = 2;
 const DEVICES: u32 = 3;
@@ -228,7 +272,9 @@ mod tests {
         }
         // User ids range from 1 byte to the maximum length, to cover many sizes of nested messages.
         let users = (0..located.len()).map(|n| Bytes::from(vec![b'u'; 1 + n * 63 / 13])).collect();
-        LocateResults { users, located, staleness_ms }
+        let name = |gateway_id, name: &str| GatewayName { gateway_id, name: name.to_owned() };
+        let gateways = vec![name(1, "edge"), name(u32::MAX, "")];
+        LocateResults { users, located, staleness_ms, gateways }
     }
 
     #[test]
@@ -237,7 +283,7 @@ mod tests {
             let encoded = located_users(staleness_ms).encode();
             assert_eq!(encoded, located_users(staleness_ms).into_response().encode_to_vec());
         }
-        let empty = LocateResults { users: Vec::new(), located: Vec::new(), staleness_ms: 0 };
+        let empty = LocateResults::new(Vec::new(), Vec::new(), 0);
         assert!(empty.encode().is_empty());
     }
 
@@ -245,7 +291,7 @@ mod tests {
     fn a_thousand_sessions_are_decoded_as_they_were_encoded() {
         let users: Vec<Bytes> = (0..1_024).map(|n| Bytes::from(format!("user-{n}"))).collect();
         let located = (0..1_024).map(|n| primary_only(Some(session(n)))).collect();
-        let located_users = LocateResults { users, located, staleness_ms: 3 };
+        let located_users = LocateResults::new(users, located, 3);
         let read = LocateResponse::decode(located_users.encode()).unwrap();
         assert_eq!(read, located_users.into_response());
     }

@@ -1,16 +1,14 @@
 //! The directory while nodes, runtimes and programs end, while shards split and while a store grows.
 
-use std::{
-    cell::Cell,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{cell::Cell, sync::Arc, time::SystemTime};
 
 use futures::future::{join_all, try_join_all};
-use switchboard_api::v1::{BeginSplitRequest, DeviceRef, Read, claim_request};
+use switchboard_api::v1::{
+    BeginSplitRequest, DeviceRef, Read, WatchGatewaysRequest, claim_request,
+    gateway_service_client::GatewayServiceClient,
+};
 use switchboard_engine::{AsyncStore, Options, Store};
 use switchboard_replicated::{DirectoryError, ReplicatedStore, directory::ConnectionEnd};
-use switchboard_sdk::{Client, ClientOptions};
 use tokio::runtime::Runtime;
 
 use super::{assert_nothing_waits, connect, in_time, next_presence, receive, receive_text};
@@ -158,19 +156,21 @@ async fn a_claim_that_arrives_late_leaves_no_device_online() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_delivers_while_watches_take_all_streams_of_its_node() {
+async fn a_gateway_delivers_while_other_processes_take_all_streams_of_its_node() {
     let copies = Copies::new(1);
     let [store] = copies.start([1]).await;
     let directory = store.directory();
     directory.locate("bob").await.unwrap();
-    let options = ClientOptions::default().with_deadline(Duration::from_secs(1));
+    let address = format!("http://{}", store.address());
+    let mut processes = GatewayServiceClient::connect(address).await.unwrap();
     let mut watches = Vec::new();
-    let is_refused = |error: &DirectoryError| error.to_string().contains("open watches");
-    while !watches.iter().any(|it: &Result<_, _>| it.as_ref().is_err_and(is_refused)) {
-        let client = Client::connect(&[store.address().to_string()], options.clone());
-        let watchers = client.unwrap().directory();
-        watches.extend(join_all((0..128).map(|_| watchers.watch(["ann"]))).await);
-    }
+    let refusal = loop {
+        match processes.watch(WatchGatewaysRequest::default()).await {
+            Ok(watch) => watches.push(watch),
+            Err(refusal) => break refusal,
+        }
+    };
+    assert!(refusal.message().contains("streams of processes"), "{refusal}");
     let gateway = directory.gateway("edge").await.unwrap();
     let bob = connect(&gateway, "bob").await;
     for id in 0..2 {

@@ -24,6 +24,7 @@ use crate::{
     cluster::{fetch_message_ids, send_through},
     harness::{TestStore, address, assert_error, device, message, single},
     http_api::{create_back_end, send_request},
+    many_watches::PresenceClient,
     retries::{DEADLINE, retry_unavailable, wait_for, wait_until},
 };
 
@@ -238,5 +239,15 @@ async fn a_watch_that_resumes_at_another_node_says_that_changes_are_missing() {
         })
         .await;
     }
+    cluster.nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_ends_a_presence_stream_instead_of_sending_heartbeats() {
+    let cluster = SickCluster::start().await;
+    let stream = PresenceClient::open(cluster.store(0)).await;
+    stream.change_users(&["bob"], &[]);
+    cluster.isolate_first();
+    assert_eq!(wait_for_error(stream.responses).await.code(), Code::Unavailable);
     cluster.nodes.shutdown().await;
 }
