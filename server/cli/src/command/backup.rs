@@ -3,6 +3,7 @@
 mod claim_files;
 mod create;
 mod restore;
+mod retention;
 mod salvage;
 
 use std::{

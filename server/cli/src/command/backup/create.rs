@@ -1,6 +1,6 @@
 //! `backup create FILE`
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use indicatif::ProgressBar;
@@ -9,19 +9,19 @@ use switchboard_api::v1::{
     history_service_client::HistoryServiceClient,
 };
 use switchboard_engine::{Clock as _, SystemClock};
-use switchboard_output::format::{format_id, format_time};
-use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, object, row};
+use switchboard_output::format::format_id;
+use switchboard_output::{CommandError, OutputFormat, object, row};
 use switchboard_store::backup_file::{
     BackupClient, BackupSource, BackupSources, BackupStream, create_backup,
 };
 use tonic::{Code, Status};
 
-use super::{new_progress_bar, salvage::back_up_directories};
+use super::{
+    new_progress_bar,
+    retention::{name_by_time, remove_older_backups},
+    salvage::back_up_directories,
+};
 use crate::command::store_client::{StoreArgs, channel};
-
-/// With `--keep`, a file is named like `switchboard-20270301-140500-123.sbb`.
-const DATED_PREFIX: &str = "switchboard-";
-const DATED_SUFFIX: &str = ".sbb";
 
 /// Back up a running cluster, or what stopped nodes have, to a file
 ///
@@ -40,7 +40,8 @@ pub(crate) struct BackupCreateArgs {
     /// File to create, which must not exist; with --keep, its directory
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Name the file by the time, and afterwards delete all but the newest N such files
+    /// Name the file by the time, and afterwards delete all but the newest N such files of this
+    /// cluster; those of other clusters stay, also those from before a restore
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Read the data directory of a stopped node, or a node's folder set-aside, instead of a running
@@ -58,9 +59,14 @@ impl BackupCreateArgs {
             None => self.file.clone(),
         };
         let file = path.display().to_string();
+        if path.is_dir() {
+            let example = path.join("NAME.sbb");
+            return Err(CommandError::new(format!("{file} is a directory"))
+                .with_help(format!("name a new file in it, such as {}", example.display())));
+        }
         if path.exists() {
             return Err(CommandError::new(format!("{file} already exists"))
-                .with_help("choose another file, or remove this one"));
+                .with_help("choose another name"));
         }
         if !self.from.is_empty() {
             return back_up_directories(&self.from, &path, output);
@@ -74,47 +80,14 @@ impl BackupCreateArgs {
         let (manifest, bytes) = created.map_err(CommandError::new)?;
         client.record_backup().await;
         if let Some(keep) = self.keep {
-            remove_older_backups(&self.file, &path, keep as usize)?;
+            remove_older_backups(&self.file, &path, manifest.cluster_id, keep as usize)?;
         }
-        let (cluster_id, shards) = (format_id(&manifest.cluster_id), manifest.shards);
+        let cluster_id = format_id(&manifest.cluster_id);
+        let shards = manifest.shards;
         let row = row![file, shards, bytes];
         let created = object! { file, cluster_id, shards, bytes };
         output.print_row(&created, ["backup", "shards", "bytes"], row)
     }
-}
-
-fn name_by_time(unix_ms: u64) -> String {
-    let time = format_time(unix_ms).replace(['-', ':'], "").replace([' ', '.'], "-");
-    format!("{DATED_PREFIX}{}{DATED_SUFFIX}", time.trim_end_matches("-UTC"))
-}
-
-/// Keeps `newest`, even if the clock has gone back. Also removes what killed runs have left.
-fn remove_older_backups(dir: &Path, newest: &Path, keep: usize) -> Result<(), CommandError> {
-    let is_dated = |name: &str| {
-        let time = name.strip_prefix(DATED_PREFIX).and_then(|it| it.strip_suffix(DATED_SUFFIX));
-        let is_time = |time: &str| time.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
-        name.len() == name_by_time(1).len() && time.is_some_and(is_time)
-    };
-    let mut complete = Vec::new();
-    let mut abandoned = Vec::new();
-    for entry in std::fs::read_dir(dir).context(format_args!("cannot read {}", dir.display()))? {
-        let path = entry.context(format_args!("cannot read {}", dir.display()))?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if is_dated(&name) && path != newest {
-            complete.push(path);
-        } else if name.strip_suffix(".partial").is_some_and(is_dated) && !is_locked(&path) {
-            abandoned.push(path);
-        }
-    }
-    complete.sort();
-    for path in complete.iter().rev().skip(keep - 1).chain(&abandoned) {
-        std::fs::remove_file(path).context(format_args!("cannot remove {}", path.display()))?;
-    }
-    Ok(())
-}
-
-fn is_locked(path: &Path) -> bool {
-    !std::fs::File::open(path).is_ok_and(|file| file.try_lock().is_ok())
 }
 
 /// Reaches the nodes with the rights of an operator.
