@@ -27,7 +27,7 @@ use crate::{
     cluster::{
         holding::CallHolder,
         leaders::Leaders,
-        peers::{PeerNodes, identity::AddressClaim},
+        peers::{PeerNodes, claims::AddressClaim},
         replicas::Replicas,
     },
     limits,
@@ -88,11 +88,10 @@ impl NodeHealth {
         })
     }
 
-    /// Whether this node has a restored backup, while a running cluster calls it as a member. It would
-    /// serve sessions that have ended there.
+    /// Whether this node has a restored backup, while a cluster with a majority calls it as a
+    /// member. It would serve sessions that have ended there.
     pub fn is_restored_beside_cluster(&self) -> bool {
-        self.peers.address_claim() == Some(AddressClaim::Member)
-            && self.replicas.meta().shard().last_position().generation() > 0
+        self.peers.address_claim() == Some(AddressClaim::Member) && self.replicas.is_restored()
     }
 
     /// Whether this node has no cluster, while a running cluster calls it as a member. Clients that

@@ -47,8 +47,8 @@ pub use self::{
         memory_watch::estimate_memory,
         peers::{
             PeerNodes,
+            claims::AddressClaim,
             handshake::{HandshakeError, PROTOCOL, reported_formats},
-            identity::AddressClaim,
             membership::{Membership, MembershipFileError},
         },
         replicas::{

@@ -173,6 +173,10 @@ pub const PEER_DIAL_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) const UNANNOUNCED_REFUSALS_MAX: u64 = 30;
 /// A cluster that has not called for this time no longer claims the address of a node.
 pub(crate) const ADDRESS_CLAIM_AGE_MAX: Duration = Duration::from_secs(5);
+/// The most nodes of other clusters that a node remembers as callers.
+pub(crate) const REFUSED_CALLERS_MAX: usize = 64;
+/// An alarm leaves out a longer address of such a caller.
+pub(crate) const CALLER_ADDRESS_BYTES_MAX: usize = 300;
 /// Interval of pings on an idle connection to another node.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection whose ping is not answered within this time is closed.

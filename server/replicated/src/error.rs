@@ -32,9 +32,9 @@ pub enum ClusterError {
     },
     /// The peers have a cluster, and this node is not in it.
     #[error(
-        "node {node_id} is not a member of the cluster of its peers: start it on an empty \
-         directory with `ClusterOptions::join`, and run `switchboard node add {node_id} {address}`. \
-         A removed node needs a new id"
+        "node {node_id} is not a member of the cluster of its peers: keep its directory, start it \
+         on a new one with `ClusterOptions::join`, and run `switchboard node add {node_id} \
+         {address}`. A removed node needs a new id"
     )]
     NotMember {
         /// This node.
@@ -45,7 +45,7 @@ pub enum ClusterError {
     /// The cluster knows this node with another directory.
     #[error(
         "node {node_id} has joined its cluster with another directory. If that one is permanently \
-         lost, start the node on an empty directory with `ClusterOptions::join`, and run \
+         lost, start the node on a new directory with `ClusterOptions::join`, and run \
          `switchboard node add {node_id} {address} --lost-disk`"
     )]
     LostDisk {
@@ -57,7 +57,7 @@ pub enum ClusterError {
     /// Another node has seen a later state of this directory.
     #[error(
         "the directory of node {node_id} is an older copy, which has forgotten votes and entries: \
-         start the node on an empty directory with `ClusterOptions::join`, and run `switchboard \
+         keep it, start the node on a new one with `ClusterOptions::join`, and run `switchboard \
          node add {node_id} {address} --lost-disk`"
     )]
     OldDisk {
@@ -69,8 +69,9 @@ pub enum ClusterError {
     /// The node was started alone while its real cluster could not reach it.
     #[error(
         "node {node_id} has founded a second cluster at an address that another cluster knows: \
-         start it on an empty directory with `ClusterOptions::join`, and run `switchboard node add \
-         {node_id} {address} --lost-disk`"
+         keep its directory, which has the only copy of its writes. Start the node on a new one \
+         with `ClusterOptions::join`, and run `switchboard node add {node_id} {address} \
+         --lost-disk`"
     )]
     SecondCluster {
         /// This node.

@@ -73,7 +73,7 @@ impl<'a> Formation<'a> {
             self.server.ready().await;
         };
         tokio::select! {
-            () = ready => growth::check_grown(self.options, self.replicas().raft()),
+            () = ready => growth::check_grown(self.options, self.replicas()),
             Err(error) = self.assist_member(is_moving) => Err(error),
         }
     }

@@ -7,7 +7,8 @@ use switchboard_engine::{
     fs::{FileLock, RealFiles},
     log::{Log, LogOpenError},
 };
-use switchboard_raft::{Node, NodeOptions, RestoreError};
+use switchboard_node::Replicas;
+use switchboard_raft::{NodeOptions, RestoreError};
 
 use crate::{ClusterError, ClusterOptions, options::SEGMENT_BYTES};
 
@@ -39,13 +40,17 @@ pub(crate) async fn import_store(
 }
 
 /// Refuses a serving cluster that began empty, although the program expects the data of its `Store`.
-pub(crate) fn check_grown(options: &ClusterOptions, node: &Node) -> Result<(), ClusterError> {
-    // Only an import or a restore raises the generation.
-    let began_empty = node.meta().shard().last_position().generation() == 0;
-    let Some(source) = options.growth_source().filter(|_| began_empty) else { return Ok(()) };
+pub(crate) fn check_grown(
+    options: &ClusterOptions,
+    replicas: &Replicas,
+) -> Result<(), ClusterError> {
+    let Some(source) = options.growth_source() else { return Ok(()) };
+    if replicas.is_restored() {
+        return Ok(());
+    }
     let reason = format!(
-        "the cluster was founded without the `Store` in {}: start all copies on empty directories, \
-         or leave out the option",
+        "the cluster was founded without the `Store` in {}: leave out the option, or start all \
+         copies on new directories. Keep the present ones, which have the cluster's writes",
         source.display()
     );
     Err(ClusterError::InvalidOption { option: "grow_from", reason })

@@ -93,7 +93,8 @@ impl ClusterFounder {
             Ok(FoundingStep::Found) => return Ok(()),
             Ok(FoundingStep::Wait(reason)) => reason,
             Ok(FoundingStep::DiscardImport) => {
-                "another node has the same imported data: empty this node's directory".to_owned()
+                "another node has the same imported data: move this node's directory away"
+                    .to_owned()
             }
             Err(PeerConflict::LostDisk) => format!(
                 "the peers know node {node_id} with another disk. If that disk is lost, run \

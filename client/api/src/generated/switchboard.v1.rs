@@ -10378,6 +10378,25 @@ pub struct PeerHello {
     /// The caller is in another cell, and only forwards requests. `cluster_id` is that of the called node.
     #[prost(bool, tag = "10")]
     pub is_from_other_cell: bool,
+    /// Releases up to 0.6.0 leave it out.
+    #[prost(message, optional, tag = "11")]
+    pub summary: ::core::option::Option<ClusterSummary>,
+}
+/// What a node knows of its cluster, in case the called node belongs to another one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterSummary {
+    /// The address of the node, as its cluster has recorded it.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// True if the node and those that accept its calls are a majority of the meta group.
+    #[prost(bool, tag = "2")]
+    pub has_majority: bool,
+    /// The Unix time of the newest entry in the node's shards. 0: unknown.
+    #[prost(uint64, tag = "3")]
+    pub last_write_ms: u64,
+    /// True if the cluster began with a backup or an embedded store.
+    #[prost(bool, tag = "4")]
+    pub is_restored: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerCalls {

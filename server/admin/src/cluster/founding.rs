@@ -130,7 +130,7 @@ fn choose_importer(copies: &[&IdentifyResponse]) -> Result<Option<u64>, PeerConf
     };
     let reason = format!(
         "it has imported another `Store` than node {}, and a cluster grows from only one. Start \
-         one of the two on an empty directory and without `grow_from`",
+         one of the two on a new directory and without `grow_from`",
         chosen.node_id
     );
     Err(PeerConflict::Disagreement { node_id: other.node_id, reason })

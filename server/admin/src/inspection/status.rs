@@ -208,15 +208,16 @@ impl NodeStatuses {
         }
         for NodeInfo { node_id, address, .. } in self.replicas.raft().nodes_with_old_disks() {
             let text = format!(
-                "node {node_id} is on an older copy of its disk: start it with an empty directory, \
-                 and run `switchboard node add {node_id} {address} --lost-disk`"
+                "node {node_id} is on an older copy of its disk: move its directory away, start it \
+                 with an empty one, and run `switchboard node add {node_id} {address} --lost-disk`"
             );
             alarms.push(("old_disk", text));
         }
         if let Some(folder) = self.replicas.raft().set_aside_folder() {
             let text = format!(
                 "this node has set aside writes that the other nodes have lost: save them with \
-                 `switchboard backup create FILE --from {}`, and then delete that folder",
+                 `switchboard backup create FILE --from {}`. Delete that folder only after \
+                 `switchboard backup verify FILE` has succeeded",
                 folder.display()
             );
             alarms.push(("set_aside", text));

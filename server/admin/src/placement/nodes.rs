@@ -33,7 +33,7 @@ impl Placement {
         if role.state == NodeState::Removed {
             let message = format!(
                 "node {node_id} was removed, and its id cannot be used again: start it with \
-                 another --node-id and an empty --data"
+                 another --node-id and a new directory as --data"
             );
             return Err(errors::placement_refused("NODE_REMOVED", message));
         }

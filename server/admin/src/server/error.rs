@@ -51,8 +51,9 @@ pub enum StoreStartError {
     /// The node runs with `single`, but another cluster or cell knows its address.
     #[error(
         "{} holds a second cluster at an address that another cluster knows: move the directory \
-         away, and start node {node_id} without the setting `single`. Its log then says how it \
-         returns. To keep this cluster instead, first stop the other one for good",
+         away and keep it, because it has the only copy of its writes. Then start node {node_id} \
+         without the setting `single`, and its log says how it returns. To keep this cluster \
+         instead, stop the other one for good, and start once without `single`",
         .data.display()
     )]
     SecondCluster {

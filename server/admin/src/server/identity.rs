@@ -3,12 +3,13 @@
 //!
 //! A node on an empty disk cannot know that it was a member. But the other members call it several
 //! times a second, so it listens for them before it founds a cluster. If they call only later, it
-//! stops, and a file keeps it from starting with `single` again.
+//! stops, and a file keeps it from starting with `single` again. A restored node does not stop for
+//! members: it is out of service while a majority calls, and its alarm names both clusters.
 
 use std::{io, sync::Arc, time::Duration};
 
 use switchboard_engine::fs::write_atomic;
-use switchboard_node::StoreNode;
+use switchboard_node::{AddressClaim, StoreNode};
 use switchboard_raft::Node;
 use tokio::time::{Instant, sleep};
 
@@ -80,10 +81,11 @@ pub(super) async fn wait_for_conflict(
 
 async fn wait_for_claim(store: &StoreNode) {
     while store.peers.membership().is_none() {
-        if store.peers.address_claim().is_some() {
-            return;
+        match store.peers.address_claim() {
+            Some(AddressClaim::OtherCell) => return,
+            Some(AddressClaim::Member) if !store.replicas.is_restored() => return,
+            Some(AddressClaim::Member) | None => sleep(limits::CLAIM_CHECK_INTERVAL).await,
         }
-        sleep(limits::CLAIM_CHECK_INTERVAL).await;
     }
     std::future::pending().await
 }

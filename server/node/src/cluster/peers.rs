@@ -13,8 +13,9 @@
 //! they still have the disk with which they joined.
 
 pub(crate) mod cells;
+pub(crate) mod claims;
 pub(crate) mod handshake;
-pub(crate) mod identity;
+mod identity;
 mod link;
 pub(crate) mod membership;
 mod queue;
@@ -50,7 +51,8 @@ use tonic::{Status, Streaming, transport::Channel};
 
 use self::{
     cells::CellConnections,
-    identity::{AddressClaim, NewAddresses},
+    claims::{OwnClusterSource, RefusedCallers},
+    identity::NewAddresses,
     link::{PeerLink, PeerTarget},
     membership::{Membership, MembershipFileError},
     snapshot::PartialSnapshots,
@@ -77,8 +79,9 @@ pub struct PeerNodes {
     /// The streams that other nodes keep open to this one.
     pub(crate) inbound: Arc<InboundStreams>,
     is_unreachable: AtomicBool,
-    /// When each claim was last made. The lock is held for one access.
-    claims: Mutex<BTreeMap<AddressClaim, std::time::Instant>>,
+    /// The lock is held for one access.
+    refused_callers: Mutex<RefusedCallers>,
+    pub(crate) own_cluster: OwnClusterSource,
     /// Held while a membership is saved and applied, because all saves use the same temporary file.
     saving: tokio::sync::Mutex<()>,
 }
@@ -124,7 +127,8 @@ impl PeerNodes {
             membership_invalidated: Notify::new(),
             inbound: Arc::default(),
             is_unreachable: AtomicBool::new(false),
-            claims: Mutex::default(),
+            refused_callers: Mutex::default(),
+            own_cluster: OwnClusterSource::default(),
             saving: tokio::sync::Mutex::default(),
         }))
     }
@@ -218,6 +222,7 @@ impl PeerNodes {
                 let target = PeerTarget {
                     address: member.address.clone(),
                     hello,
+                    own_cluster: self.own_cluster.clone(),
                     credentials: self.credentials.clone(),
                 };
                 let mut urgent = target.clone();
@@ -278,7 +283,7 @@ impl PeerNodes {
         let target = self.with_request_link(node, |link| Some(link.target().clone()))?;
         let unreachable = |_| errors::peer_unreachable(node);
         let endpoint = target.endpoint().map_err(unreachable)?;
-        Ok((endpoint.connect().await.map_err(unreachable)?, target.hello))
+        Ok((endpoint.connect().await.map_err(unreachable)?, target.current_hello()))
     }
 
     fn links(&self, to: NodeId) -> Option<Arc<PeerLinks>> {

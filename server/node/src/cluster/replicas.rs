@@ -8,15 +8,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use switchboard_api::v1::ClusterSummary;
 use switchboard_engine::{
     CellId, CellPhase, Clock, Command, CommandStatus, FormatFeature, GroupId, KeyRouting,
     MetaState, Reply, Shard, ShardRange, ShardSplit, ValueKey, log::SpaceLevel,
 };
-use switchboard_raft::{Consistency, Group, Node, NodeId, shard_of};
+use switchboard_raft::{Consistency, Group, Node, NodeId, Transport as _, shard_of};
 use tonic::Status;
 
 use self::activity::ActivityHistory;
-use super::peers::PeerNodes;
+use super::peers::{PeerNodes, claims::OwnCluster};
 use crate::{errors, limits};
 
 /// The replicas on this node: of the meta group, and of some or all shards.
@@ -28,11 +29,45 @@ pub struct Replicas {
 
 impl Replicas {
     pub(crate) fn new(peers: &Arc<PeerNodes>, raft: Node) -> Arc<Self> {
-        Arc::new(Self {
+        let replicas = Arc::new(Self {
             peers: peers.clone(),
             raft,
             activity: Arc::new(ActivityHistory::new(Instant::now())),
-        })
+        });
+        // The replicas hold the peers, so a strong reference would keep both alive.
+        let weak = Arc::downgrade(&replicas);
+        peers.own_cluster.set(Box::new(move || weak.upgrade()?.describe_own_cluster()));
+        replicas
+    }
+
+    /// Whether the cluster began with a backup or an embedded store.
+    pub fn is_restored(&self) -> bool {
+        self.meta().shard().last_position().generation() > 0
+    }
+
+    fn describe_own_cluster(&self) -> Option<OwnCluster> {
+        let membership = self.peers.membership();
+        let id = match &membership {
+            Some(membership) => membership.cluster_id,
+            None => self.read_meta(MetaState::cluster)?.cluster_id,
+        };
+        let member = membership.as_ref().and_then(|membership| membership.member(self.node_id()));
+        let last_write_ms =
+            |group: &Arc<Group>| group.shard().calendar().to_unix_ms(group.shard().log_time_ms());
+        let summary = ClusterSummary {
+            address: member.map(|member| member.address.clone()).unwrap_or_default(),
+            has_majority: self.reaches_meta_majority(),
+            last_write_ms: self.shard_replicas().iter().map(last_write_ms).max().unwrap_or(0),
+            is_restored: self.is_restored(),
+        };
+        Some(OwnCluster { id, summary })
+    }
+
+    /// Counts links and does not ask for a leader, so that an election changes nothing.
+    fn reaches_meta_majority(&self) -> bool {
+        let voters = self.meta().status().voters;
+        let is_reached = |node: &&NodeId| **node == self.node_id() || self.peers.can_reach(**node);
+        2 * voters.iter().filter(is_reached).count() > voters.len()
     }
 
     /// The replication layer.

@@ -1,6 +1,9 @@
 //! Answers other nodes: Raft messages, forwarded requests, snapshots, and the calls of cells.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
@@ -12,14 +15,14 @@ use switchboard_engine::NodeState;
 use switchboard_raft::PeerRequest;
 use switchboard_transport::IncomingMessages;
 use tokio::{sync::mpsc, task::coop::unconstrained};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
-    AddressClaim,
     cluster::{
         peers::{
             PeerNodes,
-            handshake::{PROTOCOL, check_hello},
+            claims::{ClusterId, RefusedCall},
+            handshake::{HandshakeError, PROTOCOL, check_hello},
             snapshot,
         },
         replicas::Replicas,
@@ -223,19 +226,42 @@ pub fn check_peer(
     check_hello(&hello, membership.as_deref(), node_id, disk_id, active_format).map_err(|error| {
         // The membership of one of the two nodes may be outdated.
         peers.invalidate_membership();
-        if membership.is_none() && hello.to_node_id == node_id {
-            learn_from_refused_member(replicas, peers, &hello);
+        let is_meant = membership.is_none() && hello.to_node_id == node_id;
+        let is_for_other_disk = hello.to_disk_id != disk_id.as_slice();
+        if is_meant && !is_for_other_disk {
+            check_for_old_disk(replicas, &hello);
         }
-        errors::from_handshake_error(error.reason(), &error)
+        record_refused_node(peers, &hello, is_meant && is_for_other_disk)
+            .unwrap_or_else(|| errors::from_handshake_error(error.reason(), &error))
     })
 }
 
-/// A cluster calls this node as its member, but this node knows no other nodes.
-fn learn_from_refused_member(replicas: &Replicas, peers: &PeerNodes, hello: &v1::PeerHello) {
-    let (raft, caller) = (replicas.raft(), hello.from_node_id);
-    if hello.to_disk_id != raft.disk_id().as_slice() {
-        return peers.record_claim(AddressClaim::Member);
+/// Records the caller if it claims this node's address or belongs to another cluster. If two
+/// clusters meet, returns a refusal that names both.
+fn record_refused_node(
+    peers: &PeerNodes,
+    hello: &v1::PeerHello,
+    claims_address: bool,
+) -> Option<Status> {
+    let caller_cluster = ClusterId::try_from(&hello.cluster_id[..]).ok()?;
+    let own_if_different = peers.own_cluster.read().filter(|own| own.id != caller_cluster);
+    if claims_address || own_if_different.is_some() {
+        let summary = hello.summary.clone();
+        let call = RefusedCall { at: Instant::now(), claims_address, summary };
+        peers.record_refused_node(caller_cluster, hello.from_node_id, call);
     }
+    let reason = own_if_different?.explain_refusal(caller_cluster, hello.summary.as_ref());
+    Some(errors::status(
+        Code::FailedPrecondition,
+        HandshakeError::OtherCluster.reason(),
+        reason,
+        None,
+    ))
+}
+
+/// A cluster calls this node as its member, with its disk, but this node knows no other nodes.
+fn check_for_old_disk(replicas: &Replicas, hello: &v1::PeerHello) {
+    let caller = hello.from_node_id;
     // A node is recorded before it is invited, so only an older copy of this disk can lack it.
     let is_forgotten = replicas.read_meta(|meta| {
         meta.cluster().is_some_and(|it| hello.cluster_id == it.cluster_id.as_slice())
@@ -243,7 +269,7 @@ fn learn_from_refused_member(replicas: &Replicas, peers: &PeerNodes, hello: &v1:
             && meta.placement().role(caller).state != NodeState::Removed
     });
     if is_forgotten {
-        raft.mark_old_disk(caller);
+        replicas.raft().mark_old_disk(caller);
     }
 }
 
@@ -260,8 +286,9 @@ fn check_other_cell(store: &StoreNode, hello: &v1::PeerHello) -> Result<(), Stat
         meta.cells().is_none()
             && meta.cluster().is_none_or(|it| hello.cluster_id != it.cluster_id.as_slice())
     });
-    if is_stranger {
-        store.peers.record_claim(AddressClaim::OtherCell);
+    let lacks_majority = hello.summary.as_ref().is_some_and(|summary| !summary.has_majority);
+    if is_stranger && !(lacks_majority && store.replicas.is_restored()) {
+        store.peers.record_refused_cell();
     }
     let can_serve = is_meant
         && !store.replicas.raft().is_waiting_for_cells()

@@ -33,7 +33,7 @@ static KEY_ALGORITHM: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA25
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     /// The file exists already.
-    #[error("{path} already exists; remove it if you want to replace it")]
+    #[error("{path} already exists; move it away if you want to replace it")]
     Exists {
         /// The file.
         path: PathBuf,

@@ -373,6 +373,7 @@ async fn an_interrupted_snapshot_continues_at_its_offset() {
         format_newest: from.format_newest,
         urgent: false,
         is_from_other_cell: false,
+        summary: None,
     };
     let mut peer = PeerServiceClient::new(nodes.stores[0].channel.clone());
     let client = (peer.clone(), hello.clone());

@@ -13,23 +13,23 @@ use crate::dev::parse_json;
 use crate::events::{ask_redis, single_store_args, start_ready, try_redis};
 use crate::support::{binary, command, run, run_successfully, start_server, text};
 
-fn start_node(dir: &Path, id: usize) -> TestProcess {
+pub(crate) fn start_node(dir: &Path, id: usize) -> TestProcess {
     let data = dir.join(format!("store-{id}"));
     let args = ["--node-id", &id.to_string(), "--data", data.to_str().unwrap()];
     start_server("store", &args, &["--listen", "--http", "--listen-resp"])
 }
 
-fn start_nodes(dir: &Path, shards: u32) -> [TestProcess; 3] {
+pub(crate) fn start_nodes(dir: &Path, shards: u32) -> [TestProcess; 3] {
     let mut nodes = [1, 2, 3].map(|id| start_node(dir, id));
     binary().init_cluster(&mut nodes, shards, &[]).unwrap();
     nodes
 }
 
-fn data_of(node: &TestProcess) -> PathBuf {
+pub(crate) fn data_of(node: &TestProcess) -> PathBuf {
     node.arg("--data").into()
 }
 
-fn operate(node: &TestProcess, line: &str) -> Output {
+pub(crate) fn operate(node: &TestProcess, line: &str) -> Output {
     run(line.split(' ').chain(["--store", &node.arg("--listen")]))
 }
 
@@ -52,12 +52,12 @@ fn read_term(node: &TestProcess) -> u64 {
 
 /// Repeats a command, as a client does, until the reply begins with `start`.
 #[track_caller]
-fn expect_reply(node: &TestProcess, line: &str, start: &str) {
+pub(crate) fn expect_reply(node: &TestProcess, line: &str, start: &str) {
     let words = Vec::from_iter(line.split(' '));
     wait_until(start, || try_redis(node, &words).is_ok_and(|reply| reply.starts_with(start)));
 }
 
-fn has_alarm(node: &TestProcess, name: &str) -> bool {
+pub(crate) fn has_alarm(node: &TestProcess, name: &str) -> bool {
     let is_raised = |line: &str| line.starts_with("switchboard_alarm{") && line.ends_with(" 1");
     node.metrics().lines().any(|line| is_raised(line) && line.contains(name))
 }
@@ -75,7 +75,7 @@ fn read_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-fn salvage(file: &Path, dirs: &[PathBuf]) -> Output {
+pub(crate) fn salvage(file: &Path, dirs: &[PathBuf]) -> Output {
     let mut create = command(["backup", "create", "--output=json"]);
     create.arg(file).args(dirs.iter().map(|dir| format!("--from={}", dir.display())));
     create.output().unwrap()
@@ -89,7 +89,7 @@ fn expect_refusal(file: &Path, dirs: &[PathBuf], reason: &str) {
     assert!(!file.exists() && !file.with_added_extension("partial").exists());
 }
 
-fn restore(file: &Path, data: &Path) {
+pub(crate) fn restore(file: &Path, data: &Path) {
     run_successfully([
         "backup",
         "restore",

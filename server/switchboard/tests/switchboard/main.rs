@@ -45,6 +45,7 @@ mod tls_provider;
 mod tls_proxy;
 mod top;
 mod traces;
+mod two_clusters;
 mod unsent;
 mod usage;
 mod value_import;

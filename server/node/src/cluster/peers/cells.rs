@@ -124,7 +124,12 @@ impl PeerNodes {
             is_from_other_cell: true,
             ..Default::default()
         };
-        PeerTarget { address: address.to_owned(), hello, credentials: self.credentials.clone() }
+        PeerTarget {
+            address: address.to_owned(),
+            hello,
+            own_cluster: self.own_cluster.clone(),
+            credentials: self.credentials.clone(),
+        }
     }
 
     pub(super) fn cell_links(&self, node: NodeId) -> Option<Arc<CellLinks>> {

@@ -73,6 +73,7 @@ pub(crate) fn build_hello(
         format_newest: formats.newest,
         urgent: false,
         is_from_other_cell: false,
+        summary: None,
     }
 }
 

@@ -3,11 +3,14 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
+use parking_lot::MutexGuard;
 use switchboard_engine::{NodeInfo, planted::PlantedBug};
 use switchboard_raft::NodeId;
 
-use super::PeerNodes;
-use crate::limits;
+use super::{
+    PeerNodes,
+    claims::{AddressClaim, ClusterId, RefusedCall, RefusedCallers},
+};
 
 /// For each node that has moved: its address in the membership, and its new one.
 pub(super) type NewAddresses = BTreeMap<NodeId, (String, String)>;
@@ -15,55 +18,57 @@ pub(super) type NewAddresses = BTreeMap<NodeId, (String, String)>;
 /// A node overlooks that another cluster calls its address.
 const CLAIM_IGNORED: PlantedBug = PlantedBug("claim-ignored");
 
-/// Who calls this node's address, and means an earlier node that had it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum AddressClaim {
-    /// A node whose cluster has a member at this address. This claim outranks [`Self::OtherCell`].
-    Member,
-    /// A node of another cell.
-    OtherCell,
-}
-
-impl AddressClaim {
-    /// What has happened to the node `node_id`, and what the operator has to do.
-    pub fn explain(self, node_id: NodeId) -> String {
-        match self {
-            Self::Member => format!(
-                "a running cluster knows the address of node {node_id} with another disk. If that \
-                 disk is lost, start the node with an empty directory and without `single`, and \
-                 run `switchboard node add {node_id} ADDRESS --lost-disk` at another member"
-            ),
-            Self::OtherCell => format!(
-                "another cell knows the address of node {node_id} as that of a cell, and a new \
-                 cluster there would be a second owner of its shards. If that cell has other \
-                 nodes, start them. If it is lost, restore its backup and run `switchboard cell \
-                 resume`, or give it up with `switchboard cell remove` at another cell"
-            ),
-        }
-    }
-}
-
 impl PeerNodes {
-    pub(crate) fn record_claim(&self, claim: AddressClaim) {
+    /// Notes a refused call of a node of the cluster `id`.
+    pub(crate) fn record_refused_node(&self, id: ClusterId, node: NodeId, call: RefusedCall) {
+        self.record_refusal(|callers| callers.record_node(id, node, call));
+    }
+
+    /// Notes a call that was meant for a cell which this node does not belong to.
+    pub(crate) fn record_refused_cell(&self) {
+        self.record_refusal(|callers| callers.record_cell(Instant::now()));
+    }
+
+    /// `record` returns true if the caller is new.
+    fn record_refusal(&self, record: impl FnOnce(&mut RefusedCallers) -> bool) {
         if CLAIM_IGNORED.is_planted() {
             return;
         }
-        let before = self.address_claim();
-        self.claims.lock().insert(claim, Instant::now());
-        if let Some(claim) = self.address_claim().filter(|it| Some(*it) != before) {
-            tracing::error!("{}", claim.explain(self.node_id));
+        let is_new = record(&mut self.lock_recent_callers());
+        if is_new {
+            for alarm in self.explain_refused_callers() {
+                tracing::error!("{alarm}");
+            }
         }
     }
 
+    fn lock_recent_callers(&self) -> MutexGuard<'_, RefusedCallers> {
+        let mut callers = self.refused_callers.lock();
+        callers.forget_silent(Instant::now());
+        callers
+    }
+
     /// The claim of a running cluster on the address of this node, while it has no other members.
-    /// That cluster calls several times a second, so a claim ends soon after the cluster stops or
-    /// removes the node.
+    /// A claim ends soon after that cluster stops or removes the node.
     pub fn address_claim(&self) -> Option<AddressClaim> {
-        if self.membership().is_some() {
+        if self.membership().is_some() || self.lock_recent_callers().is_empty() {
             return None;
         }
-        let is_recent = |at: &Instant| at.elapsed() < limits::ADDRESS_CLAIM_AGE_MAX;
-        self.claims.lock().iter().find(|(_, at)| is_recent(at)).map(|(claim, _)| *claim)
+        let own = self.own_cluster.read();
+        self.lock_recent_callers().find_claim(own.as_ref())
+    }
+
+    /// The texts of the alarm `claimed`.
+    pub(super) fn explain_refused_callers(&self) -> Vec<String> {
+        let claim = self.address_claim();
+        let Some(own) = self.own_cluster.read() else {
+            return Vec::from_iter(claim.map(|claim| claim.explain(self.node_id)));
+        };
+        let mut alarms = self.lock_recent_callers().explain_clusters(&own);
+        if claim == Some(AddressClaim::OtherCell) {
+            alarms.push(AddressClaim::OtherCell.explain(self.node_id));
+        }
+        alarms
     }
 
     /// Calls these members at new addresses, until the membership changes their addresses or this

@@ -19,18 +19,26 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
 
-use super::{handshake::HandshakeError, queue::PeerCallQueue};
+use super::{claims::OwnClusterSource, handshake::HandshakeError, queue::PeerCallQueue};
 use crate::limits;
 
 /// The address of a peer, and the hello that begins each stream to it.
 #[derive(Clone)]
 pub(super) struct PeerTarget {
     pub(super) address: String,
+    /// Without the summary, which [`Self::current_hello`] adds.
     pub(super) hello: PeerHello,
+    pub(super) own_cluster: OwnClusterSource,
     pub(super) credentials: Credentials,
 }
 
 impl PeerTarget {
+    /// Always has a summary, because a hello without one stands for an earlier release.
+    pub(super) fn current_hello(&self) -> PeerHello {
+        let summary = self.own_cluster.read().map(|own| own.summary).unwrap_or_default();
+        PeerHello { summary: Some(summary), ..self.hello.clone() }
+    }
+
     pub(super) fn endpoint(&self) -> Result<Endpoint, tonic::transport::Error> {
         let keep_alive =
             KeepAlive { interval: limits::PEER_PING_INTERVAL, timeout: limits::PEER_PING_TIMEOUT };
@@ -164,7 +172,8 @@ async fn exchange(
     let mut client = PeerServiceClient::new(channel)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(usize::MAX);
-    source.with_queue(|queue| queue.open(target.hello.clone()));
+    let hello = target.current_hello();
+    source.with_queue(|queue| queue.open(hello));
     let opening = client.exchange(source.begin_stream());
     match open_stream(limits::PEER_CONNECT_TIMEOUT, opening).await {
         Ok(responses) => {
@@ -208,6 +217,7 @@ mod tests {
         let target = PeerTarget {
             address: address.to_string(),
             hello: PeerHello::default(),
+            own_cluster: OwnClusterSource::default(),
             credentials: Credentials::default(),
         };
         let link = PeerLink::start(target, stop.clone());

@@ -45,7 +45,7 @@ impl PeerNodes {
             .is_unreachable
             .load(Ordering::Relaxed)
             .then(|| ("advertise", self.unreachable_alarm()));
-        let claimed = self.address_claim().map(|it| ("claimed", it.explain(self.node_id)));
+        let claimed = self.explain_refused_callers().into_iter().map(|text| ("claimed", text));
         let table = self.table.read();
         let refusals = table.links.iter().filter_map(|(node, links)| {
             Some((

@@ -76,7 +76,8 @@ pub(super) async fn send(
         .map_err(|error| Status::unavailable(error.to_string()))?;
     let mut client = v1::peer_service_client::PeerServiceClient::new(channel)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let (hello, number) = (Some(target.hello), snapshot.number());
+    let hello = Some(target.current_hello());
+    let number = snapshot.number();
     let request =
         v1::SnapshotOffsetRequest { hello: hello.clone(), group, sender_life: sender_run, number };
     // Older releases lack `SnapshotOffset` and keep no partial snapshots, so an error means offset
