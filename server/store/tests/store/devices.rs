@@ -62,9 +62,12 @@ async fn a_message_for_one_device_reaches_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beside_a_node_without_format_9_messages_are_applied_as_that_node_does() {
+async fn the_first_message_after_an_upgrade_is_applied_in_that_format_and_in_no_later_one() {
     let new = Formats::OF_THIS_BUILD;
     let mut nodes = TestStores::start_with_formats([new, new, Formats { newest: 8, ..new }]).await;
+    let upgrade = v1::UpgradeRequest { to_format: 8, dry_run: false };
+    retry_unavailable(async || nodes.stores[0].cluster.upgrade(upgrade).await).await;
+    // Only the formats 4 to 8 copy such a message.
     assert!(reaches_new_device(&mut nodes.stores[0], "home").await);
     nodes.assert_equal_replicas().await;
     nodes.shutdown().await;

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Replicas, activity::ActivityHistory};
-use crate::{errors, limits::STALL_CHECK_INTERVAL};
+use crate::{cluster::rules::raise_format_first, errors, limits::STALL_CHECK_INTERVAL};
 
 /// Why a command has no reply.
 #[derive(Clone, Copy)]
@@ -215,7 +215,8 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
                 fail_items(&mut batch.replies, &positions, |_| ProposalFailure::UNAVAILABLE);
                 continue;
             }
-            match group.propose_within(commands, wait_max) {
+            let raised = raise_format_first(replicas, group);
+            match raised.and_then(|()| group.propose_within(commands, wait_max)) {
                 Ok(proposed) => {
                     let replies = MaybeDone::Future(proposed);
                     batch.proposals.push(ShardProposal {
