@@ -5,7 +5,10 @@
 //!
 //! If the node loses track of the removals, it closes the connections of these subscribers.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -31,6 +34,8 @@ pub const SETTINGS_NAMESPACE: &str = "redis-settings";
 /// The letters of the setting, in the order in which Redis shows them. `l`, `z`, `t`, `d` and `e` stand
 /// for the events of types and of evictions, which never occur here.
 const LETTERS: &[u8] = b"AglzxetdKE";
+/// While keys only expire, their events may follow a setting that was read this long ago.
+const EXPIRY_SETTING_AGE_MAX: Duration = Duration::from_millis(100);
 
 fn name_of_setting() -> ValueResult<ValueKey> {
     Ok(ValueKey::new(&[], SETTINGS_NAMESPACE.as_bytes(), SETTING.as_bytes())?)
@@ -113,19 +118,26 @@ async fn publish_removals(
     has_started.cancel();
     let databases = Vec::from_iter((0..RESP_DATABASES).map(namespace_of_database));
 
+    // The time of the last read, while only expiries have come with it and after it.
+    let mut read_for_expiries_at: Option<Instant> = None;
     while let Some(mut chunk) = removals.next().await {
-        // Read after the removals, so a setting holds for each removal that followed it. The watch
-        // would overflow if it were not read meanwhile.
-        let mut read = std::pin::pin!(read_setting(store));
-        let mut later = Vec::new();
-        *letters = loop {
-            tokio::select! {
-                biased;
-                read = &mut read => break read.unwrap_or(letters.clone()),
-                Some(more) = removals.next() => later.extend(more),
-            }
-        };
-        chunk.append(&mut later);
+        if !are_all_expiries(&chunk) {
+            read_for_expiries_at = None;
+        }
+        // Each read counts as a client's load, and many would slow down a backlog of expiries.
+        if read_for_expiries_at.is_none_or(|at| at.elapsed() >= EXPIRY_SETTING_AGE_MAX) {
+            // Read after the removals, so a setting holds for each removal that followed it. The
+            // watch would overflow if it were not read meanwhile.
+            let mut read = std::pin::pin!(read_setting(store));
+            *letters = loop {
+                tokio::select! {
+                    biased;
+                    read = &mut read => break read.unwrap_or(letters.clone()),
+                    Some(more) = removals.next() => chunk.extend(more),
+                }
+            };
+            read_for_expiries_at = are_all_expiries(&chunk).then(Instant::now);
+        }
         for removal in chunk {
             let removal = removal?;
             if let Some(database) = databases.iter().position(|it| *it == removal.namespace) {
@@ -134,6 +146,10 @@ async fn publish_removals(
         }
     }
     Ok(())
+}
+
+fn are_all_expiries(removals: &[ValueResult<ChangedValue>]) -> bool {
+    removals.iter().flatten().all(|removal| removal.change == ValueChange::Expired)
 }
 
 fn publish_removal(channels: &Channels, letters: &[u8], database: usize, removal: &ChangedValue) {
