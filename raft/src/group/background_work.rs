@@ -27,7 +27,8 @@ impl Group {
     /// Frees a backlog of expired or flushed values, for as long as this replica leads.
     pub(crate) async fn free_expired(&self) {
         while self.shard.has_expiry_backlog(self.log_time_now_ms()) {
-            if !self.propose_pieces(self.shard.list_expiry_ticks(NODE_EXPIRY_TICKS), 1).await {
+            // Larger pieces would overrun the watches of values, which share this event loop.
+            if !self.propose_pieces(vec![Command::Tick; NODE_EXPIRY_TICKS], 1).await {
                 return;
             }
         }
