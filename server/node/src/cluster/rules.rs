@@ -40,17 +40,6 @@ pub(crate) async fn keep_up_to_date(replicas: Arc<Replicas>) {
     }
 }
 
-/// Queues the cluster's format if a shard lacks it, so that it applies to the commands that follow.
-/// They would otherwise miss a `cluster upgrade` until the next check.
-pub(crate) fn raise_format_first(replicas: &Replicas, group: &Group) -> Result<(), Overloaded> {
-    let format = replicas.active_format();
-    if group.shard().format() < format {
-        // Proposals are appended in order, so there is no need to wait for the reply.
-        drop(group.propose(vec![Command::RaiseFormat(RaiseFormat { to: format })])?);
-    }
-    Ok(())
-}
-
 /// Proposes the configured limits and the format of the cluster if the shard's current values
 /// differ.
 pub async fn set_rules(node: &Node, group: &Group) -> Result<(), SetRulesError> {

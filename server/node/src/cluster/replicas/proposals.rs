@@ -18,7 +18,9 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt as _, future::MaybeDone};
 use switchboard_api::v1::ItemStatus;
-use switchboard_engine::{Command, CommandStatus, GroupId, MessageKind, Reply, ValueKey};
+use switchboard_engine::{
+    Command, CommandStatus, GroupId, MessageKind, RaiseFormat, Reply, ValueKey,
+};
 use switchboard_raft::{
     Group, OverloadReason, Overloaded, PendingReplies, ProposeError, limits::OVERLOADED_RETRY_MAX,
     shard_of,
@@ -27,7 +29,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Replicas, activity::ActivityHistory};
-use crate::{cluster::rules::raise_format_first, errors, limits::STALL_CHECK_INTERVAL};
+use crate::{errors, limits::STALL_CHECK_INTERVAL};
 
 /// Why a command has no reply.
 #[derive(Clone, Copy)]
@@ -109,6 +111,17 @@ fn stalls_alone(group: &Group, shards: &ShardTable) -> bool {
     let is_other = |other: &&Arc<Group>| other.id() != group.id() && other.is_leader();
     let mut others = shards.iter().flatten().filter(is_other).peekable();
     others.peek().is_none() || others.any(|other| !other.has_stalled())
+}
+
+/// Queues the cluster's format if a shard lacks it, so that it applies to the commands that follow.
+/// They would otherwise miss a `cluster upgrade` until the next check of `rules`.
+fn raise_format_first(replicas: &Replicas, group: &Group) -> Result<(), Overloaded> {
+    let format = replicas.active_format();
+    if group.shard().format() < format {
+        // Proposals are appended in order, so there is no need to wait for the reply.
+        drop(group.propose(vec![Command::RaiseFormat(RaiseFormat { to: format })])?);
+    }
+    Ok(())
 }
 
 /// The commands of a batch that are for one shard.
