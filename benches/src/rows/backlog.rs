@@ -89,7 +89,7 @@ fn compare_depths(
     let place = if name == "embedded" { name.to_owned() } else { format!("cluster of {name}") };
     let description = format!("CPU per message of one backlog of 10,000, {place}");
     let entry = cost(&format!("C9acks.{name}"), description, long_us, "us");
-    Ok(entry.baseline("100 backlogs of 100", short_us).target(TIMES_SHORT * short_us))
+    Ok(entry.baseline("100 backlogs of 100", short_us).target((TIMES_SHORT * short_us).floor()))
 }
 
 async fn fill_mailbox(directory: &Directory, user: &str, messages: u64) -> Result<()> {
