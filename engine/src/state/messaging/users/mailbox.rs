@@ -203,7 +203,7 @@ impl Mailbox {
     /// removed messages. `seqs` need not be sorted and may contain seqs that are not in the
     /// mailbox.
     ///
-    /// The cost of removing the oldest or the newest messages does not depend on the others.
+    /// Removing the oldest or the newest messages costs the same in a mailbox of any depth.
     pub(crate) fn ack(&mut self, up_to_seq: u64, seqs: &[u64]) -> u32 {
         let mut removed = self.remove_within(0..self.count_up_to(up_to_seq), |_| true);
         let mut seqs = SmallVec::<[u64; 4]>::from_slice(seqs);

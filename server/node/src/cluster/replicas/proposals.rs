@@ -114,7 +114,7 @@ fn stalls_alone(group: &Group, shards: &ShardTable) -> bool {
 }
 
 /// Queues the cluster's format if a shard lacks it, so that it applies to the commands that follow.
-/// They would otherwise miss a `cluster upgrade` until the next check of `rules`.
+/// Without this, a shard would keep its old format for up to a second after `cluster upgrade`.
 fn raise_format_first(replicas: &Replicas, group: &Group) -> Result<(), Overloaded> {
     let format = replicas.active_format();
     if group.shard().format() < format {
