@@ -171,7 +171,7 @@ impl Claims {
         let time_ms = |name| self.number(name).map(|seconds| seconds.map(to_ms));
         let expires_at_ms = time_ms("exp")?.ok_or(TokenRefusal::NoExpiry)?;
         let (issued_at_ms, latest_ms) = (time_ms("iat")?, unix_ms + skew_ms());
-        // The store forgets a revocation after `TOKEN_LIFE_MAX_MS`, so no token may live longer.
+        // The store forgets an erased user after `TOKEN_LIFE_MAX_MS`, so no token may live longer.
         let life_ms =
             expires_at_ms.saturating_sub(issued_at_ms.unwrap_or(latest_ms).min(latest_ms));
         require(life_ms <= TOKEN_LIFE_MAX_MS, TokenRefusal::LifeTooLong)?;
