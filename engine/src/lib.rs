@@ -180,7 +180,7 @@ pub mod replication {
         shard_range::ShardRange,
         state::{
             AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo,
-            CompactUserPresence, DeviceSessions, GatewayInfo, HandOver, HandOverPhase,
+            CompactUserPresence, DeviceSessions, GatewayInfo, HandOver, HandOverPhase, LoginStatus,
             MailboxHistory, MetaState, NodeInfo, NodeRole, Placement, PublishedKeyStatus,
             RevokedSessions, SenderAccess, ShardSplit, StoredReport, ValueDraft, ValuePage,
             ValueSubscription, parse_integer,

@@ -316,13 +316,19 @@ impl Shard {
     /// `None` if the device has published no keys.
     #[must_use]
     pub fn mailbox_history(&self, device: &DeviceId) -> Option<crate::MailboxHistory> {
-        self.state().mailbox_history(device)
+        self.login_status(device).history
     }
 
     /// How many one-time keys a device has left, and the version of the user's device list.
     #[must_use]
     pub fn key_status(&self, device: &DeviceId) -> PublishedKeyStatus {
-        self.state().key_status(device)
+        self.login_status(device).keys
+    }
+
+    /// [`Self::key_status`] and [`Self::mailbox_history`] in one look-up.
+    #[must_use]
+    pub fn login_status(&self, device: &DeviceId) -> crate::LoginStatus {
+        self.state.load().login_status(device)
     }
 
     /// The number and size of the messages in a device's mailbox.

@@ -45,7 +45,7 @@ pub(crate) use messaging::dedup::{
     Dedup, DedupEntry, DedupIndex, DedupWindow, decode_dedup, decode_dedup_index, decode_ids,
     encode_dedup, encode_dedup_index, encode_ids,
 };
-pub use messaging::device_keys::PublishedKeyStatus;
+pub use messaging::device_keys::{LoginStatus, PublishedKeyStatus};
 pub use messaging::mailboxes::MailboxStat;
 pub(crate) use messaging::revocations::{Revocations, decode_revocations, encode_revocations};
 pub use messaging::sessions::{CompactUserPresence, RevokedSessions, UserPresence};

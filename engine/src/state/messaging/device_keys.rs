@@ -22,6 +22,16 @@ pub struct PublishedKeyStatus {
     pub device_list_version: u64,
 }
 
+/// What a login tells a device besides its session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LoginStatus {
+    /// The device's keys and its user's signed list.
+    pub keys: PublishedKeyStatus,
+    /// `None` if the device has published no keys.
+    pub history: Option<MailboxHistory>,
+}
+
 impl ReplicatedState {
     #[inline(never)]
     pub(in crate::state) fn publish_keys(
@@ -129,11 +139,6 @@ impl ReplicatedState {
         numbers
     }
 
-    pub(crate) fn mailbox_history(&self, device: &DeviceId) -> Option<MailboxHistory> {
-        self.users
-            .read(&device.user, |user| Some(user?.device(device.device)?.keys.as_ref()?.history))
-    }
-
     /// Finds the record that holds a device's published keys, and calls `pin` on it. Returns the
     /// record and the result of `pin`.
     pub(crate) fn published_keys<P, E>(
@@ -157,13 +162,16 @@ impl ReplicatedState {
         })
     }
 
-    pub(crate) fn key_status(&self, device: &DeviceId) -> PublishedKeyStatus {
+    pub(crate) fn login_status(&self, device: &DeviceId) -> LoginStatus {
         self.users.read(&device.user, |user| {
-            let Some(user) = user else { return PublishedKeyStatus::default() };
+            let Some(user) = user else { return LoginStatus::default() };
             let keys = user.device(device.device).and_then(|device| device.keys.as_ref());
-            PublishedKeyStatus {
-                one_time_keys: keys.map_or(0, |keys| keys.one_time_keys_left()),
-                device_list_version: user.device_list_version(),
+            LoginStatus {
+                keys: PublishedKeyStatus {
+                    one_time_keys: keys.map_or(0, |keys| keys.one_time_keys_left()),
+                    device_list_version: user.device_list_version(),
+                },
+                history: keys.map(|keys| keys.history),
             }
         })
     }
