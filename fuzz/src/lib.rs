@@ -14,6 +14,8 @@
 //! | [`checkpoint_load`] | a checkpoint with corrected CRCs | if it loads, it can be written and loaded again with the same state hash |
 //! | [`state_model`] | commands, restarts, checkpoints | the shard returns the same replies as a model made of ordinary maps |
 //! | [`export_import`] | an export with corrected CRCs | it is imported completely or changes nothing; an imported state can be exported and imported again with the same state hash |
+//! | [`locate_request`] | a request on a stream of look-ups | the node reads it as prost does |
+//! | [`locate_reply`] | a number of users and a packed reply | if it is accepted, it has that many users, and packs to the same bytes |
 //! | [`peer_codec`] | a message between replicas | if it decodes, encoding, decoding and encoding it again gives the same bytes |
 //! | [`device_frames`] | the byte stream of a device | the size of reads does not change the decoded frames or the error; every frame survives a round trip |
 //! | [`device_conversation`] | actions of a device, the store and a chat process | delivery is in order and within the window, receipts come first, and in the end all messages are delivered and acknowledged |
@@ -39,6 +41,8 @@ mod field_model;
 pub mod frames;
 mod fuzz_replica;
 pub mod input;
+pub mod locate_reply;
+pub mod locate_request;
 pub mod log_recovery;
 pub mod media_cleaner;
 pub mod peer_codec;
@@ -99,6 +103,8 @@ mod tests {
         check(checkpoint_load::seeds(), checkpoint_load::run);
         check(state_model::seeds(), state_model::run);
         check(export_import::seeds(), export_import::run);
+        check(locate_request::seeds(), locate_request::run);
+        check(locate_reply::seeds(), locate_reply::run);
         check(peer_codec::seeds(), peer_codec::run);
         check(device_frames::seeds(), device_frames::run);
         check(device_conversation::seeds(), device_conversation::run);

@@ -13,6 +13,7 @@ pub mod files;
 pub mod frame;
 pub mod franking;
 pub mod limits;
+pub mod locate;
 pub mod own_copy;
 mod pre_encoded;
 #[cfg(feature = "grpc")]

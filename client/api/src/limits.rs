@@ -275,7 +275,9 @@ mod tests {
         let results = vec![result; ITEMS_PER_BATCH_MAX];
         let gateway = v1::GatewayName { gateway_id: u32::MAX, name: "n".repeat(NAME_BYTES_MAX) };
         let gateways = vec![gateway; ITEMS_PER_BATCH_MAX * DEVICES_PER_USER_MAX];
-        assert_fits("Locate", &v1::LocateResponse { results, staleness_ms: u64::MAX, gateways });
+        let response =
+            v1::LocateResponse { results, staleness_ms: u64::MAX, gateways, ..Default::default() };
+        assert_fits("Locate", &response);
 
         let result = claim_response::Result {
             status,

@@ -1,10 +1,4 @@
-//! Messages that the store encodes while it reads its state.
-//!
-//! A generated message allocates memory for each list and string. Before prost writes a nested
-//! message, it visits all fields of this message once more to compute its length. At hundreds of
-//! thousands of `Locate` results a second, this costs more than finding the results. The store
-//! therefore writes the encoded bytes directly. The bytes are identical to what prost would
-//! produce.
+//! The response of `LocateStream`, whose results a server may encode by itself.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::{

@@ -35,6 +35,18 @@ pub trait Method: 'static {
     type ResponseForm;
 }
 
+/// The rpc `M`, for a handler that reads and writes the bytes of its messages.
+#[derive(Debug)]
+pub struct Undecoded<M>(PhantomData<M>);
+
+impl<M: Method> Method for Undecoded<M> {
+    const PATH: &'static str = M::PATH;
+    type Request = Bytes;
+    type RequestForm = M::RequestForm;
+    type Response = Bytes;
+    type ResponseForm = M::ResponseForm;
+}
+
 /// One side of a call sends exactly one message.
 #[derive(Debug)]
 pub enum Single {}

@@ -4,6 +4,7 @@
 
 mod enqueue;
 mod locate;
+mod queued_calls;
 mod split;
 
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use switchboard_api::{
     validate,
 };
 
+pub use self::locate::LocatedView;
 pub(crate) use self::{
     enqueue::enqueue_with_retries,
-    locate::{LocatedUser, locate_at_node},
     split::{NodeBatch, ResultMerge, split_by_node},
 };
 use crate::{
@@ -92,7 +93,14 @@ impl ClientCore {
             calls.push((call, CallTarget::Batch { node, user }));
             positions_by_call.push(positions);
         }
-        let responses = self.call_all(policy, calls).await?;
+        let mut responses = self.call_all(policy, calls).await?;
+        if let [only] = &mut responses[..]
+            && let Some(response) = only.take()
+        {
+            let mut results = response.into_typed::<M::Response>().into_results();
+            results.resize_with(count, M::Response::unavailable_result);
+            return Ok(results);
+        }
         let mut merge = ResultMerge::new(count, responses.len());
         for (positions, response) in positions_by_call.iter().zip(responses) {
             if let Some(response) = response {
@@ -127,4 +135,10 @@ impl ClientCore {
             rejection.map_or(Ok(responses), Err)
         })
     }
+}
+
+/// Returns the user id by which an item is routed. An item without a device may go to any node,
+/// which will refuse it.
+pub(crate) fn user_of(device: Option<&v1::DeviceRef>) -> &[u8] {
+    device.map_or(&[], |device| &device.user)
 }

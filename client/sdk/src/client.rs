@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use switchboard_api::{
     v1::{
-        self, DeviceRef,
+        self,
         methods::{ClusterService, GatewayService},
         register_request,
     },
@@ -26,6 +26,7 @@ use tokio_util::sync::DropGuard;
 pub use self::{sessions::LocatedUsers, values::ValueWatch};
 use crate::{
     Alarms, ClientOptions, Error,
+    batch::user_of,
     core::{ClientCore, RetryPolicy},
     error,
     value_backend::RemoteBackend,
@@ -164,10 +165,4 @@ impl Client {
     pub(crate) fn core(&self) -> &Arc<ClientCore> {
         &self.core
     }
-}
-
-/// Returns the user id by which an item is routed. An item without a device may go to any node,
-/// which will refuse it.
-fn user_of(device: Option<&DeviceRef>) -> &[u8] {
-    device.map_or(&[], |device| &device.user)
 }

@@ -10,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, RwLock};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use switchboard_api::v1::ShardMapResponse;
 use switchboard_engine::directory::backend::DirectoryBackend;
 use switchboard_transport::{Backoff, RequestIdPool};
@@ -42,7 +43,7 @@ pub(crate) struct ClientCore {
     /// One task for each gateway of the directory. It ends when the gateway has deregistered.
     pub(crate) gateway_tasks: TaskTracker,
     pub(crate) retry_budgets: PerLane<RetryBudget>,
-    /// Saves a single cluster the lock of `routes`.
+    /// Saves a single cluster a load of `routes`.
     pub(crate) has_other_cells: AtomicBool,
     pub(crate) alarms: Alarms,
     pub(crate) request_ids: RequestIdPool,
@@ -51,7 +52,7 @@ pub(crate) struct ClientCore {
     /// The seeds and the nodes of the shard map, by address, so that a new map keeps existing
     /// connections. Only the task that watches the shard map locks it.
     nodes: Mutex<HashMap<String, Arc<NodeClient>>>,
-    routes: RwLock<Arc<ShardRoutes>>,
+    routes: ArcSwap<ShardRoutes>,
     /// Notified when leaders may have changed. The client then requests a new shard map.
     refresh: Arc<Notify>,
     shard_map: watch::Sender<Option<ShardMapResponse>>,
@@ -93,7 +94,7 @@ impl ClientCore {
             alarms: Alarms::default(),
             request_ids: RequestIdPool::default(),
             nodes: Mutex::new(nodes),
-            routes: RwLock::new(Arc::new(ShardRoutes::without_shard_map(seeds.clone()))),
+            routes: ArcSwap::from_pointee(ShardRoutes::without_shard_map(seeds.clone())),
             seeds,
             refresh,
             shard_map: watch::Sender::new(None),
@@ -125,7 +126,12 @@ impl ClientCore {
     }
 
     pub(crate) fn routes(&self) -> Arc<ShardRoutes> {
-        self.routes.read().clone()
+        self.routes.load_full()
+    }
+
+    /// Calls `access` with the node that gets a user's requests.
+    pub(crate) fn with_node_for<T>(&self, user: &[u8], access: impl FnOnce(&NodeClient) -> T) -> T {
+        access(self.routes.load().for_user(user, 0))
     }
 
     pub(crate) fn shard_map(&self) -> watch::Receiver<Option<ShardMapResponse>> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use switchboard_api::v1::ItemStatus;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -44,6 +45,16 @@ impl Error {
     #[must_use]
     pub fn is_rejected(&self) -> bool {
         matches!(self, Self::Rejected { .. })
+    }
+
+    /// The status of the items of a call that has failed as a whole.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn item_status(&self) -> ItemStatus {
+        match self {
+            Self::Retryable { reason, .. } if reason == "OVERLOADED" => ItemStatus::Overloaded,
+            _ => ItemStatus::Unavailable,
+        }
     }
 }
 
@@ -100,6 +111,25 @@ pub(crate) fn from_status(status: &Status) -> Error {
 /// An error for a call that was not executed, for a temporary reason.
 pub(crate) fn retryable(reason: &str, message: String) -> Error {
     Error::Retryable { reason: reason.to_owned(), retry_after: RETRY_AFTER_DEFAULT, message }
+}
+
+pub(crate) fn no_answer() -> Error {
+    Error::OutcomeUnknown { message: "no leader has answered in time".to_owned() }
+}
+
+pub(crate) fn queue_full() -> Error {
+    retryable("OVERLOADED", "too many calls of this client wait for the node".to_owned())
+}
+
+/// Turns the status of an item that has to be repeated into an error.
+pub(crate) fn check_answered(status: ItemStatus) -> Result<ItemStatus, Error> {
+    match status {
+        ItemStatus::Overloaded => {
+            Err(retryable("OVERLOADED", "it is overloaded, or its disks are full".into()))
+        }
+        ItemStatus::Unavailable => Err(no_answer()),
+        _ => Ok(status),
+    }
 }
 
 pub(crate) const NO_ANSWER: &str = "no leader of the value's shard has answered";

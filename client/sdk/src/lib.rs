@@ -2,7 +2,7 @@
 //! applications.
 //!
 //! ```text
-//!            ┌─ pipelines: EnqueueStream, LocateStream (one stream for all callers)
+//!            ┌─ queues: the calls of many tasks share a batch, on a stream or in a unary call
 //! Client ────┼─ unary calls (retried within a budget)                        ──▶ store nodes,
 //!            ├─ watches: shard map, gateways, sessions (reconnect by themselves)  leaders first
 //!            └─ Registration: Register, KeepAlive, fencing
@@ -28,18 +28,16 @@ mod batch;
 mod client;
 mod core;
 mod error;
-mod gateway_names;
 mod holding;
+mod item_retries;
 mod lane;
 mod limits;
 mod nodes;
 mod observed_health;
 mod options;
-mod pipeline;
+mod queue;
 mod registration;
 mod remote_directory;
-#[allow(missing_docs, reason = "only for the crates of this workspace")]
-mod request_batcher;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 pub mod session_calls;
@@ -47,11 +45,13 @@ mod value_backend;
 mod watch;
 
 pub use alarms::Alarms;
+pub use batch::LocatedView;
 pub use client::{Client, LocatedUsers, ValueWatch};
 pub use error::Error;
 pub use lane::{Lane, PerLane};
 pub use options::ClientOptions;
 pub use registration::{Lease, LeaseState, Load, Registration};
+pub use switchboard_api::locate::{LocatedDevice, LocatedSession, LocatedUser};
 #[doc(no_inline)]
 pub use switchboard_engine::{
     AccessPolicy, AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError, Expiry,

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use switchboard_api::limits;
 
-/// Items in one pipeline, waiting or in flight. Further items get OVERLOADED at once.
-pub(crate) const PIPELINE_ITEMS_MAX: usize = 32 * 1024;
-/// Bytes of the items in one pipeline.
-pub(crate) const PIPELINE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Requests of one pipeline in flight. At this limit, further items wait in the queue, and are
+/// Items in one queue, waiting or in flight. Further items get OVERLOADED at once.
+pub(crate) const QUEUE_ITEMS_MAX: usize = 256 * 1024;
+/// The same for a stream of messages. Its callers send ahead, and its batches have no deadline.
+pub(crate) const ENQUEUE_STREAM_ITEMS_MAX: usize = 32 * 1024;
+/// Bytes of the items in one queue.
+pub(crate) const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Requests of one stream in flight. At this limit, further items wait in the queue, and are
 /// later coalesced into larger requests.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 /// Maximum size of a request that combines several calls. A single call is never split, even if it
@@ -31,7 +33,7 @@ pub(crate) const RETRY_TOKENS_MAX: u32 = 100;
 /// Successful calls that earn one retry.
 pub(crate) const RETRY_SUCCESSES_PER_TOKEN: u32 = 10;
 
-/// The longest pause before unanswered items of an enqueue are sent again. A shard usually has a
+/// The longest pause before unanswered items are sent again. A shard usually has a
 /// new leader after some hundreds of milliseconds.
 pub(crate) const RESEND_PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -54,14 +56,15 @@ pub(crate) const CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;
 /// after the start.
 pub(crate) const SEED_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Maximum number of items in a batch of claims, look-ups, releases, acks, or groups of messages.
-pub(crate) const BATCH_ITEMS_MAX: usize = 512;
-/// How long a batch waits for an earlier one, and so for further items.
+/// How long a unary batch waits for an earlier one, and so for further items.
 pub(crate) const BATCH_WAIT: Duration = Duration::from_millis(2);
-/// Maximum number of items queued for batching.
-pub(crate) const BATCH_QUEUE_MAX: usize = 16_384;
-/// Maximum number of batches in flight, for each kind of request.
-pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 16;
+/// A unary batch with this many items does not wait.
+pub(crate) const UNARY_BATCH_ITEMS_ENOUGH: usize = 512;
+/// Unary batches of one queue in flight.
+pub(crate) const UNARY_BATCHES_IN_FLIGHT_MAX: usize = 16;
+/// A claim that has waited longer before it is sent tells the store its age, so that it replaces no
+/// later login.
+pub(crate) const CLAIM_DELAY_USUAL_MAX: Duration = Duration::from_millis(500);
 /// A claim without an answer is looked for at once, and again after this time.
 pub(crate) const LATE_CLAIM_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of such claims that are looked for. The session of a further one, if it has any, ends
@@ -73,10 +76,6 @@ pub(crate) const FETCHES_IN_FLIGHT_MAX: usize = 256;
 /// Bytes of the directory's messages that wait behind earlier ones of their conversation. Further
 /// sends fail.
 pub(crate) const UNSENT_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Maximum number of messages that one conversation has in flight.
-pub(crate) const GROUP_MESSAGES_MAX: usize = 256;
-/// A group of messages with this many bytes gets no further one.
-pub(crate) const GROUP_BYTES_MAX: usize = 1024 * 1024;
 /// Sessions that a gateway of the directory looks up at a time, after a gap in its events.
 pub(crate) const SESSION_CHECKS_IN_FLIGHT_MAX: usize = 1_024;
 /// How often a gateway of the directory reads all mailboxes and sessions, while it gets no events.
@@ -101,15 +100,7 @@ pub(crate) const OLD_NODE_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 // HTTP/2 allows no larger window.
 const _: () = assert!(WATCHES_PER_CONNECTION as u64 * (WATCH_WINDOW_BYTES as u64) < 1 << 31);
 const _: () = assert!(HOLD_MAX.as_millis() < ATTEMPT_MIN.as_millis());
-const _: () = assert!(BATCH_ITEMS_MAX <= limits::ITEMS_PER_BATCH_MAX);
-// A batch of claims with the longest push tokens fits into a request.
-const _: () = assert!(
-    BATCH_ITEMS_MAX * (limits::PUSH_TOKEN_BYTES_MAX + limits::ENVELOPE_BYTES_MAX)
-        <= limits::REQUEST_BYTES_MAX
-);
-const _: () = assert!(GROUP_MESSAGES_MAX <= limits::ITEMS_PER_BATCH_MAX);
-const _: () = assert!(2 * GROUP_BYTES_MAX <= limits::REQUEST_BYTES_MAX);
-// Several calls of the largest size fit into a pipeline.
-const _: () = assert!(PIPELINE_ITEMS_MAX >= 4 * limits::ITEMS_PER_BATCH_MAX);
-const _: () = assert!(PIPELINE_BYTES_MAX >= 4 * limits::REQUEST_BYTES_MAX);
+// Several calls of the largest size fit into a queue.
+const _: () = assert!(ENQUEUE_STREAM_ITEMS_MAX >= 4 * limits::ITEMS_PER_BATCH_MAX);
+const _: () = assert!(QUEUE_BYTES_MAX >= 4 * limits::REQUEST_BYTES_MAX);
 const _: () = assert!(COALESCED_BYTES_MAX <= limits::REQUEST_BYTES_MAX);

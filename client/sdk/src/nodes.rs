@@ -3,22 +3,30 @@
 mod routes;
 mod watch_connections;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     rpc::{AnyMessage, LocalResponse},
     v1::{
-        cluster_service_client::ClusterServiceClient,
+        GatewayName, ack_request, ack_response, claim_request, claim_response,
+        cluster_service_client::ClusterServiceClient, enqueue_request, enqueue_response,
         gateway_event_service_client::GatewayEventServiceClient,
-        gateway_service_client::GatewayServiceClient,
+        gateway_service_client::GatewayServiceClient, locate_response, release_request,
+        release_response,
     },
 };
 use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive};
 use tokio::{
     runtime::{self, Handle},
     sync::Notify,
+    time::Instant,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{client::Grpc, transport::Channel};
@@ -32,8 +40,9 @@ pub(crate) use self::{
 };
 use crate::{
     ClientOptions, Error, Lane,
+    limits::CLAIM_DELAY_USUAL_MAX,
     observed_health::ObservedHealth,
-    pipeline::{CallPipeline, DriverOptions, EnqueueCall, LocateCall},
+    queue::{DriverOptions, EnqueueCall, ItemQueue, LocateCall, StreamQueue, StreamedCall as _},
 };
 
 /// HTTP/2 flow control window of a stream: a full page of messages fits.
@@ -46,29 +55,72 @@ const PIPE_AUTHORITY: &str = "own-node:1";
 
 /// A store node, as one lane uses it.
 ///
-/// It has two connections, one for the pipelines and one for all other calls, so that
-/// a large page of messages does not delay the pipelines. Watches of sessions and values have further
+/// It has two connections, one for the streams and one for all other calls, so that
+/// a large page of messages does not delay the streams. Watches of sessions and values have further
 /// ones. Each connection is opened at its first use, and again after it breaks.
 pub(crate) struct NodeClient {
     pub(crate) lane: Lane,
     pub(crate) health: Arc<ObservedHealth>,
-    enqueue: Arc<CallPipeline<EnqueueCall>>,
+    enqueue: StreamQueue<EnqueueCall>,
     /// `Some` with [`ClientOptions::with_stream_per_runtime`].
-    enqueue_by_runtime: Option<RuntimePipelines>,
-    pub(crate) locate: CallPipeline<LocateCall>,
+    enqueue_by_runtime: Option<RuntimeQueues>,
+    pub(crate) locate: StreamQueue<LocateCall>,
     unary_calls: Channel,
     pub(crate) watches: WatchConnections,
     local: InProcessNetwork,
-    /// Ends the pipelines when the node is dropped.
-    _stop: DropGuard,
+    /// Started by the first call.
+    pub(crate) unary_queues: OnceLock<Arc<UnaryQueues>>,
+    /// Ends the queues.
+    pub(crate) stop: CancellationToken,
+    _stop_on_drop: DropGuard,
 }
 
-/// Pipelines with a connection each, started by the first call on their runtime.
-struct RuntimePipelines {
+/// The queues of a node whose batches are sent as unary calls.
+pub(crate) struct UnaryQueues {
+    /// The parameters are the gateway's id and incarnation.
+    pub(crate) claims: ItemQueue<(u32, u64), QueuedClaim, claim_response::Result>,
+    pub(crate) releases: ItemQueue<(), release_request::Item, release_response::Result>,
+    /// The parameter says for how long the store may delay an ack.
+    pub(crate) acks: ItemQueue<Duration, ack_request::Item, ack_response::Result>,
+    /// Delayed acks have a queue of their own, so that they hold up no urgent ones.
+    pub(crate) waiting_acks: ItemQueue<Duration, ack_request::Item, ack_response::Result>,
+    pub(crate) messages: ItemQueue<(), enqueue_request::Item, enqueue_response::Result>,
+    /// For look-ups after a failure. Only a unary call tells why it is refused.
+    pub(crate) look_ups: ItemQueue<(), Bytes, PlainLocation>,
+    /// An item is the id of a gateway.
+    pub(crate) gateway_names: ItemQueue<(), u32, Option<Arc<str>>>,
+}
+
+pub(crate) struct QueuedClaim {
+    pub(crate) item: claim_request::Item,
+    pub(crate) called_at: Instant,
+    pub(crate) is_repeat: bool,
+}
+
+impl QueuedClaim {
+    /// Call this when the claim is sent. A later login may have passed it in the queue of another node.
+    pub(crate) fn into_item(mut self, now: Instant) -> claim_request::Item {
+        let age = now.saturating_duration_since(self.called_at);
+        if self.is_repeat || age > CLAIM_DELAY_USUAL_MAX {
+            self.item.waited_ms = age.as_millis().try_into().unwrap_or(u32::MAX);
+        }
+        self.item
+    }
+}
+
+/// The result of a unary look-up, with the names of the response that it came in.
+#[derive(Default)]
+pub(crate) struct PlainLocation {
+    pub(crate) result: locate_response::Result,
+    pub(crate) gateways: Arc<[GatewayName]>,
+}
+
+/// Queues with a connection each, started by the first call on their runtime.
+struct RuntimeQueues {
     endpoint: Endpoint,
     driver: DriverOptions,
     /// The lock is held to find or add one.
-    started: Mutex<HashMap<runtime::Id, Arc<CallPipeline<EnqueueCall>>>>,
+    started: Mutex<HashMap<runtime::Id, StreamQueue<EnqueueCall>>>,
 }
 
 impl NodeClient {
@@ -83,8 +135,9 @@ impl NodeClient {
         let endpoint = build_endpoint(address, options)?;
         let stop = stop.child_token();
         let health = Arc::new(ObservedHealth::new(address.to_owned(), refresh));
-        let pipelines = endpoint.connect_lazy();
+        let streams = endpoint.connect_lazy();
         let driver = DriverOptions {
+            deadline: options.deadline,
             stall_timeout: options.stall_timeout,
             backoff: Backoff::new(options.backoff_base, options.backoff_max),
             health: health.clone(),
@@ -94,28 +147,30 @@ impl NodeClient {
         Ok(Self {
             lane,
             health,
-            enqueue: Arc::new(CallPipeline::start(pipelines.clone(), driver.clone())),
-            enqueue_by_runtime: options.has_stream_per_runtime.then(|| RuntimePipelines {
+            enqueue: EnqueueCall::start_queue(streams.clone(), driver.clone()),
+            enqueue_by_runtime: options.has_stream_per_runtime.then(|| RuntimeQueues {
                 endpoint: endpoint.clone(),
                 driver: driver.clone(),
                 started: Mutex::default(),
             }),
-            locate: CallPipeline::start(
-                pipelines,
+            locate: LocateCall::start_queue(
+                streams,
                 DriverOptions { local: InProcessNetwork::default(), ..driver },
             ),
             unary_calls: endpoint.connect_lazy(),
             watches: WatchConnections::new(endpoint),
             local: options.local.clone(),
-            _stop: stop.drop_guard(),
+            unary_queues: OnceLock::new(),
+            stop: stop.clone(),
+            _stop_on_drop: stop.drop_guard(),
         })
     }
 
-    pub(crate) fn enqueue_pipeline(&self) -> Arc<CallPipeline<EnqueueCall>> {
-        if let Some(RuntimePipelines { endpoint, driver, started }) = &self.enqueue_by_runtime
+    pub(crate) fn enqueue_queue(&self) -> StreamQueue<EnqueueCall> {
+        if let Some(RuntimeQueues { endpoint, driver, started }) = &self.enqueue_by_runtime
             && let Ok(runtime) = Handle::try_current()
         {
-            let start = || Arc::new(CallPipeline::start(endpoint.connect_lazy(), driver.clone()));
+            let start = || EnqueueCall::start_queue(endpoint.connect_lazy(), driver.clone());
             return started.lock().entry(runtime.id()).or_insert_with(start).clone();
         }
         self.enqueue.clone()
@@ -168,6 +223,18 @@ fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Er
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_claim_tells_its_age_if_it_is_a_repeat_or_has_waited_long_in_its_queue() {
+        let called_at = Instant::now();
+        let waited_ms = |is_repeat, age_ms| {
+            let claim = QueuedClaim { item: Default::default(), called_at, is_repeat };
+            claim.into_item(called_at + Duration::from_millis(age_ms)).waited_ms
+        };
+        assert_eq!(waited_ms(false, 5), 0);
+        assert_eq!(waited_ms(true, 5), 5);
+        assert_eq!(waited_ms(false, 2_000), 2_000);
+    }
 
     #[test]
     fn addresses_are_host_and_port() {

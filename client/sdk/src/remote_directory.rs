@@ -2,21 +2,23 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `connector` | makes single calls, in batches, and repeats them |
+//! | `connector` | makes single calls, and repeats them |
 //! | `conversations` | keeps the messages of one device to one user in order |
 //! | `devices` | lists and removes the devices of a user |
 //! | `gateway` | the lease and the events of a gateway; its claims and releases |
+//! | `look_ups` | finds the sessions of a user |
 //! | `presence` | the stream and the look-ups that all watches share |
 
 mod connector;
 mod conversations;
 mod devices;
 mod gateway;
+mod look_ups;
 mod presence;
 
 use std::{
     sync::{Arc, Weak},
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
@@ -38,12 +40,12 @@ use switchboard_wire::{decode_message, encode_device};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::{
-    connector::{StoreConnector, check_answered, take_only_result, unexpected_status},
+    connector::{StoreConnector, take_only_result, unexpected_status},
     conversations::ConversationQueues,
     gateway::RemoteGateway,
     presence::RemotePresence,
 };
-use crate::Client;
+use crate::{Client, error::check_answered};
 
 impl Client {
     /// The session directory and the offline queue, with the calls that an embedded and a replicated
@@ -90,7 +92,7 @@ impl RemoteDirectory {
     fn start(client: &Client) -> Self {
         let store = StoreConnector::start(client);
         Self {
-            conversations: ConversationQueues::start(store.clone()),
+            conversations: ConversationQueues::new(store.clone()),
             presence: RemotePresence::start(&store),
             store,
             gateways: LocalGateways::default(),
@@ -188,12 +190,15 @@ impl DirectoryBackend for RemoteDirectory {
     }
 
     fn ack(&self, device: DeviceId, epoch: u64, seq: u64) -> DirectoryFuture<'_, bool> {
-        let calls = self.store.calls_for(&device.user);
-        let device = Some(encode_device(device));
-        let ack = ack_request::Item { device, epoch, up_to_seq: 0, seqs: vec![seq] };
         Box::pin(async move {
-            let attempt = || async { check_answered(calls.acks.call(ack.clone()).await?) };
-            match self.store.repeat(attempt).await? {
+            let attempt = || async {
+                let queues = self.store.client.core().queues_for(&device.user);
+                let device = Some(encode_device(device.clone()));
+                let ack = ack_request::Item { device, epoch, up_to_seq: 0, seqs: vec![seq] };
+                let ticket = queues.acks.push_item(Duration::ZERO, ack)?;
+                check_answered(ticket.wait_for_result().await?.status())
+            };
+            match self.store.repeat_queued(attempt).await? {
                 ItemStatus::Ok => Ok(true),
                 ItemStatus::Fenced => Ok(false),
                 status => Err(unexpected_status(status)),
@@ -202,11 +207,7 @@ impl DirectoryBackend for RemoteDirectory {
     }
 
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>> {
-        Box::pin(async move {
-            let attempt = || self.store.look_ups.locate_with_names(&user);
-            let sessions = self.store.repeat(attempt).await?;
-            Ok(sessions.into_iter().map(DeviceSession::from).collect())
-        })
+        Box::pin(self.store.locate(user))
     }
 
     fn presence(&self) -> &dyn PresenceBackend {

@@ -1,24 +1,29 @@
-//! The calls that a gateway makes for its connections: claims, look-ups, releases, acknowledgements and
-//! fetches. Those of all connections are sent in batches.
-
-mod pending_claim;
+//! The calls that a gateway makes for its connections: claims, releases, acknowledgements and fetches.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message as _;
 use switchboard_api::v1::{
-    FetchRequest, FetchResponse, ItemStatus, Read, SessionInfo, ack_request, ack_response,
-    claim_request, claim_response, locate_response, release_request, release_response,
+    FetchRequest, FetchResponse, ItemStatus, SessionInfo, ack_request, ack_response, claim_request,
+    claim_response, release_request,
 };
 use switchboard_engine::planted::PlantedBug;
-use tokio::{sync::Semaphore, time::sleep};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
 use tokio_util::sync::CancellationToken;
 
-pub use self::pending_claim::PendingClaim;
-pub use crate::request_batcher::{BatchQueueFull, RequestBatcher};
 use crate::{
     Client, Error,
-    limits::{BATCH_QUEUE_MAX, CLAIM_SEARCHES_MAX, FETCHES_IN_FLIGHT_MAX},
+    batch::user_of,
+    error::{self, check_answered},
+    item_retries::ItemRetries,
+    limits::{CLAIM_SEARCHES_MAX, FETCHES_IN_FLIGHT_MAX, LATE_CLAIM_WAIT, QUEUE_ITEMS_MAX},
+    nodes::QueuedClaim,
+    queue::{BatchTicket, CallSize, ItemResults},
 };
 
 /// A gateway gives up the releases of its sessions.
@@ -40,82 +45,96 @@ impl SessionClaim {
     }
 }
 
-/// The batches and the fetches of one [lane](crate::Lane).
+/// A gateway's id, its incarnation, and the id of one of its connections.
+type GatewayConnection = (u32, u64, u64);
+
+/// The calls of one [lane](crate::Lane).
 #[derive(Debug)]
 pub struct SessionCalls {
-    pub claims: RequestBatcher<SessionClaim, claim_response::Result>,
-    pub look_ups: RequestBatcher<Bytes, locate_response::Result>,
-    pub releases: RequestBatcher<release_request::Item, ItemStatus>,
-    pub acks: RequestBatcher<ack_request::Item, ItemStatus>,
-    /// Acks that the store may delay. They are batched separately, so that they do not delay urgent
-    /// acks.
-    pub waiting_acks: RequestBatcher<ack_request::Item, ItemStatus>,
+    client: Client,
+    ack_wait_max: Duration,
     fetches: Semaphore,
     /// Bounds the unanswered claims whose sessions are looked for.
     claim_searches: Arc<Semaphore>,
-    client: Client,
     stop: CancellationToken,
 }
 
 impl SessionCalls {
-    /// Maximum number of items of one kind that wait for a batch.
-    pub const QUEUED_MAX: usize = BATCH_QUEUE_MAX;
+    /// Maximum number of items of one kind that wait for a node.
+    pub const QUEUED_MAX: usize = QUEUE_ITEMS_MAX;
 
-    /// Starts the tasks of the batches on the current runtime. They end with `stop`, or when the result
-    /// is dropped.
+    /// `stop` ends the calls that outlive their callers.
     #[must_use]
     pub fn start(client: &Client, ack_wait_max: Duration, stop: &CancellationToken) -> Self {
-        let start_acks = |wait_max| {
-            let send = move |client, items| send_acks(client, items, wait_max);
-            RequestBatcher::start(client.clone(), send, stop)
-        };
         Self {
-            claims: RequestBatcher::start(client.clone(), send_claims, stop),
-            look_ups: RequestBatcher::start(client.clone(), send_look_ups, stop),
-            releases: RequestBatcher::start(client.clone(), send_releases, stop),
-            acks: start_acks(Duration::ZERO),
-            waiting_acks: start_acks(ack_wait_max),
+            client: client.clone(),
+            ack_wait_max,
             fetches: Semaphore::new(FETCHES_IN_FLIGHT_MAX),
             claim_searches: Arc::new(Semaphore::new(CLAIM_SEARCHES_MAX)),
-            client: client.clone(),
             stop: stop.clone(),
         }
+    }
+
+    /// Queues an ack. `done` must not block. If the queue is full, `done` is called at once.
+    pub fn ack_then(
+        &self,
+        item: ack_request::Item,
+        may_wait: bool,
+        done: impl FnOnce(ItemStatus) + Send + 'static,
+    ) {
+        let queues = self.client.core().queues_for(user_of(item.device.as_ref()));
+        let queue = if may_wait { &queues.waiting_acks } else { &queues.acks };
+        let wait_max = if may_wait { self.ack_wait_max } else { Duration::ZERO };
+        let size = CallSize::new(1, item.encoded_len());
+        let done =
+            |ticket: BatchTicket<ItemResults<ack_response::Result>>| match ticket.take_result() {
+                Ok(result) => done(result.status()),
+                Err(error) => done(error.item_status()),
+            };
+        if let Err((error, done)) = queue.push_then(wait_max, size, |items| items.push(item), done)
+        {
+            done(BatchTicket::refused(error));
+        }
+    }
+
+    /// Queues one attempt to release a session, and does not wait for it.
+    pub fn try_release(&self, session: release_request::Item) -> Result<(), Error> {
+        let queues = self.client.core().queues_for(user_of(session.device.as_ref()));
+        queues.releases.push_item((), session).map(drop)
     }
 
     /// Releases a session, and goes on through any outage. Returns OK, or FENCED if the session had
     /// ended already.
     ///
     /// # Errors
-    /// `Rejected` if the store refuses the call, or if the batches have been stopped.
+    /// If the store refuses the call, or if the calls have been stopped.
     pub async fn release(&self, session: release_request::Item) -> Result<ItemStatus, Error> {
         if RELEASE_GIVEN_UP.is_planted() {
             return Ok(ItemStatus::Unavailable);
         }
-        let mut backoff = self.client.core().backoff();
-        loop {
-            match self.releases.call(session.clone()).await {
-                Ok(status) if !is_unanswered(status) => return Ok(status),
-                Err(error) if error.is_rejected() => return Err(error),
-                _ => sleep(backoff.next()).await,
-            }
-        }
+        let attempt = || async {
+            let queues = self.client.core().queues_for(user_of(session.device.as_ref()));
+            let ticket = queues.releases.push_item((), session.clone())?;
+            check_answered(ticket.wait_for_result().await?.status())
+        };
+        self.repeat_until_answered(attempt).await
     }
 
-    /// Releases the session of a connection whose epoch is unknown. `connection` is the gateway's id,
-    /// its incarnation and the connection's id. Returns whether there was such a session.
+    /// Releases the session of a connection whose epoch is unknown. Returns whether there was such a
+    /// session.
     pub(crate) async fn release_unknown_session(
         &self,
         user: &Bytes,
-        connection: (u32, u64, u64),
+        connection: GatewayConnection,
     ) -> bool {
-        let mut backoff = self.client.core().backoff();
-        let sessions = loop {
-            match self.look_ups.call(user.clone()).await {
-                Ok(located) if !is_unanswered(located.status()) => break located.sessions,
-                Err(error) if error.is_rejected() => return false,
-                _ => sleep(backoff.next()).await,
-            }
+        let attempt = || async {
+            let ticket =
+                self.client.core().queues_for(user).look_ups.push_item((), user.clone())?;
+            let located = ticket.wait_for_result().await?.result;
+            check_answered(located.status())?;
+            Ok(located.sessions)
         };
+        let Ok(sessions) = self.repeat_until_answered(attempt).await else { return false };
         let is_own =
             |it: &SessionInfo| (it.gateway_id, it.incarnation, it.connection_id) == connection;
         let Some(SessionInfo { device, epoch, .. }) = sessions.into_iter().find(is_own) else {
@@ -124,6 +143,26 @@ impl SessionCalls {
         // The store that has just answered refuses this only if the client has stopped.
         let _ = self.release(release_request::Item { device, epoch }).await;
         true
+    }
+
+    async fn repeat_until_answered<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        mut attempt: impl FnMut() -> F,
+    ) -> Result<T, Error> {
+        let core = self.client.core();
+        let attempts = async {
+            let error = match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            let retries = ItemRetries::without_deadline(&core.options);
+            tokio::select! {
+                () = Box::pin(core.stopped()) => Err(error::runtime_ended()),
+                result = Box::pin(retries.repeat_after(error, attempt)) => result,
+            }
+        };
+        let result = self.stop.run_until_cancelled(attempts).await;
+        result.unwrap_or_else(|| Err(error::runtime_ended()))
     }
 
     /// Like [`Client::fetch`], but waits while the lane has too many fetches in flight.
@@ -137,66 +176,77 @@ impl SessionCalls {
     }
 }
 
-/// True if the store has not processed an item, or if that is unknown.
-#[must_use]
-pub fn is_unanswered(status: ItemStatus) -> bool {
-    matches!(status, ItemStatus::Unavailable | ItemStatus::Overloaded)
+/// Makes the attempts of one connection's claim. If it is dropped while an attempt may have got a
+/// session that its caller does not know, it finds and releases that session.
+pub struct PendingClaim {
+    calls: Arc<SessionCalls>,
+    called_at: Instant,
+    /// The lock is held to begin or to end an attempt.
+    progress: Mutex<ClaimProgress>,
 }
 
-async fn send_claims(
-    client: Client,
-    claims: Vec<SessionClaim>,
-) -> Result<Vec<claim_response::Result>, Error> {
-    let unavailable =
-        claim_response::Result { status: ItemStatus::Unavailable.into(), ..Default::default() };
-    let mut results = vec![unavailable; claims.len()];
-    let mut remaining: Vec<(usize, SessionClaim)> = claims.into_iter().enumerate().collect();
-    let mut rejection = None;
-    // The claims of a batch all have the same incarnation, unless the gateway has just registered
-    // again, or the client has several gateways.
-    while let Some((_, first)) = remaining.first() {
-        let (gateway_id, incarnation) = (first.gateway_id, first.incarnation);
-        let (batch, others): (Vec<_>, Vec<_>) = remaining
-            .into_iter()
-            .partition(|(_, it)| (it.gateway_id, it.incarnation) == (gateway_id, incarnation));
-        remaining = others;
-        let (indexes, items): (Vec<usize>, Vec<_>) =
-            batch.into_iter().map(|(index, claim)| (index, claim.item)).unzip();
-        match client.claim(gateway_id, incarnation, items).await {
-            Ok(responses) => {
-                for (index, response) in indexes.into_iter().zip(responses) {
-                    results[index] = response;
-                }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "batch of claims failed");
-                rejection = Some(error);
-            }
-        }
+#[derive(Default)]
+struct ClaimProgress {
+    has_attempted: bool,
+    /// The last attempt whose outcome is unknown.
+    unknown: Option<ClaimAttempt>,
+}
+
+struct ClaimAttempt {
+    user: Bytes,
+    connection: GatewayConnection,
+    ticket: BatchTicket<ItemResults<claim_response::Result>>,
+}
+
+impl PendingClaim {
+    #[must_use]
+    pub fn new(calls: Arc<SessionCalls>) -> Self {
+        Self { calls, called_at: Instant::now(), progress: Mutex::default() }
     }
-    let has_no_answer = results.iter().all(|result| is_unanswered(result.status()));
-    rejection.filter(|_| has_no_answer).map_or(Ok(results), Err)
+
+    /// # Errors
+    /// `Retryable` if too many claims wait for the node.
+    pub async fn attempt(&self, claim: SessionClaim) -> Result<claim_response::Result, Error> {
+        let SessionClaim { gateway_id, incarnation, item } = claim;
+        let user = item.device.as_ref().map(|device| device.user.clone()).unwrap_or_default();
+        let connection = (gateway_id, incarnation, item.connection_id);
+        let queues = self.calls.client.core().queues_for(&user);
+        let size = CallSize::new(1, item.encoded_len());
+        let is_repeat = std::mem::replace(&mut self.progress.lock().has_attempted, true);
+        let queued = QueuedClaim { item, called_at: self.called_at, is_repeat };
+        let ticket = queues.claims.push((gateway_id, incarnation), size, |it| it.push(queued))?;
+        let attempt = ClaimAttempt { user, connection, ticket: ticket.clone() };
+        let earlier = self.progress.lock().unknown.replace(attempt);
+
+        let result = ticket.wait_for_result().await?;
+        match result.status() {
+            ItemStatus::Unavailable => {}
+            ItemStatus::Ok => self.progress.lock().unknown = None,
+            // This attempt has had no effect, but an earlier one may have.
+            _ => self.progress.lock().unknown = earlier,
+        }
+        Ok(result)
+    }
 }
 
-async fn send_look_ups(
-    client: Client,
-    users: Vec<Bytes>,
-) -> Result<Vec<locate_response::Result>, Error> {
-    Ok(client.locate(users, Read::Lease).await?.results)
-}
-
-async fn send_releases(
-    client: Client,
-    items: Vec<release_request::Item>,
-) -> Result<Vec<ItemStatus>, Error> {
-    Ok(client.release(items).await?.iter().map(release_response::Result::status).collect())
-}
-
-async fn send_acks(
-    client: Client,
-    items: Vec<ack_request::Item>,
-    wait_max: Duration,
-) -> Result<Vec<ItemStatus>, Error> {
-    let results = client.ack_within(items, wait_max).await?;
-    Ok(results.iter().map(ack_response::Result::status).collect())
+impl Drop for PendingClaim {
+    fn drop(&mut self) {
+        let Some(attempt) = self.progress.get_mut().unknown.take() else { return };
+        let Ok(permit) = self.calls.claim_searches.clone().try_acquire_owned() else { return };
+        let calls = self.calls.clone();
+        let undo = async move {
+            let _permit = permit;
+            let ClaimAttempt { user, connection, ticket } = attempt;
+            let _ = ticket.wait().await;
+            // The ticket keeps the results of its whole batch in memory.
+            drop(ticket);
+            if !calls.release_unknown_session(&user, connection).await {
+                // An attempt that was given up may still be on its way to the leader.
+                sleep(LATE_CLAIM_WAIT).await;
+                calls.release_unknown_session(&user, connection).await;
+            }
+        };
+        let core = self.calls.client.core();
+        core.runtime.spawn(self.calls.stop.clone().run_until_cancelled_owned(undo));
+    }
 }

@@ -351,7 +351,8 @@ impl HistoryClient {
             ReadMode::Linearizable if self.random.random_bool(0.5) => Read::Lease,
             ReadMode::Linearizable => Read::Linearizable,
         };
-        let request = v1::LocateRequest { users: vec![device.user], read: read.into() };
+        let request =
+            v1::LocateRequest { users: vec![device.user], read: read.into(), packed: false };
         let mut sessions = self.nodes[node].sessions.clone();
         let answer = await_response(sessions.locate(request)).await;
         read_result(item_result(

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use switchboard_engine::{LogId, ValueKey};
+use switchboard_engine::{HandOverPhase, LogId, ValueKey};
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
@@ -43,6 +43,15 @@ impl Group {
     #[must_use]
     pub fn owns(&self, routing_key: &[u8]) -> bool {
         self.shard.range().contains(routing_key) || planted_bugs::READ_AFTER_SEAL.is_planted()
+    }
+
+    /// False if the replica is empty, has diverged, or may have dropped the user after a hand-over.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_data_of(&self, user: &[u8]) -> bool {
+        // The answer to a write from just before a seal may still need the user's data.
+        let has_user = self.owns(user) || self.hand_over_phase() == Some(HandOverPhase::Sealed);
+        has_user && self.shard.applied().is_some() && !self.health.has_diverged()
     }
 
     /// Like [`Self::owns`], but knows the hash tags in the keys of values.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
-use switchboard_engine::{FormatFeature, GroupId, HandOverPhase, META_GROUP, MetaState, NodeInfo};
+use switchboard_engine::{FormatFeature, GroupId, META_GROUP, MetaState, NodeInfo};
 
 use crate::group::Group;
 use crate::shard_of::shard_of;
@@ -95,10 +95,7 @@ impl GroupTable {
         let groups = self.shards.read();
         let count = u32::try_from(groups.by_shard.len()).ok().filter(|count| *count > 0)?;
         let group = groups.by_shard.get(shard_of(user, count) as usize)?.as_ref()?;
-        // The answer to a write from just before a seal may still need the user's data.
-        let has_user = group.owns(user) || group.hand_over_phase() == Some(HandOverPhase::Sealed);
-        let is_usable = group.shard().applied().is_some() && !group.health().has_diverged();
-        (has_user && is_usable).then(|| group.clone())
+        group.has_data_of(user).then(|| group.clone())
     }
 
     /// A group by its id, if this node has a replica.

@@ -309,7 +309,7 @@ pub(crate) mod tests {
         };
         let (missed, read) = (register(), register());
         let ids = [&missed, &read].map(|connection| connection.handle.connection_id);
-        // The queue fills up, because the batcher cannot run until this test yields.
+        // The queue fills up, because its driver cannot run until this test yields.
         for _ in 0..switchboard_sdk::session_calls::SessionCalls::QUEUED_MAX {
             gateway.store.try_release(missed.handle.release_item());
         }

@@ -71,12 +71,12 @@ pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
         receipt_to: None,
     };
     validate::route_send(&message).map_err(|fault| ProblemDetails::invalid(&fault))?;
-    let locate = v1::LocateRequest { users: vec![to], read: v1::Read::Lease.into() };
+    let recipient = [to];
     let (status, located) = tokio::join!(
         send_through_chat(&api.store, message.clone()),
-        api.store.locator.locate_users(locate, crate::users::PATIENCE)
+        api.store.locator.locate_users(&recipient, v1::Read::Lease, crate::users::PATIENCE)
     );
-    let is_online = located.into_response().results.iter().any(|user| !user.sessions.is_empty());
+    let is_online = located.iter().any(|user| !user.sessions.is_empty());
     let is_duplicate = status? == ItemStatus::Duplicate;
     if let Some(uuid) = uuid.filter(|_| is_duplicate && earlier == Some(EarlierRecipient::Unknown))
     {

@@ -23,8 +23,8 @@ use crate::{
 /// messages wait for it.
 pub(crate) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let user = request.user()?;
-    let locate = v1::LocateRequest { users: vec![user.clone()], read: v1::Read::Lease.into() };
-    let located = api.store.locator.locate_users(locate, PATIENCE).await.into_response().results;
+    let users = std::slice::from_ref(&user);
+    let located = api.store.locator.locate_users(users, v1::Read::Lease, PATIENCE).await;
     let located = located.into_iter().next().unwrap_or_default();
     if located.status() != ItemStatus::Ok {
         return Err(ProblemDetails::from_item_status(located.status()));

@@ -9,7 +9,7 @@ mod values;
 
 pub use claim::{bench_claim, register};
 pub use enqueue::bench_enqueue;
-pub use locate::bench_locate;
+pub use locate::{bench_locate, bench_locate_in_directory};
 pub use message::{MessageOptions, bench_message};
 pub use values::{ValuesLoad, ValuesOptions, ValuesReport, bench_values};
 

@@ -28,7 +28,8 @@ impl Messaging {
         });
     }
 
-    pub(crate) async fn serve_enqueue_stream(
+    /// Serves `MailboxService.EnqueueStream`.
+    pub(crate) async fn enqueue_stream(
         self: Arc<Self>,
         requests: IncomingMessages<v1::EnqueueStreamRequest>,
         responses: StreamSender<v1::EnqueueStreamResponse>,

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  rpcs, local_calls   check a request, and send it to its leader; so do `batches` and `enqueue_stream`
-//!  led_shards          confirms once for a batch that this node leads its shards
+//!  shard_items         divides a batch by shard, and confirms once that this node leads each
 //!    ▼
 //!  messaging           holds the parts below, and starts their tasks
 //!    ▼
@@ -28,7 +28,6 @@ mod enqueue_stream;
 mod errors;
 mod keys;
 mod leases;
-mod led_shards;
 pub mod limits;
 mod local_calls;
 mod mailboxes;
@@ -37,6 +36,7 @@ mod proposals;
 mod reports;
 mod rpcs;
 mod sessions;
+mod shard_items;
 
 pub use self::{
     batch_request::BatchRequest,

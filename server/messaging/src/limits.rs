@@ -30,10 +30,12 @@ pub(crate) const LOCATE_REQUESTS_MAX: usize = 256;
 
 // Repeated and held claims
 
-/// A leader remembers a claim for once to twice this time.
-pub(crate) const CLAIMS_REMEMBERED_FOR: Duration = switchboard_node::limits::HOLD_MAX;
-/// It forgets sooner after this many further claims.
-pub(crate) const CLAIMS_REMEMBERED_MAX: usize = 100_000;
+/// For how long a leader remembers a claim. Two nodes may hold a call one after the other.
+pub(crate) const CLAIMS_REMEMBERED_FOR: Duration =
+    switchboard_node::limits::HOLD_MAX.saturating_mul(2);
+/// A leader forgets sooner beyond this many marks. A claim leaves one, and one for the session that it
+/// has replaced.
+pub(crate) const CLAIM_MARKS_MAX: usize = 1 << 18;
 /// For how long a leader expects the first attempt of a claim that it has answered at a repeat.
 pub(crate) const LOST_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(600);
 /// For how long the repeat of a claim waits for the commit of the first attempt.

@@ -16,15 +16,18 @@ use switchboard_api::{
     v1::{self, ItemStatus},
     validate,
 };
-use switchboard_engine::{AccessPolicy, Ack, Command, Position, Purge, Reply, Shard};
+use switchboard_engine::{AccessPolicy, Ack, Command, DeviceId, Position, Purge, Reply, Shard};
 use switchboard_node::{BatchProposal, Replicas, check_owner, propose};
-use switchboard_raft::Consistency;
+use switchboard_raft::{Consistency, Group};
 use switchboard_wire::decode_device;
 use tonic::Status;
 
 use self::held_removals::HeldRemovals;
 use crate::{
-    batch_request::BatchRequest as _, convert, errors, led_shards::LedShards, proposals::status_of,
+    batch_request::BatchRequest as _,
+    convert, errors,
+    proposals::status_of,
+    shard_items::{divide_by_led_shard, divide_by_shard},
 };
 
 /// Enqueues, fetches and removes the messages of devices.
@@ -41,7 +44,7 @@ impl Mailboxes {
         Arc::new(Self { replicas: replicas.clone(), held_removals, default_policy })
     }
 
-    /// Reads a page of a mailbox whose shard this node leads.
+    /// Answers `MailboxService.Fetch`: reads a page of a mailbox whose shard this node leads.
     pub(crate) async fn fetch(
         &self,
         request: v1::FetchRequest,
@@ -83,43 +86,49 @@ impl Mailboxes {
         Ok(v1::FetchResponse { messages: messages.collect(), more: page.more, tail: page.tail })
     }
 
-    /// Returns mailbox statistics from this node's replicas.
+    /// Answers `MailboxService.Stat` from this node's replicas.
     pub(crate) async fn stat(&self, request: v1::StatRequest) -> Result<v1::StatResponse, Status> {
-        let mut led = None;
-        if request.asks_leader {
-            let devices = request.items.iter().map(|item| decode_device(item.device.clone()));
-            led = Some(LedShards::confirm(&self.replicas, &Vec::from_iter(devices)).await?);
+        let mut results = Vec::with_capacity(request.items.len());
+        let mut valid_positions = Vec::with_capacity(request.items.len());
+        for item in &request.items {
+            let mut status = ItemStatus::Unavailable;
+            match validate::device("device", item.device.as_ref()) {
+                Ok(_) => valid_positions.push(results.len()),
+                Err(fault) => status = fault.status(),
+            }
+            results.push(v1::StatRequest::status_only_result(status));
+        }
+        let users = Vec::from_iter(request.items.iter().map(|it| convert::user_of(&it.device)));
+        let shards = if request.asks_leader {
+            divide_by_led_shard(&self.replicas, &users, &valid_positions).await?
+        } else {
+            divide_by_shard(&self.replicas, &users, &valid_positions)
+        };
+        // A learner does not have every mailbox yet.
+        for shard in shards.iter().filter(|shard| !shard.replica.is_learner()) {
+            for position in &shard.positions {
+                results[*position] = self.stat_mailbox(&shard.replica, &request.items[*position]);
+            }
         }
         // Push tokens may be long. If some do not fit into the response, the client has to ask for
         // them again.
         let mut room = FETCH_BYTES_MAX as usize;
-        let stat = |item| {
-            let result = self.stat_mailbox(item, led.as_ref());
+        for result in &mut results {
             match room.checked_sub(result.push_token.len()) {
                 Some(left) => room = left,
-                None => return v1::StatRequest::status_only_result(ItemStatus::Overloaded),
+                None => *result = v1::StatRequest::status_only_result(ItemStatus::Overloaded),
             }
-            result
-        };
-        Ok(v1::StatResponse { results: request.items.into_iter().map(stat).collect() })
+        }
+        Ok(v1::StatResponse { results })
     }
 
-    /// With `led`, only these shards answer.
     fn stat_mailbox(
         &self,
-        item: v1::stat_request::Item,
-        led: Option<&LedShards<'_>>,
+        group: &Group,
+        item: &v1::stat_request::Item,
     ) -> v1::stat_response::Result {
-        if let Err(fault) = validate::device("device", item.device.as_ref()) {
-            return v1::StatRequest::status_only_result(fault.status());
-        }
-        let device = decode_device(item.device);
-        // A learner does not have every mailbox yet.
-        let group = self.replicas.shard_for(&device.user).filter(|group| !group.is_learner());
-        let Some(group) = group else {
-            return v1::StatRequest::status_only_result(ItemStatus::Unavailable);
-        };
-        if led.is_some_and(|led| !led.contains(&group)) {
+        let device = decode_device(item.device.clone());
+        if !group.has_data_of(&device.user) {
             return v1::StatRequest::status_only_result(ItemStatus::Unavailable);
         }
         let shard = group.shard();
@@ -159,6 +168,7 @@ impl Mailboxes {
         }
     }
 
+    /// Answers `MailboxService.Ack`.
     pub(crate) async fn ack(
         &self,
         request: v1::AckRequest,
@@ -167,29 +177,24 @@ impl Mailboxes {
         let emptied = request.items.iter().filter(|item| removes_all(item));
         let emptied = emptied.map(|item| decode_device(item.device.clone())).collect();
         let overtaken = self.held_removals.find_overtaken(&self.replicas, emptied, waited).await?;
-        let command = |item: v1::ack_request::Item| {
-            validate::ack_item(&item).map_err(|fault| fault.status())?;
-            if removes_all(&item) && overtaken.contains(&decode_device(item.device.clone())) {
-                return Err(ItemStatus::Unavailable);
-            }
-            let v1::ack_request::Item { device, epoch, up_to_seq, seqs } = item;
-            Ok(Command::Ack(Ack { device: decode_device(device), epoch, up_to_seq, seqs }))
-        };
+        let commands = request.items.into_iter().map(|item| build_ack(item, &overtaken));
         let wait_max = Duration::from_millis(request.wait_ms_max.into());
-        let commands = request.items.into_iter().map(command);
-        let replies =
-            BatchProposal::propose_within(&self.replicas, commands, wait_max).replies().await;
-        let results = replies.into_call_replies()?.into_iter().map(|reply| match reply {
-            Ok(Reply::Acked(acked)) => v1::ack_response::Result {
-                status: errors::item_status(acked.status).into(),
-                ack_floor: acked.ack_floor,
-            },
-            other => v1::AckRequest::status_only_result(status_of(&other)),
-        });
-        Ok(v1::AckResponse { results: results.collect() })
+        let proposal = BatchProposal::propose_within(&self.replicas, commands, wait_max);
+        let replies = proposal.replies().await.into_call_replies()?;
+        let mut results = Vec::with_capacity(replies.len());
+        for reply in &replies {
+            results.push(match reply {
+                Ok(Reply::Acked(acked)) => v1::ack_response::Result {
+                    status: errors::item_status(acked.status).into(),
+                    ack_floor: acked.ack_floor,
+                },
+                other => v1::AckRequest::status_only_result(status_of(other)),
+            });
+        }
+        Ok(v1::AckResponse { results })
     }
 
-    /// Empties a mailbox.
+    /// Answers `MailboxService.Purge`: empties a mailbox.
     pub(crate) async fn purge(
         &self,
         request: v1::PurgeRequest,
@@ -212,6 +217,18 @@ impl Mailboxes {
         tracing::warn!(reason, messages = purged.messages, bytes = purged.bytes, "mailbox purged");
         Ok(v1::PurgeResponse { messages: purged.messages, bytes: purged.bytes })
     }
+}
+
+/// `overtaken` are the devices that have got a message while the call was held.
+fn build_ack(item: v1::ack_request::Item, overtaken: &[DeviceId]) -> Result<Command, ItemStatus> {
+    validate::ack_item(&item).map_err(|fault| fault.status())?;
+    let empties_mailbox = removes_all(&item);
+    let v1::ack_request::Item { device, epoch, up_to_seq, seqs } = item;
+    let device = decode_device(device);
+    if empties_mailbox && overtaken.contains(&device) {
+        return Err(ItemStatus::Unavailable);
+    }
+    Ok(Command::Ack(Ack { device, epoch, up_to_seq, seqs }))
 }
 
 /// True if an acknowledgement names no message, but means all that wait. No seq exceeds `i64`.

@@ -70,16 +70,15 @@ rpc_table! {
         hold: HoldRule::ONCE,
         answer: store.sessions.forget_push_token(request).await,
     }
-    SessionService::Locate for [Gateway, Chat, Operator] {
-        check: check_batch(&request, request.users.len()),
-        serve: store.locator.locate_for(&caller, request).await.map(|it| it.into_response()),
+    SessionService::Locate as Undecoded for [Gateway, Chat, Operator] {
+        serve: store.locator.locate(&caller, &request).await,
         forward: Locate,
-        from_cell: Ok(store.locator.locate_in_cell(request).await),
-        answer: Ok(store.locator.locate_locally(request).await),
+        from_cell: Ok(store.locator.locate_forwarded(request, Reach::ThisCell).await),
+        answer: Ok(store.locator.locate_forwarded(request, Reach::ThisNode).await),
     }
-    SessionService::LocateStream for [Gateway, Chat, Operator] {
+    SessionService::LocateStream as Undecoded for [Gateway, Chat, Operator] {
         serve: Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
-            store.locator.clone().serve_locate_stream(caller, request, responses)
+            store.locator.clone().locate_stream(caller, request, responses)
         })),
     }
     SessionService::Watch for [Chat, Operator] {
@@ -115,11 +114,11 @@ rpc_table! {
         split: EnqueueRequest.items[v1::enqueue_request::Item] => enqueue_response,
         by: |item| user_of(&item.to),
         hold: HoldRule::REPEAT.in_order(),
-        answer: store.mailboxes.enqueue_locally(request).await,
+        answer: store.mailboxes.enqueue(request).await,
     }
     MailboxService::EnqueueStream for [Chat, Operator] {
         serve: Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
-            store.clone().serve_enqueue_stream(request, responses, caller.patience)
+            store.clone().enqueue_stream(request, responses, caller.patience)
         })),
     }
     MailboxService::Fetch for [Gateway, Operator] {

@@ -1129,6 +1129,10 @@ pub struct LocateRequest {
     pub users: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(enumeration = "Read", tag = "2")]
     pub read: i32,
+    /// Asks for `LocateResponse.packed`. A node may still answer in the plain form, as those up to
+    /// release 0.6.0 do.
+    #[prost(bool, tag = "3")]
+    pub packed: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocateResponse {
@@ -1141,6 +1145,10 @@ pub struct LocateResponse {
     /// is of release 0.6.0 or older: then ask `GatewayService.List`.
     #[prost(message, repeated, tag = "3")]
     pub gateways: ::prost::alloc::vec::Vec<GatewayName>,
+    /// If it is not empty, it replaces `results` and `gateways`. See "The packed reply" in
+    /// docs/protocol/store.md.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub packed: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `LocateResponse`.
 pub mod locate_response {

@@ -27,7 +27,8 @@ impl OutgoingRequests {
         AnyMessage::new(message).into()
     }
 
-    pub(crate) fn streamed(messages: impl Stream<Item: WireMessage> + Send + 'static) -> Self {
+    /// Hides the type of a stream of messages.
+    pub fn streamed(messages: impl Stream<Item: WireMessage> + Send + 'static) -> Self {
         Self(Box::pin(messages.map(AnyMessage::new)))
     }
 }

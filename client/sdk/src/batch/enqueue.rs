@@ -7,74 +7,83 @@
 //! before an earlier one is retried. Callers with several calls in flight therefore use
 //! `Client::enqueue_then` and repeat items themselves.
 
-use std::{future::Future, time::Duration};
+use std::sync::Arc;
 
-use switchboard_api::v1::{enqueue_request::Item, enqueue_response::Result as EnqueueResult};
-use switchboard_transport::Backoff;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep_until, timeout_at},
+use parking_lot::Mutex;
+use switchboard_api::v1::{
+    ItemStatus, enqueue_request::Item, enqueue_response::Result as EnqueueResult,
+};
+use tokio::time::Instant;
+
+use crate::{
+    ClientOptions, Error,
+    core::RetryBudget,
+    error,
+    item_retries::{ItemRetries, ShardMapChanges},
 };
 
-use super::split::{replace_results, unavailable_positions};
-use crate::{ClientOptions, Error, core::RetryBudget, limits::RESEND_PAUSE_MAX};
-
 /// Sends items, and retries those that come back UNAVAILABLE until the deadline passes or the retry
-/// budget is spent. A change of `shard_map` means that leaders may have changed.
-pub(crate) async fn enqueue_with_retries<F, M>(
+/// budget is spent.
+pub(crate) async fn enqueue_with_retries<F>(
     items: Vec<Item>,
     options: &ClientOptions,
-    retry_budget: &RetryBudget,
-    mut shard_map: watch::Receiver<M>,
-    mut send: impl FnMut(Vec<Item>) -> F,
+    budget: &Arc<RetryBudget>,
+    shard_map: ShardMapChanges,
+    send: impl Fn(Vec<Item>) -> F,
 ) -> Result<Vec<EnqueueResult>, Error>
 where
     F: Future<Output = Result<Vec<EnqueueResult>, Error>>,
 {
-    let deadline = Instant::now() + options.deadline;
-    let mut backoff = Backoff::new(options.backoff_base, RESEND_PAUSE_MAX);
-    // The change flag is cleared before the call, so that a change of the map during the call is
-    // noticed. After such a change, the items are sent again at once, because the call may have
-    // used the old leaders.
-    shard_map.mark_unchanged();
+    let called_at = Instant::now();
     let mut results = send(items.clone()).await?;
-    loop {
-        let unanswered = unavailable_positions(results.iter().map(EnqueueResult::status));
-        if unanswered.is_empty() {
-            retry_budget.record_success();
+    if results.iter().any(is_unavailable) {
+        let retries = ItemRetries::until_deadline(options, called_at)
+            .within_budget(budget.clone())
+            .woken_by(shard_map);
+        let latest = Mutex::new(&mut results[..]);
+        let attempt = || send_again(&items, &latest, &send);
+        if retries.repeat_after(error::no_answer(), attempt).await.is_err() {
             return Ok(results);
         }
-        let pause = backoff.next();
-        if Instant::now() + pause >= deadline || !retry_budget.try_spend_token() {
-            return Ok(results);
-        }
-        wait_for_change(&mut shard_map, pause).await;
-        shard_map.mark_unchanged();
-        let repeated = unanswered.iter().filter_map(|at| items.get(*at).cloned()).collect();
-        let Ok(new_results) = timeout_at(deadline, send(repeated)).await else {
-            return Ok(results);
-        };
-        replace_results(&mut results, unanswered, new_results?);
     }
+    budget.record_success();
+    Ok(results)
 }
 
-/// Waits until the shard map changes, but no longer than `wait_max`.
-async fn wait_for_change<M>(shard_map: &mut watch::Receiver<M>, wait_max: Duration) {
-    let until = Instant::now() + wait_max;
-    // An error means that the map cannot change any more. Then only the time limit ends the wait.
-    if let Ok(Err(_)) = timeout_at(until, shard_map.changed()).await {
-        sleep_until(until).await;
+/// Replaces the results that are UNAVAILABLE. Fails if any are left.
+async fn send_again<F: Future<Output = Result<Vec<EnqueueResult>, Error>>>(
+    items: &[Item],
+    results: &Mutex<&mut [EnqueueResult]>,
+    send: impl Fn(Vec<Item>) -> F,
+) -> Result<(), Error> {
+    let mut repeated = Vec::new();
+    for (item, result) in items.iter().zip(results.lock().iter()) {
+        if is_unavailable(result) {
+            repeated.push(item.clone());
+        }
     }
+    let new_results = send(repeated).await?;
+    let mut results = results.lock();
+    let unanswered = results.iter_mut().filter(|result| is_unavailable(result));
+    for (result, new_result) in unanswered.zip(new_results) {
+        *result = new_result;
+    }
+    if results.iter().any(is_unavailable) { Err(error::no_answer()) } else { Ok(()) }
+}
+
+fn is_unavailable(result: &EnqueueResult) -> bool {
+    result.status() == ItemStatus::Unavailable
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{cell::RefCell, future::ready};
+    use std::{cell::RefCell, future::ready, time::Duration};
 
     use bytes::Bytes;
-    use switchboard_api::v1::ItemStatus;
+    use tokio::sync::watch;
 
     use super::*;
+    use crate::limits::RESEND_PAUSE_MAX;
 
     fn new_items(count: u8) -> Vec<Item> {
         let item = |n| Item { message_id: Bytes::copy_from_slice(&[n; 16]), ..Item::default() };
@@ -89,7 +98,7 @@ mod tests {
     /// statuses and the ids that each call carried.
     async fn run(
         script: &[&[ItemStatus]],
-        budget: &RetryBudget,
+        budget: &Arc<RetryBudget>,
     ) -> (Vec<ItemStatus>, Vec<Vec<u8>>) {
         let sent = RefCell::new(Vec::new());
         let send = |items: Vec<Item>| {
@@ -99,7 +108,7 @@ mod tests {
             ready(Ok(statuses.iter().copied().map(result_with_status).take(items.len()).collect()))
         };
         let count = script[0].len() as u8;
-        let map = watch::Sender::new(()).subscribe();
+        let map = watch::Sender::new(None).subscribe();
         let options = ClientOptions::default();
         let results = enqueue_with_retries(new_items(count), &options, budget, map, send).await;
         let statuses = results.unwrap().iter().map(EnqueueResult::status).collect();
@@ -114,7 +123,7 @@ mod tests {
             &[Ok, Unavailable, Unavailable],
             &[Duplicate, Ok],
         ];
-        let (statuses, sent) = run(script, &RetryBudget::new()).await;
+        let (statuses, sent) = run(script, &Arc::new(RetryBudget::new())).await;
         assert_eq!(statuses, [Ok, Ok, MailboxFull, Duplicate, Ok]);
         assert_eq!(sent, [vec![0, 1, 2, 3, 4], vec![1, 3, 4], vec![3, 4]]);
     }
@@ -122,7 +131,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_unavailable_store_is_asked_until_the_deadline() {
         let started = Instant::now();
-        let (statuses, sent) = run(&[&[ItemStatus::Unavailable]], &RetryBudget::new()).await;
+        let (statuses, sent) =
+            run(&[&[ItemStatus::Unavailable]], &Arc::new(RetryBudget::new())).await;
         assert_eq!(statuses, [ItemStatus::Unavailable]);
         let deadline = ClientOptions::default().deadline;
         let took = started.elapsed();
@@ -133,7 +143,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_change_of_the_shard_map_ends_the_wait() {
-        let (map, started) = (watch::Sender::new(0), Instant::now());
+        let (map, started) = (watch::Sender::new(None), Instant::now());
         let calls = RefCell::new(0);
         let send = |_| {
             *calls.borrow_mut() += 1;
@@ -142,18 +152,18 @@ mod tests {
                 _ => ItemStatus::Ok,
             };
             // The map changes during the call. The call may have used the old map.
-            map.send_replace(1);
+            map.send_replace(None);
             ready(Ok(vec![result_with_status(status)]))
         };
         let options = ClientOptions::default();
-        let budget = RetryBudget::new();
+        let budget = Arc::new(RetryBudget::new());
         enqueue_with_retries(new_items(1), &options, &budget, map.subscribe(), send).await.unwrap();
         assert_eq!(started.elapsed(), Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
     async fn without_a_budget_nothing_is_sent_again() {
-        let budget = RetryBudget::new();
+        let budget = Arc::new(RetryBudget::new());
         while budget.try_spend_token() {}
         let started = Instant::now();
         let (statuses, sent) = run(&[&[ItemStatus::Unavailable]], &budget).await;

@@ -1,100 +1,148 @@
-//! Locates users at one node, and asks other replicas if this node does not answer.
+//! Locates a batch of users on the streams of their nodes.
 
-use bytes::Bytes;
-use switchboard_api::v1::{
-    ItemStatus, LocateResponse, Read, locate_response::Result as LocateResult,
-};
-use tokio::{
-    sync::oneshot,
-    time::{Instant, timeout_at},
-};
+use std::{fmt, sync::Arc};
 
-use super::{
-    BatchResponse, NodeBatch,
-    split::{replace_results, unavailable_positions},
+use futures::future::join_all;
+use switchboard_api::{
+    locate::{LocateReply, LocatedUser},
+    v1::{ItemStatus, Read},
 };
+use tokio::time::{Instant, timeout};
+
+use super::{NodeBatch, split_by_node};
 use crate::{
     core::ClientCore,
-    gateway_names::GatewayNames,
     nodes::{NodeClient, ShardRoutes},
-    pipeline::{BatchResults, LocateCall, PipelinedCall as _},
+    queue::{CallSize, LocateParameters},
 };
 
-/// The result for one user, with the names of the answer that it came in.
-pub(crate) struct LocatedUser {
-    pub(crate) result: LocateResult,
-    pub(crate) gateways: GatewayNames,
+/// The result of [`Client::locate_view`](crate::Client::locate_view). It reads the replies of the nodes
+/// in place, and shares them with the other calls of their batches.
+#[derive(Clone)]
+pub struct LocatedView {
+    replies: Vec<Arc<LocateReply>>,
+    /// For each user, the index of a reply and the user's position in that reply.
+    places: Vec<(usize, usize)>,
 }
 
-impl BatchResponse for LocateResponse {
-    type ItemResult = LocatedUser;
-
-    fn into_results(self) -> Vec<LocatedUser> {
-        let gateways = GatewayNames::from(self.gateways);
-        let with_names = |result| LocatedUser { result, gateways: gateways.clone() };
-        self.results.into_iter().map(with_names).collect()
+impl LocatedView {
+    /// One result for each user, in the order of the call.
+    #[inline]
+    pub fn users(&self) -> impl ExactSizeIterator<Item = LocatedUser<'_>> {
+        self.places.iter().map(|(reply, position)| self.replies[*reply].user(*position))
     }
 
-    fn unavailable_result() -> LocatedUser {
-        let result = LocateCall::failed_item(ItemStatus::Unavailable);
-        LocatedUser { result, gateways: GatewayNames::default() }
+    /// An upper bound on the age of the data; 0 for LEASE and LINEARIZABLE.
+    #[must_use]
+    pub fn staleness_ms(&self) -> u64 {
+        self.replies.iter().map(|reply| reply.staleness_ms).max().unwrap_or(0)
     }
 }
 
-/// Locates the users of a batch, and returns `batch.positions` with the results. A LOCAL read may
-/// be answered by any replica, so users that come back UNAVAILABLE are retried on each other node
-/// in turn.
-pub(crate) async fn locate_at_node(
-    core: &ClientCore,
-    routes: &ShardRoutes,
-    batch: NodeBatch<Bytes>,
-    read: Read,
-) -> (Vec<usize>, BatchResults<LocateResult>) {
-    let NodeBatch { node, items: users, positions } = batch;
-    if read != Read::Local || routes.is_single() {
-        return (positions, locate(&node, read, users).await);
+impl fmt::Debug for LocatedView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.users()).finish()
     }
-    let deadline = Instant::now() + core.options.deadline;
-    let mut located = locate_local(core, &node, &users, deadline).await;
-    for node in routes.others(&node) {
-        let unanswered = unavailable_positions(located.results.iter().map(LocateResult::status));
-        if unanswered.is_empty() || Instant::now() >= deadline {
-            break;
+}
+
+/// What one node has said about some users of a call.
+struct ReplyPart {
+    reply: Arc<LocateReply>,
+    /// Where the first of these users is in `reply`. The others follow it.
+    start: usize,
+    /// Where these users are in the call.
+    positions: Vec<usize>,
+}
+
+impl ReplyPart {
+    fn failed(status: ItemStatus, positions: Vec<usize>) -> Self {
+        let reply = Arc::new(LocateReply::with_status(status, positions.len()));
+        Self { reply, start: 0, positions }
+    }
+
+    fn unavailable_positions(&self) -> Vec<usize> {
+        let mut unavailable = Vec::new();
+        for (offset, position) in self.positions.iter().enumerate() {
+            if self.reply.user(self.start + offset).status() == ItemStatus::Unavailable {
+                unavailable.push(*position);
+            }
         }
-        let repeated: Vec<_> = unanswered.iter().filter_map(|at| users.get(*at).cloned()).collect();
-        let more = locate_local(core, node, &repeated, deadline).await;
-        located.staleness_ms = located.staleness_ms.max(more.staleness_ms);
-        replace_results(&mut located.results, unanswered, more.results);
+        unavailable
     }
-    (positions, located)
 }
 
-/// Locates users at one node with a LOCAL read. If the node is slow to answer, all users get the
-/// status UNAVAILABLE.
-async fn locate_local(
-    core: &ClientCore,
+impl ClientCore {
+    pub(crate) async fn locate(&self, users: &[&[u8]], read: Read) -> LocatedView {
+        let routes = self.routes();
+        let mut calls = Vec::new();
+        for NodeBatch { node, positions, .. } in split_by_node(&routes, users.to_vec(), 0, |it| it)
+        {
+            calls.push(self.locate_at_replicas(&routes, node, users, positions, read));
+        }
+        let mut view = LocatedView { replies: Vec::new(), places: vec![(0, 0); users.len()] };
+        for part in join_all(calls).await.into_iter().flatten() {
+            for (offset, position) in part.positions.iter().enumerate() {
+                view.places[*position] = (view.replies.len(), part.start + offset);
+            }
+            view.replies.push(part.reply);
+        }
+        view
+    }
+
+    /// Any replica may answer a LOCAL read, so the users that `first` leaves unanswered go to each
+    /// other node in turn. A later part of the result replaces an earlier one.
+    async fn locate_at_replicas(
+        &self,
+        routes: &ShardRoutes,
+        first: Arc<NodeClient>,
+        users: &[&[u8]],
+        mut positions: Vec<usize>,
+        read: Read,
+    ) -> Vec<ReplyPart> {
+        if read != Read::Local || routes.is_single() {
+            return vec![locate_at_node(&first, users, positions, read).await];
+        }
+        let called_at = Instant::now();
+        let mut parts = Vec::new();
+        for node in [&first].into_iter().chain(routes.others(&first)) {
+            let time_left = self.options.deadline.saturating_sub(called_at.elapsed());
+            let attempt = locate_at_node(node, users, positions.clone(), read);
+            let part = match timeout(time_left.min(self.attempt_timeout()), attempt).await {
+                Ok(part) => part,
+                Err(_) => {
+                    node.health.avoid_and_refresh_shard_map();
+                    ReplyPart::failed(ItemStatus::Unavailable, positions)
+                }
+            };
+            positions = part.unavailable_positions();
+            parts.push(part);
+            if positions.is_empty() || called_at.elapsed() >= self.options.deadline {
+                break;
+            }
+        }
+        parts
+    }
+}
+
+async fn locate_at_node(
     node: &NodeClient,
-    users: &[Bytes],
-    deadline: Instant,
-) -> BatchResults<LocateResult> {
-    let until = deadline.min(Instant::now() + core.attempt_timeout());
-    match timeout_at(until, locate(node, Read::Local, users.to_vec())).await {
-        Ok(located) => located,
-        Err(_) => {
-            node.health.avoid_and_refresh_shard_map();
-            BatchResults::failed::<LocateCall>(users.len(), ItemStatus::Unavailable)
+    users: &[&[u8]],
+    positions: Vec<usize>,
+    read: Read,
+) -> ReplyPart {
+    let name_bytes = positions.iter().map(|position| users[*position].len()).sum();
+    let size = CallSize::new(positions.len(), name_bytes);
+    let pushed = node.locate.push(LocateParameters { read, has_deadline: false }, size, |batch| {
+        for position in &positions {
+            batch.push(users[*position]);
         }
-    }
-}
-
-async fn locate(node: &NodeClient, read: Read, users: Vec<Bytes>) -> BatchResults<LocateResult> {
-    let count = users.len();
-    let (sender, receiver) = oneshot::channel();
-    let on_results = move |results| {
-        // The receiver was dropped if the caller has already asked another node.
-        let _ = sender.send(results);
+    });
+    let ticket = match pushed {
+        Ok(ticket) => ticket,
+        Err(error) => return ReplyPart::failed(error.item_status(), positions),
     };
-    node.locate.submit(read, users, Box::new(on_results));
-    let failed = |_| BatchResults::failed::<LocateCall>(count, ItemStatus::Unavailable);
-    receiver.await.unwrap_or_else(failed)
+    match ticket.wait().await {
+        Ok(reply) => ReplyPart { reply: reply.clone(), start: ticket.positions.start, positions },
+        Err(error) => ReplyPart::failed(error.item_status(), positions),
+    }
 }

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use switchboard_api::v1::ItemStatus;
-
 use crate::nodes::{NodeClient, ShardRoutes};
 
 /// The items of a call that go to one node.
@@ -23,11 +21,14 @@ pub(crate) fn split_by_node<T>(
     user: impl Fn(&T) -> &[u8],
 ) -> Vec<NodeBatch<T>> {
     let mut batches: Vec<NodeBatch<T>> = Vec::new();
-    if routes.has_one_destination() && !items.is_empty() {
-        let positions = (0..items.len()).collect();
-        return vec![NodeBatch { node: routes.any(attempt).clone(), items, positions }];
-    }
+    let Some(first) = items.first() else { return batches };
     let node_of = routes.by_user(attempt);
+    let first_node = node_of(user(first));
+    let goes_to_first = |item| Arc::ptr_eq(node_of(user(item)), first_node);
+    if routes.has_one_destination() || items.iter().all(goes_to_first) {
+        let positions = (0..items.len()).collect();
+        return vec![NodeBatch { node: first_node.clone(), items, positions }];
+    }
     for (position, item) in items.into_iter().enumerate() {
         let node = node_of(user(&item));
         let batch = match batches.iter_mut().find(|batch| Arc::ptr_eq(&batch.node, node)) {
@@ -70,21 +71,6 @@ impl<R> ResultMerge<R> {
     /// Returns all results. An item without a result gets `missing()`.
     pub(crate) fn finish(self, mut missing: impl FnMut() -> R) -> Vec<R> {
         self.results.into_iter().map(|result| result.unwrap_or_else(&mut missing)).collect()
-    }
-}
-
-/// The positions of the items that have to be sent again.
-pub(super) fn unavailable_positions(statuses: impl Iterator<Item = ItemStatus>) -> Vec<usize> {
-    let unavailable = |(position, status)| (status == ItemStatus::Unavailable).then_some(position);
-    statuses.enumerate().filter_map(unavailable).collect()
-}
-
-/// Overwrites `results` at `positions` with the results of a retry.
-pub(super) fn replace_results<R>(results: &mut [R], positions: Vec<usize>, new_results: Vec<R>) {
-    for (position, result) in positions.into_iter().zip(new_results) {
-        if let Some(entry) = results.get_mut(position) {
-            *entry = result;
-        }
     }
 }
 

@@ -17,8 +17,9 @@ use super::{Client, user_of};
 use crate::{
     Error, Lane,
     batch::{NodeBatch, ResultMerge, enqueue_with_retries, split_by_node},
-    core::RetryPolicy::{AfterFailure, IfNotExecuted, WhenSlow},
-    pipeline::{BatchResults, EnqueueCall, PipelinedCall as _},
+    core::RetryPolicy::{IfNotExecuted, WhenSlow},
+    nodes::NodeClient,
+    queue::{BatchTicket, EnqueueCall, ItemResults},
 };
 
 impl Client {
@@ -65,23 +66,12 @@ impl Client {
         enqueue_with_retries(items, &self.core.options, &budget, shard_map, send).await
     }
 
-    /// Makes single calls, because the store tells no chat process about the messages of a stream.
-    pub(crate) async fn enqueue_and_announce(
-        &self,
-        items: Vec<enqueue_request::Item>,
-    ) -> Result<Vec<enqueue_response::Result>, Error> {
-        let method = MailboxService::Enqueue;
-        let request = |items| v1::EnqueueRequest { items };
-        let user: fn(&enqueue_request::Item) -> &[u8] = |item| user_of(item.to.as_ref());
-        self.core.call_by_node(method, AfterFailure, items, user, request).await
-    }
-
     async fn enqueue_once(
         &self,
         items: Vec<enqueue_request::Item>,
     ) -> Result<Vec<enqueue_response::Result>, Error> {
         if items.iter().any(|item| item.is_from_user) {
-            return self.enqueue_and_announce(items).await;
+            return self.core.clone().enqueue_and_announce(items).await;
         }
         let (sender, receiver) = oneshot::channel();
         self.enqueue_then(items, |results| {
@@ -113,7 +103,7 @@ impl Client {
             0 => done(Vec::new()),
             1 => {
                 let NodeBatch { node, items, .. } = batches.remove(0);
-                node.enqueue_pipeline().submit((), items, Box::new(|batch| done(batch.results)));
+                enqueue_on_stream(&node, items, done);
             }
             _ => {
                 let count = batches.iter().map(|batch| batch.items.len()).sum();
@@ -121,11 +111,10 @@ impl Client {
                 let pending = Arc::new(Mutex::new(Some((merge, done))));
                 for NodeBatch { node, items, positions } in batches {
                     let pending = pending.clone();
-                    let on_results = move |batch: BatchResults<_>| {
+                    let on_results = move |results| {
                         let mut guard = pending.lock();
-                        let is_complete = guard
-                            .as_mut()
-                            .is_some_and(|(merge, _)| merge.add(&positions, batch.results));
+                        let is_complete =
+                            guard.as_mut().is_some_and(|(merge, _)| merge.add(&positions, results));
                         let complete = if is_complete { guard.take() } else { None };
                         drop(guard);
                         if let Some((merge, done)) = complete {
@@ -133,7 +122,7 @@ impl Client {
                             done(merge.finish(missing));
                         }
                     };
-                    node.enqueue_pipeline().submit((), items, Box::new(on_results));
+                    enqueue_on_stream(&node, items, on_results);
                 }
             }
         }
@@ -176,16 +165,7 @@ impl Client {
         items: Vec<ack_request::Item>,
         wait_max: Duration,
     ) -> Result<Vec<ack_response::Result>, Error> {
-        let wait_ms_max = u32::try_from(wait_max.as_millis()).unwrap_or(u32::MAX);
-        self.core
-            .call_by_node(
-                MailboxService::Ack,
-                WhenSlow,
-                items,
-                |item| user_of(item.device.as_ref()),
-                |items| v1::AckRequest { items, wait_ms_max },
-            )
-            .await
+        self.core.clone().ack(wait_max, items).await
     }
 
     /// Returns the state of mailboxes. See `MailboxService.Stat`.
@@ -216,6 +196,26 @@ impl Client {
                 user_of(request.device.as_ref())
             })
             .await
+    }
+}
+
+/// If the node's queue refuses the items, `done` is called before this returns.
+fn enqueue_on_stream(
+    node: &NodeClient,
+    items: Vec<enqueue_request::Item>,
+    done: impl FnOnce(Vec<enqueue_response::Result>) + Send + 'static,
+) {
+    let count = items.len();
+    let size = EnqueueCall::size_of(&items);
+    let write = |batch: &mut Vec<_>| {
+        if batch.is_empty() { *batch = items } else { batch.extend(items) }
+    };
+    let done = move |ticket: BatchTicket<ItemResults<_>>| match ticket.take_results() {
+        Ok(results) => done(results),
+        Err(error) => done(vec![EnqueueCall::failed_item(error.item_status()); count]),
+    };
+    if let Err((error, done)) = node.enqueue_queue().push_then((), size, write, done) {
+        done(BatchTicket::refused(error));
     }
 }
 

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use switchboard_api::{
     limits,
     v1::{
-        self, ItemStatus, Read, claim_request, claim_response, forget_push_token_request,
+        self, Read, claim_request, claim_response, forget_push_token_request,
         forget_push_token_response, locate_response, methods::SessionService, release_request,
         release_response, unregister_request, unregister_response,
     },
@@ -16,13 +16,7 @@ use switchboard_api::{
 use tokio::time::timeout;
 
 use super::{Client, user_of};
-use crate::{
-    Error, SessionWatch,
-    batch::{ResultMerge, locate_at_node, split_by_node},
-    core::RetryPolicy::WhenSlow,
-    gateway_names::GatewayNames,
-    pipeline::{LocateCall, PipelinedCall as _},
-};
+use crate::{Error, LocatedView, SessionWatch, core::RetryPolicy::WhenSlow};
 
 /// The result of [`Client::locate`].
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -41,15 +35,7 @@ impl Client {
         incarnation: u64,
         items: Vec<claim_request::Item>,
     ) -> Result<Vec<claim_response::Result>, Error> {
-        self.core
-            .call_by_node(
-                SessionService::Claim,
-                WhenSlow,
-                items,
-                |item| user_of(item.device.as_ref()),
-                |items| v1::ClaimRequest { items, gateway_id, incarnation },
-            )
-            .await
+        self.core.clone().claim((gateway_id, incarnation), items).await
     }
 
     /// Ends sessions. A session that was claimed again has another epoch and does not end. See
@@ -58,15 +44,7 @@ impl Client {
         &self,
         items: Vec<release_request::Item>,
     ) -> Result<Vec<release_response::Result>, Error> {
-        self.core
-            .call_by_node(
-                SessionService::Release,
-                WhenSlow,
-                items,
-                |item| user_of(item.device.as_ref()),
-                |items| v1::ReleaseRequest { items },
-            )
-            .await
+        self.core.clone().release(items).await
     }
 
     /// Removes devices with their sessions and mailboxes. See `SessionService.Unregister`.
@@ -110,33 +88,38 @@ impl Client {
     /// # Errors
     /// `Rejected` for more than 1,024 users.
     pub async fn locate(&self, users: Vec<Bytes>, read: Read) -> Result<LocatedUsers, Error> {
-        let (results, staleness_ms) = self.locate_and_map(users, read, |result, _| result).await?;
-        Ok(LocatedUsers { results, staleness_ms })
+        let view = self.locate_view(&users, read).await?;
+        let results = view.users().zip(&users).map(|(user, name)| user.to_result(name)).collect();
+        Ok(LocatedUsers { results, staleness_ms: view.staleness_ms() })
     }
 
-    /// Like [`Self::locate`]. `convert` gets each result with the names of its answer. Also returns
-    /// the staleness in milliseconds.
-    pub(crate) async fn locate_and_map<R>(
+    /// Like [`Self::locate`], but allocates nothing for a user, and has the names of the gateways.
+    ///
+    /// ```no_run
+    /// # async fn example(client: switchboard_sdk::Client) -> Result<(), switchboard_sdk::Error> {
+    /// use switchboard_api::v1::Read;
+    ///
+    /// let located = client.locate_view(&["alice", "bob"], Read::Lease).await?;
+    /// for user in located.users() {
+    ///     println!("{:?}", user.status());
+    ///     for (device, session) in user.sessions() {
+    ///         println!("device {device} is at {:?}", user.gateway_name(&session));
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// `Rejected` for more than 1,024 users.
+    pub async fn locate_view(
         &self,
-        users: Vec<Bytes>,
+        users: &[impl AsRef<[u8]>],
         read: Read,
-        convert: impl Fn(locate_response::Result, &GatewayNames) -> R,
-    ) -> Result<(Vec<R>, u64), Error> {
+    ) -> Result<LocatedView, Error> {
         validate::at_most("users", users.len(), limits::ITEMS_PER_BATCH_MAX)?;
-        let (count, routes) = (users.len(), self.core.routes());
-        let batches = split_by_node(&routes, users, 0, |user| user);
-        let mut merge = ResultMerge::new(count, batches.len());
-        let calls =
-            batches.into_iter().map(|batch| locate_at_node(&self.core, &routes, batch, read));
-        let mut staleness_ms = 0;
-        for (positions, located) in join_all(calls).await {
-            staleness_ms = staleness_ms.max(located.staleness_ms);
-            let results = located.results.into_iter().map(|it| convert(it, &located.gateways));
-            merge.add(&positions, results.collect());
-        }
-        let missing =
-            || convert(LocateCall::failed_item(ItemStatus::Unavailable), &GatewayNames::default());
-        Ok((merge.finish(missing), staleness_ms))
+        let names = Vec::from_iter(users.iter().map(AsRef::as_ref));
+        Ok(self.core.locate(&names, read).await)
     }
 
     /// Asks the leaders of shards what has happened to a gateway's sessions. Does not retry, and leaves

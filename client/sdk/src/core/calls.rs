@@ -154,7 +154,7 @@ mod tests {
         let addresses = listeners.each_ref().map(|it| it.local_addr().unwrap().to_string());
         let core = ClientCore::start(&addresses[..1], ClientOptions::default()).unwrap();
         let informed = ClientCore::start(&addresses, ClientOptions::default()).unwrap();
-        *core.routes.write() = informed.routes();
+        core.routes.store(informed.routes());
         for attempt in 0..2 {
             assert_eq!(CallTarget::Seed.choose_node(&core, attempt).health.address(), addresses[0]);
         }

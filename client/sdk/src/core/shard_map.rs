@@ -121,7 +121,7 @@ impl ClientCore {
             cells.add_to(&mut routes, route, self);
         }
         self.has_other_cells.store(routes.has_other_cells(), Ordering::Relaxed);
-        *self.routes.write() = Arc::new(routes);
+        self.routes.store(Arc::new(routes));
         self.shard_map.send_replace(Some(map));
     }
 }

@@ -1,41 +1,34 @@
 //! Makes the single calls of the directory. Each is safe to repeat, and is repeated until the client's
 //! deadline.
 
-mod look_ups;
-
 use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1::ItemStatus;
 use switchboard_engine::DirectoryError;
-use switchboard_transport::Backoff;
 use tokio::{
     task::JoinHandle,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, timeout},
 };
 
-use self::look_ups::LookUps;
-pub(super) use self::look_ups::NamedSession;
 use crate::{
-    Client, Error, PerLane, error,
-    limits::RESEND_PAUSE_MAX,
-    session_calls::{RequestBatcher, SessionCalls, is_unanswered},
+    Client, Error, PerLane,
+    error::{self, no_answer},
+    item_retries::ItemRetries,
+    session_calls::SessionCalls,
 };
 
 pub(super) struct StoreConnector {
     pub(super) client: Client,
     lanes: PerLane<SessionCalls>,
-    pub(super) look_ups: LookUps,
 }
 
 impl StoreConnector {
     pub(super) fn start(client: &Client) -> Arc<Self> {
         let lane_client = client.clone();
         let lanes = PerLane::new(move |_| {
-            let core = lane_client.core();
-            let _entered = core.runtime.enter();
-            SessionCalls::start(&lane_client, Duration::ZERO, &core.stop)
+            SessionCalls::start(&lane_client, Duration::ZERO, &lane_client.core().stop)
         });
-        Arc::new(Self { client: client.clone(), lanes, look_ups: LookUps::start(client) })
+        Arc::new(Self { client: client.clone(), lanes })
     }
 
     pub(super) fn calls_for(&self, user: &[u8]) -> Arc<SessionCalls> {
@@ -53,30 +46,42 @@ impl StoreConnector {
     /// Repeats `attempt` until it succeeds or is rejected, or until the deadline has passed.
     pub(super) async fn repeat<T, F: Future<Output = Result<T, Error>>>(
         &self,
+        attempt: impl FnMut() -> F,
+    ) -> Result<T, DirectoryError> {
+        self.repeat_since(Instant::now(), attempt).await
+    }
+
+    /// Like [`Self::repeat`], for a call whose deadline counts from `called_at`.
+    pub(super) async fn repeat_since<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        called_at: Instant,
         mut attempt: impl FnMut() -> F,
     ) -> Result<T, DirectoryError> {
-        let mut pauses = self.start_pauses();
+        let retries = ItemRetries::until_deadline(&self.client.core().options, called_at);
         let attempts = async {
-            let mut last_error = None;
-            loop {
-                match timeout_at(pauses.deadline, attempt()).await {
-                    Ok(Ok(value)) => return Ok(value),
-                    Ok(Err(error)) => last_error = Some(pauses.pause_after(error).await?),
-                    Err(_) => return Err(last_error.unwrap_or_else(no_answer)),
-                }
+            match timeout(retries.time_left(), attempt()).await {
+                Ok(Ok(value)) => Ok(value),
+                Ok(Err(error)) => retries.repeat_after(error, attempt).await,
+                Err(_) => Err(no_answer()),
             }
         };
         self.finish_call(attempts).await
     }
 
-    pub(super) fn start_pauses(&self) -> RetryPauses {
-        let options = &self.client.core().options;
-        let backoff = Backoff::new(options.backoff_base, RESEND_PAUSE_MAX);
-        RetryPauses {
-            backoff,
-            deadline: Instant::now() + options.deadline,
-            is_outcome_unknown: false,
-        }
+    /// Like [`Self::repeat`], for an attempt that only waits for a batch. A batch ends at the deadline
+    /// and with the client, so the first attempt needs no timer.
+    pub(super) async fn repeat_queued<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        mut attempt: impl FnMut() -> F,
+    ) -> Result<T, DirectoryError> {
+        let called_at = Instant::now();
+        let error = match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        let retries = ItemRetries::until_deadline(&self.client.core().options, called_at);
+        // The box keeps the future of a call that succeeds small.
+        Box::pin(self.finish_call(retries.repeat_after(error, attempt))).await
     }
 
     /// Waits for a call, unless the client stops first.
@@ -103,66 +108,6 @@ impl StoreConnector {
                 DirectoryError::Unavailable { message }
             }
         }
-    }
-}
-
-/// Starts the batcher of each lane at its first use, on the client's runtime.
-pub(super) fn start_batchers<I, R, F>(
-    client: &Client,
-    send: fn(Client, Vec<I>) -> F,
-) -> PerLane<RequestBatcher<I, R>>
-where
-    I: Send + 'static,
-    R: Send + 'static,
-    F: Future<Output = Result<Vec<R>, Error>> + Send + 'static,
-{
-    let client = client.clone();
-    PerLane::new(move |_| {
-        let _entered = client.core().runtime.enter();
-        RequestBatcher::start(client.clone(), send, &client.core().stop)
-    })
-}
-
-/// The pauses between the attempts of one call.
-pub(super) struct RetryPauses {
-    backoff: Backoff,
-    pub(super) deadline: Instant,
-    is_outcome_unknown: bool,
-}
-
-impl RetryPauses {
-    /// Waits before the next attempt. Returns `error` as `Err` if no attempt should follow.
-    pub(super) async fn pause_after(&mut self, error: Error) -> Result<Error, Error> {
-        let mut pause = self.backoff.next();
-        match &error {
-            // An earlier attempt may have taken effect.
-            Error::Rejected { message, .. } if self.is_outcome_unknown => {
-                return Err(Error::OutcomeUnknown { message: message.clone() });
-            }
-            Error::Rejected { .. } => return Err(error),
-            Error::Retryable { retry_after, .. } => pause = pause.max(*retry_after),
-            Error::OutcomeUnknown { .. } => self.is_outcome_unknown = true,
-        }
-        if Instant::now() + pause >= self.deadline {
-            return Err(error);
-        }
-        sleep(pause).await;
-        Ok(error)
-    }
-}
-
-pub(super) fn no_answer() -> Error {
-    Error::OutcomeUnknown { message: "no leader has answered in time".to_owned() }
-}
-
-/// Turns the status of an item that has to be repeated into an error.
-pub(super) fn check_answered(status: ItemStatus) -> Result<ItemStatus, Error> {
-    match status {
-        ItemStatus::Overloaded => {
-            Err(error::retryable("OVERLOADED", "it is overloaded, or its disks are full".into()))
-        }
-        _ if is_unanswered(status) => Err(no_answer()),
-        _ => Ok(status),
     }
 }
 

@@ -1,33 +1,33 @@
 //! Keeps the messages of one device to one user in order, also through retries.
 //!
-//! A conversation has at most one group of messages in flight. The store takes the messages of one
-//! request for one shard in their order. Groups of different conversations share requests.
+//! All messages that a conversation has in flight are in one batch, which other conversations share. The
+//! store takes the messages of one request for one shard in their order.
 
 use std::{
     collections::{HashMap, VecDeque},
+    mem, slice,
     sync::Arc,
 };
 
 use bytes::Bytes;
-use futures::future::try_join_all;
-use parking_lot::Mutex;
-use switchboard_api::{
-    limits::{ITEMS_PER_BATCH_MAX, REQUEST_BYTES_MAX},
-    v1::{enqueue_request::Item, enqueue_response::Result as ItemResult},
-};
+use parking_lot::{Mutex, MutexGuard};
+use switchboard_api::v1::{enqueue_request::Item, enqueue_response::Result as ItemResult};
 use switchboard_engine::{DeviceId, DirectoryError};
-use tokio::{sync::oneshot, time::timeout_at};
+use tokio::{sync::oneshot, time::Instant};
 
-use super::connector::{StoreConnector, check_answered, no_answer, start_batchers};
+use super::connector::StoreConnector;
 use crate::{
-    Client, Error, PerLane, error,
-    limits::{GROUP_BYTES_MAX, GROUP_MESSAGES_MAX, UNSENT_BYTES_MAX},
-    pipeline::{EnqueueCall, PipelinedCall as _},
-    request_batcher::RequestBatcher,
+    Error,
+    error::{self, check_answered},
+    item_retries::ItemRetries,
+    limits::UNSENT_BYTES_MAX,
+    queue::{BatchTicket, EnqueueCall, ItemResults},
 };
 
 /// The sending device and the receiving user.
 type Conversation = (DeviceId, Bytes);
+
+type MessageTicket = BatchTicket<ItemResults<ItemResult>>;
 
 struct UnsentMessage {
     item: Item,
@@ -35,23 +35,29 @@ struct UnsentMessage {
 }
 
 #[derive(Default)]
+struct ConversationQueue {
+    /// The messages in the conversation's batch. Empty while failed messages are repeated.
+    in_flight: Vec<(UnsentMessage, MessageTicket)>,
+    waiting: VecDeque<UnsentMessage>,
+}
+
+#[derive(Default)]
 struct UnsentMessages {
-    /// A conversation has an entry, and a task, until its last group is answered.
-    by_conversation: HashMap<Conversation, VecDeque<UnsentMessage>>,
-    bytes: usize,
+    /// A conversation has an entry until its last message is answered.
+    by_conversation: HashMap<Conversation, ConversationQueue>,
+    /// Counts the messages that are not in flight yet.
+    waiting_bytes: usize,
 }
 
 pub(super) struct ConversationQueues {
     store: Arc<StoreConnector>,
-    /// The lock is held to add a message, or to take a group.
+    /// The lock is held to move messages, also into a batch.
     unsent: Mutex<UnsentMessages>,
-    batchers: PerLane<RequestBatcher<Vec<Item>, Vec<ItemResult>>>,
 }
 
 impl ConversationQueues {
-    pub(super) fn start(store: Arc<StoreConnector>) -> Arc<Self> {
-        let batchers = start_batchers(&store.client, send_groups);
-        Arc::new(Self { store, unsent: Mutex::default(), batchers })
+    pub(super) fn new(store: Arc<StoreConnector>) -> Arc<Self> {
+        Arc::new(Self { store, unsent: Mutex::default() })
     }
 
     /// The message takes its place at the first poll.
@@ -75,115 +81,151 @@ impl ConversationQueues {
         message: UnsentMessage,
     ) -> Result<(), Error> {
         let mut unsent = self.unsent.lock();
-        if unsent.bytes >= UNSENT_BYTES_MAX {
+        if unsent.waiting_bytes >= UNSENT_BYTES_MAX {
             let reason = format!("{UNSENT_BYTES_MAX} bytes of this client's messages wait already");
             return Err(error::retryable("OVERLOADED", reason));
         }
-        unsent.bytes += EnqueueCall::item_bytes(&message.item);
+        unsent.waiting_bytes += EnqueueCall::item_bytes(&message.item);
         if let Some(queue) = unsent.by_conversation.get_mut(&conversation) {
-            queue.push_back(message);
-            return Ok(());
+            queue.waiting.push_back(message);
+            let moved_bytes = self.fill_batch(&conversation, queue);
+            unsent.waiting_bytes -= moved_bytes;
+        } else {
+            let queue = ConversationQueue { in_flight: Vec::new(), waiting: [message].into() };
+            unsent.by_conversation.insert(conversation.clone(), queue);
+            self.send_waiting(unsent, conversation);
         }
-        unsent.by_conversation.insert(conversation.clone(), [message].into());
-        drop(unsent);
-        self.store.spawn(self.clone().send_until_empty(conversation));
         Ok(())
     }
 
-    /// Takes the first messages of a conversation. Without any, forgets the conversation.
-    fn take_group(&self, conversation: &Conversation) -> Option<Vec<UnsentMessage>> {
-        let mut unsent = self.unsent.lock();
-        let queue = unsent.by_conversation.get_mut(conversation)?;
-        let (mut group, mut bytes) = (Vec::new(), 0);
-        while group.len() < GROUP_MESSAGES_MAX
-            && bytes < GROUP_BYTES_MAX
-            && let Some(message) = queue.pop_front()
-        {
-            bytes += EnqueueCall::item_bytes(&message.item);
-            group.push(message);
-        }
-        if group.is_empty() {
-            unsent.by_conversation.remove(conversation);
-            return None;
-        }
-        unsent.bytes -= bytes;
-        Some(group)
-    }
+    /// Puts the first waiting messages into a batch. Without any, forgets the conversation.
+    fn send_waiting(
+        self: &Arc<Self>,
+        mut unsent: MutexGuard<'_, UnsentMessages>,
+        conversation: Conversation,
+    ) {
+        let UnsentMessages { by_conversation, waiting_bytes } = &mut *unsent;
+        let Some(queue) = by_conversation.get_mut(&conversation) else { return };
+        let Some(first) = queue.waiting.pop_front() else {
+            by_conversation.remove(&conversation);
+            return;
+        };
+        *waiting_bytes -= EnqueueCall::item_bytes(&first.item);
 
-    async fn send_until_empty(self: Arc<Self>, conversation: Conversation) {
-        while let Some(mut group) = self.take_group(&conversation) {
-            let Err(error) = self.send_group(&conversation, &mut group).await else { continue };
-            // The later messages fail too. They would overtake these, which their callers repeat.
-            for message in group.into_iter().chain(self.take_all(&conversation)) {
-                let _ = message.caller.send(Err(error.clone()));
+        let sent_at = Instant::now();
+        let this = self.clone();
+        let key = conversation.clone();
+        let done = move |_| this.finish_batch(key, sent_at);
+        let (_, recipient) = &conversation;
+        let queues = self.store.client.core().queues_for(recipient);
+        let size = EnqueueCall::size_of(slice::from_ref(&first.item));
+        match queues.messages.push_then((), size, |items| items.push(first.item.clone()), done) {
+            Ok(ticket) => {
+                queue.in_flight = vec![(first, ticket)];
+                *waiting_bytes -= self.fill_batch(&conversation, queue);
+            }
+            Err((error, _)) => {
+                drop(unsent);
+                self.store.spawn(self.clone().repeat(conversation, vec![first], sent_at, error));
             }
         }
     }
 
-    fn take_all(&self, conversation: &Conversation) -> VecDeque<UnsentMessage> {
-        let mut unsent = self.unsent.lock();
-        let queue = unsent.by_conversation.get_mut(conversation).map(std::mem::take);
-        let queue = queue.unwrap_or_default();
-        unsent.bytes -= queue.iter().map(|it| EnqueueCall::item_bytes(&it.item)).sum::<usize>();
-        queue
+    /// Moves waiting messages into the conversation's batch while that is open. Returns their bytes.
+    fn fill_batch(&self, (_, recipient): &Conversation, queue: &mut ConversationQueue) -> usize {
+        let mut moved_bytes = 0;
+        while let Some((_, earlier)) = queue.in_flight.last()
+            && let Some(message) = queue.waiting.pop_front()
+        {
+            let queues = self.store.client.core().queues_for(recipient);
+            let size = EnqueueCall::size_of(slice::from_ref(&message.item));
+            let write = |items: &mut Vec<Item>| items.push(message.item.clone());
+            let Some(ticket) = queues.messages.push_to_same_batch(earlier, size, write) else {
+                queue.waiting.push_front(message);
+                break;
+            };
+            moved_bytes += EnqueueCall::item_bytes(&message.item);
+            queue.in_flight.push((message, ticket));
+        }
+        moved_bytes
     }
 
-    /// Repeats the messages until all are answered. After an error, `group` has the others.
-    async fn send_group(
+    fn finish_batch(self: Arc<Self>, conversation: Conversation, sent_at: Instant) {
+        let mut unsent = self.unsent.lock();
+        let Some(queue) = unsent.by_conversation.get_mut(&conversation) else { return };
+        let results = queue.in_flight.drain(..).map(|(sent, ticket)| (sent, ticket.take_result()));
+        let mut failed = Vec::new();
+        match answer_callers(results, &mut failed) {
+            Ok(()) => self.send_waiting(unsent, conversation),
+            Err(error) => {
+                drop(unsent);
+                self.store.spawn(self.clone().repeat(conversation, failed, sent_at, error));
+            }
+        }
+    }
+
+    /// Repeats messages until all are answered. The conversation sends no others meanwhile.
+    async fn repeat(
+        self: Arc<Self>,
+        conversation: Conversation,
+        failed: Vec<UnsentMessage>,
+        sent_at: Instant,
+        error: Error,
+    ) {
+        let core = self.store.client.core();
+        let failed = Mutex::new(failed);
+        let retries = ItemRetries::until_deadline(&core.options, sent_at);
+        let repeated = retries.repeat_after(error, || self.send_again(&conversation, &failed));
+        let outcome = core.stop.run_until_cancelled(repeated).await;
+
+        let mut unsent = self.unsent.lock();
+        let Err(error) = outcome.unwrap_or_else(|| Err(error::runtime_ended())) else {
+            return self.send_waiting(unsent, conversation);
+        };
+        // The later messages fail too. They would overtake these, which their callers repeat.
+        let later = unsent.by_conversation.remove(&conversation).unwrap_or_default().waiting;
+        for message in &later {
+            unsent.waiting_bytes -= EnqueueCall::item_bytes(&message.item);
+        }
+        drop(unsent);
+        for message in failed.into_inner().into_iter().chain(later) {
+            let _ = message.caller.send(Err(error.clone()));
+        }
+    }
+
+    /// Makes one attempt, and removes the answered messages from `failed`.
+    async fn send_again(
         &self,
         (_, recipient): &Conversation,
-        group: &mut Vec<UnsentMessage>,
+        failed: &Mutex<Vec<UnsentMessage>>,
     ) -> Result<(), Error> {
-        let mut pauses = self.store.start_pauses();
-        loop {
-            let batcher = self.batchers.get(self.store.client.lane_of(recipient));
-            let items = group.iter().map(|message| message.item.clone()).collect();
-            let answer = timeout_at(pauses.deadline, batcher.call(items)).await;
-            let results = answer.map_err(|_| no_answer())?;
-            let Err(error) = results.and_then(|results| answer_callers(group, results)) else {
-                return Ok(());
-            };
-            pauses.pause_after(error).await?;
-        }
+        let items = Vec::from_iter(failed.lock().iter().map(|message| message.item.clone()));
+        let size = EnqueueCall::size_of(&items);
+        let queues = self.store.client.core().queues_for(recipient);
+        let ticket = queues.messages.push((), size, |batch| batch.extend(items))?;
+        ticket.wait().await?;
+        let results = ticket.take_results()?.into_iter().map(Ok);
+        let mut failed = failed.lock();
+        answer_callers(mem::take(&mut *failed).into_iter().zip(results), &mut failed)
     }
 }
 
-/// Removes the answered messages from `group`. Fails if any are left.
-fn answer_callers(group: &mut Vec<UnsentMessage>, results: Vec<ItemResult>) -> Result<(), Error> {
+/// Adds the messages without an answer to `failed`. Fails if there are any.
+fn answer_callers(
+    results: impl Iterator<Item = (UnsentMessage, Result<ItemResult, Error>)>,
+    failed: &mut Vec<UnsentMessage>,
+) -> Result<(), Error> {
     let mut outcome = Ok(());
-    for (message, result) in std::mem::take(group).into_iter().zip(results) {
-        match check_answered(result.status()) {
+    for (message, result) in results {
+        let status = result.as_ref().map(ItemResult::status).map_err(Error::clone);
+        match status.and_then(check_answered) {
             // Sending fails if the caller has dropped its future.
-            Ok(_) => _ = message.caller.send(Ok(result)),
+            Ok(_) => _ = message.caller.send(result),
             Err(error) => {
-                group.push(message);
+                failed.push(message);
                 outcome = Err(error);
             }
         }
     }
     outcome
-}
-
-/// Sends the groups in as few requests as hold them, and never divides one.
-async fn send_groups(
-    client: Client,
-    groups: Vec<Vec<Item>>,
-) -> Result<Vec<Vec<ItemResult>>, Error> {
-    let sizes: Vec<usize> = groups.iter().map(Vec::len).collect();
-    let (mut requests, mut items, mut bytes) = (Vec::new(), Vec::new(), 0);
-    for mut group in groups {
-        let group_bytes: usize = group.iter().map(EnqueueCall::item_bytes).sum();
-        let has_room = items.len() + group.len() <= ITEMS_PER_BATCH_MAX
-            && bytes + group_bytes <= REQUEST_BYTES_MAX;
-        if !has_room {
-            requests.push(std::mem::take(&mut items));
-            bytes = 0;
-        }
-        items.append(&mut group);
-        bytes += group_bytes;
-    }
-    requests.push(items);
-    let calls = requests.into_iter().map(|items| client.enqueue_and_announce(items));
-    let mut results = try_join_all(calls).await?.into_iter().flatten();
-    Ok(sizes.into_iter().map(|size| results.by_ref().take(size).collect()).collect())
 }

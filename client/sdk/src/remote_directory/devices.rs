@@ -9,8 +9,8 @@ use switchboard_api::v1::{
 use switchboard_engine::{DeviceId, DirectoryError, directory::DeviceStatus};
 use switchboard_wire::{decode_device, encode_device};
 
-use super::connector::{StoreConnector, check_answered, take_only_result, unexpected_status};
-use crate::{Client, Error, core::RetryPolicy::WhenSlow};
+use super::connector::{StoreConnector, take_only_result, unexpected_status};
+use crate::{Client, Error, core::RetryPolicy::WhenSlow, error::check_answered};
 
 /// Makes one attempt: finds the numbers of the devices, and then asks for their mailboxes.
 pub(super) async fn list(client: &Client, user: &Bytes) -> Result<Vec<DeviceStatus>, Error> {
@@ -37,7 +37,8 @@ fn user_of(request: &StatRequest) -> &[u8] {
 }
 
 async fn find_numbers(client: &Client, user: &Bytes) -> Result<Vec<u32>, Error> {
-    let request = LocateRequest { users: vec![user.clone()], read: Read::Lease.into() };
+    let request =
+        LocateRequest { users: vec![user.clone()], read: Read::Lease.into(), packed: false };
     let response =
         client
             .core()

@@ -13,11 +13,12 @@ use switchboard_engine::{
     directory::backend::{ClaimResult, ConnectionTable, DirectoryFuture, GatewayBackend},
 };
 use switchboard_wire::encode_device;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
-use super::connector::{StoreConnector, check_answered, unexpected_status};
+use super::connector::{StoreConnector, unexpected_status};
 use crate::{
-    Error, Load, Registration, error,
+    Error, Load, Registration,
+    error::{self, check_answered},
     session_calls::{PendingClaim, SessionClaim},
 };
 
@@ -76,7 +77,14 @@ impl RemoteGateway {
         item: claim_request::Item,
         pending: &PendingClaim,
     ) -> Result<(Incarnation, claim_response::Result), Error> {
-        let (gateway_id, incarnation) = self.wait_for_lease().await?;
+        let held = *self.incarnation.borrow();
+        let (gateway_id, incarnation) = match held {
+            Some(held) => held,
+            None => {
+                let deadline = self.store.client.core().options.deadline;
+                timeout(deadline, self.wait_for_lease()).await.map_err(|_| no_lease())??
+            }
+        };
         let claimed = pending.attempt(SessionClaim { gateway_id, incarnation, item }).await?;
         // The leader has not heard of the registration yet, or the gateway not of its end.
         if !claimed.is_overtaken && check_answered(claimed.status())? == ItemStatus::UnknownGateway
@@ -124,7 +132,11 @@ impl GatewayBackend for RemoteGateway {
         Box::pin(async move {
             let pending = PendingClaim::new(self.store.calls_for(&device.user));
             let attempt = || self.claim_once(item.clone(), &pending);
-            let ((gateway_id, incarnation), claimed) = self.store.repeat(attempt).await?;
+            let ((gateway_id, incarnation), claimed) = if self.has_lease() {
+                self.store.repeat_queued(attempt).await?
+            } else {
+                Box::pin(self.store.repeat(attempt)).await?
+            };
             match claimed.status() {
                 ItemStatus::Ok => Ok(ClaimResult::Claimed(Session {
                     device: device.clone(),

@@ -44,7 +44,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 
 use self::{look_up_queue::LookUpJob, old_node::OldNodeWatch, table::PresenceTable};
-use super::connector::{NamedSession, StoreConnector, no_answer};
+use super::{connector::StoreConnector, look_ups::NamedSession};
 use crate::{Error, error, limits::WATCH_LOOK_UP_PAUSE, nodes::NodeClient};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(PRESENCE_HEARTBEAT_MS);
@@ -240,8 +240,8 @@ impl SharedPresence {
 
     async fn locate(&self, job: LookUpJob) -> (LookUpJob, Result<Vec<NamedSession>, Error>) {
         let deadline = self.store.client.core().options.deadline;
-        let located = timeout(deadline, self.store.look_ups.locate_with_names(&job.user)).await;
-        (job, located.unwrap_or_else(|_| Err(no_answer())))
+        let located = timeout(deadline, self.store.try_locate_with_names(&job.user)).await;
+        (job, located.unwrap_or_else(|_| Err(error::no_answer())))
     }
 
     fn finish_look_up(&self, job: &LookUpJob, located: Result<Vec<NamedSession>, Error>) {

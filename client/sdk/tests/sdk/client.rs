@@ -8,7 +8,7 @@ use switchboard_api::v1::{
     DeviceRef, FetchRequest, ItemStatus, Read, ack_request, claim_request, enqueue_request::Item,
     register_request::Kind, release_request,
 };
-use switchboard_sdk::{Client, ClientOptions, Error, Load, Registration};
+use switchboard_sdk::{Client, ClientOptions, DirectoryError, Error, Load, Registration};
 
 use crate::fake_store::{
     FakeStore, SilencingProxy,
@@ -262,6 +262,19 @@ async fn a_call_that_a_silent_node_received_may_have_been_executed() {
     assert!(matches!(purged, Err(Error::OutcomeUnknown { .. })));
     let fetched = client.fetch(FetchRequest::default()).await;
     assert!(matches!(fetched, Err(Error::Retryable { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_look_up_of_the_directory_ends_at_its_deadline_while_its_node_is_silent() {
+    let (_silent, address) = silent_node();
+    let mut options = ClientOptions::default().with_deadline(Duration::from_millis(200));
+    options.stall_timeout = Duration::from_secs(600);
+    options.keep_alive_timeout = options.stall_timeout;
+    let directory = Client::connect(&[address], options).unwrap().directory();
+    for _ in 0..2 {
+        let located = tokio::time::timeout(Duration::from_secs(60), directory.locate("bob"));
+        assert!(matches!(located.await.unwrap(), Err(DirectoryError::Unavailable { .. })));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use switchboard_api::v1::{
-    DeviceRef, FetchRequest, ItemStatus, ack_request, claim_response, locate_response,
+    DeviceRef, FetchRequest, ItemStatus, Read, ack_request, claim_response, locate_response,
     release_request,
 };
 use switchboard_process::{event_loops, tasks::spawn_until};
 use switchboard_sdk::{
     Client, ClientOptions, Error, Lane, PerLane,
-    session_calls::{BatchQueueFull, PendingClaim, SessionCalls, SessionClaim},
+    session_calls::{PendingClaim, SessionCalls, SessionClaim},
 };
 use tokio::{
     runtime::Handle,
@@ -64,14 +64,11 @@ impl StoreRequests {
         ack_wait_max: Duration,
         stop: &CancellationToken,
     ) -> Self {
-        let (stop, BatchClient { client: batch_client, event_loop }) =
-            (stop.clone(), batches.clone());
-        let lanes = PerLane::new(move |_| {
-            let _entered = event_loop.enter();
-            LaneRequests {
-                calls: Arc::new(SessionCalls::start(&batch_client, ack_wait_max, &stop)),
-                key_requests: Arc::new(Semaphore::new(KEY_REQUESTS_IN_FLIGHT_MAX)),
-            }
+        let stop = stop.clone();
+        let batch_client = batches.client.clone();
+        let lanes = PerLane::new(move |_| LaneRequests {
+            calls: Arc::new(SessionCalls::start(&batch_client, ack_wait_max, &stop)),
+            key_requests: Arc::new(Semaphore::new(KEY_REQUESTS_IN_FLIGHT_MAX)),
         });
         Self { client, batches, lanes, busy_key_requests: Semaphore::new(BUSY_KEY_REQUESTS_MAX) }
     }
@@ -110,12 +107,8 @@ impl StoreRequests {
         let pending = PendingClaim::new(self.lane_of(claim.item.device.as_ref()).calls.clone());
         let give_up_at = Instant::now() + CLAIM_WAIT_MAX;
         loop {
-            let result = match pending.try_attempt(claim.clone()) {
-                Ok(answer) => {
-                    answer.await.unwrap_or_else(|_| failed_claim(ItemStatus::Unavailable))
-                }
-                Err(BatchQueueFull) => failed_claim(ItemStatus::Overloaded),
-            };
+            let attempt = pending.attempt(claim.clone()).await;
+            let result = attempt.unwrap_or_else(|error| failed_claim(error.item_status()));
             // With several shards, the store holds no batch that many connections share.
             let may_succeed = result.status() == ItemStatus::Unavailable && !result.is_overtaken;
             if !may_succeed || Instant::now() >= give_up_at {
@@ -127,8 +120,8 @@ impl StoreRequests {
 
     /// The sessions and devices of a user. `None` if the store has not answered.
     pub(crate) async fn locate(&self, user: Bytes) -> Option<locate_response::Result> {
-        let lane = self.lanes.get(self.client.lane_of(&user));
-        let located = lane.calls.look_ups.call(user).await.ok()?;
+        let located =
+            self.batches.client.locate(vec![user], Read::Lease).await.ok()?.results.pop()?;
         (located.status() == ItemStatus::Ok).then_some(located)
     }
 
@@ -136,7 +129,7 @@ impl StoreRequests {
     /// for the next push to that session.
     pub(crate) fn try_release(&self, session: release_request::Item) {
         let lane = self.lane_of(session.device.as_ref());
-        if lane.calls.releases.try_submit(session, drop).is_err() {
+        if lane.calls.try_release(session).is_err() {
             GatewayMetrics::count_dropped("release", 1);
         }
     }
@@ -164,15 +157,9 @@ impl StoreRequests {
     ) {
         let receiver = connection.clone();
         let lane = self.lane_of(item.device.as_ref());
-        let batcher = if may_wait { &lane.calls.waiting_acks } else { &lane.calls.acks };
-        let submitted = batcher.try_submit(item, move |result| {
-            let status = result.unwrap_or(ItemStatus::Unavailable);
+        lane.calls.ack_then(item, may_wait, move |status| {
             receiver.send_input(ConversationInput::AckCompleted { id, status });
         });
-        if let Err(BatchQueueFull) = submitted {
-            let status = ItemStatus::Overloaded;
-            connection.send_input(ConversationInput::AckCompleted { id, status });
-        }
     }
 
     /// Fetches a page of the mailbox. The connection gets the page as `FetchCompleted`.

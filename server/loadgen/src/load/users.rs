@@ -34,12 +34,13 @@ impl UserPool {
     /// Their names share one allocation, like the names in a request that a server has received.
     pub(crate) fn choose(&self, call: u64, items: usize) -> impl Iterator<Item = Bytes> + use<> {
         let users = self.users;
-        let numbers = (0..items as u64).map(move |item| {
-            let random = mix(call.wrapping_mul(ITEM_NUMBERS_PER_CALL).wrapping_add(item));
-            // The high half of the product is uniform over the users, and needs no division.
-            ((u128::from(random) * u128::from(users)) >> 64) as u64
-        });
+        let numbers = (0..items as u64).map(move |item| choose_number(users, call, item));
         user_names(self.prefix.clone(), numbers)
+    }
+
+    /// The first user of [`Self::choose`].
+    pub(crate) fn choose_one(&self, call: u64) -> Vec<u8> {
+        [&self.prefix[..], &to_digits(choose_number(self.users, call, 0))].concat()
     }
 
     /// The names of all users, in batches of at most `batch_max`.
@@ -67,17 +68,26 @@ pub(crate) fn choose_index(call: u64, len: usize) -> usize {
     ((u128::from(mix(call)) * len as u128) >> 64) as usize
 }
 
+fn choose_number(users: u64, call: u64, item: u64) -> u64 {
+    let item_number = call.wrapping_mul(ITEM_NUMBERS_PER_CALL).wrapping_add(item);
+    choose_index(item_number, users as usize) as u64
+}
+
+fn to_digits(mut number: u64) -> [u8; NUMBER_DIGITS] {
+    let mut digits = [b'0'; NUMBER_DIGITS];
+    for digit in digits.iter_mut().rev() {
+        *digit += (number % 10) as u8;
+        number /= 10;
+    }
+    digits
+}
+
 fn user_names(prefix: Bytes, numbers: impl Iterator<Item = u64>) -> impl Iterator<Item = Bytes> {
     let name_bytes = prefix.len() + NUMBER_DIGITS;
     let mut buffer = BytesMut::with_capacity(numbers.size_hint().0 * name_bytes);
     numbers.map(move |number| {
-        let (mut digits, mut rest) = ([b'0'; NUMBER_DIGITS], number);
-        for digit in digits.iter_mut().rev() {
-            *digit += (rest % 10) as u8;
-            rest /= 10;
-        }
         buffer.extend_from_slice(&prefix);
-        buffer.extend_from_slice(&digits);
+        buffer.extend_from_slice(&to_digits(number));
         buffer.split().freeze()
     })
 }

@@ -1,15 +1,14 @@
 //! Enqueues messages at the leader of their recipients' shards.
 
 use switchboard_api::{
-    v1::{self, ItemStatus, enqueue_response::Result as EnqueueResult},
+    v1::{self, ItemStatus, enqueue_request::Item, enqueue_response::Result as EnqueueResult},
     validate,
 };
 use switchboard_engine::{
     Command, CommandStatus, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply,
-    FormatFeature, Reply, Session,
+    FormatFeature, MetaState, Reply,
 };
-use switchboard_node::{BatchProposal, Replicas};
-use switchboard_raft::shard_of;
+use switchboard_node::BatchProposal;
 use switchboard_service::traces::{BatchSpans, TraceStep, TracedItem};
 use switchboard_wire::{decode_device, decode_message_kind};
 use tonic::Status;
@@ -19,123 +18,112 @@ use crate::{
     batch_request::BatchRequest as _,
     convert, errors,
     proposals::{ItemReply, status_of},
+    shard_items::{ReplicasByShard, find_shard},
 };
 
-/// The parts of a request that its response needs after the items have become commands.
-struct PendingResponse {
-    spans: BatchSpans,
-    /// The messages that get a tag, with their positions in the request.
-    franked: Vec<(usize, FrankedMessage)>,
-    /// The positions of the messages whose recipients have muted their senders.
-    muted: Vec<usize>,
-}
-
-impl PendingResponse {
-    fn new(request: &v1::EnqueueRequest, replicas: &Replicas) -> Self {
-        let franked = request.items.iter().enumerate().filter_map(|(position, item)| {
-            let (from, to) = (item.from.as_ref()?, item.to.as_ref()?);
-            Some((position, FrankedMessage::new(&from.user, &to.user, &item.body)?))
-        });
-        let muted = find_muted(request, replicas);
-        Self { spans: begin_spans(request), franked: franked.collect(), muted }
-    }
-}
-
-fn find_muted(request: &v1::EnqueueRequest, replicas: &Replicas) -> Vec<usize> {
-    let shards = replicas.shard_table();
-    let count = u32::try_from(shards.len()).ok().filter(|count| *count > 0);
-    let muted = request.items.iter().enumerate().filter_map(|(position, item)| {
-        let from = item.from.as_ref().filter(|_| item.kind() == v1::message::Kind::Content)?;
-        let user = &item.to.as_ref()?.user;
-        let group = shards.get(shard_of(user, count?) as usize)?.as_ref()?;
-        group.shard().is_muted(user, &from.user).then_some(position)
-    });
-    muted.collect()
+/// What the result of an item needs after the item has become a command.
+struct EnqueueInFlight {
+    /// `Some` if the message gets a franking tag.
+    franked: Option<FrankedMessage>,
+    /// True if the recipient has muted the sender.
+    is_muted: bool,
 }
 
 impl Mailboxes {
-    /// Enqueues messages for users whose shards this node leads.
-    pub(crate) async fn enqueue_locally(
+    /// Answers `MailboxService.Enqueue`. The first poll proposes the messages, in their order.
+    pub(crate) async fn enqueue(
         &self,
         request: v1::EnqueueRequest,
     ) -> Result<v1::EnqueueResponse, Status> {
-        let pending = PendingResponse::new(&request, &self.replicas);
-        let replies = self.propose_enqueues(request).replies().await.into_call_replies()?;
-        Ok(self.enqueue_response(replies, pending))
-    }
-
-    /// Proposes messages to their shards, in order, without waiting.
-    fn propose_enqueues(&self, request: v1::EnqueueRequest) -> BatchProposal {
+        let spans = begin_spans(&request);
+        let shards = self.replicas.shard_table();
+        let mut messages = Vec::with_capacity(request.items.len());
+        for item in &request.items {
+            messages.push(EnqueueInFlight::new(item, &shards));
+        }
         self.held_removals.note_messages(request.items.iter().map(|it| convert::user_of(&it.to)));
+
         let format = self.replicas.active_format();
-        // Before `FORMAT_DEVICE_KEYS`, no user has a device list, so there is nothing to check.
-        let can_check_devices = FormatFeature::DeviceKeys.is_in(format);
-        let commands = request.items.into_iter().map(|item| {
-            validate::enqueue_item(&item).map_err(|fault| fault.status())?;
-            let v1::enqueue_request::Item { to, message_id, from, ttl_ms, kind, body, .. } = item;
-            let message_id = validate::message_id(&message_id).map_err(|fault| fault.status())?;
-            let to = decode_device(to);
-            let enqueue = Enqueue {
-                to_user: to.user,
-                to_device: to.device,
-                message_id,
-                from: decode_device(from),
-                ttl_ms: validate::ttl_ms(ttl_ms),
-                kind: decode_message_kind(kind),
-                body,
-            };
-            Ok(match item.device_list_version.filter(|_| can_check_devices) {
-                version if item.is_from_user && FormatFeature::Access.is_in(format) => {
-                    let checked = EnqueueFromUser::new(self.default_policy, version, enqueue);
-                    Command::EnqueueFromUser(checked)
-                }
-                None => Command::Enqueue(enqueue),
-                Some(device_list_version) => {
-                    Command::EnqueueForDevices(EnqueueForDevices { device_list_version, enqueue })
-                }
-            })
+        let commands = request.items.into_iter().map(|item| self.build_enqueue(item, format));
+        let proposal = BatchProposal::propose_to_working_shards(&self.replicas, commands);
+        let replies = proposal.replies().await.into_call_replies()?;
+
+        // A split may have moved users during the commit, so their replicas are found again.
+        let shards = self.replicas.shard_table();
+        let mut results = Vec::with_capacity(replies.len());
+        self.replicas.read_meta(|meta| {
+            for (message, reply) in messages.iter().zip(replies) {
+                results.push(message.build_result(reply, &shards, meta));
+            }
         });
-        BatchProposal::propose_to_working_shards(&self.replicas, commands)
+        spans.end(&results, |result| result.status().as_str_name());
+        Ok(v1::EnqueueResponse { results })
     }
 
-    fn enqueue_response(
+    fn build_enqueue(&self, item: Item, format: u32) -> Result<Command, ItemStatus> {
+        validate::enqueue_item(&item).map_err(|fault| fault.status())?;
+        let to = decode_device(item.to);
+        let enqueue = Enqueue {
+            to_user: to.user,
+            to_device: to.device,
+            message_id: validate::message_id(&item.message_id).map_err(|fault| fault.status())?,
+            from: decode_device(item.from),
+            ttl_ms: validate::ttl_ms(item.ttl_ms),
+            kind: decode_message_kind(item.kind),
+            body: item.body,
+        };
+        if item.is_from_user && FormatFeature::Access.is_in(format) {
+            let checked =
+                EnqueueFromUser::new(self.default_policy, item.device_list_version, enqueue);
+            return Ok(Command::EnqueueFromUser(checked));
+        }
+        // Before `FORMAT_DEVICE_KEYS`, no user has a device list, so there is nothing to check.
+        if let Some(device_list_version) = item.device_list_version
+            && FormatFeature::DeviceKeys.is_in(format)
+        {
+            let checked = EnqueueForDevices { device_list_version, enqueue };
+            return Ok(Command::EnqueueForDevices(checked));
+        }
+        Ok(Command::Enqueue(enqueue))
+    }
+}
+
+impl EnqueueInFlight {
+    fn new(item: &Item, shards: &ReplicasByShard) -> Self {
+        let (Some(from), Some(to)) = (&item.from, &item.to) else {
+            return Self { franked: None, is_muted: false };
+        };
+        let is_muted = item.kind() == v1::message::Kind::Content
+            && find_shard(shards, &to.user).is_some_and(|it| it.is_muted(&to.user, &from.user));
+        Self { franked: FrankedMessage::new(&from.user, &to.user, &item.body), is_muted }
+    }
+
+    fn build_result(
         &self,
-        replies: Vec<ItemReply>,
-        pending: PendingResponse,
-    ) -> v1::EnqueueResponse {
-        let mut results: Vec<EnqueueResult> = self.replicas.read_meta(|meta| {
-            let is_live = |s: &Session| !meta.has_ended(s.gateway_id, s.incarnation);
-            let result = |reply| match reply {
-                Ok(Reply::Enqueued(enqueued)) => enqueue_result(enqueued, is_live),
-                Ok(Reply::NotAllowed) => {
-                    count_kept_out("not_allowed");
-                    v1::EnqueueRequest::status_only_result(ItemStatus::NotAllowed)
-                }
-                other => v1::EnqueueRequest::status_only_result(status_of(&other)),
-            };
-            replies.into_iter().map(result).collect()
-        });
-        for position in pending.muted {
-            if let Some(result) = results.get_mut(position) {
-                result.is_muted = true;
+        reply: ItemReply,
+        shards: &ReplicasByShard,
+        meta: &MetaState,
+    ) -> EnqueueResult {
+        let mut result = match reply {
+            Ok(Reply::Enqueued(enqueued)) => enqueue_result(enqueued, meta),
+            Ok(Reply::NotAllowed) => {
+                count_kept_out("not_allowed");
+                v1::EnqueueRequest::status_only_result(ItemStatus::NotAllowed)
             }
-        }
-        for (position, message) in pending.franked {
-            // Only a message that is pushed needs its tag now.
-            let Some(result) = results.get_mut(position).filter(|it| !it.sessions.is_empty())
-            else {
-                continue;
-            };
-            match self.replicas.shard_for(&message.recipient) {
-                Some(group) => {
-                    result.franking_tag = message.tag(group.shard(), result.enqueued_at_ms)
-                }
+            other => v1::EnqueueRequest::status_only_result(status_of(&other)),
+        };
+        result.is_muted = self.is_muted;
+        // Only a message that is pushed needs its tag now.
+        if let Some(franked) = &self.franked
+            && !result.sessions.is_empty()
+        {
+            let Some(shard) = find_shard(shards, &franked.recipient) else {
                 // The recipient has left this node. A retry finds the stored message.
-                None => *result = v1::EnqueueRequest::status_only_result(ItemStatus::Unavailable),
-            }
+                return v1::EnqueueRequest::status_only_result(ItemStatus::Unavailable);
+            };
+            result.franking_tag = franked.tag(shard, result.enqueued_at_ms);
         }
-        pending.spans.end(&results, |result| result.status().as_str_name());
-        v1::EnqueueResponse { results }
+        result
     }
 }
 
@@ -151,7 +139,7 @@ fn count_kept_out(reason: &'static str) {
     metrics::counter!("switchboard_store_kept_out_total", "reason" => reason).increment(1);
 }
 
-fn enqueue_result(enqueued: EnqueueReply, is_live: impl Fn(&Session) -> bool) -> EnqueueResult {
+fn enqueue_result(enqueued: EnqueueReply, meta: &MetaState) -> EnqueueResult {
     if enqueued.status == CommandStatus::Ok && enqueued.stored.is_empty() {
         count_kept_out("blocked");
     }
@@ -171,15 +159,16 @@ fn enqueue_result(enqueued: EnqueueReply, is_live: impl Fn(&Session) -> bool) ->
         prev_seq: stored.prev_seq,
         status: errors::item_status(stored.status).into(),
     });
+    let mut sessions = Vec::with_capacity(enqueued.sessions.len());
+    for session in enqueued.sessions {
+        if !meta.has_ended(session.gateway_id, session.incarnation) {
+            sessions.push(convert::session_info(session));
+        }
+    }
     EnqueueResult {
         status: errors::item_status(enqueued.status).into(),
         stored: stored.collect(),
-        sessions: enqueued
-            .sessions
-            .into_iter()
-            .filter(is_live)
-            .map(convert::session_info)
-            .collect(),
+        sessions,
         enqueued_at_ms: enqueued.enqueued_at_ms,
         expires_at_ms: enqueued.expires_at_ms,
         franking_tag: bytes::Bytes::new(),

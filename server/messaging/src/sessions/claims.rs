@@ -1,16 +1,21 @@
-//! Claims, releases and unregisters devices whose shards this node leads. Also stores and forgets
-//! their push tokens.
+//! Claims the sessions of devices whose shards this node leads.
 
-use std::{sync::Arc, time::Duration};
+mod removals;
 
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Mutex, MutexGuard};
 use switchboard_api::{
     NO_ADDRESS, NO_PUSH_TOKEN,
-    v1::{self, ItemStatus},
+    v1::{self, ItemStatus, claim_request, claim_response},
     validate,
 };
 use switchboard_engine::{
-    Claim, ClaimReply, ClaimWithToken, Command, DeviceId, ForgetPushToken, FormatFeature, Position,
-    Release, Reply, Session, Shard, Unregister,
+    Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceId, FormatFeature, MetaState,
+    Position, Reply, SessionRecord, Shard,
     limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
 };
 use switchboard_node::{BatchProposal, ProposalFailure, Replicas};
@@ -19,175 +24,124 @@ use tonic::Status;
 
 use super::{
     notices::GatewayNotices,
-    recent_claims::{ClaimDecision, RecentClaims},
+    recent_claims::{ClaimDecision, ClaimFingerprints, RecentClaims},
 };
 use crate::{
-    batch_request::BatchRequest as _,
-    convert, errors,
-    led_shards::LedShards,
-    limits,
-    proposals::{propose_items, status_of},
+    convert, errors, limits,
+    proposals::status_of,
+    shard_items::{ShardItems, divide_by_led_shard, find_shard},
 };
 
 /// Claims and releases the sessions of devices whose shards this node leads.
 pub(crate) struct Sessions {
     replicas: Arc<Replicas>,
     notices: Arc<GatewayNotices>,
-    recent_claims: RecentClaims,
+    /// The lock is held to decide on the claims of one batch, or to record their outcomes.
+    recent_claims: Mutex<RecentClaims>,
+}
+
+/// One item, from the request to the response.
+struct ClaimInFlight {
+    claim: Claim,
+    token_issued_at_ms: u64,
+    /// For how long the client has waited; 0 unless it has repeated or delayed the claim.
+    waited_ms: u32,
+    /// Why the push token is not stored; empty if it is.
+    push_token_error: String,
+    fingerprints: ClaimFingerprints,
+    stage: ClaimStage,
+}
+
+enum ClaimStage {
+    /// No leader has decided on the claim, or its outcome is unknown.
+    Unanswered,
+    /// The claim needs a log entry.
+    Admitted,
+    Refused(ItemStatus),
+    /// The device has logged in again since the claim was made.
+    Overtaken,
+    Applied(ClaimReply),
 }
 
 impl Sessions {
     pub(crate) fn new(replicas: &Arc<Replicas>, notices: &Arc<GatewayNotices>) -> Arc<Self> {
-        let recent_claims = RecentClaims::new();
+        let recent_claims = Mutex::new(RecentClaims::new());
         Arc::new(Self { replicas: replicas.clone(), notices: notices.clone(), recent_claims })
     }
 
+    /// Answers `SessionService.Claim`.
     pub(crate) async fn claim(
         &self,
         request: v1::ClaimRequest,
         waited: Duration,
     ) -> Result<v1::ClaimResponse, Status> {
-        let v1::ClaimRequest { mut items, gateway_id, incarnation } = request;
-        let token_errors: Vec<String> =
-            items.iter_mut().map(|item| self.drop_invalid_push_token(item)).collect();
-        let devices: Vec<DeviceId> =
-            items.iter().map(|item| decode_device(item.device.clone())).collect();
+        let v1::ClaimRequest { items, gateway_id, incarnation } = request;
+        let mut claims = Vec::with_capacity(items.len());
+        let mut valid_positions = Vec::with_capacity(items.len());
+        for item in items {
+            let claim = self.check_item(item, gateway_id, incarnation);
+            if matches!(claim.stage, ClaimStage::Unanswered) {
+                valid_positions.push(claims.len());
+            }
+            claims.push(claim);
+        }
+
         self.wait_for_registration(gateway_id, incarnation).await;
-        let led = LedShards::confirm(&self.replicas, &devices).await?;
+        let led = divide_by_led_shard(&self.replicas, &users_of(&claims), &valid_positions).await?;
         // If the incarnation ends after this check, the new sessions are hidden like its other
         // sessions.
         let address = self.replicas.gateway_address(gateway_id, incarnation);
-        let is_live = address.is_some();
-        let decide = |item: v1::claim_request::Item| {
-            validate::claim_item(&item).map_err(|fault| fault.status())?;
-            let claim = Claim {
+        if address.is_some() {
+            self.decide(&mut claims, &led, waited);
+            self.propose(&mut claims).await?;
+        } else {
+            // UNKNOWN_GATEWAY is final, so only the shard's leader may answer it. A node that has
+            // lost its disk knows no gateway, and an earlier attempt may still take effect.
+            for position in led.iter().flat_map(|shard| &shard.positions) {
+                claims[*position].stage = ClaimStage::Refused(ItemStatus::UnknownGateway);
+            }
+        }
+
+        let results = self.replicas.read_meta(|meta| self.build_results(claims, meta));
+        if address.is_some_and(|address| address == NO_ADDRESS) {
+            let replaced = results.iter().filter_map(|result| result.replaced.clone());
+            self.notices.notify_replaced(replaced);
+        }
+        Ok(v1::ClaimResponse { results })
+    }
+
+    fn check_item(
+        &self,
+        mut item: claim_request::Item,
+        gateway_id: u32,
+        incarnation: u64,
+    ) -> ClaimInFlight {
+        let push_token_error = self.drop_invalid_push_token(&mut item);
+        let stage = match validate::claim_item(&item) {
+            Ok(()) => ClaimStage::Unanswered,
+            Err(fault) => ClaimStage::Refused(fault.status()),
+        };
+        ClaimInFlight {
+            claim: Claim {
                 device: decode_device(item.device),
                 gateway_id,
                 incarnation,
                 connection_id: item.connection_id,
                 push_token: item.push_token.into(),
-            };
-            let waited = waited + Duration::from_millis(item.waited_ms.into());
-            let (group, called_at_ms) = led.find(&claim.device, waited)?;
-            // UNKNOWN_GATEWAY is final, so only the shard's leader may answer it. A node that has
-            // lost its disk knows no gateway, and an earlier attempt may still take effect.
-            if !is_live {
-                return Err(ItemStatus::UnknownGateway);
-            }
-            let decision =
-                self.recent_claims.decide(group.shard(), &claim, called_at_ms, !waited.is_zero());
-            Ok((ClaimWithToken { claim, token_issued_at_ms: item.token_issued_at_ms }, decision))
-        };
-        let are_repeats = Vec::from_iter(items.iter().map(|item| item.waited_ms > 0));
-        let claims = Vec::from_iter(items.into_iter().map(decide));
-        let repeats = claims.iter().enumerate().filter(|(position, _)| are_repeats[*position]);
-        let repeats = Vec::from_iter(repeats.filter_map(|(position, claim)| {
-            claim.as_ref().ok().map(|(login, _)| (position, login.claim.clone()))
-        }));
-        let mut results = self.carry_out(claims).await?;
-        for (position, claim) in repeats {
-            if results[position].status() == ItemStatus::Ok {
-                self.recent_claims.expect_lost_attempt(&claim);
-            }
-        }
-        for ((result, push_token_error), device) in
-            results.iter_mut().zip(token_errors).zip(devices)
-        {
-            result.push_token_error = push_token_error;
-            if let Some(group) = self.replicas.shard_for(&device.user) {
-                let status = group.shard().key_status(&device);
-                result.one_time_keys = status.one_time_keys.into();
-                result.device_list_version = status.device_list_version;
-                result.mailbox_history = self.mailbox_history(group.shard(), &device, result.epoch);
-                let access = group.shard().access_status(&device.user, group.shard().log_time_ms());
-                result.access_version = access.version;
-                result.refuses_direct_receipts = access.excludes_users;
-                let has_record =
-                    access.budget_factor > 1 || access.debts_ns.iter().any(|it| *it > 0);
-                result.budgets = has_record.then(|| convert::budgets(&access));
-            } else if result.status() == ItemStatus::Ok {
-                // The user has left this node, and the answer would be incomplete.
-                result.set_status(ItemStatus::Unavailable);
-            }
-        }
-        if address.is_some_and(|it| it == NO_ADDRESS) {
-            self.notices
-                .notify_replaced(results.iter().filter_map(|result| result.replaced.clone()));
-        }
-        Ok(v1::ClaimResponse { results })
-    }
-
-    /// Proposes the claims that need it, and returns a result for each.
-    async fn carry_out(
-        &self,
-        claims: Vec<Result<(ClaimWithToken, ClaimDecision), ItemStatus>>,
-    ) -> Result<Vec<v1::claim_response::Result>, Status> {
-        let can_check_revocations = self.replicas.supports(FormatFeature::Revocations);
-        let proposed = claims.iter().flatten().filter(|it| matches!(it.1, ClaimDecision::Propose));
-        let proposed = Vec::from_iter(proposed.map(|(login, _)| login));
-        let command = |login: &ClaimWithToken| {
-            if login.token_issued_at_ms > 0 && can_check_revocations {
-                Ok(Command::ClaimWithToken(login.clone()))
-            } else {
-                Ok(Command::Claim(login.claim.clone()))
-            }
-        };
-        let commands = proposed.iter().copied().map(command);
-        let proposal = BatchProposal::<ProposalFailure>::propose(&self.replicas, commands);
-        let replies = proposal.replies().await.into_call_replies();
-        for (position, login) in proposed.iter().enumerate() {
-            let reply = match replies.as_ref().map(|replies| replies.get(position)) {
-                Ok(Some(Ok(Reply::Claimed(reply)))) => Some(reply),
-                Ok(Some(Err(ProposalFailure::OutcomeUnknown))) => continue,
-                _ => None,
-            };
-            self.recent_claims.finish(&login.claim, reply);
-        }
-        let mut replies = replies?.into_iter().map(|reply| reply.map_err(ItemStatus::from));
-        let unavailable = || v1::ClaimRequest::status_only_result(ItemStatus::Unavailable);
-        let results = claims.into_iter().map(|claim| match claim.map(|(_, decision)| decision) {
-            Err(status) => v1::ClaimRequest::status_only_result(status),
-            Ok(ClaimDecision::Answer(reply)) => self.claim_result(*reply),
-            Ok(ClaimDecision::Pending) => unavailable(),
-            Ok(ClaimDecision::Overtaken) => {
-                v1::claim_response::Result { is_overtaken: true, ..unavailable() }
-            }
-            Ok(ClaimDecision::Propose) => match replies.next() {
-                Some(Ok(Reply::Claimed(reply))) => self.claim_result(reply),
-                Some(other) => v1::ClaimRequest::status_only_result(status_of(&other)),
-                None => unavailable(),
             },
-        });
-        Ok(results.collect())
-    }
-
-    /// Returns a check that fails for those of `devices` that have logged in within `waited`. So a
-    /// held call ends no later session.
-    async fn protect_later_logins(
-        &self,
-        devices: Vec<DeviceId>,
-        waited: Duration,
-    ) -> Result<impl Fn(&DeviceId) -> Result<(), ItemStatus>, Status> {
-        let led = if waited.is_zero() {
-            None
-        } else {
-            Some(LedShards::confirm(&self.replicas, &devices).await?)
-        };
-        Ok(move |device: &DeviceId| {
-            let Some(led) = &led else { return Ok(()) };
-            let (group, called_at_ms) = led.find(device, waited)?;
-            if self.recent_claims.has_login_after(group.shard(), device, called_at_ms) {
-                return Err(ItemStatus::Fenced);
-            }
-            Ok(())
-        })
+            token_issued_at_ms: item.token_issued_at_ms,
+            waited_ms: item.waited_ms,
+            push_token_error,
+            fingerprints: ClaimFingerprints::default(),
+            stage,
+        }
     }
 
     /// Removes a push token that cannot be stored, so that the device is claimed without it.
     /// Returns the reason, or an empty string if the token is valid.
-    fn drop_invalid_push_token(&self, item: &mut v1::claim_request::Item) -> String {
+    fn drop_invalid_push_token(&self, item: &mut claim_request::Item) -> String {
         let token = &item.push_token;
-        if token == NO_PUSH_TOKEN {
+        if token.is_empty() || token == NO_PUSH_TOKEN {
             return String::new();
         }
         let is_too_early = token.len() > SHORT_PUSH_TOKEN_BYTES_MAX
@@ -203,74 +157,6 @@ impl Sessions {
         };
         item.push_token.clear();
         error
-    }
-
-    pub(crate) async fn forget_push_token(
-        &self,
-        request: v1::ForgetPushTokenRequest,
-    ) -> Result<v1::ForgetPushTokenResponse, Status> {
-        let is_possible = self.replicas.supports(FormatFeature::PushTokens);
-        let command = |item: v1::forget_push_token_request::Item| {
-            validate::device("device", item.device.as_ref()).map_err(|fault| fault.status())?;
-            validate::push_token(&item.push_token).map_err(|fault| fault.status())?;
-            if !is_possible {
-                return Err(ItemStatus::Unavailable);
-            }
-            let device = decode_device(item.device);
-            let push_token = item.push_token.into();
-            Ok(Command::ForgetPushToken(ForgetPushToken { device, push_token }))
-        };
-        let results = propose_items(&self.replicas, request.items, command, |reply| {
-            v1::ForgetPushTokenRequest::status_only_result(status_of(&reply))
-        });
-        Ok(v1::ForgetPushTokenResponse { results: results.await? })
-    }
-
-    pub(crate) async fn release(
-        &self,
-        request: v1::ReleaseRequest,
-        waited: Duration,
-    ) -> Result<v1::ReleaseResponse, Status> {
-        let without_epoch = request.items.iter().filter(|item| item.epoch == 0);
-        let devices = without_epoch.map(|item| decode_device(item.device.clone())).collect();
-        let check_logins = self.protect_later_logins(devices, waited).await?;
-        let command = |item: v1::release_request::Item| {
-            validate::release_item(&item).map_err(|fault| fault.status())?;
-            let device = decode_device(item.device);
-            if item.epoch == 0 {
-                check_logins(&device)?;
-            }
-            Ok(Command::Release(Release { device, epoch: item.epoch }))
-        };
-        let results = propose_items(&self.replicas, request.items, command, |reply| {
-            v1::ReleaseRequest::status_only_result(match reply {
-                Ok(Reply::Released(released)) => errors::item_status(released.status),
-                other => status_of(&other),
-            })
-        });
-        Ok(v1::ReleaseResponse { results: results.await? })
-    }
-
-    pub(crate) async fn unregister(
-        &self,
-        request: v1::UnregisterRequest,
-        waited: Duration,
-    ) -> Result<v1::UnregisterResponse, Status> {
-        let devices = request.items.iter().map(|item| decode_device(item.device.clone())).collect();
-        let check_logins = self.protect_later_logins(devices, waited).await?;
-        let command = |item: v1::unregister_request::Item| {
-            validate::device("device", item.device.as_ref()).map_err(|fault| fault.status())?;
-            let device = decode_device(item.device);
-            check_logins(&device)?;
-            Ok(Command::Unregister(Unregister { device }))
-        };
-        let results = propose_items(&self.replicas, request.items, command, |reply| {
-            v1::UnregisterRequest::status_only_result(match reply {
-                Ok(Reply::Unregistered(unregistered)) => errors::item_status(unregistered.status),
-                other => status_of(&other),
-            })
-        });
-        Ok(v1::UnregisterResponse { results: results.await? })
     }
 
     /// Waits until this node has applied the registration of `incarnation`, which may have just
@@ -297,51 +183,214 @@ impl Sessions {
         let _ = tokio::time::timeout(limits::REGISTRATION_TIMEOUT, registered).await;
     }
 
-    fn claim_result(&self, claimed: ClaimReply) -> v1::claim_response::Result {
-        if claimed.evicted_device != 0 {
-            metrics::counter!("switchboard_store_evicted_devices_total").increment(1);
+    fn lock_recent_claims(&self) -> MutexGuard<'_, RecentClaims> {
+        let mut recent = self.recent_claims.lock();
+        recent.advance_to(Instant::now());
+        recent
+    }
+
+    /// Admits the claims that are neither repeats nor overtaken.
+    fn decide(&self, claims: &mut [ClaimInFlight], led: &[ShardItems], waited: Duration) {
+        let mut recent = self.lock_recent_claims();
+        for item in claims.iter_mut() {
+            item.fingerprints = recent.identify(&item.claim);
         }
-        // A session of an ended incarnation is hidden, as in every look-up.
-        let is_live = |s: &Session| !self.replicas.has_ended(s.gateway_id, s.incarnation);
-        v1::claim_response::Result {
-            status: errors::item_status(claimed.status).into(),
-            epoch: claimed.epoch,
-            replaced: claimed.replaced.filter(is_live).map(convert::session_info),
-            tail: claimed.tail,
-            backlog: claimed.backlog,
-            push_token_error: String::new(),
-            ..v1::claim_response::Result::default()
+        recent.prefetch(claims.iter().map(|item| item.fingerprints));
+        // Read under the lock. An earlier attempt gets its session before it stops being pending.
+        let sessions = read_sessions(claims, led);
+        for shard in led {
+            let now_ms = shard.replica.date_now_ms();
+            for position in &shard.positions {
+                let item = &mut claims[*position];
+                let session = sessions[*position];
+                if let Some(reply) = answer_repeat(shard.replica.shard(), &item.claim, session) {
+                    item.stage = ClaimStage::Applied(reply);
+                    continue;
+                }
+                let waited = waited + Duration::from_millis(item.waited_ms.into());
+                let called_at_ms = now_ms.saturating_sub(waited.as_millis() as u64);
+                let decision =
+                    recent.decide(item.fingerprints, session, called_at_ms, !waited.is_zero());
+                item.stage = match decision {
+                    ClaimDecision::Propose => ClaimStage::Admitted,
+                    ClaimDecision::Pending => ClaimStage::Unanswered,
+                    ClaimDecision::Overtaken => ClaimStage::Overtaken,
+                };
+            }
         }
     }
 
-    fn mailbox_history(
+    /// Proposes the admitted claims, and records their outcomes.
+    async fn propose(&self, claims: &mut [ClaimInFlight]) -> Result<(), Status> {
+        let can_check_revocations = self.replicas.supports(FormatFeature::Revocations);
+        let mut admitted = Vec::with_capacity(claims.len());
+        admitted.extend(claims.iter_mut().filter(|it| matches!(it.stage, ClaimStage::Admitted)));
+        let commands = admitted.iter().map(|item| Ok(item.to_command(can_check_revocations)));
+        let proposal = BatchProposal::<ProposalFailure>::propose(&self.replicas, commands);
+        let replies = proposal.replies().await.into_call_replies();
+
+        let mut recent = self.lock_recent_claims();
+        if replies.is_err() {
+            for item in &admitted {
+                recent.finish(item.fingerprints, None);
+            }
+        }
+        for (item, reply) in admitted.into_iter().zip(replies?) {
+            item.stage = match reply {
+                Ok(Reply::Claimed(reply)) => {
+                    recent.finish(item.fingerprints, Some(&reply));
+                    ClaimStage::Applied(reply)
+                }
+                Err(ProposalFailure::OutcomeUnknown) => ClaimStage::Unanswered,
+                refused => {
+                    recent.finish(item.fingerprints, None);
+                    ClaimStage::Refused(status_of(&refused.map_err(ItemStatus::from)))
+                }
+            };
+        }
+        for item in claims {
+            if item.waited_ms > 0 && item.has_session() {
+                recent.expect_lost_attempt(item.fingerprints);
+            }
+        }
+        Ok(())
+    }
+
+    fn build_results(
         &self,
-        shard: &Shard,
-        device: &DeviceId,
-        epoch: u64,
-    ) -> Option<v1::MailboxHistory> {
-        let stored = shard.mailbox_history(device);
-        let history = stored.unwrap_or_default();
-        (shard.supports(FormatFeature::ListedDevices)).then(|| v1::MailboxHistory {
-            generation: self.restore_number(Position::clamped(epoch).generation()),
+        claims: Vec<ClaimInFlight>,
+        meta: &MetaState,
+    ) -> Vec<claim_response::Result> {
+        // A split may have moved users during the commit, so their replicas are found again.
+        let table = self.replicas.shard_table();
+        let mut results = Vec::with_capacity(claims.len());
+        for item in claims {
+            let device = &item.claim.device;
+            let mut result = item.stage.into_result(meta);
+            result.push_token_error = item.push_token_error;
+            if let Some(shard) = find_shard(&table, &device.user) {
+                add_login_status(&mut result, shard, device, meta);
+            } else if result.status() == ItemStatus::Ok {
+                // The user has left this node, and the answer would be incomplete.
+                result.set_status(ItemStatus::Unavailable);
+            }
+            results.push(result);
+        }
+        results
+    }
+}
+
+impl ClaimInFlight {
+    fn to_command(&self, can_check_revocations: bool) -> Command {
+        let claim = self.claim.clone();
+        let token_issued_at_ms = self.token_issued_at_ms;
+        if token_issued_at_ms > 0 && can_check_revocations {
+            Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })
+        } else {
+            Command::Claim(claim)
+        }
+    }
+
+    fn has_session(&self) -> bool {
+        matches!(&self.stage, ClaimStage::Applied(reply) if reply.status == CommandStatus::Ok)
+    }
+}
+
+impl ClaimStage {
+    fn into_result(self, meta: &MetaState) -> claim_response::Result {
+        let mut result = claim_response::Result::default();
+        result.set_status(ItemStatus::Unavailable);
+        match self {
+            Self::Unanswered | Self::Admitted => {}
+            Self::Refused(status) => result.set_status(status),
+            Self::Overtaken => result.is_overtaken = true,
+            Self::Applied(reply) => {
+                result.set_status(errors::item_status(reply.status));
+                result.epoch = reply.epoch;
+                result.tail = reply.tail;
+                result.backlog = reply.backlog;
+                // A session of an ended incarnation is hidden, as in every look-up.
+                if let Some(replaced) = reply.replaced
+                    && !meta.has_ended(replaced.gateway_id, replaced.incarnation)
+                {
+                    result.replaced = Some(convert::session_info(replaced));
+                }
+                if reply.evicted_device != 0 {
+                    metrics::counter!("switchboard_store_evicted_devices_total").increment(1);
+                }
+            }
+        }
+        result
+    }
+}
+
+fn users_of(claims: &[ClaimInFlight]) -> Vec<&[u8]> {
+    claims.iter().map(|item| &item.claim.device.user[..]).collect()
+}
+
+/// The present session of each claim's device.
+fn read_sessions(claims: &[ClaimInFlight], led: &[ShardItems]) -> Vec<Option<SessionRecord>> {
+    let users = users_of(claims);
+    let mut sessions = vec![None; claims.len()];
+    for shard in led {
+        shard.read_devices(&users, |position, devices| {
+            let claimed = claims[position].claim.device.device;
+            if let Some((_, session)) = devices.iter().find(|(number, _)| *number == claimed) {
+                sessions[position] = *session;
+            }
+        });
+    }
+    sessions
+}
+
+/// The reply to a claim whose connection has the device's session already.
+fn answer_repeat(
+    shard: &Shard,
+    claim: &Claim,
+    session: Option<SessionRecord>,
+) -> Option<ClaimReply> {
+    if claim.connection_id == 0 || claim.connection_id != session?.connection_id {
+        return None;
+    }
+    shard.answer_repeated_claim(claim)
+}
+
+/// Adds what the device has to know of its keys, its mailbox and its budgets.
+fn add_login_status(
+    result: &mut claim_response::Result,
+    shard: &Shard,
+    device: &DeviceId,
+    meta: &MetaState,
+) {
+    let login = shard.login_status(device);
+    result.one_time_keys = login.keys.one_time_keys.into();
+    result.device_list_version = login.keys.device_list_version;
+    if shard.supports(FormatFeature::ListedDevices) {
+        let history = login.history.unwrap_or_default();
+        result.mailbox_history = Some(v1::MailboxHistory {
+            generation: restore_number(Position::clamped(result.epoch).generation(), meta),
             losses: history.losses,
             acknowledged_epoch: history.acknowledged_epoch,
             acknowledged_seq: history.acknowledged_seq,
-            has_keys: stored.is_some(),
-        })
-    }
-
-    /// A number that changes with each restore. Two restores can take the same generation from the
-    /// date, but each gets a new cluster id. Cells keep the id of their first cluster, so that a
-    /// move looks like no restore; a resumed cell gets a higher generation instead.
-    fn restore_number(&self, generation: u8) -> u32 {
-        if generation < DATED_GENERATION_MIN {
-            return generation.into();
-        }
-        let id = self.replicas.read_meta(|meta| {
-            meta.cells().map(|map| map.id).or(meta.cluster().map(|it| it.cluster_id))
+            has_keys: login.history.is_some(),
         });
-        let [first, second, third, ..] = id.unwrap_or_default();
-        u32::from_le_bytes([generation, first, second, third])
     }
+    let access = shard.access_status(&device.user, shard.log_time_ms());
+    result.access_version = access.version;
+    result.refuses_direct_receipts = access.excludes_users;
+    if access.budget_factor > 1 || access.debts_ns.iter().any(|debt| *debt > 0) {
+        result.budgets = Some(convert::budgets(&access));
+    }
+}
+
+/// A number that changes with each restore. Two restores can take the same generation from the
+/// date, but each gets a new cluster id. Cells keep the id of their first cluster, so that a
+/// move looks like no restore; a resumed cell gets a higher generation instead.
+fn restore_number(generation: u8, meta: &MetaState) -> u32 {
+    if generation < DATED_GENERATION_MIN {
+        return generation.into();
+    }
+    let id = meta.cells().map(|map| map.id).or(meta.cluster().map(|it| it.cluster_id));
+    let [first, second, third, ..] = id.unwrap_or_default();
+    u32::from_le_bytes([generation, first, second, third])
 }

@@ -23,8 +23,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::v1::{
-    DeviceRef, LocateRequest, Read, SessionInfo, WatchRequest, WatchResponse,
-    watch_response::Change,
+    DeviceRef, Read, SessionInfo, WatchRequest, WatchResponse, watch_response::Change,
 };
 use switchboard_engine::{GroupId, planted::PlantedBug};
 use switchboard_node::{Leaders, PeerNodes, Replicas, StreamPermit, StreamSender, end_with_error};
@@ -189,10 +188,9 @@ impl SessionWatcher {
 
     /// Looks up the current sessions of the watched users.
     async fn load_sessions(&mut self, locator: &Locator) {
-        let users = self.reader.users().iter().cloned().collect();
-        let request = LocateRequest { users, read: Read::Local.into() };
-        let response = locator.locate_users(request, Patience::NONE).await.into_response();
-        let sessions = response.results.into_iter().flat_map(|result| result.sessions);
+        let users = Vec::from_iter(self.reader.users().iter().cloned());
+        let results = locator.locate_users(&users, Read::Local, Patience::NONE).await;
+        let sessions = results.into_iter().flat_map(|result| result.sessions);
         self.sessions = sessions.map(|session| (device_key(&session), session)).collect();
     }
 

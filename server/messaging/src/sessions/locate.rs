@@ -1,32 +1,30 @@
 //! `Locate` returns where users are connected. The caller chooses how fresh the result must be.
 //!
+//! ```text
+//!  request bytes ─▶ names ─┬─ this node has the shard's lease ─▶ map ─────────┬─▶ reply bytes
+//!                          └─ all others ─▶ held, or forwarded to the leader ─┘
+//! ```
 //! All users of a shard are looked up together, so that their cache misses overlap.
 
-mod results;
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
-
-use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
-use prost::Message as _;
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use switchboard_api::{
-    LocateStreamResponse, PreEncoded,
-    v1::{self, ItemStatus, Read},
-    validate,
+    locate::{
+        BorrowedLocateRequest, LocateReply, LocatedDevice, LocatedSession, MalformedLocate,
+        encode_on_stream,
+    },
+    v1::{self, ItemStatus, Read, locate_response},
+    validate::{self, ValidationError},
 };
-use switchboard_engine::{DeviceSessions, MetaState};
+use switchboard_engine::{MetaState, SessionRecord};
 use switchboard_node::{
     AttemptVerdict, Destination, Forwarder, LeaderCall, PeerNodes, PendingOutcomes, Reach,
-    Replicas, StreamSender, end_with_error,
+    Replicas, StreamSender, end_with_error, valid,
 };
-use switchboard_raft::{Consistency, Group, NodeId, shard_of};
+use switchboard_raft::{Consistency, NodeId};
 use switchboard_service::{
     Shutdown,
     grpc::{Caller, Patience},
@@ -34,11 +32,11 @@ use switchboard_service::{
 use switchboard_transport::IncomingMessages;
 use tonic::Status;
 
-use self::results::{LocateResults, UserSessions};
-use crate::{errors, limits::LOCATE_REQUESTS_MAX};
-
-/// A shard's local replica, and where the shard's users are in the request.
-type LocalPart = (Arc<Group>, Vec<usize>);
+use crate::{
+    errors,
+    limits::LOCATE_REQUESTS_MAX,
+    shard_items::{ShardItems, divide_by_shard},
+};
 
 /// Looks up the sessions of users, on this node or on others.
 pub struct Locator {
@@ -46,63 +44,6 @@ pub struct Locator {
     peers: Arc<PeerNodes>,
     forwarder: Arc<Forwarder>,
     shutdown: Shutdown,
-}
-
-/// The look-ups of one request. An item is the position of a user.
-struct LocateCall<'a> {
-    locator: &'a Locator,
-    request: &'a v1::LocateRequest,
-    /// The highest staleness of all answers so far.
-    staleness_ms: AtomicU64,
-}
-
-impl LeaderCall for LocateCall<'_> {
-    type Item = usize;
-    type Outcome = UserSessions;
-
-    fn destination<'a>(&'a self, position: &'a usize) -> Destination<'a> {
-        Destination::UserLeader(&self.request.users[*position])
-    }
-
-    fn ask(
-        &self,
-        leader: Option<NodeId>,
-        positions: Vec<usize>,
-        _: Duration,
-    ) -> PendingOutcomes<'_, UserSessions> {
-        Box::pin(async move {
-            let users = Vec::from_iter(positions.into_iter().map(|at| &self.request.users[at]));
-            let read = self.request.read();
-            let (located, staleness_ms) = match leader {
-                Some(node) => self.locator.look_up_at(node, &users, read).await,
-                None => self.locator.look_up(&users, read).await,
-            };
-            self.staleness_ms.fetch_max(staleness_ms, Relaxed);
-            located
-        })
-    }
-
-    fn judge(&self, located: &UserSessions) -> AttemptVerdict {
-        match located {
-            UserSessions::Refused(ItemStatus::Unavailable) => AttemptVerdict::NotExecuted,
-            UserSessions::Response(it) if it.status() == ItemStatus::Unavailable => {
-                AttemptVerdict::NotExecuted
-            }
-            _ => AttemptVerdict::Answered,
-        }
-    }
-
-    fn no_leader() -> UserSessions {
-        UserSessions::default()
-    }
-
-    fn outcome_unknown() -> UserSessions {
-        UserSessions::default()
-    }
-
-    fn is_repeatable(&self) -> bool {
-        true
-    }
 }
 
 impl Locator {
@@ -120,134 +61,21 @@ impl Locator {
         })
     }
 
-    /// Locates users in the replicas on this node and, if needed, through other nodes. `LOCAL`
-    /// reads use any replica; other reads wait for the leader of each shard.
-    pub async fn locate_users(
-        &self,
-        request: v1::LocateRequest,
-        patience: Patience,
-    ) -> LocateResults {
-        if request.read() == Read::Local {
-            return self.locate_once(request, Reach::AnyReplica).await;
-        }
-        let call = LocateCall { locator: self, request: &request, staleness_ms: 0.into() };
-        let positions = Vec::from_iter(0..request.users.len());
-        let located = self.forwarder.holder().ask(&call, positions, patience).await;
-        let staleness_ms = call.staleness_ms.into_inner();
-        LocateResults::new(request.users, located, staleness_ms)
+    /// Serves `SessionService.Locate`.
+    pub(crate) async fn locate(&self, caller: &Caller, encoded: &[u8]) -> Result<Bytes, Status> {
+        let request = BorrowedLocateRequest::decode(encoded).map_err(|it| undecodable(&it))?;
+        valid(check_size(&request, encoded))?;
+        Ok(self.answer_client(caller, &request).await?.into())
     }
 
-    /// Answers a client, with the names of the gateways. A node that is out of service answers only
-    /// reads that may be stale.
-    pub(crate) async fn locate_for(
-        &self,
-        caller: &Caller,
-        request: v1::LocateRequest,
-    ) -> Result<LocateResults, Status> {
-        let may_be_stale = request.read() == Read::Local;
-        let located = async {
-            let mut located = self.locate_users(request, caller.patience).await;
-            self.replicas.read_meta(|meta| located.add_gateway_names(meta));
-            Ok(located)
-        };
-        if may_be_stale { located.await } else { caller.while_in_service(located).await }
-    }
-
-    pub(crate) async fn locate_in_cell(&self, request: v1::LocateRequest) -> v1::LocateResponse {
-        let may_be_stale = request.read() == Read::Local;
-        let reach = if may_be_stale { Reach::AnyReplicaInCell } else { Reach::ThisCell };
-        self.locate_once(request, reach).await.into_response()
-    }
-
-    /// Answers a forwarded request, using only the replicas on this node.
-    pub(crate) async fn locate_locally(&self, request: v1::LocateRequest) -> v1::LocateResponse {
-        self.locate_once(request, Reach::ThisNode).await.into_response()
-    }
-
-    async fn locate_once(&self, request: v1::LocateRequest, reach: Reach) -> LocateResults {
-        let call = LocateCall { locator: self, request: &request, staleness_ms: 0.into() };
-        let positions = Vec::from_iter(0..request.users.len());
-        let located =
-            self.forwarder.holder().ask_once(&call, positions, reach, Duration::ZERO).await;
-        let staleness_ms = call.staleness_ms.into_inner();
-        LocateResults::new(request.users, located, staleness_ms)
-    }
-
-    /// Like [`Self::look_up`], at another node.
-    async fn look_up_at(
-        &self,
-        node: NodeId,
-        users: &[&Bytes],
-        read: Read,
-    ) -> (Vec<UserSessions>, u64) {
-        let request = v1::LocateRequest {
-            users: users.iter().copied().cloned().collect(),
-            read: read.into(),
-        };
-        let response = self.peers.forward(node, request).await.unwrap_or_default();
-        let mut located = Vec::from_iter(response.results.into_iter().map(UserSessions::Response));
-        located.resize_with(users.len(), UserSessions::default);
-        (located, response.staleness_ms)
-    }
-
-    /// Looks up users in replicas on this node. Also returns how stale the results may be, in ms.
-    async fn look_up(&self, users: &[&Bytes], read: Read) -> (Vec<UserSessions>, u64) {
-        let consistency = match read {
-            Read::Local => Consistency::Local,
-            Read::Lease => Consistency::Lease,
-            Read::Linearizable => Consistency::Linearizable,
-        };
-        let mut located = vec![UserSessions::default(); users.len()];
-        let parts = self.group_by_replica(users, &mut located);
-        let (readable, staleness_ms) = check_freshness(parts, consistency).await;
-        self.replicas.read_meta(|meta| {
-            for (group, positions) in readable {
-                let users: Vec<&[u8]> =
-                    positions.iter().map(|position| users[*position].as_ref()).collect();
-                let mut unanswered = positions.iter();
-                group.shard().locate_devices(&users, |found| {
-                    if let Some(position) = unanswered.next() {
-                        located[*position] = without_ended_sessions(meta, found);
-                    }
-                });
-                let own = group.shard().range();
-                for (position, _) in
-                    positions.iter().zip(users).filter(|(_, user)| !own.contains(user))
-                {
-                    located[*position] = UserSessions::Refused(v1::ItemStatus::Unavailable);
-                }
-            }
-        });
-        (located, staleness_ms)
-    }
-
-    /// Leaves out the users without a readable replica here. Invalid users get an error as their result.
-    fn group_by_replica(&self, users: &[&Bytes], located: &mut [UserSessions]) -> Vec<LocalPart> {
-        let table = self.replicas.shard_table();
-        let mut by_shard = BTreeMap::<u32, Vec<usize>>::new();
-        for (position, user) in users.iter().enumerate() {
-            if let Err(fault) = validate::user(user) {
-                located[position] = UserSessions::Refused(fault.status());
-            } else if !table.is_empty() {
-                by_shard.entry(shard_of(user, table.len() as u32)).or_default().push(position);
-            }
-        }
-        let parts = by_shard.into_iter().filter_map(|(shard, positions)| {
-            // A learner does not have every user of its shard yet.
-            let group = table[shard as usize].clone().filter(|group| !group.is_learner())?;
-            Some((group, positions))
-        });
-        parts.collect()
-    }
-
-    /// Answers the requests of a stream until the client or the node ends it.
-    pub(crate) async fn serve_locate_stream(
+    /// Serves `SessionService.LocateStream`, until the client or the node ends the stream.
+    pub(crate) async fn locate_stream(
         self: Arc<Self>,
         caller: Caller,
-        mut requests: IncomingMessages<v1::LocateStreamRequest>,
-        responses: StreamSender<LocateStreamResponse>,
+        mut requests: IncomingMessages<Bytes>,
+        responses: StreamSender<Bytes>,
     ) {
-        let token = self.shutdown.token();
+        let mut shutdown = pin!(self.shutdown.triggered());
         let mut in_flight = FuturesUnordered::new();
         let mut is_reading = true;
         let error = loop {
@@ -261,7 +89,7 @@ impl Locator {
                     Ok(response) => if responses.send(Ok(response)).await.is_err() { return },
                     Err(error) => break error,
                 },
-                () = token.cancelled() => break errors::shutting_down(),
+                () = &mut shutdown => break errors::shutting_down(),
                 request = requests.try_next(), if has_room => match request {
                     Ok(Some(request)) => in_flight.push(self.answer_on_stream(&caller, request)),
                     Ok(None) => is_reading = false,
@@ -272,50 +100,249 @@ impl Locator {
         end_with_error(&responses, error).await;
     }
 
-    async fn answer_on_stream(
+    async fn answer_on_stream(&self, caller: &Caller, encoded: Bytes) -> Result<Bytes, Status> {
+        let (id, request) = BorrowedLocateRequest::decode_on_stream(&encoded)
+            .map_err(|error| errors::unreadable_request(undecodable(&error)))?;
+        let response = match check_size(&request, &encoded) {
+            Ok(()) => self.answer_client(caller, &request).await?,
+            // The stream carries requests of many callers, so only this request fails.
+            Err(_) => request.encode_refusal(ItemStatus::Invalid),
+        };
+        Ok(encode_on_stream(id, &response))
+    }
+
+    /// A node that is out of service answers only reads that may be stale.
+    async fn answer_client(
         &self,
         caller: &Caller,
-        v1::LocateStreamRequest { id, request }: v1::LocateStreamRequest,
-    ) -> Result<LocateStreamResponse, Status> {
-        let request = request.unwrap_or_default();
-        let located = if is_within_limits(&request) {
-            self.locate_for(caller, request).await?
-        } else {
-            // The stream carries requests of many callers, so only this request fails.
-            LocateResults::refused(request.users, ItemStatus::Invalid)
+        request: &BorrowedLocateRequest<'_>,
+    ) -> Result<Vec<u8>, Status> {
+        let answer = async {
+            let users = &request.users;
+            let mut reply = self.find(users, request.read, Reach::AllCells, caller.patience).await;
+            self.replicas.read_meta(|meta| add_gateway_names(&mut reply, meta));
+            Ok(request.encode_response(&reply))
         };
-        Ok(LocateStreamResponse { id, response: Some(PreEncoded::Encoded(located.encode())) })
-    }
-}
-
-/// Returns the parts whose replicas satisfy `consistency`, and their maximum staleness in ms.
-async fn check_freshness(parts: Vec<LocalPart>, consistency: Consistency) -> (Vec<LocalPart>, u64) {
-    let mut checks: FuturesUnordered<_> = parts
-        .into_iter()
-        .map(async |part| {
-            let checked = part.0.barrier(consistency).await;
-            (part, checked)
-        })
-        .collect();
-    let (mut readable, mut staleness_ms) = (Vec::new(), 0);
-    while let Some((part, checked)) = checks.next().await {
-        // If the check of a part fails, its users keep the status UNAVAILABLE.
-        if let Ok(staleness) = checked {
-            staleness_ms = staleness_ms.max(staleness.ms.unwrap_or(u64::MAX));
-            readable.push(part);
+        match request.read {
+            Read::Local => answer.await,
+            Read::Lease | Read::Linearizable => caller.while_in_service(answer).await,
         }
     }
-    (readable, staleness_ms)
-}
 
-fn without_ended_sessions(meta: &MetaState, mut devices: DeviceSessions) -> UserSessions {
-    for (_, session) in &mut devices {
-        session.take_if(|it| meta.has_ended(it.gateway_id, it.incarnation));
+    /// Answers a request of another node.
+    pub(crate) async fn locate_forwarded(
+        &self,
+        request: v1::LocateRequest,
+        reach: Reach,
+    ) -> v1::LocateResponse {
+        let names = Vec::from_iter(request.users.iter().map(|user| &user[..]));
+        let reply = self.find(&names, request.read(), reach, Patience::NONE).await;
+        if request.packed {
+            return reply.to_packed_response();
+        }
+        let results = reply.to_results(&request.users);
+        v1::LocateResponse { results, staleness_ms: reply.staleness_ms, ..Default::default() }
     }
-    UserSessions::Devices(devices)
+
+    /// Locates users for another service of this node.
+    pub async fn locate_users(
+        &self,
+        users: &[Bytes],
+        read: Read,
+        patience: Patience,
+    ) -> Vec<locate_response::Result> {
+        let names = Vec::from_iter(users.iter().map(|user| &user[..]));
+        self.find(&names, read, Reach::AllCells, patience).await.to_results(users)
+    }
+
+    async fn find(
+        &self,
+        users: &[&[u8]],
+        read: Read,
+        reach: Reach,
+        patience: Patience,
+    ) -> LocateReply {
+        let mut reply = LocateReply::with_status(ItemStatus::Unavailable, users.len());
+        let mut unanswered = Vec::with_capacity(users.len());
+        for (position, user) in users.iter().enumerate() {
+            match validate::user(user) {
+                Ok(()) => unanswered.push(position),
+                Err(fault) => reply.set_status(position, fault.status()),
+            }
+        }
+        if read == Read::Lease {
+            for shard in divide_by_shard(&self.replicas, users, &unanswered) {
+                if shard.replica.has_lease() {
+                    self.read_shard(&shard, users, &mut reply);
+                }
+            }
+            unanswered.retain(|position| reply.user(*position).status() != ItemStatus::Ok);
+        }
+        if unanswered.is_empty() {
+            return reply;
+        }
+
+        let reach = match (read, reach) {
+            (Read::Local, Reach::AllCells) => Reach::AnyReplica,
+            (Read::Local, Reach::ThisCell) => Reach::AnyReplicaInCell,
+            _ => reach,
+        };
+        let call = HeldLookUps { locator: self, users, read, reply: Mutex::new(reply) };
+        let holder = self.forwarder.holder();
+        if reach == Reach::AllCells {
+            holder.ask(&call, unanswered, patience).await;
+        } else {
+            holder.ask_once(&call, unanswered, reach, Duration::ZERO).await;
+        }
+        call.reply.into_inner()
+    }
+
+    /// Copies the devices of a shard's users from its map into `reply`.
+    fn read_shard(&self, shard: &ShardItems, users: &[&[u8]], reply: &mut LocateReply) {
+        self.replicas.read_meta(|meta| {
+            shard.read_devices(users, |position, devices| {
+                let devices = devices.iter().map(|(number, session)| LocatedDevice {
+                    number: *number,
+                    session: session.as_ref().and_then(|session| keep_if_live(session, meta)),
+                });
+                reply.set_devices(position, devices);
+            });
+        });
+        for position in shard.find_handed_over(users) {
+            reply.set_status(position, ItemStatus::Unavailable);
+        }
+    }
 }
 
-fn is_within_limits(request: &v1::LocateRequest) -> bool {
-    validate::items(request.users.len()).is_ok()
-        && validate::request_bytes(request.encoded_len()).is_ok()
+/// The look-ups that have to wait for a barrier or for another node. An item is the position of a user.
+struct HeldLookUps<'a> {
+    locator: &'a Locator,
+    users: &'a [&'a [u8]],
+    read: Read,
+    /// The lock is held to add the results of one shard or node.
+    reply: Mutex<LocateReply>,
+}
+
+impl HeldLookUps<'_> {
+    async fn ask_replica(&self, shard: &ShardItems) {
+        // A learner does not have every user of its shard yet.
+        if shard.replica.is_learner() {
+            return;
+        }
+        let consistency = match self.read {
+            Read::Local => Consistency::Local,
+            Read::Lease => Consistency::Lease,
+            Read::Linearizable => Consistency::Linearizable,
+        };
+        let Ok(staleness) = shard.replica.barrier(consistency).await else { return };
+        let mut reply = self.reply.lock();
+        reply.staleness_ms = reply.staleness_ms.max(staleness.ms.unwrap_or(u64::MAX));
+        self.locator.read_shard(shard, self.users, &mut reply);
+    }
+
+    async fn ask_node(&self, node: NodeId, positions: &[usize]) {
+        let name_bytes = positions.iter().map(|position| self.users[*position].len()).sum();
+        let mut names = BytesMut::with_capacity(name_bytes);
+        let mut users = Vec::with_capacity(positions.len());
+        for position in positions {
+            names.extend_from_slice(self.users[*position]);
+            users.push(names.split().freeze());
+        }
+        let request = v1::LocateRequest { users, read: self.read.into(), packed: true };
+        let Ok(response) = self.locator.peers.forward(node, request).await else { return };
+        let found = match LocateReply::from_response(response, positions.len()) {
+            Ok(found) => found,
+            Err(error) => return tracing::warn!(node, %error, "malformed answer to a look-up"),
+        };
+        let mut reply = self.reply.lock();
+        reply.staleness_ms = reply.staleness_ms.max(found.staleness_ms);
+        for (position, user) in positions.iter().zip(found.users()) {
+            reply.copy_user(*position, user);
+        }
+    }
+}
+
+impl LeaderCall for HeldLookUps<'_> {
+    type Item = usize;
+    type Outcome = ItemStatus;
+
+    fn destination<'a>(&'a self, position: &'a usize) -> Destination<'a> {
+        Destination::UserLeader(self.users[*position])
+    }
+
+    fn ask(
+        &self,
+        leader: Option<NodeId>,
+        positions: Vec<usize>,
+        _: Duration,
+    ) -> PendingOutcomes<'_, ItemStatus> {
+        Box::pin(async move {
+            if let Some(node) = leader {
+                self.ask_node(node, &positions).await;
+            } else {
+                let shards = divide_by_shard(&self.locator.replicas, self.users, &positions);
+                join_all(shards.iter().map(|shard| self.ask_replica(shard))).await;
+            }
+            let reply = self.reply.lock();
+            positions.iter().map(|position| reply.user(*position).status()).collect()
+        })
+    }
+
+    fn judge(&self, status: &ItemStatus) -> AttemptVerdict {
+        match status {
+            ItemStatus::Unavailable => AttemptVerdict::NotExecuted,
+            _ => AttemptVerdict::Answered,
+        }
+    }
+
+    fn no_leader() -> ItemStatus {
+        ItemStatus::Unavailable
+    }
+
+    fn outcome_unknown() -> ItemStatus {
+        ItemStatus::Unavailable
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+}
+
+#[inline]
+fn keep_if_live(session: &SessionRecord, meta: &MetaState) -> Option<LocatedSession> {
+    let SessionRecord { gateway_id, incarnation, connection_id, epoch, connected_at_ms } = *session;
+    if meta.has_ended(gateway_id, incarnation) {
+        return None;
+    }
+    Some(LocatedSession { gateway_id, incarnation, connection_id, epoch, connected_at_ms })
+}
+
+/// Names each gateway of the sessions once, also of those that other nodes have looked up.
+fn add_gateway_names(reply: &mut LocateReply, meta: &MetaState) {
+    let mut gateways = Vec::with_capacity(reply.users().len());
+    for user in reply.users() {
+        for (_, session) in user.sessions() {
+            gateways.push((session.gateway_id, session.incarnation));
+        }
+    }
+    gateways.sort_unstable_by_key(|(id, _)| *id);
+    gateways.dedup_by_key(|(id, _)| *id);
+    for (id, incarnation) in gateways {
+        if let Some(gateway) = meta.gateway(id) {
+            reply.add_gateway(id, &gateway.name);
+        } else if meta.gateway_address(id, incarnation).is_some() {
+            // Another cell reports only the addresses of its gateways.
+            reply.add_gateway(id, "");
+        }
+    }
+}
+
+fn check_size(request: &BorrowedLocateRequest<'_>, encoded: &[u8]) -> Result<(), ValidationError> {
+    validate::items(request.user_count)?;
+    validate::request_bytes(encoded.len())
+}
+
+/// gRPC gives INTERNAL for a request that cannot be decoded.
+fn undecodable(error: &MalformedLocate) -> Status {
+    Status::internal(error.to_string())
 }

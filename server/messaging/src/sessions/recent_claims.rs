@@ -3,7 +3,6 @@
 //!
 //! | the claim | gets |
 //! |---|---|
-//! | has its session already | the epoch of that session |
 //! | waits for its commit | UNAVAILABLE, and its next repeat finds the session |
 //! | was replaced, or is older than the device's latest claim | `is_overtaken` |
 //! | was answered at a repeat, and its session has ended since | `is_overtaken` |
@@ -11,220 +10,366 @@
 //! This is not replicated. A new leader compares a held claim with the time of the session instead.
 
 use std::{
-    collections::HashMap,
+    collections::VecDeque,
     hash::{BuildHasher as _, RandomState},
-    time::Instant,
+    hint::black_box,
+    time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
-use switchboard_engine::{Claim, ClaimReply, CommandStatus, DeviceId, SessionRecord, Shard};
+use switchboard_engine::{Claim, ClaimReply, CommandStatus, DeviceId, SessionRecord};
 
 use crate::limits::{
-    CLAIM_PENDING_MAX, CLAIMS_REMEMBERED_FOR, CLAIMS_REMEMBERED_MAX, LOST_ATTEMPT_AGE_MAX,
+    CLAIM_MARKS_MAX, CLAIM_PENDING_MAX, CLAIMS_REMEMBERED_FOR, LOST_ATTEMPT_AGE_MAX,
 };
 
-/// What to do with a claim.
-#[derive(Debug)]
+/// What to do with a claim that does not have its session yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClaimDecision {
     Propose,
-    Answer(Box<ClaimReply>),
     Pending,
     Overtaken,
 }
 
-/// The hash of a device, or of a device and its connection.
+/// The keyed hash of a device, or of a device and its connection.
 type Fingerprint = u64;
 
-#[derive(Clone, Copy)]
-enum ConnectionMark {
-    ProposedAt(Instant),
+/// Identifies a claim among the recent ones.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ClaimFingerprints {
+    device: Fingerprint,
+    connection: Fingerprint,
+    /// False for the connection id 0, whose repeats cannot be recognised.
+    has_connection_id: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClaimPhase {
+    Proposed,
+    /// The claim has got a session, which may have ended since.
+    Succeeded,
+    Refused,
     Replaced,
+    /// A repeat has succeeded, and the first attempt may still arrive.
+    Expected,
 }
 
 #[derive(Clone, Copy)]
-struct LatestClaim {
+struct ClaimMark {
     connection: Fingerprint,
+    phase: ClaimPhase,
     /// When the client has made the claim, in Unix milliseconds.
     called_at_ms: u64,
-    /// True once the claim has got a session, even if that has ended since.
-    has_succeeded: bool,
-}
-
-#[derive(Default)]
-struct ClaimGeneration {
-    connections: HashMap<Fingerprint, ConnectionMark>,
-    devices: HashMap<Fingerprint, LatestClaim>,
-}
-
-/// The older generation is forgotten when the newer one is full, or old enough.
-struct ClaimMemory {
-    generations: [ClaimGeneration; 2],
-    newer_since: Instant,
-    lost_attempts: LostAttempts,
-}
-
-impl ClaimMemory {
-    fn forget_old(&mut self, now: Instant) {
-        let age = now.saturating_duration_since(self.newer_since);
-        let [newer, older] = &mut self.generations;
-        let count = newer.devices.len().max(newer.connections.len());
-        if age < CLAIMS_REMEMBERED_FOR && count < CLAIMS_REMEMBERED_MAX {
-            return;
-        }
-        *older = std::mem::take(newer);
-        if age >= 2 * CLAIMS_REMEMBERED_FOR {
-            *older = ClaimGeneration::default();
-        }
-        self.newer_since = now;
-    }
-
-    fn mark_of(&self, connection: Fingerprint) -> Option<ConnectionMark> {
-        self.generations.iter().find_map(|it| it.connections.get(&connection).copied())
-    }
-
-    /// A mark expires, because the outcome of its claim may stay unknown.
-    fn is_pending(&self, connection: Fingerprint, now: Instant) -> bool {
-        matches!(self.mark_of(connection), Some(ConnectionMark::ProposedAt(at))
-            if now.saturating_duration_since(at) < CLAIM_PENDING_MAX)
-    }
-}
-
-/// The connections whose claims were answered at a repeat. The first attempt may still lie in the socket
-/// of a frozen node. It would bring back a session that no gateway knows.
-#[derive(Default)]
-struct LostAttempts {
-    newer: HashMap<Fingerprint, Instant>,
-    older: HashMap<Fingerprint, Instant>,
-}
-
-impl LostAttempts {
-    fn expect(&mut self, connection: Fingerprint) {
-        if self.newer.len() >= CLAIMS_REMEMBERED_MAX {
-            self.older = std::mem::take(&mut self.newer);
-        }
-        self.newer.insert(connection, Instant::now());
-    }
-
-    /// True only once, in case a gateway uses the id of a connection again.
-    fn take(&mut self, connection: Fingerprint) -> bool {
-        let expected_since = self.newer.remove(&connection).or(self.older.remove(&connection));
-        expected_since.is_some_and(|since| since.elapsed() < LOST_ATTEMPT_AGE_MAX)
-    }
+    /// On the clock of [`RecentClaims`].
+    marked_at_ms: u64,
 }
 
 pub(super) struct RecentClaims {
     hasher: RandomState,
-    /// The lock is held for one claim.
-    memory: Mutex<ClaimMemory>,
+    started_at: Instant,
+    /// Milliseconds from `started_at` to the present batch.
+    now_ms: u64,
+    /// A device's latest claim is filed under the device, and an earlier one under its connection.
+    claims: MarkTable,
+    /// The connections whose claims were answered at a repeat. The first attempt may still lie in the
+    /// socket of a frozen node. It would bring back a session that no gateway knows.
+    lost_attempts: MarkTable,
 }
 
 impl RecentClaims {
     pub(super) fn new() -> Self {
-        let memory = ClaimMemory {
-            generations: Default::default(),
-            newer_since: Instant::now(),
-            lost_attempts: LostAttempts::default(),
-        };
-        Self { hasher: RandomState::new(), memory: Mutex::new(memory) }
+        Self {
+            hasher: RandomState::new(),
+            started_at: Instant::now(),
+            now_ms: 0,
+            claims: MarkTable::default(),
+            lost_attempts: MarkTable::default(),
+        }
     }
 
-    fn of_claim(&self, claim: &Claim) -> Fingerprint {
-        let connection = (claim.gateway_id, claim.incarnation, claim.connection_id);
-        self.hasher.hash_one((&claim.device, connection))
+    /// Sets the time for the calls of one batch, and forgets what is too old.
+    pub(super) fn advance_to(&mut self, now: Instant) {
+        self.now_ms = now.saturating_duration_since(self.started_at).as_millis() as u64;
+        self.claims.forget_before(self.time_ago_ms(CLAIMS_REMEMBERED_FOR));
+        self.lost_attempts.forget_before(self.time_ago_ms(LOST_ATTEMPT_AGE_MAX));
     }
 
-    /// `shard` must have applied all entries of earlier leaders. After `Propose`, the caller has to
-    /// propose the claim at once, and to call [`Self::finish`] if it learns the outcome.
+    fn time_ago_ms(&self, age: Duration) -> u64 {
+        self.now_ms.saturating_sub(age.as_millis() as u64)
+    }
+
+    pub(super) fn identify(&self, claim: &Claim) -> ClaimFingerprints {
+        let device = self.hasher.hash_one(&claim.device);
+        let connection =
+            hash_connection(device, claim.gateway_id, claim.incarnation, claim.connection_id);
+        ClaimFingerprints { device, connection, has_connection_id: claim.connection_id != 0 }
+    }
+
+    /// Loads what [`Self::decide`] will read for these claims, so that their cache misses overlap.
+    pub(super) fn prefetch(&self, claims: impl Iterator<Item = ClaimFingerprints>) {
+        let mut numbers = Vec::with_capacity(2 * claims.size_hint().0);
+        for claim in claims {
+            numbers.push(self.claims.newest_in_bucket(claim.device));
+            numbers.push(self.claims.newest_in_bucket(claim.connection));
+        }
+        for number in numbers {
+            // For a forgotten mark, this reads the oldest one. That saves a branch.
+            let index = number.saturating_sub(self.claims.forgotten + 1) as usize;
+            black_box(self.claims.ring.get(index).map(|chained| chained.key));
+        }
+    }
+
+    /// `session` is the device's present one, read after all entries of earlier leaders were applied.
+    /// After `Propose`, the caller has to propose the claim at once, and to call [`Self::finish`] if it
+    /// learns the outcome.
     pub(super) fn decide(
-        &self,
-        shard: &Shard,
-        claim: &Claim,
+        &mut self,
+        claim: ClaimFingerprints,
+        session: Option<SessionRecord>,
         called_at_ms: u64,
         was_held: bool,
     ) -> ClaimDecision {
-        let now = Instant::now();
-        let connection = self.of_claim(claim);
-        let mut memory = self.memory.lock();
-        // Read under the lock. An earlier attempt gets its session before it loses its mark.
-        let session = shard.session(&claim.device.user, claim.device.device);
-        memory.forget_old(now);
-        if claim.connection_id != 0 {
-            let may_be_own = session.is_some_and(|it| it.connection_id == claim.connection_id);
-            if let Some(reply) = may_be_own.then(|| shard.answer_repeated_claim(claim)).flatten() {
-                return ClaimDecision::Answer(Box::new(reply));
+        let latest = self.claims.find(claim.device).copied();
+        if claim.has_connection_id {
+            let earlier = self.claims.find(claim.connection).copied();
+            if earlier.is_some_and(|mark| mark.phase == ClaimPhase::Replaced) {
+                return ClaimDecision::Overtaken;
             }
-            if memory.is_pending(connection, now) {
+            let own = latest.filter(|mark| mark.connection == claim.connection).or(earlier);
+            if own.is_some_and(|mark| self.is_pending(&mark)) {
                 return ClaimDecision::Pending;
             }
-            let was_replaced = matches!(memory.mark_of(connection), Some(ConnectionMark::Replaced));
-            if was_replaced || memory.lost_attempts.take(connection) {
+            if self.take_lost_attempt(claim.connection) {
                 return ClaimDecision::Overtaken;
             }
         }
-        if was_held && self.latest_login_at_ms(&memory, &claim.device, session) > called_at_ms {
+        if was_held && self.latest_login_at_ms(claim.device, session) > called_at_ms {
             return ClaimDecision::Overtaken;
         }
-        let newer = &mut memory.generations[0];
-        newer.connections.insert(connection, ConnectionMark::ProposedAt(now));
-        let latest = LatestClaim { connection, called_at_ms, has_succeeded: false };
-        newer.devices.insert(self.hasher.hash_one(&claim.device), latest);
+        // The new mark hides the device's latest one, whose repeats may still have to wait.
+        if let Some(latest) = latest
+            && self.is_pending(&latest)
+            && !self.was_replaced(latest.connection)
+        {
+            self.claims.push(latest.connection, latest);
+        }
+        let mark = self.new_mark(claim.connection, ClaimPhase::Proposed);
+        self.claims.push(claim.device, ClaimMark { called_at_ms, ..mark });
         ClaimDecision::Propose
     }
 
     /// `reply` is `None` if the proposal was refused.
-    pub(super) fn finish(&self, claim: &Claim, reply: Option<&ClaimReply>) {
-        let connection = self.of_claim(claim);
-        let replaced = reply.and_then(|reply| reply.replaced.as_ref()).map(|session| {
-            let replaced = (session.gateway_id, session.incarnation, session.connection_id);
-            self.hasher.hash_one((&claim.device, replaced))
-        });
-        let mut memory = self.memory.lock();
-        if !matches!(memory.mark_of(connection), Some(ConnectionMark::Replaced)) {
-            for generation in &mut memory.generations {
-                generation.connections.remove(&connection);
-            }
+    pub(super) fn finish(&mut self, claim: ClaimFingerprints, reply: Option<&ClaimReply>) {
+        let has_succeeded = reply.is_some_and(|reply| reply.status == CommandStatus::Ok);
+        let phase = if has_succeeded { ClaimPhase::Succeeded } else { ClaimPhase::Refused };
+        if let Some(latest) = self.claims.find(claim.device)
+            && latest.connection == claim.connection
+        {
+            latest.phase = phase;
+        } else if let Some(earlier) = self.claims.find(claim.connection)
+            && earlier.phase == ClaimPhase::Proposed
+        {
+            earlier.phase = phase;
         }
-        let device = self.hasher.hash_one(&claim.device);
-        let latest = memory.generations.iter_mut().find_map(|it| it.devices.get_mut(&device));
-        if let Some(latest) = latest.filter(|latest| latest.connection == connection) {
-            latest.has_succeeded = reply.is_some_and(|reply| reply.status == CommandStatus::Ok);
-        }
-        if let Some(replaced) = replaced.filter(|replaced| *replaced != connection) {
-            memory.generations[0].connections.insert(replaced, ConnectionMark::Replaced);
+
+        let Some(old) = reply.and_then(|reply| reply.replaced.as_ref()) else { return };
+        let replaced =
+            hash_connection(claim.device, old.gateway_id, old.incarnation, old.connection_id);
+        if replaced != claim.connection {
+            self.claims.push(replaced, self.new_mark(replaced, ClaimPhase::Replaced));
         }
     }
 
     /// For a claim that the client has repeated, and that has its session now.
-    pub(super) fn expect_lost_attempt(&self, claim: &Claim) {
-        self.memory.lock().lost_attempts.expect(self.of_claim(claim));
+    pub(super) fn expect_lost_attempt(&mut self, claim: ClaimFingerprints) {
+        let mark = self.new_mark(claim.connection, ClaimPhase::Expected);
+        self.lost_attempts.push(claim.connection, mark);
+    }
+
+    /// True only once, in case a gateway uses the id of a connection again.
+    fn take_lost_attempt(&mut self, connection: Fingerprint) -> bool {
+        let Some(mark) = self.lost_attempts.find(connection) else { return false };
+        let is_expected = mark.phase == ClaimPhase::Expected;
+        mark.phase = ClaimPhase::Refused;
+        is_expected
     }
 
     /// True if a claim that was made after `at_ms` has got a session, or is about to get one.
-    pub(super) fn has_login_after(&self, shard: &Shard, device: &DeviceId, at_ms: u64) -> bool {
-        let memory = self.memory.lock();
-        let session = shard.session(&device.user, device.device);
-        self.latest_login_at_ms(&memory, device, session) > at_ms
-    }
-
-    fn latest_login_at_ms(
-        &self,
-        memory: &ClaimMemory,
+    pub(super) fn has_login_after(
+        &mut self,
         device: &DeviceId,
         session: Option<SessionRecord>,
-    ) -> u64 {
-        let key = self.hasher.hash_one(device);
-        let latest = memory.generations.iter().find_map(|it| it.devices.get(&key));
-        let has_session = |latest: &LatestClaim| {
-            let held = session.map(|it| (it.gateway_id, it.incarnation, it.connection_id));
-            held.is_some_and(|held| self.hasher.hash_one((device, held)) == latest.connection)
-        };
-        match latest {
-            Some(latest) if has_session(latest) => latest.called_at_ms,
-            Some(latest) if latest.has_succeeded && session.is_none() => latest.called_at_ms,
-            Some(latest) if memory.is_pending(latest.connection, Instant::now()) => {
-                latest.called_at_ms
+        at_ms: u64,
+    ) -> bool {
+        self.latest_login_at_ms(self.hasher.hash_one(device), session) > at_ms
+    }
+
+    fn latest_login_at_ms(&mut self, device: Fingerprint, session: Option<SessionRecord>) -> u64 {
+        let connected_at_ms = session.map_or(0, |session| session.connected_at_ms);
+        let Some(latest) = self.claims.find(device).copied() else { return connected_at_ms };
+        let has_last_session = match session {
+            Some(held) => {
+                hash_connection(device, held.gateway_id, held.incarnation, held.connection_id)
+                    == latest.connection
             }
-            _ => session.map_or(0, |session| session.connected_at_ms),
+            None => latest.phase == ClaimPhase::Succeeded,
+        };
+        if has_last_session || self.is_pending(&latest) {
+            latest.called_at_ms
+        } else {
+            connected_at_ms
         }
+    }
+
+    /// A claim is pending only for a while, because its outcome may stay unknown.
+    fn is_pending(&self, mark: &ClaimMark) -> bool {
+        mark.phase == ClaimPhase::Proposed
+            && mark.marked_at_ms >= self.time_ago_ms(CLAIM_PENDING_MAX)
+    }
+
+    fn was_replaced(&mut self, connection: Fingerprint) -> bool {
+        self.claims.find(connection).is_some_and(|mark| mark.phase == ClaimPhase::Replaced)
+    }
+
+    fn new_mark(&self, connection: Fingerprint, phase: ClaimPhase) -> ClaimMark {
+        ClaimMark { connection, phase, called_at_ms: 0, marked_at_ms: self.now_ms }
+    }
+}
+
+/// The device's fingerprint is the key of this hash.
+fn hash_connection(
+    device: Fingerprint,
+    gateway_id: u32,
+    incarnation: u64,
+    connection_id: u64,
+) -> Fingerprint {
+    let words = [gateway_id.into(), incarnation, connection_id].map(u64::to_le_bytes);
+    xxhash_rust::xxh3::xxh3_64_with_seed(words.as_flattened(), device)
+}
+
+/// The newest marks in one ring, numbered from 1. A bucket is a chain from its newest mark to older
+/// ones. A chain ends at a number that has left the ring, so forgetting a mark changes no bucket.
+#[derive(Default)]
+struct MarkTable {
+    ring: VecDeque<ChainedMark>,
+    /// The number of marks that have left the ring.
+    forgotten: u64,
+    /// The number of the newest mark in each bucket, or 0. The length is 0 or a power of two.
+    buckets: Vec<u64>,
+}
+
+struct ChainedMark {
+    key: Fingerprint,
+    /// The number of the next older mark in the same bucket.
+    older: u64,
+    mark: ClaimMark,
+}
+
+impl MarkTable {
+    /// The newest mark that is filed under `key`.
+    fn find(&mut self, key: Fingerprint) -> Option<&mut ClaimMark> {
+        let mut number = self.newest_in_bucket(key);
+        while number > self.forgotten {
+            let index = (number - self.forgotten - 1) as usize;
+            if self.ring[index].key == key {
+                return Some(&mut self.ring[index].mark);
+            }
+            number = self.ring[index].older;
+        }
+        None
+    }
+
+    fn push(&mut self, key: Fingerprint, mark: ClaimMark) {
+        if self.ring.len() == CLAIM_MARKS_MAX {
+            self.ring.pop_front();
+            self.forgotten += 1;
+        }
+        if 2 * self.ring.len() >= self.buckets.len() {
+            self.buckets = vec![0; (2 * self.ring.len() + 1).next_power_of_two()];
+            for index in 0..self.ring.len() {
+                self.link(index);
+            }
+        }
+        self.ring.push_back(ChainedMark { key, older: 0, mark });
+        self.link(self.ring.len() - 1);
+    }
+
+    fn link(&mut self, index: usize) {
+        let bucket = self.bucket_of(self.ring[index].key);
+        self.ring[index].older = self.buckets[bucket];
+        self.buckets[bucket] = self.forgotten + index as u64 + 1;
+    }
+
+    fn newest_in_bucket(&self, key: Fingerprint) -> u64 {
+        self.buckets.get(self.bucket_of(key)).copied().unwrap_or(0)
+    }
+
+    fn bucket_of(&self, key: Fingerprint) -> usize {
+        key as usize & self.buckets.len().saturating_sub(1)
+    }
+
+    fn forget_before(&mut self, time_ms: u64) {
+        while self.ring.pop_front_if(|oldest| oldest.mark.marked_at_ms < time_ms).is_some() {
+            self.forgotten += 1;
+        }
+        // Gives back the memory of a storm of logins.
+        if self.buckets.len() > 64 * (self.ring.len() + 1) {
+            for chained in std::mem::take(self).ring {
+                self.push(chained.key, chained.mark);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        ClaimDecision::{Overtaken, Pending, Propose},
+        *,
+    };
+
+    fn identify(recent: &RecentClaims, connection_id: u64) -> ClaimFingerprints {
+        let device = DeviceId::new("bob", 1);
+        let push_token = Default::default();
+        recent.identify(&Claim { device, gateway_id: 1, incarnation: 1, connection_id, push_token })
+    }
+
+    #[test]
+    fn a_repeat_waits_for_its_first_attempt_also_behind_later_claims_of_the_device() {
+        let mut recent = RecentClaims::new();
+        let claims = [1, 2, 3].map(|connection_id| identify(&recent, connection_id));
+        assert_eq!(claims.map(|claim| recent.decide(claim, None, 0, false)), [Propose; 3]);
+        assert_eq!(claims.map(|claim| recent.decide(claim, None, 0, false)), [Pending; 3]);
+        recent.finish(claims[0], None);
+        assert_eq!(recent.decide(claims[0], None, 0, false), Propose);
+        recent.advance_to(Instant::now() + CLAIM_PENDING_MAX + Duration::from_secs(1));
+        assert_eq!(recent.decide(claims[1], None, 0, false), Propose);
+    }
+
+    #[test]
+    fn a_lost_attempt_is_refused_once() {
+        let mut recent = RecentClaims::new();
+        let claim = identify(&recent, 1);
+        recent.expect_lost_attempt(claim);
+        recent.advance_to(recent.started_at + LOST_ATTEMPT_AGE_MAX / 2);
+        assert_eq!(recent.decide(claim, None, 0, false), Overtaken);
+        assert_eq!(recent.decide(claim, None, 0, false), Propose);
+    }
+
+    #[test]
+    fn the_table_keeps_exactly_its_newest_marks_and_shrinks_after_a_storm() {
+        let key = |number| hash_connection(0, 0, 0, number);
+        let mark = RecentClaims::new().new_mark(0, ClaimPhase::Replaced);
+        let mut table = MarkTable::default();
+        let count = CLAIM_MARKS_MAX as u64 + 100;
+        for number in 0..count {
+            table.push(key(number), ClaimMark { marked_at_ms: number, ..mark });
+        }
+        for number in 0..count {
+            assert_eq!(table.find(key(number)).is_some(), number >= 100);
+        }
+        table.forget_before(count - 2);
+        assert!(table.find(key(count - 3)).is_none());
+        assert!(table.find(key(count - 2)).is_some());
+        assert!(table.ring.capacity() + table.buckets.len() < 100);
     }
 }

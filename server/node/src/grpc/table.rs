@@ -22,6 +22,8 @@
 /// Without `serve`, `to` and `split`, the called node answers. Requests with `split`, or with a
 /// shard as their destination, may also come from another cell.
 ///
+/// With `as Undecoded` behind the rpc, `serve` gets and returns bytes.
+///
 /// The section `[between nodes]` has the forwarded requests that are not rpcs.
 ///
 /// The macro defines `PERMISSIONS` and `rpcs` like [`switchboard_service::rpcs`], the method
@@ -31,7 +33,7 @@
 macro_rules! rpc_table {
     (
         |$state:ident: $state_type:ty, $caller:ident, $request:ident, $waited:ident|
-        $($service:ident::$method:ident for [$($role:ident),+] {
+        $($service:ident::$method:ident $(as $form:ident)? for [$($role:ident),+] {
             $(check: $check:expr,)*
             $(serve: $serve:expr,)?
             $(
@@ -53,7 +55,7 @@ macro_rules! rpc_table {
     ) => {
         switchboard_service::rpcs! {
             |$state: $state_type, $caller, $request|
-            $($service::$method for [$($role),+] => {
+            $($service::$method $(as $form)? for [$($role),+] => {
                 $($check?;)*
                 rpc_table!(@first
                     $($serve,)?

@@ -23,7 +23,7 @@ use crate::{CertificateRole, limits::GRPC_REQUEST_BYTES_DEFAULT};
 ///
 /// The first line names the arguments of all handlers. A handler may use `.await` and `?`. The macro
 /// defines the constant `PERMISSIONS` and the function `rpcs`, which returns an [`Rpc`] for each
-/// row.
+/// row. With `as Undecoded` behind the rpc, its handler gets and returns bytes.
 ///
 /// ```
 /// # use switchboard_api::v1::ListResponse;
@@ -40,7 +40,8 @@ use crate::{CertificateRole, limits::GRPC_REQUEST_BYTES_DEFAULT};
 macro_rules! rpcs {
     (
         |$state:ident: $state_type:ty, $caller:ident, $request:ident|
-        $($service:ident::$method:ident for [$($role:ident),+] => $handler:expr,)+
+        $($service:ident::$method:ident $(as $form:ident)?
+            for [$($role:ident),+] => $handler:expr,)+
     ) => {
         /// The roles that may call each rpc of this table.
         #[allow(dead_code, reason = "only tests read it")]
@@ -53,12 +54,16 @@ macro_rules! rpcs {
         /// The rpcs of this table.
         #[allow(unused_variables, reason = "not every handler needs every argument")]
         pub(crate) fn rpcs(state: &std::sync::Arc<$state_type>) -> Vec<$crate::grpc::Rpc> {
-            vec![$($crate::grpc::Rpc::new::<switchboard_api::v1::methods::$service::$method, _, _>(
+            vec![$($crate::grpc::Rpc::new::<$crate::rpcs!(@method $service $method $($form)?), _, _>(
                 &[$($crate::CertificateRole::$role),+],
                 state,
                 |$state, $caller, $request| async move { $handler },
             ),)+]
         }
+    };
+    (@method $service:ident $method:ident) => { switchboard_api::v1::methods::$service::$method };
+    (@method $service:ident $method:ident Undecoded) => {
+        switchboard_api::rpc::Undecoded<switchboard_api::v1::methods::$service::$method>
     };
 }
 

@@ -111,8 +111,11 @@ pub(crate) async fn move_shard(store: &TestStore, shard: u32, to: &str) {
 }
 
 async fn count_sessions(store: &TestStore, user: &str) -> Option<usize> {
-    let request =
-        v1::LocateRequest { users: vec![user.to_owned().into()], read: v1::Read::Lease.into() };
+    let request = v1::LocateRequest {
+        users: vec![user.to_owned().into()],
+        read: v1::Read::Lease.into(),
+        packed: false,
+    };
     let result = single(store.sessions.clone().locate(request).await.ok()?.into_inner().results);
     (result.status() == ItemStatus::Ok).then_some(result.sessions.len())
 }

@@ -208,7 +208,8 @@ impl TestStore {
     /// Locates one user by a linearizable read.
     pub(crate) async fn locate(&mut self, user: &[u8]) -> v1::locate_response::Result {
         let users = vec![Bytes::copy_from_slice(user)];
-        let request = v1::LocateRequest { users, read: v1::Read::Linearizable.into() };
+        let request =
+            v1::LocateRequest { users, read: v1::Read::Linearizable.into(), packed: false };
         self.locate_with(request).await
     }
 }

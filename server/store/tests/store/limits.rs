@@ -120,7 +120,11 @@ async fn requests_above_a_limit_fail_as_a_whole() {
     let error = store.mailboxes.enqueue(v1::EnqueueRequest { items }).await.unwrap_err();
     assert_error(&error, Code::InvalidArgument, "TOO_MANY_ITEMS", false);
     let users = vec![Bytes::from_static(b"bob"); 1_025];
-    let error = store.sessions.locate(v1::LocateRequest { users, read: 0 }).await.unwrap_err();
+    let error = store
+        .sessions
+        .locate(v1::LocateRequest { users, read: 0, packed: false })
+        .await
+        .unwrap_err();
     assert_error(&error, Code::InvalidArgument, "TOO_MANY_ITEMS", false);
     let items =
         vec![stat_request::Item { device: Some(device("bob", 1)), ..Default::default() }; 1_025];
@@ -187,7 +191,7 @@ async fn a_request_above_a_limit_does_not_end_its_stream() {
     let requests = [users, vec![Bytes::from_static(b"bob")]].into_iter().zip(0..);
     let requests = requests.map(|(users, id)| v1::LocateStreamRequest {
         id,
-        request: Some(v1::LocateRequest { users, read: 0 }),
+        request: Some(v1::LocateRequest { users, read: 0, packed: false }),
     });
     let stream = futures::stream::iter(requests.collect::<Vec<_>>());
     let mut answers = store.sessions.locate_stream(stream).await.unwrap().into_inner();

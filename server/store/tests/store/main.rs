@@ -17,6 +17,7 @@ mod identity;
 mod in_process;
 mod json_schema;
 mod limits;
+mod look_ups;
 mod many_watches;
 mod memory;
 mod probe;

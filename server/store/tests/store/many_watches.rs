@@ -269,7 +269,7 @@ async fn a_node_without_replicas_names_the_gateways_of_forwarded_look_ups_once()
         nodes.stores[0].claim(gateway, device(user, 1), connection).await;
     }
     let users = users.into_iter().map(Bytes::from).collect();
-    let request = v1::LocateRequest { users, read: v1::Read::Lease.into() };
+    let request = v1::LocateRequest { users, read: v1::Read::Lease.into(), packed: false };
     let expected = [(east.0, "east"), (west.0, "west")];
     for store in &mut nodes.stores {
         wait_until("the answer has both names", async || {

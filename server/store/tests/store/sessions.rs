@@ -102,7 +102,7 @@ async fn locate_reads_as_fresh_as_asked_and_streams() {
     let claim = store.claim(gateway, device("bob", 3), 7).await;
     let users: Vec<_> = ["bob", "nobody", ""].map(|u| Bytes::from_static(u.as_bytes())).into();
     for read in [Read::Local, Read::Lease, Read::Linearizable] {
-        let request = v1::LocateRequest { users: users.clone(), read: read.into() };
+        let request = v1::LocateRequest { users: users.clone(), read: read.into(), packed: false };
         let response = store.sessions.locate(request).await.unwrap().into_inner();
         let [bob, nobody, empty] = <[_; 3]>::try_from(response.results).unwrap();
         assert_eq!(bob.devices, [1, 3], "the primary device always exists");
@@ -115,7 +115,11 @@ async fn locate_reads_as_fresh_as_asked_and_streams() {
         }
     }
     let requests = (0..100).map(|id| {
-        let request = v1::LocateRequest { users: users[..1].to_vec(), read: Read::Lease.into() };
+        let request = v1::LocateRequest {
+            users: users[..1].to_vec(),
+            read: Read::Lease.into(),
+            packed: false,
+        };
         v1::LocateStreamRequest { id, request: Some(request) }
     });
     let stream = futures::stream::iter(requests.collect::<Vec<_>>());

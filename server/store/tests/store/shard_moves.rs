@@ -542,7 +542,7 @@ async fn a_node_without_replicas_answers_every_request() {
         assert_eq!(status, ItemStatus::Ok);
         for read in [Read::Local, Read::Lease, Read::Linearizable] {
             let users = vec![user.as_bytes().to_vec().into()];
-            let request = v1::LocateRequest { users, read: read.into() };
+            let request = v1::LocateRequest { users, read: read.into(), packed: false };
             wait_until("the user is located", async || {
                 let located = through.locate_with(request.clone()).await;
                 assert_eq!(located.status(), ItemStatus::Ok);

@@ -244,7 +244,7 @@ fn upgrade(store: &mut TestProcess) {
 async fn wait_for_whole_answer(store: &TestProcess, gateway: Option<&str>) {
     let address = format!("http://{}", store.arg("--listen"));
     let users = (0..CONTACTS).map(|number| user(number).into()).collect();
-    let request = LocateRequest { users, read: Read::Lease.into() };
+    let request = LocateRequest { users, read: Read::Lease.into(), packed: false };
     let is_whole = async || {
         let mut sessions = SessionServiceClient::connect(address.clone()).await.ok()?;
         let located = sessions.locate(request.clone()).await.ok()?.into_inner();

@@ -144,7 +144,7 @@ async fn close_gap(gateway: &RemoteGateway) {
 async fn check_session(gateway: &RemoteGateway, signal: Arc<ConnectionSignal>) {
     let Some(own) = signal.session() else { return };
     loop {
-        match gateway.store.repeat(|| gateway.store.look_ups.locate(&own.device.user)).await {
+        match gateway.store.repeat(|| gateway.store.try_locate(&own.device.user)).await {
             Ok(current) => {
                 signal.compare(current.iter().map(|it| (&it.session.device, it.session.epoch)));
                 return release_late_claim(gateway, &signal);

@@ -24,7 +24,7 @@ use super::look_up_queue::{LookUpJob, LookUpQueue};
 use crate::{
     Client,
     limits::{ENDED_GATEWAYS_MAX, REFUSED_USERS_PAUSE},
-    remote_directory::connector::NamedSession,
+    remote_directory::look_ups::NamedSession,
 };
 
 /// What all watches of one user share.

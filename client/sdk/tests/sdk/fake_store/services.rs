@@ -210,7 +210,12 @@ fn locate_users(shared: &StoreState, request: &LocateRequest) -> LocateResponse 
             |it: &GatewayInfo| GatewayName { gateway_id: it.gateway_id, name: it.name.clone() };
         gateways.extend(stored.gateways.iter().map(name));
     }
-    LocateResponse { results: results.collect(), staleness_ms: request.read as u64, gateways }
+    LocateResponse {
+        results: results.collect(),
+        staleness_ms: request.read as u64,
+        gateways,
+        ..Default::default()
+    }
 }
 
 #[tonic::async_trait]

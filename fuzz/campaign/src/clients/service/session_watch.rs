@@ -60,7 +60,8 @@ impl WatchedSessions {
         client: &mut SessionServiceClient<Channel>,
         users: &[Bytes],
     ) -> Result<()> {
-        let request = LocateRequest { users: users.to_vec(), read: Read::Linearizable.into() };
+        let request =
+            LocateRequest { users: users.to_vec(), read: Read::Linearizable.into(), packed: false };
         let results = client.locate(request).await?.into_inner().results;
         let mut epochs = BTreeMap::new();
         for (user, result) in users.iter().zip(results) {

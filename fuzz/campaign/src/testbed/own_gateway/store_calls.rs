@@ -46,7 +46,11 @@ impl BalancedStore {
     }
 
     pub(super) async fn locate(&self, device: &DeviceRef) -> Result<locate_response::Result> {
-        let request = LocateRequest { users: vec![device.user.clone()], read: Read::Lease.into() };
+        let request = LocateRequest {
+            users: vec![device.user.clone()],
+            read: Read::Lease.into(),
+            packed: false,
+        };
         let send = |channel, request| async move {
             SessionServiceClient::new(channel).locate(request).await
         };

@@ -3,9 +3,11 @@
 use clap::Args;
 use switchboard_loadgen::bench::{
     BatchOptions, StoreConnection, bench_claim, bench_enqueue, bench_locate,
+    bench_locate_in_directory,
 };
 use switchboard_loadgen::options::MessageShape;
 use switchboard_output::{CommandError, OutputFormat};
+use switchboard_sdk::Client;
 
 use super::args::LoadArgs;
 use super::load_error;
@@ -35,6 +37,14 @@ impl StoreLoadArgs {
             });
         }
         Ok(connections)
+    }
+
+    async fn connect_clients(&self) -> Result<Vec<Client>, CommandError> {
+        let mut clients = Vec::new();
+        for _ in 0..self.batch.connections {
+            clients.push(self.store.connect().await?);
+        }
+        Ok(clients)
     }
 }
 
@@ -91,6 +101,10 @@ pub(crate) struct BenchLocateArgs {
     /// leaders
     #[arg(long)]
     unary: bool,
+    /// Make each look-up a call of the SDK's `Directory`, from a task of its own. A connection has
+    /// --in-flight times --batch tasks
+    #[arg(long, conflicts_with_all = ["unary", "read"])]
+    directory: bool,
 }
 
 impl BenchLocateArgs {
@@ -98,11 +112,14 @@ impl BenchLocateArgs {
         let StoreLoadArgs { store, load, batch } = &self.args;
         let client = store.connect().await?;
         let plan = load.plan(&client, &[]).await;
-        let connections = self.args.connect(self.unary).await?;
-        let report = bench_locate(&client, connections, *batch, self.read.into(), &plan)
-            .await
-            .map_err(load_error)?;
-        load.write_and_print_report(output, &report)
+        let report = if self.directory {
+            let connections = self.args.connect_clients().await?;
+            bench_locate_in_directory(&client, connections, *batch, &plan).await
+        } else {
+            let connections = self.args.connect(self.unary).await?;
+            bench_locate(&client, connections, *batch, self.read.into(), &plan).await
+        };
+        load.write_and_print_report(output, &report.map_err(load_error)?)
     }
 }
 
@@ -125,10 +142,7 @@ impl BenchClaimArgs {
         let StoreLoadArgs { store, load, batch } = &self.args;
         let client = store.connect().await?;
         let plan = load.plan(&client, &[]).await;
-        let mut connections = Vec::new();
-        for _ in 0..batch.connections {
-            connections.push(store.connect().await?);
-        }
+        let connections = self.args.connect_clients().await?;
         let report = bench_claim(&client, connections, *batch, &plan).await.map_err(load_error)?;
         load.write_and_print_report(output, &report)
     }

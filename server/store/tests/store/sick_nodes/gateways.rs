@@ -103,7 +103,8 @@ async fn claims_look_ups_and_fetches_are_held_through_an_election() {
     let bob = Some(device("bob", 1));
     let item = v1::claim_request::Item { device: bob.clone(), connection_id: 2, ..<_>::default() };
     let claim = v1::ClaimRequest { items: vec![item], gateway_id, incarnation };
-    let locate = v1::LocateRequest { users: vec!["carol".into()], read: Read::Lease.into() };
+    let locate =
+        v1::LocateRequest { users: vec!["carol".into()], read: Read::Lease.into(), packed: false };
     let fetch = v1::FetchRequest { device: bob, ..Default::default() };
     let sent_at = Instant::now();
     let check = |is_answered: bool| assert!(is_answered || sent_at.elapsed() > HELD_AT_LEAST);
@@ -184,7 +185,8 @@ async fn a_node_that_is_cut_off_ends_watches_and_serves_only_stale_reads_and_ope
         Channel::from_shared(uri).unwrap().connect().await.unwrap()
     };
     let locate = async |read: Read| {
-        let request = v1::LocateRequest { users: vec!["bob".into()], read: read.into() };
+        let request =
+            v1::LocateRequest { users: vec!["bob".into()], read: read.into(), packed: false };
         v1::session_service_client::SessionServiceClient::new(connect().await).locate(request).await
     };
     wait_until("out of service", async || lone.server.readiness().explain_outage().is_some()).await;

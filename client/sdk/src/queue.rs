@@ -1,0 +1,144 @@
+//! Joins the calls of many tasks into batches. There is one queue for each lane, node and kind of call.
+//!
+//! ```text
+//! callers ── push ──▶ open batch ── driver ══▶ node
+//!    ▲                                           │
+//!    └── each reads its part ── shared results ◀═╝
+//! ```
+//!
+//! A batch stays open until its driver can send it, so batches grow with the load. A caller has no
+//! timer or task of its own, and one that is dropped or not polled delays no other.
+//!
+//! Invariants:
+//! - Calls with equal parameters are sent in their order, and the items of a call stay in one batch.
+//! - Each batch gets exactly one outcome.
+
+mod batches;
+mod stream_driver;
+mod streamed_calls;
+mod unary_driver;
+
+use std::sync::Arc;
+
+use switchboard_transport::RequestSource;
+
+use self::batches::BatchList;
+pub(crate) use self::{
+    batches::{BatchTicket, CallSize, ItemResults},
+    stream_driver::{DriverOptions, StreamQueue, StreamedCall},
+    streamed_calls::{EnqueueCall, LocateCall, LocateParameters},
+};
+use crate::{Error, error};
+
+/// Calls share a batch if their parameters `P` are equal. `I` holds the items of a batch, and `R` its
+/// results.
+pub(crate) struct CallQueue<P, I, R> {
+    source: Arc<RequestSource<BatchList<P, I, R>>>,
+}
+
+/// A queue whose batches are lists of `T`, with one `R` for each.
+pub(crate) type ItemQueue<P, T, R> = CallQueue<P, Vec<T>, ItemResults<R>>;
+
+impl<P, I, R> CallQueue<P, I, R>
+where
+    P: Copy + Eq + Send + 'static,
+    I: Default + Send + 'static,
+    R: Send + Sync + 'static,
+{
+    fn new(items_max: usize, in_flight_max: usize) -> Self {
+        Self { source: RequestSource::new(BatchList::new(items_max, in_flight_max)) }
+    }
+
+    /// Adds a call to the open batch. `write` appends the call's items, under the queue's lock.
+    ///
+    /// # Errors
+    /// If the queue is full or closed. Nothing is sent then.
+    pub(crate) fn push(
+        &self,
+        parameters: P,
+        size: CallSize,
+        write: impl FnOnce(&mut I),
+    ) -> Result<BatchTicket<R>, Error> {
+        self.source.with_queue(|batches| batches.push(parameters, size, write))
+    }
+
+    /// Like [`Self::push`], and calls `done` once the batch has its outcome. `done` runs on the driver's
+    /// task, so it must not block. A refused call gets `done` back.
+    pub(crate) fn push_then<F: FnOnce(BatchTicket<R>) + Send + 'static>(
+        &self,
+        parameters: P,
+        size: CallSize,
+        write: impl FnOnce(&mut I),
+        done: F,
+    ) -> Result<BatchTicket<R>, (Error, F)> {
+        self.source.with_queue(|batches| match batches.push(parameters, size, write) {
+            Ok(ticket) => {
+                batches.add_callback(ticket.clone(), Box::new(done));
+                Ok(ticket)
+            }
+            Err(error) => Err((error, done)),
+        })
+    }
+
+    /// Like [`Self::push`], but only if the call fits into the batch of `earlier` and that is still open.
+    pub(crate) fn push_to_same_batch(
+        &self,
+        earlier: &BatchTicket<R>,
+        size: CallSize,
+        write: impl FnOnce(&mut I),
+    ) -> Option<BatchTicket<R>> {
+        self.source.with_queue(|batches| batches.push_to_same_batch(earlier, size, write))
+    }
+
+    /// Gives a batch in flight its outcome.
+    fn complete(&self, id: u64, outcome: impl FnOnce(usize) -> Result<R, Error>) {
+        match self.source.with_queue(|batches| batches.take_in_flight(id)) {
+            Some(callers) => {
+                let outcome = outcome(callers.item_count());
+                callers.answer(outcome);
+            }
+            None => tracing::warn!(id, "response to an unknown request"),
+        }
+    }
+
+    /// Also fails the batches that were not sent yet. Otherwise they would overtake earlier items that
+    /// their callers send again.
+    fn fail_all(&self) {
+        for callers in self.source.end_stream(BatchList::take_all) {
+            callers.answer(Err(error::no_answer()));
+        }
+    }
+
+    /// Closes the queue when the result is dropped: at the end of the driver, or with its runtime.
+    fn close_on_drop(&self) -> impl Send + use<P, I, R> {
+        scopeguard::guard(self.clone(), |queue| {
+            queue.source.with_queue(BatchList::close);
+            queue.fail_all();
+        })
+    }
+}
+
+impl<P, T, R> ItemQueue<P, T, R>
+where
+    P: Copy + Eq + Send + 'static,
+    T: prost::Message + 'static,
+    R: Send + 'static,
+{
+    /// [`Self::push`] for a call with one item.
+    pub(crate) fn push_item(
+        &self,
+        parameters: P,
+        item: T,
+    ) -> Result<BatchTicket<ItemResults<R>>, Error> {
+        self.push(parameters, CallSize::new(1, item.encoded_len()), |items| items.push(item))
+    }
+}
+
+impl<P, I, R> Clone for CallQueue<P, I, R> {
+    fn clone(&self) -> Self {
+        Self { source: self.source.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests;
