@@ -12,12 +12,28 @@ use switchboard_api::v1::{
 use switchboard_loadgen::{bench::register, load::user_name};
 use switchboard_sdk::{Client, ClientOptions, Registration};
 
+use super::StoreCluster;
+use crate::run::BenchRun;
 use crate::workload::messenger_users::{LIST_OF_ONE, LIST_OF_TWO, PUSH_TOKEN};
 use crate::workload::{ONE_TIME_KEYS, PUBLIC_KEY_BYTES};
 
 const PUBLISHES_IN_FLIGHT: usize = 256;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const SECOND_DEVICE: u32 = 5_000;
+
+/// The default of `switchboard bench --users`.
+const BENCH_USERS: u64 = 100_000;
+
+/// Starts a cluster in which the users of `switchboard bench` have keys and a device list.
+pub(crate) fn start_with_keys<const NODES: usize>(
+    run: &BenchRun,
+    shards: u32,
+) -> Result<StoreCluster> {
+    let cluster = StoreCluster::start::<NODES>(run, shards)?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    runtime.block_on(add_keys(&cluster.addresses(), run.scaled(BENCH_USERS)))?;
+    Ok(cluster)
+}
 
 /// Publishes keys for each primary device, and a device list.
 pub(crate) async fn add_keys(addresses: &str, users: u64) -> Result<()> {

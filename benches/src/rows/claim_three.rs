@@ -5,13 +5,15 @@
 //! as gateways send them. The peer is etcd on three nodes, with as many puts of 48 bytes in flight,
 //! each attached to a lease. It gets them once as single requests, and once with a transaction for
 //! each batch.
+//!
+//! The users have keys and a device list.
 
 use std::time::Duration;
 
 use anyhow::Result;
 
 use super::{DEEP, LoadDepth, SHALLOW};
-use crate::deployment::StoreCluster;
+use crate::deployment::{StoreCluster, bench_users::start_with_keys};
 use crate::entry::{ReportEntry, cost, load};
 use crate::peers::{PeerOutcome, etcd};
 use crate::run::BenchRun;
@@ -24,7 +26,7 @@ const CLAIMS: &str = "sessions claimed, three nodes, synced on a majority";
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let seconds = run.scaled_seconds(SECONDS);
     run.print_progress("C8: claims");
-    let cluster = StoreCluster::start::<3>(run, StoreCluster::DEFAULT_SHARDS)?;
+    let cluster = start_with_keys::<3>(run, StoreCluster::DEFAULT_SHARDS)?;
     let deep = DEEP.arguments("claim", run.scaled_seconds(WARM_UP_SECONDS), seconds);
     let deep = cluster.bench(&deep)?.throughput();
     let shallow = cluster.bench(&SHALLOW.arguments("claim", 1, seconds))?.throughput();
@@ -43,7 +45,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         load("C8.rate.txn", DEEP.describe(CLAIMS), deep).peer_load(&transactions(DEEP)),
         load("C8.times", "the same, relative to the peer", deep)
             .peer_load(&etcd)
-            .target_times_peer(30.0),
+            .target_times_peer(18.0),
         cost("C8.cpu", "CPU of all nodes per claim", deep.cpu_us, "us")
             .peer(&etcd, |run| run.cpu_us),
         cost("C8.p99", "latency at that load, p99", deep.p99_ms, "ms")

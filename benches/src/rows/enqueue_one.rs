@@ -5,6 +5,8 @@
 //! `appendfsync always`) with a connection and a pipeline for each batch, and NATS with one replica
 //! and `sync_interval: always`. Then one message is sent at a time, to Switchboard and to Redis.
 //! The target for its latency rests on a bare write of 4 KiB and its `fdatasync`.
+//!
+//! The users have keys and a device list.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -13,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::{DEEP, LoadDepth, SHALLOW};
-use crate::deployment::StoreCluster;
+use crate::deployment::{StoreCluster, bench_users::start_with_keys};
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::{Throughput, percentile};
 use crate::peers::PeerOutcome;
@@ -40,7 +42,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let write_us = measure_bare_write_us(run)?;
     run.print_progress("C6: messages");
     let seconds = run.scaled_seconds(SECONDS);
-    let cluster = StoreCluster::start::<1>(run, StoreCluster::DEFAULT_SHARDS)?;
+    let cluster = start_with_keys::<1>(run, StoreCluster::DEFAULT_SHARDS)?;
     let bench = |depth: LoadDepth, warm_up| {
         cluster.bench(&depth.arguments("enqueue", warm_up, seconds)).map(|run| run.throughput())
     };

@@ -6,13 +6,15 @@
 //! two thirds of the highest rate. Growth is measured with 4, 16 and 64 shards. The peer is NATS with
 //! three replicas on three servers and as many messages in flight, with and without a sync before
 //! each acknowledgement.
+//!
+//! The users have keys and a device list.
 
 use std::time::Duration;
 
 use anyhow::Result;
 
 use super::{DEEP, LoadDepth, SHALLOW};
-use crate::deployment::StoreCluster;
+use crate::deployment::{StoreCluster, bench_users::start_with_keys};
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::Throughput;
 use crate::peers::PeerOutcome;
@@ -29,7 +31,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let seconds = run.scaled_seconds(SECONDS);
     let start_and_load = |shards: u32| -> Result<(StoreCluster, Throughput)> {
         run.print_progress(format_args!("C7: {shards} shards"));
-        let cluster = StoreCluster::start::<3>(run, shards)?;
+        let cluster = start_with_keys::<3>(run, shards)?;
         let arguments = DEEP.arguments("enqueue", run.scaled_seconds(WARM_UP_SECONDS), seconds);
         let figures = cluster.bench(&arguments)?.throughput();
         Ok((cluster, figures))
