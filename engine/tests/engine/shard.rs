@@ -16,6 +16,7 @@ mod golden;
 mod ids;
 mod memory;
 mod random_commands;
+mod recorded_runs;
 mod restoring;
 mod revocations;
 mod shard_model;
