@@ -60,6 +60,7 @@ mod os;
 #[doc(hidden)]
 pub mod planted;
 mod position;
+mod prefetch;
 mod redacted;
 mod reply;
 mod shard;

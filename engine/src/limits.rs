@@ -255,11 +255,9 @@ pub(crate) const AMPLE_SPACE_INTERVAL: Duration = Duration::from_millis(5);
 pub const USER_BUCKETS: usize = 1_024;
 /// Number of commands whose memory is prefetched together, before the first of them is applied.
 pub(crate) const PREFETCH_COMMANDS: usize = 16;
-/// Maximum number of 24 MiB chunks for the sessions of a shard. They hold about 200 million
-/// sessions. Further users are stored in their bucket's overflow map, which takes more memory.
+/// Has no effect: only memory limits the sessions of a shard.
 pub const USER_CHUNKS_MAX: usize = 512;
-/// Maximum number of different gateway incarnations among the sessions of a shard. Sessions of
-/// further incarnations are stored in their bucket's overflow map.
+/// Has no effect: only memory limits the gateway incarnations among the sessions of a shard.
 pub const SESSION_GATEWAYS_MAX: usize = 1 << 20;
 /// Number of imports after which a shard's session look-ups stop being lock-free, until the shard
 /// is opened again. An import in place counts twice.

@@ -249,7 +249,11 @@ impl Shard {
     /// The sessions and devices of a user. Includes the sessions of ended gateway incarnations.
     #[must_use]
     pub fn locate(&self, user: &[u8]) -> UserPresence {
-        let found = self.session_index.read(|index| index.devices(&index.key(user)).ok());
+        let found = self.session_index.read(|index| {
+            let mut devices = DeviceSessions::new();
+            index.devices(index.key(user), &mut devices).ok()?;
+            Some(devices)
+        });
         found.flatten().map_or_else(|| self.state().locate(user), |it| UserPresence::new(user, &it))
     }
 
@@ -268,14 +272,24 @@ impl Shard {
     /// Like [`Self::locate_each`], but allocates nothing for users with up to two devices.
     pub fn locate_devices(&self, users: &[&[u8]], mut on_located: impl FnMut(DeviceSessions)) {
         self.budget.note_reads(users.len());
-        self.state().locate_devices(users, |_, devices| on_located(devices));
+        self.state.load().locate_devices(users, |_, devices| on_located(std::mem::take(devices)));
+    }
+
+    /// Like [`Self::locate_devices`], but lends one buffer for all users, with any number of devices.
+    pub fn locate_borrowed(
+        &self,
+        users: &[&[u8]],
+        mut on_located: impl FnMut(&mut DeviceSessions),
+    ) {
+        self.budget.note_reads(users.len());
+        self.state.load().locate_devices(users, |_, devices| on_located(devices));
     }
 
     /// The session of a device, even if the incarnation of its gateway has ended.
     #[must_use]
     #[inline]
     pub fn session(&self, user: &[u8], device: u16) -> Option<SessionRecord> {
-        match self.session_index.read(|index| index.session(&index.key(user), device)) {
+        match self.session_index.read(|index| index.session(index.key(user), device)) {
             Some(Ok(session)) => session,
             _ => self.state().session_locked(user, device),
         }

@@ -42,9 +42,14 @@ impl ShardRange {
     #[must_use]
     #[inline]
     pub fn contains(self, routing_key: &[u8]) -> bool {
+        self.contains_hash(|| xxh3_64(routing_key))
+    }
+
+    /// Like [`Self::contains`], for the hash of a routing key.
+    pub(crate) fn contains_hash(self, hash: impl FnOnce() -> u64) -> bool {
         match self.depth() {
             0 => self == Self::ALL,
-            depth => xxh3_64(routing_key) >> (u64::BITS - depth) == u64::from(self.shard()),
+            depth => hash() >> (u64::BITS - depth) == u64::from(self.shard()),
         }
     }
 

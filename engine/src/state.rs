@@ -76,10 +76,21 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use self::{
-    messaging::{dedup::MessageIdHash, user_map::UserMap, users::DeviceRecord},
+    messaging::{
+        dedup::MessageIdHash,
+        history,
+        user_map::{DeviceWriter, UserHashes, UserMap},
+    },
     values::ValueState,
 };
-use crate::{Position, command::Rules};
+use crate::{GroupId, Position, command::Rules};
+
+/// The hashes of a command that its prefetch has computed.
+#[derive(Clone, Copy, Debug, Default)]
+struct CommandHashes {
+    user: Option<UserHashes>,
+    message_id: Option<MessageIdHash>,
+}
 
 /// The inputs that a command needs in addition to its own fields.
 #[derive(Debug)]
@@ -91,15 +102,20 @@ struct ApplyContext {
     position: Position,
     rules: Rules,
     format: u8,
-    /// Hash of the command's message id, if the prefetch has computed it.
-    message_id_hash: Option<MessageIdHash>,
+    group: GroupId,
+    is_initialized: bool,
+    generation: u8,
+    /// Log time minus the date.
+    offset_ms: i64,
+    has_date_corrections: bool,
+    hashes: CommandHashes,
     expired_messages: Cell<u64>,
 }
 
 impl ApplyContext {
     /// Drops and counts the expired messages of a device.
-    fn drop_expired(&self, device: &mut DeviceRecord) {
-        let expired = device.drop_expired(self.now_ms, &self.rules, self.format);
+    fn drop_expired(&self, device: &mut DeviceWriter<'_, '_>) {
+        let expired = history::drop_expired(device, self.now_ms, &self.rules, self.format);
         self.expired_messages.set(self.expired_messages.get() + expired);
     }
 

@@ -63,6 +63,13 @@ impl FileMap {
         self.bytes.len()
     }
 
+    /// Prefetches what [`Self::read`] will copy, as far as it is in memory.
+    pub(crate) fn prefetch(&self, start: usize, len: usize) {
+        crate::prefetch::prefetch_slice(
+            self.bytes.get(start..start.saturating_add(len)).unwrap_or_default(),
+        );
+    }
+
     /// Copies the bytes in `range`. Returns `None` if `range` extends past the end of the file.
     pub(crate) fn read(&self, range: Range<usize>) -> io::Result<Option<Bytes>> {
         let Some(bytes) = self.bytes.get(range.clone()) else { return Ok(None) };

@@ -10,7 +10,7 @@ use super::error::ReadError;
 use super::index::{EntryRef, PayloadSource};
 use super::record::split_payload;
 use super::shared::LogShared;
-use crate::{EntryPayload, GroupId, LogId};
+use crate::{EntryPayload, GroupId, LogId, prefetch::prefetch_bytes};
 
 pub(super) fn pin_entries(
     shared: &LogShared,
@@ -100,6 +100,18 @@ impl PinnedEntry {
                     return Err(segment.corrupt_error(location.payload_offset(offset), what));
                 }
                 Ok(bytes)
+            }
+        }
+    }
+
+    /// Prefetches what [`Self::part`] will return.
+    pub(crate) fn prefetch_part(&self, offset: usize, len: usize) {
+        match &self.entry.source {
+            PayloadSource::Memory(payload) => {
+                prefetch_bytes(split_payload(payload).1.as_ptr().wrapping_add(offset), len)
+            }
+            PayloadSource::Segment(segment, location) => {
+                segment.prefetch(location.payload_offset(offset), len)
             }
         }
     }

@@ -133,6 +133,13 @@ impl Segment {
         }
     }
 
+    /// Prefetches what [`Self::read`] will copy, if the segment is mapped.
+    pub(super) fn prefetch(&self, offset: u64, len: usize) {
+        if let Some(map) = self.map.get() {
+            map.prefetch(offset as usize, len);
+        }
+    }
+
     fn get_or_create_map(&self) -> Result<&FileMap, ReadError> {
         if let Some(map) = self.map.get() {
             return Ok(map);

@@ -191,8 +191,9 @@ pub(crate) fn advise_huge_pages(map: &MmapMut) {
 /// Lets the system take back the pages of an anonymous map. The map stays readable.
 ///
 /// # Safety
-/// The content may change at any later time, so it must be accessed only through atomic types.
-pub(crate) unsafe fn discard_pages(map: &MmapMut) {
+/// The range must lie in the map. Its content may change at any later time, so it must be accessed only
+/// through atomic types.
+pub(crate) unsafe fn discard_pages(map: &memmap2::MmapRaw, offset: usize, len: usize) {
     #[cfg(target_os = "linux")]
     let advice = if uses_linux_calls() { UncheckedAdvice::DontNeed } else { UncheckedAdvice::Free };
     // Apple's `MADV_DONTNEED` keeps the content, so it frees nothing.
@@ -201,5 +202,5 @@ pub(crate) unsafe fn discard_pages(map: &MmapMut) {
     #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
     let advice = UncheckedAdvice::DontNeed;
     // SAFETY: the pages stay mapped, and the caller accepts that their content changes.
-    let _ = unsafe { map.unchecked_advise(advice) };
+    let _ = unsafe { map.unchecked_advise_range(advice, offset, len) };
 }

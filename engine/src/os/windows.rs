@@ -113,9 +113,10 @@ pub(crate) fn read_pages(_bytes: &[u8]) -> io::Result<()> {
 pub(crate) fn advise_huge_pages(_map: &MmapMut) {}
 
 /// # Safety
-/// The content may change at any later time, so it must be accessed only through atomic types.
-pub(crate) unsafe fn discard_pages(map: &MmapMut) {
+/// The range must lie in the map. Its content may change at any later time, so it must be accessed only
+/// through atomic types.
+pub(crate) unsafe fn discard_pages(map: &memmap2::MmapRaw, offset: usize, len: usize) {
     // SAFETY: the pages stay mapped, and the caller accepts that their content changes.
     // `MEM_RESET` accepts an anonymous map, because that is a view of the paging file.
-    unsafe { VirtualAlloc(map.as_ptr().cast(), map.len(), MEM_RESET, PAGE_READWRITE) };
+    unsafe { VirtualAlloc(map.as_ptr().add(offset).cast(), len, MEM_RESET, PAGE_READWRITE) };
 }

@@ -10,7 +10,7 @@ impl Shard {
     /// How `user` treats a message of `sender`. `default` applies if the user has no policy.
     #[must_use]
     pub fn sender_access(&self, user: &[u8], sender: &[u8], default: AccessPolicy) -> SenderAccess {
-        self.state().read_access(|table| table.sender_access(user, sender, Some(default)))
+        self.state.load().read_access(|table| table.sender_access(user, sender, Some(default)))
     }
 
     /// Whether `user` has muted `sender`.
@@ -22,7 +22,7 @@ impl Shard {
     /// The user's settings, and the debts that remain at `now_ms`.
     #[must_use]
     pub fn access_status(&self, user: &[u8], now_ms: u64) -> AccessStatus {
-        self.state().read_access(|table| table.status(user, now_ms))
+        self.state.load().read_access(|table| table.status(user, now_ms))
     }
 
     /// Up to `max` entries of the user's list whose names sort after `after`, ascending.

@@ -216,7 +216,7 @@ fn encode_bucket(snapshot: &StateSnapshot, bucket: usize) -> Vec<UserSection> {
     let mut section = UserSection::default();
     snapshot.visit(bucket, |name, user| {
         encode_user(&mut section.users, name, user, None);
-        let messages = user.devices().iter().flat_map(|device| device.stored_records());
+        let messages = user.devices.iter().flat_map(|device| device.stored_records());
         section.messages.extend(messages.filter(|m| !m.is_expired(now_ms)).copied());
         if section.users.len() >= USERS_SECTION_BYTES {
             sections.push(std::mem::take(&mut section));

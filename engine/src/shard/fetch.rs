@@ -130,6 +130,14 @@ impl Shard {
                 }
             }
         };
+        // Records in the log lie far apart. In a body file, those of a mailbox are neighbours.
+        for (queued, pinned) in &slice.messages {
+            if let PinnedBody::InLog(entry) = pinned
+                && let MessageLocation::InLog { offset, .. } = queued.location()
+            {
+                entry.prefetch_part(offset as usize, queued.record_len());
+            }
+        }
         let mut messages = Vec::with_capacity(slice.messages.len());
         for (queued, pinned) in &slice.messages {
             let mut message = self.read_message(queued, pinned)?;

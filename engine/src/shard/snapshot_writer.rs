@@ -221,7 +221,7 @@ fn encode_bucket(
     let mut section_ends = Vec::new();
     let mut messages = Vec::new();
     snapshot.visit(bucket, |name, user| {
-        let may_have_copies = user.devices().len() > 1;
+        let may_have_copies = user.devices.len() > 1;
         let mut on_location = |message: &QueuedMessage, location_offset: usize| {
             messages.push(EncodedMessage { location_offset, message: *message, may_have_copies });
         };

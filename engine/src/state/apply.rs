@@ -9,8 +9,7 @@ use smallvec::SmallVec;
 use thiserror::Error;
 
 use super::{
-    ApplyContext, ReplicatedState,
-    header::GroupHeader,
+    ApplyContext, CommandHashes, ReplicatedState,
     messaging::{dedup::MessageIdHash, mailboxes::EnqueueChecks},
 };
 use crate::{
@@ -128,7 +127,7 @@ impl ReplicatedState {
         }
         let may_grow = is_paced || place > 0 || self.free_values_for_entry(now_ms, 1);
         let mut decoded = DecodedCommand { command, record: None };
-        let reply = self.apply_command(at, place, now_ms, &mut decoded, None);
+        let reply = self.apply_command(at, place, &mut self.build_context(now_ms), &mut decoded);
         if place == 0 {
             self.header.write().applied = Some(at);
         }
@@ -149,9 +148,10 @@ impl ReplicatedState {
         }
         let mut replies = Vec::with_capacity(commands.len());
         let was_copy = self.is_unsealed_copy();
+        let mut context = self.build_context(now_ms);
         for commands in commands.chunks_mut(PREFETCH_COMMANDS) {
             let hashes = self.prefetch(commands);
-            for (decoded, hash) in commands.iter_mut().zip(hashes.iter().copied()) {
+            for (decoded, hashes) in commands.iter_mut().zip(&hashes) {
                 // The callers get the predecessor's replies to a sealing entry, and it refuses the
                 // rest.
                 if was_copy && !self.is_unsealed_copy() && decoded.command.routing_key().is_some() {
@@ -162,19 +162,22 @@ impl ReplicatedState {
                     self.values.advance(now_ms, EXPIRED_VALUES_PER_PACED_COMMAND);
                 }
                 let place = u16::try_from(replies.len()).unwrap_or(u16::MAX);
-                replies.push(self.apply_command(at, place, now_ms, decoded, hash));
+                context.hashes = *hashes;
+                replies.push(self.apply_command(at, place, &mut context, decoded));
+                // The commands that are prefetched leave the header alone. Any other may change it.
+                if hashes.user.is_none() {
+                    context = self.build_context(now_ms);
+                }
             }
         }
         self.values.table.lock().close_reply_block();
         replies
     }
 
-    /// Prefetches memory for at most [`PREFETCH_COMMANDS`] commands, and returns the hashes
-    /// of their message ids. The state does not change.
-    fn prefetch(
-        &self,
-        commands: &[DecodedCommand],
-    ) -> SmallVec<[Option<MessageIdHash>; PREFETCH_COMMANDS]> {
+    /// Prefetches memory for at most [`PREFETCH_COMMANDS`] commands, and returns their hashes.
+    /// The state does not change.
+    fn prefetch(&self, commands: &[DecodedCommand]) -> [CommandHashes; PREFETCH_COMMANDS] {
+        let mut hashes = [CommandHashes::default(); PREFETCH_COMMANDS];
         let (is_initialized, key, format) = {
             let header = self.header.read();
             (header.is_initialized, header.dedup_key, header.format)
@@ -184,25 +187,50 @@ impl ReplicatedState {
             .iter()
             .any(|it| matches!(it.command, Command::RaiseFormat(_) | Command::RequireFormat(_)));
         if !is_initialized || raises_format {
-            return SmallVec::from_elem(None, commands.len());
+            return hashes;
         }
-        self.users.prefetch(commands.iter().filter_map(|decoded| user_of(&decoded.command)));
         if commands.len() > 1 && matches!(commands[0].command, Command::WriteValue(_)) {
             self.values.index.prefetch(commands.iter().filter_map(|it| match &it.command {
                 Command::WriteValue(write) => Some(&write.key),
                 _ => None,
             }));
         }
-        let hashes = commands.iter().map(|decoded| {
-            let message = decoded.command.message()?;
-            Some(MessageIdHash::of(&key, message, format))
-        });
-        let hashes: SmallVec<_> = hashes.collect();
-        let dedup = self.dedup.lock();
-        let loaded = hashes.iter().flatten().fold(0, |sum, hash| sum ^ dedup.prefetch(hash));
-        // If the loaded values were not used, the compiler would remove the loads.
-        std::hint::black_box(loaded);
+        let mut users = SmallVec::<[_; PREFETCH_COMMANDS]>::new();
+        for (decoded, hashes) in commands.iter().zip(&mut hashes) {
+            let Some(name) = user_of(&decoded.command) else { continue };
+            let user = self.users.key(name);
+            hashes.user = Some(user.hashes);
+            users.push(user);
+            hashes.message_id =
+                decoded.command.message().map(|it| MessageIdHash::of(&key, it, format));
+        }
+        if users.len() > 1 {
+            let dedup = self.dedup.lock();
+            hashes.iter().filter_map(|it| it.message_id.as_ref()).for_each(|id| dedup.prefetch(id));
+            drop(dedup);
+            self.users.prefetch(&users);
+        }
         hashes
+    }
+
+    /// Copies what commands need from the header.
+    fn build_context(&self, now_ms: u64) -> ApplyContext {
+        let header = self.header.read();
+        let offset_ms = header.calendar.offset_ms();
+        ApplyContext {
+            now_ms,
+            unix_ms: subtract_offset(now_ms, offset_ms),
+            position: Position::NONE,
+            rules: header.rules,
+            format: header.format,
+            group: header.group,
+            is_initialized: header.is_initialized,
+            generation: header.generation,
+            offset_ms,
+            has_date_corrections: header.calendar.has_corrections(),
+            hashes: CommandHashes::default(),
+            expired_messages: Cell::new(0),
+        }
     }
 
     /// The functions of rare commands are `#[inline(never)]`. Otherwise they all become part of
@@ -211,43 +239,28 @@ impl ReplicatedState {
         &self,
         at: LogId,
         place: u16,
-        now_ms: u64,
+        context: &mut ApplyContext,
         decoded: &mut DecodedCommand,
-        message_id_hash: Option<MessageIdHash>,
     ) -> Reply {
-        let header = self.header.read();
-        let GroupHeader { group, is_initialized, generation, rules, format, .. } = *header;
-        let (offset_ms, has_corrections) =
-            (header.calendar.offset_ms(), header.calendar.has_corrections());
-        drop(header);
-        let position = Position::new(generation, at.index, place).unwrap_or(Position::NONE);
-        let expired_messages = Cell::new(0);
-        let unix_ms = subtract_offset(now_ms, offset_ms);
-        let context = ApplyContext {
-            now_ms,
-            unix_ms,
-            position,
-            rules,
-            format,
-            message_id_hash,
-            expired_messages,
-        };
+        let position = Position::new(context.generation, at.index, place).unwrap_or(Position::NONE);
+        context.position = position;
+        let context = &*context;
         let DecodedCommand { ref mut command, record } = *decoded;
         // `EntryBuilder` has checked the command, but another program may have written the log.
         if let Err(status) = command.check() {
             return command.build_refusal(status);
         }
-        if group == META_GROUP {
-            return self.apply_meta(&context, command);
+        if context.group == META_GROUP {
+            return self.apply_meta(context, command);
         }
-        command.shift_expiry_dates(offset_ms);
+        command.shift_expiry_dates(context.offset_ms);
         // The decoder has found the record of each command that has a body.
         let body = record.unwrap_or(RecordRef { offset: 0, len: 0, crc: 0 });
         let mut reply = match &*command {
             Command::Init(c) => Reply::Done(self.init(c)),
             Command::Tick => Reply::Done(CommandStatus::Ok),
-            Command::CorrectDate(c) => Reply::Done(self.correct_date(now_ms, *c)),
-            command if !is_initialized || !self.owns(command) => {
+            Command::CorrectDate(c) => Reply::Done(self.correct_date(context.now_ms, *c)),
+            command if !context.is_initialized || !self.owns(context, command) => {
                 command.build_refusal(CommandStatus::Unavailable)
             }
             Command::HandOver(c) => Reply::Done(self.apply_hand_over(*c, position.get())),
@@ -256,46 +269,46 @@ impl ReplicatedState {
                 Reply::Done(CommandStatus::Ok)
             }
             Command::SetRules(c) => Reply::Done(self.set_rules(c)),
-            Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(&context, c.to)),
-            Command::RequireFormat(c) => Reply::Done(self.raise_shard_format(&context, c.format)),
-            Command::Claim(c) => Reply::Claimed(self.claim(&context, c)),
-            Command::ClaimWithToken(c) => Reply::Claimed(self.claim_with_token(&context, c)),
-            Command::Release(c) => Reply::Released(self.release(&context, c)),
+            Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(context, c.to)),
+            Command::RequireFormat(c) => Reply::Done(self.raise_shard_format(context, c.format)),
+            Command::Claim(c) => Reply::Claimed(self.claim(context, c)),
+            Command::ClaimWithToken(c) => Reply::Claimed(self.claim_with_token(context, c)),
+            Command::Release(c) => Reply::Released(self.release(context, c)),
             Command::Unregister(c) => Reply::Unregistered(self.unregister(c)),
             Command::ForgetPushToken(c) => Reply::Done(self.forget_push_token(c)),
-            Command::Revoke(c) => Reply::Revoked(self.revoke(&context, c)),
-            Command::Erase(c) => Reply::Erased(self.erase(&context, c)),
-            Command::Sweep(c) => Reply::Swept(self.sweep(&context, c)),
-            Command::Ack(c) => Reply::Acked(self.ack(&context, c)),
-            Command::Purge(c) => Reply::Purged(self.purge(&context, c)),
-            Command::ClaimKey(c) => Reply::KeyClaimed(self.claim_key(&context, c)),
+            Command::Revoke(c) => Reply::Revoked(self.revoke(context, c)),
+            Command::Erase(c) => Reply::Erased(self.erase(context, c)),
+            Command::Sweep(c) => Reply::Swept(self.sweep(context, c)),
+            Command::Ack(c) => Reply::Acked(self.ack(context, c)),
+            Command::Purge(c) => Reply::Purged(self.purge(context, c)),
+            Command::ClaimKey(c) => Reply::KeyClaimed(self.claim_key(context, c)),
             Command::SetDeviceList(c) => Reply::Done(self.set_device_list(c)),
             Command::SetListedDevices(c) => Reply::Done(self.set_listed_devices(c)),
-            Command::Access(user, c) => Reply::Done(self.apply_access(&context, user, c)),
-            Command::Enqueue(c) => self.enqueue(&context, c, EnqueueChecks::default(), body),
+            Command::Access(user, c) => Reply::Done(self.apply_access(context, user, c)),
+            Command::Enqueue(c) => self.enqueue(context, c, EnqueueChecks::default(), body),
             Command::EnqueueForDevices(c) => {
                 let device_list_version = Some(c.device_list_version);
                 let checks = EnqueueChecks { device_list_version, default_policy: None };
-                self.enqueue(&context, &c.enqueue, checks, body)
+                self.enqueue(context, &c.enqueue, checks, body)
             }
             Command::EnqueueFromUser(c) => {
                 let (device_list_version, policy) = (c.device_list_version, c.default_policy);
                 let checks = EnqueueChecks { device_list_version, default_policy: Some(policy) };
-                self.enqueue(&context, &c.enqueue, checks, body)
+                self.enqueue(context, &c.enqueue, checks, body)
             }
-            Command::PublishKeys(c) => Reply::Done(self.publish_keys(&context, c, body)),
+            Command::PublishKeys(c) => Reply::Done(self.publish_keys(context, c, body)),
             Command::WriteValue(c) => {
-                let mut reply = self.values.table.lock().apply(c, record, &context);
+                let mut reply = self.values.table.lock().apply(c, record, context);
                 if matches!(c.operation, ValueOperation::Flush) {
                     reply.number = self.range().shards().into();
                 }
                 Reply::Value(reply)
             }
             Command::WriteBatch(c) => {
-                Reply::Value(self.values.table.lock().apply_batch(c, record, &context))
+                Reply::Value(self.values.table.lock().apply_batch(c, record, context))
             }
             Command::StepEffects(c) => {
-                Reply::Value(self.values.table.lock().apply_effects(c, record, &context))
+                Reply::Value(self.values.table.lock().apply_effects(c, record, context))
             }
             Command::InitCluster(_)
             | Command::SetNode(_)
@@ -313,11 +326,15 @@ impl ReplicatedState {
             | Command::SetIntent(_)
             | Command::RemoveApiKey(_) => command.build_refusal(CommandStatus::Invalid),
         };
-        if has_corrections && let Reply::Enqueued(it) = &mut reply {
+        if context.has_date_corrections
+            && let Reply::Enqueued(it) = &mut reply
+        {
             let calendar = &self.header.read().calendar;
             calendar.convert_message(&mut it.enqueued_at_ms, &mut it.expires_at_ms);
         }
-        self.expired_messages.fetch_add(context.expired_messages.get(), Ordering::Relaxed);
+        if context.expired_messages.get() > 0 {
+            self.expired_messages.fetch_add(context.expired_messages.take(), Ordering::Relaxed);
+        }
         reply
     }
 
@@ -328,10 +345,13 @@ impl ReplicatedState {
         CommandStatus::Ok
     }
 
-    fn owns(&self, command: &Command) -> bool {
+    fn owns(&self, context: &ApplyContext, command: &Command) -> bool {
         let owns_all = match (command, command.value_writes()) {
             (Command::StepEffects(effects), _) => effects.keys().all(|key| self.owns_value(key)),
-            (_, []) => command.routing_key().is_none_or(|user| self.range().contains(user)),
+            (_, []) => match context.hashes.user {
+                Some(hashes) => self.range().contains_hash(|| hashes.fixed),
+                None => command.routing_key().is_none_or(|user| self.range().contains(user)),
+            },
             (_, writes) => writes.iter().all(|write| self.owns_value(&write.key)),
         };
         owns_all || planted::WRITE_AFTER_SEAL.is_planted()
@@ -378,7 +398,7 @@ impl ReplicatedState {
     }
 }
 
-/// The user whose slot the command accesses. `None` for rare commands, which need no prefetch.
+/// The user whose record the command accesses. `None` for rare commands, which need no prefetch.
 fn user_of(command: &Command) -> Option<&[u8]> {
     match command {
         Command::Claim(c) => Some(&c.device.user),

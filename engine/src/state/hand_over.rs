@@ -9,7 +9,6 @@ use std::sync::{Arc, atomic::Ordering};
 use super::{
     ReplicatedState,
     header::{HandOver, HandOverPhase},
-    messaging::users::UserRecord,
 };
 use crate::{
     CommandStatus, FORMAT_DATES, GroupId, HandOverCommand, KeyRouting, ShardRange, ValueKey,
@@ -149,7 +148,7 @@ impl ReplicatedState {
                 |name, user| {
                     visited += 1;
                     if !own.contains(name) {
-                        *user = UserRecord::default();
+                        user.clear();
                     }
                 },
             );

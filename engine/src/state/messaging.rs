@@ -9,6 +9,8 @@
 //! | `expiry` | drops expired messages |
 //! | `dedup` | recognises repeated message ids |
 //! | `device_keys` | the public keys of devices |
+//! | `device_rules` | which devices a user has, and which of them get a message |
+//! | `history` | what a device has acknowledged or lost |
 //! | `users` | the data of one user: devices, sessions and queued messages |
 //! | `user_map` | all users of a shard; session look-ups without a lock |
 
@@ -16,7 +18,9 @@ pub(super) mod access;
 pub(super) mod bare_map;
 pub(super) mod dedup;
 pub(super) mod device_keys;
+mod device_rules;
 pub(super) mod expiry;
+pub(super) mod history;
 pub(super) mod mailboxes;
 pub(super) mod revocations;
 pub(super) mod sessions;

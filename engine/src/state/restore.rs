@@ -8,8 +8,8 @@ use super::{
     AccessTable, ReplicatedState, Revocations,
     messaging::{
         dedup::Dedup,
-        user_map::BulkLoader,
-        users::{DeviceRecord, MessageLocation, QueuedMessage, UserRecord},
+        user_map::{BulkLoader, UserView},
+        users::{MessageLocation, QueuedMessage},
     },
     meta::MetaState,
 };
@@ -71,17 +71,26 @@ impl ReplicatedState {
         bucket: usize,
         new_location: impl Fn(&QueuedMessage) -> Option<MessageLocation>,
     ) {
-        let has_moved_record = |user: &UserRecord| {
-            let mut records = user.devices().iter().flat_map(DeviceRecord::stored_records);
-            records.any(|message| new_location(message).is_some())
+        let has_moved = |message: &QueuedMessage| new_location(message).is_some();
+        let has_moved_record = |user: UserView<'_>| {
+            user.devices().any(|device| {
+                device.mailbox().iter().any(has_moved)
+                    || device.keys().is_some_and(|keys| has_moved(&keys.record))
+            })
+        };
+        let relocate = |message: &mut QueuedMessage| {
+            if let Some(location) = new_location(message) {
+                message.set_location(location);
+            }
         };
         self.users.write_bucket(bucket, has_moved_record, |_, user| {
-            let devices = user.devices_mut().iter_mut();
-            for message in devices.flat_map(DeviceRecord::stored_records_mut) {
-                if let Some(location) = new_location(message) {
-                    message.set_location(location);
+            user.for_each_device(|device| {
+                device.change_mailbox(|mailbox| mailbox.iter_mut().for_each(relocate));
+                if let Some(mut keys) = device.view().keys() {
+                    relocate(&mut keys.record);
+                    device.set_keys(Some(&keys));
                 }
-            }
+            });
         });
     }
 }

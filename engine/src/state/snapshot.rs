@@ -65,15 +65,17 @@ impl StateSnapshot {
     /// bucket finds no user.
     ///
     /// The bucket is locked during most of these calls, so `visit` should be short.
-    pub(crate) fn visit(&self, bucket: usize, mut visit: impl FnMut(&[u8], &UserRecord)) {
+    pub(crate) fn visit(&self, bucket: usize, mut visit: impl FnMut(&[u8], &UserRecord<'_>)) {
         pause_if_due();
         let mut copies = None;
         self.state.users.read_bucket(bucket, |users| {
             copies = self.copies.take_bucket(bucket);
             let (Some(copies), Some(users)) = (&copies, users) else { return };
+            let mut record = UserRecord::default();
             users.for_each(|name, user| {
                 if !copies.contains_key(name) {
-                    visit(name, user);
+                    user.read_into(&mut record);
+                    visit(name, &record);
                 }
             });
         });
@@ -149,20 +151,21 @@ mod tests {
     /// Adds a message to a user, or removes the user.
     fn change_user(state: &ReplicatedState, (number, removes): (u8, bool)) {
         state.users.write(&user_name(number), |user| {
-            let mailbox = &mut user.device_or_insert(1).mailbox;
-            if removes {
-                mailbox.clear();
-            } else {
-                let tail = mailbox.tail();
-                mailbox.push(QueuedMessage::for_test(tail + 1, tail));
-            }
+            user.device_or_insert(1).change_mailbox(|mailbox| {
+                if removes {
+                    mailbox.clear();
+                } else {
+                    let tail = mailbox.tail();
+                    mailbox.push(QueuedMessage::for_test(tail + 1, tail));
+                }
+            });
         });
     }
 
     fn collect_mailbox_tails(state: &ReplicatedState) -> BTreeMap<Bytes, u64> {
         let tail = |number| {
             let name = user_name(number);
-            let tail = state.users.read(&name, |user| Some(user?.device(1)?.mailbox.tail()));
+            let tail = state.users.read(&name, |user| Some(user.device(1)?.mailbox().tail()));
             tail.map(|tail| (name, tail))
         };
         (0..=u8::MAX).filter_map(tail).collect()
@@ -170,7 +173,7 @@ mod tests {
 
     fn visit(snapshot: &StateSnapshot, bucket: usize, seen: &mut BTreeMap<Bytes, u64>) {
         snapshot.visit(bucket, |name, user| {
-            let tail = user.device(1).map_or(0, |device| device.mailbox.tail());
+            let tail = user.devices.first().map_or(0, |device| device.mailbox.tail());
             assert!(seen.insert(Bytes::copy_from_slice(name), tail).is_none(), "seen twice");
         });
     }

@@ -93,19 +93,19 @@ fn read_message_record(reader: &mut ByteReader) -> Result<Bytes, DecodeError> {
 /// next in the export, in the same order.
 #[derive(Default)]
 struct PendingUsers {
-    users: Vec<(Bytes, UserRecord)>,
+    users: Vec<(Bytes, UserRecord<'static>)>,
     /// The messages whose record has not been read yet.
     without_location: VecDeque<MessageIndex>,
     /// The last section was full, so its bucket may continue in the next.
     may_continue: bool,
 }
 
-/// Identifies a message by three indexes: the pending user, the device of that user, and the
-/// message in that device's `stored_records`.
+/// Identifies a message by the index of its pending user, the index of the device, and its seq.
 struct MessageIndex {
     user: usize,
     device: usize,
-    message: usize,
+    /// `None` for the record of the device's keys.
+    seq: Option<u64>,
 }
 
 impl PendingUsers {
@@ -129,12 +129,15 @@ impl PendingUsers {
         });
         decoded.map_err(|source| StateLoadError::Decode { at, source })?;
         for (user, (_, record)) in users.iter().enumerate().skip(earlier) {
-            for (device, device_record) in record.devices().iter().enumerate() {
+            for (device, device_record) in record.devices.iter().enumerate() {
                 // An export has no records of expired messages.
-                let messages = device_record.stored_records().enumerate();
-                let live = messages.filter(|(_, m)| !m.is_expired(header.log_time_ms));
-                let index = |(message, _)| MessageIndex { user, device, message };
-                self.without_location.extend(live.map(index));
+                let is_live = |it: &QueuedMessage| !it.is_expired(header.log_time_ms);
+                let messages = device_record.mailbox.iter().filter(|it| is_live(it));
+                let index = |seq| MessageIndex { user, device, seq };
+                self.without_location.extend(messages.map(|it| index(Some(it.seq()))));
+                if device_record.keys.as_ref().is_some_and(|keys| is_live(&keys.record)) {
+                    self.without_location.push_back(index(None));
+                }
             }
         }
         Ok(())
@@ -145,8 +148,12 @@ impl PendingUsers {
         let surplus = StateLoadError::Inconsistent { at, reason };
         let Some(index) = self.without_location.pop_front() else { return Err(surplus) };
         let user = self.users.get_mut(index.user);
-        let device = user.and_then(|(_, user)| user.devices_mut().get_mut(index.device));
-        device.and_then(|device| device.stored_records_mut().nth(index.message)).ok_or(surplus)
+        let device = user.and_then(|(_, user)| user.devices.get_mut(index.device));
+        let message = device.and_then(|device| match index.seq {
+            Some(seq) => device.mailbox.to_mut().get_mut(seq),
+            None => device.keys.as_mut().map(|keys| &mut keys.record),
+        });
+        message.ok_or(surplus)
     }
 
     fn check_locations(&self, at: u64) -> Result<(), StateLoadError> {
@@ -157,7 +164,7 @@ impl PendingUsers {
     fn add_to(&mut self, state: &ReplicatedState, at: u64) -> Result<(), StateLoadError> {
         self.check_locations(at)?;
         let mut loader = state.bulk_load();
-        self.users.drain(..).for_each(|(name, user)| loader.add_user(&name, user));
+        self.users.drain(..).for_each(|(name, mut user)| loader.add_user(&name, &mut user));
         let duplicate = StateLoadError::Inconsistent { at, reason: "a user occurs twice" };
         if loader.finish() { Ok(()) } else { Err(duplicate) }
     }

@@ -1,5 +1,5 @@
 //! The state that protects users from each other. It stands beside the user map, so that a user
-//! pays memory only for the parts in use, and keeps the slot for look-ups without a lock.
+//! pays memory only for the parts in use.
 //!
 //! | module | a user has this part |
 //! |---|---|
@@ -64,6 +64,9 @@ impl AccessTable {
     }
 
     fn bucket(&self, user: &[u8]) -> Option<&AccessBucket> {
+        if self.buckets.is_empty() {
+            return None;
+        }
         self.buckets.get(bucket_of(user)).map(Arc::as_ref)
     }
 
@@ -151,10 +154,7 @@ impl ReplicatedState {
         bucket.forget_paid_debts(now_ms);
         bucket.ledgers.retain(|name, ledgers| {
             self.users.read(name, |user| {
-                ledgers.retain(|(device, _), ledger| {
-                    let device = user.and_then(|user| user.device(*device));
-                    device.is_some_and(|device| ledger.has_messages_in(&device.mailbox))
-                });
+                ledgers.retain(|(device, _), ledger| ledger.has_messages_in(user.mailbox(*device)));
             });
             !ledgers.is_empty()
         });

@@ -31,22 +31,21 @@ impl BareUserMap {
         push_token: &[u8],
         device_list: &[u8],
     ) -> bool {
+        let key = self.0.begin_prefetch(name);
         let mut user = UserRecord::default();
-        user.reserve_devices(sessions.len());
         let mut push_token = Some(push_token.into());
         for (number, session) in sessions {
             let record = RecordRef { offset: 0, len: 0, crc: u32::MAX };
             let record = DeviceKeys::build_record(Position::clamped(session.epoch), record, 0);
-            user.push_device(DeviceRecord {
-                session: Some(*session),
-                last_seen_ms: session.connected_at_ms,
-                push_token: push_token.take(),
-                keys: Some(Box::new(DeviceKeys::new(record, 0))),
-                ..DeviceRecord::new(*number)
-            });
+            let device = user.devices.push_mut(DeviceRecord::new(*number));
+            device.session = Some(*session);
+            device.last_seen_ms = session.connected_at_ms;
+            device.push_token = push_token.take();
+            device.keys = Some(DeviceKeys::new(record, 0));
         }
         let devices = Some(sessions.iter().map(|(number, _)| *number).collect());
-        user.set_device_list(StoredDeviceList { version: 1, signed: device_list.into(), devices });
-        self.0.insert(name, user)
+        user.device_list =
+            Some(StoredDeviceList { version: 1, signed: device_list.into(), devices });
+        self.0.insert(key, &mut user)
     }
 }

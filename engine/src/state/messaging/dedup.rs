@@ -40,6 +40,9 @@ use crate::{
     limits::{DEDUP_SLICES, DEDUP_SWEEP_ENTRY, DEDUP_SWEEP_ID},
 };
 
+/// The removal of an id prefetches the slot of the id that is this many places later.
+const REMOVAL_LOOKAHEAD: u64 = 16;
+
 /// Keyed hash of the sending device and the message id, and from format 4 on of the receiving user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MessageIdHash(pub(crate) u64, pub(crate) u64);
@@ -145,6 +148,9 @@ impl Dedup {
     fn remove_forgotten(&mut self, ids_max: u64) {
         let end = self.window.first_ordinal.min(self.removed_below + ids_max);
         for ordinal in self.removed_below..end {
+            if let Some((ahead, _)) = self.window.ids.get(ordinal + REMOVAL_LOOKAHEAD) {
+                self.prefetch(ahead);
+            }
             if let Some((id, _)) = self.window.ids.get(ordinal) {
                 self.table.remove(id.0, ordinal as u32);
             }
@@ -155,11 +161,10 @@ impl Dedup {
         }
     }
 
-    /// Prefetches the memory that [`Self::seq_of`] accesses first. The returned value has no
-    /// meaning.
+    /// Prefetches the memory that [`Self::seq_of`] accesses first.
     #[inline]
-    pub(crate) fn prefetch(&self, id: &MessageIdHash) -> u64 {
-        self.table.prefetch(id.0)
+    pub(crate) fn prefetch(&self, id: &MessageIdHash) {
+        self.table.prefetch(id.0);
     }
 
     /// The seq of the message with this id, if the id is in the window.

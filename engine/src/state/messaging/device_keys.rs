@@ -3,9 +3,7 @@
 
 use bytes::Bytes;
 
-use super::users::{
-    DeviceKeys, KeyClaim, MailboxHistory, QueuedMessage, StoredDeviceList, UserRecord,
-};
+use super::users::{DeviceKeys, KeyClaim, MailboxHistory, QueuedMessage, StoredDeviceList};
 use crate::{
     DeviceId, FORMAT_ACCESS,
     command::{ClaimKey, PublishKeys, RecordRef, SetDeviceList, SetListedDevices},
@@ -42,15 +40,16 @@ impl ReplicatedState {
     ) -> CommandStatus {
         let record = DeviceKeys::build_record(context.position, record, command.keys.len());
         self.users.write(&command.device.user, |user| {
-            if !user.has_device(command.device.device) {
+            if !user.view().has_device(command.device.device) {
                 return CommandStatus::Invalid;
             }
-            let device = user.device_or_insert(command.device.device);
+            let mut device = user.device_or_insert(command.device.device);
+            let old = device.view().keys();
             // A repeated command must not make assigned keys available again.
-            if !device.keys.as_ref().is_some_and(|keys| keys.has_same_crc_and_length(&record)) {
+            if !old.as_ref().is_some_and(|keys| keys.has_same_crc_and_length(&record)) {
                 let mut keys = DeviceKeys::new(record, command.one_time_keys);
-                keys.history = device.keys.as_ref().map(|old| old.history).unwrap_or_default();
-                device.keys = Some(Box::new(keys));
+                keys.history = old.map(|old| old.history).unwrap_or_default();
+                device.set_keys(Some(&keys));
             }
             CommandStatus::Ok
         })
@@ -66,11 +65,16 @@ impl ReplicatedState {
         let is_stranger = context.has_format(FORMAT_ACCESS)
             && self.access.read().is_stranger(&secret, &command.device.user, &command.claimer.user);
         let key = self.users.write(&command.device.user, |user| {
-            let keys = user.device_mut(command.device.device)?.keys.as_mut()?;
+            let mut device = user.device(command.device.device)?;
+            let mut keys = device.view().keys()?;
             let left_before = keys.one_time_keys_left();
             let one_time_key = keys.claim(claim, is_stranger);
             let one_time_keys_left = keys.one_time_keys_left();
-            let (published_at, is_new) = (keys.record.seq(), one_time_keys_left < left_before);
+            let published_at = keys.record.seq();
+            let is_new = one_time_keys_left < left_before;
+            if is_new {
+                device.set_keys(Some(&keys));
+            }
             Some(ClaimedKey { published_at, one_time_key, one_time_keys_left, is_new })
         });
         KeyClaimReply { status: CommandStatus::Ok, key }
@@ -84,21 +88,21 @@ impl ReplicatedState {
                 signed: command.list[..].into(),
                 devices: None,
             };
-            match user.device_list() {
+            match user.view().device_list() {
                 // The same list again: the client is retrying after a lost reply.
                 Some(current)
                     if current.version == list.version && current.signed == list.signed =>
                 {
                     CommandStatus::Ok
                 }
-                _ if command.previous_version != user.device_list_version() => {
+                _ if command.previous_version != user.view().device_list_version() => {
                     CommandStatus::Fenced
                 }
                 Some(current) if current.version >= list.version => CommandStatus::Fenced,
                 // A user may have a device list only while at least one device has published keys.
-                _ if !user.has_keys() => CommandStatus::Invalid,
+                _ if !user.view().has_keys() => CommandStatus::Invalid,
                 _ => {
-                    user.set_device_list(list);
+                    user.set_device_list(Some(&list));
                     CommandStatus::Ok
                 }
             }
@@ -108,24 +112,26 @@ impl ReplicatedState {
     #[inline(never)]
     pub(in crate::state) fn set_listed_devices(&self, command: &SetListedDevices) -> CommandStatus {
         self.users.write(&command.user, |user| {
-            let current = user.device_list().filter(|list| list.version == command.version);
-            let Some(mut list) = current.cloned() else { return CommandStatus::Fenced };
+            let current = user.view().device_list().filter(|list| list.version == command.version);
+            let Some(mut list) = current.map(StoredDeviceList::into_owned) else {
+                return CommandStatus::Fenced;
+            };
             list.devices = Some(command.devices[..].into());
-            user.set_device_list(list);
+            user.set_device_list(Some(&list));
             CommandStatus::Ok
         })
     }
 
     pub(crate) fn listed_devices(&self, user: &[u8]) -> Option<Vec<u16>> {
-        self.users.read(user, |user| Some(user?.device_list()?.devices.as_ref()?.to_vec()))
+        self.users.read(user, |user| Some(user.device_list()?.devices.as_ref()?.to_vec()))
     }
 
     pub(crate) fn removed_devices(&self, user: &[u8]) -> Vec<u16> {
         let absent = self.users.read(user, |user| {
-            let (user, list) = (user?, user?.device_list()?);
+            let list = user.device_list()?;
             let mut numbers = list.devices.as_ref()?.to_vec();
             numbers.retain(|number| {
-                user.device(*number).is_none_or(|it| it.keys.is_none() && it.session.is_none())
+                user.device(*number).is_none_or(|it| !it.has_keys() && !it.is_connected())
             });
             Some((list.version, numbers))
         });
@@ -147,8 +153,8 @@ impl ReplicatedState {
         pin: impl FnOnce(&QueuedMessage) -> Result<P, E>,
     ) -> Result<Option<(QueuedMessage, P)>, E> {
         self.users.read(&device.user, |user| {
-            let device = user.and_then(|user| user.device(device.device));
-            let Some(keys) = device.and_then(|device| device.keys.as_ref()) else {
+            let device = user.device(device.device);
+            let Some(keys) = device.and_then(|device| device.keys()) else {
                 return Ok(None);
             };
             Ok(Some((keys.record, pin(&keys.record)?)))
@@ -157,18 +163,17 @@ impl ReplicatedState {
 
     pub(crate) fn device_list(&self, user: &[u8]) -> Option<(u64, Bytes)> {
         self.users.read(user, |user| {
-            let list = user.and_then(UserRecord::device_list)?;
+            let list = user.device_list()?;
             Some((list.version, Bytes::copy_from_slice(&list.signed)))
         })
     }
 
     pub(crate) fn login_status(&self, device: &DeviceId) -> LoginStatus {
         self.users.read(&device.user, |user| {
-            let Some(user) = user else { return LoginStatus::default() };
-            let keys = user.device(device.device).and_then(|device| device.keys.as_ref());
+            let keys = user.device(device.device).and_then(|device| device.key_status());
             LoginStatus {
                 keys: PublishedKeyStatus {
-                    one_time_keys: keys.map_or(0, |keys| keys.one_time_keys_left()),
+                    one_time_keys: keys.map_or(0, |keys| keys.one_time_keys_left),
                     device_list_version: user.device_list_version(),
                 },
                 history: keys.map(|keys| keys.history),

@@ -11,7 +11,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::users::UserRecord;
+use super::{history, user_map::UserView};
 use crate::{
     Rules,
     limits::{EXPIRY_SLOT_MS, USER_BUCKETS},
@@ -35,12 +35,12 @@ impl ReplicatedState {
             let index = usize::try_from((slot + 1) % buckets).unwrap_or(0);
             self.clean_access_bucket(index, now_ms);
             if self.users.may_have_expired(index, now_ms) {
-                let is_affected = |user: &UserRecord| user.next_expiry_ms() <= now_ms;
+                let is_affected = |user: UserView<'_>| user.next_expiry_ms() <= now_ms;
                 self.users.write_bucket(index, is_affected, |_, user| {
-                    for device in user.devices_mut() {
-                        let expired = device.drop_expired(now_ms, rules, format);
+                    user.for_each_device(|device| {
+                        let expired = history::drop_expired(device, now_ms, rules, format);
                         self.expired_messages.fetch_add(expired, Ordering::Relaxed);
-                    }
+                    });
                 });
             }
         }

@@ -1,12 +1,13 @@
 //! Mailbox commands and reads: messages are enqueued, acknowledged, purged and fetched.
 //!
-//! The queue itself is [`Mailbox`](crate::state::messaging::users::Mailbox).
+//! The queue itself is [`Mailbox`].
 //!
 //! `Ack` removes the messages that a device has received. `Purge` empties a mailbox.
 
 mod enqueue;
 mod read;
 
+use super::{history, users::Mailbox};
 use crate::{
     AccessPolicy,
     command::{Ack, Purge},
@@ -27,39 +28,42 @@ pub(in crate::state) struct EnqueueChecks {
 
 impl ReplicatedState {
     pub(in crate::state) fn ack(&self, context: &ApplyContext, command: &Ack) -> AckReply {
-        self.users.write(&command.device.user, |user| {
-            let Some(device) = user.device_mut(command.device.device) else {
+        self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
+            let Some(mut device) = user.device(command.device.device) else {
                 // A device without a record has no message to remove, and no session whose epoch
                 // could match.
                 let status =
                     if command.epoch == 0 { CommandStatus::Ok } else { CommandStatus::Fenced };
                 return AckReply::refused(status);
             };
-            if command.epoch != 0 && device.session.is_none_or(|s| s.epoch != command.epoch) {
+            if command.epoch != 0
+                && device.view().session().is_none_or(|s| s.epoch != command.epoch)
+            {
                 return AckReply::refused(CommandStatus::Fenced);
             }
-            context.drop_expired(device);
-            device.record_ack(command, &context.rules, context.format);
-            let mailbox = &mut device.mailbox;
-            let tail = mailbox.tail();
-            let removed = mailbox.ack(command.up_to_seq.min(tail), &command.seqs);
-            // An empty mailbox does not store an ack floor. So if the ack emptied the mailbox,
-            // report its previous tail.
-            let ack_floor = if mailbox.is_empty() { tail } else { mailbox.ack_floor() };
-            AckReply { status: CommandStatus::Ok, ack_floor, removed }
+            context.drop_expired(&mut device);
+            history::record_ack(&mut device, command, &context.rules, context.format);
+            device.change_mailbox(|mailbox| {
+                let tail = mailbox.tail();
+                let removed = mailbox.ack(command.up_to_seq.min(tail), &command.seqs);
+                // An empty mailbox does not store an ack floor. So if the ack emptied the mailbox,
+                // report its previous tail.
+                let ack_floor = if mailbox.is_empty() { tail } else { mailbox.ack_floor() };
+                AckReply { status: CommandStatus::Ok, ack_floor, removed }
+            })
         })
     }
 
     #[inline(never)]
     pub(in crate::state) fn purge(&self, context: &ApplyContext, command: &Purge) -> PurgeReply {
         self.users.write(&command.device.user, |user| {
-            let Some(device) = user.device_mut(command.device.device) else {
+            let Some(mut device) = user.device(command.device.device) else {
                 return PurgeReply { status: CommandStatus::Ok, messages: 0, bytes: 0 };
             };
-            context.drop_expired(device);
-            let removed = device.mailbox.clear();
+            context.drop_expired(&mut device);
+            let removed = device.change_mailbox(Mailbox::clear);
             if removed.messages > 0 {
-                device.record_loss(context.format);
+                history::record_loss(&mut device, context.format);
             }
             PurgeReply {
                 status: CommandStatus::Ok,

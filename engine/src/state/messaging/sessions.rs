@@ -15,10 +15,14 @@ mod inspect;
 mod locate;
 mod revoke;
 
-use super::users::{SessionRecord, UserRecord};
+use super::{
+    device_rules::DeviceRemovals,
+    user_map::{DeviceView, DeviceWriter, UserView, UserWriter},
+    users::{Mailbox, SessionRecord},
+};
 use crate::{
     FORMAT_LISTED_DEVICES,
-    command::{Claim, ForgetPushToken, Release, Rules, Sweep, Unregister},
+    command::{Claim, ForgetPushToken, Release, Sweep, Unregister},
     limits::{SWEEP_SESSIONS_MAX, USER_BUCKETS},
     reply::{ClaimReply, CommandStatus, ReleaseReply, SweepReply, UnregisterReply},
     state::{ApplyContext, ReplicatedState},
@@ -29,76 +33,31 @@ pub use revoke::RevokedSessions;
 
 impl ReplicatedState {
     pub(in crate::state) fn claim(&self, context: &ApplyContext, command: &Claim) -> ClaimReply {
-        let name = &command.device.user;
         let number = command.device.device;
-        self.users.write(name, |user| {
-            user.forget_unlinked_devices(number, context.unix_ms);
-            let evicted_device = match admit_device(user, number, context.unix_ms, &context.rules) {
-                Ok(evicted) => evicted,
-                Err(status) => return ClaimReply::refused(status),
+        self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
+            let mut removals = DeviceRemovals::of_unlinked(user.view(), number, context.unix_ms);
+            let reply = match removals.admit(user.view(), number, context.unix_ms, &context.rules) {
+                Some(evicted_device) => ClaimReply {
+                    evicted_device,
+                    ..begin_session(user, context, command, &removals)
+                },
+                None => ClaimReply::refused(CommandStatus::Invalid),
             };
-            if context.has_format(FORMAT_LISTED_DEVICES) && user.device(number).is_none() {
-                let waiting = user.messages_for_first_device();
-                user.device_or_insert(number).mailbox = waiting;
-            }
-            let device = user.device_or_insert(number);
-            context.drop_expired(device);
-            let session = SessionRecord {
-                gateway_id: command.gateway_id,
-                incarnation: command.incarnation,
-                connection_id: command.connection_id,
-                epoch: context.position.get(),
-                connected_at_ms: context.unix_ms,
-            };
-            let replaced = device.session.replace(session).map(|old| old.to_session(name, number));
-            device.last_seen_ms = context.unix_ms;
-            device.is_erased = false;
-            if !command.push_token.is_empty() {
-                device.push_token = Some(command.push_token.as_ref().into());
-            }
-            ClaimReply {
-                status: CommandStatus::Ok,
-                epoch: session.epoch,
-                connected_at_ms: session.connected_at_ms,
-                replaced,
-                tail: device.mailbox.tail(),
-                backlog: device.mailbox.usage().messages,
-                evicted_device,
-            }
+            removals.numbers.iter().for_each(|number| user.remove_device(*number));
+            reply
         })
     }
 
     pub(in crate::state) fn forget_push_token(&self, command: &ForgetPushToken) -> CommandStatus {
-        self.users.write(&command.device.user, |user| {
-            let device = user.device_mut(command.device.device);
-            let is_forgotten = device.is_some_and(|device| {
-                device.push_token.take_if(|token| **token == command.push_token[..]).is_some()
-            });
-            if is_forgotten { CommandStatus::Ok } else { CommandStatus::Fenced }
+        self.users.write(&command.device.user, |user| match user.device(command.device.device) {
+            Some(mut device) if device.view().push_token() == Some(&command.push_token) => {
+                device.set_push_token(None);
+                CommandStatus::Ok
+            }
+            _ => CommandStatus::Fenced,
         })
     }
-}
 
-/// Checks that the user may have this device. At the device limit, a new device evicts one that was
-/// never linked, or else the one that has been idle for the longest time. Returns the number of the
-/// evicted device, or 0.
-fn admit_device(
-    user: &mut UserRecord,
-    number: u16,
-    now_ms: u64,
-    rules: &Rules,
-) -> Result<u16, CommandStatus> {
-    if user.has_device(number) || user.device_count() < usize::from(rules.devices_max) {
-        return Ok(0);
-    }
-    let longest_idle = || user.longest_idle_device(now_ms.checked_sub(rules.device_idle_ms)?);
-    let evicted = user.oldest_unlinked_device().or_else(longest_idle);
-    let evicted = evicted.ok_or(CommandStatus::Invalid)?;
-    user.remove(evicted);
-    Ok(evicted)
-}
-
-impl ReplicatedState {
     pub(in crate::state) fn release(
         &self,
         context: &ApplyContext,
@@ -106,12 +65,12 @@ impl ReplicatedState {
     ) -> ReleaseReply {
         let name = &command.device.user;
         let number = command.device.device;
-        self.users.write(name, |user| {
+        self.users.write_hashed(name, context.hashes.user, |user| {
             let is_addressed = |epoch| command.epoch == 0 || command.epoch == epoch;
             let ended = user
-                .device_mut(number)
-                .filter(|device| device.session.is_some_and(|s| is_addressed(s.epoch)))
-                .and_then(|device| device.end_session(context.unix_ms));
+                .device(number)
+                .filter(|device| device.view().session().is_some_and(|s| is_addressed(s.epoch)))
+                .and_then(|mut device| end_session(&mut device, context.unix_ms));
             let session = ended.map(|ended| ended.to_session(name, number));
             let is_fenced = session.is_none() && command.epoch != 0;
             ReleaseReply {
@@ -126,18 +85,17 @@ impl ReplicatedState {
         let name = &command.device.user;
         let number = command.device.device;
         self.users.write(name, |user| {
-            let removed = user.remove(number);
-            let session = removed.as_ref().and_then(|device| device.session);
+            let session = user.view().device(number).and_then(DeviceView::session);
+            let messages = user.view().mailbox(number).usage().messages;
+            user.remove_device(number);
             UnregisterReply {
                 status: CommandStatus::Ok,
                 session: session.map(|session| session.to_session(name, number)),
-                messages: removed.map_or(0, |device| device.mailbox.usage().messages),
+                messages,
             }
         })
     }
-}
 
-impl ReplicatedState {
     #[inline(never)]
     pub(in crate::state) fn sweep(&self, context: &ApplyContext, command: &Sweep) -> SweepReply {
         let sessions_max = command.sessions_max.clamp(1, SWEEP_SESSIONS_MAX);
@@ -156,22 +114,70 @@ impl ReplicatedState {
 
     /// Sweeps one bucket, and returns the number of sessions removed.
     fn sweep_bucket(&self, bucket: usize, context: &ApplyContext, command: &Sweep) -> u32 {
-        let has_ended = |session: &SessionRecord| {
-            session.gateway_id == command.gateway_id
-                && session.incarnation <= command.up_to_incarnation
+        let has_ended = |device: DeviceView<'_>| {
+            device.session().is_some_and(|session| {
+                session.gateway_id == command.gateway_id
+                    && session.incarnation <= command.up_to_incarnation
+            })
         };
-        let is_affected = |user: &UserRecord| {
-            user.devices().iter().any(|device| device.session.as_ref().is_some_and(has_ended))
-        };
+        let is_affected = |user: UserView<'_>| user.devices().any(has_ended);
         let mut sessions = 0;
         self.users.write_bucket(bucket, is_affected, |_, user| {
-            for device in user.devices_mut() {
-                if device.session.as_ref().is_some_and(has_ended) {
-                    device.end_session(context.unix_ms);
+            user.for_each_device(|device| {
+                if has_ended(device.view()) {
+                    end_session(device, context.unix_ms);
                     sessions += 1;
                 }
-            }
+            });
         });
         sessions
     }
+}
+
+fn begin_session(
+    user: &mut UserWriter<'_>,
+    context: &ApplyContext,
+    command: &Claim,
+    removals: &DeviceRemovals,
+) -> ClaimReply {
+    let number = command.device.device;
+    if context.has_format(FORMAT_LISTED_DEVICES) && user.view().device(number).is_none() {
+        let waiting = removals.messages_for_first_device(user.view());
+        user.device_or_insert(number).change_mailbox(|mailbox| *mailbox = waiting);
+    }
+    let mut device = user.device_or_insert(number);
+    context.drop_expired(&mut device);
+    if !command.push_token.is_empty() {
+        device.set_push_token(Some(&command.push_token));
+    }
+    let session = SessionRecord {
+        gateway_id: command.gateway_id,
+        incarnation: command.incarnation,
+        connection_id: command.connection_id,
+        epoch: context.position.get(),
+        connected_at_ms: context.unix_ms,
+    };
+    let replaced = device.view().session().map(|old| old.to_session(&command.device.user, number));
+    device.set_online(&session, context.unix_ms);
+    device.set_erased(false);
+    let mailbox = device.view().mailbox();
+    ClaimReply {
+        status: CommandStatus::Ok,
+        epoch: session.epoch,
+        connected_at_ms: session.connected_at_ms,
+        replaced,
+        tail: mailbox.tail(),
+        backlog: mailbox.usage().messages,
+        evicted_device: 0,
+    }
+}
+
+fn end_session(device: &mut DeviceWriter<'_, '_>, now_ms: u64) -> Option<SessionRecord> {
+    let ended = device.view().session()?;
+    device.set_offline(now_ms);
+    if device.view().is_erased() {
+        // Removes the messages that arrived after the user was erased.
+        device.change_mailbox(Mailbox::clear);
+    }
+    Some(ended)
 }

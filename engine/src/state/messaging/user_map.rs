@@ -1,8 +1,9 @@
 //! All users of a shard, in 1,024 buckets. Few writers, any number of readers.
 //!
 //! ```text
-//!   name ──hash──▶ bucket ──▶ session index: slots of 48 bytes     sessions; read without a lock
-//!                     └─────▶ lock ──▶ bucket contents             mailboxes, push tokens, keys
+//!   name ─▶ bucket ─▶ index entry ─▶ hot record: name, sessions      read without a lock
+//!                                     ├─▶ mailboxes                  ┐ under the lock
+//!                                     └─▶ cold record: keys, tokens  ┘ of the bucket
 //! ```
 //! - [`SessionIndex::devices`] finds the sessions of a user without a lock. It writes no shared
 //!   memory, so readers on different cores do not slow each other down.
@@ -10,41 +11,44 @@
 //!
 //! The hash that selects the bucket is fixed. Expiry and sweeps visit the buckets in order, so a
 //! user must be in the same bucket on all replicas. A bucket is a contiguous range of hashes. The
-//! order of users *within* a bucket may differ between replicas, so no replicated result may depend
-//! on it.
+//! addresses of records differ between replicas, so no replicated result may depend on them.
 //!
 //! | module | content |
 //! |---|---|
 //! | `session_index` | the look-up without a lock |
-//! | `slot`, `slot_table` | a device in 48 bytes; the hash table of a bucket |
-//! | `arena`, `mapped_words` | memory that readers may access at any time |
+//! | `user_view`, `user_writer`, `bucket_view` | reads and changes under the lock |
+//! | `user_key`, `record_index` | the hashes of a name; the hash table of a bucket |
+//! | `hot_record`, `cold_record` | the layout of a user |
 //! | `gateway_table` | short numbers for gateway incarnations |
-//! | `bucket`, `side_table`, `slab` | what the lock of a bucket guards |
+//! | `bucket_contents`, `hot_space`, `cold_space`, `mailbox_table` | the memory of a bucket |
+//! | `arena`, `mapped_words` | memory that readers may access at any time |
 //! | `bulk_load` | adds the users of a checkpoint |
 //! | `prefetch` | loads the memory of users before they are changed |
 //! | `active_snapshots` | copies users before they change |
 //!
 //! Limits:
-//! - A user gets no slots with more than 32 devices, or if the table is full. A shard's tables hold
-//!   56 million devices.
-//! - The lock of a bucket is exclusive, also for reading mailboxes. A look-up of an absent user
-//!   takes the lock if the bucket has users without a slot.
+//! - The lock of a bucket is exclusive, also for reading mailboxes.
 //! - The signed list of devices is about half of a user's memory. Moving it to disk would need a
 //!   new format of checkpoints.
-//! - Small shards need more memory for each session: 238 bytes with 100,000 sessions.
 
 mod active_snapshots;
 mod arena;
-mod bucket;
+mod bucket_contents;
+mod bucket_view;
 mod bulk_load;
+mod cold_record;
+mod cold_space;
 mod gateway_table;
+mod hot_record;
+mod hot_space;
+mod mailbox_table;
 mod mapped_words;
 mod prefetch;
+mod record_index;
 mod session_index;
-mod side_table;
-mod slab;
-mod slot;
-mod slot_table;
+mod user_key;
+mod user_view;
+mod user_writer;
 
 use std::collections::BTreeSet;
 use std::sync::{
@@ -52,59 +56,58 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::{active_snapshots::ActiveSnapshots, bucket::BucketContents};
+use self::{
+    active_snapshots::ActiveSnapshots,
+    bucket_contents::{BucketContents, scan_records},
+    bucket_view::BucketView,
+    hot_record::{HotRecord, NameBuffer},
+};
 use super::users::{MailboxUsage, UserRecord, UserTotals};
 use crate::limits::USER_BUCKETS;
 
 pub(crate) use active_snapshots::SnapshotCopies;
-pub(crate) use bucket::LockedBucket;
 pub(crate) use bulk_load::BulkLoader;
 pub use session_index::DeviceSessions;
 pub(crate) use session_index::SessionIndex;
+pub(crate) use user_key::{UserHashes, UserKey};
+pub(crate) use user_view::{DeviceView, UserView};
+pub(crate) use user_writer::{DeviceWriter, UserWriter};
 
 /// All users of a shard.
 #[derive(Debug)]
 pub(crate) struct UserMap {
     session_index: Arc<SessionIndex>,
     /// One lock for each bucket, so that a reader waits for at most one command. `None` if the
-    /// bucket has no user.
+    /// bucket has never had a user.
     buckets: Box<[Mutex<Option<Box<BucketContents>>>]>,
     /// For each bucket, a lower bound of the earliest expiry, or `u64::MAX` if it has no message.
     /// Written under the lock of the bucket, and read without it.
     next_expiries_ms: Box<[AtomicU64]>,
     totals: SharedTotals,
-    /// Seeds the hash maps inside buckets.
-    seed: u64,
     snapshots: ActiveSnapshots,
 }
 
 impl UserMap {
     /// Creates an empty map. `key` seeds the hashes inside the buckets, so that clients cannot
     /// choose names that collide.
-    ///
-    /// # Panics
-    /// If the process has no address space left. This is treated like a failed allocation.
     pub(crate) fn new(key: &[u8; 16]) -> Self {
-        #[allow(clippy::expect_used)]
-        let session_index = SessionIndex::new().expect("address space for the session index");
         let map = Self {
-            session_index: Arc::new(session_index),
+            session_index: Arc::new(SessionIndex::new()),
             buckets: (0..USER_BUCKETS).map(|_| Mutex::new(None)).collect(),
             next_expiries_ms: (0..USER_BUCKETS).map(|_| AtomicU64::new(u64::MAX)).collect(),
             totals: SharedTotals::default(),
-            seed: xxh3_64_with_seed(key, 1),
             snapshots: ActiveSnapshots::default(),
         };
         map.set_key(key);
         map
     }
 
-    /// Changes the key that long names are hashed with. The map must be empty.
+    /// Changes the key that names are hashed with. The map must be empty.
     pub(crate) fn set_key(&self, key: &[u8; 16]) {
-        self.session_index.set_secret([xxh3_64_with_seed(key, 2), xxh3_64_with_seed(key, 3)]);
+        self.session_index.set_secret([1, 2, 3].map(|seed| xxh3_64_with_seed(key, seed)));
     }
 
     pub(crate) fn session_index(&self) -> &Arc<SessionIndex> {
@@ -115,23 +118,17 @@ impl UserMap {
         &self.snapshots
     }
 
-    /// Locks bucket `index` for writing and calls `access` with it. Allocates the `BucketContents`
-    /// if the bucket is empty.
-    fn with_bucket<R>(&self, index: usize, access: impl FnOnce(&mut LockedBucket<'_>) -> R) -> R {
-        let mut guard = self.buckets[index].lock();
-        let contents = guard.get_or_insert_with(|| Box::new(BucketContents::new(self.seed)));
-        let table = self.session_index.table(index);
-        let totals_before = contents.totals;
-        let result = access(&mut LockedBucket { index: &self.session_index, table, contents });
-        self.totals.replace(totals_before, contents.totals);
-        let next_expiry_ms = if contents.is_empty() {
-            *guard = None;
-            u64::MAX
-        } else {
-            contents.next_expiry_ms
-        };
-        self.next_expiries_ms[index].store(next_expiry_ms, Ordering::Relaxed);
-        result
+    #[inline]
+    pub(crate) fn key<'a>(&self, name: &'a [u8]) -> UserKey<'a> {
+        self.session_index.key(name)
+    }
+
+    #[inline]
+    fn lock_bucket(&self, number: usize) -> LockedBucket<'_> {
+        let contents = MutexGuard::map(self.buckets[number].lock(), |contents| {
+            &mut **contents.get_or_insert_with(BucketContents::new)
+        });
+        LockedBucket { map: self, number, totals_before: contents.totals, contents }
     }
 
     /// Totals of all users.
@@ -150,80 +147,116 @@ impl UserMap {
         self.next_expiries_ms[index].load(Ordering::Relaxed) <= now_ms
     }
 
-    /// Calls `read` with a user, or with `None` if the user has no record. `read` runs under the
-    /// lock of the user's bucket and can delay the writer, so it should be short.
-    pub(crate) fn read<R>(&self, user: &[u8], read: impl FnOnce(Option<&UserRecord>) -> R) -> R {
-        let key = self.session_index.key(user);
-        self.read_bucket(key.bucket, |bucket| match bucket {
-            Some(bucket) => bucket.read(user, &key, read),
-            None => read(None),
-        })
+    /// Calls `read` with a user. `read` runs under the lock of the user's bucket and can delay the
+    /// writer, so it should be short.
+    pub(crate) fn read<R>(&self, name: &[u8], read: impl FnOnce(UserView<'_>) -> R) -> R {
+        let (guard, record) = self.lock_user(name);
+        read(UserView { index: &self.session_index, contents: guard.as_deref(), record })
     }
 
-    /// Changes a user. A missing record is created first. If the record is empty after the change,
-    /// it is removed.
-    pub(crate) fn write<R>(&self, user: &[u8], change: impl FnOnce(&mut UserRecord) -> R) -> R {
-        let key = self.session_index.key(user);
-        let index = key.bucket;
-        let before_change =
-            |record: Option<&UserRecord>| self.snapshots.copy_before_change(index, user, record);
-        self.with_bucket(index, |bucket| bucket.change(user, &key, before_change, change))
+    fn lock_user(
+        &self,
+        name: &[u8],
+    ) -> (MutexGuard<'_, Option<Box<BucketContents>>>, HotRecord<'_>) {
+        let key = self.begin_prefetch(name);
+        let guard = self.buckets[key.hashes.bucket()].lock();
+        let (_, record) = self.session_index.find(key);
+        (guard, record)
     }
 
-    /// Changes the users of one bucket for which `is_affected` returns true.
+    /// Changes a user. If nothing is left of the user afterwards, the record is removed.
+    pub(crate) fn write<R>(&self, name: &[u8], change: impl FnOnce(&mut UserWriter<'_>) -> R) -> R {
+        self.write_hashed(name, None, change)
+    }
+
+    /// Like [`Self::write`], with the hashes of `name` if the caller has them.
+    #[inline]
+    pub(crate) fn write_hashed<R>(
+        &self,
+        name: &[u8],
+        hashes: Option<UserHashes>,
+        change: impl FnOnce(&mut UserWriter<'_>) -> R,
+    ) -> R {
+        let key = hashes.map_or_else(|| self.key(name), |hashes| UserKey { name, hashes });
+        debug_assert_eq!(key, self.key(name));
+        self.lock_bucket(key.hashes.bucket()).write(key, change)
+    }
+
+    /// Changes the users of one bucket for which `is_affected` returns true, in no defined order.
     pub(crate) fn write_bucket(
         &self,
-        index: usize,
-        is_affected: impl Fn(&UserRecord) -> bool,
-        change: impl FnMut(&[u8], &mut UserRecord),
+        number: usize,
+        is_affected: impl Fn(UserView<'_>) -> bool,
+        mut change: impl FnMut(&[u8], &mut UserWriter<'_>),
     ) {
-        if self.buckets[index].lock().is_none() {
+        if self.buckets[number].lock().is_none() {
             return;
         }
-        let before_change = |name: &[u8], user: &UserRecord| {
-            self.snapshots.copy_before_change(index, name, Some(user));
-        };
-        self.with_bucket(index, |bucket| {
-            bucket.change_affected_users(is_affected, before_change, change);
+        let index = &*self.session_index;
+        let mut bucket = self.lock_bucket(number);
+        let mut buffer = NameBuffer::default();
+        // The entries stay valid, because a change moves no other user until the bucket is unlocked.
+        scan_records(index, &mut index.table(number).entries(), |_, record| {
+            if is_affected(UserView { index, contents: Some(&bucket.contents), record }) {
+                let name = record.name(&mut buffer);
+                bucket.write(self.key(name), |user| change(name, user));
+            }
         });
+        bucket.contents.next_expiry_ms = bucket.contents.mailboxes.next_expiry_ms();
     }
 
     /// Locks a bucket and calls `read` with it, or with `None` if the bucket has no user.
     pub(crate) fn read_bucket<R>(
         &self,
-        index: usize,
-        read: impl FnOnce(Option<&mut LockedBucket<'_>>) -> R,
+        number: usize,
+        read: impl FnOnce(Option<BucketView<'_>>) -> R,
     ) -> R {
-        let mut guard = self.buckets[index].lock();
-        let mut bucket = guard.as_deref_mut().map(|contents| LockedBucket {
-            index: &self.session_index,
-            table: self.session_index.table(index),
-            contents,
-        });
-        read(bucket.as_mut())
+        let guard = self.buckets[number].lock();
+        let contents = guard.as_deref().filter(|contents| contents.totals.users > 0);
+        read(contents.map(|contents| BucketView { index: &self.session_index, number, contents }))
     }
 
-    /// The gateway id and the incarnation of all sessions. Only users who fit no slot are visited.
+    /// The gateway id and the incarnation of all sessions. No user is visited.
     pub(crate) fn session_gateways(&self) -> BTreeSet<(u32, u64)> {
-        let mut gateways = BTreeSet::from_iter(self.session_index.gateways.list());
-        for bucket in self.buckets.iter() {
-            let bucket = bucket.lock();
-            let users = bucket.iter().flat_map(|contents| contents.overflow.values());
-            let sessions = users.flat_map(UserRecord::devices).filter_map(|device| device.session);
-            gateways.extend(sessions.map(|session| (session.gateway_id, session.incarnation)));
-        }
-        gateways
+        self.session_index.gateways.list()
     }
 
-    /// Adds a user. Returns false, and changes nothing, if the user exists.
-    pub(crate) fn insert(&self, name: &[u8], user: UserRecord) -> bool {
-        self.write(name, |record| {
-            let is_new = record.devices().is_empty();
-            if is_new {
-                *record = user;
-            }
-            is_new
-        })
+    /// Adds a user, and takes its mailboxes. Returns false, and changes nothing, if the user exists.
+    pub(crate) fn insert(&self, key: UserKey<'_>, user: &mut UserRecord<'_>) -> bool {
+        let acquire = |origin| self.session_index.gateways.acquire(origin, 1);
+        self.lock_bucket(key.hashes.bucket()).write(key, |writer| writer.create(user, acquire))
+    }
+}
+
+/// Write access to a bucket. Dropping it compacts the bucket if needed, and publishes its totals.
+#[derive(Debug)]
+struct LockedBucket<'a> {
+    map: &'a UserMap,
+    number: usize,
+    totals_before: UserTotals,
+    contents: MappedMutexGuard<'a, BucketContents>,
+}
+
+impl LockedBucket<'_> {
+    #[inline]
+    fn write<R>(&mut self, key: UserKey<'_>, change: impl FnOnce(&mut UserWriter<'_>) -> R) -> R {
+        let mut user = UserWriter::new(&self.map.session_index, &mut self.contents, key);
+        self.map.snapshots.copy_before_change(self.number, key.name, user.view());
+        let result = change(&mut user);
+        user.finish();
+        result
+    }
+}
+
+impl Drop for LockedBucket<'_> {
+    fn drop(&mut self) {
+        let contents = &mut *self.contents;
+        contents.compact(&self.map.session_index, self.number);
+        self.map.totals.replace(self.totals_before, contents.totals);
+        if contents.totals.users == 0 {
+            contents.next_expiry_ms = u64::MAX;
+        }
+        self.map.next_expiries_ms[self.number].store(contents.next_expiry_ms, Ordering::Relaxed);
     }
 }
 

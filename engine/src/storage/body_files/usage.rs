@@ -53,10 +53,10 @@ impl BodyFileUsage {
 
     /// Adds the messages of a user that have not expired by `now_ms`. Several devices may share one
     /// message record, whose bytes are added only once.
-    pub(crate) fn add_user(&mut self, user: &UserRecord, now_ms: u64) {
+    pub(crate) fn add_user(&mut self, user: &UserRecord<'_>, now_ms: u64) {
         let mut seen = HashSet::<(MessageLocation, usize), FixedState>::default();
-        let may_share = user.devices().len() > 1;
-        for message in user.devices().iter().flat_map(|device| device.stored_records()) {
+        let may_share = user.devices.len() > 1;
+        for message in user.devices.iter().flat_map(|device| device.stored_records()) {
             // The key includes the length, so that a copy with a damaged length is checked too.
             let record = (message.location(), message.record_len());
             if !message.is_expired(now_ms) && (!may_share || seen.insert(record)) {

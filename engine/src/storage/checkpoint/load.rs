@@ -149,7 +149,7 @@ fn load_section(
         DecodedUser::Online(session) => loader.add_session(name, session),
         DecodedUser::Other(user) => {
             // A checkpoint has no location for an expired message.
-            usage.add_user(&user, 0);
+            usage.add_user(user, 0);
             loader.add_user(name, user);
         }
     });

@@ -18,7 +18,7 @@ use crate::{
     Enqueue, MessageKind,
     state::{
         ApplyContext, ReplicatedState,
-        messaging::users::{DeviceRecord, Mailbox, MailboxUsage},
+        messaging::users::{Mailbox, MailboxUsage},
     },
 };
 
@@ -117,9 +117,11 @@ impl ReplicatedState {
         &self,
         context: &ApplyContext,
         command: &Enqueue,
-        device: &mut DeviceRecord,
+        device: u16,
+        mailbox: &mut Mailbox,
     ) -> (bool, u32) {
-        let (rules, kind, mailbox) = (&context.rules, command.kind, &mut device.mailbox);
+        let rules = &context.rules;
+        let kind = command.kind;
         let (user, sender) = (&command.to_user[..], &command.from.user[..]);
         let messages = rules.mailbox_messages_max.into();
         let limit = MailboxUsage { messages, bytes: rules.mailbox_bytes_max };
@@ -137,7 +139,7 @@ impl ReplicatedState {
         let sender = hash_other_user(&key, user, sender) | u32::from(is_stranger);
         let entry = LedgerEntry { seq: context.position.get(), sender, body_bytes };
         let ledgers = table.bucket_mut(user).ledgers.entry(user.into()).or_default();
-        let ledger = ledgers.entry((device.number, kind.to_u8())).or_default();
+        let ledger = ledgers.entry((device, kind.to_u8())).or_default();
         if !ledger.has_room(entry, used, limit) || ledger.entries.len() > 2 * mailbox.len() {
             ledger.forget_removed_messages(mailbox);
         }

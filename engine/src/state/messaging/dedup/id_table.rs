@@ -8,6 +8,8 @@
 //! moves later slots back, so the table needs no tombstones. Different ids may have the same tag,
 //! so the caller compares the whole id.
 
+use crate::prefetch::prefetch;
+
 /// Number of slots of the smallest table.
 const SLOTS_MIN: usize = 64;
 
@@ -61,10 +63,13 @@ impl IdTable {
         ordinals.find(|ordinal| is_match(*ordinal))
     }
 
-    /// Prefetches the slot at which a look-up begins. The returned value has no meaning.
+    /// Prefetches the slot at which a look-up begins.
     #[inline]
-    pub(crate) fn prefetch(&self, hash: u64) -> u64 {
-        self.slots.get(self.home_of(tag_of(hash))).copied().unwrap_or(0)
+    pub(crate) fn prefetch(&self, hash: u64) {
+        let home = self.slots.as_ptr().wrapping_add(self.home_of(tag_of(hash)));
+        prefetch(home);
+        // A search may continue in the next cache line.
+        prefetch(home.wrapping_add(3));
     }
 
     pub(crate) fn insert(&mut self, hash: u64, ordinal: u32) {

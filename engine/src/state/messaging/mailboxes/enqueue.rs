@@ -19,7 +19,10 @@ use crate::{
         ApplyContext, ReplicatedState,
         messaging::{
             dedup::MessageIdHash,
-            users::{DeviceRecord, QueuedMessage, UserRecord},
+            device_rules::is_receiver,
+            history::{has_history, record_loss},
+            user_map::{DeviceWriter, UserWriter},
+            users::QueuedMessage,
         },
     },
 };
@@ -37,15 +40,13 @@ impl ReplicatedState {
         let access = self.access.read().sender_access(&command.to_user, &command.from.user, policy);
         let key = || self.header.read().dedup_key;
         let hash = |format| MessageIdHash::of(&key(), command, format);
-        let id = context.message_id_hash.unwrap_or_else(|| hash(context.format));
-        let (original_seq, has_older_ids) = {
-            let dedup = self.dedup.lock();
-            (dedup.seq_of(&id), dedup.seq_of(&MessageIdHash::FORMAT_CHANGE).is_some())
-        };
-        let original_seq = original_seq.or_else(|| {
-            let older_id = has_older_ids.then(|| hash(1))?;
-            self.dedup.lock().seq_of(&older_id)
+        let id = context.hashes.message_id.unwrap_or_else(|| hash(context.format));
+        let dedup = self.dedup.lock();
+        let original_seq = dedup.seq_of(&id).or_else(|| {
+            dedup.seq_of(&MessageIdHash::FORMAT_CHANGE)?;
+            dedup.seq_of(&hash(1))
         });
+        drop(dedup);
         if let Some(seq) = original_seq {
             let mut reply = self.build_duplicate_reply(context, command, seq);
             if access != SenderAccess::Granted {
@@ -60,8 +61,9 @@ impl ReplicatedState {
         if access == SenderAccess::NotAllowed {
             return Reply::NotAllowed;
         }
-        let reply = self.users.write(&command.to_user, |user| {
-            if checks.device_list_version.is_some_and(|it| it != user.device_list_version()) {
+        let reply = self.users.write_hashed(&command.to_user, context.hashes.user, |user| {
+            if checks.device_list_version.is_some_and(|it| it != user.view().device_list_version())
+            {
                 return EnqueueReply::refused(CommandStatus::Fenced);
             }
             enqueue_to_user(self, user, context, command, checks, access, record)
@@ -86,18 +88,19 @@ impl ReplicatedState {
     ) -> EnqueueReply {
         self.users.read(&command.to_user, |user| {
             let mut reply = EnqueueReply::refused(CommandStatus::Duplicate);
-            for device in user.into_iter().flat_map(UserRecord::devices) {
-                if command.to_device != ALL_DEVICES && command.to_device != device.number {
+            for device in user.devices() {
+                if command.to_device != ALL_DEVICES && command.to_device != device.number() {
                     continue;
                 }
-                let session = device.session.map(|s| s.to_session(&command.to_user, device.number));
+                let session =
+                    device.session().map(|s| s.to_session(&command.to_user, device.number()));
                 reply.sessions.extend(session);
-                let original = device.mailbox.get(seq).filter(|m| !m.is_expired(context.now_ms));
+                let original = device.mailbox().get(seq).filter(|m| !m.is_expired(context.now_ms));
                 if let Some(message) = original {
                     reply.enqueued_at_ms = message.enqueued_at_ms();
                     reply.expires_at_ms = message.expires_at_ms();
                     reply.stored.push(DeviceEnqueueReply {
-                        device: device.number,
+                        device: device.number(),
                         seq,
                         prev_seq: 0,
                         status: CommandStatus::Duplicate,
@@ -111,7 +114,7 @@ impl ReplicatedState {
 
 fn enqueue_to_user(
     state: &ReplicatedState,
-    user: &mut UserRecord,
+    user: &mut UserWriter<'_>,
     context: &ApplyContext,
     command: &Enqueue,
     checks: EnqueueChecks,
@@ -121,12 +124,12 @@ fn enqueue_to_user(
     let is_for_list = checks.device_list_version.is_some();
     let numbers: SmallVec<[u16; 16]> = if command.to_device == ALL_DEVICES {
         // If nothing is stored in a new record, it is removed again after the command.
-        if user.has_device(PRIMARY_DEVICE) {
+        if user.view().has_device(PRIMARY_DEVICE) {
             user.device_or_insert(PRIMARY_DEVICE);
         }
-        let receivers = user.devices().iter().filter(|it| user.is_receiver(it, is_for_list));
-        receivers.map(|device| device.number).collect()
-    } else if user.has_device(command.to_device) {
+        let receivers = user.view().devices().filter(|it| is_receiver(*it, is_for_list));
+        receivers.map(|device| device.number()).collect()
+    } else if user.view().has_device(command.to_device) {
         SmallVec::from_slice(&[command.to_device])
     } else {
         return EnqueueReply::refused(CommandStatus::Invalid);
@@ -153,7 +156,7 @@ fn enqueue_to_user(
     }
     let has_shares = checks.default_policy.is_some();
     for number in numbers {
-        let device = user.device_or_insert(number);
+        let device = &mut user.device_or_insert(number);
         let (device_reply, dropped) =
             enqueue_to_device(state, device, context, command, has_shares, build_message);
         reply.dropped = reply.dropped.saturating_add(dropped);
@@ -162,7 +165,9 @@ fn enqueue_to_user(
             reply.enqueued_at_ms = context.now_ms;
             reply.expires_at_ms = expires_at_ms;
         }
-        reply.sessions.extend(device.session.map(|s| s.to_session(&command.to_user, number)));
+        if let Some(session) = device.view().session() {
+            reply.sessions.push(session.to_session(&command.to_user, number));
+        }
         reply.stored.push(device_reply);
     }
     reply
@@ -172,40 +177,49 @@ fn enqueue_to_user(
 /// dropped to make room.
 fn enqueue_to_device(
     state: &ReplicatedState,
-    device: &mut DeviceRecord,
+    device: &mut DeviceWriter<'_, '_>,
     context: &ApplyContext,
     command: &Enqueue,
     has_shares: bool,
     build_message: impl Fn(u64, u64) -> QueuedMessage,
 ) -> (DeviceEnqueueReply, u32) {
-    let (number, body_len) = (device.number, command.body.len());
+    let number = device.view().number();
+    let body_len = command.body.len();
     context.drop_expired(device);
-    // Read the tail before dropping messages. Gateways compare `prev_seq` with the seq that they
-    // delivered last, even if that message is dropped now.
-    let prev_seq = device.mailbox.tail();
-    let (has_share, mut dropped) =
-        if has_shares { state.reserve_share(context, command, device) } else { (true, 0) };
-    if has_share && context.rules.drop_oldest && command.kind == MessageKind::Content {
-        dropped += device.mailbox.drop_oldest(body_len, &context.rules);
-    }
-    let has_room = has_share
-        && device.mailbox.has_room(command.kind, body_len, &context.rules, context.format);
-    if dropped > 0 || (!has_room && command.kind == MessageKind::Content) {
-        device.record_loss(context.format);
-    }
-    if !has_room {
-        let status = CommandStatus::MailboxFull;
-        return (DeviceEnqueueReply { device: number, seq: 0, prev_seq: 0, status }, dropped);
-    }
     // A gateway acknowledges a device's own copy without delivering it. A ttl that is 1 ms shorter
     // keeps such a message out of the history of the mailbox.
-    let is_own = device.history_mut(context.format).is_some()
-        && (&command.from.user, command.from.device) == (&command.to_user, number);
-    let mut message = build_message(prev_seq, is_own.into());
-    if command.is_for_primary_alone() && context.has_format(FORMAT_MESSAGES_FOR_ONE_DEVICE) {
-        message.mark_for_primary_alone();
+    let is_own = has_history(device.view(), context.format)
+        && command.from.device == number
+        && command.from.user == command.to_user;
+    let status = CommandStatus::MailboxFull;
+    let mut reply = DeviceEnqueueReply { device: number, seq: 0, prev_seq: 0, status };
+    let dropped = device.change_mailbox(|mailbox| {
+        // Read the tail before dropping messages. Gateways compare `prev_seq` with the seq that they
+        // delivered last, even if that message is dropped now.
+        let prev_seq = mailbox.tail();
+        let (has_share, mut dropped) = if has_shares {
+            state.reserve_share(context, command, number, mailbox)
+        } else {
+            (true, 0)
+        };
+        if has_share && context.rules.drop_oldest && command.kind == MessageKind::Content {
+            dropped += mailbox.drop_oldest(body_len, &context.rules);
+        }
+        if has_share && mailbox.has_room(command.kind, body_len, &context.rules, context.format) {
+            let mut message = build_message(prev_seq, is_own.into());
+            if command.is_for_primary_alone() && context.has_format(FORMAT_MESSAGES_FOR_ONE_DEVICE)
+            {
+                message.mark_for_primary_alone();
+            }
+            mailbox.push(message);
+            reply.seq = context.position.get();
+            reply.prev_seq = prev_seq;
+            reply.status = CommandStatus::Ok;
+        }
+        dropped
+    });
+    if dropped > 0 || (reply.status != CommandStatus::Ok && command.kind == MessageKind::Content) {
+        record_loss(device, context.format);
     }
-    device.mailbox.push(message);
-    let seq = context.position.get();
-    (DeviceEnqueueReply { device: number, seq, prev_seq, status: CommandStatus::Ok }, dropped)
+    (reply, dropped)
 }

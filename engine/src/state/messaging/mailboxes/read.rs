@@ -49,8 +49,7 @@ impl ReplicatedState {
     pub(crate) fn has_newly_expired_message(&self, device: &DeviceId, now_ms: u64) -> bool {
         let logged_ms = self.log_time_ms();
         self.users.read(&device.user, |user| {
-            let device = user.and_then(|u| u.device(device.device));
-            device.is_some_and(|device| has_expiry_between(&device.mailbox, logged_ms, now_ms))
+            has_expiry_between(user.mailbox(device.device), logged_ms, now_ms)
         })
     }
 
@@ -58,24 +57,18 @@ impl ReplicatedState {
         let now_ms = now_ms.max(self.log_time_ms());
         let stat = self.users.read(&device.user, |user| {
             let mut stat = MailboxStat::default();
-            let Some(device) = user.and_then(|u| u.device(device.device)) else { return stat };
-            let mailbox = &device.mailbox;
-            if mailbox.next_expiry_ms() > now_ms {
-                let usage = mailbox.usage();
-                (stat.messages, stat.bytes) = (usage.messages, usage.bytes);
-                stat.tail = mailbox.tail();
-                stat.ack_floor = mailbox.ack_floor();
-                stat.oldest_at_ms = mailbox.iter().next().map_or(0, QueuedMessage::enqueued_at_ms);
+            let mailbox = user.mailbox(device.device);
+            let Some(oldest) = mailbox.iter().find(|it| !it.is_expired(now_ms)) else {
                 return stat;
-            }
-            for message in mailbox.iter().filter(|m| !m.is_expired(now_ms)) {
-                if stat.messages == 0 {
-                    stat.oldest_at_ms = message.enqueued_at_ms();
-                    stat.ack_floor = message.seq().saturating_sub(1);
-                }
-                stat.messages += 1;
-                stat.bytes += message.body_len() as u64;
-                stat.tail = message.seq();
+            };
+            stat.oldest_at_ms = oldest.enqueued_at_ms();
+            stat.ack_floor = oldest.seq().saturating_sub(1);
+            stat.tail = mailbox.tail_at(now_ms);
+            stat.messages = mailbox.usage().messages;
+            stat.bytes = mailbox.usage().bytes;
+            for message in mailbox.expired(now_ms) {
+                stat.messages -= 1;
+                stat.bytes -= message.body_len() as u64;
             }
             stat
         });
@@ -93,11 +86,11 @@ impl ReplicatedState {
                 let Some(bucket) = bucket else { return };
                 bucket.for_each(|name, user| {
                     for device in user.devices() {
-                        let messages = device.mailbox.usage().messages;
+                        let messages = device.mailbox().usage().messages;
                         if messages <= threshold {
                             continue;
                         }
-                        let id = DeviceId::new(Bytes::copy_from_slice(name), device.number);
+                        let id = DeviceId::new(Bytes::copy_from_slice(name), device.number());
                         let at = deepest.partition_point(|(other, _)| *other >= messages);
                         deepest.insert(at, (messages, id));
                         if deepest.len() > count {
@@ -120,8 +113,8 @@ impl ReplicatedState {
     pub(crate) fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {
         let (now_ms, calendar) = (self.log_time_ms(), self.calendar());
         self.users.read(&device.user, |user| {
-            let Some(device) = user.and_then(|u| u.device(device.device)) else { return 0 };
-            let content = device.mailbox.iter().filter(|m| m.kind() == MessageKind::Content);
+            let mailbox = user.mailbox(device.device);
+            let content = mailbox.iter().filter(|m| m.kind() == MessageKind::Content);
             let expires_at_ms = content.map(QueuedMessage::expires_at_ms).max().unwrap_or(0);
             if expires_at_ms > now_ms { calendar.to_unix_ms(expires_at_ms) } else { 0 }
         })
@@ -150,13 +143,10 @@ impl ReplicatedState {
                 tail: 0,
                 has_newly_expired: false,
             };
-            let Some(device) = user.and_then(|u| u.device(device.device)) else {
-                return Ok(page);
-            };
+            let mailbox = user.mailbox(device.device);
+            mailbox.prefetch();
             let mut bytes = 0_usize;
-            for message in
-                device.mailbox.messages_after(after_seq).filter(|m| !m.is_expired(now_ms))
-            {
+            for message in mailbox.messages_after(after_seq).filter(|m| !m.is_expired(now_ms)) {
                 bytes = bytes.saturating_add(message.body_len());
                 let is_full = page.messages.len() >= messages_max.max(1) || bytes > bytes_max;
                 if is_full && !page.messages.is_empty() {
@@ -165,14 +155,14 @@ impl ReplicatedState {
                 }
                 page.messages.push((*message, pin(message)?));
             }
-            page.tail = device.mailbox.tail_at(now_ms);
-            page.has_newly_expired = has_expiry_between(&device.mailbox, logged_ms, now_ms);
+            page.tail = mailbox.tail_at(now_ms);
+            page.has_newly_expired = has_expiry_between(mailbox, logged_ms, now_ms);
             Ok(page)
         })
     }
 }
 
 fn has_expiry_between(mailbox: &Mailbox, after_ms: u64, until_ms: u64) -> bool {
-    let is_between = |it: &QueuedMessage| it.is_expired(until_ms) && !it.is_expired(after_ms);
-    mailbox.next_expiry_ms() <= until_ms && mailbox.iter().any(is_between)
+    mailbox.next_expiry_ms() <= until_ms
+        && mailbox.expired(until_ms).any(|it| !it.is_expired(after_ms))
 }

@@ -15,9 +15,10 @@ impl ReplicatedState {
     pub(crate) fn answer_repeated_claim(&self, claim: &Claim) -> Option<ClaimReply> {
         let device = &claim.device;
         let session = self.users.read(&device.user, |user| {
-            let known = user?.device(device.device)?;
-            let token = known.push_token.as_deref().unwrap_or_default();
-            known.session.filter(|_| claim.push_token.is_empty() || claim.push_token == token)
+            let known = user.device(device.device)?;
+            let keeps_token =
+                claim.push_token.is_empty() || known.push_token() == Some(&claim.push_token);
+            if keeps_token { known.session() } else { None }
         })?;
         let is_same_connection = session.connection_id == claim.connection_id
             && session.gateway_id == claim.gateway_id
@@ -37,7 +38,7 @@ impl ReplicatedState {
 
     pub(crate) fn newest_message_at_ms(&self, device: &DeviceId) -> u64 {
         let at_ms = self.users.read(&device.user, |user| {
-            let newest = user?.device(device.device)?.mailbox.iter().next_back()?;
+            let newest = user.mailbox(device.device).iter().next_back()?;
             Some(newest.enqueued_at_ms())
         });
         self.calendar().recorded_unix_ms(at_ms.unwrap_or(0))
@@ -62,10 +63,10 @@ impl ReplicatedState {
                 let Some(bucket) = bucket.filter(|it| it.totals().sessions > 0) else { return };
                 bucket.for_each(|name, user| {
                     for device in user.devices() {
-                        let Some(session) = device.session else { continue };
+                        let Some(session) = device.session() else { continue };
                         if gateways.contains(&(session.gateway_id, session.incarnation)) {
                             let name = bytes::Bytes::copy_from_slice(name);
-                            sessions.push(session.to_session(&name, device.number));
+                            sessions.push(session.to_session(&name, device.number()));
                         }
                     }
                 });

@@ -1,7 +1,7 @@
 //! Session look-ups. Any thread may call them while entries are applied.
 //!
-//! They read the [session index] without a lock. They take the lock of a bucket only if the user may be
-//! in its overflow, or if writes keep interrupting them.
+//! They read the [session index] without a lock. They take the lock of a bucket only if writes
+//! keep interrupting them.
 //!
 //! [session index]: crate::state::messaging::user_map::SessionIndex
 
@@ -13,10 +13,7 @@ use crate::{
     command::NO_PUSH_TOKEN,
     state::{
         ReplicatedState,
-        messaging::{
-            user_map::DeviceSessions,
-            users::{SessionRecord, UserRecord},
-        },
+        messaging::{user_map::DeviceSessions, users::SessionRecord},
     },
 };
 
@@ -48,14 +45,6 @@ impl UserPresence {
     }
 }
 
-impl UserRecord {
-    pub(in crate::state) fn device_sessions(&self) -> DeviceSessions {
-        let is_implied = self.has_device(PRIMARY_DEVICE) && self.device(PRIMARY_DEVICE).is_none();
-        let recorded = self.devices().iter().map(|device| (device.number, device.session));
-        is_implied.then_some((PRIMARY_DEVICE, None)).into_iter().chain(recorded).collect()
-    }
-}
-
 /// A [`UserPresence`] that needs no allocation for users who have only the primary device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompactUserPresence {
@@ -72,28 +61,32 @@ impl ReplicatedState {
     }
 
     fn locate_locked(&self, name: &[u8]) -> DeviceSessions {
-        self.users.read(name, |user| user.unwrap_or(&UserRecord::default()).device_sessions())
+        self.users.read(name, |user| user.device_sessions())
     }
 
     pub(crate) fn session_locked(&self, name: &[u8], device: u16) -> Option<SessionRecord> {
-        self.users.read(name, |user| user?.device(device)?.session)
+        self.users.read(name, |user| user.device(device)?.session())
     }
 
     /// Calls `on_located` with the name and the devices of each user, in the order of `names`.
     pub(crate) fn locate_devices(
         &self,
         names: &[&[u8]],
-        mut on_located: impl FnMut(&[u8], DeviceSessions),
+        mut on_located: impl FnMut(&[u8], &mut DeviceSessions),
     ) {
         let index = self.users.session_index();
-        index.for_each_key(names, |name, key| {
-            on_located(name, index.devices(key).unwrap_or_else(|_| self.locate_locked(name)));
+        let mut devices = DeviceSessions::new();
+        index.for_each_key(names, |key| {
+            if index.devices(key, &mut devices).is_err() {
+                devices = self.locate_locked(key.name);
+            }
+            on_located(key.name, &mut devices);
         });
     }
 
     pub(crate) fn locate_batch(&self, names: &[&[u8]]) -> Vec<UserPresence> {
         let mut all = Vec::with_capacity(names.len());
-        self.locate_devices(names, |name, devices| all.push(UserPresence::new(name, &devices)));
+        self.locate_devices(names, |name, devices| all.push(UserPresence::new(name, devices)));
         all
     }
 
@@ -103,9 +96,9 @@ impl ReplicatedState {
         mut on_located: impl FnMut(CompactUserPresence),
     ) {
         self.locate_devices(names, |name, devices| {
-            on_located(match *devices {
+            on_located(match **devices {
                 [(PRIMARY_DEVICE, session)] => CompactUserPresence::Primary(session),
-                _ => CompactUserPresence::Several(UserPresence::new(name, &devices)),
+                _ => CompactUserPresence::Several(UserPresence::new(name, devices)),
             });
         });
     }
@@ -113,23 +106,23 @@ impl ReplicatedState {
     /// Appends the session of each user's primary device.
     pub(crate) fn sessions_batch(&self, names: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
         let index = self.users.session_index();
-        index.for_each_key(names, |name, key| {
+        index.for_each_key(names, |key| {
             let session = index.session(key, PRIMARY_DEVICE);
-            out.push(session.unwrap_or_else(|_| self.session_locked(name, PRIMARY_DEVICE)));
+            out.push(session.unwrap_or_else(|_| self.session_locked(key.name, PRIMARY_DEVICE)));
         });
     }
 
     /// Unix time at which the device was last connected or disconnected; 0 if it is not known.
     pub(crate) fn last_seen_ms(&self, device: &DeviceId) -> u64 {
         self.users.read(&device.user, |user| {
-            user.and_then(|user| user.device(device.device)).map_or(0, |found| found.last_seen_ms)
+            user.device(device.device).map_or(0, |found| found.last_seen_ms())
         })
     }
 
     pub(crate) fn push_token(&self, device: &DeviceId) -> Option<Bytes> {
         self.users.read(&device.user, |user| {
-            let token = user?.device(device.device)?.push_token.as_ref()?;
-            (**token != *NO_PUSH_TOKEN).then(|| Bytes::copy_from_slice(token))
+            let token = user.device(device.device)?.push_token()?;
+            (token != NO_PUSH_TOKEN).then(|| Bytes::copy_from_slice(token))
         })
     }
 }

@@ -17,7 +17,8 @@ use crate::{
         ApplyContext, ReplicatedState,
         messaging::{
             revocations::Revocation,
-            users::{DeviceRecord, UserRecord},
+            user_map::{DeviceWriter, UserView},
+            users::Mailbox,
         },
     },
 };
@@ -65,12 +66,12 @@ impl ReplicatedState {
         self.values.table.lock().remove_all(&ValueKey::of_user(&command.user), context.now_ms);
         self.users.write(&command.user, |user| {
             let mut reply = EraseReply { sessions, ..EraseReply::refused(CommandStatus::Ok) };
-            for device in user.devices_mut() {
+            user.for_each_device(|device| {
                 context.drop_expired(device);
                 reply.devices += 1;
-                reply.messages += device.mailbox.usage().messages;
-                device.erase();
-            }
+                reply.messages += device.view().mailbox().usage().messages;
+                erase_device(device);
+            });
             reply
         })
     }
@@ -118,7 +119,7 @@ impl ReplicatedState {
         if !may_be_erasure {
             return true;
         }
-        self.users.read(&device.user, |user| user.is_some_and(|it| it.is_in_use(revocation)))
+        self.users.read(&device.user, |user| is_in_use(user, revocation))
     }
 
     /// Returns the sessions claimed before a position, for one device or for all of a user's
@@ -153,24 +154,20 @@ impl ReplicatedState {
     }
 }
 
-impl UserRecord {
-    /// True if the user has something that an erasure at the time of `revocation` would have removed.
-    /// Messages do not count, because anybody can write to an erased user.
-    fn is_in_use(&self, revocation: Revocation) -> bool {
-        self.devices().iter().any(|device| {
-            let is_registered = device.number != PRIMARY_DEVICE && !device.is_erased;
-            let has_new_session = device.session.is_some_and(|it| it.epoch > revocation.position);
-            is_registered || has_new_session || device.keys.is_some() || device.push_token.is_some()
-        })
-    }
+/// True if the user has something that an erasure at the time of `revocation` would have removed.
+/// Messages do not count, because anybody can write to an erased user.
+fn is_in_use(user: UserView<'_>, revocation: Revocation) -> bool {
+    user.devices().any(|device| {
+        let is_registered = device.number() != PRIMARY_DEVICE && !device.is_erased();
+        let has_new_session = device.session().is_some_and(|it| it.epoch > revocation.position);
+        is_registered || has_new_session || device.has_keys() || device.has_push_token()
+    })
 }
 
-impl DeviceRecord {
-    /// Removes everything but the session. The device is removed when the session ends.
-    fn erase(&mut self) {
-        self.mailbox.clear();
-        self.push_token = None;
-        self.keys = None;
-        self.is_erased = self.number != PRIMARY_DEVICE;
-    }
+/// Removes everything but the session. The device is removed when the session ends.
+fn erase_device(device: &mut DeviceWriter<'_, '_>) {
+    device.change_mailbox(Mailbox::clear);
+    device.set_push_token(None);
+    device.set_keys(None);
+    device.set_erased(device.view().number() != PRIMARY_DEVICE);
 }

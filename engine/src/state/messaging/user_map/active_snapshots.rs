@@ -15,10 +15,11 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
+use super::user_view::UserView;
 use crate::{limits::USER_BUCKETS, state::messaging::users::UserRecord};
 
 /// Users by name, as they were when a snapshot began. `None` means that the user had no record.
-pub(crate) type UserCopies = HashMap<Bytes, Option<UserRecord>, FixedState>;
+pub(crate) type UserCopies = HashMap<Bytes, Option<UserRecord<'static>>, FixedState>;
 
 /// The snapshots that have begun and not ended.
 #[derive(Debug, Default)]
@@ -30,7 +31,8 @@ pub(crate) struct ActiveSnapshots {
 
 impl ActiveSnapshots {
     /// Copies a user for each snapshot that has not visited the user's bucket yet.
-    pub(super) fn copy_before_change(&self, bucket: usize, name: &[u8], user: Option<&UserRecord>) {
+    #[inline]
+    pub(super) fn copy_before_change(&self, bucket: usize, name: &[u8], user: UserView<'_>) {
         // No snapshot begins while an entry is applied, so the writer sees every snapshot that
         // needs this copy.
         if self.count.load(Ordering::Acquire) == 0 {
@@ -77,12 +79,12 @@ impl Default for SnapshotCopies {
 }
 
 impl SnapshotCopies {
-    fn copy_user(&self, bucket: usize, name: &[u8], user: Option<&UserRecord>) {
+    fn copy_user(&self, bucket: usize, name: &[u8], user: UserView<'_>) {
         let Some(bucket) = self.buckets.get(bucket) else { return };
         if let Some(copies) = bucket.lock().as_mut()
             && !copies.contains_key(name)
         {
-            copies.insert(Bytes::copy_from_slice(name), user.cloned());
+            copies.insert(Bytes::copy_from_slice(name), user.to_record());
         }
     }
 

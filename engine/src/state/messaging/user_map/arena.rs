@@ -1,20 +1,16 @@
-//! The memory of the slot tables, divided into blocks of slots.
+//! The memory that readers access without a lock: a buddy allocator of atomic words.
 //!
-//! ```text
-//!   chunk, 24 MiB ──▶ 1,024 large blocks of 512 slots ──▶ each can split into 8 small blocks of 64
-//! ```
-//! Blocks are small or large. Small blocks are numbered, and a large block has the number of the
-//! first small block in it. A freed block may be reused by any table.
+//! An *address* counts words. Chunk `n` has the addresses from 2^n to 2^(n+1), so each chunk doubles
+//! the arena, and no block has address 0. A block has 2^order words, and is aligned to its size.
 //!
-//! The memory stays mapped while the arena exists. So a reader may still use a block after another
-//! table has reused it. The reader then notices that the version of its own table has changed (see
-//! `seqlock`).
+//! The arena hands out the lowest free address. So live blocks gather at the bottom, the huge pages at
+//! the top become free, and the system gets them back.
 //!
-//! When all small blocks of a large block are free, they are merged again. Without merging, their
-//! memory would be wasted once all tables have outgrown small blocks.
+//! Chunks stay mapped while the arena exists. A reader may therefore still read a block that was freed.
+//! It then notices that the version of its bucket has changed (see `seqlock`).
 
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     sync::{
         OnceLock,
         atomic::{AtomicU64, Ordering, fence},
@@ -23,181 +19,212 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{mapped_words::MappedWords, slot::SLOT_WORDS};
-use crate::limits::USER_CHUNKS_MAX;
+use super::mapped_words::{HUGE_PAGE_BYTES, MappedWords};
 
-pub(super) const SMALL_BLOCK_SLOTS: usize = 64;
-/// Small blocks in a large block.
-const SMALL_BLOCKS_PER_LARGE: u32 = 8;
-pub(super) const LARGE_BLOCK_SLOTS: usize = SMALL_BLOCK_SLOTS * SMALL_BLOCKS_PER_LARGE as usize;
-/// Small blocks in a chunk.
-const SMALL_BLOCKS_PER_CHUNK: u32 = 8_192;
-const SMALL_BLOCK_WORDS: usize = SMALL_BLOCK_SLOTS * SLOT_WORDS;
-const CHUNK_WORDS: usize = SMALL_BLOCKS_PER_CHUNK as usize * SMALL_BLOCK_WORDS;
-/// The free bitmap of a split block in which every small block is free.
-const ALL_FREE: u8 = u8::MAX;
+/// An arena holds up to 512 GiB.
+pub(super) const ADDRESS_BITS: u32 = 36;
+const PAGE_ORDER: u32 = (HUGE_PAGE_BYTES / size_of::<u64>()).ilog2();
+/// The first chunk has ordinary pages, because a small shard would not fill a huge one.
+const FIRST_HUGE_CHUNK: u32 = PAGE_ORDER + 1;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BlockSize {
-    Small,
-    Large,
+/// 2^`order` words of an arena.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ArenaBlock {
+    pub(super) address: u64,
+    pub(super) order: u32,
 }
 
-impl BlockSize {
-    #[inline]
-    pub(super) fn slots(self) -> usize {
-        match self {
-            Self::Small => SMALL_BLOCK_SLOTS,
-            Self::Large => LARGE_BLOCK_SLOTS,
-        }
+impl ArenaBlock {
+    pub(super) fn end(self) -> u64 {
+        self.address + (1 << self.order)
+    }
+
+    fn overlaps(self, other: Self) -> bool {
+        self.address < other.end() && other.address < self.end()
+    }
+
+    fn enclosing(self, order: u32) -> Self {
+        Self { address: self.address >> order << order, order }
+    }
+
+    fn buddy_address(self) -> u64 {
+        self.address ^ (1 << self.order)
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct FreeBlocks {
-    /// This block and all after it have never been used.
-    first_unused: u32,
-    large: Vec<u32>,
-    /// Large blocks that are split and have free small blocks, with a bit for each free small
-    /// block.
-    split: BTreeMap<u32, u8>,
+    by_order: [BTreeSet<u64>; ADDRESS_BITS as usize],
+    next_chunk: u32,
+    /// The huge page that became free last. It stays resident, so that taking and freeing one block
+    /// again and again makes no system calls.
+    spare_page: Option<ArenaBlock>,
 }
 
-/// The blocks of all slot tables of a shard.
+impl FreeBlocks {
+    fn take_lowest(&mut self, order_min: u32) -> Option<ArenaBlock> {
+        let lowest_of_each = (order_min..self.next_chunk).filter_map(|order| {
+            let address = *self.by_order[order as usize].first()?;
+            Some(ArenaBlock { address, order })
+        });
+        let block = lowest_of_each.min()?;
+        self.by_order[block.order as usize].pop_first();
+        Some(block)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Arena {
-    /// Chunks are mapped one after another and stay mapped.
-    chunks: Box<[OnceLock<MappedWords>]>,
-    /// Needs a lock, because a checkpoint may write to one bucket while `apply` writes to another.
+    chunks: [OnceLock<MappedWords>; ADDRESS_BITS as usize],
+    /// Needs a lock, because several threads load a checkpoint.
     free: Mutex<FreeBlocks>,
 }
 
+impl Default for Arena {
+    fn default() -> Self {
+        let by_order = std::array::from_fn(|_| BTreeSet::new());
+        let free = FreeBlocks { by_order, next_chunk: PAGE_ORDER, spare_page: None };
+        Self { chunks: std::array::from_fn(|_| OnceLock::new()), free: Mutex::new(free) }
+    }
+}
+
 impl Arena {
-    pub(super) fn new() -> Self {
-        let chunks = (0..USER_CHUNKS_MAX).map(|_| OnceLock::new()).collect();
-        Self { chunks, free: Mutex::default() }
+    /// The chunk of an address, and the offset in that chunk.
+    #[inline(always)]
+    fn locate(&self, address: u64) -> Option<(&MappedWords, usize)> {
+        let number = address.checked_ilog2()?;
+        let chunk = self.chunks.get(number as usize)?.get()?;
+        Some((chunk, (address ^ (1 << number)) as usize))
     }
 
-    /// The words from the beginning of a block to the end of its chunk. Returns `None` if `block`
-    /// does not exist, because a lock-free reader that races with a writer may pass a garbage
-    /// number.
-    #[inline]
-    pub(super) fn words_from(&self, block: u32) -> Option<&[AtomicU64]> {
-        let chunk = self.chunks.get((block / SMALL_BLOCKS_PER_CHUNK) as usize)?.get()?;
-        chunk.words().get((block % SMALL_BLOCKS_PER_CHUNK) as usize * SMALL_BLOCK_WORDS..)
+    /// The words from `address` to the end of its chunk. Empty for an invalid address, which a reader
+    /// may pass if it races with a writer.
+    #[inline(always)]
+    pub(super) fn words_from(&self, address: u64) -> &[AtomicU64] {
+        let words = self.locate(address).and_then(|(chunk, offset)| chunk.words().get(offset..));
+        words.unwrap_or_default()
     }
 
-    /// Takes a free block, whose content is undefined. `None` if there is no memory.
-    pub(super) fn take(&self, size: BlockSize) -> Option<u32> {
+    /// Takes a block of at least `words`. Its content is undefined.
+    ///
+    /// # Panics
+    /// If the system has no memory. This is treated like a failed allocation.
+    pub(super) fn take(&self, words: usize) -> ArenaBlock {
+        let order = words.next_power_of_two().ilog2();
         let mut free = self.free.lock();
-        let block = match size {
-            BlockSize::Large => self.take_large_block(&mut free),
-            BlockSize::Small => self.take_small_block(&mut free),
+        let mut block = loop {
+            match free.take_lowest(order) {
+                Some(block) => break block,
+                None => self.map_next_chunk(&mut free),
+            }
         };
-        // The block may have been used before, which requires this fence: see "Reusing memory" in
-        // `seqlock`. If another thread detached the block from its old table, the `free` lock
-        // orders the fence after that thread's write.
+        while block.order > order {
+            block.order -= 1;
+            free.by_order[block.order as usize].insert(block.buddy_address());
+        }
+        free.spare_page.take_if(|page| page.overlaps(block));
+        // The block may have been used before: see "Reusing memory" in `seqlock`. If another thread
+        // has freed it, the lock orders this fence after that thread's write.
         fence(Ordering::Release);
         block
     }
 
-    fn take_large_block(&self, free: &mut FreeBlocks) -> Option<u32> {
-        if let Some(block) = free.large.pop() {
-            return Some(block);
-        }
-        let index = (free.first_unused / SMALL_BLOCKS_PER_CHUNK) as usize;
-        let chunk = self.chunks.get(index)?;
-        if chunk.get().is_none() {
-            // Most shards of a small cluster need only part of the first chunk. Huge pages would
-            // take more memory than these shards use.
-            let map = if index == 0 { MappedWords::new } else { MappedWords::with_huge_pages };
-            let words = map(CHUNK_WORDS).ok()?;
-            chunk.get_or_init(|| words);
-        }
-        let block = free.first_unused;
-        free.first_unused += SMALL_BLOCKS_PER_LARGE;
-        Some(block)
-    }
-
-    fn take_small_block(&self, free: &mut FreeBlocks) -> Option<u32> {
-        // Allocate from the lowest split block, so that higher ones can drain and be merged.
-        let (large, free_bits) = match free.split.pop_first() {
-            Some(split) => split,
-            None => (self.take_large_block(free)?, ALL_FREE),
+    fn map_next_chunk(&self, free: &mut FreeBlocks) {
+        let number = free.next_chunk;
+        assert!(number < ADDRESS_BITS, "the sessions of one shard exceed 512 GiB: split the shard");
+        let words = if number < FIRST_HUGE_CHUNK {
+            MappedWords::new(1 << number)
+        } else {
+            MappedWords::with_huge_pages(1 << number)
         };
-        let lowest = free_bits.trailing_zeros();
-        let remaining = free_bits & (free_bits - 1);
-        if remaining != 0 {
-            free.split.insert(large, remaining);
-        }
-        Some(large + lowest)
+        self.chunks[number as usize].get_or_init(|| words.expect("memory for the user map"));
+        free.by_order[number as usize].insert(1 << number);
+        free.next_chunk += 1;
     }
 
-    /// Frees a block. No table may refer to it.
-    pub(super) fn free_block(&self, size: BlockSize, block: u32) {
+    /// Frees a block. No bucket may refer to it.
+    pub(super) fn free(&self, block: ArenaBlock) {
         let mut free = self.free.lock();
-        if size == BlockSize::Large {
-            free.large.push(block);
-            return;
+        let mut merged = block;
+        // The buddy of a whole chunk has address 0, so chunks never merge.
+        while free.by_order[merged.order as usize].remove(&merged.buddy_address()) {
+            merged = merged.enclosing(merged.order + 1);
         }
-        let large = block - block % SMALL_BLOCKS_PER_LARGE;
-        let free_bits = free.split.entry(large).or_default();
-        *free_bits |= 1 << (block % SMALL_BLOCKS_PER_LARGE);
-        if *free_bits == ALL_FREE {
-            free.split.remove(&large);
-            free.large.push(large);
+        free.by_order[merged.order as usize].insert(merged.address);
+        if block.order >= PAGE_ORDER {
+            self.discard_block(block);
+        } else if merged.order >= PAGE_ORDER
+            && let Some(older) = free.spare_page.replace(block.enclosing(PAGE_ORDER))
+        {
+            self.discard_block(older);
+        }
+    }
+
+    fn discard_block(&self, block: ArenaBlock) {
+        // Discarding changes the words, like any reuse.
+        fence(Ordering::Release);
+        if let Some((chunk, offset)) = self.locate(block.address) {
+            chunk.discard(offset..offset + (1 << block.order));
         }
     }
 
     /// Returns all memory to the system. Concurrent readers read unspecified values.
     pub(super) fn discard(&self) {
-        self.chunks.iter().filter_map(OnceLock::get).for_each(MappedWords::discard);
+        for chunk in self.chunks.iter().filter_map(OnceLock::get) {
+            chunk.discard(0..chunk.words().len());
+        }
+    }
+
+    /// The bytes that are not in free blocks of at least `hole_bytes`.
+    #[cfg(test)]
+    pub(super) fn used_bytes(&self, hole_bytes: usize) -> usize {
+        let free = self.free.lock();
+        let mut bytes = (8 << free.next_chunk) - HUGE_PAGE_BYTES;
+        for order in (hole_bytes / 8).ilog2()..free.next_chunk {
+            bytes -= free.by_order[order as usize].len() * (8 << order);
+        }
+        bytes
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use proptest::prelude::*;
 
     use super::*;
 
     proptest! {
         #[test]
-        fn blocks_never_overlap_and_freed_small_blocks_merge(
-            steps in proptest::collection::vec((any::<bool>(), any::<bool>(), any::<u16>()), 1..300),
+        fn blocks_never_overlap_keep_their_content_and_merge_when_freed(
+            steps in proptest::collection::vec((any::<bool>(), 0..20_u32, any::<usize>()), 1..100),
         ) {
-            let arena = Arena::new();
-            let (mut used, mut small) = (Vec::new(), BTreeSet::new());
-            let parts = |size, block: u32| match size {
-                BlockSize::Small => block..block + 1,
-                BlockSize::Large => block..block + SMALL_BLOCKS_PER_LARGE,
-            };
-            for (is_take, is_large, choice) in steps {
+            let arena = Arena::default();
+            let mut used = Vec::<ArenaBlock>::new();
+            let first_word = |block: ArenaBlock| &arena.words_from(block.address)[0];
+            for (is_take, order, choice) in steps {
                 if is_take || used.is_empty() {
-                    let size = if is_large { BlockSize::Large } else { BlockSize::Small };
-                    let block = arena.take(size).expect("a block");
-                    prop_assert!(parts(size, block).all(|part| small.insert(part)));
-                    prop_assert!(arena.words_from(block).is_some());
-                    used.push((size, block));
+                    let block = arena.take(1_usize << order);
+                    prop_assert!(!used.iter().any(|other| other.overlaps(block)));
+                    prop_assert!(arena.words_from(block.address).len() >= 1_usize << order);
+                    first_word(block).store(block.address, Ordering::Relaxed);
+                    used.push(block);
                 } else {
-                    let (size, block) = used.swap_remove(usize::from(choice) % used.len());
-                    small.retain(|part| !parts(size, block).contains(part));
-                    arena.free_block(size, block);
+                    arena.free(used.swap_remove(choice % used.len()));
                 }
             }
-            used.into_iter().for_each(|(size, block)| arena.free_block(size, block));
-            let free = arena.free.lock();
-            prop_assert!(free.split.is_empty());
-            let large_blocks = (free.first_unused / SMALL_BLOCKS_PER_LARGE) as usize;
-            prop_assert_eq!(free.large.len(), large_blocks);
+            for block in used {
+                prop_assert_eq!(first_word(block).load(Ordering::Relaxed), block.address);
+                arena.free(block);
+            }
+            prop_assert_eq!(arena.used_bytes(HUGE_PAGE_BYTES), 0);
         }
     }
 
     #[test]
-    fn unknown_block_has_no_words() {
-        let arena = Arena::new();
-        assert!(arena.words_from(0).is_none() && arena.words_from(u32::MAX).is_none());
+    fn invalid_address_has_no_words() {
+        let arena = Arena::default();
+        for address in [0, 1, 1 << PAGE_ORDER, u64::MAX] {
+            assert!(arena.words_from(address).is_empty());
+        }
     }
 }

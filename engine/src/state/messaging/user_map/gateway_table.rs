@@ -1,118 +1,129 @@
-//! Interns gateway incarnations as short, reference-counted *gateway numbers*.
+//! Stores once what the sessions of a gateway have in common, under a *gateway number* of 32 bits.
 //!
-//! A slot stores a number of 20 bits instead of a gateway id and an incarnation, which take 12
-//! bytes. A number without sessions is reused for another incarnation. A reader that has just read
-//! this number from a slot may then find the wrong incarnation. But the version of the slot's table
-//! has changed as well (see `seqlock`), so the reader tries again.
+//! A number without sessions is reused. A reader that has just read the number from a record may then
+//! find another gateway. But the version of the record's bucket has changed as well (see `seqlock`),
+//! so the reader tries again.
 
 use std::{
-    collections::HashMap,
-    io,
-    sync::atomic::{AtomicU64, Ordering, Ordering::Relaxed, fence},
+    collections::{BTreeSet, HashMap, hash_map::Entry},
+    hash::{Hash, Hasher},
+    sync::atomic::Ordering::Relaxed,
 };
 
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
-use super::{mapped_words::MappedWords, slot::GATEWAY_BITS};
-use crate::limits::SESSION_GATEWAYS_MAX;
+use super::arena::{Arena, ArenaBlock};
+use crate::SessionRecord;
 
-const _: () = assert!(SESSION_GATEWAYS_MAX <= 1 << GATEWAY_BITS);
+/// The bits of a session's time that its hot record holds. They last until the year 2527.
+pub(super) const LOW_TIME_BITS: u32 = 44;
+const ORIGIN_WORDS: usize = 4;
 
-/// A gateway id and an incarnation.
-pub(super) type GatewayIncarnation = (u32, u64);
-
-/// The gateway incarnations of all sessions in a map.
-#[derive(Debug)]
-pub(super) struct GatewayTable {
-    /// Gateway id and incarnation for each number. Readers access it without a lock.
-    words: MappedWords,
-    /// Locked by writers when a session begins or ends.
-    numbers: Mutex<GatewayNumbers>,
+/// The fields that many sessions share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SessionOrigin {
+    pub(super) gateway_id: u32,
+    pub(super) incarnation: u64,
+    /// The start of the session, minus the time in the hot record. It is 0 unless a clock is wrong.
+    pub(super) connected_base_ms: u64,
+    /// The same difference for the time at which the device was last seen.
+    pub(super) seen_base_ms: u64,
 }
 
+impl Hash for SessionOrigin {
+    /// One word is faster to hash than four. The bases are nearly always 0.
+    #[inline]
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64(
+            self.incarnation.rotate_left(32) ^ u64::from(self.gateway_id) ^ self.seen_base_ms,
+        );
+    }
+}
+
+impl SessionOrigin {
+    #[inline]
+    pub(super) fn of(session: &SessionRecord, last_seen_ms: u64) -> Self {
+        let low_ms = session.connected_at_ms % (1 << LOW_TIME_BITS);
+        Self {
+            gateway_id: session.gateway_id,
+            incarnation: session.incarnation,
+            connected_base_ms: session.connected_at_ms - low_ms,
+            seen_base_ms: last_seen_ms.wrapping_sub(low_ms),
+        }
+    }
+}
+
+/// A gateway number, and how many sessions have it.
+#[derive(Debug)]
+pub(super) struct OriginUse {
+    pub(super) number: u64,
+    pub(super) sessions: u64,
+}
+
+pub(super) type OriginUses = HashMap<SessionOrigin, OriginUse, FixedState>;
+
+/// The origins of all sessions in a map.
 #[derive(Debug, Default)]
-struct GatewayNumbers {
-    by_incarnation: HashMap<GatewayIncarnation, u32, FixedState>,
-    /// Number of sessions by gateway number.
-    sessions: Vec<u32>,
-    /// Gateway numbers without a session.
-    free: Vec<u32>,
+pub(super) struct GatewayTable {
+    /// A gateway number is an address in this arena.
+    arena: Arena,
+    /// Locked when a session begins or ends, unless it replaces one of the same origin.
+    uses: Mutex<OriginUses>,
 }
 
 impl GatewayTable {
-    pub(super) fn new() -> io::Result<Self> {
-        let words = MappedWords::new(2 * SESSION_GATEWAYS_MAX)?;
-        Ok(Self { words, numbers: Mutex::default() })
+    /// The origin with this number; `None` for number 0.
+    #[inline(always)]
+    pub(super) fn get(&self, number: u64) -> Option<SessionOrigin> {
+        let words = self.arena.words_from(number).first_chunk::<ORIGIN_WORDS>()?;
+        Some(SessionOrigin {
+            gateway_id: words[0].load(Relaxed) as u32,
+            incarnation: words[1].load(Relaxed),
+            connected_base_ms: words[2].load(Relaxed),
+            seen_base_ms: words[3].load(Relaxed),
+        })
     }
 
-    /// The incarnation with this number. A reader without a lock may use the result only if the
-    /// version of the slot's table has not changed.
-    #[inline]
-    pub(super) fn get(&self, number: u32) -> Option<GatewayIncarnation> {
-        let at = 2 * number as usize;
-        let [gateway, incarnation] = self.words.words().get(at..)?.first_chunk::<2>()?;
-        Some((gateway.load(Relaxed) as u32, incarnation.load(Relaxed)))
+    /// Counts more sessions of `origin`, and returns its number.
+    pub(super) fn acquire(&self, origin: SessionOrigin, sessions: u64) -> u64 {
+        let mut uses = self.uses.lock();
+        let used = uses.entry(origin).or_insert_with(|| self.store(origin));
+        used.sessions += sessions;
+        used.number
     }
 
-    /// Returns the gateway number for `incarnation`, and increments its session count. Returns
-    /// `None` if the table is full.
-    pub(super) fn acquire(&self, incarnation: GatewayIncarnation) -> Option<u32> {
-        let numbers = &mut *self.numbers.lock();
-        if let Some(number) = numbers.by_incarnation.get(&incarnation) {
-            numbers.sessions[*number as usize] += 1;
-            return Some(*number);
-        }
-        let number = match numbers.free.pop() {
-            Some(number) => number,
-            None if numbers.sessions.len() < SESSION_GATEWAYS_MAX => {
-                numbers.sessions.push(0);
-                u32::try_from(numbers.sessions.len() - 1).ok()?
-            }
-            None => return None,
-        };
-        numbers.sessions[number as usize] = 1;
-        numbers.by_incarnation.insert(incarnation, number);
-        // The number may have been used before, which requires this fence: see "Reusing memory" in
-        // `seqlock`.
-        fence(Ordering::Release);
-        let words: &[AtomicU64] = &self.words.words()[2 * number as usize..];
-        words[0].store(u64::from(incarnation.0), Relaxed);
-        words[1].store(incarnation.1, Relaxed);
-        Some(number)
+    #[cold]
+    fn store(&self, origin: SessionOrigin) -> OriginUse {
+        let number = self.arena.take(ORIGIN_WORDS).address;
+        assert!(number <= u64::from(u32::MAX), "a shard has sessions of a billion gateways");
+        let words = self.arena.words_from(number);
+        words[0].store(origin.gateway_id.into(), Relaxed);
+        words[1].store(origin.incarnation, Relaxed);
+        words[2].store(origin.connected_base_ms, Relaxed);
+        words[3].store(origin.seen_base_ms, Relaxed);
+        OriginUse { number, sessions: 0 }
     }
 
-    /// Adds `sessions` to the session count of `number`, which must already be in use.
-    pub(super) fn add_sessions(&self, number: u32, sessions: u32) {
-        if let Some(count) = self.numbers.lock().sessions.get_mut(number as usize) {
-            *count += sessions;
+    /// Counts one session less, and frees the number after its last session. Ignores number 0.
+    pub(super) fn release(&self, number: u64) {
+        let Some(origin) = self.get(number) else { return };
+        let mut uses = self.uses.lock();
+        let Entry::Occupied(mut used) = uses.entry(origin) else { return };
+        used.get_mut().sessions -= 1;
+        if used.get().sessions == 0 {
+            used.remove();
+            self.arena.free(ArenaBlock { address: number, order: ORIGIN_WORDS.ilog2() });
         }
     }
 
-    /// Decrements the session count of `number`, and frees the number when the count reaches 0.
-    pub(super) fn release(&self, number: u32) {
-        let Some(incarnation) = self.get(number) else { return };
-        let numbers = &mut *self.numbers.lock();
-        let sessions = &mut numbers.sessions[number as usize];
-        *sessions -= 1;
-        if *sessions == 0 {
-            numbers.by_incarnation.remove(&incarnation);
-            numbers.free.push(number);
-        }
-    }
-
-    /// The incarnations that have sessions, in no defined order.
-    pub(super) fn list(&self) -> Vec<GatewayIncarnation> {
-        self.numbers.lock().by_incarnation.keys().copied().collect()
-    }
-
-    #[cfg(test)]
-    pub(super) fn is_empty(&self) -> bool {
-        self.numbers.lock().by_incarnation.is_empty()
+    /// The gateway id and the incarnation of all sessions.
+    pub(super) fn list(&self) -> BTreeSet<(u32, u64)> {
+        self.uses.lock().keys().map(|origin| (origin.gateway_id, origin.incarnation)).collect()
     }
 
     pub(super) fn discard(&self) {
-        self.words.discard();
+        self.arena.discard();
     }
 }
 
@@ -120,17 +131,21 @@ impl GatewayTable {
 mod tests {
     use super::*;
 
+    fn origin(incarnation: u64) -> SessionOrigin {
+        SessionOrigin { gateway_id: 1, incarnation, connected_base_ms: 0, seen_base_ms: 0 }
+    }
+
     #[test]
     fn incarnation_keeps_its_number_while_a_session_has_it() {
-        let gateways = GatewayTable::new().expect("memory");
-        let (first, second) = (gateways.acquire((1, 5)), gateways.acquire((1, 6)));
-        assert_ne!(first, second);
-        let first = first.expect("a number");
-        assert_eq!((gateways.acquire((1, 5)), gateways.get(first)), (Some(first), Some((1, 5))));
+        let gateways = GatewayTable::default();
+        let first = gateways.acquire(origin(5), 1);
+        assert_ne!(gateways.acquire(origin(6), 1), first);
+        assert_eq!(gateways.acquire(origin(5), 1), first);
         gateways.release(first);
-        assert_eq!(gateways.acquire((9, 9)), Some(2), "number 0 is still in use");
+        assert_ne!(gateways.acquire(origin(9), 1), first, "the number is still in use");
+        assert_eq!(gateways.get(first), Some(origin(5)));
         gateways.release(first);
-        assert_eq!(gateways.acquire((7, 7)), Some(first));
-        assert_eq!(gateways.get(first), Some((7, 7)));
+        assert_eq!(gateways.acquire(origin(7), 1), first);
+        assert_eq!(gateways.get(first), Some(origin(7)));
     }
 }

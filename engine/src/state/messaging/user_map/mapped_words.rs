@@ -6,19 +6,19 @@
 
 #![allow(unsafe_code)]
 
-use std::{io, sync::atomic::AtomicU64};
+use std::{io, ops::Range, sync::atomic::AtomicU64};
 
-use memmap2::MmapMut;
+use memmap2::{MmapMut, MmapRaw};
 
 use crate::os;
 
 /// Size and alignment of a huge page.
-const HUGE_PAGE_BYTES: usize = 2 << 20;
+pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// A mapped array of words, initially zero. The system allocates a page when it is first written.
 #[derive(Debug)]
 pub(super) struct MappedWords {
-    map: MmapMut,
+    map: MmapRaw,
     /// Bytes before the first word, for alignment.
     skip: usize,
     len: usize,
@@ -28,7 +28,7 @@ impl MappedWords {
     /// Maps `len` words on ordinary pages.
     pub(super) fn new(len: usize) -> io::Result<Self> {
         let map = MmapMut::map_anon(len * size_of::<AtomicU64>())?;
-        Ok(Self { map, skip: 0, len })
+        Ok(Self { map: map.into(), skip: 0, len })
     }
 
     /// Maps `len` words on huge pages if the system provides them. Random reads in many gigabytes
@@ -37,11 +37,12 @@ impl MappedWords {
         let map = MmapMut::map_anon(len * size_of::<AtomicU64>() + HUGE_PAGE_BYTES)?;
         let skip = map.as_ptr().align_offset(HUGE_PAGE_BYTES);
         os::advise_huge_pages(&map);
-        Ok(Self { map, skip, len })
+        Ok(Self { map: map.into(), skip, len })
     }
 
+    #[inline(always)]
     pub(super) fn words(&self) -> &[AtomicU64] {
-        let first = self.map[self.skip..].as_ptr().cast::<AtomicU64>();
+        let first = self.map.as_ptr().wrapping_add(self.skip).cast::<AtomicU64>();
         // SAFETY:
         // - Length: the map has room for `skip` bytes and `len` words.
         // - Lifetime: the map belongs to `self`, which the result borrows.
@@ -51,11 +52,17 @@ impl MappedWords {
         unsafe { std::slice::from_raw_parts(first, self.len) }
     }
 
-    /// Returns the pages to the system. Concurrent and later reads are allowed, but their result is
-    /// unspecified: some systems take a page only when they need it.
-    pub(super) fn discard(&self) {
-        // SAFETY: all references into the map are to atomic words.
-        unsafe { os::discard_pages(&self.map) };
+    /// Returns whole pages of words to the system. They can be read and written at any time. Until they
+    /// are written, their content is unspecified: some systems take a page only when they need it.
+    pub(super) fn discard(&self, words: Range<usize>) {
+        let offset = self.skip + words.start * size_of::<AtomicU64>();
+        let len = size_of_val(&self.words()[words]);
+        // Miri cannot make this system call.
+        if !cfg!(miri) {
+            // SAFETY: the slice above shows that the range is in the map. All references into the map
+            // are to atomic words.
+            unsafe { os::discard_pages(&self.map, offset, len) };
+        }
     }
 }
 
@@ -72,7 +79,7 @@ mod tests {
             assert!(words.words().iter().all(|word| word.load(Relaxed) == 0));
             words.words()[999].store(7, Relaxed);
             assert_eq!(words.words()[999].load(Relaxed), 7);
-            words.discard();
+            words.discard(0..1_000);
             assert!(matches!(words.words()[999].load(Relaxed), 0 | 7));
         }
     }

@@ -1,50 +1,63 @@
-//! Loads the memory of several users before they are changed, so that the cache misses overlap.
-//!
-//! A change follows a chain of pointers, and each link is usually a cache miss:
+//! Prefetches the users of several commands, so that their cache misses overlap.
 //!
 //! ```text
-//!   slot ─▶ contents of the bucket ─▶ list of chunks ─▶ chunk ─▶ queue ─▶ its last message
+//!   index entry ─▶ hot record ─▶ mailbox ─▶ its messages
+//!                           └──▶ cold record
 //! ```
-//! The processor overlaps the misses of different users only if few instructions lie between them.
-//! So each step has a short loop of its own over all users.
-
-use std::hint::black_box;
+//! Each link is usually a cache miss, and its address is known only after the link before it. So each
+//! step has a loop of its own over all users.
 
 use smallvec::SmallVec;
 
 use super::{
     UserMap,
-    slot::{DeviceSlot, load_words},
+    hot_record::{HotDevice, HotRecord},
+    user_key::UserKey,
 };
-use crate::limits::PREFETCH_COMMANDS;
+use crate::{limits::PREFETCH_COMMANDS, prefetch::prefetch};
 
 type PerUser<T> = SmallVec<[T; PREFETCH_COMMANDS]>;
 
 impl UserMap {
-    /// Loads the memory that [`Self::write`] accesses for these users. Changes nothing.
-    pub(crate) fn prefetch<'a>(&self, users: impl Iterator<Item = &'a [u8]>) {
-        let index = &self.session_index;
-        let keys: PerUser<_> = users.map(|user| index.key(user)).collect();
-        // Without `black_box`, the compiler would remove the loads.
-        black_box(keys.iter().fold(0, |sum, key| sum ^ index.table(key.bucket).prefetch(key)));
-        // Taking a lock waits for all earlier loads, so the locks are taken before the next loads.
-        // A bucket that is locked already is skipped, which rules out a deadlock.
-        let locked = keys.iter().filter_map(|key| {
-            let slot = DeviceSlot::unpack(load_words(
-                index.table(key.bucket).find_for_reader(key).first()?,
-            ));
-            let side_index = slot.side_index?;
-            Some((self.buckets[key.bucket].try_lock()?, side_index, slot.has_details))
-        });
-        let locked: PerUser<_> = locked.collect();
-        let loaded = locked.iter().filter_map(|(contents, side_index, has_details)| {
-            let contents = contents.as_ref()?;
-            if *has_details {
-                Some(contents.details.get(*side_index)?.prefetch())
-            } else {
-                contents.mailboxes.newest_seq(*side_index)
+    /// Hashes a name, and prefetches its index entry.
+    #[inline]
+    pub(crate) fn begin_prefetch<'a>(&self, name: &'a [u8]) -> UserKey<'a> {
+        let key = self.key(name);
+        self.session_index.prefetch_entry(key);
+        key
+    }
+
+    /// Prefetches what [`Self::write`] accesses for these users. Changes nothing.
+    pub(crate) fn prefetch(&self, keys: &[UserKey<'_>]) {
+        for key in keys {
+            self.session_index.prefetch_entry(*key);
+            prefetch(&self.buckets[key.hashes.bucket()]);
+        }
+        let mut records = PerUser::new();
+        for key in keys {
+            records.push(self.session_index.prefetch_record(*key));
+        }
+        let mut with_mail = PerUser::new();
+        for (key, words) in keys.iter().zip(&records) {
+            // A wrong record only wastes a prefetch.
+            let Some(record) = HotRecord::at(words) else { continue };
+            let has_mail = record.devices().any(|device| device.get(HotDevice::MAILBOX) != 0);
+            if !has_mail && record.get(HotRecord::COLD) == 0 {
+                continue;
             }
-        });
-        black_box(loaded.fold(0, |sum, word| sum ^ word));
+            // A bucket that is locked already is skipped, which rules out a deadlock.
+            let Some(guard) = self.buckets[key.hashes.bucket()].try_lock() else { continue };
+            let Some(contents) = guard.as_deref() else { continue };
+            contents.prefetch_parts(record);
+            if has_mail {
+                with_mail.push((guard, record));
+            }
+        }
+        for (guard, record) in &with_mail {
+            let Some(contents) = guard.as_deref() else { continue };
+            for device in record.devices() {
+                contents.mailboxes.get(device.get(HotDevice::MAILBOX)).prefetch();
+            }
+        }
     }
 }

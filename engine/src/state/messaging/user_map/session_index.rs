@@ -1,179 +1,266 @@
 //! Session look-ups without a lock.
 //!
 //! ```text
-//!   heads, one for each bucket ──▶ arena: slots of users ──▶ gateway table
+//!   heads, one for each bucket ──▶ index entry ──▶ hot record ──▶ gateway table
 //! ```
-//! Writers change the index while it is read. A reader detects that and tries again (see
+//! Writers change all of these while they are read. A reader detects that and tries again (see
 //! `seqlock`).
 //!
 //! A reader may hold the index for a short time after the map has been dropped. The memory
 //! therefore stays mapped until the last reference to the index is dropped.
 
-use std::{
-    io,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use smallvec::SmallVec;
 
 use super::{
-    arena::Arena,
+    arena::{Arena, ArenaBlock},
     gateway_table::GatewayTable,
-    mapped_words::MappedWords,
-    slot::{DeviceSlot, SlotKey},
-    slot_table::{HEAD_WORDS, SlotTable},
+    hot_record::HotRecord,
+    record_index::{RecordEntry, RecordIndex, entries_for},
+    user_key::{HashSecret, UserHashes, UserKey},
 };
-use crate::state::seqlock::try_read;
-use crate::{PRIMARY_DEVICE, SessionRecord, limits::USER_BUCKETS};
+use crate::{
+    PRIMARY_DEVICE, SessionRecord, limits::USER_BUCKETS, prefetch::prefetch_bytes, state::seqlock,
+};
 
 /// Number of lock-free attempts before a reader falls back to the bucket lock.
 const ATTEMPTS_MAX: usize = 64;
 /// Number of users whose memory a batch prefetches together.
-const PREFETCH_USERS: usize = 16;
-/// Index in `heads` at which the key for hashing long names starts.
-const SECRET_INDEX: usize = USER_BUCKETS * HEAD_WORDS;
+const PREFETCH_USERS: usize = 32;
+/// A prefetch covers a record with this many devices.
+const PREFETCH_DEVICES: usize = 2;
+const ORDER_BITS: u32 = 6;
 
 /// The numbers of a user's devices, ascending, each with its session if it is connected.
 pub type DeviceSessions = SmallVec<[(u16, Option<SessionRecord>); 2]>;
 
-/// The answer requires the lock of the user's bucket.
+/// Writes kept interrupting the reader. It must take the lock of the user's bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NeedsLock;
+
+#[derive(Debug, Default)]
+#[repr(align(16))]
+struct BucketHead {
+    /// Guards the bucket's table and its hot records.
+    version: AtomicU64,
+    /// The address and the order of the table's block; 0 before the first user.
+    table: AtomicU64,
+}
 
 /// The memory that readers access without a lock.
 #[derive(Debug)]
 pub(crate) struct SessionIndex {
-    /// The heads of all slot tables, then the key for hashing long names.
-    heads: MappedWords,
+    heads: [BucketHead; USER_BUCKETS],
+    secret: [AtomicU64; 3],
+    /// Every look-up reads a table. Apart from the records, the tables lie on few pages.
+    pub(super) tables: Arena,
+    /// Holds the hot records.
     pub(super) arena: Arena,
     pub(super) gateways: GatewayTable,
 }
 
 impl SessionIndex {
-    pub(super) fn new() -> io::Result<Self> {
-        Ok(Self {
-            heads: MappedWords::new(SECRET_INDEX + 2)?,
-            arena: Arena::new(),
-            gateways: GatewayTable::new()?,
-        })
+    pub(super) fn new() -> Self {
+        Self {
+            heads: std::array::from_fn(|_| BucketHead::default()),
+            secret: Default::default(),
+            tables: Arena::default(),
+            arena: Arena::default(),
+            gateways: GatewayTable::default(),
+        }
     }
 
-    /// Sets the key that long names are hashed with. The map must be empty.
-    pub(super) fn set_secret(&self, secret: [u64; 2]) {
-        let words = &self.heads.words()[SECRET_INDEX..];
-        words.iter().zip(secret).for_each(|(word, value)| word.store(value, Relaxed));
+    /// Sets the key of the keyed hash. The map must be empty.
+    pub(super) fn set_secret(&self, secret: HashSecret) {
+        self.secret.iter().zip(secret).for_each(|(word, value)| word.store(value, Relaxed));
     }
 
-    fn secret(&self) -> [u64; 2] {
-        std::array::from_fn(|at| self.heads.words()[SECRET_INDEX + at].load(Relaxed))
+    #[inline(always)]
+    pub(crate) fn key<'a>(&self, name: &'a [u8]) -> UserKey<'a> {
+        let [first, second, third] = &self.secret;
+        let secret = [first.load(Relaxed), second.load(Relaxed), third.load(Relaxed)];
+        UserKey { name, hashes: UserHashes::new(name, secret) }
     }
 
+    #[inline(always)]
+    pub(super) fn version(&self, bucket: usize) -> &AtomicU64 {
+        &self.heads[bucket].version
+    }
+
+    #[inline(always)]
+    fn table_block(&self, bucket: usize) -> ArenaBlock {
+        let word = self.heads[bucket].table.load(Relaxed);
+        ArenaBlock { address: word >> ORDER_BITS, order: word as u32 % (1 << ORDER_BITS) }
+    }
+
+    #[inline(always)]
+    fn table_in(&self, block: ArenaBlock) -> RecordIndex<'_> {
+        let words = self.tables.words_from(block.address);
+        RecordIndex(words.get(..1 << block.order).unwrap_or_default())
+    }
+
+    #[inline(always)]
+    pub(super) fn table(&self, bucket: usize) -> RecordIndex<'_> {
+        self.table_in(self.table_block(bucket))
+    }
+
+    /// Makes room for `users` in the table of a locked bucket.
     #[inline]
-    pub(crate) fn key(&self, name: &[u8]) -> SlotKey {
-        SlotKey::new(name, || self.secret())
+    pub(super) fn reserve(&self, bucket: usize, users: usize) {
+        let table = self.table(bucket);
+        if entries_for(users) > table.0.len() {
+            self.replace_table(bucket, users, &table.entries());
+        }
     }
 
-    #[inline]
-    pub(super) fn table(&self, bucket: usize) -> SlotTable<'_> {
-        let (heads, _): (&[[AtomicU64; HEAD_WORDS]], _) = self.heads.words().as_chunks();
-        SlotTable { head: &heads[bucket], arena: &self.arena }
+    /// Gives a locked bucket a new table with room for `users`. Readers use the old table meanwhile.
+    pub(super) fn replace_table(&self, bucket: usize, users: usize, entries: &[RecordEntry]) {
+        let block = self.tables.take(entries_for(users));
+        let table = self.table_in(block);
+        table.0.iter().for_each(|word| word.store(0, Relaxed));
+        entries.iter().for_each(|entry| table.insert(entry.hash(), entry.address()));
+        let old = self.table_block(bucket);
+        let word = block.address << ORDER_BITS | u64::from(block.order);
+        seqlock::write(self.version(bucket), || self.heads[bucket].table.store(word, Relaxed));
+        if old.address != 0 {
+            self.tables.free(old);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn record_at(&self, address: u64) -> HotRecord<'_> {
+        HotRecord::at(self.arena.words_from(address)).unwrap_or(HotRecord::absent())
+    }
+
+    /// The address and the record of a user. An absent user has address 0.
+    #[inline(always)]
+    pub(super) fn find(&self, key: UserKey<'_>) -> (u64, HotRecord<'_>) {
+        for address in self.table(key.hashes.bucket()).candidates(key.hashes.keyed) {
+            let words = self.prefetch_at(address, key.name.len());
+            if let Some(record) = HotRecord::named(words, key.name) {
+                return (address, record);
+            }
+        }
+        (0, HotRecord::absent())
+    }
+
+    /// Prefetches a record, and returns the words from its start on.
+    #[inline(always)]
+    pub(super) fn prefetch_at(&self, address: u64, name_bytes: usize) -> &[AtomicU64] {
+        let words = self.arena.words_from(address);
+        let len = HotRecord::words_for(name_bytes, PREFETCH_DEVICES);
+        prefetch_bytes(words.as_ptr(), len * size_of::<u64>());
+        words
+    }
+
+    /// The first step of a prefetch.
+    #[inline(always)]
+    pub(super) fn prefetch_entry(&self, key: UserKey<'_>) {
+        self.table(key.hashes.bucket()).prefetch(key.hashes.keyed);
+    }
+
+    /// The second step of a prefetch. Returns the words that probably begin with the user's record.
+    #[inline(always)]
+    pub(super) fn prefetch_record(&self, key: UserKey<'_>) -> &[AtomicU64] {
+        match self.table(key.hashes.bucket()).candidates(key.hashes.keyed).next() {
+            Some(address) => self.prefetch_at(address, key.name.len()),
+            None => &[],
+        }
     }
 
     /// Finds the session of a device. Any thread may call this at any time. It writes no shared
     /// memory.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn session(
         &self,
-        key: &SlotKey,
+        key: UserKey<'_>,
         device: u16,
     ) -> Result<Option<SessionRecord>, NeedsLock> {
-        self.read_table(key, |table| {
-            for slot in table.slots_of(key) {
-                if slot.device == device {
-                    return Ok(self.session_in(&slot));
-                } else if !slot.has_next {
-                    return Ok(None);
-                }
-            }
-            if table.has_overflow() { Err(NeedsLock) } else { Ok(None) }
-        })
+        self.read(key, |record| record.device_at(record.rank_of(device)?).session(&self.gateways))
     }
 
-    /// Like [`Self::session`], for all devices of a user.
+    /// Like [`Self::session`], for all devices of a user. Replaces the content of `out`.
     #[inline]
-    pub(crate) fn devices(&self, key: &SlotKey) -> Result<DeviceSessions, NeedsLock> {
-        self.read_table(key, |table| {
-            let mut devices = DeviceSessions::new();
-            for slot in table.slots_of(key) {
-                if slot.implies_primary {
-                    devices.push((PRIMARY_DEVICE, None));
-                }
-                devices.push((slot.device, self.session_in(&slot)));
-            }
-            if devices.is_empty() {
-                if table.has_overflow() {
-                    return Err(NeedsLock);
-                }
-                devices.push((PRIMARY_DEVICE, None));
-            }
-            Ok(devices)
-        })
+    pub(crate) fn devices(
+        &self,
+        key: UserKey<'_>,
+        out: &mut DeviceSessions,
+    ) -> Result<(), NeedsLock> {
+        self.read(
+            key,
+            #[inline(always)]
+            |record| self.list_devices(record, out),
+        )
+    }
+
+    #[inline(always)]
+    pub(super) fn list_devices(&self, record: HotRecord<'_>, out: &mut DeviceSessions) {
+        out.clear();
+        if record.implies_primary() {
+            out.push((PRIMARY_DEVICE, None));
+        }
+        for device in record.devices() {
+            out.push((device.number(), device.session(&self.gateways)));
+        }
     }
 
     /// Repeats `read` until no write has overlapped with it.
-    #[inline]
-    fn read_table<R>(
+    #[inline(always)]
+    fn read<R>(
         &self,
-        key: &SlotKey,
-        read: impl Fn(SlotTable<'_>) -> Result<R, NeedsLock>,
+        key: UserKey<'_>,
+        mut read: impl FnMut(HotRecord<'_>) -> R,
     ) -> Result<R, NeedsLock> {
-        let table = self.table(key.bucket);
+        let version = self.version(key.hashes.bucket());
         for _ in 0..ATTEMPTS_MAX {
-            if let Some(result) = try_read(table.version(), || read(table)) {
-                return result;
+            if let Some(before) = seqlock::begin_read(version) {
+                let (_, record) = self.find(key);
+                let result = read(record);
+                if seqlock::is_unchanged(version, before) {
+                    return Ok(result);
+                }
             }
             std::hint::spin_loop();
         }
         Err(NeedsLock)
     }
 
+    /// Calls `look_up` with the key of each name, in order. Prefetches the memory of several users
+    /// at a time, so that their cache misses overlap.
     #[inline]
-    pub(super) fn session_in(&self, slot: &DeviceSlot) -> Option<SessionRecord> {
-        let session = slot.session?;
-        let (gateway_id, incarnation) = self.gateways.get(session.gateway_number)?;
-        Some(SessionRecord {
-            gateway_id,
-            incarnation,
-            connection_id: session.connection_id,
-            epoch: session.epoch,
-            // A connected device is stored in a slot only if these two timestamps are equal.
-            connected_at_ms: slot.last_seen_ms,
-        })
+    pub(crate) fn for_each_key<'a>(
+        &self,
+        names: &[&'a [u8]],
+        mut look_up: impl FnMut(UserKey<'a>),
+    ) {
+        let mut hashes = [UserHashes::default(); PREFETCH_USERS];
+        for names in names.chunks(PREFETCH_USERS) {
+            self.prefetch_users(names, &mut hashes);
+            for (name, &hashes) in names.iter().zip(&hashes) {
+                look_up(UserKey { name, hashes });
+            }
+        }
     }
 
-    /// Calls `look_up` with each name and its key, in order. Prefetches the memory of several users
-    /// at a time, so that their cache misses overlap.
-    pub(crate) fn for_each_key(&self, names: &[&[u8]], mut look_up: impl FnMut(&[u8], &SlotKey)) {
-        for names in names.chunks(PREFETCH_USERS) {
-            let mut keys = [SlotKey::NONE; PREFETCH_USERS];
-            for (key, name) in keys.iter_mut().zip(names) {
-                *key = self.key(name);
-            }
-            let keys = &keys[..names.len()];
-            let prefetch = |sum: u64, key: &SlotKey| sum ^ self.table(key.bucket).prefetch(key);
-            // If the loaded values were not used, the compiler would remove the loads.
-            std::hint::black_box(keys.iter().fold(0, prefetch));
-            for (key, name) in keys.iter().zip(names) {
-                look_up(name, key);
-            }
+    fn prefetch_users(&self, names: &[&[u8]], hashes: &mut [UserHashes]) {
+        for (name, hashes) in names.iter().zip(&mut *hashes) {
+            *hashes = self.key(name).hashes;
+        }
+        // A prefetch waits for the translation of its address. In a short loop, these waits overlap.
+        for (name, &hashes) in names.iter().zip(&*hashes) {
+            self.prefetch_entry(UserKey { name, hashes });
+        }
+        for (name, &hashes) in names.iter().zip(&*hashes) {
+            self.prefetch_record(UserKey { name, hashes });
         }
     }
 
     /// Returns all memory to the system. Concurrent readers get wrong results, so call this only
     /// when the index is no longer needed.
     pub(super) fn discard(&self) {
+        self.tables.discard();
         self.arena.discard();
         self.gateways.discard();
-        self.heads.discard();
     }
 }

@@ -1,6 +1,8 @@
 //! Tests `UserMap` against a standard map as the model, and checks that concurrent readers never
 //! see a torn session.
 
+mod memory;
+mod seqlock;
 mod several_devices;
 
 use std::{
@@ -14,7 +16,8 @@ use super::*;
 use crate::{
     ClaimKey, DeviceId, SessionRecord,
     state::messaging::users::{
-        DeviceKeys, KeyClaim, MessageLocation, QueuedMessage, StoredDeviceList,
+        DeviceKeys, DeviceRecord, KeyClaim, Mailbox, MessageLocation, QueuedMessage,
+        StoredDeviceList,
     },
 };
 
@@ -28,17 +31,26 @@ fn session(gateway_id: u32, number: u64) -> SessionRecord {
     }
 }
 
-fn describe(user: &UserRecord) -> String {
+type UserModel = BTreeMap<Vec<u8>, UserRecord<'static>>;
+
+fn describe(user: &UserRecord<'_>) -> String {
     format!("{user:?}")
 }
 
-/// Generates short names, names of the maximum short length, and long names. The set is small, so
-/// that test steps often hit the same user.
-fn user_name(number: u16) -> Vec<u8> {
-    let length = [3, 16, 17, 36, 64][usize::from(number % 5)];
-    let mut name = vec![b'-'; length];
-    name[..2].copy_from_slice(&number.to_be_bytes());
-    name
+/// Names of several lengths that share one bucket, so that its table and its spaces get crowded.
+fn names_of_first_bucket(map: &UserMap, count: usize) -> Vec<Vec<u8>> {
+    let mut names = Vec::new();
+    let mut buffer = [b'-'; 64];
+    let mut number = 0_u32;
+    while names.len() < count {
+        number += 1;
+        buffer[..4].copy_from_slice(&number.to_le_bytes());
+        let name = &buffer[..[3, 16, 17, 36, 64][names.len() % 5]];
+        if map.key(name).hashes.bucket() == 0 {
+            names.push(name.to_vec());
+        }
+    }
+    names
 }
 
 #[derive(Clone, Debug)]
@@ -77,93 +89,181 @@ fn any_step() -> impl Strategy<Value = DeviceStep> {
     ]
 }
 
-fn build_keys([a, b]: [u64; 2]) -> Box<DeviceKeys> {
+fn build_keys([a, b]: [u64; 2]) -> DeviceKeys {
     let mut keys = DeviceKeys::new(QueuedMessage::for_test(a % 999 + 2, b % 2), 100);
     keys.record.set_location(MessageLocation::InBodyFile { file: a as u32, offset: b as u32 });
     keys.record.crc = !a as u32;
     let history = &mut keys.history;
     (history.losses, history.acknowledged_epoch, history.acknowledged_seq) = (!b as u32, a, b);
-    for request in 0..a as u8 % 4 {
+    for request in 0..a as u8 % 17 {
         let (device, claimer) = (DeviceId::new("ann", 1), DeviceId::new("bob", 1));
         let claim = ClaimKey { device, claimer, request_id: [request; 16] };
         keys.claim(KeyClaim::new(&[1; 16], &claim), false);
     }
-    Box::new(keys)
+    keys
 }
 
-fn apply_step(user: &mut UserRecord, device_number: u16, step: &DeviceStep, number: u64) {
-    let device = user.device_or_insert(device_number);
+fn build_list(version: u64, listed: Option<Vec<u16>>) -> StoredDeviceList<'static> {
+    let signed = version.to_le_bytes().to_vec().into();
+    StoredDeviceList { version, signed, devices: listed.map(Vec::into) }
+}
+
+fn push_message(mailbox: &mut Mailbox, seq: u64) {
+    mailbox.push(QueuedMessage::for_test(seq, mailbox.tail()));
+}
+
+/// Applies a step to a user of the model.
+fn apply_step(user: &mut UserRecord<'_>, device_number: u16, step: &DeviceStep, number: u64) {
+    let found = user.devices.binary_search_by_key(&device_number, |device| device.number);
+    let (Ok(rank) | Err(rank)) = found;
+    if found.is_err() {
+        user.devices.insert(rank, DeviceRecord::new(device_number));
+    }
+    let device = &mut user.devices[rank];
     match step.clone() {
         DeviceStep::Claim(gateway) => {
-            (device.session, device.last_seen_ms) = (Some(session(gateway, number)), number);
+            device.session = Some(session(gateway, number));
+            device.last_seen_ms = number;
         }
-        DeviceStep::EndSession => drop(device.end_session(number + 7)),
-        DeviceStep::Push => {
-            device.mailbox.push(QueuedMessage::for_test(number, device.mailbox.tail()));
+        DeviceStep::EndSession => {
+            device.session = None;
+            device.last_seen_ms = number + 7;
         }
-        DeviceStep::ClearMailbox => drop(device.mailbox.clear()),
+        DeviceStep::Push => push_message(device.mailbox.to_mut(), number),
+        DeviceStep::ClearMailbox => drop(device.mailbox.to_mut().clear()),
         DeviceStep::SetPushToken(length) => {
             device.push_token = length.map(|length| vec![number as u8; length].into());
         }
         DeviceStep::SetLastSeen(ms) => device.last_seen_ms = ms,
         DeviceStep::PublishKeys(values) => device.keys = Some(build_keys(values)),
-        DeviceStep::SetList(listed) => user.set_device_list(StoredDeviceList {
-            version: number,
-            signed: number.to_le_bytes().into(),
-            devices: listed.map(Vec::into),
-        }),
+        DeviceStep::SetList(listed) => user.device_list = Some(build_list(number, listed)),
         DeviceStep::MarkErased => device.is_erased = true,
-        DeviceStep::RemoveDevice => drop(user.remove(device_number)),
+        DeviceStep::RemoveDevice => drop(user.devices.remove(rank)),
         DeviceStep::RemoveUser => *user = UserRecord::default(),
     }
+    prune(user);
+}
+
+fn is_primary_unlisted(user: &UserRecord<'_>) -> bool {
+    user.device_list.as_ref().is_some_and(|list| list.omits(1))
+}
+
+fn prune(user: &mut UserRecord<'_>) {
+    if user.devices.iter().all(|device| device.keys.is_none()) {
+        user.device_list = None;
+    }
+    let keeps_primary = is_primary_unlisted(user);
+    user.devices.retain(|it| {
+        let is_registered =
+            if it.number == 1 { keeps_primary && it.last_seen_ms > 0 } else { !it.is_erased };
+        let has_records = it.stored_records().next().is_some();
+        is_registered || has_records || it.session.is_some() || it.push_token.is_some()
+    });
+}
+
+fn expected_sessions(user: &UserRecord<'_>) -> DeviceSessions {
+    let mut sessions: BTreeMap<_, _> =
+        user.devices.iter().map(|it| (it.number, it.session)).collect();
+    if !is_primary_unlisted(user) {
+        sessions.entry(1).or_default();
+    }
+    sessions.into_iter().collect()
+}
+
+/// Applies a step to a user of the map.
+fn write_step(user: &mut UserWriter<'_>, device_number: u16, step: &DeviceStep, number: u64) {
+    let mut device = user.device_or_insert(device_number);
+    match step.clone() {
+        DeviceStep::Claim(gateway) => device.set_online(&session(gateway, number), number),
+        DeviceStep::EndSession => device.set_offline(number + 7),
+        DeviceStep::Push => device.change_mailbox(|mailbox| push_message(mailbox, number)),
+        DeviceStep::ClearMailbox => drop(device.change_mailbox(Mailbox::clear)),
+        DeviceStep::SetPushToken(length) => {
+            device.set_push_token(length.map(|length| vec![number as u8; length]).as_deref());
+        }
+        DeviceStep::SetLastSeen(ms) => match device.view().session() {
+            Some(session) => device.set_online(&session, ms),
+            None => device.set_offline(ms),
+        },
+        DeviceStep::PublishKeys(values) => device.set_keys(Some(&build_keys(values))),
+        DeviceStep::SetList(listed) => user.set_device_list(Some(&build_list(number, listed))),
+        DeviceStep::MarkErased => device.set_erased(true),
+        DeviceStep::RemoveDevice => user.remove_device(device_number),
+        DeviceStep::RemoveUser => user.clear(),
+    }
+}
+
+fn build_user(devices: u16, number: u64) -> UserRecord<'static> {
+    let mut user = UserRecord::default();
+    for device in 1..=devices {
+        for step in [DeviceStep::Claim(1), DeviceStep::Push, DeviceStep::PublishKeys([number, 0])] {
+            apply_step(&mut user, device, &step, number);
+        }
+    }
+    user
+}
+
+fn replace_user(map: &UserMap, name: &[u8], mut user: UserRecord<'_>) {
+    map.write(name, |writer| {
+        writer.clear();
+        writer.create(&mut user, |origin| map.session_index.gateways.acquire(origin, 1));
+    });
 }
 
 /// Looks up the session of the primary device, with the lock if necessary.
 fn primary_session(map: &UserMap, name: &[u8]) -> Option<SessionRecord> {
-    let found = map.session_index.session(&map.session_index.key(name), 1);
-    found.unwrap_or_else(|_| map.read(name, |user| user?.device(1)?.session))
+    let found = map.session_index.session(map.key(name), 1);
+    found.unwrap_or_else(|_| map.read(name, |user| user.device(1)?.session()))
 }
 
-/// Removes all users, and checks that they leave no side entry and no gateway number behind.
+fn sessions_without_lock(map: &UserMap, name: &[u8]) -> Option<DeviceSessions> {
+    let mut devices = DeviceSessions::new();
+    map.session_index.devices(map.key(name), &mut devices).ok()?;
+    Some(devices)
+}
+
+/// Removes all users, and checks that they leave no record, mailbox or gateway number behind.
 fn assert_nothing_leaks<'a>(map: &UserMap, names: impl Iterator<Item = &'a Vec<u8>>) {
     for name in names {
-        map.with_bucket(map.session_index.key(name).bucket, |bucket| {
-            bucket.change(
-                name,
-                &bucket.index.key(name),
-                |_| (),
-                |user| *user = UserRecord::default(),
-            );
-            let contents = &bucket.contents;
-            assert!(
-                !contents.is_empty()
-                    || (contents.mailboxes.is_empty() && contents.details.is_empty())
-            );
-        });
+        map.write(name, |user| user.clear());
+        assert_eq!(primary_session(map, name), None);
     }
-    assert!(map.buckets.iter().all(|bucket| bucket.lock().is_none()));
-    assert!(map.session_index.gateways.is_empty());
+    for (number, bucket) in map.buckets.iter().enumerate() {
+        let Some(contents) = &*bucket.lock() else { continue };
+        assert!(map.session_index.table(number).entries().is_empty());
+        assert!(contents.mailboxes.is_empty());
+        assert_eq!(contents.cold.allocated_bytes(), 0);
+        assert_eq!(contents.totals, UserTotals::default());
+    }
+    assert!(map.session_gateways().is_empty());
 }
 
-fn assert_equals_model(map: &UserMap, model: &BTreeMap<Vec<u8>, UserRecord>) {
-    let mut seen = BTreeMap::new();
-    let (mut totals, mut expected) = (Default::default(), Default::default());
+fn collect_users(map: &UserMap) -> UserModel {
+    let mut users = UserModel::new();
     for index in 0..USER_BUCKETS {
         map.read_bucket(index, |bucket| {
             let Some(bucket) = bucket else { return };
-            bucket.for_each(|name, user| drop(seen.insert(name.to_vec(), describe(user))));
-            totals = UserTotals::plus(totals, bucket.totals());
+            bucket.for_each(|name, user| {
+                assert!(users.insert(name.to_vec(), user.to_record().expect("a record")).is_none());
+            });
         });
-        assert!(map.session_index().table(index).is_consistent());
     }
-    let expected_users: BTreeMap<_, _> =
-        model.iter().map(|(name, user)| (name.clone(), describe(user))).collect();
-    assert_eq!(seen, expected_users);
-    model.values().for_each(|user| {
-        expected = UserTotals::plus(expected, user.totals());
-    });
-    assert_eq!(totals, expected);
-    assert_eq!(map.totals(), expected);
+    users
+}
+
+fn assert_equals_model(map: &UserMap, model: &UserModel) {
+    let users = collect_users(map);
+    assert!(users.keys().eq(model.keys()));
+    let mut totals = UserTotals { users: model.len() as u64, ..UserTotals::default() };
+    for (name, user) in model {
+        assert_eq!(describe(&users[name]), describe(user));
+        assert_eq!(sessions_without_lock(map, name), Some(expected_sessions(user)));
+        for device in &user.devices {
+            totals.sessions += u64::from(device.session.is_some());
+            totals.mailboxes = totals.mailboxes.plus(device.mailbox.usage());
+        }
+    }
+    assert_eq!(map.totals(), totals);
 }
 
 proptest! {
@@ -172,83 +272,143 @@ proptest! {
     fn user_map_behaves_as_an_ordinary_map(
         steps in proptest::collection::vec((prop_oneof![0_u16..10, 0_u16..400], any_device(), any_step()), 0..1_200),
     ) {
-        let (map, mut model) = (UserMap::new(&[3; 16]), BTreeMap::<Vec<u8>, UserRecord>::new());
-        for (number, (user, device, step)) in steps.iter().enumerate() {
-            let (name, number) = (user_name(*user), number as u64 + 1);
-            let mut user = model.remove(&name).unwrap_or_default();
+        let map = UserMap::new(&[3; 16]);
+        let mut model = UserModel::new();
+        let mut names = names_of_first_bucket(&map, 200);
+        names.extend((0..200).map(|n| format!("user {n}").into_bytes()));
+        for (number, (user, device, step)) in (1..).zip(&steps) {
+            let name = &names[usize::from(*user)];
+            let mut user = model.remove(name).unwrap_or_default();
             apply_step(&mut user, *device, step, number);
-            if !user.prune() {
-                model.insert(name.clone(), user);
+            map.write(name, |user| write_step(user, *device, step, number));
+            let stored = map.read(name, |user| user.to_record()).unwrap_or_default();
+            prop_assert_eq!(describe(&stored), describe(&user));
+            prop_assert_eq!(sessions_without_lock(&map, name), Some(expected_sessions(&user)));
+            for number in [0, 1, 2, 3, 300, u16::MAX] {
+                let device = user.devices.iter().find(|it| it.number == number);
+                let found = map.session_index.session(map.key(name), number);
+                prop_assert_eq!(found, Ok(device.and_then(|it| it.session)));
             }
-            map.write(&name, |user| apply_step(user, *device, step, number));
-            let kept = model.get(&name);
-            prop_assert_eq!(
-                map.read(&name, |user| user.map(describe)),
-                kept.map(describe)
-            );
-            let connected = kept.and_then(|user| user.device(1)?.session);
-            prop_assert_eq!(primary_session(&map, &name), connected);
-            let (index, user) = (map.session_index(), kept.cloned().unwrap_or_default());
-            let key = index.key(&name);
-            if let Ok(devices) = index.devices(&key) {
-                prop_assert_eq!(devices, user.device_sessions());
-                for device in [0, 1, 2, 3, 300, u16::MAX] {
-                    let expected = user.device(device).and_then(|it| it.session);
-                    prop_assert_eq!(index.session(&key, device), Ok(expected));
-                }
-            } else {
-                let mut devices = model.values().flat_map(UserRecord::devices);
-                prop_assert!(devices.any(|it| it.last_seen_ms > slot::LAST_SEEN_MS_MAX));
+            if !user.devices.is_empty() {
+                model.insert(name.clone(), user);
             }
         }
         assert_equals_model(&map, &model);
         let names: Vec<&[u8]> = model.keys().map(Vec::as_slice).collect();
         let mut keys = Vec::new();
-        map.session_index().for_each_key(&names, |_, key| keys.push(*key));
-        prop_assert!(keys.into_iter().eq(names.iter().map(|name| map.session_index().key(name))));
+        map.session_index().for_each_key(&names, |key| keys.push(key));
+        prop_assert!(keys.into_iter().eq(names.iter().map(|name| map.key(name))));
         assert_nothing_leaks(&map, model.keys());
+        assert_bulk_load_gives(&model);
+    }
+}
+
+fn assert_bulk_load_gives(model: &UserModel) {
+    let map = UserMap::new(&[7; 16]);
+    for is_first_load in [true, false] {
+        let mut loader = map.bulk_load();
+        model.iter().for_each(|(name, user)| loader.add_user(name, &mut user.clone()));
+        assert_eq!(loader.finish(), is_first_load || model.is_empty(), "the same user twice");
+        assert_equals_model(&map, model);
+    }
+    assert_nothing_leaks(&map, model.keys());
+}
+
+#[test]
+fn bulk_load_of_sessions_gives_the_same_map_as_single_writes() {
+    let written = UserMap::new(&[3; 16]);
+    let loaded = UserMap::new(&[3; 16]);
+    let mut names = names_of_first_bucket(&written, 300);
+    names.extend((0..300).map(|n| format!("user {n}").into_bytes()));
+    let mut loader = loaded.bulk_load();
+    for (n, name) in (0..).zip(&names) {
+        claim_session(&written, name, n);
+        loader.add_session(name, &session(1, n));
+    }
+    assert!(loader.finish());
+    for name in &names {
+        let mut loader = loaded.bulk_load();
+        loader.add_session(name, &session(2, 0));
+        assert!(!loader.finish(), "the same user twice");
+    }
+    assert_equals_model(&loaded, &collect_users(&written));
+    assert_nothing_leaks(&loaded, names.iter());
+}
+
+#[test]
+fn history_survives_numbers_that_outgrow_their_bytes() {
+    let map = UserMap::new(&[3; 16]);
+    let mut user = build_user(2, 1);
+    replace_user(&map, b"ann", user.clone());
+    for bits in (0..64).chain([0]) {
+        let history = &mut user.devices[0].keys.as_mut().expect("keys").history;
+        history.losses = 1 << (bits / 2);
+        history.acknowledged_seq = 1 << bits;
+        map.write(b"ann", |user| user.device_or_insert(1).change_history(|old| *old = *history));
+        assert_equals_model(&map, &UserModel::from([(b"ann".to_vec(), user.clone())]));
     }
 }
 
 fn claim_session(map: &UserMap, name: &[u8], number: u64) {
-    map.write(name, |user| {
-        let device = user.device_or_insert(1);
-        device.session = Some(session(1, number));
-        device.last_seen_ms = number;
-    });
+    map.write(name, |user| write_step(user, 1, &DeviceStep::Claim(1), number));
 }
 
 #[test]
 fn bucket_grows_from_small_to_large_blocks_and_frees_them() {
     let map = UserMap::new(&[3; 16]);
-    let in_first = |n: &u64| map.session_index().key(&n.to_be_bytes()).bucket == 0;
-    let names: Vec<u64> = (0..6_000_000).filter(in_first).collect();
-    assert!(names.len() > 5_000);
-    names.iter().for_each(|n| claim_session(&map, &n.to_be_bytes(), *n));
-    assert!(map.session_index().table(0).is_consistent());
-    assert!(names.iter().all(|n| primary_session(&map, &n.to_be_bytes()) == Some(session(1, *n))));
-    for n in &names {
-        map.write(&n.to_be_bytes(), |user| *user = UserRecord::default());
-        assert_eq!(primary_session(&map, &n.to_be_bytes()), None);
+    let names = names_of_first_bucket(&map, 6_000);
+    (0..).zip(&names).for_each(|(n, name)| claim_session(&map, name, n));
+    assert!((0..).zip(&names).all(|(n, name)| primary_session(&map, name) == Some(session(1, n))));
+    assert_nothing_leaks(&map, names.iter());
+    assert!(map.session_index.arena.used_bytes(size_of::<u64>()) < 4_096);
+    assert!(map.session_index.tables.used_bytes(size_of::<u64>()) < 1_024);
+}
+
+#[test]
+fn names_that_differ_only_in_trailing_zeros_are_different_users() {
+    let map = UserMap::new(&[3; 16]);
+    for length in 0..=255 {
+        // The time has more bits than a hot record holds.
+        let number = u64::MAX - length as u64;
+        claim_session(&map, &vec![0; length], number);
+        assert_eq!(primary_session(&map, &vec![0; length]), Some(session(1, number)));
+        let (address, _) = map.session_index.find(map.key(&vec![0; length]));
+        let words = map.session_index.arena.words_from(address);
+        assert!(HotRecord::named(words, &vec![0; length + 1]).is_none());
+        assert!(HotRecord::named(words, &vec![0; length + 256]).is_none());
     }
-    assert_eq!(map.session_index().table(0).occupied_slots().count(), 0);
-    assert!(map.buckets[0].lock().is_none());
+    assert_eq!(collect_users(&map).len(), 256);
+}
+
+/// XXH3 multiplies two words of a name. A word that equals its public secret erases the other word.
+#[test]
+fn names_with_the_same_fixed_hash_spread_over_the_table() {
+    let map = UserMap::new(&[3; 16]);
+    let mut fixed_hashes = BTreeSet::new();
+    for n in 0..4_000 {
+        let name = [0xbe4b_a423_396c_feb8, n, 0, 0].map(u64::to_le_bytes).concat();
+        fixed_hashes.insert(map.key(&name).hashes.fixed);
+        claim_session(&map, &name, n);
+    }
+    assert_eq!(fixed_hashes.len(), 1);
+    for bucket in 0..USER_BUCKETS {
+        let table = map.session_index.table(bucket);
+        assert!(table.0.split(|entry| entry.load(Relaxed) == 0).all(|run| run.len() < 100));
+    }
+    assert_eq!(collect_users(&map).len(), 4_000);
 }
 
 #[test]
 fn empty_buckets_have_no_contents_and_no_expiry() {
     let map = UserMap::new(&[3; 16]);
-    let add_message = |user: &mut UserRecord| {
-        user.device_or_insert(1).mailbox.push(QueuedMessage::for_test(1, 0));
-    };
-    map.write(b"alice", add_message);
-    let used = map.session_index().key(b"alice").bucket;
+    map.write(b"alice", |user| write_step(user, 1, &DeviceStep::Push, 1));
+    let used = map.key(b"alice").hashes.bucket();
     for (index, next_expiry_ms) in map.next_expiries_ms().enumerate() {
         assert_eq!(map.read_bucket(index, |bucket| bucket.is_some()), index == used);
         assert_eq!(next_expiry_ms, if index == used { 9 } else { u64::MAX });
     }
     assert!(map.may_have_expired(used, 9) && !map.may_have_expired(used, 8));
-    map.write(b"alice", |user| *user = UserRecord::default());
+    map.write(b"alice", |user| user.clear());
     assert_eq!(map.next_expiries_ms().min(), Some(u64::MAX));
 }
 
@@ -282,17 +442,16 @@ fn readers_never_see_a_mix_of_two_sessions() {
         for round in 1..=ROUNDS {
             for n in 0..USERS {
                 let removed = (n + USERS / 2) % USERS;
-                map.write(name(removed).as_flattened(), |user| *user = UserRecord::default());
+                map.write(name(removed).as_flattened(), |user| user.clear());
                 map.write(name(n).as_flattened(), |user| {
-                    let device = user.device_or_insert(1);
-                    device.last_seen_ms = round;
-                    device.session = Some(SessionRecord {
+                    let session = SessionRecord {
                         gateway_id: (n % 16 + round) as u32,
                         incarnation: round,
                         connection_id: round * USERS + n,
                         epoch: round + n,
                         connected_at_ms: round,
-                    });
+                    };
+                    user.device_or_insert(1).set_online(&session, round);
                 });
             }
         }

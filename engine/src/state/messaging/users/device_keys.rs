@@ -10,7 +10,7 @@ use siphasher::sip::SipHasher13;
 
 use super::{
     QueuedMessage,
-    packing::{put_number, take_number},
+    packing::{overwrite_number, put_number, put_padded_number, take_number, take_u32},
 };
 use crate::{
     MessageKind, Position,
@@ -42,6 +42,42 @@ pub struct MailboxHistory {
     pub acknowledged_epoch: u64,
     /// The highest seq of acknowledged content that had the longest ttl and came from another device.
     pub acknowledged_seq: u64,
+}
+
+/// The part of [`DeviceKeys`] that logins read and acknowledgements change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DeviceKeyStatus {
+    pub(crate) one_time_keys_left: u16,
+    pub(crate) history: MailboxHistory,
+}
+
+impl DeviceKeyStatus {
+    pub(crate) fn pack(&self, out: &mut Vec<u8>) {
+        put_number(out, self.one_time_keys_left);
+        put_number(out, self.history.losses);
+        put_padded_number(out, self.history.acknowledged_epoch);
+        put_padded_number(out, self.history.acknowledged_seq);
+    }
+
+    /// Replaces the output of [`Self::pack`]. Returns false if it is too short, and must be packed anew.
+    #[inline]
+    pub(crate) fn overwrite(&self, mut packed: &mut [u8]) -> bool {
+        overwrite_number(&mut packed, self.one_time_keys_left.into())
+            && overwrite_number(&mut packed, self.history.losses.into())
+            && overwrite_number(&mut packed, self.history.acknowledged_epoch)
+            && overwrite_number(&mut packed, self.history.acknowledged_seq)
+    }
+
+    #[inline]
+    pub(crate) fn unpack(mut packed: &[u8]) -> Self {
+        let one_time_keys_left = take_number(&mut packed) as u16;
+        let history = MailboxHistory {
+            losses: take_number(&mut packed) as u32,
+            acknowledged_epoch: take_number(&mut packed),
+            acknowledged_seq: take_number(&mut packed),
+        };
+        Self { one_time_keys_left, history }
+    }
 }
 
 /// Identifies a claim by two keyed hashes: one of the claiming user, and one of the whole claim.
@@ -109,36 +145,27 @@ impl DeviceKeys {
         u16::try_from(number).ok()
     }
 
-    pub(super) fn pack(&self, out: &mut Vec<u8>) {
-        let Self { record, one_time_keys, claims, history } = self;
-        let MailboxHistory { losses, acknowledged_epoch, acknowledged_seq } = *history;
-        record.pack_varints(out);
-        put_number(out, *one_time_keys);
-        for number in [losses.into(), acknowledged_epoch, acknowledged_seq, claims.len() as u64] {
-            put_number(out, number);
-        }
-        for claim in claims {
-            out.extend(
-                (u64::from(claim.user) << u32::BITS | u64::from(claim.request)).to_le_bytes(),
-            );
+    pub(crate) fn status(&self) -> DeviceKeyStatus {
+        DeviceKeyStatus { one_time_keys_left: self.one_time_keys_left(), history: self.history }
+    }
+
+    /// Appends what [`Self::status`] lacks.
+    pub(crate) fn pack(&self, out: &mut Vec<u8>) {
+        self.record.pack_varints(out);
+        for claim in &self.claims {
+            out.extend_from_slice([claim.user, claim.request].map(u32::to_le_bytes).as_flattened());
         }
     }
 
-    pub(super) fn unpack(packed: &mut &[u8]) -> Self {
-        let record = QueuedMessage::unpack_varints(packed);
-        let one_time_keys = take_number(packed) as u16;
-        let history = MailboxHistory {
-            losses: take_number(packed) as u32,
-            acknowledged_epoch: take_number(packed),
-            acknowledged_seq: take_number(packed),
+    pub(crate) fn unpack(mut packed: &[u8], status: DeviceKeyStatus) -> Self {
+        let record = QueuedMessage::unpack_varints(&mut packed);
+        let unpack_claim = |mut bytes: &[u8]| KeyClaim {
+            user: take_u32(&mut bytes),
+            request: take_u32(&mut bytes),
         };
-        let length = take_number(packed) as usize * size_of::<u64>();
-        let (claims, _) = packed.split_off(..length).unwrap_or_default().as_chunks();
-        let claim = |bytes: &[u8; 8]| {
-            let word = u64::from_le_bytes(*bytes);
-            KeyClaim { user: (word >> u32::BITS) as u32, request: word as u32 }
-        };
-        Self { record, one_time_keys, claims: claims.iter().map(claim).collect(), history }
+        let claims: Vec<_> = packed.chunks(size_of::<KeyClaim>()).map(unpack_claim).collect();
+        let one_time_keys = status.one_time_keys_left + claims.len() as u16;
+        Self { record, one_time_keys, claims, history: status.history }
     }
 
     /// Encodes `one_time_keys` and `claims` into `out`, but not `record`.

@@ -5,8 +5,9 @@
 //!
 //! The decoder checks every field: the bytes may come from a damaged disk or from a peer.
 
+use std::borrow::Cow;
+
 use bytes::{BufMut, Bytes, BytesMut};
-use smallvec::SmallVec;
 
 use super::{
     DeviceKeys, DeviceRecord, Mailbox, MailboxHistory, MessageLocation, QueuedMessage,
@@ -61,11 +62,11 @@ pub(crate) type LocationCallback<'a> = &'a mut dyn FnMut(&QueuedMessage, usize);
 pub(crate) fn encode_user(
     out: &mut BytesMut,
     name: &[u8],
-    user: &UserRecord,
+    user: &UserRecord<'_>,
     mut on_location: Option<LocationCallback<'_>>,
 ) {
     put_bytes_with_u8_len(out, name);
-    if let Some(list) = user.device_list() {
+    if let Some(list) = &user.device_list {
         out.put_u8(HAS_DEVICE_LIST);
         out.put_u64_le(list.version);
         put_bytes_with_u16_len(out, &list.signed);
@@ -74,14 +75,14 @@ pub(crate) fn encode_user(
             encode_device_numbers(out, devices);
         }
     }
-    if let [device] = user.devices()
+    if let [device] = &user.devices[..]
         && device.number == PRIMARY_DEVICE
     {
         return encode_device(out, device, &mut on_location);
     }
     out.put_u8(SEVERAL_DEVICES);
-    put_count(out, user.devices().len());
-    for device in user.devices() {
+    put_count(out, user.devices.len());
+    for device in &user.devices {
         out.put_u16_le(device.number);
         encode_device(out, device, &mut on_location);
     }
@@ -89,7 +90,7 @@ pub(crate) fn encode_user(
 
 fn encode_device(
     out: &mut BytesMut,
-    device: &DeviceRecord,
+    device: &DeviceRecord<'_>,
     on_location: &mut Option<LocationCallback<'_>>,
 ) {
     let connected_at_ms = device.session.map(|session| session.connected_at_ms);
@@ -107,11 +108,10 @@ fn encode_device(
             | flag(history.is_some(), HAS_HISTORY),
     );
     if let Some(session) = &device.session {
-        out.put_u64_le(session.epoch);
-        out.put_u64_le(session.connection_id);
-        out.put_u64_le(session.connected_at_ms);
-        out.put_u64_le(session.incarnation);
-        out.put_u32_le(session.gateway_id);
+        let SessionRecord { epoch, connection_id, connected_at_ms, incarnation, gateway_id } =
+            *session;
+        let words = [epoch, connection_id, connected_at_ms, incarnation, gateway_id.into()];
+        out.extend_from_slice(&words.map(u64::to_le_bytes).as_flattened()[..SESSION_BYTES]);
     }
     if has_last_seen {
         out.put_u64_le(device.last_seen_ms);
@@ -147,26 +147,23 @@ fn encode_message(
     out.put_u32_le(message.shape());
     if let Some(on_location) = on_location {
         on_location(message, out.len());
-        encode_location(out, message.location());
+        out.extend_from_slice(&encode_location(message.location()));
     }
 }
 
-fn encode_location(out: &mut BytesMut, location: MessageLocation) {
+fn encode_location(location: MessageLocation) -> [u8; LOCATION_BYTES] {
     let (file, offset) = match location {
         MessageLocation::InLog { .. } => (0, 0),
         MessageLocation::InBodyFile { file, offset } => (file, offset),
         MessageLocation::Expired => (u32::MAX, 0),
     };
-    out.put_u32_le(file);
-    out.put_u32_le(offset);
+    (u64::from(offset) << u32::BITS | u64::from(file)).to_le_bytes()
 }
 
 /// Overwrites a location at the offset that [`encode_user`] gave to its callback.
 pub(crate) fn put_location(bytes: &mut BytesMut, offset: usize, location: MessageLocation) {
-    let mut encoded = BytesMut::with_capacity(LOCATION_BYTES);
-    encode_location(&mut encoded, location);
     if let Some(bytes) = bytes.get_mut(offset..offset + LOCATION_BYTES) {
-        bytes.copy_from_slice(&encoded);
+        bytes.copy_from_slice(&encode_location(location));
     }
 }
 
@@ -182,19 +179,24 @@ pub(crate) struct UserDecodeContext {
 
 /// A decoded user.
 #[derive(Debug)]
-pub(crate) enum DecodedUser {
-    /// The usual case, decoded without a [`UserRecord`]: the primary device is connected, was last
-    /// seen at the beginning of its session, and has no messages. There is no other device.
-    Online(SessionRecord),
+pub(crate) enum DecodedUser<'a> {
+    /// A frequent case, decoded without a [`UserRecord`]: the primary device is connected, was last
+    /// seen at the beginning of its session, and has nothing else. There is no other device.
+    Online(&'a SessionRecord),
     /// Any other user.
-    Other(UserRecord),
+    Other(&'a mut UserRecord<'static>),
 }
 
-impl DecodedUser {
-    pub(crate) fn into_record(self) -> UserRecord {
+impl DecodedUser<'_> {
+    pub(crate) fn into_record(self) -> UserRecord<'static> {
         match self {
-            Self::Online(session) => UserRecord::from_session(session),
-            Self::Other(user) => user,
+            Self::Online(session) => {
+                let mut device = DeviceRecord::new(PRIMARY_DEVICE);
+                device.session = Some(*session);
+                device.last_seen_ms = session.connected_at_ms;
+                UserRecord { devices: vec![device], device_list: None }
+            }
+            Self::Other(user) => std::mem::take(user),
         }
     }
 }
@@ -203,20 +205,24 @@ impl DecodedUser {
 pub(crate) fn decode_users(
     bytes: &Bytes,
     context: UserDecodeContext,
-    mut on_user: impl FnMut(&[u8], DecodedUser),
+    mut on_user: impl FnMut(&[u8], DecodedUser<'_>),
 ) -> Result<(), DecodeError> {
     let mut reader = ByteReader::new(bytes.clone());
+    let mut user = UserRecord::default();
     while reader.remaining() > 0 {
-        let name = reader.range_with_u8_len()?;
-        let user = match reader.u8()? {
-            HAS_SESSION => DecodedUser::Online(decode_session(&mut reader, context)?),
-            flags => DecodedUser::Other(decode_user(&mut reader, flags, context)?),
-        };
-        on_user(bytes.get(name).unwrap_or(&[]), user);
+        let name = bytes.get(reader.range_with_u8_len()?).unwrap_or(&[]);
+        let flags = reader.u8()?;
+        if flags == HAS_SESSION {
+            on_user(name, DecodedUser::Online(&decode_session(&mut reader, context)?));
+        } else {
+            decode_user(&mut reader, flags, context, &mut user)?;
+            on_user(name, DecodedUser::Other(&mut user));
+        }
     }
     Ok(())
 }
 
+#[inline(always)]
 fn decode_session(
     reader: &mut ByteReader,
     context: UserDecodeContext,
@@ -238,51 +244,56 @@ fn decode_session(
     Ok(session)
 }
 
+/// Replaces the content of `user`.
 fn decode_user(
     reader: &mut ByteReader,
-    flags: u8,
+    mut flags: u8,
     context: UserDecodeContext,
-) -> Result<UserRecord, DecodeError> {
-    let mut flags = flags;
-    let mut device_list = None;
+    user: &mut UserRecord<'static>,
+) -> Result<(), DecodeError> {
+    user.device_list = None;
+    user.devices.clear();
     if flags == HAS_DEVICE_LIST {
         let version = reader.u64()?;
         let signed = reader.bytes_with_u16_len("list of devices", DEVICE_LIST_BYTES_MAX)?;
-        let mut list = StoredDeviceList { version, signed: signed.as_ref().into(), devices: None };
+        let mut list = StoredDeviceList { version, signed: signed.to_vec().into(), devices: None };
         flags = reader.u8()?;
         if flags == HAS_LISTED_DEVICES {
             list.devices = Some(decode_device_numbers(reader)?.into());
             flags = reader.u8()?;
         }
-        device_list = Some(list);
+        user.device_list = Some(list);
     }
-    let mut devices = SmallVec::new();
     if flags == SEVERAL_DEVICES {
         for _ in 0..reader.count(2 + 1)? {
             let number = reader.u16()?;
             let flags = reader.u8()?;
-            devices.push(decode_device(reader, number, flags, context)?);
+            decode_device(reader, number, flags, context, &mut user.devices)?;
         }
     } else {
-        devices.push(decode_device(reader, PRIMARY_DEVICE, flags, context)?);
+        decode_device(reader, PRIMARY_DEVICE, flags, context, &mut user.devices)?;
     }
-    let user = UserRecord::from_devices(devices, device_list);
-    user.ok_or(DecodeError::Range { what: "devices", at: reader.offset() })
+    if !user.is_valid() {
+        return Err(DecodeError::Range { what: "devices", at: reader.offset() });
+    }
+    Ok(())
 }
 
+/// Appends a device to `devices`.
 fn decode_device(
     reader: &mut ByteReader,
     number: u16,
     flags: u8,
     context: UserDecodeContext,
-) -> Result<DeviceRecord, DecodeError> {
+    devices: &mut Vec<DeviceRecord<'static>>,
+) -> Result<(), DecodeError> {
     let is_erased = flags & IS_ERASED != 0;
     let has_lone_history = flags & (HAS_KEYS | HAS_HISTORY) == HAS_HISTORY;
     if flags & !DEVICE_FLAGS != 0 || has_lone_history || (is_erased && number == PRIMARY_DEVICE) {
         let at = reader.offset().saturating_sub(1);
         return Err(DecodeError::Tag { what: "device flags", tag: flags, at });
     }
-    let mut device = DeviceRecord { is_erased, ..DeviceRecord::new(number) };
+    let device = devices.push_mut(DeviceRecord { is_erased, ..DeviceRecord::new(number) });
     if flags & HAS_SESSION != 0 {
         let session = decode_session(reader, context)?;
         device.last_seen_ms = session.connected_at_ms;
@@ -293,10 +304,10 @@ fn decode_device(
     }
     if flags & HAS_PUSH_TOKEN != 0 {
         let token = reader.bytes_with_u16_len("push token", PUSH_TOKEN_BYTES_MAX)?;
-        device.push_token = Some(token.as_ref().into());
+        device.push_token = Some(token.to_vec().into());
     }
     if flags & HAS_MESSAGES != 0 {
-        device.mailbox = decode_mailbox(reader, context)?;
+        device.mailbox = Cow::Owned(decode_mailbox(reader, context)?);
     }
     if flags & HAS_KEYS != 0 {
         let mut keys = DeviceKeys::decode(reader, |reader| decode_message(reader, 0, context))?;
@@ -307,9 +318,9 @@ fn decode_device(
                 acknowledged_seq: reader.u64()?,
             };
         }
-        device.keys = Some(Box::new(keys));
+        device.keys = Some(keys);
     }
-    Ok(device)
+    Ok(())
 }
 
 fn decode_mailbox(

@@ -2,26 +2,30 @@
 //!
 //! ```text
 //!   Empty
-//!   One   the message itself                      40 bytes, in the mailbox
-//!   Many  ──▶ array │ usage │ earliest expiry     64 bytes, and 40 for each message
+//!   One     the message itself
+//!   Short   usage │ earliest expiry ──▶ a run: an array of up to 64 messages
+//!   Deep    ──▶ a tree of runs
 //! ```
 //! Most mailboxes have at most one message, and such a mailbox needs no allocation. It stores no
 //! usage or expiry either, because both follow from the message.
 
-mod message_queue;
+mod message_run;
+mod run_tree;
 mod usage;
 
-use std::ops::Range;
+use std::{collections::btree_map, ops::RangeInclusive};
 
-use smallvec::SmallVec;
-
-pub(crate) use message_queue::MessageQueue;
+use message_run::MessageRun;
+use run_tree::RunTree;
 pub(crate) use usage::MailboxUsage;
 use usage::UsageByKind;
 
 use super::QueuedMessage;
 use crate::{
-    FORMAT_FULL_RECEIPT_LIMITS, MessageKind, command::Rules, limits::MAILBOX_RECEIPTS_DIVISOR,
+    FORMAT_FULL_RECEIPT_LIMITS, MessageKind,
+    command::Rules,
+    limits::MAILBOX_RECEIPTS_DIVISOR,
+    prefetch::{prefetch, prefetch_bytes},
 };
 
 /// The queued messages of one device.
@@ -31,38 +35,68 @@ pub(crate) enum Mailbox {
     Empty,
     One(QueuedMessage),
     /// Two or more messages.
-    Many(Box<MessageQueue>),
+    Short(MessageRun),
+    /// Two or more runs.
+    Deep(Box<RunTree>),
 }
 
-const _: () = assert!(size_of::<Mailbox>() == 48);
+const _: () = assert!(size_of::<Mailbox>() <= 48);
 
 impl Mailbox {
-    fn as_slice(&self) -> &[QueuedMessage] {
+    /// The only run that can hold `seq`.
+    #[inline]
+    fn run_at(&self, seq: u64) -> &[QueuedMessage] {
         match self {
             Self::Empty => &[],
             Self::One(message) => std::slice::from_ref(message),
-            Self::Many(queue) => queue.as_slice(),
+            Self::Short(run) => run.as_slice(),
+            Self::Deep(tree) => tree.run_at(seq),
         }
     }
 
-    fn as_mut_slice(&mut self) -> &mut [QueuedMessage] {
+    fn run_at_mut(&mut self, seq: u64) -> &mut [QueuedMessage] {
         match self {
             Self::Empty => &mut [],
             Self::One(message) => std::slice::from_mut(message),
-            Self::Many(queue) => queue.as_mut_slice(),
+            Self::Short(run) => run.as_mut_slice(),
+            Self::Deep(tree) => tree.run_at_mut(seq),
+        }
+    }
+
+    /// The messages of the runs that follow [`Self::run_at`].
+    #[inline]
+    fn later_runs(&self, seq: u64) -> impl DoubleEndedIterator<Item = &QueuedMessage> {
+        let runs = match self {
+            Self::Deep(tree) => tree.runs_after(seq),
+            _ => btree_map::Range::default(),
+        };
+        runs.flat_map(|(_, run)| run.as_slice())
+    }
+
+    /// Prefetches the first message, the last one, and the place for the next.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        match self {
+            Self::Empty | Self::One(_) => {}
+            Self::Short(run) => {
+                let messages = run.as_slice().as_ptr_range();
+                prefetch_bytes(messages.start, 3 * size_of::<QueuedMessage>());
+                prefetch_bytes(messages.end.wrapping_sub(1), 2 * size_of::<QueuedMessage>());
+            }
+            Self::Deep(tree) => prefetch(&**tree),
         }
     }
 
     /// Reserves capacity for more messages. Has an effect only if there are two or more messages
     /// already.
     pub(crate) fn reserve(&mut self, additional: usize) {
-        if let Self::Many(queue) = self {
-            queue.reserve(additional);
+        if let Self::Short(run) = self {
+            run.reserve(additional);
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.as_slice().len()
+        self.usage().messages as usize
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -73,7 +107,8 @@ impl Mailbox {
         match self {
             Self::Empty => UsageByKind::default(),
             Self::One(message) => UsageByKind::of_message(message),
-            Self::Many(queue) => queue.usage(),
+            Self::Short(run) => run.usage(),
+            Self::Deep(tree) => tree.usage(),
         }
     }
 
@@ -88,12 +123,16 @@ impl Mailbox {
 
     /// The highest seq; 0 if the mailbox is empty.
     pub(crate) fn tail(&self) -> u64 {
-        self.as_slice().last().map_or(0, |message| message.seq())
+        let last_run = if let Self::Deep(tree) = self { tree.last_run() } else { self.run_at(0) };
+        last_run.last().map_or(0, |message| message.seq())
     }
 
     /// The highest seq of a message that has not expired at `now_ms`; 0 if there is no such
     /// message.
     pub(crate) fn tail_at(&self, now_ms: u64) -> u64 {
+        if self.next_expiry_ms() > now_ms {
+            return self.tail();
+        }
         let message = self.iter().rev().find(|message| !message.is_expired(now_ms));
         message.map_or(0, |message| message.seq())
     }
@@ -103,30 +142,55 @@ impl Mailbox {
         match self {
             Self::Empty => u64::MAX,
             Self::One(message) => message.expires_at_ms(),
-            Self::Many(queue) => queue.next_expiry_ms(),
+            Self::Short(run) => run.next_expiry_ms(),
+            Self::Deep(tree) => tree.next_expiry_ms(),
         }
     }
 
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &QueuedMessage> {
-        self.as_slice().iter()
+        self.run_at(0).iter().chain(self.later_runs(0))
     }
 
+    /// The caller may change only the locations of the messages.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut QueuedMessage> {
-        self.as_mut_slice().iter_mut()
+        let (only_run, runs) = match self {
+            Self::Deep(tree) => (&mut [][..], tree.runs_mut()),
+            other => (other.run_at_mut(0), btree_map::ValuesMut::default()),
+        };
+        only_run.iter_mut().chain(runs.flat_map(MessageRun::as_mut_slice))
     }
 
     /// The messages after `seq`, in order.
     pub(crate) fn messages_after(&self, seq: u64) -> impl Iterator<Item = &QueuedMessage> {
-        self.as_slice()[self.count_up_to(seq)..].iter()
+        let run = self.run_at(seq);
+        let start = run.partition_point(|message| message.seq() <= seq);
+        run[start..].iter().chain(self.later_runs(seq))
+    }
+
+    /// The messages that have expired at `now_ms`, in no defined order.
+    pub(crate) fn expired(&self, now_ms: u64) -> impl Iterator<Item = &QueuedMessage> {
+        let (only_run, due_runs) = match self {
+            Self::Deep(tree) => (&[][..], Some(tree.due_runs(now_ms))),
+            other => (other.run_at(0), None),
+        };
+        let candidates = only_run.iter().chain(due_runs.into_iter().flatten().flatten());
+        candidates.filter(move |message| message.is_expired(now_ms))
     }
 
     pub(crate) fn get(&self, seq: u64) -> Option<&QueuedMessage> {
-        self.messages_after(seq.checked_sub(1)?).next().filter(|message| message.seq() == seq)
+        let run = self.run_at(seq);
+        run.get(run.binary_search_by_key(&seq, QueuedMessage::seq).ok()?)
+    }
+
+    /// The caller may change only the location of the message.
+    pub(crate) fn get_mut(&mut self, seq: u64) -> Option<&mut QueuedMessage> {
+        let run = self.run_at_mut(seq);
+        run.get_mut(run.binary_search_by_key(&seq, QueuedMessage::seq).ok()?)
     }
 
     /// The seq of the first message, minus 1; 0 if the mailbox is empty.
     pub(crate) fn ack_floor(&self) -> u64 {
-        self.as_slice().first().map_or(0, |message| message.seq().saturating_sub(1))
+        self.iter().next().map_or(0, |message| message.seq().saturating_sub(1))
     }
 
     /// Whether one more message of this kind and size is within the limits. `format` is the shard's
@@ -168,23 +232,42 @@ impl Mailbox {
         }
         let mut dropped = 0;
         while !self.has_room_for(MessageKind::Content, body_len, rules, 1) {
-            let oldest = self.iter().position(|message| message.kind() == MessageKind::Content);
-            let Some(oldest) = oldest else { break };
-            dropped += self.remove_within(oldest..oldest + 1, |_| true) as u32;
+            let Some(oldest) = self.find_oldest_content() else { break };
+            self.remove(oldest..=oldest);
+            dropped += 1;
         }
         dropped
     }
 
-    /// Appends a message. Its seq must be above the tail.
+    fn find_oldest_content(&mut self) -> Option<u64> {
+        let after_seq = if let Self::Deep(tree) = self { tree.content_after_seq } else { 0 };
+        let seq =
+            self.messages_after(after_seq).find(|it| it.kind() == MessageKind::Content)?.seq();
+        if let Self::Deep(tree) = self {
+            tree.content_after_seq = seq - 1;
+        }
+        Some(seq)
+    }
+
+    /// Appends a message. Its seq must be above that of every earlier message.
+    #[inline]
     pub(crate) fn push(&mut self, message: QueuedMessage) {
         debug_assert!(self.tail() < message.seq());
         match self {
             Self::Empty => *self = Self::One(message),
-            Self::One(first) => {
-                *self = Self::Many(Box::new(MessageQueue::from_two(*first, message)))
-            }
-            Self::Many(queue) => queue.push(message),
+            Self::Short(run) if !run.is_full() => run.push(message),
+            Self::Deep(tree) => tree.push(message),
+            Self::One(_) | Self::Short(_) => self.grow_and_push(message),
         }
+    }
+
+    fn grow_and_push(&mut self, message: QueuedMessage) {
+        *self = match std::mem::take(self) {
+            Self::One(first) => Self::Short(MessageRun::new(first)),
+            Self::Short(run) => Self::Deep(Box::new(RunTree::new(run))),
+            other => other,
+        };
+        self.push(message);
     }
 
     /// Drops the messages that have expired at `now_ms`, and returns how many there were.
@@ -192,28 +275,31 @@ impl Mailbox {
         if self.next_expiry_ms() > now_ms {
             return 0;
         }
-        let dropped = self.remove_within(0..self.len(), |message| message.is_expired(now_ms));
-        if let Self::Many(queue) = self {
-            queue.update_next_expiry();
+        let len_before = self.len();
+        match self {
+            Self::Empty | Self::One(_) => *self = Self::Empty,
+            Self::Short(run) => run.drop_expired(now_ms),
+            Self::Deep(tree) => tree.drop_expired(now_ms),
         }
-        dropped as u64
+        self.shrink();
+        (len_before - self.len()) as u64
     }
 
     /// Removes the messages up to `up_to_seq` and those in `seqs`, and returns the number of
     /// removed messages. `seqs` need not be sorted and may contain seqs that are not in the
     /// mailbox.
-    ///
-    /// Removing the oldest or the newest messages costs the same in a mailbox of any depth.
     pub(crate) fn ack(&mut self, up_to_seq: u64, seqs: &[u64]) -> u32 {
-        let mut removed = self.remove_within(0..self.count_up_to(up_to_seq), |_| true);
-        let mut seqs = SmallVec::<[u64; 4]>::from_slice(seqs);
-        seqs.sort_unstable();
-        if let (Some(lowest), Some(highest)) = (seqs.first(), seqs.last()) {
-            let range = self.count_up_to(lowest.saturating_sub(1))..self.count_up_to(*highest);
-            let is_named = |message: &QueuedMessage| seqs.binary_search(&message.seq()).is_ok();
-            removed += self.remove_within(range, is_named);
+        let len_before = self.len();
+        if up_to_seq >= self.tail() {
+            *self = Self::Empty;
+        } else if up_to_seq > 0 {
+            self.remove(0..=up_to_seq);
         }
-        u32::try_from(removed).unwrap_or(u32::MAX)
+        // Seqs usually ascend. Removing the last one first shifts fewer messages.
+        for seq in seqs.iter().rev() {
+            self.remove(*seq..=*seq);
+        }
+        u32::try_from(len_before - self.len()).unwrap_or(u32::MAX)
     }
 
     /// Removes all messages, and returns their count and total body size.
@@ -221,35 +307,26 @@ impl Mailbox {
         std::mem::take(self).usage()
     }
 
-    /// The number of messages whose seq is `seq` or lower.
-    fn count_up_to(&self, seq: u64) -> usize {
-        self.as_slice().partition_point(|message| message.seq() <= seq)
+    fn remove(&mut self, seqs: RangeInclusive<u64>) {
+        match self {
+            Self::One(message) if seqs.contains(&message.seq()) => *self = Self::Empty,
+            Self::Empty | Self::One(_) => {}
+            Self::Short(run) => run.remove(&seqs),
+            Self::Deep(tree) => tree.remove(&seqs),
+        }
+        self.shrink();
     }
 
-    /// Removes those messages at the indexes `range` that `is_removed` selects, and returns their
-    /// number.
-    fn remove_within(
-        &mut self,
-        range: Range<usize>,
-        is_removed: impl Fn(&QueuedMessage) -> bool,
-    ) -> usize {
-        if range.is_empty() {
-            return 0;
+    /// Changes to a smaller form after a removal, if the messages fit one.
+    fn shrink(&mut self) {
+        if let Self::Deep(tree) = self
+            && let Some(run) = tree.take_only_run()
+        {
+            *self = Self::Short(run);
         }
-        let len_before = self.len();
-        match self {
-            Self::One(message) if is_removed(message) => *self = Self::Empty,
-            Self::Empty | Self::One(_) => {}
-            Self::Many(queue) => {
-                queue.remove_within(range, is_removed);
-                match queue.as_slice() {
-                    [] => *self = Self::Empty,
-                    [last] => *self = Self::One(*last),
-                    _ => {}
-                }
-            }
+        if self.len() <= 1 {
+            *self = self.run_at(0).first().map_or(Self::Empty, |last| Self::One(*last));
         }
-        len_before - self.len()
     }
 }
 

@@ -7,7 +7,7 @@
 //!   ttl 32 │ CRC of the record 32 │ file 32 │ offset 32
 //! ```
 
-use super::packing::{put_number, take_number};
+use super::packing::{put_number, take_number, take_u32};
 use crate::{
     MessageKind, Position,
     command::RecordRef,
@@ -152,9 +152,9 @@ impl QueuedMessage {
         for number in [address, link.rotate_right(DISTANCE_BITS), expiry ^ NEVER_EXPIRES] {
             put_number(out, number);
         }
-        for number in [!ttl_ms, crc, file, offset] {
-            put_number(out, number);
-        }
+        put_number(out, !ttl_ms);
+        // The location has a fixed length, so that a checkpoint changes it in place.
+        out.extend_from_slice([crc, file, offset].map(u32::to_le_bytes).as_flattened());
     }
 
     pub(super) fn unpack_varints(packed: &mut &[u8]) -> Self {
@@ -163,9 +163,9 @@ impl QueuedMessage {
             link: take_number(packed).rotate_left(DISTANCE_BITS),
             expiry: take_number(packed) ^ NEVER_EXPIRES,
             ttl_ms: !(take_number(packed) as u32),
-            crc: take_number(packed) as u32,
-            file: take_number(packed) as u32,
-            offset: take_number(packed) as u32,
+            crc: take_u32(packed),
+            file: take_u32(packed),
+            offset: take_u32(packed),
         }
     }
 

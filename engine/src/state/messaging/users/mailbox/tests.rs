@@ -34,6 +34,7 @@ fn any_step() -> impl Strategy<Value = MailboxStep> {
         8 => (0_u32..100, 0_u64..1_000).prop_map(|(len, expires)| MailboxStep::Push(len, expires)),
         2 => (0_u64..40).prop_map(MailboxStep::Ack),
         1 => proptest::collection::vec(0_u64..40, 0..4).prop_map(MailboxStep::AckSeqs),
+        1 => (0_u64..300).prop_map(|first| MailboxStep::AckSeqs((first..first + 99).collect())),
         1 => (0_u64..300).prop_map(MailboxStep::Expire),
     ]
 }
@@ -71,9 +72,11 @@ proptest! {
     #[test]
     fn mailbox_behaves_as_a_queue_with_exact_usage(
         steps in proptest::collection::vec(any_step(), 0..200),
+        backlog in prop_oneof![Just(0), 0_u64..400],
     ) {
         let (mut mailbox, mut model) = (Mailbox::default(), VecDeque::new());
-        for (at, step) in steps.into_iter().enumerate() {
+        let pushes = (0..backlog).map(|n| MailboxStep::Push(1, n * 37 % 500));
+        for (at, step) in pushes.chain(steps).enumerate() {
             apply_step(&mut mailbox, &mut model, at as u64 + 1, step);
             prop_assert!(mailbox.iter().eq(&model));
             prop_assert!(mailbox.iter_mut().map(|m| *m).eq(model.iter().copied()));
@@ -85,6 +88,8 @@ proptest! {
             let earliest = model.iter().map(QueuedMessage::expires_at_ms).min();
             prop_assert!(mailbox.next_expiry_ms() <= earliest.unwrap_or(u64::MAX));
             prop_assert_eq!(mailbox.tail(), model.back().map_or(0, |m| m.seq()));
+            let expired = model.iter().filter(|m| m.is_expired(20));
+            prop_assert_eq!(mailbox.expired(20).count(), expired.count());
             let middle = mailbox.tail().saturating_sub(3);
             let expected = model.iter().filter(|m| m.seq() > middle);
             prop_assert!(mailbox.messages_after(middle).eq(expected));
@@ -127,14 +132,15 @@ fn drop_oldest_drops_content_and_keeps_receipts() {
 fn long_queue_shrinks_as_messages_are_removed() {
     let mut mailbox = Mailbox::default();
     (1..=10_000).for_each(|seq| mailbox.push(message(seq, 0, 9)));
-    let capacity = |mailbox: &Mailbox| match mailbox {
-        Mailbox::Many(queue) => queue.capacity(),
+    let capacity = |mailbox: &mut Mailbox| match mailbox {
+        Mailbox::Short(run) => run.capacity(),
+        Mailbox::Deep(tree) => tree.runs_mut().map(|run| run.capacity()).sum(),
         _ => 0,
     };
-    assert!(capacity(&mailbox) < 12_500);
+    assert!(capacity(&mut mailbox) < 12_500);
     for seq in 1..10_000 {
         mailbox.ack(seq, &[]);
-        assert!(capacity(&mailbox) <= mailbox.len() * 4 + 8, "{} left", mailbox.len());
+        assert!(capacity(&mut mailbox) <= mailbox.len() * 4 + 8, "{} left", mailbox.len());
     }
     mailbox.ack(10_000, &[]);
     assert!(mailbox.is_empty());
@@ -162,4 +168,22 @@ fn acknowledging_the_oldest_or_the_newest_message_hardly_moves_the_others() {
     assert!(count_moves((2..=10_000).rev(), 1) < 20_000);
     // The device never acknowledges the first message.
     assert!(count_moves(2..10_000, 10_000) < 20_000);
+}
+
+#[test]
+fn acknowledging_in_the_middle_moves_neither_end() {
+    assert_eq!(count_moves(2_000..8_000, 1), 0);
+    assert_eq!(count_moves(2_000..8_000, 10_000), 0);
+}
+
+#[test]
+fn one_expired_message_of_a_deep_mailbox_is_found_in_its_run() {
+    let mut mailbox = Mailbox::default();
+    (1..=10_000).for_each(|seq| mailbox.push(message(seq, 0, if seq == 5_000 { 1 } else { 9 })));
+    let Mailbox::Deep(tree) = &mailbox else { panic!("the mailbox is not deep") };
+    assert_eq!(tree.due_runs(1).count(), 1);
+    assert_eq!(mailbox.drop_expired(1), 1);
+    assert_eq!(mailbox.next_expiry_ms(), 9);
+    assert_eq!(mailbox.drop_expired(9), 9_999);
+    assert!(mailbox.is_empty());
 }

@@ -22,14 +22,13 @@ impl MailboxUsage {
     }
 }
 
-/// Usage of a mailbox by kind of message. It takes 24 bytes in each mailbox with several messages.
-/// 32 bits are enough for the counts of one mailbox.
+/// Usage of a mailbox by kind of message. 32 bits are enough for the counts of one mailbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct UsageByKind {
-    content_bytes: u64,
-    receipt_bytes: u64,
-    content: u32,
-    receipts: u32,
+    pub(super) content_bytes: u64,
+    pub(super) receipt_bytes: u64,
+    pub(super) content: u32,
+    pub(super) receipts: u32,
 }
 
 impl UsageByKind {
@@ -64,9 +63,12 @@ impl UsageByKind {
         *bytes += message.body_len() as u64;
     }
 
-    pub(super) fn subtract(&mut self, message: &QueuedMessage) {
-        let (messages, bytes) = self.counts_mut(message.kind());
-        *messages = messages.saturating_sub(1);
-        *bytes = bytes.saturating_sub(message.body_len() as u64);
+    pub(super) fn minus(self, part: Self) -> Self {
+        Self {
+            content_bytes: self.content_bytes - part.content_bytes,
+            receipt_bytes: self.receipt_bytes - part.receipt_bytes,
+            content: self.content - part.content,
+            receipts: self.receipts - part.receipts,
+        }
     }
 }

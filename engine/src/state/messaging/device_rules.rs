@@ -1,0 +1,107 @@
+//! The rules that several commands share: which devices a user has, and which of them get a message.
+//!
+//! If the user has a signed list, it decides:
+//!
+//! | device | encrypted messages | other messages | at the limit of devices |
+//! |---|---|---|---|
+//! | listed | yes | yes | stays |
+//! | *unlinked*: has keys, and is not listed | no | no | makes room |
+//! | has no keys, and is not listed | no | yes | makes room if nothing waits for it |
+//! | primary, not listed, and has not logged in | no | no | |
+
+use smallvec::SmallVec;
+
+use super::{
+    user_map::{DeviceView, UserView},
+    users::Mailbox,
+};
+use crate::{MessageKind, PRIMARY_DEVICE, Rules, limits::UNLINKED_DEVICE_IDLE_MS};
+
+/// Whether a device gets a message for all devices of its user. `is_for_list`: the message was
+/// encrypted for the listed devices.
+pub(super) fn is_receiver(device: DeviceView<'_>, is_for_list: bool) -> bool {
+    !device.is_unlisted() || (!is_for_list && !device.has_keys() && device.last_seen_ms() > 0)
+}
+
+/// The devices that a claim removes. It decides first, so that the user keeps a record meanwhile.
+#[derive(Debug, Default)]
+pub(super) struct DeviceRemovals {
+    pub(super) numbers: SmallVec<[u16; 8]>,
+}
+
+impl DeviceRemovals {
+    /// Selects the unlinked devices that have been away for long, except the one that `claims`.
+    #[inline]
+    pub(super) fn of_unlinked(user: UserView<'_>, claims: u16, now_ms: u64) -> Self {
+        let mut removals = Self::default();
+        for device in user.devices().filter(|it| it.is_unlisted() && !it.is_connected()) {
+            let is_old = device.last_seen_ms().saturating_add(UNLINKED_DEVICE_IDLE_MS) <= now_ms;
+            if device.has_keys() && is_old && device.number() != claims {
+                removals.numbers.push(device.number());
+            }
+        }
+        removals
+    }
+
+    fn remaining<'a>(&self, user: UserView<'a>) -> impl Iterator<Item = DeviceView<'a>> {
+        user.devices().filter(|device| !self.numbers.contains(&device.number()))
+    }
+
+    /// Checks that the user may have this device. At the limit, a new device evicts one that was never
+    /// linked, or else the one that has been idle for the longest time. Returns the number of the
+    /// evicted device, or 0. `None` if no device can make room.
+    #[inline]
+    pub(super) fn admit(
+        &mut self,
+        user: UserView<'_>,
+        number: u16,
+        now_ms: u64,
+        rules: &Rules,
+    ) -> Option<u16> {
+        let has_room = || user.device_count() - self.numbers.len() < usize::from(rules.devices_max);
+        if user.has_device(number) || has_room() {
+            return Some(0);
+        }
+        let has_nothing_to_lose = |it: DeviceView<'_>| {
+            it.is_unlisted() && (it.has_keys() || !(it.has_messages() || it.has_push_token()))
+        };
+        let evicted = self.longest_idle(user, has_nothing_to_lose).or_else(|| {
+            let since_ms = now_ms.checked_sub(rules.device_idle_ms)?;
+            self.longest_idle(user, |it| {
+                it.number() != PRIMARY_DEVICE && it.last_seen_ms() <= since_ms
+            })
+        })?;
+        self.numbers.push(evicted);
+        Some(evicted)
+    }
+
+    /// The candidate that has been without a session for the longest time. Ties go to the lowest number.
+    fn longest_idle(
+        &self,
+        user: UserView<'_>,
+        is_candidate: impl Fn(DeviceView<'_>) -> bool,
+    ) -> Option<u16> {
+        let idle = self.remaining(user).filter(|it| !it.is_connected() && is_candidate(*it));
+        idle.min_by_key(|device| device.last_seen_ms()).map(DeviceView::number)
+    }
+
+    /// The messages for all devices that wait for a primary device that has not logged in, and that
+    /// no remaining device has acknowledged. They stay for the primary device too, because the shard may
+    /// have forgotten its last login.
+    pub(super) fn messages_for_first_device(&self, user: UserView<'_>) -> Mailbox {
+        let mut mailbox = Mailbox::default();
+        let Some(first) = self.remaining(user).next() else { return mailbox };
+        if first.number() != PRIMARY_DEVICE || first.last_seen_ms() != 0 || first.has_keys() {
+            return mailbox;
+        }
+        for message in first.mailbox().iter() {
+            let is_for_all =
+                message.kind() == MessageKind::Content && !message.is_for_primary_alone();
+            let mut others = self.remaining(user).skip(1);
+            if is_for_all && others.all(|it| it.mailbox().get(message.seq()).is_some()) {
+                mailbox.push(*message);
+            }
+        }
+        mailbox
+    }
+}

@@ -1,0 +1,227 @@
+//! Reads a user in place, under the lock of its bucket. Each method touches only what it returns.
+
+use std::borrow::Cow;
+
+use super::{
+    bucket_contents::BucketContents,
+    cold_record::{
+        LIST_FIELD, keys_field, read_field, signed_field, status_field, token_field, unpack_list,
+    },
+    hot_record::{HotDevice, HotRecord},
+    session_index::{DeviceSessions, SessionIndex},
+};
+use crate::{
+    PRIMARY_DEVICE, SessionRecord,
+    state::messaging::users::{
+        DeviceKeyStatus, DeviceKeys, DeviceRecord, Mailbox, StoredDeviceList, UserRecord,
+        take_number,
+    },
+};
+
+/// A user in the map. A user without a record has no stored devices.
+///
+/// Every user has a primary device. It is stored only while it has a session, a push token, messages
+/// or public keys. Other devices are stored from their first claim until they are removed.
+/// `device_rules` has the exceptions for users with a signed list.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UserView<'a> {
+    pub(super) index: &'a SessionIndex,
+    /// `None` if the bucket has never had a user.
+    pub(super) contents: Option<&'a BucketContents>,
+    pub(super) record: HotRecord<'a>,
+}
+
+impl<'a> UserView<'a> {
+    #[inline]
+    fn cold_field(self, field: usize) -> &'a [u8] {
+        let Some(contents) = self.contents else { return &[] };
+        read_field(contents.cold.get(self.record.get(HotRecord::COLD)), field)
+    }
+
+    #[inline]
+    pub(super) fn device_at(self, rank: usize) -> DeviceView<'a> {
+        DeviceView { user: self, rank, words: self.record.device_at(rank) }
+    }
+
+    /// The stored devices, ascending by number.
+    #[inline]
+    pub(crate) fn devices(self) -> impl ExactSizeIterator<Item = DeviceView<'a>> {
+        (0..self.record.devices().len()).map(move |rank| self.device_at(rank))
+    }
+
+    #[inline]
+    pub(crate) fn device(self, number: u16) -> Option<DeviceView<'a>> {
+        Some(self.device_at(self.record.rank_of(number)?))
+    }
+
+    /// True if the device is stored, or is a primary device that exists without being stored.
+    #[inline]
+    pub(crate) fn has_device(self, number: u16) -> bool {
+        (number == PRIMARY_DEVICE && self.record.implies_primary()) || self.device(number).is_some()
+    }
+
+    /// Number of devices, including a primary device that is not stored.
+    pub(crate) fn device_count(self) -> usize {
+        self.devices().len() + usize::from(self.record.implies_primary())
+    }
+
+    pub(crate) fn device_sessions(self) -> DeviceSessions {
+        let mut devices = DeviceSessions::new();
+        self.index.list_devices(self.record, &mut devices);
+        devices
+    }
+
+    /// The mailbox of a device; empty if the device is not stored.
+    #[inline]
+    pub(crate) fn mailbox(self, number: u16) -> &'a Mailbox {
+        self.device(number).map_or(&Mailbox::Empty, DeviceView::mailbox)
+    }
+
+    /// Whether any of the user's devices has published keys.
+    #[inline]
+    pub(crate) fn has_keys(self) -> bool {
+        self.devices().any(DeviceView::has_keys)
+    }
+
+    #[inline]
+    pub(crate) fn device_list(self) -> Option<StoredDeviceList<'a>> {
+        if self.record.get(HotRecord::HAS_LIST) == 0 {
+            return None;
+        }
+        let signed = self.cold_field(signed_field(self.devices().len()));
+        Some(unpack_list(self.cold_field(LIST_FIELD), signed))
+    }
+
+    /// Version of the device list; 0 if there is none.
+    #[inline]
+    pub(crate) fn device_list_version(self) -> u64 {
+        take_number(&mut self.cold_field(LIST_FIELD))
+    }
+
+    /// None of the user's messages expires before this time.
+    #[inline]
+    pub(crate) fn next_expiry_ms(self) -> u64 {
+        self.devices().map(|device| device.mailbox().next_expiry_ms()).min().unwrap_or(u64::MAX)
+    }
+
+    /// Replaces the content of `out` with all data of the user.
+    #[inline]
+    pub(crate) fn read_into(self, out: &mut UserRecord<'a>) {
+        // Assigning only what exists saves copies, which would slow a checkpoint down.
+        if out.device_list.is_some() || self.record.get(HotRecord::HAS_LIST) != 0 {
+            out.device_list = self.device_list();
+        }
+        out.devices.resize_with(self.devices().len(), || DeviceRecord::new(0));
+        for (out, device) in out.devices.iter_mut().zip(self.devices()) {
+            out.number = device.number();
+            out.session = device.session();
+            out.push_token = device.push_token().map(Cow::Borrowed);
+            out.last_seen_ms = device.last_seen_ms();
+            out.mailbox = Cow::Borrowed(device.mailbox());
+            if out.keys.is_some() || device.has_keys() {
+                out.keys = device.keys();
+            }
+            out.is_erased = device.is_erased();
+        }
+    }
+
+    /// Copies all data of the user. `None` if the user has no record.
+    pub(crate) fn to_record(self) -> Option<UserRecord<'static>> {
+        let mut user = UserRecord::default();
+        user.devices.reserve_exact(self.devices().len());
+        self.read_into(&mut user);
+        if user.devices.is_empty() { None } else { Some(user.into_owned()) }
+    }
+}
+
+/// A stored device. [`DeviceRecord`] describes its data.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DeviceView<'a> {
+    user: UserView<'a>,
+    rank: usize,
+    words: HotDevice<'a>,
+}
+
+impl<'a> DeviceView<'a> {
+    #[inline]
+    pub(crate) fn number(self) -> u16 {
+        self.words.number()
+    }
+
+    #[inline]
+    pub(crate) fn is_connected(self) -> bool {
+        self.words.get(HotDevice::GATEWAY) != 0
+    }
+
+    #[inline]
+    pub(crate) fn session(self) -> Option<SessionRecord> {
+        self.words.session(&self.user.index.gateways)
+    }
+
+    #[inline]
+    pub(crate) fn last_seen_ms(self) -> u64 {
+        self.words.last_seen_ms(&self.user.index.gateways)
+    }
+
+    #[inline]
+    pub(crate) fn is_erased(self) -> bool {
+        self.words.get(HotDevice::IS_ERASED) != 0
+    }
+
+    /// True if the shard knows the devices of the user's signed list, and this is not one of them.
+    #[inline]
+    pub(crate) fn is_unlisted(self) -> bool {
+        self.words.get(HotDevice::IS_UNLISTED) != 0
+    }
+
+    #[inline]
+    pub(crate) fn has_keys(self) -> bool {
+        self.words.get(HotDevice::HAS_KEYS) != 0
+    }
+
+    #[inline]
+    pub(crate) fn has_push_token(self) -> bool {
+        self.words.get(HotDevice::HAS_PUSH_TOKEN) != 0
+    }
+
+    #[inline]
+    pub(crate) fn has_messages(self) -> bool {
+        self.words.get(HotDevice::MAILBOX) != 0
+    }
+
+    #[inline]
+    pub(crate) fn mailbox(self) -> &'a Mailbox {
+        let number = self.words.get(HotDevice::MAILBOX);
+        self.user.contents.map_or(&Mailbox::Empty, |contents| contents.mailboxes.get(number))
+    }
+
+    #[inline]
+    pub(crate) fn push_token(self) -> Option<&'a [u8]> {
+        self.has_push_token().then(|| self.user.cold_field(token_field(self.rank)))
+    }
+
+    #[inline]
+    pub(crate) fn key_status(self) -> Option<DeviceKeyStatus> {
+        let field = status_field(self.rank);
+        self.has_keys().then(|| DeviceKeyStatus::unpack(self.user.cold_field(field)))
+    }
+
+    #[inline]
+    pub(crate) fn keys(self) -> Option<DeviceKeys> {
+        let status = self.key_status()?;
+        Some(DeviceKeys::unpack(self.user.cold_field(keys_field(self.rank)), status))
+    }
+
+    /// True if the device need not be stored.
+    #[inline]
+    pub(super) fn is_redundant(self) -> bool {
+        if self.is_connected() || self.has_messages() || self.has_keys() || self.has_push_token() {
+            return false;
+        }
+        if self.number() != PRIMARY_DEVICE {
+            return self.is_erased();
+        }
+        // Only being stored shows that an unlisted primary device has logged in.
+        !self.is_unlisted() || self.last_seen_ms() == 0
+    }
+}
