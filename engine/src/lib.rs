@@ -56,7 +56,8 @@ pub mod limits;
 pub mod log;
 mod log_id;
 mod machine_memory;
-mod os;
+#[doc(hidden)]
+pub mod os;
 #[doc(hidden)]
 pub mod planted;
 mod position;

@@ -9,6 +9,8 @@ mod unix;
 #[cfg(windows)]
 mod windows;
 
+#[cfg(target_os = "linux")]
+pub use unix::count_queued_socket_bytes;
 #[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(windows)]

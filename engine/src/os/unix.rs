@@ -24,6 +24,21 @@ fn uses_linux_calls() -> bool {
     !*IS_PORTABLE
 }
 
+/// The memory of the data that was written to a socket and that its peer has not taken yet. It is at
+/// least the length of that data.
+#[cfg(target_os = "linux")]
+pub fn count_queued_socket_bytes(socket: &File) -> io::Result<u64> {
+    use rustix::ioctl::{Getter, Opcode, ioctl};
+
+    const SIOCOUTQ: Opcode = 0x5411;
+    if cfg!(not(any(target_arch = "x86_64", target_arch = "aarch64"))) {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    // SAFETY: on these processors, the number is that of `SIOCOUTQ`, which writes one `int`.
+    let bytes = unsafe { ioctl(socket, Getter::<SIOCOUTQ, std::ffi::c_int>::new()) }?;
+    Ok(u64::try_from(bytes).unwrap_or(0))
+}
+
 static FORKS: AtomicU32 = AtomicU32::new(0);
 
 /// Makes [`fork_count`] count from now on.

@@ -357,13 +357,14 @@ impl GatewayBackend for EmbeddedGateway {
         device: DeviceId,
         connection_id: u64,
         issued_at_ms: u64,
+        push_token: &str,
     ) -> DirectoryFuture<'_, ClaimResult> {
         let claim = Claim {
             device: device.clone(),
             gateway_id: EMBEDDED_GATEWAY_ID,
             incarnation: INCARNATION,
             connection_id,
-            push_token: Bytes::new(),
+            push_token: Bytes::copy_from_slice(push_token.as_bytes()),
         };
         let command = ClaimWithToken { claim, token_issued_at_ms: issued_at_ms };
         Box::pin(async move {

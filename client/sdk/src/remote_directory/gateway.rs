@@ -114,17 +114,22 @@ impl GatewayBackend for RemoteGateway {
         device: DeviceId,
         connection_id: u64,
         issued_at_ms: u64,
+        push_token: &str,
     ) -> DirectoryFuture<'_, ClaimResult> {
         let item = claim_request::Item {
             device: Some(encode_device(device.clone())),
             connection_id,
             token_issued_at_ms: issued_at_ms,
+            push_token: push_token.to_owned(),
             ..claim_request::Item::default()
         };
         Box::pin(async move {
             let pending = PendingClaim::new(self.store.calls_for(&device.user));
             let attempt = || self.claim_once(item.clone(), &pending);
             let ((gateway_id, incarnation), claimed) = self.store.repeat(attempt).await?;
+            if !claimed.push_token_error.is_empty() {
+                tracing::warn!(reason = claimed.push_token_error, "a push token was not stored");
+            }
             match claimed.status() {
                 ItemStatus::Ok => Ok(ClaimResult::Claimed(Session {
                     device: device.clone(),

@@ -100,12 +100,14 @@ pub trait PresenceBackend {
 
 pub trait GatewayBackend: Send + Sync {
     fn has_lease(&self) -> bool;
-    /// If the future fails or is dropped, its session is released in the background.
+    /// If the future fails or is dropped, its session is released in the background. `push_token` is
+    /// that of a [`Claim`](crate::Claim).
     fn claim(
         &self,
         device: DeviceId,
         connection_id: u64,
         issued_at_ms: u64,
+        push_token: &str,
     ) -> DirectoryFuture<'_, ClaimResult>;
     /// Begins at once, and goes on if the future is dropped.
     fn release(&self, session: Session) -> DirectoryFuture<'static, ()>;

@@ -128,6 +128,16 @@ impl Gateway {
         wait(self.0.connect(device, issued_at)).map(Connection)
     }
 
+    /// See [`Gateway::connect_with_push_token`](super::Gateway::connect_with_push_token).
+    pub fn connect_with_push_token(
+        &self,
+        device: impl Into<DeviceId>,
+        issued_at: SystemTime,
+        push_token: &str,
+    ) -> Result<Connection, DirectoryError> {
+        wait(self.0.connect_with_push_token(device, issued_at, push_token)).map(Connection)
+    }
+
     /// See [`Gateway::close`](super::Gateway::close).
     pub fn close(self) -> Result<(), DirectoryError> {
         wait(self.0.close())

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use super::{SYSTEM_USER, error::DirectoryError};
 use crate::{
     ALL_DEVICES, DeviceId, is_valid_user,
-    limits::{BODY_BYTES_MAX, CLOCK_SKEW_MS_MAX, TOKEN_LIFE_MAX_MS, TTL_MS_MAX},
+    limits::{
+        BODY_BYTES_MAX, CLOCK_SKEW_MS_MAX, PUSH_TOKEN_BYTES_MAX, TOKEN_LIFE_MAX_MS, TTL_MS_MAX,
+    },
 };
 
 /// Accepts a user who can have a mailbox.
@@ -44,6 +46,14 @@ pub(super) fn copy_body(body: &[u8]) -> Result<Bytes, DirectoryError> {
         return Err(DirectoryError::BodyTooLarge { bytes: body.len() });
     }
     Ok(Bytes::copy_from_slice(body))
+}
+
+/// In a claim, an empty token would keep the stored one, and [`crate::NO_PUSH_TOKEN`] removes it.
+pub(super) fn convert_push_token(token: &str) -> Result<&str, DirectoryError> {
+    if token.len() > PUSH_TOKEN_BYTES_MAX || token.bytes().any(|byte| byte.is_ascii_control()) {
+        return Err(DirectoryError::InvalidPushToken { bytes: token.len() });
+    }
+    Ok(if token.is_empty() { "\0" } else { token })
 }
 
 /// Rounds up to milliseconds, because a ttl of 0 stands for the longest one in a command.

@@ -89,6 +89,7 @@ impl Connection {
         gateway: &Arc<RegisteredGateway>,
         device: DeviceId,
         issued_at: SystemTime,
+        push_token: &str,
     ) -> Result<Self, DirectoryError> {
         gateway.open.directory.check_process()?;
         checks::check_user(&device.user)?;
@@ -96,7 +97,7 @@ impl Connection {
         let now_ms = gateway.open.directory.backend.now_ms();
         let issued_at_ms = checks::convert_login_time(issued_at, now_ms)?;
         loop {
-            let connection = Self::claim(gateway, device.clone(), issued_at_ms).await?;
+            let connection = Self::claim(gateway, device.clone(), issued_at_ms, push_token).await?;
             // The lease was lost during the claim, and the gateway registers again.
             if connection.end_reason() != Some(ConnectionEnd::LeaseLost) {
                 return Ok(connection);
@@ -108,11 +109,13 @@ impl Connection {
         gateway: &Arc<RegisteredGateway>,
         device: DeviceId,
         issued_at_ms: u64,
+        push_token: &str,
     ) -> Result<Self, DirectoryError> {
         let signal = gateway.open.table.add()?;
         let user = device.user.clone();
         let entry = TableEntry { gateway: gateway.clone(), signal, user, needs_release: true };
-        let claim = gateway.backend.claim(device.clone(), entry.signal.id(), issued_at_ms);
+        let claim =
+            gateway.backend.claim(device.clone(), entry.signal.id(), issued_at_ms, push_token);
         let session = match claim.await? {
             ClaimResult::Claimed(session) => session,
             ClaimResult::Revoked => return Err(DirectoryError::LoginRevoked { device }),
@@ -220,12 +223,18 @@ impl Connection {
     /// # Errors
     /// [`DirectoryError::ConnectionEnded`] if the message is left to the device's next connection.
     pub async fn ack(&self, message: &Message) -> Result<(), DirectoryError> {
-        let (device, seq) = (self.device().clone(), message.seq());
+        let seq = message.seq();
         if message.connection_id != self.entry.signal.id() {
-            return Err(DirectoryError::NotHandedOut { device, seq });
+            return Err(DirectoryError::NotHandedOut { device: self.device().clone(), seq });
         }
+        self.ack_seq(seq).await
+    }
+
+    /// Like [`Self::ack`], for a caller that keeps only the seqs that this connection has handed out.
+    #[doc(hidden)]
+    pub async fn ack_seq(&self, seq: u64) -> Result<(), DirectoryError> {
         self.check_open()?;
-        if self.directory().backend.ack(device, self.session.epoch, seq).await? {
+        if self.directory().backend.ack(self.device().clone(), self.session.epoch, seq).await? {
             return Ok(());
         }
         // The news of the end is still on its way. If a look-up finds no reason, it is `Released`.

@@ -7,7 +7,9 @@ use thiserror::Error;
 use super::{SYSTEM_USER, devices::Devices};
 use crate::{
     DeviceId,
-    limits::{BODY_BYTES_MAX, NAME_BYTES_MAX, USER_BYTES_MAX, WATCHED_USERS_MAX},
+    limits::{
+        BODY_BYTES_MAX, NAME_BYTES_MAX, PUSH_TOKEN_BYTES_MAX, USER_BYTES_MAX, WATCHED_USERS_MAX,
+    },
     store::error::StoreError,
 };
 
@@ -44,6 +46,12 @@ pub enum DirectoryError {
          the last 30 days, and at most a minute ahead"
     )]
     InvalidLoginTime { issued_at_ms: u64, now_ms: u64 },
+    /// A push token is too long, or has a control character.
+    #[error(
+        "invalid push token of {bytes} bytes: it has at most {PUSH_TOKEN_BYTES_MAX}, and no control \
+         characters"
+    )]
+    InvalidPushToken { bytes: usize },
     /// A watch has no user, or too many.
     #[error("invalid watch of {users} users: it takes 1 to {WATCHED_USERS_MAX}")]
     InvalidWatchSize { users: usize },

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::SystemTime};
 
 use super::{
-    Directory,
+    Directory, checks,
     connection::{Connection, OpenTable, RegisteredGateway},
     error::DirectoryError,
 };
@@ -58,7 +58,22 @@ impl Gateway {
         device: impl Into<DeviceId>,
         issued_at: SystemTime,
     ) -> Result<Connection, DirectoryError> {
-        Connection::open(&self.0, device.into(), issued_at).await
+        Connection::open(&self.0, device.into(), issued_at, "").await
+    }
+
+    /// Like [`Self::connect`], and stores the token with which a cluster's chat processes wake the
+    /// device while it is offline. An empty token removes the stored one; `connect` keeps it.
+    ///
+    /// # Errors
+    /// Also [`DirectoryError::InvalidPushToken`].
+    pub async fn connect_with_push_token(
+        &self,
+        device: impl Into<DeviceId>,
+        issued_at: SystemTime,
+        push_token: &str,
+    ) -> Result<Connection, DirectoryError> {
+        let push_token = checks::convert_push_token(push_token)?;
+        Connection::open(&self.0, device.into(), issued_at, push_token).await
     }
 
     /// Ends all connections, also those made through clones. Their devices count as offline at once.
