@@ -19,6 +19,7 @@
 //! | [`device_conversation`] | actions of a device, the store and a chat process | delivery is in order and within the window, receipts come first, and in the end all messages are delivered and acknowledged |
 //! | [`resp_parser`] | the byte stream of a Redis client | the size of reads does not change the commands or the error; buffer and commands stay within their limits; every command survives a round trip |
 //! | [`dump_parser`] | the payload of `RESTORE` with a corrected CRC | a value that decodes is within the limit, and survives a round trip |
+//! | [`pipe_parser`] | the input of `switchboard directory` | the size of reads does not change the lines; an error is one short line of ASCII; no line harms the next |
 //! | [`media_cleaner`] | a picture or a video | reads stay within the file and end; cleaning only erases, and does not depend on the size of chunks |
 //!
 //! A target is deterministic: it reads no clock, no file and no randomness of the system. The
@@ -42,6 +43,7 @@ pub mod input;
 pub mod log_recovery;
 pub mod media_cleaner;
 pub mod peer_codec;
+pub mod pipe_parser;
 pub mod resp_parser;
 pub mod sections;
 #[path = "../../engine/tests/engine/shard/shard_model.rs"]
@@ -104,6 +106,7 @@ mod tests {
         check(device_conversation::seeds(), device_conversation::run);
         check(resp_parser::seeds(), resp_parser::run);
         check(dump_parser::seeds(), dump_parser::run);
+        check(pipe_parser::seeds(), pipe_parser::run);
         check(media_cleaner::seeds(), media_cleaner::run);
     }
 }

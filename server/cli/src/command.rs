@@ -11,6 +11,7 @@ pub(crate) mod completions;
 mod confirmation;
 mod credentials;
 pub(crate) mod dev;
+pub(crate) mod directory;
 pub(crate) mod gateway;
 pub(crate) mod gateway_ctl;
 pub(crate) mod key;

@@ -33,7 +33,13 @@ pub struct BuildInfo {
 pub fn run(build: BuildInfo) -> ExitCode {
     switchboard_process::tls::install_provider();
     let mut command = Cli::command().version(build.version);
-    let cli = Cli::from_arg_matches_mut(&mut command.get_matches_mut())
+    let mut matches = command.get_matches_mut();
+    if let Some(flags) = matches.subcommand_matches("directory")
+        && let Err(error) = command::directory::DirectoryCommand::check_flags(flags)
+    {
+        return error.report();
+    }
+    let cli = Cli::from_arg_matches_mut(&mut matches)
         .unwrap_or_else(|error| error.format(&mut command).exit());
     let exit_code = match cli.run(build) {
         Ok(()) => ExitCode::SUCCESS,
@@ -97,6 +103,7 @@ enum TopLevelCommand {
     Cert(command::cert::CertCommand),
     #[command(subcommand)]
     Key(command::key::KeyCommand),
+    Directory(command::directory::DirectoryCommand),
     Gateway(command::gateway::GatewayCommand),
     Chat(command::chat::ChatCommand),
     Device(switchboard_terminal::DeviceCommand),
@@ -125,6 +132,7 @@ impl Cli {
             TopLevelCommand::Store(store) => store.run(),
             TopLevelCommand::Gateway(gateway) => gateway.run(),
             TopLevelCommand::Chat(chat) => chat.run(),
+            TopLevelCommand::Directory(directory) => directory.run(),
             TopLevelCommand::Device(device) => block_on(device.run(output)),
             TopLevelCommand::Cluster(cluster) => block_on(cluster.run(output)),
             TopLevelCommand::Node(node) => block_on(node.run(output)),

@@ -27,3 +27,9 @@ pub(crate) const LEADER_BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How long `value import` waits for a connection to the store, or for a reply.
 pub(crate) const IMPORT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long `directory --data` waits for another process to close the store, and how often it tries.
+pub(crate) const DATA_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const DATA_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often `directory` checks that its parent process lives.
+pub(crate) const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,8 +1,10 @@
-//! One suite for the calls of `Directory`, on an embedded, a replicated and a remote store.
+//! One suite for the calls of `Directory`, on an embedded, a replicated and a remote store, and
+//! through the pipe.
 
 mod devices;
 mod faults;
 mod messages;
+mod pipe;
 mod refusals;
 mod sessions;
 mod watches;
@@ -161,5 +163,20 @@ async fn remote_on_three_nodes() {
     let copies = Copies::new(3);
     let stores = start_with_steady_leaders(&copies).await;
     run_suite([1, 2, 3].map(|id| copies.operator(id).into())).await;
+    close_all(stores).await;
+}
+
+#[tokio::test]
+async fn embedded_through_pipes() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::from(Store::open(&dir, Options::default()).unwrap());
+    run_suite(pipe::wrap_in_pipes([(); 3].map(|()| directory.clone()))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn remote_through_pipes() {
+    let copies = Copies::new(3);
+    let stores = start_with_steady_leaders(&copies).await;
+    run_suite(pipe::wrap_in_pipes([1, 2, 3].map(|id| copies.operator(id).into()))).await;
     close_all(stores).await;
 }

@@ -8,6 +8,7 @@ mod controller;
 mod conversations;
 mod dev;
 mod directories;
+mod directory_process;
 mod encrypted_devices;
 mod encrypted_kills;
 mod encrypted_traffic;

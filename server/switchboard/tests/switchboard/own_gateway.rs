@@ -3,7 +3,8 @@
 use std::{path::Path, time::SystemTime};
 
 use axum::{Json, Router, routing::post};
-use serde_json::Value;
+use serde_json::{Value, json};
+use switchboard_api::v1::{DeviceRef, stat_request};
 use switchboard_device::{Device, DeviceOptions, Event, Incoming, Outgoing, new_message_id};
 use switchboard_harness::{TIMEOUT, free_address};
 use switchboard_replicated::{ClusterOptions, ReplicatedStore};
@@ -13,7 +14,7 @@ use switchboard_sdk::{
 };
 use tokio::{net::TcpListener, sync::mpsc, time::timeout};
 
-use crate::{dev::DevServer, support::run_successfully};
+use crate::{dev::DevServer, directory_process::DirectoryChild, support::run_successfully};
 
 async fn in_time<T>(call: impl Future<Output = T>) -> T {
     timeout(TIMEOUT, call).await.expect("no result in time")
@@ -37,14 +38,42 @@ async fn start_webhook() -> (String, mpsc::UnboundedReceiver<Value>) {
     (url, requests)
 }
 
+async fn start_with_webhook(dir: &Path) -> (DevServer, mpsc::UnboundedReceiver<Value>) {
+    let (webhook, wake_ups) = start_webhook().await;
+    let secret = dir.join("secret");
+    std::fs::write(&secret, "a secret of more than thirty-two bytes").unwrap();
+    let flags = ["--push-webhook", &webhook, "--push-secret-file", secret.to_str().unwrap()];
+    (DevServer::start_with(&dir.join("data"), &flags), wake_ups)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_push_token_from_the_pipe_wakes_its_device_until_it_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dev, mut wake_ups) = start_with_webhook(dir.path()).await;
+    let address = dev.address("store-grpc");
+    let mut child = DirectoryChild::start(&["--store", &address]).await;
+    for (connection, push_token) in [(1, Some("token of bob")), (2, None)] {
+        child.connect(connection, "bob", push_token).await;
+        child.call(json!({"type": "close", "connection": connection}), "ended").await;
+    }
+    child.connect(3, "alice", None).await;
+    let id = uuid::Uuid::new_v4().to_string();
+    let send = json!({"type": "send", "connection": 3, "id": id, "to": "bob", "text": ""});
+    child.call(send, "sent").await;
+    let request = in_time(wake_ups.recv()).await.unwrap();
+    assert_eq!(request["wake_ups"][0]["push_token"], "token of bob");
+
+    child.connect(4, "bob", Some("")).await;
+    let client = Client::connect(&[address], ClientOptions::default()).unwrap();
+    let device = Some(DeviceRef { user: "bob".into(), device: 1 });
+    let stored = client.stat(vec![stat_request::Item { device, with_push_token: true }]).await;
+    assert_eq!(stored.unwrap()[0].push_token, "");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn devices_of_both_gateways_exchange_messages_and_a_sleeping_one_is_woken() {
     let dir = tempfile::tempdir().unwrap();
-    let (webhook, mut wake_ups) = start_webhook().await;
-    let secret = dir.path().join("secret");
-    std::fs::write(&secret, "a secret of more than thirty-two bytes").unwrap();
-    let flags = ["--push-webhook", &webhook, "--push-secret-file", secret.to_str().unwrap()];
-    let dev = DevServer::start_with(&dir.path().join("data"), &flags);
+    let (dev, mut wake_ups) = start_with_webhook(dir.path()).await;
     let client = Client::connect(&[dev.address("store-grpc")], ClientOptions::default()).unwrap();
     let directory = client.directory();
     let gateway = directory.gateway("own").await.unwrap();

@@ -45,6 +45,10 @@ pub(super) async fn check_bad_input(setup: &Setup) {
     for issued_at in [SystemTime::UNIX_EPOCH, now - 31 * day, now + day] {
         assert_refused(setup.west.connect(("bad-bob", 1), issued_at).await, "last 30 days");
     }
+    for token in ["\0", "a\nb", &"x".repeat(4_097)] {
+        let login = setup.west.connect_with_push_token(("bad-bob", 1), now, token);
+        assert_refused(login.await, "invalid push token");
+    }
     assert_nothing_waits(directory, &bob).await;
 
     // Names are bytes, and errors escape them.

@@ -62,6 +62,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("switchboard-gateway", &["api", "transport", "sdk", "process"]),
     ("switchboard-chat", &["api", "transport", "sdk", "process"]),
+    ("switchboard-pipe", &["engine"]),
     ("switchboard-loadgen", &["api", "transport", "sdk", "device"]),
     ("switchboard-output", &["api", "sdk", "messenger", "process"]),
     (
@@ -84,6 +85,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "store",
             "gateway",
             "chat",
+            "pipe",
             "loadgen",
             "output",
             "import",

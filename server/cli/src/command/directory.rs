@@ -1,0 +1,148 @@
+//! `switchboard directory`: opens a store, and serves its directory on standard input and output.
+
+mod lifetime;
+
+use std::num::NonZero;
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use clap::{ArgMatches, Args, parser::ValueSource};
+use serde::{Deserialize, Serialize};
+use switchboard_engine::log::LogOpenError;
+use switchboard_engine::{AsyncStore, Directory, DirectoryError, Options, Store, StoreOpenError};
+use switchboard_output::{CommandError, ErrorContext};
+use switchboard_pipe::{PipeError, PipeServer, limits::WINDOW_DEFAULT};
+use switchboard_process::config::{Config, ConfigSources, Faults};
+use switchboard_process::telemetry::{self, LogConfig};
+use switchboard_sdk::ClientOptions;
+use tokio::runtime::{Builder, Runtime};
+use tokio_util::sync::CancellationToken;
+
+use super::store_client::StoreArgs;
+use crate::limits::{DATA_LOCK_POLL_INTERVAL, DATA_LOCK_TIMEOUT};
+
+/// Serve sessions and mailboxes to a gateway of your own, as lines of JSON
+///
+/// Your gateway starts this command as its child, writes to its standard input and reads its
+/// standard output. When the input ends, the command releases its sessions and exits. The manual
+/// describes the lines in docs/protocol/pipe.md.
+#[derive(Debug, Args)]
+#[command(after_help = r#"Examples:
+  switchboard directory --name edge-1 --data data
+  switchboard directory --name edge-1 --store 10.0.0.1:7400,10.0.0.2:7400
+  echo '{"type":"locate","request":1,"user":"bob"}' | switchboard directory"#)]
+pub(crate) struct DirectoryCommand {
+    /// Name of the gateway, different for each process; without it, no device can connect
+    #[arg(long)]
+    name: Option<String>,
+    /// Embed a store with this data directory, instead of connecting to a cluster
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Messages that a connection gets ahead of its acknowledgements
+    #[arg(long, value_name = "N", default_value_t = WINDOW_DEFAULT)]
+    window: NonZero<u16>,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl DirectoryCommand {
+    /// Refuses `--data` beside `--store`. A conflict of clap would also refuse it beside the variable
+    /// `SWITCHBOARD_STORE`, which an operator's shell often has.
+    pub(crate) fn check_flags(matches: &ArgMatches) -> Result<(), CommandError> {
+        let is_given = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
+        if is_given("data") && is_given("store") {
+            return Err(CommandError::usage("--data and --store name two stores: give only one"));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn run(self) -> Result<(), CommandError> {
+        start_logging()?;
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.context("cannot start the async runtime")?;
+        let stop = lifetime::follow_parent(&runtime).context("cannot handle signals")?;
+        let result = match &self.data {
+            Some(dir) => self.serve_embedded(dir, &runtime, stop),
+            None => self.serve_cluster(&runtime, stop),
+        };
+        // A thread may be blocked in a write that the parent does not read.
+        runtime.shutdown_background();
+        result
+    }
+
+    fn serve_embedded(
+        &self,
+        dir: &Path,
+        runtime: &Runtime,
+        stop: CancellationToken,
+    ) -> Result<(), CommandError> {
+        let store = AsyncStore::from(open_store(dir).context("cannot open the store")?);
+        let served = self.serve(store.directory(), runtime, stop);
+        let closed = runtime.block_on(store.close()).context("cannot close the store");
+        served.and(closed)
+    }
+
+    fn serve_cluster(
+        &self,
+        runtime: &Runtime,
+        stop: CancellationToken,
+    ) -> Result<(), CommandError> {
+        let connect = self.store.connect_with_timeout(ClientOptions::default().deadline);
+        match runtime.block_on(stop.run_until_cancelled(connect)) {
+            Some(client) => self.serve(client?.directory(), runtime, stop),
+            None => Ok(()),
+        }
+    }
+
+    fn serve(
+        &self,
+        directory: Directory,
+        runtime: &Runtime,
+        stop: CancellationToken,
+    ) -> Result<(), CommandError> {
+        let input = std::io::stdin().as_fd().try_clone_to_owned().context("no standard input")?;
+        let output =
+            std::io::stdout().as_fd().try_clone_to_owned().context("no standard output")?;
+        let mut server = PipeServer::new(directory, self.name.clone());
+        server.window = self.window;
+        server.stop = stop;
+        server.serve(runtime, input, output).map_err(|error| match error {
+            PipeError::Register(DirectoryError::InvalidGatewayName { .. }) => {
+                CommandError::usage(error)
+            }
+            _ => CommandError::new(error),
+        })
+    }
+}
+
+/// After a crash of the gateway, its old child may still be closing the store.
+fn open_store(dir: &Path) -> Result<Store, StoreOpenError> {
+    let deadline = Instant::now() + DATA_LOCK_TIMEOUT;
+    loop {
+        match Store::open(dir, Options::default()) {
+            Err(StoreOpenError::Log(LogOpenError::InUse { .. })) if Instant::now() < deadline => {
+                std::thread::sleep(DATA_LOCK_POLL_INTERVAL);
+            }
+            opened => return opened,
+        }
+    }
+}
+
+/// The variables `SWITCHBOARD_LOG__*`, as the servers read them.
+#[derive(Default, Serialize, Deserialize)]
+struct LogVariables {
+    log: LogConfig,
+}
+
+impl Config for LogVariables {
+    fn validate(&self, faults: &mut Faults) {
+        self.log.validate("log", faults);
+    }
+}
+
+fn start_logging() -> Result<(), CommandError> {
+    let variables = ConfigSources::new().process_environment().load::<LogVariables>();
+    let variables = variables.map_err(CommandError::usage)?;
+    telemetry::init(&variables.log).map(drop).context("cannot set up logging")
+}

@@ -1,0 +1,71 @@
+//! Blocking calls on a pipe, a socket, a terminal or a file.
+//!
+//! A parent can pass a descriptor that does not block, as Node.js does with its own. The parent shares
+//! that flag, so it must stay as it is.
+
+use std::{
+    fs::File,
+    io::{self, ErrorKind, Read as _, Write as _},
+};
+
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::retry_on_intr,
+};
+
+/// Returns 0 at the end of the input.
+pub(crate) fn read(file: &File, buffer: &mut [u8]) -> io::Result<usize> {
+    match call_when_ready(file, PollFlags::IN, |mut file| file.read(buffer)) {
+        Err(error) if is_closed_by_parent(&error) => Ok(0),
+        result => result,
+    }
+}
+
+/// Writes at least one byte, and returns the count.
+pub(crate) fn write(file: &File, bytes: &[u8]) -> io::Result<usize> {
+    match call_when_ready(file, PollFlags::OUT, |mut file| file.write(bytes))? {
+        0 => Err(ErrorKind::WriteZero.into()),
+        count => Ok(count),
+    }
+}
+
+pub(crate) fn is_closed_by_parent(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
+}
+
+fn call_when_ready(
+    file: &File,
+    readiness: PollFlags,
+    mut call: impl FnMut(&File) -> io::Result<usize>,
+) -> io::Result<usize> {
+    loop {
+        match call(file) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                retry_on_intr(|| poll(&mut [PollFd::new(file, readiness)], None))?;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// The written bytes that still wait in the kernel, if the system tells. For a socket, which is what
+/// Node.js gives its children, the count includes the kernel's overhead.
+#[cfg(target_os = "linux")]
+pub(crate) fn count_unread_bytes(output: &File) -> Option<u64> {
+    use std::os::unix::fs::FileTypeExt as _;
+
+    let file_type = output.metadata().ok()?.file_type();
+    if file_type.is_fifo() {
+        rustix::io::ioctl_fionread(output).ok()
+    } else if file_type.is_socket() {
+        switchboard_engine::os::count_queued_socket_bytes(output).ok()
+    } else {
+        None
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn count_unread_bytes(_output: &File) -> Option<u64> {
+    None
+}

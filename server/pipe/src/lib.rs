@@ -1,0 +1,29 @@
+//! The [`Directory`](switchboard_engine::Directory) as lines of JSON on a pipe, for
+//! `switchboard directory`. `docs/protocol/pipe.md` describes the lines.
+//!
+//! This crate only translates. The rules of sessions and mailboxes stay in the directory.
+//!
+//! ```text
+//!                                  ┌─▶ a task for each connection ─┐
+//! input ─▶ protocol ─▶ dispatcher ─┼─▶ a task for each watch ──────┼─▶ output
+//!                                  └─▶ a task for each other call ─┘
+//! ```
+//! All tasks run on one thread, so they begin in the order of their lines. Other threads only read
+//! and write bytes.
+
+#![forbid(unsafe_code)]
+
+mod calls;
+mod connection;
+mod descriptor;
+mod dispatcher;
+mod inbox;
+mod input;
+pub mod limits;
+mod output;
+pub mod protocol;
+mod server;
+mod used_numbers;
+mod watch;
+
+pub use server::{PipeError, PipeServer};

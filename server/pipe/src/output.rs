@@ -1,0 +1,151 @@
+//! Collects the lines of all tasks, and writes them in batches.
+//!
+//! Adding a line never waits, so calls finish while the parent is busy writing. The sources of lines
+//! wait instead: deliveries at a small backlog, and the input at a large one.
+
+mod stall_detector;
+
+use std::{
+    fs::File,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    task::Poll,
+    time::Duration,
+};
+
+use tokio::sync::{Mutex, Notify};
+use tokio_util::sync::CancellationToken;
+
+use self::stall_detector::{OutputSample, StallDetector};
+use crate::{
+    descriptor,
+    inbox::TaskInbox,
+    limits::{DELIVERY_BACKLOG_BYTES_MAX, OUTPUT_BACKLOG_BYTES_MAX, STALL_CHECKS, WRITE_BYTES_MAX},
+    protocol::event::PipeEvent,
+};
+
+#[derive(Default)]
+struct OutputBatch {
+    lines: Vec<u8>,
+    is_last: bool,
+}
+
+pub(crate) struct PipeOutput {
+    file: File,
+    next_batch: TaskInbox<OutputBatch>,
+    /// The size of the next batch and of the one that is being written.
+    backlog_bytes: AtomicU64,
+    written_bytes: AtomicU64,
+    batch_written: Notify,
+    /// Held by the first delivery that waits for room. The others queue behind it, and are not woken.
+    delivery_turn: Mutex<()>,
+}
+
+impl PipeOutput {
+    pub(crate) fn new(file: File) -> Self {
+        Self {
+            file,
+            next_batch: TaskInbox::default(),
+            backlog_bytes: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
+            batch_written: Notify::new(),
+            delivery_turn: Mutex::new(()),
+        }
+    }
+
+    pub(crate) fn push(&self, event: &PipeEvent<'_>) {
+        self.next_batch.update(|batch| {
+            let start = batch.lines.len();
+            event.append_to(&mut batch.lines);
+            self.backlog_bytes.fetch_add((batch.lines.len() - start) as u64, Relaxed);
+        });
+    }
+
+    /// Lets [`Self::write_batches`] return once it has written all lines.
+    pub(crate) fn finish(&self) {
+        self.next_batch.update(|batch| batch.is_last = true);
+    }
+
+    /// Waits until there is room for a line that the gateway has not asked for.
+    pub(crate) async fn wait_for_delivery_room(&self) {
+        if self.backlog_bytes.load(Relaxed) < DELIVERY_BACKLOG_BYTES_MAX {
+            return;
+        }
+        // Boxed, so that the task of each idle connection is smaller.
+        let wait_in_turn = Box::pin(async {
+            let _turn = self.delivery_turn.lock().await;
+            self.wait_for_backlog_below(DELIVERY_BACKLOG_BYTES_MAX).await;
+        });
+        wait_in_turn.await;
+    }
+
+    pub(crate) async fn wait_for_answer_room(&self) {
+        self.wait_for_backlog_below(OUTPUT_BACKLOG_BYTES_MAX).await;
+    }
+
+    async fn wait_for_backlog_below(&self, bytes: u64) {
+        // No notification is missed, because it comes from a task of the same thread.
+        while self.backlog_bytes.load(Relaxed) >= bytes {
+            self.batch_written.notified().await;
+        }
+    }
+
+    /// If the parent has closed its end, cancels `stop` and discards the lines.
+    pub(crate) async fn write_batches(self: Arc<Self>, stop: CancellationToken) -> io::Result<()> {
+        loop {
+            let OutputBatch { lines, is_last } = self.next_batch.wait(take_batch).await;
+            let bytes = lines.len() as u64;
+            let output = self.clone();
+            match tokio::task::spawn_blocking(move || output.write_lines(&lines)).await? {
+                Err(error) if descriptor::is_closed_by_parent(&error) => stop.cancel(),
+                result => result?,
+            }
+            self.backlog_bytes.fetch_sub(bytes, Relaxed);
+            self.batch_written.notify_waiters();
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    fn write_lines(&self, mut lines: &[u8]) -> io::Result<()> {
+        while !lines.is_empty() {
+            let piece = lines.get(..WRITE_BYTES_MAX).unwrap_or(lines);
+            let count = descriptor::write(&self.file, piece)?;
+            self.written_bytes.fetch_add(count as u64, Relaxed);
+            lines = &lines[count..];
+        }
+        Ok(())
+    }
+
+    /// Returns when lines have waited for `timeout`, and the parent has read none of them. A parent
+    /// without connections may take its time, as long as the kernel has room for its lines.
+    pub(crate) async fn wait_for_stall(
+        &self,
+        timeout: Duration,
+        has_connections: impl Fn() -> bool,
+    ) {
+        let mut detector = StallDetector::default();
+        loop {
+            tokio::time::sleep(timeout / STALL_CHECKS).await;
+            let written_bytes = self.written_bytes.load(Relaxed);
+            let unread_bytes = descriptor::count_unread_bytes(&self.file).unwrap_or(0);
+            let has_backlog = self.backlog_bytes.load(Relaxed) > 0;
+            let is_read_due = has_backlog || (unread_bytes > 0 && has_connections());
+            detector.add(OutputSample { written_bytes, unread_bytes, is_read_due });
+            if detector.is_stalled() {
+                return;
+            }
+        }
+    }
+}
+
+fn take_batch(batch: &mut OutputBatch) -> Poll<OutputBatch> {
+    if batch.lines.is_empty() && !batch.is_last {
+        return Poll::Pending;
+    }
+    Poll::Ready(std::mem::take(batch))
+}

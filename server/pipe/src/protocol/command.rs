@@ -1,0 +1,164 @@
+//! The lines that the gateway writes.
+
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use switchboard_engine::{
+    ALL_DEVICES, AccessPolicy, DeviceId,
+    directory::{Devices, SenderRule},
+};
+
+use super::fields::{Base64Field, JsonText, LineFields, MessageUuid, SeqField, quote};
+
+const DEFAULT_DEVICE: u16 = 1;
+
+#[derive(PartialEq)]
+pub(crate) enum PipeCommand {
+    Connect { connection: u64, login: Box<PipeLogin> },
+    Send { connection: u64, message: PipeMessage },
+    Ack { connection: u64, seq: u64, request: Option<u64> },
+    Close { connection: u64 },
+    Watch { request: u64, users: Vec<Bytes> },
+    Unwatch { request: u64 },
+    Health { request: u64 },
+    Call { request: u64, call: DirectoryCall },
+}
+
+#[derive(PartialEq)]
+pub(crate) struct PipeLogin {
+    pub(crate) device: DeviceId,
+    pub(crate) issued_at: SystemTime,
+    pub(crate) push_token: Option<String>,
+    pub(crate) wants_receipts: bool,
+}
+
+#[derive(PartialEq)]
+pub(crate) struct PipeMessage {
+    pub(crate) id: MessageUuid,
+    pub(crate) to: Devices,
+    pub(crate) body: Vec<u8>,
+    pub(crate) ttl: Duration,
+}
+
+/// A call that needs no connection, and has one answer.
+#[derive(PartialEq)]
+pub(crate) enum DirectoryCall {
+    Send { from: DeviceId, message: PipeMessage },
+    Locate { user: Bytes },
+    Devices { user: Bytes },
+    RemoveDevice { device: DeviceId },
+    Revoke { devices: Devices },
+    Erase { user: Bytes },
+    SetPolicy { user: Bytes, policy: AccessPolicy },
+    SetSenderRule { user: Bytes, sender: Bytes, rule: SenderRule },
+}
+
+impl PipeCommand {
+    pub(super) fn read(fields: &mut LineFields<'_>) -> Result<Self, String> {
+        let JsonText(kind) = fields.required("type")?;
+        let command = match &*kind {
+            "connect" => Self::Connect {
+                connection: fields.required("connection")?,
+                login: Box::new(PipeLogin::read(fields)?),
+            },
+            "send" if !fields.has("from") => Self::Send {
+                connection: fields.required("connection")?,
+                message: PipeMessage::read(fields)?,
+            },
+            "ack" => {
+                let connection = fields.required("connection")?;
+                let SeqField(seq) = fields.required("seq")?;
+                Self::Ack { connection, seq, request: fields.optional("request")? }
+            }
+            "close" => Self::Close { connection: fields.required("connection")? },
+            "watch" => Self::Watch {
+                request: fields.required("request")?,
+                users: fields.required("users")?,
+            },
+            "unwatch" => Self::Unwatch { request: fields.required("request")? },
+            "health" => Self::Health { request: fields.required("request")? },
+            other => Self::Call {
+                call: DirectoryCall::read(other, fields)?,
+                request: fields.required("request")?,
+            },
+        };
+        fields.check_all_used()?;
+        Ok(command)
+    }
+}
+
+impl PipeLogin {
+    fn read(fields: &mut LineFields<'_>) -> Result<Self, String> {
+        Ok(Self {
+            device: read_device(fields, "user", "device", DEFAULT_DEVICE)?,
+            issued_at: fields.required("issued_at_ms")?,
+            push_token: fields.optional("push_token")?,
+            wants_receipts: fields.optional("receipts")?.unwrap_or(false),
+        })
+    }
+}
+
+impl PipeMessage {
+    fn read(fields: &mut LineFields<'_>) -> Result<Self, String> {
+        let id = fields.required("id")?;
+        let to = read_device(fields, "to", "to_device", ALL_DEVICES)?.into();
+        let body = match fields.optional("base64")? {
+            Some(Base64Field(bytes)) => bytes,
+            None => fields.required::<String>("text")?.into_bytes(),
+        };
+        let ttl = fields.optional("ttl_ms")?.unwrap_or(Duration::MAX);
+        Ok(Self { id, to, body, ttl })
+    }
+}
+
+impl DirectoryCall {
+    fn read(kind: &str, fields: &mut LineFields<'_>) -> Result<Self, String> {
+        Ok(match kind {
+            // A gateway that passes on the fields of a device must not let it choose its name.
+            "send" if fields.has("connection") => {
+                return Err("unexpected field `from`: a connection sends as its device".to_owned());
+            }
+            "send" => Self::Send {
+                from: read_device(fields, "from", "from_device", DEFAULT_DEVICE)?,
+                message: PipeMessage::read(fields)?,
+            },
+            "locate" => Self::Locate { user: fields.required("user")? },
+            "devices" => Self::Devices { user: fields.required("user")? },
+            "remove_device" => {
+                let user: Bytes = fields.required("user")?;
+                Self::RemoveDevice { device: DeviceId::new(user, fields.required("device")?) }
+            }
+            "revoke" => {
+                Self::Revoke { devices: read_device(fields, "user", "device", ALL_DEVICES)?.into() }
+            }
+            "erase" => Self::Erase { user: fields.required("user")? },
+            "set_policy" => Self::SetPolicy {
+                user: fields.required("user")?,
+                policy: fields.required("policy")?,
+            },
+            "set_sender_rule" => Self::SetSenderRule {
+                user: fields.required("user")?,
+                sender: fields.required("sender")?,
+                rule: fields.required("rule")?,
+            },
+            _ => {
+                return Err(format!(
+                    "unknown type {}: must be connect, send, ack, close, locate, devices, watch, \
+                     unwatch, revoke, remove_device, erase, set_policy, set_sender_rule or health",
+                    quote(kind)
+                ));
+            }
+        })
+    }
+}
+
+fn read_device(
+    fields: &mut LineFields<'_>,
+    user_field: &str,
+    number_field: &str,
+    default_number: u16,
+) -> Result<DeviceId, String> {
+    let user: Bytes = fields.required(user_field)?;
+    let number = fields.optional(number_field)?.unwrap_or(default_number);
+    Ok(DeviceId::new(user, number))
+}

@@ -1,0 +1,221 @@
+//! The lines that the gateway reads.
+
+use std::{fmt::Display, ops::Not, time::SystemTime};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use serde::{Serialize, Serializer};
+use switchboard_engine::{
+    MessageKind,
+    directory::{DeviceSession, DeviceStatus, Message, SendOutcome},
+};
+use uuid::Uuid;
+
+use super::{ascii_json, cause::FailureCause};
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum PipeEvent<'a> {
+    Ready,
+    Connected {
+        connection: u64,
+    },
+    Message(DeliveryFields<'a>),
+    Receipt(DeliveryFields<'a>),
+    Sent {
+        #[serde(flatten)]
+        caller: PipeCaller,
+        id: &'a str,
+        #[serde(skip_serializing_if = "Not::not")]
+        is_repeat: bool,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        full_mailboxes: Vec<u16>,
+    },
+    Refused(FailureFields<'a>),
+    Failed(FailureFields<'a>),
+    Ended {
+        connection: u64,
+        #[serde(flatten)]
+        cause: FailureCause,
+    },
+    Done {
+        request: u64,
+    },
+    Located {
+        request: u64,
+        sessions: Vec<SessionFields<'a>>,
+    },
+    Devices {
+        request: u64,
+        devices: Vec<DeviceFields>,
+    },
+    Revoked {
+        request: u64,
+        revoked_at_ms: u64,
+    },
+    Presence {
+        request: u64,
+        user: NameField<'a>,
+        sessions: Vec<SessionFields<'a>>,
+    },
+    Interrupted(FailureFields<'a>),
+    Health {
+        request: u64,
+        is_ready: bool,
+    },
+    Error {
+        #[serde(flatten)]
+        origin: LineOrigin,
+        reason: &'a str,
+    },
+}
+
+impl<'a> PipeEvent<'a> {
+    pub(crate) fn message(connection: u64, message: &'a Message) -> Self {
+        let body = match str::from_utf8(message.body()) {
+            Ok(text) => BodyField::Text(text),
+            Err(_) => BodyField::Base64(BASE64_STANDARD.encode(message.body())),
+        };
+        let fields = DeliveryFields {
+            connection,
+            seq: message.seq(),
+            id: Uuid::from_u128(message.id()),
+            from: NameField(&message.sender().user),
+            from_device: message.sender().device,
+            sent_at_ms: to_unix_ms(message.sent_at()),
+            expires_at_ms: to_unix_ms(message.expires_at()),
+            body,
+        };
+        match message.kind() {
+            MessageKind::Content => Self::Message(fields),
+            MessageKind::Receipt => Self::Receipt(fields),
+        }
+    }
+
+    pub(crate) fn sent(caller: PipeCaller, id: &'a str, outcome: SendOutcome) -> Self {
+        let SendOutcome { is_repeat, full_mailboxes, .. } = outcome;
+        Self::Sent { caller, id, is_repeat, full_mailboxes }
+    }
+
+    /// `id` is that of the message, if the call was a send.
+    pub(crate) fn failure(caller: PipeCaller, id: Option<&'a str>, cause: FailureCause) -> Self {
+        let fields = FailureFields { caller, id, cause };
+        if fields.cause.needs_repeat() { Self::Failed(fields) } else { Self::Refused(fields) }
+    }
+
+    pub(crate) fn interrupted(request: u64, cause: FailureCause) -> Self {
+        Self::Interrupted(FailureFields { caller: PipeCaller::Request(request), id: None, cause })
+    }
+
+    pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
+        ascii_json::append_line(self, out);
+    }
+}
+
+/// The number by which the gateway recognises an answer.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PipeCaller {
+    Connection(u64),
+    Request(u64),
+}
+
+/// The numbers by which the gateway recognises an invalid line, as far as they could be read.
+#[derive(Clone, Copy, PartialEq, Serialize)]
+pub(crate) struct LineOrigin {
+    pub(super) line: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) connection: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) request: Option<u64>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct FailureFields<'a> {
+    #[serde(flatten)]
+    caller: PipeCaller,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<&'a str>,
+    #[serde(flatten)]
+    cause: FailureCause,
+}
+
+#[derive(Serialize)]
+pub(crate) struct DeliveryFields<'a> {
+    connection: u64,
+    /// A string, because a number of JavaScript has only 53 bits.
+    #[serde(serialize_with = "serialize_as_string")]
+    seq: u64,
+    #[serde(serialize_with = "serialize_as_string")]
+    id: Uuid,
+    from: NameField<'a>,
+    from_device: u16,
+    sent_at_ms: u64,
+    expires_at_ms: u64,
+    #[serde(flatten)]
+    body: BodyField<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum BodyField<'a> {
+    Text(&'a str),
+    Base64(String),
+}
+
+/// The name of a user: a string, or `{"base64": …}` if it is not UTF-8.
+pub(crate) struct NameField<'a>(pub(crate) &'a [u8]);
+
+impl Serialize for NameField<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match str::from_utf8(self.0) {
+            Ok(name) => serializer.serialize_str(name),
+            Err(_) => serializer.collect_map([("base64", BASE64_STANDARD.encode(self.0))]),
+        }
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct SessionFields<'a> {
+    device: u16,
+    gateway: &'a str,
+    connected_at_ms: u64,
+}
+
+impl<'a> From<&'a DeviceSession> for SessionFields<'a> {
+    fn from(session: &'a DeviceSession) -> Self {
+        Self {
+            device: session.device.device,
+            gateway: &session.gateway,
+            connected_at_ms: to_unix_ms(session.connected_at),
+        }
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct DeviceFields {
+    device: u16,
+    is_connected: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_seen_ms: Option<u64>,
+    waiting_messages: u64,
+}
+
+impl From<&DeviceStatus> for DeviceFields {
+    fn from(status: &DeviceStatus) -> Self {
+        Self {
+            device: status.device.device,
+            is_connected: status.is_connected,
+            last_seen_ms: status.last_seen.map(to_unix_ms),
+            waiting_messages: status.waiting_messages,
+        }
+    }
+}
+
+pub(crate) fn to_unix_ms(time: SystemTime) -> u64 {
+    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn serialize_as_string<S: Serializer>(value: &impl Display, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(value)
+}
