@@ -60,14 +60,17 @@ install_tools() {
 # What the fault campaign needs.
 campaign_packages="iproute2 nftables strace e2fsprogs xfsprogs libfaketime vde-switch vde-wirefilter
   haproxy redis-tools"
+campaign_python_packages="grpcio grpcio-reflection pyjwt==2.15.1"
 
 # prepare DEBIAN PYPI CONDA: builds the tests, and meanwhile installs the campaign's tools and these.
 prepare() {
-  beside "tools" install_tools "$campaign_packages $1" "$2" "$3"
+  beside "tools" install_tools "$campaign_packages $1" "$campaign_python_packages $2" "$3"
   step "build of the tests"
   with_huge_pages bash -c "$test_command --no-run --quiet"
   finish "tools"
 }
 
 # faults OPTION…: runs the fault campaign.
-faults() { "$target/debug/switchboard-benches" faults --report "$logs/faults.html" "$@"; }
+faults() {
+  "$target/debug/switchboard-benches" faults --python-gateway "$PYTHON" --report "$logs/faults.html" "$@"
+}

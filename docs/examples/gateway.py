@@ -1,4 +1,4 @@
-"""A gateway for devices that speak lines of JSON over TCP. See docs/own-gateway.md."""
+"""A gateway on plain gRPC, for lines of JSON over TCP. See docs/protocol/store.md."""
 
 # mypy: disable-error-code="import-not-found,import-untyped"
 import asyncio
@@ -78,8 +78,8 @@ class Gateway:
         called_at = time.monotonic()
         waited: list[tuple[str, str]] = []
         repeated = {"UNAVAILABLE"}
-        # A release that is given up leaves its device online.
-        if name == "Release":
+        # A release that is given up leaves its device online, and a message would be overtaken.
+        if name != "Claim":
             repeated |= {"OVERLOADED", "RESOURCE_EXHAUSTED"}
         while True:
             try:
@@ -96,11 +96,12 @@ class Gateway:
         return (await self.call(service, name, items=[item], **fields)).results[0]
 
     async def run(self) -> None:
+        sent_at = time.monotonic()
         me = await self.call("Gateway", "Register", name=NAME, address="none")
         self.me = {"gateway_id": me.gateway_id, "incarnation": me.incarnation}
-        server = await asyncio.start_server(self.accept, "127.0.0.1", PORT)
+        server = await asyncio.start_server(self.accept, "127.0.0.1", PORT, limit=2**19)
         print("listening", *server.sockets[0].getsockname(), flush=True)
-        await asyncio.gather(self.keep_lease(time.monotonic(), me.lease_ms), self.follow_events())
+        await asyncio.gather(self.keep_lease(sent_at, me.lease_ms), self.follow_events())
 
     async def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = Connection(self, writer)
@@ -119,12 +120,12 @@ class Gateway:
         while True:
             with suppress(grpc.RpcError):
                 async for event in self.stream("GatewayEvent", "Watch", timeout=None):
-                    if (kind := enum_name(event, "kind")) == "STARTED":
+                    if enum_name(event, "kind") == "STARTED":
                         for each in self.connections.values():
                             each.may_have_ended = True
                             each.has_mail.set()
                     elif connection := self.connections.get(event.session.connection_id):
-                        connection.has_mail.set() if kind == "MESSAGE" else connection.close(kind)
+                        connection.handle_event(event)
             await asyncio.sleep(0.1)
 
 
@@ -132,8 +133,27 @@ class Connection:
     def __init__(self, gateway: Gateway, writer: asyncio.StreamWriter) -> None:
         self.gateway, self.writer, self.id = gateway, writer, next(gateway.ids)
         self.has_mail, self.may_have_ended = asyncio.Event(), False
+        self.session: dict[str, Any] = {}
+        self.delivered_seq = 0
+        # A fetch must include this position of the shard's log.
+        self.position = 0
         # An event can arrive before the answer to the claim.
+        self.end_by_epoch: dict[int, str] = {}
         gateway.connections[self.id] = self
+
+    def handle_event(self, event: Any) -> None:
+        if (kind := enum_name(event, "kind")) == "MESSAGE":
+            self.position = max(self.position, event.seq)
+            self.has_mail.set()
+        else:
+            self.end_by_epoch.setdefault(event.session.epoch, kind)
+            self.close_if_ended()
+
+    def close_if_ended(self) -> None:
+        """A repeated claim can replace the session of its first attempt, whose epoch is lower."""
+        for epoch, kind in self.end_by_epoch.items():
+            if self.session and epoch >= self.session["epoch"]:
+                self.close(kind)
 
     async def send(self, **frame: Any) -> None:
         self.writer.write(json.dumps(frame).encode() + b"\n")
@@ -163,6 +183,8 @@ class Connection:
             self.close(status)
             return
         self.session = {"device": self.device, "epoch": claim.epoch}
+        self.position = max(self.position, claim.epoch)
+        self.close_if_ended()
         delivery = asyncio.create_task(self.close_after(self.deliver()))
         await self.close_after(self.receive(reader))
         delivery.cancel()
@@ -175,7 +197,11 @@ class Connection:
     async def handle(self, frame: Any) -> None:
         if "ack" in frame:
             ack = {**self.session, "up_to_seq": int(frame["ack"])}
-            await self.gateway.write("Mailbox", "Ack", ack)
+            if ack["up_to_seq"] > self.delivered_seq:
+                raise ValueError("the device acknowledges a message that it has not got")
+            result = await self.gateway.write("Mailbox", "Ack", ack)
+            if enum_name(result, "status") != "OK":
+                self.close("RELEASED")
             return
         item = {"from": self.device, "to": {"user": frame["to"].encode()}, "is_from_user": True}
         item |= {"message_id": UUID(frame["id"]).bytes, "body": frame["text"].encode()}
@@ -184,7 +210,7 @@ class Connection:
 
     async def deliver(self) -> None:
         await self.send(ready=True)
-        call, seq = self.gateway.call, 0
+        call = self.gateway.call
         while True:
             self.has_mail.clear()
             if self.may_have_ended:
@@ -192,9 +218,11 @@ class Connection:
                 found = await call("Session", "Locate", users=[self.device["user"]], read="LEASE")
                 if self.session["epoch"] not in [it.epoch for it in found.results[0].sessions]:
                     return
-            page = await call("Mailbox", "Fetch", device=self.device, after_seq=seq)
+            start = {"after_seq": self.delivered_seq, "min_position": self.position}
+            page = await call("Mailbox", "Fetch", device=self.device, **start)
             for message in page.messages:
-                seq, kind = message.seq, enum_name(message, "kind")
+                seq = self.delivered_seq = message.seq
+                kind = enum_name(message, "kind")
                 sender = getattr(message, "from").user.decode(errors="replace")
                 text = message.body.decode(errors="replace") if kind == "CONTENT" else None
                 message_id = str(UUID(bytes=message.message_id))

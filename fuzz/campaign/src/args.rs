@@ -69,7 +69,7 @@ pub struct CampaignArgs {
     /// Plant this bug in the servers, whose binary needs the feature `planted-bugs`
     #[arg(long, value_name = "NAME")]
     pub(super) planted_bug: Option<String>,
-    /// Use docs/examples/gateway.py as the gateway of one's own, with this Python. It needs grpcio,
+    /// The Python that runs docs/examples/gateway.py, instead of python3. It needs grpcio,
     /// grpcio-reflection and pyjwt
     #[arg(long, value_name = "INTERPRETER")]
     pub(super) python_gateway: Option<PathBuf>,

@@ -7,7 +7,7 @@ use clap::ValueEnum as _;
 use parking_lot::Mutex;
 
 use super::args::{CampaignArgs, PlotFaultsArgs};
-use super::plan::{SeedPlan, plan_seeds};
+use super::plan::{SeedPlan, check_default_python, plan_seeds};
 use super::results::{CampaignSummary, SeedRecord, render_report};
 use super::sandbox::{check_machine, run_in_sandbox};
 use super::scenario::Scenario;
@@ -23,7 +23,7 @@ pub fn run_campaign(args: &CampaignArgs, find_binary: fn() -> Result<PathBuf>) -
         return Ok(());
     }
     let plans = plan_seeds(args, &find_binary()?)?;
-    match check_machine() {
+    match check_machine().and_then(|()| check_default_python(args)) {
         Err(lack) if args.short => {
             for scenario in plans.iter().filter_map(SeedPlan::scenario) {
                 println!("skipped: scenario {}: {lack:#}", scenario.name_and_help().0);

@@ -80,11 +80,8 @@ pub(super) const VISIT_MS: Range<u64> = 1_000..8_000;
 pub(super) const LINK_QUEUE_MAX: usize = 64;
 /// The pause before a sender or visitor repeats a login or a message that was refused.
 pub(super) const LINK_RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The times of `docs/examples/gateway.py`: before a call is repeated, between two renewals of the
-/// lease, and for one renewal.
+/// The pause before the gateway of one's own or the watch is started again.
 pub(super) const OWN_RETRY_PAUSE: Duration = Duration::from_millis(100);
-pub(super) const OWN_RENEWAL_PAUSE: Duration = Duration::from_millis(500);
-pub(super) const OWN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the system may take to become healthy, and an operator's step to succeed.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);

@@ -17,6 +17,8 @@ use super::limits::{
 };
 use super::scenario::Scenario;
 
+const DEFAULT_PYTHON: &str = "python3";
+
 /// Everything that the process of one seed needs to know. All paths are absolute.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct SeedPlan {
@@ -31,8 +33,8 @@ pub(super) struct SeedPlan {
     /// The binary that all servers begin with, if the seed upgrades.
     pub(super) old_binary: Option<PathBuf>,
     pub(super) planted_bug: Option<String>,
-    /// The interpreter for the gateway of one's own, if that is the Python example.
-    pub(super) python_gateway: Option<PathBuf>,
+    /// The interpreter for the gateway of one's own.
+    pub(super) python_gateway: PathBuf,
     /// The directory for the logs of the servers, if they are kept.
     pub(super) logs: Option<PathBuf>,
 }
@@ -80,6 +82,7 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
     let binary = find_binary(binary)?;
     let old_binary = args.old_binary.as_deref().map(find_binary).transpose()?;
     let python_gateway = args.python_gateway.as_deref().map(find_interpreter).transpose()?;
+    let python_gateway = python_gateway.unwrap_or_else(|| DEFAULT_PYTHON.into());
     let logs = args.logs.as_deref().map(std::path::absolute).transpose()?;
     let has_upgrades = args.only.is_empty() || args.only.contains(&FaultKind::Upgrade);
     let plan = |episodes: &EpisodeSource, seed: u64| {
@@ -167,6 +170,14 @@ fn find_binary(path: &Path) -> Result<PathBuf> {
     let found = path.canonicalize().with_context(|| format!("cannot find {}", path.display()))?;
     ensure!(found.is_file(), "{} is not a file: name a Switchboard binary", path.display());
     Ok(found)
+}
+
+/// Fails if the campaign needs the machine's own Python, and that lacks a package.
+pub(super) fn check_default_python(args: &CampaignArgs) -> Result<()> {
+    if args.python_gateway.is_none() {
+        find_interpreter(Path::new(DEFAULT_PYTHON))?;
+    }
+    Ok(())
 }
 
 /// Follows no link, because the path of the link selects a virtual environment.

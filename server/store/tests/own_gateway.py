@@ -144,6 +144,10 @@ Device(token[:-8] + "A" * 8, refusal="ERROR")
 grace = Device(mint("grace"))
 grace.write(to=7)
 grace.expect_end("ERROR")
+grace = Device(mint("grace"))
+grace.send("nobody", "\0" * 65_536)
+grace.write(ack=str(2**62))
+grace.expect_end("ERROR")
 
 print("the gateway makes up for the events that it has missed")
 with link.pause:
