@@ -1,0 +1,3 @@
+// Lets `scripts/lint` check the examples without their packages.
+declare module "jsonwebtoken";
+declare module "ws";
