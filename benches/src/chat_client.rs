@@ -30,7 +30,7 @@ const WARM_UP_DEVICES: usize = 100;
 pub(crate) const FEW_LOGINS: usize = 64;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause after the logins, so that short-lived buffers do not count as memory.
-const SETTLE_TIME: Duration = Duration::from_secs(2);
+pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Devices per source address. One address has too few ports for all devices.
 const DEVICES_PER_ADDRESS: usize = 10_000;
 

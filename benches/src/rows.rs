@@ -18,6 +18,7 @@ mod log;
 mod logins;
 mod mailbox_memory;
 mod misbehaving_clients;
+mod pipe;
 mod rebalance;
 mod recovery;
 mod session_map;
@@ -65,6 +66,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C11", name: "messages", measure: end_to_end::measure },
     ReportRow { id: "C11three", name: "messages-three-nodes", measure: cluster_messages::measure },
     ReportRow { id: "C11tls", name: "messages-tls", measure: encrypted_messages::measure },
+    ReportRow { id: "C11pipe", name: "pipe", measure: pipe::measure },
     ReportRow { id: "C12", name: "connections", measure: connections::measure },
     ReportRow { id: "C13", name: "logins", measure: logins::measure },
     ReportRow { id: "C14", name: "failover", measure: failover::measure },

@@ -18,7 +18,7 @@ use crate::peers::{PeerOutcome, nats};
 use crate::run::BenchRun;
 use crate::slow_disk::SlowDisk;
 
-const PEER: &str = "NATS R3, synced, no receipts";
+pub(super) const PEER: &str = "NATS R3, synced, no receipts";
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let slow_disk = SlowDisk::compile(run)?;
