@@ -17,7 +17,7 @@
 //! |---|---|
 //! | `session_index` | the look-up without a lock |
 //! | `user_view`, `user_writer`, `bucket_view` | reads and changes under the lock |
-//! | `user_key`, `record_index` | the hashes of a name; the hash table of a bucket |
+//! | `hashed_name`, `record_index` | the hashes of a name; the hash table of a bucket |
 //! | `hot_record`, `cold_record` | the layout of a user |
 //! | `gateway_table` | short numbers for gateway incarnations |
 //! | `bucket_contents`, `hot_space`, `cold_space`, `mailbox_table` | the memory of a bucket |
@@ -39,6 +39,7 @@ mod bulk_load;
 mod cold_record;
 mod cold_space;
 mod gateway_table;
+mod hashed_name;
 mod hot_record;
 mod hot_space;
 mod mailbox_table;
@@ -46,7 +47,6 @@ mod mapped_words;
 mod prefetch;
 mod record_index;
 mod session_index;
-mod user_key;
 mod user_view;
 mod user_writer;
 
@@ -63,16 +63,16 @@ use self::{
     active_snapshots::ActiveSnapshots,
     bucket_contents::{BucketContents, scan_records},
     bucket_view::BucketView,
-    hot_record::{HotRecord, NameBuffer},
+    hot_record::{HotRecord, RecordName},
 };
 use super::users::{MailboxUsage, UserRecord, UserTotals};
 use crate::limits::USER_BUCKETS;
 
 pub(crate) use active_snapshots::SnapshotCopies;
 pub(crate) use bulk_load::BulkLoader;
+pub(crate) use hashed_name::{HashedName, UserHashes};
 pub use session_index::DeviceSessions;
 pub(crate) use session_index::SessionIndex;
-pub(crate) use user_key::{UserHashes, UserKey};
 pub(crate) use user_view::{DeviceView, UserView};
 pub(crate) use user_writer::{DeviceWriter, UserWriter};
 
@@ -119,7 +119,7 @@ impl UserMap {
     }
 
     #[inline]
-    pub(crate) fn key<'a>(&self, name: &'a [u8]) -> UserKey<'a> {
+    pub(crate) fn key<'a>(&self, name: &'a [u8]) -> HashedName<'a> {
         self.session_index.key(name)
     }
 
@@ -177,7 +177,7 @@ impl UserMap {
         hashes: Option<UserHashes>,
         change: impl FnOnce(&mut UserWriter<'_>) -> R,
     ) -> R {
-        let key = hashes.map_or_else(|| self.key(name), |hashes| UserKey { name, hashes });
+        let key = hashes.map_or_else(|| self.key(name), |hashes| HashedName { name, hashes });
         debug_assert_eq!(key, self.key(name));
         self.lock_bucket(key.hashes.bucket()).write(key, change)
     }
@@ -194,7 +194,7 @@ impl UserMap {
         }
         let index = &*self.session_index;
         let mut bucket = self.lock_bucket(number);
-        let mut buffer = NameBuffer::default();
+        let mut buffer = RecordName::default();
         // The entries stay valid, because a change moves no other user until the bucket is unlocked.
         scan_records(index, &mut index.table(number).entries(), |_, record| {
             if is_affected(UserView { index, contents: Some(&bucket.contents), record }) {
@@ -222,7 +222,7 @@ impl UserMap {
     }
 
     /// Adds a user, and takes its mailboxes. Returns false, and changes nothing, if the user exists.
-    pub(crate) fn insert(&self, key: UserKey<'_>, user: &mut UserRecord<'_>) -> bool {
+    pub(crate) fn insert(&self, key: HashedName<'_>, user: &mut UserRecord<'_>) -> bool {
         let acquire = |origin| self.session_index.gateways.acquire(origin, 1);
         self.lock_bucket(key.hashes.bucket()).write(key, |writer| writer.create(user, acquire))
     }
@@ -239,7 +239,11 @@ struct LockedBucket<'a> {
 
 impl LockedBucket<'_> {
     #[inline]
-    fn write<R>(&mut self, key: UserKey<'_>, change: impl FnOnce(&mut UserWriter<'_>) -> R) -> R {
+    fn write<R>(
+        &mut self,
+        key: HashedName<'_>,
+        change: impl FnOnce(&mut UserWriter<'_>) -> R,
+    ) -> R {
         let mut user = UserWriter::new(&self.map.session_index, &mut self.contents, key);
         self.map.snapshots.copy_before_change(self.number, key.name, user.view());
         let result = change(&mut user);

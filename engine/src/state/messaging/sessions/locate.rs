@@ -74,13 +74,9 @@ impl ReplicatedState {
         names: &[&[u8]],
         mut on_located: impl FnMut(&[u8], &mut DeviceSessions),
     ) {
-        let index = self.users.session_index();
-        let mut devices = DeviceSessions::new();
-        index.for_each_key(names, |key| {
-            if index.devices(key, &mut devices).is_err() {
-                devices = self.locate_locked(key.name);
-            }
-            on_located(key.name, &mut devices);
+        self.users.session_index().devices_of_each(names, |name, found| match found {
+            Ok(devices) => on_located(name, devices),
+            Err(_) => on_located(name, &mut self.locate_locked(name)),
         });
     }
 
@@ -105,10 +101,9 @@ impl ReplicatedState {
 
     /// Appends the session of each user's primary device.
     pub(crate) fn sessions_batch(&self, names: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
-        let index = self.users.session_index();
-        index.for_each_key(names, |key| {
-            let session = index.session(key, PRIMARY_DEVICE);
-            out.push(session.unwrap_or_else(|_| self.session_locked(key.name, PRIMARY_DEVICE)));
+        self.locate_devices(names, |_, devices| match devices.first() {
+            Some((PRIMARY_DEVICE, session)) => out.push(*session),
+            _ => out.push(None),
         });
     }
 

@@ -2,10 +2,10 @@
 
 use super::{
     bucket_contents::{BucketContents, SCAN_LOOKAHEAD, scan_records},
-    hot_record::NameBuffer,
+    hashed_name::sort_hash,
+    hot_record::RecordName,
     record_index::RecordEntry,
     session_index::SessionIndex,
-    user_key::sort_hash,
     user_view::UserView,
 };
 use crate::state::messaging::users::UserTotals;
@@ -26,7 +26,7 @@ impl<'a> BucketView<'a> {
     /// Calls `visit` with every user, in the order of the fixed hash. So a checkpoint does not depend
     /// on the layout of the memory.
     pub(crate) fn for_each(self, mut visit: impl FnMut(&[u8], UserView<'a>)) {
-        let mut buffer = NameBuffer::default();
+        let mut buffer = RecordName::default();
         let entries = self.sorted_entries();
         let has_parts = !self.contents.cold.is_empty() || !self.contents.mailboxes.is_empty();
         for (position, entry) in entries.iter().enumerate() {
@@ -40,7 +40,7 @@ impl<'a> BucketView<'a> {
     }
 
     fn sorted_entries(self) -> Vec<RecordEntry> {
-        let mut buffer = NameBuffer::default();
+        let mut buffer = RecordName::default();
         let mut entries = self.index.table(self.number).entries();
         scan_records(self.index, &mut entries, |entry, record| {
             *entry = RecordEntry::new(sort_hash(record.name(&mut buffer)), entry.address());

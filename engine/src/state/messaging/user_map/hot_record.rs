@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use super::{
     cold_space::COLD_ADDRESS_BITS,
     gateway_table::{GatewayTable, LOW_TIME_BITS},
-    user_key::partial_word,
+    hashed_name::partial_word,
 };
 use crate::{PRIMARY_DEVICE, SessionRecord};
 
@@ -55,7 +55,7 @@ impl BitField {
 }
 
 /// Room for any name that a record can hold.
-pub(super) type NameBuffer = [[u8; 8]; 32];
+pub(super) type RecordName = [[u8; 8]; 32];
 
 /// The words of one user. Without the bucket's lock, they may hold anything.
 #[derive(Clone, Copy, Debug)]
@@ -134,7 +134,7 @@ impl<'a> HotRecord<'a> {
     }
 
     #[inline]
-    pub(super) fn name(self, buffer: &mut NameBuffer) -> &[u8] {
+    pub(super) fn name(self, buffer: &mut RecordName) -> &[u8] {
         for (bytes, word) in buffer.iter_mut().zip(self.name) {
             *bytes = word.load(Relaxed).to_le_bytes();
         }

@@ -11,8 +11,8 @@ use smallvec::SmallVec;
 
 use super::{
     UserMap,
+    hashed_name::HashedName,
     hot_record::{HotDevice, HotRecord},
-    user_key::UserKey,
 };
 use crate::{limits::PREFETCH_COMMANDS, prefetch::prefetch};
 
@@ -21,14 +21,14 @@ type PerUser<T> = SmallVec<[T; PREFETCH_COMMANDS]>;
 impl UserMap {
     /// Hashes a name, and prefetches its index entry.
     #[inline]
-    pub(crate) fn begin_prefetch<'a>(&self, name: &'a [u8]) -> UserKey<'a> {
+    pub(crate) fn begin_prefetch<'a>(&self, name: &'a [u8]) -> HashedName<'a> {
         let key = self.key(name);
         self.session_index.prefetch_entry(key);
         key
     }
 
     /// Prefetches what [`Self::write`] accesses for these users. Changes nothing.
-    pub(crate) fn prefetch(&self, keys: &[UserKey<'_>]) {
+    pub(crate) fn prefetch(&self, keys: &[HashedName<'_>]) {
         for key in keys {
             self.session_index.prefetch_entry(*key);
             prefetch(&self.buckets[key.hashes.bucket()]);

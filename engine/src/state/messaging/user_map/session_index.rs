@@ -16,9 +16,9 @@ use smallvec::SmallVec;
 use super::{
     arena::{Arena, ArenaBlock},
     gateway_table::GatewayTable,
+    hashed_name::{HashSecret, HashedName, UserHashes},
     hot_record::HotRecord,
     record_index::{RecordEntry, RecordIndex, entries_for},
-    user_key::{HashSecret, UserHashes, UserKey},
 };
 use crate::{
     PRIMARY_DEVICE, SessionRecord, limits::USER_BUCKETS, prefetch::prefetch_bytes, state::seqlock,
@@ -26,8 +26,8 @@ use crate::{
 
 /// Number of lock-free attempts before a reader falls back to the bucket lock.
 const ATTEMPTS_MAX: usize = 64;
-/// Number of users whose memory a batch prefetches together.
-const PREFETCH_USERS: usize = 32;
+/// Number of users whose memory a batch prefetches together. Larger groups are slower.
+const PREFETCH_USERS: usize = 16;
 /// A prefetch covers a record with this many devices.
 const PREFETCH_DEVICES: usize = 2;
 const ORDER_BITS: u32 = 6;
@@ -46,6 +46,16 @@ struct BucketHead {
     version: AtomicU64,
     /// The address and the order of the table's block; 0 before the first user.
     table: AtomicU64,
+}
+
+/// A look-up of a batch, between its steps.
+#[derive(Clone, Copy, Debug, Default)]
+struct PendingSearch<'a> {
+    hashes: UserHashes,
+    /// The version of the bucket before its table was read. `None` during a write.
+    version: Option<u64>,
+    /// What the next step reads: first the table, then the record that is probably the user's.
+    words: &'a [AtomicU64],
 }
 
 /// The memory that readers access without a lock.
@@ -77,10 +87,10 @@ impl SessionIndex {
     }
 
     #[inline(always)]
-    pub(crate) fn key<'a>(&self, name: &'a [u8]) -> UserKey<'a> {
+    pub(crate) fn key<'a>(&self, name: &'a [u8]) -> HashedName<'a> {
         let [first, second, third] = &self.secret;
         let secret = [first.load(Relaxed), second.load(Relaxed), third.load(Relaxed)];
-        UserKey { name, hashes: UserHashes::new(name, secret) }
+        HashedName { name, hashes: UserHashes::new(name, secret) }
     }
 
     #[inline(always)]
@@ -135,7 +145,7 @@ impl SessionIndex {
 
     /// The address and the record of a user. An absent user has address 0.
     #[inline(always)]
-    pub(super) fn find(&self, key: UserKey<'_>) -> (u64, HotRecord<'_>) {
+    pub(super) fn find(&self, key: HashedName<'_>) -> (u64, HotRecord<'_>) {
         for address in self.table(key.hashes.bucket()).candidates(key.hashes.keyed) {
             let words = self.prefetch_at(address, key.name.len());
             if let Some(record) = HotRecord::named(words, key.name) {
@@ -156,13 +166,13 @@ impl SessionIndex {
 
     /// The first step of a prefetch.
     #[inline(always)]
-    pub(super) fn prefetch_entry(&self, key: UserKey<'_>) {
+    pub(super) fn prefetch_entry(&self, key: HashedName<'_>) {
         self.table(key.hashes.bucket()).prefetch(key.hashes.keyed);
     }
 
     /// The second step of a prefetch. Returns the words that probably begin with the user's record.
     #[inline(always)]
-    pub(super) fn prefetch_record(&self, key: UserKey<'_>) -> &[AtomicU64] {
+    pub(super) fn prefetch_record(&self, key: HashedName<'_>) -> &[AtomicU64] {
         match self.table(key.hashes.bucket()).candidates(key.hashes.keyed).next() {
             Some(address) => self.prefetch_at(address, key.name.len()),
             None => &[],
@@ -174,24 +184,20 @@ impl SessionIndex {
     #[inline(always)]
     pub(crate) fn session(
         &self,
-        key: UserKey<'_>,
+        key: HashedName<'_>,
         device: u16,
     ) -> Result<Option<SessionRecord>, NeedsLock> {
         self.read(key, |record| record.device_at(record.rank_of(device)?).session(&self.gateways))
     }
 
     /// Like [`Self::session`], for all devices of a user. Replaces the content of `out`.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn devices(
         &self,
-        key: UserKey<'_>,
+        key: HashedName<'_>,
         out: &mut DeviceSessions,
     ) -> Result<(), NeedsLock> {
-        self.read(
-            key,
-            #[inline(always)]
-            |record| self.list_devices(record, out),
-        )
+        self.read(key, |record| self.list_devices(record, out))
     }
 
     #[inline(always)]
@@ -209,7 +215,7 @@ impl SessionIndex {
     #[inline(always)]
     fn read<R>(
         &self,
-        key: UserKey<'_>,
+        key: HashedName<'_>,
         mut read: impl FnMut(HotRecord<'_>) -> R,
     ) -> Result<R, NeedsLock> {
         let version = self.version(key.hashes.bucket());
@@ -226,34 +232,62 @@ impl SessionIndex {
         Err(NeedsLock)
     }
 
-    /// Calls `look_up` with the key of each name, in order. Prefetches the memory of several users
-    /// at a time, so that their cache misses overlap.
+    /// Like [`Self::devices`] for each name, in order. `found` gets the name and the result. Prefetches
+    /// the memory of several users at a time, so that their cache misses overlap.
     #[inline]
-    pub(crate) fn for_each_key<'a>(
+    pub(crate) fn devices_of_each(
         &self,
-        names: &[&'a [u8]],
-        mut look_up: impl FnMut(UserKey<'a>),
+        names: &[&[u8]],
+        mut found: impl FnMut(&[u8], Result<&mut DeviceSessions, NeedsLock>),
     ) {
-        let mut hashes = [UserHashes::default(); PREFETCH_USERS];
+        let mut searches = [PendingSearch::default(); PREFETCH_USERS];
+        let mut devices = DeviceSessions::new();
         for names in names.chunks(PREFETCH_USERS) {
-            self.prefetch_users(names, &mut hashes);
-            for (name, &hashes) in names.iter().zip(&hashes) {
-                look_up(UserKey { name, hashes });
+            for (name, search) in names.iter().zip(&mut searches) {
+                self.begin_search(name, search);
+            }
+            for (name, search) in names.iter().zip(&mut searches) {
+                self.continue_search(name, search);
+            }
+            for (name, search) in names.iter().zip(&searches) {
+                let result = self.finish_search(name, search, &mut devices);
+                found(name, result.map(|()| &mut devices));
             }
         }
     }
 
-    fn prefetch_users(&self, names: &[&[u8]], hashes: &mut [UserHashes]) {
-        for (name, hashes) in names.iter().zip(&mut *hashes) {
-            *hashes = self.key(name).hashes;
+    #[inline]
+    fn begin_search<'a>(&'a self, name: &[u8], search: &mut PendingSearch<'a>) {
+        let hashes = self.key(name).hashes;
+        let version = seqlock::begin_read(self.version(hashes.bucket()));
+        let table = self.table(hashes.bucket());
+        table.prefetch(hashes.keyed);
+        *search = PendingSearch { hashes, version, words: table.0 };
+    }
+
+    #[inline]
+    fn continue_search<'a>(&'a self, name: &[u8], search: &mut PendingSearch<'a>) {
+        let address = RecordIndex(search.words).candidates(search.hashes.keyed).next();
+        search.words = self.prefetch_at(address.unwrap_or(0), name.len());
+    }
+
+    /// Searches again if the user is absent, shares its tag, or its bucket has changed meanwhile.
+    #[inline]
+    fn finish_search(
+        &self,
+        name: &[u8],
+        search: &PendingSearch<'_>,
+        out: &mut DeviceSessions,
+    ) -> Result<(), NeedsLock> {
+        if let Some(before) = search.version
+            && let Some(record) = HotRecord::named(search.words, name)
+        {
+            self.list_devices(record, out);
+            if seqlock::is_unchanged(self.version(search.hashes.bucket()), before) {
+                return Ok(());
+            }
         }
-        // A prefetch waits for the translation of its address. In a short loop, these waits overlap.
-        for (name, &hashes) in names.iter().zip(&*hashes) {
-            self.prefetch_entry(UserKey { name, hashes });
-        }
-        for (name, &hashes) in names.iter().zip(&*hashes) {
-            self.prefetch_record(UserKey { name, hashes });
-        }
+        self.devices(HashedName { name, hashes: search.hashes }, out)
     }
 
     /// Returns all memory to the system. Concurrent readers get wrong results, so call this only

@@ -31,7 +31,7 @@ fn session(gateway_id: u32, number: u64) -> SessionRecord {
     }
 }
 
-type UserModel = BTreeMap<Vec<u8>, UserRecord<'static>>;
+type UsersByName = BTreeMap<Vec<u8>, UserRecord<'static>>;
 
 fn describe(user: &UserRecord<'_>) -> String {
     format!("{user:?}")
@@ -238,8 +238,8 @@ fn assert_nothing_leaks<'a>(map: &UserMap, names: impl Iterator<Item = &'a Vec<u
     assert!(map.session_gateways().is_empty());
 }
 
-fn collect_users(map: &UserMap) -> UserModel {
-    let mut users = UserModel::new();
+fn collect_users(map: &UserMap) -> UsersByName {
+    let mut users = UsersByName::new();
     for index in 0..USER_BUCKETS {
         map.read_bucket(index, |bucket| {
             let Some(bucket) = bucket else { return };
@@ -251,7 +251,7 @@ fn collect_users(map: &UserMap) -> UserModel {
     users
 }
 
-fn assert_equals_model(map: &UserMap, model: &UserModel) {
+fn assert_equals_model(map: &UserMap, model: &UsersByName) {
     let users = collect_users(map);
     assert!(users.keys().eq(model.keys()));
     let mut totals = UserTotals { users: model.len() as u64, ..UserTotals::default() };
@@ -273,7 +273,7 @@ proptest! {
         steps in proptest::collection::vec((prop_oneof![0_u16..10, 0_u16..400], any_device(), any_step()), 0..1_200),
     ) {
         let map = UserMap::new(&[3; 16]);
-        let mut model = UserModel::new();
+        let mut model = UsersByName::new();
         let mut names = names_of_first_bucket(&map, 200);
         names.extend((0..200).map(|n| format!("user {n}").into_bytes()));
         for (number, (user, device, step)) in (1..).zip(&steps) {
@@ -294,16 +294,16 @@ proptest! {
             }
         }
         assert_equals_model(&map, &model);
-        let names: Vec<&[u8]> = model.keys().map(Vec::as_slice).collect();
-        let mut keys = Vec::new();
-        map.session_index().for_each_key(&names, |key| keys.push(key));
-        prop_assert!(keys.into_iter().eq(names.iter().map(|name| map.key(name))));
+        let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
+        let mut batch = Vec::new();
+        map.session_index().devices_of_each(&names, |_, found| batch.push(found.ok().cloned()));
+        prop_assert!(batch.into_iter().eq(names.iter().map(|it| sessions_without_lock(&map, it))));
         assert_nothing_leaks(&map, model.keys());
         assert_bulk_load_gives(&model);
     }
 }
 
-fn assert_bulk_load_gives(model: &UserModel) {
+fn assert_bulk_load_gives(model: &UsersByName) {
     let map = UserMap::new(&[7; 16]);
     for is_first_load in [true, false] {
         let mut loader = map.bulk_load();
@@ -345,8 +345,23 @@ fn history_survives_numbers_that_outgrow_their_bytes() {
         history.losses = 1 << (bits / 2);
         history.acknowledged_seq = 1 << bits;
         map.write(b"ann", |user| user.device_or_insert(1).change_history(|old| *old = *history));
-        assert_equals_model(&map, &UserModel::from([(b"ann".to_vec(), user.clone())]));
+        assert_equals_model(&map, &UsersByName::from([(b"ann".to_vec(), user.clone())]));
     }
+}
+
+#[test]
+fn a_batch_notices_that_a_prefetched_record_has_moved() {
+    let map = UserMap::new(&[3; 16]);
+    let names = names_of_first_bucket(&map, 300);
+    names.iter().for_each(|name| claim_session(&map, name, 1));
+    let mut number = 1;
+    map.session_index.devices_of_each(&[&names[299][..]; 2], |name, found| {
+        assert_eq!(found.expect("no writer")[..], [(1, Some(session(1, number)))]);
+        // The compaction leaves an intact copy of the record behind.
+        names[..299].iter().for_each(|name| map.write(name, |user| user.clear()));
+        number += 1;
+        claim_session(&map, name, number);
+    });
 }
 
 fn claim_session(map: &UserMap, name: &[u8], number: u64) {

@@ -16,9 +16,9 @@ use super::{
         pack_device, pack_list, pack_user, signed_field, status_field, token_field,
     },
     gateway_table::SessionOrigin,
+    hashed_name::HashedName,
     hot_record::{HotDevice, HotRecord, copy_words},
     session_index::SessionIndex,
-    user_key::UserKey,
     user_view::{DeviceView, UserView},
 };
 use crate::{
@@ -36,7 +36,7 @@ use crate::{
 pub(crate) struct UserWriter<'a> {
     index: &'a SessionIndex,
     contents: &'a mut BucketContents,
-    key: UserKey<'a>,
+    key: HashedName<'a>,
     /// The address of the hot record; 0 if the user has none.
     address: u64,
     record: HotRecord<'a>,
@@ -47,7 +47,7 @@ impl<'a> UserWriter<'a> {
     pub(super) fn new(
         index: &'a SessionIndex,
         contents: &'a mut BucketContents,
-        key: UserKey<'a>,
+        key: HashedName<'a>,
     ) -> Self {
         let (address, record) = index.find(key);
         Self { index, contents, key, address, record }
@@ -152,7 +152,7 @@ impl<'a> UserWriter<'a> {
     /// Moves the user to a new hot record, in which `added` undefined devices replace `ranks`.
     #[inline(always)]
     fn replace_devices(&mut self, ranks: Range<usize>, added: usize) {
-        let UserKey { name, hashes } = self.key;
+        let HashedName { name, hashes } = self.key;
         let arena = &self.index.arena;
         if self.address == 0 {
             self.contents.totals.users += 1;

@@ -227,16 +227,12 @@ fn decode_session(
     reader: &mut ByteReader,
     context: UserDecodeContext,
 ) -> Result<SessionRecord, DecodeError> {
-    // All fields are read with one bounds check, because checkpoints have millions of sessions.
-    let bytes: [u8; SESSION_BYTES] = reader.array()?;
-    let (words, gateway) = bytes.as_chunks::<8>();
-    let word = |at: usize| words.get(at).map_or(0, |bytes| u64::from_le_bytes(*bytes));
     let session = SessionRecord {
-        epoch: word(0),
-        connection_id: word(1),
-        connected_at_ms: word(2),
-        incarnation: word(3),
-        gateway_id: gateway.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes)),
+        epoch: reader.u64()?,
+        connection_id: reader.u64()?,
+        connected_at_ms: reader.u64()?,
+        incarnation: reader.u64()?,
+        gateway_id: reader.u32()?,
     };
     if session.epoch > context.last_position {
         return Err(DecodeError::Range { what: "epoch", at: reader.offset() });

@@ -82,7 +82,7 @@ fn removing_half_of_the_users_frees_whole_pages() {
 #[test]
 fn a_cold_record_may_be_longer_than_a_block() {
     let map = UserMap::new(&[3; 16]);
-    let mut model = UserModel::new();
+    let mut model = UsersByName::new();
     let names = names_of_first_bucket(&map, 3);
     for length in [Some(4_096), Some(4_095), None] {
         for device in 2..18 {

@@ -21,7 +21,7 @@ pub(crate) struct UserHashes {
 impl UserHashes {
     #[inline(always)]
     pub(super) fn new(name: &[u8], [first, second, third]: HashSecret) -> Self {
-        // This is the construction of foldhash. Both factors contain a secret, so that no client can
+        // This follows foldhash. Both factors contain a secret, so that no client can
         // make one of them zero.
         let mut state = first;
         let (pairs, rest) = name.as_chunks::<16>();
@@ -44,7 +44,7 @@ impl UserHashes {
 
 /// What the map needs to find a user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct UserKey<'a> {
+pub(crate) struct HashedName<'a> {
     pub(crate) name: &'a [u8],
     pub(crate) hashes: UserHashes,
 }
