@@ -1,9 +1,10 @@
-//! The cost of applying commands to a shard, without its log.
+//! The cost of applying commands to a shard. Only the backlog has a log, from which it reads the bodies.
 //!
 //! The baseline for claims is a map of 64 hash tables, each with a lock. The baseline for messages
 //! is a hash table of queues. Neither has ordering, deduplication, session checks or replies.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
@@ -38,7 +39,7 @@ fn bench_claims(criterion: &mut Criterion) {
             next += COMMANDS;
         });
     });
-    let table = LockedMaps::new_empty();
+    let table = LockedMaps::presized(USERS as usize);
     group.bench_function("64 locks around hashbrown", |bencher| {
         bencher.iter(|| {
             for n in next..next + COMMANDS {
@@ -84,5 +85,44 @@ fn bench_messages(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, bench_claims, bench_messages);
+/// Fills 100 mailboxes with 10 messages each, and drains them. Times only one of the two phases.
+fn bench_backlog(criterion: &mut Criterion) {
+    const MAILBOXES: u64 = COMMANDS / 10;
+    let mut group = criterion.benchmark_group("apply/backlog, logged");
+    group.throughput(Throughput::Elements(COMMANDS)).sample_size(20);
+    for (phase, name) in ["enqueue", "drain"].into_iter().enumerate() {
+        group.bench_function(name, |bencher| {
+            bencher.iter_custom(|iterations| {
+                let dir = tempfile::tempdir().expect("a directory");
+                let mut driver =
+                    ShardDriver::new(dir.path(), Rules::default(), true).expect("a shard");
+                let mut durations = [Duration::ZERO; 2];
+                for round in 0..iterations {
+                    let started = Instant::now();
+                    let numbers = round * COMMANDS..(round + 1) * COMMANDS;
+                    let messages = numbers.map(|n| Command::Enqueue(message(n, n % MAILBOXES)));
+                    driver.apply(messages).expect("messages");
+                    let filled = Instant::now();
+                    drain(&mut driver, MAILBOXES);
+                    durations[0] += filled - started;
+                    durations[1] += filled.elapsed();
+                }
+                durations[phase]
+            });
+        });
+    }
+    group.finish();
+}
+
+/// Fetches and acknowledges the messages of the first `users`.
+fn drain(driver: &mut ShardDriver, users: u64) {
+    let mut acks = Vec::new();
+    for device in (0..users).map(device) {
+        let page = driver.shard().fetch(&device, 0, usize::MAX, usize::MAX).expect("a page");
+        acks.push(Command::Ack(Ack { device, epoch: 0, up_to_seq: page.tail, seqs: Vec::new() }));
+    }
+    driver.apply(acks).expect("acks");
+}
+
+criterion_group!(benches, bench_claims, bench_messages, bench_backlog);
 criterion_main!(benches);

@@ -7,9 +7,9 @@ use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::session_tables::{DashMap, LockedMaps, Papaya, Scc, SessionTable};
 use switchboard_benches::workload::{
-    ShardDriver, UserName,
+    ShardDriver,
     messenger_users::{device_number, fill_bare_map, sign_up_all},
-    mix, user,
+    mix, sized_user,
 };
 use switchboard_engine::Rules;
 
@@ -18,11 +18,12 @@ static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allo
 
 /// Users in the map during look-ups.
 const USERS: u64 = 1_000_000;
+const BATCH_USERS: usize = 64;
 /// Users inserted in each iteration of the insert benchmark.
 const INSERTS: u64 = 100_000;
 
-fn new_filled_table<T: SessionTable>(sessions: u64) -> T {
-    let table = T::new_empty();
+fn new_filled_table<const N: usize, T: SessionTable<N>>(sessions: u64) -> T {
+    let table = T::presized(sessions as usize);
     table.fill(sessions);
     table
 }
@@ -33,45 +34,64 @@ fn new_driver() -> (tempfile::TempDir, ShardDriver) {
     (dir, driver)
 }
 
-fn bench_lookup(
+fn bench_lookup<const N: usize>(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,
-    connection_of: impl Fn(&UserName, u16) -> Option<u64>,
+    connection_of: impl Fn(&[u8; N], u16) -> Option<u64>,
 ) {
     let mut step = 0;
     group.bench_function(name, |bencher| {
         bencher.iter(|| {
             step += 1;
             let n = mix(step) % USERS;
-            let connection = connection_of(&user(n), device_number(n, n % 2));
+            let connection = connection_of(&sized_user(n), device_number(n, n % 2));
             assert!(connection.is_some(), "a session is missing");
             connection
         });
     });
 }
 
-fn bench_table_lookup<T: SessionTable>(group: &mut BenchmarkGroup<'_, WallTime>, name: &str) {
+fn bench_table_lookup<const N: usize, T: SessionTable<N>>(
+    group: &mut BenchmarkGroup<'_, WallTime>,
+    name: &str,
+) {
     let table: T = new_filled_table(USERS);
     bench_lookup(group, name, |user, device| table.connection_of(user, device));
 }
 
-fn bench_lookups(criterion: &mut Criterion) {
-    let mut group = criterion.benchmark_group("map/look-up");
+fn bench_lookups<const N: usize>(criterion: &mut Criterion) {
+    let mut group = criterion.benchmark_group(format!("map/look-up, names of {N} bytes"));
     group.throughput(Throughput::Elements(1));
     let (_dir, mut driver) = new_driver();
-    driver.apply(sign_up_all(USERS)).expect("users");
+    driver.apply(sign_up_all::<N>(USERS)).expect("users");
     let connection_of =
-        |user: &UserName, device| Some(driver.shard().session(user, device)?.connection_id);
+        |user: &[u8; N], device| Some(driver.shard().session(user, device)?.connection_id);
     bench_lookup(&mut group, "switchboard", connection_of);
+    let mut step = 0;
+    group.throughput(Throughput::Elements(BATCH_USERS as u64));
+    group.bench_function("switchboard, batch", |bencher| {
+        bencher.iter(|| {
+            let names: [[u8; N]; BATCH_USERS] = std::array::from_fn(|_| {
+                step += 1;
+                sized_user(mix(step) % USERS)
+            });
+            let names = names.each_ref().map(|name| name.as_slice());
+            driver.shard().locate_devices(&names, |devices| drop(std::hint::black_box(devices)));
+        });
+    });
+    group.throughput(Throughput::Elements(1));
     drop(driver);
-    bench_table_lookup::<LockedMaps>(&mut group, "64 locks around hashbrown");
-    bench_table_lookup::<Papaya>(&mut group, "papaya");
-    bench_table_lookup::<DashMap>(&mut group, "dashmap");
-    bench_table_lookup::<Scc>(&mut group, "scc");
+    bench_table_lookup::<N, LockedMaps<N>>(&mut group, "64 locks around hashbrown");
+    bench_table_lookup::<N, Papaya<N>>(&mut group, "papaya");
+    bench_table_lookup::<N, DashMap<N>>(&mut group, "dashmap");
+    bench_table_lookup::<N, Scc<N>>(&mut group, "scc");
     group.finish();
 }
 
-fn bench_table_inserts<T: SessionTable>(group: &mut BenchmarkGroup<'_, WallTime>, name: &str) {
+fn bench_table_inserts<const N: usize, T: SessionTable<N>>(
+    group: &mut BenchmarkGroup<'_, WallTime>,
+    name: &str,
+) {
     group.bench_function(name, |bencher| {
         bencher.iter_custom(|iterations| {
             let mut total = Duration::ZERO;
@@ -86,26 +106,32 @@ fn bench_table_inserts<T: SessionTable>(group: &mut BenchmarkGroup<'_, WallTime>
     });
 }
 
-fn bench_inserts(criterion: &mut Criterion) {
-    let mut group = criterion.benchmark_group("map/insert");
+fn bench_inserts<const N: usize>(criterion: &mut Criterion) {
+    let mut group = criterion.benchmark_group(format!("map/insert, names of {N} bytes"));
     group.throughput(Throughput::Elements(INSERTS)).sample_size(10);
     group.bench_function("switchboard", |bencher| {
         bencher.iter_custom(|iterations| {
             let mut total = Duration::ZERO;
             for _ in 0..iterations {
                 let started = Instant::now();
-                let _map = fill_bare_map(INSERTS);
+                let _map = fill_bare_map::<N>(INSERTS);
                 total += started.elapsed();
             }
             total
         });
     });
-    bench_table_inserts::<LockedMaps>(&mut group, "64 locks around hashbrown");
-    bench_table_inserts::<Papaya>(&mut group, "papaya");
-    bench_table_inserts::<DashMap>(&mut group, "dashmap");
-    bench_table_inserts::<Scc>(&mut group, "scc");
+    bench_table_inserts::<N, LockedMaps<N>>(&mut group, "64 locks around hashbrown");
+    bench_table_inserts::<N, Papaya<N>>(&mut group, "papaya");
+    bench_table_inserts::<N, DashMap<N>>(&mut group, "dashmap");
+    bench_table_inserts::<N, Scc<N>>(&mut group, "scc");
     group.finish();
 }
 
-criterion_group!(benches, bench_lookups, bench_inserts);
+criterion_group!(
+    benches,
+    bench_lookups::<16>,
+    bench_lookups::<36>,
+    bench_inserts::<16>,
+    bench_inserts::<36>
+);
 criterion_main!(benches);

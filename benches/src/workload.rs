@@ -46,6 +46,14 @@ pub fn user(n: u64) -> UserName {
     name
 }
 
+/// The name of user `n` with `N` bytes, at least 16. A UUID as text has 36.
+#[inline]
+pub fn sized_user<const N: usize>(n: u64) -> [u8; N] {
+    let mut name = [b'-'; N];
+    name[..size_of::<UserName>()].copy_from_slice(&user(n));
+    name
+}
+
 /// The primary device of a user.
 pub fn device(n: u64) -> DeviceId {
     DeviceId { user: Bytes::copy_from_slice(&user(n)), device: PRIMARY_DEVICE }

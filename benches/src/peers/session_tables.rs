@@ -1,6 +1,6 @@
 //! Hash maps that could store sessions: a map with locks, and concurrent maps of other crates.
 //!
-//! All maps store a name of 16 bytes and the sessions of two devices inline, and the rest of a user in
+//! All maps store a name of `N` bytes and the sessions of two devices inline, and the rest of a user in
 //! one allocation. This favours the peers, because it fits only users with such a name and two devices.
 
 use foldhash::fast::FixedState;
@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use switchboard_engine::SessionRecord;
 
 use crate::workload::messenger_users::{LIST_OF_TWO, PUSH_TOKEN, sessions};
-use crate::workload::{UserName, user};
+use crate::workload::sized_user;
 
 /// What a shard knows about a device's keys, in fields of fixed size: their record on disk, two counts,
 /// and the history of the mailbox.
@@ -48,33 +48,33 @@ impl UserValue {
 }
 
 /// A thread-safe map from users to sessions.
-pub trait SessionTable: Send + Sync {
-    /// Creates an empty map.
-    fn new_empty() -> Self;
+pub trait SessionTable<const N: usize>: Send + Sync {
+    /// Creates an empty map with room for `users`.
+    fn presized(users: usize) -> Self;
     /// Adds or replaces a user.
-    fn insert(&self, name: UserName, user: UserValue);
+    fn insert(&self, name: [u8; N], user: UserValue);
     /// Looks up the session of a device, and returns its connection id.
-    fn connection_of(&self, name: &UserName, device: u16) -> Option<u64>;
+    fn connection_of(&self, name: &[u8; N], device: u16) -> Option<u64>;
 
     /// Adds the first `count` users.
     fn fill(&self, count: u64) {
-        (0..count).for_each(|n| self.insert(user(n), UserValue::of_user(n)));
+        (0..count).for_each(|n| self.insert(sized_user(n), UserValue::of_user(n)));
     }
 }
 
 /// Number of locks, each around a hash table.
 const LOCKS: usize = 64;
 
-type LockedMap = RwLock<hashbrown::HashMap<UserName, UserValue, FixedState>>;
+type LockedMap<const N: usize> = RwLock<hashbrown::HashMap<[u8; N], UserValue, FixedState>>;
 
 /// Hash tables of `hashbrown`, each with a lock. The hash of a name selects the table.
-pub struct LockedMaps {
+pub struct LockedMaps<const N: usize> {
     hasher: FixedState,
-    maps: Vec<LockedMap>,
+    maps: Vec<LockedMap<N>>,
 }
 
-impl LockedMaps {
-    fn map_of(&self, name: &UserName) -> &LockedMap {
+impl<const N: usize> LockedMaps<N> {
+    fn map_of(&self, name: &[u8; N]) -> &LockedMap<N> {
         use std::hash::BuildHasher;
         // The tables use the lowest and the highest bits of the hash, so the lock is chosen by
         // other bits.
@@ -83,73 +83,78 @@ impl LockedMaps {
     }
 }
 
-impl SessionTable for LockedMaps {
-    fn new_empty() -> Self {
+impl<const N: usize> SessionTable<N> for LockedMaps<N> {
+    fn presized(users: usize) -> Self {
         let hasher = FixedState::with_seed(1);
-        let map = |_| RwLock::new(hashbrown::HashMap::with_hasher(FixedState::with_seed(1)));
+        let map = |_| {
+            RwLock::new(hashbrown::HashMap::with_capacity_and_hasher(
+                users / LOCKS,
+                FixedState::with_seed(1),
+            ))
+        };
         Self { hasher, maps: (0..LOCKS).map(map).collect() }
     }
 
-    fn insert(&self, name: UserName, user: UserValue) {
+    fn insert(&self, name: [u8; N], user: UserValue) {
         self.map_of(&name).write().insert(name, user);
     }
 
-    fn connection_of(&self, name: &UserName, device: u16) -> Option<u64> {
+    fn connection_of(&self, name: &[u8; N], device: u16) -> Option<u64> {
         self.map_of(name).read().get(name)?.connection_of(device)
     }
 }
 
 #[cfg(feature = "peers")]
 mod concurrent {
-    use super::{FixedState, SessionTable, UserName, UserValue};
+    use super::{FixedState, SessionTable, UserValue};
 
     /// `dashmap`: a lock for each shard.
-    pub type DashMap = dashmap::DashMap<UserName, UserValue, FixedState>;
+    pub type DashMap<const N: usize> = dashmap::DashMap<[u8; N], UserValue, FixedState>;
 
-    impl SessionTable for DashMap {
-        fn new_empty() -> Self {
-            Self::with_hasher(FixedState::with_seed(1))
+    impl<const N: usize> SessionTable<N> for DashMap<N> {
+        fn presized(users: usize) -> Self {
+            Self::with_capacity_and_hasher(users, FixedState::with_seed(1))
         }
 
-        fn insert(&self, name: UserName, user: UserValue) {
+        fn insert(&self, name: [u8; N], user: UserValue) {
             Self::insert(self, name, user);
         }
 
-        fn connection_of(&self, name: &UserName, device: u16) -> Option<u64> {
+        fn connection_of(&self, name: &[u8; N], device: u16) -> Option<u64> {
             self.get(name)?.connection_of(device)
         }
     }
 
     /// `papaya`: lock-free reads.
-    pub type Papaya = papaya::HashMap<UserName, UserValue, FixedState>;
+    pub type Papaya<const N: usize> = papaya::HashMap<[u8; N], UserValue, FixedState>;
 
-    impl SessionTable for Papaya {
-        fn new_empty() -> Self {
-            Self::with_hasher(FixedState::with_seed(1))
+    impl<const N: usize> SessionTable<N> for Papaya<N> {
+        fn presized(users: usize) -> Self {
+            Self::with_capacity_and_hasher(users, FixedState::with_seed(1))
         }
 
-        fn insert(&self, name: UserName, user: UserValue) {
+        fn insert(&self, name: [u8; N], user: UserValue) {
             self.pin().insert(name, user);
         }
 
-        fn connection_of(&self, name: &UserName, device: u16) -> Option<u64> {
+        fn connection_of(&self, name: &[u8; N], device: u16) -> Option<u64> {
             self.pin().get(name)?.connection_of(device)
         }
     }
 
     /// `scc`: a lock for each bucket, with optimistic reads.
-    pub type Scc = scc::HashMap<UserName, UserValue, FixedState>;
+    pub type Scc<const N: usize> = scc::HashMap<[u8; N], UserValue, FixedState>;
 
-    impl SessionTable for Scc {
-        fn new_empty() -> Self {
-            Self::with_hasher(FixedState::with_seed(1))
+    impl<const N: usize> SessionTable<N> for Scc<N> {
+        fn presized(users: usize) -> Self {
+            Self::with_capacity_and_hasher(users, FixedState::with_seed(1))
         }
 
-        fn insert(&self, name: UserName, user: UserValue) {
+        fn insert(&self, name: [u8; N], user: UserValue) {
             self.upsert_sync(name, user);
         }
 
-        fn connection_of(&self, name: &UserName, device: u16) -> Option<u64> {
+        fn connection_of(&self, name: &[u8; N], device: u16) -> Option<u64> {
             self.read_sync(name, |_, user| user.connection_of(device))?
         }
     }

@@ -15,13 +15,16 @@
 //! messages. The peer is Redis with a stream per user, in memory.
 //!
 //! *keys* is measured in the same way, for offline users with one device, its public keys, a push token
-//! and a signed device list. *unlisted* is the same without the list.
+//! and a signed device list. It excludes the bytes of the name and the list. *unlisted* is all memory of
+//! a user without a list.
 
 use std::{ops::Range, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use switchboard_engine::{Ack, Command, Release, Rules, Shard, limits::DEDUP_SLICES};
+use switchboard_engine::{
+    Ack, Command, DeviceId, Enqueue, PRIMARY_DEVICE, Release, Rules, Shard, limits::DEDUP_SLICES,
+};
 
 use crate::entry::{ReportEntry, cost};
 use crate::measure::{anonymous_bytes, own_anonymous_bytes};
@@ -30,9 +33,9 @@ use crate::peers::redis::{IN_MEMORY, RedisServer};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
 use crate::workload::{
-    ShardDriver, device, message,
+    ShardDriver, message,
     messenger_users::{LIST_OF_ONE, sign_up},
-    user,
+    sized_user,
 };
 
 const MESSAGES: u64 = 1_000_000;
@@ -59,6 +62,9 @@ pub(super) struct MailboxArguments {
     /// Whether the shard remembers message ids for deduplication, as it does by default.
     #[serde(rename = "remembers")]
     remembers_ids: bool,
+    /// If true, names have 36 bytes instead of 16.
+    #[serde(default)]
+    has_long_names: bool,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -72,14 +78,22 @@ pub(super) struct MailboxFigures {
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let messages = run.scaled(MESSAGES);
-    let measure = |messages, messages_per_mailbox, remembers_ids| -> Result<MailboxFigures> {
+    let measure_names = |messages,
+                         messages_per_mailbox,
+                         remembers_ids,
+                         has_long_names|
+     -> Result<MailboxFigures> {
         run.print_progress(format_args!(
             "C4: {messages} messages, {messages_per_mailbox} per mailbox"
         ));
         let dir = run.dir().to_owned();
-        let arguments = MailboxArguments { dir, messages, messages_per_mailbox, remembers_ids };
+        let arguments =
+            MailboxArguments { dir, messages, messages_per_mailbox, remembers_ids, has_long_names };
         probe::run("mailbox-memory", &arguments)
     };
+    let measure =
+        |messages, each, remembers_ids| measure_names(messages, each, remembers_ids, false);
+    let long_ten = measure_names(messages, 10, false, true)?;
     let ten = measure(messages, 10, false)?;
     let one = measure(messages, 1, false)?;
     let (quarter, fourfold) =
@@ -87,10 +101,16 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let with_ids = measure(messages, 10, true)?;
     run.print_progress("C4: public keys");
     let users = run.scaled(USERS_WITH_KEYS);
-    let measure_keys = |has_list| {
-        probe::run("key-memory", &KeyArguments { dir: run.dir().to_owned(), users, has_list })
+    let measure_keys = |has_list, has_long_names| -> Result<f64> {
+        probe::run(
+            "key-memory",
+            &KeyArguments { dir: run.dir().to_owned(), users, has_list, has_long_names },
+        )
     };
-    let (key_bytes, unlisted_bytes) = (measure_keys(true)?, measure_keys(false)?);
+    let list_bytes = LIST_OF_ONE.len() as f64;
+    let key_bytes = measure_keys(true, false)? - 16.0 - list_bytes;
+    let long_key_bytes = measure_keys(true, true)? - 36.0 - list_bytes;
+    let unlisted_bytes = measure_keys(false, false)?;
     run.print_progress("C4: Redis");
     let redis = PeerOutcome::of_redis("streams, bodies in memory", measure_redis(run, messages));
     let sizes = [quarter, ten, fourfold].map(|figures| figures.bytes_per_message);
@@ -105,18 +125,34 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
             .target(64.0)
             .peer(&redis, |bytes| *bytes)
             .limit("40 to 48 B for an index"),
-        cost("C4.one", "the same, 1 per mailbox", one.bytes_per_message, "B"),
+        cost("C4.long.ten", "the same, names of 36 bytes", long_ten.bytes_per_message, "B")
+            .target(64.0),
+        cost("C4.one", "memory per message, 1 per mailbox", one.bytes_per_message, "B"),
         cost("C4.fixed", "memory of a process with an emptied shard", ten.fixed_bytes as f64, "B"),
         cost("C4.idle", "records of users without data", records_left, "").target(0.0),
         cost("C4.dedup", "memory per remembered message id", id_bytes, "B"),
-        cost("C4.keys", "offline user with keys, a push token and a device list", key_bytes, "B")
-            .target(200.0),
-        cost("C4.unlisted", "the same without the list", unlisted_bytes, "B"),
+        cost(
+            "C4.keys",
+            "offline user with keys and a push token, beyond name and list",
+            key_bytes,
+            "B",
+        )
+        .target(195.0),
+        cost("C4.long.keys", "the same, names of 36 bytes", long_key_bytes, "B").target(195.0),
+        cost("C4.unlisted", "such a user without a list, in all", unlisted_bytes, "B"),
         ReportEntry::growth("C4.growth", growth, sizes),
     ])
 }
 
 pub(super) fn measure_shard(arguments: &MailboxArguments) -> Result<MailboxFigures> {
+    if arguments.has_long_names {
+        measure_messages::<36>(arguments)
+    } else {
+        measure_messages::<16>(arguments)
+    }
+}
+
+fn measure_messages<const N: usize>(arguments: &MailboxArguments) -> Result<MailboxFigures> {
     let MailboxArguments { messages, messages_per_mailbox, remembers_ids, .. } = *arguments;
     let scratch = create_scratch_dir(&arguments.dir)?;
     let mut rules = Rules::default();
@@ -127,16 +163,16 @@ pub(super) fn measure_shard(arguments: &MailboxArguments) -> Result<MailboxFigur
     // The warm-up uses its own message numbers. Otherwise the measured messages would be
     // duplicates.
     let warm_up = messages..messages + WARM_UP_MESSAGES;
-    enqueue(&mut driver, warm_up, messages_per_mailbox)?;
+    enqueue::<N>(&mut driver, warm_up, messages_per_mailbox)?;
     driver.checkpoint()?;
-    acknowledge(&mut driver, 0..WARM_UP_MESSAGES / messages_per_mailbox)?;
+    acknowledge::<N>(&mut driver, 0..WARM_UP_MESSAGES / messages_per_mailbox)?;
     run_light_load(&mut driver)?;
     let fixed_bytes = own_anonymous_bytes()?;
-    enqueue(&mut driver, 0..messages, messages_per_mailbox)?;
+    enqueue::<N>(&mut driver, 0..messages, messages_per_mailbox)?;
     driver.checkpoint()?;
     run_light_load(&mut driver)?;
     let bytes = own_anonymous_bytes()?.saturating_sub(fixed_bytes);
-    acknowledge(&mut driver, 0..messages / messages_per_mailbox)?;
+    acknowledge::<N>(&mut driver, 0..messages / messages_per_mailbox)?;
     Ok(MailboxFigures {
         bytes_per_message: bytes as f64 / messages as f64,
         fixed_bytes,
@@ -149,19 +185,30 @@ pub(super) struct KeyArguments {
     dir: PathBuf,
     users: u64,
     has_list: bool,
+    /// If true, names have 36 bytes instead of 16.
+    #[serde(default)]
+    has_long_names: bool,
 }
 
 /// Returns the memory per user.
 pub(super) fn measure_keys(arguments: &KeyArguments) -> Result<f64> {
+    if arguments.has_long_names {
+        measure_users::<36>(arguments)
+    } else {
+        measure_users::<16>(arguments)
+    }
+}
+
+fn measure_users<const N: usize>(arguments: &KeyArguments) -> Result<f64> {
     let scratch = create_scratch_dir(&arguments.dir)?;
     let mut driver = ShardDriver::new(scratch.path(), Rules::default(), true)?;
     let list = arguments.has_list.then_some(LIST_OF_ONE);
     let mut memory_after = |users: Range<u64>| {
         for first in users.clone().step_by(BATCH_MESSAGES as usize) {
             let batch = (first..users.end).take(BATCH_MESSAGES as usize);
-            driver.apply(batch.clone().flat_map(|n| sign_up(n, 1, list)))?;
+            driver.apply(batch.clone().flat_map(|n| sign_up::<N>(n, 1, list)))?;
             let releases: Option<Vec<_>> =
-                batch.map(|n| build_release(driver.shard(), n)).collect();
+                batch.map(|n| build_release::<N>(driver.shard(), n)).collect();
             driver.apply(releases.context("a session is missing")?)?;
         }
         driver.checkpoint()?;
@@ -173,25 +220,36 @@ pub(super) fn measure_keys(arguments: &KeyArguments) -> Result<f64> {
     Ok(bytes as f64 / arguments.users as f64)
 }
 
-fn build_release(shard: &Shard, n: u64) -> Option<Command> {
-    let session = shard.locate(&user(n)).sessions.pop()?;
+fn device<const N: usize>(n: u64) -> DeviceId {
+    (sized_user::<N>(n), PRIMARY_DEVICE).into()
+}
+
+fn build_release<const N: usize>(shard: &Shard, n: u64) -> Option<Command> {
+    let session = shard.locate(&sized_user::<N>(n)).sessions.pop()?;
     Some(Command::Release(Release { device: session.device, epoch: session.epoch }))
 }
 
 /// Enqueues messages to the mailboxes round-robin, so that the messages of a mailbox are not
 /// adjacent.
-fn enqueue(driver: &mut ShardDriver, numbers: Range<u64>, messages_per_mailbox: u64) -> Result<()> {
+fn enqueue<const N: usize>(
+    driver: &mut ShardDriver,
+    numbers: Range<u64>,
+    messages_per_mailbox: u64,
+) -> Result<()> {
     let mailboxes = (numbers.end - numbers.start) / messages_per_mailbox;
     for first in numbers.clone().step_by(BATCH_MESSAGES as usize) {
         let batch = first..(first + BATCH_MESSAGES).min(numbers.end);
-        driver.apply(batch.map(|n| Command::Enqueue(message(n, n % mailboxes))))?;
+        driver.apply(batch.map(|n| {
+            let to_user = device::<N>(n % mailboxes).user;
+            Command::Enqueue(Enqueue { to_user, ..message(n, 0) })
+        }))?;
     }
     Ok(())
 }
 
 /// Acknowledges all messages of these users.
-fn acknowledge(driver: &mut ShardDriver, users: Range<u64>) -> Result<()> {
-    let ack = |n| Ack { device: device(n), epoch: 0, up_to_seq: u64::MAX, seqs: Vec::new() };
+fn acknowledge<const N: usize>(driver: &mut ShardDriver, users: Range<u64>) -> Result<()> {
+    let ack = |n| Ack { device: device::<N>(n), epoch: 0, up_to_seq: u64::MAX, seqs: Vec::new() };
     driver.apply(users.map(|n| Command::Ack(ack(n))))
 }
 
@@ -199,7 +257,7 @@ fn acknowledge(driver: &mut ShardDriver, users: Range<u64>) -> Result<()> {
 fn run_light_load(driver: &mut ShardDriver) -> Result<()> {
     for _ in 0..PAUSES {
         for _ in 0..ENTRIES_PER_PAUSE {
-            acknowledge(driver, UNUSED_USER..UNUSED_USER + 1)?;
+            acknowledge::<16>(driver, UNUSED_USER..UNUSED_USER + 1)?;
         }
         std::thread::sleep(PAUSE);
     }

@@ -1,6 +1,6 @@
 //! C1: the session map, compared with hash maps that could replace it.
 //!
-//! A probe fills each map with users who have a name of 16 bytes, two connected devices with keys, a
+//! A probe fills each map with users who have a name of 16 or 36 bytes, two connected devices with keys, a
 //! device list and a push token: Switchboard's by `Shard::apply`, the peers by `insert`. A look-up
 //! finds the session of either device. The probe measures:
 //! - *bytes*: the growth of anonymous memory per user. This includes free slots, and memory that
@@ -13,7 +13,7 @@
 //! - *insert*: one thread builds whole users and inserts them into a bare map, without commands.
 //! - *growth*: with a quarter and a sixteenth of the users.
 //!
-//! The targets refer to the best peer for each figure.
+//! The targets refer to the best peer for each figure. The peers are presized, and Switchboard's map is not.
 
 use std::path::PathBuf;
 
@@ -28,9 +28,10 @@ use crate::peers::{NotInstalled, PeerOutcome};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
 use crate::workload::messenger_users::{device_number, fill_bare_map, sign_up_all};
-use crate::workload::{ShardDriver, UserName, mix, user};
+use crate::workload::{ShardDriver, mix, sized_user};
 
 const USERS: u64 = 10_000_000;
+const FEW_USERS: u64 = 400_000;
 const LOOKUPS: u64 = 4_000_000;
 const THREADS: u64 = 2;
 const BATCH_LOOKUPS: usize = 64;
@@ -46,6 +47,9 @@ pub(super) struct MapArguments {
     users: u64,
     lookups: u64,
     dir: PathBuf,
+    /// If true, names have 36 bytes instead of 16.
+    #[serde(default)]
+    has_long_names: bool,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -58,23 +62,44 @@ pub(super) struct MapFigures {
 }
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
+    let mut entries = measure_names(run, false)?;
+    for mut entry in measure_names(run, true)? {
+        entry.id = entry.id.replacen("C1", "C1.long", 1);
+        entry.description.push_str("; names of 36 bytes");
+        entries.push(entry);
+    }
+    Ok(entries)
+}
+
+fn measure_names(run: &BenchRun, has_long_names: bool) -> Result<Vec<ReportEntry>> {
     let users = run.scaled(USERS);
     let measure = |map: &str, users: u64| -> Result<MapFigures> {
         run.print_progress(format_args!("C1: {map}, {users} users"));
         let (map, lookups, dir) = (map.to_owned(), run.scaled(LOOKUPS), run.dir().to_owned());
-        probe::run("session-map", &MapArguments { map, users, lookups, dir })
+        probe::run("session-map", &MapArguments { map, users, lookups, dir, has_long_names })
     };
     let sizes = [
         measure(SWITCHBOARD, users / 16)?,
         measure(SWITCHBOARD, users / 4)?,
         measure(SWITCHBOARD, users)?,
     ];
-    let peers = PEERS.map(|map| {
-        let is_built = cfg!(feature = "peers") || map == LOCKED_MAPS;
-        let figures = if is_built { measure(map, users) } else { Err(NotInstalled.into()) };
-        PeerOutcome::new(map, figures)
-    });
-    let mut entries = build_compared_entries(users, sizes[2], &peers);
+    let measure_peers = |users| {
+        PEERS.map(|map| {
+            let is_built = cfg!(feature = "peers") || map == LOCKED_MAPS;
+            let figures = if is_built { measure(map, users) } else { Err(NotInstalled.into()) };
+            PeerOutcome::new(map, figures)
+        })
+    };
+    let mut entries = build_compared_entries(users, sizes[2], &measure_peers(users));
+    let few = run.scaled(FEW_USERS);
+    let description = format!("look-ups, 64 per call, {few} users");
+    let batch = rate("C1.few", description, measure(SWITCHBOARD, few)?.batched_per_second);
+    entries.extend(compare(
+        &batch,
+        &measure_peers(few),
+        |map| map.batched_per_second,
+        |best| best.target_times_peer(1.5),
+    ));
     entries.extend(build_growth_entries(users, sizes));
     Ok(entries)
 }
@@ -86,7 +111,7 @@ fn build_compared_entries(
 ) -> Vec<ReportEntry> {
     let bytes = format!("memory per user, {users} users");
     let bytes = cost("C1.bytes", bytes, own.bytes, "B");
-    let bytes = bytes.limit("353 B: name, push token and signed list");
+    let bytes = bytes.limit("337 B and the name: push token and signed list");
     let lookup = cost("C1.lookup", "latency of a look-up", own.lookup_ns, "ns");
     let lookup = lookup.limit("195 ns: one dependent read of DRAM");
     let threads = format!("look-ups on {THREADS} threads");
@@ -94,16 +119,11 @@ fn build_compared_entries(
     let throughput = rate("C1.throughput", threads, own.lookups_per_second);
     let insert = cost("C1.insert", "bare insert of a user", own.insert_ns, "ns");
     [
-        compare(&bytes, peers, |map| map.bytes, |best| best.target_times_peer(0.6)),
-        compare(&lookup, peers, |map| map.lookup_ns, |best| best.target_peer_divided_by(1.2)),
-        compare(
-            &throughput,
-            peers,
-            |map| map.lookups_per_second,
-            |best| best.target_times_peer(1.2),
-        ),
-        compare(&batch, peers, |map| map.batched_per_second, |best| best),
-        compare(&insert, peers, |map| map.insert_ns, |best| best.target_times_peer(3.0)),
+        compare(&bytes, peers, |map| map.bytes, |best| best.target_times_peer(0.85)),
+        compare(&lookup, peers, |map| map.lookup_ns, |best| best.target_peer_divided_by(0.8)),
+        compare(&throughput, peers, |map| map.lookups_per_second, |best| best),
+        compare(&batch, peers, |map| map.batched_per_second, |best| best.target_times_peer(1.2)),
+        compare(&insert, peers, |map| map.insert_ns, |best| best.target_times_peer(1.0)),
     ]
     .concat()
 }
@@ -140,46 +160,57 @@ fn build_growth_entries(users: u64, sizes: [MapFigures; 3]) -> [ReportEntry; 2] 
 }
 
 pub(super) fn measure_map(arguments: &MapArguments) -> Result<MapFigures> {
+    if arguments.has_long_names {
+        measure_named_map::<36>(arguments)
+    } else {
+        measure_named_map::<16>(arguments)
+    }
+}
+
+fn measure_named_map<const N: usize>(arguments: &MapArguments) -> Result<MapFigures> {
     #[cfg(feature = "peers")]
     use crate::peers::session_tables::{DashMap, Papaya, Scc};
 
     match arguments.map.as_str() {
-        SWITCHBOARD => measure_shard(arguments),
-        LOCKED_MAPS => measure_table::<LockedMaps>(arguments),
+        SWITCHBOARD => measure_shard::<N>(arguments),
+        LOCKED_MAPS => measure_table::<N, LockedMaps<N>>(arguments),
         #[cfg(feature = "peers")]
-        "papaya" => measure_table::<Papaya>(arguments),
+        "papaya" => measure_table::<N, Papaya<N>>(arguments),
         #[cfg(feature = "peers")]
-        "dashmap" => measure_table::<DashMap>(arguments),
+        "dashmap" => measure_table::<N, DashMap<N>>(arguments),
         #[cfg(feature = "peers")]
-        "scc" => measure_table::<Scc>(arguments),
+        "scc" => measure_table::<N, Scc<N>>(arguments),
         map => Err(anyhow!("unknown map `{map}`")),
     }
 }
 
-fn measure_shard(arguments: &MapArguments) -> Result<MapFigures> {
+fn measure_shard<const N: usize>(arguments: &MapArguments) -> Result<MapFigures> {
     let MapArguments { users, lookups, .. } = *arguments;
     // In a process of its own, the bare map gets fresh memory like a peer, and leaves none behind.
-    let insert_seconds = probe::run("bare-inserts", &users)?;
+    let insert_seconds = probe::run("bare-inserts", arguments)?;
     let scratch = create_scratch_dir(&arguments.dir)?;
     let mut driver = ShardDriver::new(scratch.path(), Rules::default(), false)?;
     let before = own_anonymous_bytes()?;
-    driver.apply(sign_up_all(users))?;
+    driver.apply(sign_up_all::<N>(users))?;
     let bytes = own_anonymous_bytes()?.saturating_sub(before);
     let shard: &Shard = driver.shard();
-    let connection_of = |name: &UserName, device| Some(shard.session(name, device)?.connection_id);
+    let connection_of = |name: &[u8; N], device| Some(shard.session(name, device)?.connection_id);
     let figures = measure_lookups(arguments, bytes, insert_seconds, &connection_of)?;
-    let seconds = run_threads(|thread| look_up_batches(thread, users, lookups, shard))?;
+    let seconds = run_threads(|thread| look_up_batches::<N>(thread, users, lookups, shard))?;
     Ok(MapFigures { batched_per_second: (THREADS * lookups) as f64 / seconds, ..figures })
 }
 
 /// Returns the seconds for all inserts.
-pub(super) fn measure_bare_inserts(users: &u64) -> Result<f64> {
-    Ok(timed(|| Ok(fill_bare_map(*users)))?.1)
+pub(super) fn measure_bare_inserts(arguments: &MapArguments) -> Result<f64> {
+    let fill = if arguments.has_long_names { fill_bare_map::<36> } else { fill_bare_map::<16> };
+    Ok(timed(|| Ok(fill(arguments.users)))?.1)
 }
 
-fn measure_table<T: SessionTable>(arguments: &MapArguments) -> Result<MapFigures> {
+fn measure_table<const N: usize, T: SessionTable<N>>(
+    arguments: &MapArguments,
+) -> Result<MapFigures> {
     let before = own_anonymous_bytes()?;
-    let table = T::new_empty();
+    let table = T::presized(arguments.users as usize);
     let ((), insert_seconds) = timed(|| {
         table.fill(arguments.users);
         Ok(())
@@ -191,14 +222,14 @@ fn measure_table<T: SessionTable>(arguments: &MapArguments) -> Result<MapFigures
 }
 
 /// Measures look-ups in a filled map. `batched_per_second` is set to the rate of single look-ups.
-fn measure_lookups<L>(
+fn measure_lookups<const N: usize, L>(
     arguments: &MapArguments,
     bytes: u64,
     insert_seconds: f64,
     connection_of: &L,
 ) -> Result<MapFigures>
 where
-    L: Fn(&UserName, u16) -> Option<u64> + Sync,
+    L: Fn(&[u8; N], u16) -> Option<u64> + Sync,
 {
     let MapArguments { users, lookups, .. } = *arguments;
     let (_, lookup_seconds) = timed(|| look_up_dependent(users, lookups, connection_of))?;
@@ -231,22 +262,22 @@ fn run_threads(work: impl Fn(u64) -> Result<u64> + Sync) -> Result<f64> {
 
 /// Looks up users one after the other. Each found session determines the next user, so that
 /// look-ups do not overlap.
-fn look_up_dependent<L: Fn(&UserName, u16) -> Option<u64>>(
+fn look_up_dependent<const N: usize, L: Fn(&[u8; N], u16) -> Option<u64>>(
     users: u64,
     lookups: u64,
     connection_of: &L,
 ) -> Result<u64> {
     let mut n = 0;
     for step in 0..lookups {
-        let connection =
-            connection_of(&user(n), device_number(n, n % 2)).context("a session is missing")?;
+        let connection = connection_of(&sized_user(n), device_number(n, n % 2))
+            .context("a session is missing")?;
         n = (connection ^ step) % users;
     }
     Ok(n)
 }
 
 /// Looks up random users. Returns a sum, so that the compiler cannot remove the look-ups.
-fn look_up_random<L: Fn(&UserName, u16) -> Option<u64>>(
+fn look_up_random<const N: usize, L: Fn(&[u8; N], u16) -> Option<u64>>(
     thread: u64,
     users: u64,
     lookups: u64,
@@ -255,19 +286,24 @@ fn look_up_random<L: Fn(&UserName, u16) -> Option<u64>>(
     let mut sum = 0_u64;
     for step in 0..lookups {
         let n = random_user(thread, step, users);
-        let connection =
-            connection_of(&user(n), device_number(n, n % 2)).context("a session is missing")?;
+        let connection = connection_of(&sized_user(n), device_number(n, n % 2))
+            .context("a session is missing")?;
         sum = sum.wrapping_add(connection);
     }
     Ok(sum)
 }
 
 /// Like [`look_up_random`], with several users per call.
-fn look_up_batches(thread: u64, users: u64, lookups: u64, shard: &Shard) -> Result<u64> {
+fn look_up_batches<const N: usize>(
+    thread: u64,
+    users: u64,
+    lookups: u64,
+    shard: &Shard,
+) -> Result<u64> {
     let (mut sum, mut found) = (0_u64, 0);
     for first in (0..lookups).step_by(BATCH_LOOKUPS) {
-        let name = |index| user(random_user(thread, first + index as u64, users));
-        let names: [UserName; BATCH_LOOKUPS] = std::array::from_fn(name);
+        let name = |index| sized_user(random_user(thread, first + index as u64, users));
+        let names: [[u8; N]; BATCH_LOOKUPS] = std::array::from_fn(name);
         let names = names.each_ref().map(|name| name.as_slice());
         shard.locate_devices(&names, |devices| {
             for session in devices.iter().filter_map(|(_, session)| *session) {

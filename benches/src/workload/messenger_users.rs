@@ -1,5 +1,5 @@
 //! Users as Switchboard's own clients make them: devices with high numbers and public keys, a signed
-//! list of these devices, and a push token for the first.
+//! list of these devices, and a push token for the first. `N` is the length of their names.
 
 use bytes::Bytes;
 use switchboard_engine::{
@@ -7,7 +7,7 @@ use switchboard_engine::{
     SetListedDevices,
 };
 
-use super::{DEVICE_LIST_BYTES, ONE_TIME_KEYS, PUBLIC_KEY_BYTES, STAMP_MS, mix, user};
+use super::{DEVICE_LIST_BYTES, ONE_TIME_KEYS, PUBLIC_KEY_BYTES, STAMP_MS, mix, sized_user};
 
 /// As long as a token of Apple in hexadecimal digits.
 pub const PUSH_TOKEN: &[u8] = &[b'7'; 64];
@@ -38,8 +38,13 @@ pub fn sessions(n: u64) -> [(u16, SessionRecord); 2] {
 }
 
 /// The commands that connect one or two devices of user `n`, and publish their keys and `list`.
-pub fn sign_up(n: u64, devices: usize, list: Option<&'static [u8]>) -> Vec<Command> {
-    let (user, sessions) = (Bytes::copy_from_slice(&user(n)), &sessions(n)[..devices]);
+pub fn sign_up<const N: usize>(
+    n: u64,
+    devices: usize,
+    list: Option<&'static [u8]>,
+) -> Vec<Command> {
+    let user = Bytes::copy_from_slice(&sized_user::<N>(n));
+    let sessions = &sessions(n)[..devices];
     let (mut commands, mut push_token) = (Vec::new(), Bytes::from_static(PUSH_TOKEN));
     for &(number, SessionRecord { gateway_id, incarnation, connection_id, .. }) in sessions {
         let (device, push_token) =
@@ -60,15 +65,18 @@ pub fn sign_up(n: u64, devices: usize, list: Option<&'static [u8]>) -> Vec<Comma
 }
 
 /// The commands that sign up `count` users with two devices.
-pub fn sign_up_all(count: u64) -> impl Iterator<Item = Command> {
-    (0..count).flat_map(|n| sign_up(n, 2, Some(LIST_OF_TWO)))
+pub fn sign_up_all<const N: usize>(count: u64) -> impl Iterator<Item = Command> {
+    (0..count).flat_map(|n| sign_up::<N>(n, 2, Some(LIST_OF_TWO)))
 }
 
 /// Inserts the same users without commands.
-pub fn fill_bare_map(count: u64) -> BareUserMap {
+pub fn fill_bare_map<const N: usize>(count: u64) -> BareUserMap {
     let map = BareUserMap::default();
     for n in 0..count {
-        assert!(map.insert(&user(n), &sessions(n), PUSH_TOKEN, LIST_OF_TWO), "user {n} exists");
+        assert!(
+            map.insert(&sized_user::<N>(n), &sessions(n), PUSH_TOKEN, LIST_OF_TWO),
+            "user {n} exists"
+        );
     }
     map
 }
