@@ -339,6 +339,11 @@ impl Shard {
         self.login_status(device).keys
     }
 
+    /// Loads users into the processor's cache, so that the misses of the following reads overlap.
+    pub fn prefetch_users(&self, users: &[&[u8]]) {
+        self.state.load().prefetch_names(users);
+    }
+
     /// [`Self::key_status`] and [`Self::mailbox_history`] in one look-up.
     #[must_use]
     pub fn login_status(&self, device: &DeviceId) -> crate::LoginStatus {

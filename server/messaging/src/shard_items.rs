@@ -32,17 +32,24 @@ pub(crate) struct ShardItems {
 }
 
 impl ShardItems {
+    fn select<'a>(&self, users: &[&'a [u8]]) -> Vec<&'a [u8]> {
+        self.positions.iter().map(|position| users[*position]).collect()
+    }
+
+    pub(crate) fn prefetch(&self, users: &[&[u8]]) {
+        self.replica.shard().prefetch_users(&self.select(users));
+    }
+
     /// Calls `visit` with the position of each item, and with the devices and sessions of its user.
     pub(crate) fn read_devices(
         &self,
         users: &[&[u8]],
         mut visit: impl FnMut(usize, &[(u16, Option<SessionRecord>)]),
     ) {
-        let names = Vec::from_iter(self.positions.iter().map(|position| users[*position]));
         let mut positions = self.positions.iter();
-        self.replica.shard().locate_devices(&names, |devices| {
+        self.replica.shard().locate_borrowed(&self.select(users), |devices| {
             if let Some(position) = positions.next() {
-                visit(*position, &devices);
+                visit(*position, devices);
             }
         });
     }

@@ -168,6 +168,10 @@ impl ReplicatedState {
         })
     }
 
+    pub(crate) fn prefetch_names(&self, names: &[&[u8]]) {
+        self.users.prefetch_names(names);
+    }
+
     pub(crate) fn login_status(&self, device: &DeviceId) -> LoginStatus {
         self.users.read(&device.user, |user| {
             let keys = user.device(device.device).and_then(|device| device.key_status());

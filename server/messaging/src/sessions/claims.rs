@@ -102,6 +102,10 @@ impl Sessions {
             }
         }
 
+        let users = users_of(&claims);
+        for shard in &led {
+            shard.prefetch(&users);
+        }
         let results = self.replicas.read_meta(|meta| self.build_results(claims, meta));
         if address.is_some_and(|address| address == NO_ADDRESS) {
             let replaced = results.iter().filter_map(|result| result.replaced.clone());

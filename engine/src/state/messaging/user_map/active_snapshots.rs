@@ -19,7 +19,8 @@ use super::user_view::UserView;
 use crate::{limits::USER_BUCKETS, state::messaging::users::UserRecord};
 
 /// Users by name, as they were when a snapshot began. `None` means that the user had no record.
-pub(crate) type UserCopies = HashMap<Bytes, Option<UserRecord<'static>>, FixedState>;
+/// The boxes keep the table small, because writers grow it and search it.
+pub(crate) type UserCopies = HashMap<Bytes, Option<Box<UserRecord<'static>>>, FixedState>;
 
 /// The snapshots that have begun and not ended.
 #[derive(Debug, Default)]
@@ -84,7 +85,7 @@ impl SnapshotCopies {
         if let Some(copies) = bucket.lock().as_mut()
             && !copies.contains_key(name)
         {
-            copies.insert(Bytes::copy_from_slice(name), user.to_record());
+            copies.insert(Bytes::copy_from_slice(name), user.to_record().map(Box::new));
         }
     }
 

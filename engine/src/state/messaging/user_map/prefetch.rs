@@ -27,6 +27,13 @@ impl UserMap {
         key
     }
 
+    /// Prefetches these users, some at a time.
+    pub(crate) fn prefetch_names(&self, names: &[&[u8]]) {
+        for names in names.chunks(PREFETCH_COMMANDS) {
+            self.prefetch(&PerUser::from_iter(names.iter().map(|name| self.key(name))));
+        }
+    }
+
     /// Prefetches what [`Self::write`] accesses for these users. Changes nothing.
     pub(crate) fn prefetch(&self, keys: &[HashedName<'_>]) {
         for key in keys {
