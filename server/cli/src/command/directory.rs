@@ -59,7 +59,9 @@ impl DirectoryCommand {
 
     pub(crate) fn run(self) -> Result<(), CommandError> {
         start_logging()?;
-        let runtime = Builder::new_current_thread().enable_all().build();
+        // An embedded store wakes tasks from its own threads. By default, such tasks get only one turn in
+        // 31, and under load some connections then wait for seconds.
+        let runtime = Builder::new_current_thread().global_queue_interval(2).enable_all().build();
         let runtime = runtime.context("cannot start the async runtime")?;
         let stop = lifetime::follow_parent(&runtime).context("cannot handle signals")?;
         let result = match &self.data {
