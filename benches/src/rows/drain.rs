@@ -34,7 +34,7 @@ const PAGE_MESSAGES: usize = 100;
 /// Messages per call while mailboxes are filled.
 const FILL_BATCH: u64 = 1_000;
 /// The target, as a multiple of each peer's rate.
-const TIMES_PEER: f64 = 4.0;
+const TIMES_PEER: f64 = 3.0;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct DrainArguments {
