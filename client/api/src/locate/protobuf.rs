@@ -4,9 +4,8 @@
 //! Property tests hold this module equal to prost.
 
 use bytes::Bytes;
-use prost::{
-    Message as _,
-    encoding::{DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field},
+use prost::encoding::{
+    DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field,
 };
 
 use super::{LocateReply, LocatedSession, LocatedUser, MalformedLocate, reply::take_bytes};
@@ -24,6 +23,7 @@ const REQUEST_PACKED: u32 = 3;
 const RESPONSE_RESULTS: u32 = 1;
 const RESPONSE_STALENESS_MS: u32 = 2;
 const RESPONSE_GATEWAYS: u32 = 3;
+const RESPONSE_PACKED: u32 = 4;
 const RESULT_STATUS: u32 = 1;
 const RESULT_SESSIONS: u32 = 2;
 const RESULT_DEVICES: u32 = 3;
@@ -107,7 +107,7 @@ impl<'a> BorrowedLocateRequest<'a> {
     #[must_use]
     pub fn encode_response(&self, reply: &LocateReply) -> Vec<u8> {
         if self.is_packed {
-            return reply.to_packed_response().encode_to_vec();
+            return ProtobufWriter::begin_packed_response(reply).finish_packed_response(reply);
         }
         let mut out = ProtobufWriter(Vec::with_capacity(self.users.len() * RESULT_BYTES_USUAL));
         for (name, user) in self.users.iter().zip(reply.users()) {
@@ -123,6 +123,21 @@ impl<'a> BorrowedLocateRequest<'a> {
             out.end_nested(gateway);
         }
         out.0
+    }
+
+    /// Like [`Self::encode_response`], within a `LocateStreamResponse`.
+    #[must_use]
+    pub fn encode_response_on_stream(&self, id: u64, reply: &LocateReply) -> Bytes {
+        if !self.is_packed {
+            return encode_on_stream(id, &self.encode_response(reply));
+        }
+        // The length of a packed reply is known in advance, which saves a copy.
+        let head = ProtobufWriter::begin_packed_response(reply).0;
+        let mut out = ProtobufWriter::default();
+        out.put_number(STREAM_ID, id);
+        out.put_length(STREAM_MESSAGE, head.len() + reply.packed_len());
+        out.0.extend_from_slice(&head);
+        out.finish_packed_response(reply).into()
     }
 
     /// Writes a plain `LocateResponse` that gives each user `status`.
@@ -183,6 +198,20 @@ pub fn encode_on_stream(id: u64, message: &[u8]) -> Bytes {
 struct ProtobufWriter(Vec<u8>);
 
 impl ProtobufWriter {
+    /// Writes a `LocateResponse` up to the content of its field `packed`.
+    fn begin_packed_response(reply: &LocateReply) -> Self {
+        let mut out = Self::default();
+        out.put_number(RESPONSE_STALENESS_MS, reply.staleness_ms);
+        out.put_length(RESPONSE_PACKED, reply.packed_len());
+        out
+    }
+
+    fn finish_packed_response(mut self, reply: &LocateReply) -> Vec<u8> {
+        self.0.reserve_exact(reply.packed_len());
+        reply.pack_into(&mut self.0);
+        self.0
+    }
+
     fn put_result(&mut self, name: &[u8], user: LocatedUser<'_>) {
         let result = self.begin_nested(RESPONSE_RESULTS);
         self.put_number(RESULT_STATUS, user.status() as u64);
@@ -246,9 +275,14 @@ impl ProtobufWriter {
     }
 
     #[inline]
-    fn put_bytes(&mut self, field: u32, bytes: &[u8]) {
+    fn put_length(&mut self, field: u32, length: usize) {
         self.put_key(field, WireType::LengthDelimited);
-        self.put_varint(bytes.len() as u64);
+        self.put_varint(length as u64);
+    }
+
+    #[inline]
+    fn put_bytes(&mut self, field: u32, bytes: &[u8]) {
+        self.put_length(field, bytes.len());
         self.0.extend_from_slice(bytes);
     }
 

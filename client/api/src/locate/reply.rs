@@ -305,8 +305,19 @@ impl LocateReply {
 
     #[must_use]
     pub fn to_packed_response(&self) -> LocateResponse {
+        let mut packed = Vec::with_capacity(self.packed_len());
+        self.pack_into(&mut packed);
+        let staleness_ms = self.staleness_ms;
+        LocateResponse { packed: packed.into(), staleness_ms, ..LocateResponse::default() }
+    }
+
+    pub(super) fn packed_len(&self) -> usize {
+        let user_bytes: usize = self.users.iter().map(Range::len).sum();
         let gateway_bytes = self.gateways.len() * GATEWAY_HEAD_BYTES + self.names.len();
-        let mut packed = Vec::with_capacity(8 + self.rows.len() + gateway_bytes);
+        2 * size_of::<u32>() + user_bytes + gateway_bytes
+    }
+
+    pub(super) fn pack_into(&self, packed: &mut Vec<u8>) {
         packed.extend_from_slice(&(self.users.len() as u32).to_le_bytes());
         for user in self.users() {
             packed.extend_from_slice(user.row);
@@ -317,8 +328,6 @@ impl LocateReply {
             packed.extend_from_slice(&(name.len() as u16).to_le_bytes());
             packed.extend_from_slice(name.as_bytes());
         }
-        let staleness_ms = self.staleness_ms;
-        LocateResponse { packed: packed.into(), staleness_ms, ..LocateResponse::default() }
     }
 
     /// `users` are the names of the request.

@@ -77,6 +77,11 @@ proptest! {
     fn both_forms_of_a_reply_give_the_bytes_of_prost((users, response) in any_look_up()) {
         let plain = LocateReply::from_response(response.clone(), users.len())?;
         let packed = LocateReply::from_response(plain.to_packed_response(), users.len())?;
+        let request = BorrowedLocateRequest { is_packed: true, ..Default::default() };
+        let expected = plain.to_packed_response().encode_to_vec();
+        let on_stream = request.encode_response_on_stream(300, &plain);
+        prop_assert_eq!(on_stream, encode_on_stream(300, &expected));
+        prop_assert_eq!(request.encode_response(&plain), expected);
         for reply in [plain, packed] {
             prop_assert_eq!(encode_plain(&reply, &users), response.encode_to_vec());
             prop_assert_eq!(&reply.to_results(&users), &response.results);

@@ -65,7 +65,8 @@ impl Locator {
     pub(crate) async fn locate(&self, caller: &Caller, encoded: &[u8]) -> Result<Bytes, Status> {
         let request = BorrowedLocateRequest::decode(encoded).map_err(|it| undecodable(&it))?;
         valid(check_size(&request, encoded))?;
-        Ok(self.answer_client(caller, &request).await?.into())
+        let reply = self.answer_client(caller, &request).await?;
+        Ok(request.encode_response(&reply).into())
     }
 
     /// Serves `SessionService.LocateStream`, until the client or the node ends the stream.
@@ -103,12 +104,12 @@ impl Locator {
     async fn answer_on_stream(&self, caller: &Caller, encoded: Bytes) -> Result<Bytes, Status> {
         let (id, request) = BorrowedLocateRequest::decode_on_stream(&encoded)
             .map_err(|error| errors::unreadable_request(undecodable(&error)))?;
-        let response = match check_size(&request, &encoded) {
-            Ok(()) => self.answer_client(caller, &request).await?,
+        if check_size(&request, &encoded).is_err() {
             // The stream carries requests of many callers, so only this request fails.
-            Err(_) => request.encode_refusal(ItemStatus::Invalid),
-        };
-        Ok(encode_on_stream(id, &response))
+            return Ok(encode_on_stream(id, &request.encode_refusal(ItemStatus::Invalid)));
+        }
+        let reply = self.answer_client(caller, &request).await?;
+        Ok(request.encode_response_on_stream(id, &reply))
     }
 
     /// A node that is out of service answers only reads that may be stale.
@@ -116,12 +117,12 @@ impl Locator {
         &self,
         caller: &Caller,
         request: &BorrowedLocateRequest<'_>,
-    ) -> Result<Vec<u8>, Status> {
+    ) -> Result<LocateReply, Status> {
         let answer = async {
             let users = &request.users;
             let mut reply = self.find(users, request.read, Reach::AllCells, caller.patience).await;
             self.replicas.read_meta(|meta| add_gateway_names(&mut reply, meta));
-            Ok(request.encode_response(&reply))
+            Ok(reply)
         };
         match request.read {
             Read::Local => answer.await,
