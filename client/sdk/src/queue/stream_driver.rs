@@ -41,6 +41,8 @@ use crate::{
 
 /// Keeps a client with a very short deadline from checking its queues all the time.
 const EXPIRY_PAUSE_MIN: Duration = Duration::from_millis(20);
+/// A batch with this many items leaves at once, so that the node works while the next one is built.
+const GATHERED_ITEMS_ENOUGH: usize = 32;
 
 /// A kind of call that has a stream.
 pub(crate) trait StreamedCall: Sized + 'static {
@@ -183,11 +185,14 @@ fn begin_requests<C: StreamedCall>(
 ) -> impl Stream<Item = C::Request> + use<C> {
     let source = queue.source.clone();
     let mut batches = source.begin_stream();
+    let is_worth_gathering = move || {
+        source.with_queue(|list| list.has_request() && list.unsent_items() < GATHERED_ITEMS_ENOUGH)
+    };
     let mut was_idle = false;
     let batches = poll_fn(move |context| {
         // Yield once. Tokio runs a woken task before those that wait, so the batch would otherwise
         // have only its first caller.
-        if C::GATHERS_CALLERS && was_idle && source.with_queue(|list| list.has_request()) {
+        if C::GATHERS_CALLERS && was_idle && is_worth_gathering() {
             was_idle = false;
             context.waker().wake_by_ref();
             return Poll::Pending;

@@ -2,7 +2,6 @@
 
 use std::{hint::black_box, sync::Arc};
 
-use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use switchboard_api::limits::{GRPC_MESSAGE_BYTES_MAX, ITEMS_PER_BATCH_MAX};
 use switchboard_api::v1::session_service_client::SessionServiceClient;
@@ -90,7 +89,7 @@ struct DirectoryLookUps {
 
 impl LoadTarget for DirectoryLookUps {
     async fn call(&self, number: u64) -> LoadCallResult {
-        let user = self.users.choose_one(number);
+        let user = self.users.choose_joined(number, 1);
         let mut result = LoadCallResult::default();
         match black_box(self.directory.locate(user).await) {
             Ok(sessions) if sessions.is_empty() => result.count_refused(NO_SESSION, 1),
@@ -115,18 +114,19 @@ pub(crate) struct LocateConnection {
 
 impl LoadTarget for LocateConnection {
     async fn call(&self, number: u64) -> LoadCallResult {
-        let users = Vec::from_iter(self.users.choose(number, self.batch));
         match &self.connection {
-            StoreConnection::Stream(client) => self.call_on_stream(client, &users).await,
-            StoreConnection::Unary(channel) => self.call_unary(channel, users).await,
+            StoreConnection::Stream(client) => self.call_on_stream(client, number).await,
+            StoreConnection::Unary(channel) => self.call_unary(channel, number).await,
         }
     }
 }
 
 impl LocateConnection {
-    async fn call_on_stream(&self, client: &Client, users: &[Bytes]) -> LoadCallResult {
+    async fn call_on_stream(&self, client: &Client, number: u64) -> LoadCallResult {
+        let names = self.users.choose_joined(number, self.batch);
+        let users = Vec::from_iter(names.chunks(names.len() / self.batch));
         let mut result = LoadCallResult::default();
-        let Ok(located) = client.locate_view(users, self.read).await else {
+        let Ok(located) = client.locate_view(&users, self.read).await else {
             result.count_refused(FAILED, self.batch as u64);
             return result;
         };
@@ -142,7 +142,8 @@ impl LocateConnection {
         result
     }
 
-    async fn call_unary(&self, channel: &Channel, users: Vec<Bytes>) -> LoadCallResult {
+    async fn call_unary(&self, channel: &Channel, number: u64) -> LoadCallResult {
+        let users = self.users.choose(number, self.batch).collect();
         let mut service = SessionServiceClient::new(channel.clone())
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let request = LocateRequest { users, read: self.read.into(), packed: false };

@@ -38,9 +38,15 @@ impl UserPool {
         user_names(self.prefix.clone(), numbers)
     }
 
-    /// The first user of [`Self::choose`].
-    pub(crate) fn choose_one(&self, call: u64) -> Vec<u8> {
-        [&self.prefix[..], &to_digits(choose_number(self.users, call, 0))].concat()
+    /// The names of [`Self::choose`] one after the other, for calls that borrow them. All have the same
+    /// length.
+    pub(crate) fn choose_joined(&self, call: u64, items: usize) -> Vec<u8> {
+        let mut names = Vec::with_capacity(items * (self.prefix.len() + NUMBER_DIGITS));
+        for item in 0..items as u64 {
+            names.extend_from_slice(&self.prefix);
+            names.extend_from_slice(&to_digits(choose_number(self.users, call, item)));
+        }
+        names
     }
 
     /// The names of all users, in batches of at most `batch_max`.
