@@ -66,6 +66,11 @@ pub trait WireMessage: Any + Send + Sync {
     /// Appends the encoded message to `out`.
     fn write_to(&self, out: &mut EncodeBuf<'_>);
 
+    /// The length of the encoded message, or 0 if it is unknown.
+    fn wire_len(&self) -> usize {
+        0
+    }
+
     /// Decodes a message. Its fields of type `bytes` share the memory of `encoded`.
     ///
     /// # Errors
@@ -79,6 +84,10 @@ pub trait WireMessage: Any + Send + Sync {
 impl WireMessage for Bytes {
     fn write_to(&self, out: &mut EncodeBuf<'_>) {
         bytes::BufMut::put_slice(out, self);
+    }
+
+    fn wire_len(&self) -> usize {
+        self.len()
     }
 
     fn read_from(encoded: Bytes) -> Result<Self, Status> {
@@ -111,6 +120,12 @@ impl AnyMessage {
     /// Hides the type of a message that the caller goes on reading.
     pub fn shared(message: Arc<impl WireMessage>) -> Self {
         Self(message)
+    }
+
+    /// See [`WireMessage::wire_len`].
+    #[must_use]
+    pub fn wire_len(&self) -> usize {
+        self.0.wire_len()
     }
 
     /// The message, if it has this type.
@@ -211,6 +226,10 @@ macro_rules! wire_messages {
             fn write_to(&self, out: &mut tonic::codec::EncodeBuf<'_>) {
                 out.reserve(prost::Message::encoded_len(self));
                 prost::Message::encode_raw(self, out);
+            }
+
+            fn wire_len(&self) -> usize {
+                prost::Message::encoded_len(self)
             }
 
             fn read_from(encoded: bytes::Bytes) -> Result<Self, tonic::Status> {

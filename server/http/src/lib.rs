@@ -11,6 +11,7 @@
 #![allow(missing_docs, reason = "no stable API, and many names say all")]
 
 mod access;
+mod body;
 mod caller;
 mod chat_processes;
 pub mod limits;
@@ -26,24 +27,24 @@ mod values;
 use std::{sync::Arc, time::Instant};
 
 use axum::{
-    Json, Router,
-    body::Body,
+    Router,
     extract::Request,
     http::{HeaderValue, Method, header},
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, on},
 };
-use bytes::{Bytes, BytesMut};
-use futures::StreamExt as _;
+use bytes::Bytes;
 use serde_json::Value;
 use switchboard_messaging::Messaging;
 use switchboard_node::{
     NodeHealth, NodeValues, Replicas, Scope, check_api_key, limits::RETRY_AFTER, may_lack_api_key,
 };
+use switchboard_process::budget::{BudgetShare, ClientAccount, ClientBudget, build_reply};
 use switchboard_process::{Shutdown, grpc::out_of_service};
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::time::timeout;
 
 use self::{
+    body::{RequestBody, read_body},
     caller::{LOCAL_PREFIX, LOCAL_SCOPES, WrongKeyCounter},
     uuid_recipients::UuidRecipients,
 };
@@ -71,14 +72,14 @@ pub struct HttpApi {
     uuid_recipients: UuidRecipients,
 }
 
-/// Checks the caller and the size of every request, and bounds their number and time.
+/// Checks the caller and the size of every request, and bounds its memory and time.
 struct RequestGuard {
     replicas: Arc<Replicas>,
     health: Arc<NodeHealth>,
     shutdown: Shutdown,
     wrong_keys: WrongKeyCounter,
     local_access: LocalAccess,
-    permits: Semaphore,
+    budget: Arc<ClientBudget>,
 }
 
 /// Builds the router for the paths under `/v1`, and for those that the console repeats under
@@ -86,6 +87,7 @@ struct RequestGuard {
 pub fn http_router(
     values: &Arc<NodeValues>,
     store: &Arc<Messaging>,
+    budget: &Arc<ClientBudget>,
     local_access: LocalAccess,
     further_routes: Vec<BoundRoute>,
 ) -> Router {
@@ -100,7 +102,7 @@ pub fn http_router(
         shutdown: store.shutdown.clone(),
         wrong_keys: WrongKeyCounter::default(),
         local_access,
-        permits: Semaphore::new(limits::API_REQUESTS_MAX),
+        budget: budget.clone(),
     });
     let openapi = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
     let unknown_route = async || ProblemDetails::unknown_route();
@@ -132,7 +134,7 @@ impl RequestGuard {
         metrics::histogram!("switchboard_store_http_api_seconds", "route" => route.path)
             .record(started.elapsed());
         let mut response = match answer {
-            Ok(json) => Json(json).into_response(),
+            Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
             Err(problem) => {
                 problem.count(route.path);
                 problem.into_response()
@@ -144,24 +146,22 @@ impl RequestGuard {
         response
     }
 
-    async fn answer(&self, route: &BoundRoute, request: Request) -> ApiResult {
+    async fn answer(&self, route: &BoundRoute, request: Request) -> Result<Bytes, ProblemDetails> {
         let (head, body) = request.into_parts();
         let (path, caller) = match head.uri.path().strip_prefix(LOCAL_PREFIX) {
             Some(path) => (path, self.local_access.admit(&head.headers, route.scope)),
             None => (head.uri.path(), self.authenticate(&head.headers, route.scope)),
         };
-        let caller = caller.and_then(|caller| {
-            let permit = self.permits.try_acquire().map_err(|_| ProblemDetails::overloaded())?;
-            Ok((caller, permit))
-        });
         let bytes_max = match (&caller, route.scope) {
             (Err(_), _) => 0,
             (_, Scope::Values) => limits::API_VALUE_REQUEST_BYTES_MAX,
             _ => limits::API_REQUEST_BYTES_MAX,
         };
-        let body = timeout(limits::API_BODY_TIMEOUT, read_body(body, bytes_max)).await;
-        let (caller, _permit) = caller?;
-        let body = body.unwrap_or_else(|_| Err(ProblemDetails::slow_body()))?;
+        // Operators never wait for the budget.
+        let account = route.needs_service.then(|| self.open_account(&head));
+        let body = read_body(body, bytes_max, account.as_ref()).await;
+        let caller = caller?;
+        let RequestBody { bytes: body, charge: _charge } = body?;
         tracing::debug!(route = route.path, key = caller.key_id(), "request of a back end");
         let request = ApiRequest::new(caller, path, head.uri.query(), body);
         // A `GET` may have a query that defeats caches. The routes for values check their own.
@@ -172,15 +172,20 @@ impl RequestGuard {
         if let Some(reason) = self.health.explain_outage().filter(|_| route.needs_service) {
             return Err(out_of_service(&reason, Some(RETRY_AFTER)).into());
         }
+        let answer = answer_within_budget(route, request, account);
         tokio::select! {
             biased;
-            answer = timeout(limits::API_ANSWER_TIMEOUT, (route.answer)(request)) => {
+            answer = timeout(limits::API_ANSWER_TIMEOUT, answer) => {
                 answer.unwrap_or_else(|_| Err(ProblemDetails::timeout()))
             }
             reason = self.health.wait_for_outage(), if route.needs_service => {
                 Err(out_of_service(&reason, None).into())
             }
         }
+    }
+
+    fn open_account(&self, _request: &axum::http::request::Parts) -> Arc<ClientAccount> {
+        ClientAccount::open(&self.budget, "HTTP client".to_owned(), || {})
     }
 
     /// Checks the request's API key.
@@ -202,22 +207,28 @@ impl RequestGuard {
     }
 }
 
-/// Reads a body to its end, even if it is too large, because a client that is still sending might
-/// not see the answer.
-async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ProblemDetails> {
-    let mut chunks = body.into_data_stream();
-    let mut bytes = BytesMut::new();
-    let mut is_too_large = false;
-    while let Some(chunk) = chunks.next().await {
-        let chunk = chunk.map_err(|_| ProblemDetails::incomplete_body())?;
-        is_too_large |= bytes.len() + chunk.len() > bytes_max;
-        if !is_too_large {
-            bytes.extend_from_slice(&chunk);
-        }
-    }
-    if is_too_large {
-        Err(ProblemDetails::request_too_large(bytes_max))
-    } else {
-        Ok(bytes.freeze())
-    }
+/// Returns the JSON of the answer. That of a `GET` needs room in the budget until it is sent.
+async fn answer_within_budget(
+    route: &BoundRoute,
+    request: ApiRequest,
+    account: Option<Arc<ClientAccount>>,
+) -> Result<Bytes, ProblemDetails> {
+    let account = match account {
+        Some(account) if route.method == Method::GET => account,
+        _ => return encode_answer(route, request).await.map(Bytes::from),
+    };
+    let read = || encode_answer(route, request.clone());
+    let measure = |json: &Result<Vec<u8>, _>| json.as_ref().map_or(0, Vec::len);
+    let share = BudgetShare::Replies;
+    let (json, charge) =
+        build_reply(&account, share, limits::BUDGET_WAIT_MAX, read, measure).await?;
+    Ok(charge.attach_to(json?))
+}
+
+async fn encode_answer(route: &BoundRoute, request: ApiRequest) -> Result<Vec<u8>, ProblemDetails> {
+    let answer = (route.answer)(request).await?;
+    // A `Value` has only strings as keys, so it can always be written.
+    let mut json = serde_json::to_vec(&answer).unwrap_or_default();
+    json.shrink_to_fit();
+    Ok(json)
 }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use switchboard_api::limits;
 pub(crate) use switchboard_messaging::limits::{REVOCATION_WAIT_MAX, ROUTE_TIMEOUT};
-pub(crate) use switchboard_node::limits::{RETRY_AFTER, VALUE_PAGE_DEFAULT};
+pub(crate) use switchboard_node::limits::{BUDGET_WAIT_MAX, RETRY_AFTER, VALUE_PAGE_DEFAULT};
 
-/// Maximum number of HTTP requests in flight. Further requests are refused.
-pub const API_REQUESTS_MAX: usize = 1_024;
+/// A body up to this size needs no room in the budget of all clients.
+pub(crate) const API_UNCHARGED_BODY_BYTES: usize = 16 << 10;
 /// Maximum size of a request body. The largest message fits, even if JSON escapes each of its
 /// bytes.
 pub const API_REQUEST_BYTES_MAX: usize = 512 << 10;
@@ -37,3 +37,4 @@ const _: () = assert!(
     API_HOLD_MAX.as_millis() + REVOCATION_WAIT_MAX.as_millis() < API_ANSWER_TIMEOUT.as_millis()
 );
 const _: () = assert!(2 * ROUTE_TIMEOUT.as_millis() < API_ANSWER_TIMEOUT.as_millis());
+const _: () = assert!(BUDGET_WAIT_MAX.as_millis() < API_BODY_TIMEOUT.as_millis());

@@ -17,6 +17,7 @@ use switchboard_api::{
     validate::ValidationError,
 };
 use switchboard_node::ValueCallError;
+use switchboard_process::budget::BudgetFull;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -115,12 +116,6 @@ impl ProblemDetails {
         let detail =
             format!("this cluster has certificates: use an API key with the scope `{scope}`");
         Self::new(StatusCode::FORBIDDEN, "MISSING_SCOPE", detail)
-    }
-
-    pub(crate) fn overloaded() -> Self {
-        let max = limits::API_REQUESTS_MAX;
-        let detail = format!("this node is already answering {max} requests: try again");
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "OVERLOADED", detail)
     }
 
     pub(crate) fn slow_body() -> Self {
@@ -281,6 +276,12 @@ impl ProblemDetails {
             _ => (StatusCode::BAD_REQUEST, "the store refused the request"),
         };
         Self::new(code, status.as_str_name(), detail)
+    }
+}
+
+impl From<BudgetFull> for ProblemDetails {
+    fn from(error: BudgetFull) -> Self {
+        Status::from(error).into()
     }
 }
 

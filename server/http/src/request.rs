@@ -19,6 +19,7 @@ use uuid::Uuid;
 use crate::{caller::ApiCaller, problem::ProblemDetails};
 
 /// The parts of a request that a handler needs.
+#[derive(Clone)]
 pub struct ApiRequest {
     /// Who has sent the request.
     pub caller: ApiCaller,

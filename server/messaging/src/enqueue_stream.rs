@@ -9,7 +9,10 @@ use switchboard_api::{
     validate,
 };
 use switchboard_node::{StreamSender, end_with_error};
-use switchboard_service::grpc::Patience;
+use switchboard_service::{
+    budget::{BudgetShare, Charge, ClientAccount},
+    grpc::{Caller, Patience},
+};
 use switchboard_transport::{InProcessNetwork, IncomingMessages, Responder};
 use tokio::task::coop::unconstrained;
 use tonic::Status;
@@ -24,7 +27,7 @@ impl Messaging {
         let this = Arc::downgrade(self);
         local.offer_streams(&self.replicas.raft().options().address, move |requests, responses| {
             let this = this.upgrade().ok_or_else(errors::shutting_down)?;
-            Ok(Box::pin(this.answer_requests(requests, responses, Patience::NONE)))
+            Ok(Box::pin(this.answer_requests(requests, responses, Patience::NONE, None)))
         });
     }
 
@@ -33,10 +36,10 @@ impl Messaging {
         self: Arc<Self>,
         requests: IncomingMessages<v1::EnqueueStreamRequest>,
         responses: StreamSender<v1::EnqueueStreamResponse>,
-        patience: Patience,
+        caller: Caller,
     ) {
         let responder = Responder::Remote(responses.clone());
-        let answered = self.answer_requests(requests, responder, patience);
+        let answered = self.answer_requests(requests, responder, caller.patience, caller.account);
         if let Err(error) = answered.await {
             end_with_error(&responses, error).await;
         }
@@ -49,16 +52,20 @@ impl Messaging {
         mut requests: IncomingMessages<v1::EnqueueStreamRequest>,
         mut responses: Responder<v1::EnqueueStreamResponse>,
         patience: Patience,
+        account: Option<Arc<ClientAccount>>,
     ) -> Result<(), Status> {
         let mut in_flight = FuturesUnordered::new();
         let mut answered = VecDeque::new();
         let mut items_in_flight = 0;
+        // True if the last request has found no room in the budget. The next waits until it is alone.
+        let mut is_over_budget = false;
         // Set once no more requests are read.
         let mut end: Option<Result<(), Status>> = None;
         let (_hold, mut shutdown) = (self.shutdown.hold(), pin!(self.shutdown.triggered()));
         while end.is_none() || !in_flight.is_empty() {
             let has_room = in_flight.len() < limits::STREAM_REQUESTS_MAX
-                && items_in_flight < limits::STREAM_ITEMS_MAX;
+                && items_in_flight < limits::STREAM_ITEMS_MAX
+                && (in_flight.is_empty() || !is_over_budget);
             tokio::select! {
                 biased;
                 Some(answer) = in_flight.next() => answered.push_back(answer),
@@ -67,7 +74,9 @@ impl Messaging {
                     Ok(Some(request)) => {
                         let items = request.request.as_ref().map_or(0, |r| r.items.len());
                         items_in_flight += items;
-                        let answer = self.answer_on_stream(request, patience);
+                        let mut charge = account.as_ref().map(|it| Charge::new(it, 0));
+                        is_over_budget = charge.as_mut().is_some_and(|it| !admit(it, &request));
+                        let answer = self.answer_on_stream(request, patience, charge);
                         let mut answer = Box::pin(answer.map(move |response| (items, response)));
                         // The first poll gives the messages their place, before the next are read.
                         match unconstrained(&mut answer).now_or_never() {
@@ -103,6 +112,7 @@ impl Messaging {
         &self,
         request: v1::EnqueueStreamRequest,
         patience: Patience,
+        _charge: Option<Charge>,
     ) -> v1::EnqueueStreamResponse {
         let id = request.id;
         let request = request.request.unwrap_or_default();
@@ -117,6 +127,15 @@ impl Messaging {
         };
         v1::EnqueueStreamResponse { id, response: Some(response) }
     }
+}
+
+/// Charges a request that has been read. Returns false if it exceeds the client's room.
+fn admit(charge: &mut Charge, request: &v1::EnqueueStreamRequest) -> bool {
+    let items = request.request.iter().flat_map(|request| &request.items);
+    let bytes = items.map(|item| size_of_val(item) + item.body.len()).sum();
+    let has_room = charge.try_grow(BudgetShare::Requests, bytes).is_ok();
+    charge.set_bytes(bytes);
+    has_room
 }
 
 /// Refuses every item of a request. The size limit of the decoder bounds the number of items.

@@ -19,6 +19,7 @@ use switchboard_api::{
 use switchboard_engine::{AccessPolicy, Ack, Command, DeviceId, Position, Purge, Reply, Shard};
 use switchboard_node::{BatchProposal, Replicas, check_owner, propose};
 use switchboard_raft::{Consistency, Group};
+use switchboard_service::budget::reserve_reply;
 use switchboard_wire::decode_device;
 use tonic::Status;
 
@@ -67,6 +68,7 @@ impl Mailboxes {
         let (shard, user) = (group.shard().clone(), device.user.clone());
         // Applied log time stands still in an idle shard, while messages expire.
         let now_ms = group.known_time_ms().unwrap_or(0);
+        reserve_reply(|| bytes_max.min(shard.stat_at(&device, now_ms).bytes as usize)).await;
         // Old bodies are read from the disk, which blocks.
         let read = tokio::task::spawn_blocking(move || {
             shard.fetch_at(&device, request.after_seq, messages_max, bytes_max, now_ms)

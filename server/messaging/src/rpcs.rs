@@ -118,7 +118,7 @@ rpc_table! {
     }
     MailboxService::EnqueueStream for [Chat, Operator] {
         serve: Ok(spawn_stream(&store.shutdown, STREAM_RESPONSES_MAX, |responses| {
-            store.clone().enqueue_stream(request, responses, caller.patience)
+            store.clone().enqueue_stream(request, responses, caller)
         })),
     }
     MailboxService::Fetch for [Gateway, Operator] {

@@ -27,8 +27,8 @@ use switchboard_api::{
     },
 };
 use switchboard_service::{
-    Readiness, Shutdown,
-    grpc::{AcceptedCallers, GrpcOptions, GrpcServer, Interceptor, Rpc},
+    CertificateRole, Readiness, Shutdown,
+    grpc::{AcceptedCallers, BudgetRule, GrpcOptions, GrpcServer, Interceptor, Permission, Rpc},
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::{Code, Status};
@@ -68,6 +68,43 @@ const SERVED_DURING_OUTAGES: [&str; 5] = [
     GatewayService::KeepAlive::PATH,
 ];
 
+/// The services that are charged to the budget of all clients. The others serve nodes, leases and
+/// operators.
+const BUDGETED_SERVICES: [&str; 8] = [
+    ValueService::NAME,
+    ValueCollectionService::NAME,
+    SessionService::NAME,
+    PresenceService::NAME,
+    MailboxService::NAME,
+    KeyService::NAME,
+    AccessService::NAME,
+    ReportService::NAME,
+];
+
+/// The rpcs of these services that have no effect, and whose replies can be large.
+const LARGE_READS: [&str; 8] = [
+    ValueService::Get::PATH,
+    ValueService::Scan::PATH,
+    ValueCollectionService::ListNamespaces::PATH,
+    SessionService::Locate::PATH,
+    MailboxService::Fetch::PATH,
+    MailboxService::Stat::PATH,
+    KeyService::Devices::PATH,
+    AccessService::Get::PATH,
+];
+
+fn choose_budget_rule(permission: Permission) -> BudgetRule {
+    let (service, _) = split_path(permission.path);
+    let is_for_operators = permission.roles == [CertificateRole::Operator];
+    if is_for_operators || !BUDGETED_SERVICES.contains(&service) {
+        BudgetRule::Exempt
+    } else if LARGE_READS.contains(&permission.path) {
+        BudgetRule::Read
+    } else {
+        BudgetRule::Write
+    }
+}
+
 /// Builds the server for the rpcs of a node and `further_rpcs`.
 pub fn build_grpc_server(
     store: &Arc<StoreNode>,
@@ -84,6 +121,7 @@ pub fn build_grpc_server(
         if LARGE_REQUEST_SERVICES.contains(&service) {
             rpc.request_bytes_max = GRPC_MESSAGE_BYTES_MAX;
         }
+        rpc.budget_rule = choose_budget_rule(rpc.permission);
         rpc.needs_service = CLIENT_SERVICES.contains(&service)
             && !SERVED_DURING_OUTAGES.contains(&rpc.permission.path);
         if !INTERNAL_SERVICES.contains(&service) {
@@ -97,7 +135,7 @@ pub fn build_grpc_server(
         window_bytes: Some(limits::HTTP2_WINDOW_BYTES),
         streams_max: Some(limits::HTTP2_STREAMS_MAX),
     };
-    GrpcServer::new(rpcs, options, readiness, accepted)
+    GrpcServer::new(rpcs, options, readiness, accepted).with_budget(&store.budget)
 }
 
 /// Counts and times calls, and makes a shutdown wait for them. A call counts until its response

@@ -22,6 +22,13 @@ pub const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Flow-control window of a stream and of a connection.
 pub const HTTP2_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
+/// The requests and replies of all clients take at most the node's memory divided by this number.
+pub(crate) const CLIENT_MEMORY_DIVISOR: u64 = 5;
+/// Their limit if the node's memory is unknown.
+pub(crate) const CLIENT_BYTES_DEFAULT: u64 = 2 << 30;
+/// How long a forwarded read, or a request by HTTP, waits for room in that memory.
+pub const BUDGET_WAIT_MAX: Duration = Duration::from_secs(5);
+
 // Starting and stopping
 
 /// A node stops being ready once a shard has had no leader for this long. An election takes less
@@ -205,6 +212,7 @@ pub const SNAPSHOT_BYTES_PER_S: u64 = 64 << 20;
 // request.
 const _: () =
     assert!(PEER_MESSAGE_BYTES + 2 * limits::REQUEST_BYTES_MAX < limits::GRPC_MESSAGE_BYTES_MAX);
+const _: () = assert!(BUDGET_WAIT_MAX.as_millis() < FORWARD_TIMEOUT.as_millis());
 const _: () = assert!(LEADER_POLL_PAUSE.as_millis() < LEADER_POLL_INTERVAL.as_millis());
 const _: () = assert!(LINK_BYTES_MAX >= 2 * limits::REQUEST_BYTES_MAX);
 const _: () = assert!(limits::REQUEST_BYTES_MAX < limits::GRPC_MESSAGE_BYTES_MAX);

@@ -8,7 +8,7 @@ use std::{
 use switchboard_api::v1::forwarded_call::Call;
 use switchboard_engine::MachineMemory;
 use switchboard_raft::Node;
-use switchboard_service::Shutdown;
+use switchboard_service::{Shutdown, budget::ClientBudget};
 
 use crate::{
     cluster::{
@@ -25,6 +25,7 @@ use crate::{
     },
     health::NodeHealth,
     history::ClusterHistory,
+    limits::{CLIENT_BYTES_DEFAULT, CLIENT_MEMORY_DIVISOR},
     values::NodeValues,
 };
 
@@ -37,6 +38,7 @@ pub struct StoreNode {
     pub watches: Arc<Watches>,
     pub values: Arc<NodeValues>,
     pub(crate) memory: Arc<MemoryWatch>,
+    pub budget: Arc<ClientBudget>,
     pub health: Arc<NodeHealth>,
     pub history: Arc<ClusterHistory>,
     pub client_news: Arc<ClientNews>,
@@ -61,6 +63,7 @@ impl StoreNode {
         let leaders = Leaders::new(&replicas, &peers);
         let shard_map = ShardMap::new(&replicas, &leaders, &shutdown);
         let memory = MemoryWatch::new(&replicas, &peers, machine, value_memory_bytes_max);
+        let budget = new_budget(memory.machine_bytes());
         let watches = Watches::new(&replicas, &peers, &leaders, &memory, &shutdown);
         let holder = CallHolder::new(&replicas, &leaders);
         let client_news = ClientNews::start(&replicas, &peers, &leaders, &shutdown);
@@ -69,6 +72,7 @@ impl StoreNode {
         let health = NodeHealth::new(&replicas, &peers, &leaders, &holder);
 
         shutdown.spawn_until_triggered(health.clone().judge_service());
+        shutdown.spawn_until_triggered(budget.clone().enforce());
         shutdown.spawn_until_triggered(memory.clone().run());
         shutdown.spawn_until_triggered(rules::keep_up_to_date(replicas.clone()));
         shutdown.spawn_until_triggered(leaders.clone().poll_leaders());
@@ -88,6 +92,7 @@ impl StoreNode {
             ),
             client_news,
             memory,
+            budget,
             peers,
             replicas,
             leaders,
@@ -109,4 +114,9 @@ impl StoreNode {
         let mut further = self.further_tables.get().into_iter().flatten();
         further.find(|table| table.has_call(call)).map_or(self, |table| &**table)
     }
+}
+
+fn new_budget(machine_bytes: Option<u64>) -> Arc<ClientBudget> {
+    let bytes = machine_bytes.map_or(CLIENT_BYTES_DEFAULT, |bytes| bytes / CLIENT_MEMORY_DIVISOR);
+    ClientBudget::new(usize::try_from(bytes).unwrap_or(usize::MAX))
 }

@@ -40,4 +40,6 @@ pub use announce::{announce, notify_service_manager, ready};
 pub use base64_text::decode_base64;
 pub use file_changes::FileChanges;
 pub use signals::shut_down_on_signals;
-pub use switchboard_service::{BindError, Readiness, Shutdown, bind, event_loops, rpcs, tasks};
+pub use switchboard_service::{
+    BindError, Readiness, Shutdown, bind, budget, event_loops, rpcs, tasks,
+};

@@ -15,6 +15,7 @@ use std::{
 use bytes::{BufMut as _, BytesMut};
 use switchboard_engine::{ValueKey, ValueKind};
 use switchboard_node::LocalReader;
+use switchboard_process::budget::Charge;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     time::{Instant, Sleep, sleep, sleep_until, timeout},
@@ -25,10 +26,10 @@ use crate::{
     RespError, commands,
     fallback::open_pipeline,
     limits::{
-        RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_GATHER_BYTES,
-        RESP_GATHER_TIME, RESP_LOGIN_BYTES_MAX, RESP_LOGIN_TIMEOUT, RESP_ORPHAN_TIME_MAX,
-        RESP_QUEUE_ENTRIES_KEPT, RESP_READ_BYTES_MAX, RESP_REPLY_BYTES_MAX, RESP_STALL_TIMEOUT,
-        VALUE_RESPONSE_BYTES,
+        RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_BUFFER_STEP_BYTES,
+        RESP_GATHER_BYTES, RESP_GATHER_TIME, RESP_LOGIN_BYTES_MAX, RESP_LOGIN_TIMEOUT,
+        RESP_ORPHAN_TIME_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_READ_BYTES_MAX, RESP_REPLY_BYTES_MAX,
+        RESP_STALL_TIMEOUT, VALUE_RESPONSE_BYTES,
     },
     parser::{ParsedCommand, RespParser},
     pipeline::CommandPipeline,
@@ -58,6 +59,8 @@ struct RespConnection {
     backlog: VecDeque<BytesMut>,
     /// Runs while the backlog is full and the client reads nothing.
     backlog_timeout: Option<Pin<Box<Sleep>>>,
+    /// Counts the commands and replies in the buffers.
+    charge: Charge,
     bytes_without_login: usize,
     /// Whether a command has ended or a reply has left since the last check for a stall.
     has_progressed: bool,
@@ -65,7 +68,7 @@ struct RespConnection {
 
 pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -> io::Result<()> {
     let pipeline = open_pipeline(session.server().clone(), session.server().order);
-
+    let charge = Charge::new(&session.client.account, 0);
     let mut connection = RespConnection {
         socket,
         session,
@@ -77,6 +80,7 @@ pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -
         input: BytesMut::new(),
         backlog: VecDeque::new(),
         backlog_timeout: None,
+        charge,
         bytes_without_login: 0,
         has_progressed: true,
     };
@@ -145,11 +149,13 @@ impl RespConnection {
         polled
     }
 
-    fn count_buffers(&self) {
+    fn count_buffers(&mut self) {
         let unparsed = self.input.len() + self.backlog.len() * RESP_READ_BYTES_MAX;
         let in_transaction = self.session.transaction.as_ref().map_or(0, |it| it.bytes);
         let commands = self.parser.buffered_bytes() + in_transaction + self.pipeline.bytes();
-        self.session.client.buffers.set_own_bytes(unparsed + commands + self.output.len());
+        let bytes = unparsed + commands + self.output.len();
+        // Small changes are ignored, because all event loops share the total.
+        self.charge.set_bytes(bytes - bytes % RESP_BUFFER_STEP_BYTES);
     }
 
     fn is_finished(&self) -> bool {

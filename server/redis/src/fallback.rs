@@ -4,6 +4,7 @@
 //! executor: before `cluster upgrade`, and inside a program. A step is divided if it allows that, and
 //! its parts get another chance at the executors.
 
+pub(crate) mod array;
 mod draft;
 mod memory;
 mod plain;
@@ -11,16 +12,16 @@ mod rename;
 
 use std::{future::poll_fn, sync::Arc};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchboard_engine::KeyRouting;
 use switchboard_node::{KeyPlacement, ValueCallError};
 
+use self::array::ArrayBuilder;
 use crate::{
-    RespError, RespReply,
-    limits::RESP_COMMAND_BYTES_MAX,
+    RespReply,
     pipeline::CommandPipeline,
-    replies::{ReplyWriter, encode_error, encode_reply, split_array, take_line},
+    replies::{encode_error, encode_reply, split_array, take_line},
     results::RespResult,
     server::{RespServer, StepOrder},
     step::{
@@ -120,7 +121,7 @@ async fn run_then_publish(server: &Arc<RespServer>, whole: &Transaction) -> Byte
         return reply;
     }
     let mut items = split_array(reply, count);
-    let mut array = ArrayBuilder::new(whole.calls.len());
+    let mut array = ArrayBuilder::new(server, whole.calls.len());
     for call in &whole.calls {
         match call.to_publication() {
             Some(publication) => array.push(&server.answer_publish(&publication).await),
@@ -153,7 +154,7 @@ async fn run_parts(
             ..*whole
         }),
     });
-    let mut array = ArrayBuilder::new(whole.calls.len());
+    let mut array = ArrayBuilder::new(server, whole.calls.len());
     let mut unanswered = parts.iter();
     let add = |reply: Bytes| match unanswered.next().map_or(1, |part| part.len()) {
         1 => array.push(&reply),
@@ -175,10 +176,10 @@ async fn run_key_by_key(
         RespStep::Single(StepCall { target, ..*call })
     });
     if command.keys == KeyArguments::Listed {
-        let mut array = ArrayBuilder::new(arguments.len());
+        let mut array = ArrayBuilder::new(server, arguments.len());
         let add = |reply| split_array(reply, 1).for_each(|item| array.push(&item));
         run_steps(server, StepOrder::Key, steps, add).await;
-        return array.finish();
+        return array.finish_read();
     }
     let mut sum = 0;
     let mut first_error = None;
@@ -198,28 +199,5 @@ async fn run_key_by_key(
         Some(error) => error,
         None if command.keys == KeyArguments::Pairs => encode_reply(&RespReply::OK, false),
         None => encode_reply(&RespReply::Integer(sum), false),
-    }
-}
-
-/// Joins encoded replies into an array of bounded size.
-pub(crate) struct ArrayBuilder(BytesMut);
-
-impl ArrayBuilder {
-    pub(crate) fn new(len: usize) -> Self {
-        let mut bytes = BytesMut::new();
-        ReplyWriter::resp2(&mut bytes).put_array_head(len);
-        Self(bytes)
-    }
-
-    pub(crate) fn push(&mut self, item: &[u8]) {
-        if self.0.len() > 2 * RESP_COMMAND_BYTES_MAX {
-            return ReplyWriter::resp2(&mut self.0)
-                .put(&RespReply::Error(RespError::REPLY_TOO_LARGE));
-        }
-        self.0.extend_from_slice(item);
-    }
-
-    pub(crate) fn finish(self) -> Bytes {
-        self.0.freeze()
     }
 }

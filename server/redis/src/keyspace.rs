@@ -67,6 +67,7 @@ pub(crate) trait ValueSource {
 /// The values during one step.
 pub(crate) struct Keyspace<'a> {
     pub(crate) source: &'a mut dyn ValueSource,
+    pub(crate) reply_bytes_max: usize,
     pub(crate) database: u8,
     pub(crate) hits: u32,
     pub(crate) misses: u32,
@@ -78,9 +79,10 @@ pub(crate) struct Keyspace<'a> {
 }
 
 impl<'a> Keyspace<'a> {
-    pub(crate) fn new(source: &'a mut dyn ValueSource) -> Self {
+    pub(crate) fn new(source: &'a mut dyn ValueSource, reply_bytes_max: usize) -> Self {
         Self {
             source,
+            reply_bytes_max,
             database: 0,
             hits: 0,
             misses: 0,

@@ -40,14 +40,8 @@ pub(crate) const RESP_REPLY_BYTES_MAX: usize = 32 << 20;
 pub(crate) const RESP_BACKLOG_BYTES_MAX: usize = 256 << 20;
 /// A client that fills both, and reads nothing for this time, gets an error.
 pub(crate) const RESP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
-/// The buffers of all clients together take at most the node's memory divided by this number.
-pub(crate) const RESP_BUFFERS_MEMORY_DIVISOR: u64 = 5;
-/// Their limit if the node's memory is unknown.
-pub(crate) const RESP_BUFFERS_DEFAULT_BYTES: u64 = 2 << 30;
 /// The buffers of a connection are counted in steps of this size.
 pub(crate) const RESP_BUFFER_STEP_BYTES: usize = 16 << 10;
-/// How long closed connections get to free their buffers, before further ones are closed.
-pub(crate) const RESP_EVICTION_PAUSE: Duration = Duration::from_millis(10);
 /// For how long the commands of a client that has left still run.
 pub(crate) const RESP_ORPHAN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of channels and patterns that a connection subscribes to.

@@ -80,7 +80,6 @@ impl RespListener {
             stats,
         );
         server.store.shutdown.spawn_until_triggered(close_during_outages(server.clone()));
-        server.store.shutdown.spawn_until_triggered(server.clients.clone().enforce_buffer_limit());
         let mut refusals = VecDeque::new();
         for id in 1.. {
             let event_loop = event_loops::pick();

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 use switchboard_engine::parse_integer;
 
-use crate::{RespError, RespReply, limits::RESP_COMMAND_BYTES_MAX};
+use crate::{RespError, RespReply};
 
 pub(crate) fn parse_number(argument: &[u8]) -> Result<i64, RespError> {
     parse_integer(argument).ok_or(RespError::NOT_AN_INTEGER)
@@ -107,11 +107,17 @@ pub(crate) fn split_array(mut rest: Bytes, count: usize) -> impl Iterator<Item =
 pub(crate) struct ReplyWriter<'a> {
     bytes: &'a mut BytesMut,
     is_resp3: bool,
+    /// Beyond this length, an error stands for each further string.
+    bytes_max: usize,
 }
 
 impl<'a> ReplyWriter<'a> {
     pub(crate) fn new(bytes: &'a mut BytesMut, is_resp3: bool) -> Self {
-        Self { bytes, is_resp3 }
+        Self { bytes, is_resp3, bytes_max: usize::MAX }
+    }
+
+    pub(crate) fn up_to(self, bytes_max: usize) -> Self {
+        Self { bytes_max, ..self }
     }
 
     /// For replies that are the same in both protocols.
@@ -125,7 +131,7 @@ impl<'a> ReplyWriter<'a> {
             RespReply::Error(error) => self.put_text(b'-', error.text()),
             RespReply::Integer(number) => self.put_number(b':', *number),
             // A short command can name one long field a million times.
-            RespReply::Bulk(_) if self.bytes.len() > 2 * RESP_COMMAND_BYTES_MAX => {
+            RespReply::Bulk(_) if self.bytes.len() > self.bytes_max => {
                 self.put_line(b'-', RespError::REPLY_TOO_LARGE.text());
             }
             RespReply::Bulk(data) => self.put_bulk(data.as_deref()),

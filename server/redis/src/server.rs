@@ -1,6 +1,5 @@
 //! What the connections of one Redis port share.
 
-pub(crate) mod buffers;
 pub(crate) mod channels;
 pub(crate) mod clients;
 pub(crate) mod passwords;
@@ -25,6 +24,7 @@ use switchboard_api::v1::{
     tell_clients_request::{News, Publication},
 };
 use switchboard_node::{ChannelPrefixes, RedisPort, StoreNode, SubscriptionCounts, hex};
+use switchboard_process::budget::ClientAccount;
 use tokio::sync::Semaphore;
 
 use self::{
@@ -37,7 +37,7 @@ use self::{
 use crate::{
     RespReply,
     keyspace::NAMESPACES,
-    limits::{RESP_BUFFERS_DEFAULT_BYTES, RESP_BUFFERS_MEMORY_DIVISOR, RESP_RUNNING_SCRIPTS_MAX},
+    limits::{RESP_COMMAND_BYTES_MAX, RESP_RUNNING_SCRIPTS_MAX},
     notices::Notice,
     replies::encode_reply,
 };
@@ -64,6 +64,8 @@ pub(crate) struct RespServer {
     pub(crate) run_id: String,
     pub(crate) connections_max: usize,
     pub(crate) clients: ClientTable,
+    /// Pays for publications, and for long replies while they are built.
+    pub(crate) shared_account: Arc<ClientAccount>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) order: StepOrder,
     pub(crate) scripts: Arc<ScriptCache>,
@@ -127,13 +129,9 @@ impl RespServer {
         order: StepOrder,
         stats: CommandStats,
     ) -> Arc<Self> {
-        let buffer_bytes_max = match store.values.memory_usage() {
-            (_, 0) => RESP_BUFFERS_DEFAULT_BYTES,
-            (_, machine_bytes) => machine_bytes / RESP_BUFFERS_MEMORY_DIVISOR,
-        };
-        let buffers =
-            buffers::BufferBudget::new(usize::try_from(buffer_bytes_max).unwrap_or(usize::MAX));
-        let channels = Arc::new(Channels::new(buffers.clone()));
+        let shared_account = ClientAccount::open_lasting(&store.budget);
+        let channels = Arc::new(Channels::new(shared_account.clone()));
+        let clients = ClientTable::new(store.budget.clone());
         let scripts = Arc::new(ScriptCache::new());
         let listener = NewsListener { channels: channels.clone(), scripts: scripts.clone() };
         store.client_news.set_port(Box::new(listener));
@@ -144,7 +142,8 @@ impl RespServer {
             port,
             run_id: hex(&rand::random::<[u8; 20]>()),
             connections_max,
-            clients: ClientTable::new(buffers),
+            clients,
+            shared_account,
             channels,
             order,
             scripts,
@@ -152,6 +151,11 @@ impl RespServer {
             totals: RespTotals::default(),
             stats,
         })
+    }
+
+    /// The longest reply. It is in memory twice while it is built and sent.
+    pub(crate) fn reply_bytes_max(&self) -> usize {
+        (self.store.budget.bytes_max() / 2).min(2 * RESP_COMMAND_BYTES_MAX)
     }
 
     /// Returns the reply to a `PUBLISH`.

@@ -8,14 +8,16 @@
 mod caller;
 mod cancellable_streams;
 mod certificate_expiry;
+mod charged_call;
 mod connection;
 mod connection_servers;
+mod decoded_size;
 mod dispatch;
 mod incoming;
 mod outage;
 mod rpc;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use switchboard_transport::PipeConnector;
@@ -29,7 +31,7 @@ pub use self::{
     dispatch::{STANDARD_PERMISSIONS, StandardService},
     incoming::AcceptedCallers,
     outage::out_of_service,
-    rpc::{Interceptor, OutgoingResponses, PendingCall, Permission, Rpc},
+    rpc::{BudgetRule, Interceptor, OutgoingResponses, PendingCall, Permission, Rpc},
 };
 use self::{
     cancellable_streams::CancellableStreams, connection_servers::ConnectionServers,
@@ -37,6 +39,7 @@ use self::{
 };
 use crate::{
     Readiness, Shutdown,
+    budget::ClientBudget,
     limits::{
         HTTP2_HEADER_BYTES_MAX, HTTP2_INVALID_STREAMS_MAX, HTTP2_RESET_STREAMS_MAX,
         HTTP2_STREAMS_MAX,
@@ -62,6 +65,7 @@ pub struct GrpcServer {
     server: Server,
     accepted: AcceptedCallers,
     dispatcher: Dispatcher,
+    budget: Option<Arc<ClientBudget>>,
     health: HealthReporter,
     health_names: Vec<&'static str>,
     readiness: Readiness,
@@ -101,6 +105,7 @@ impl GrpcServer {
             server,
             accepted,
             dispatcher,
+            budget: None,
             health,
             health_names,
             readiness,
@@ -108,6 +113,12 @@ impl GrpcServer {
             pipe_connector,
             pipes,
         }
+    }
+
+    /// Charges the calls of other processes to `budget`, as the [`BudgetRule`] of each rpc says.
+    #[must_use]
+    pub fn with_budget(self, budget: &Arc<ClientBudget>) -> Self {
+        Self { budget: Some(budget.clone()), ..self }
     }
 
     /// Lets code in this process call the server, with every role.
@@ -146,6 +157,7 @@ impl GrpcServer {
         let servers = ConnectionServers {
             server: self.server,
             dispatcher: self.dispatcher,
+            budget: self.budget,
             readiness: self.readiness.clone(),
             shutdown: shutdown.clone(),
         };

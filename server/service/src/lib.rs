@@ -2,6 +2,7 @@
 //! settings, or installs a logger, a recorder of metrics or a signal handler.
 //!
 //! - [`bind`] and [`grpc`] listen and serve. A [`ProcessCertificate`] gives each caller its roles.
+//! - [`budget`] bounds the memory that clients can take.
 //! - [`event_loops`] keeps the work of a request on one thread. [`tasks`] starts background tasks.
 //! - [`Readiness`] says whether a server can serve, and [`Shutdown`] ends it gracefully.
 //! - [`traces`] follows single messages through all processes.
@@ -10,6 +11,7 @@
 #![allow(missing_docs, reason = "no stable API, and many names say all")]
 
 mod bind;
+pub mod budget;
 mod certificate_dates;
 mod credentials_error;
 pub mod event_loops;

@@ -65,3 +65,28 @@ pub(crate) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The retry delay that a server suggests while it is out of service.
 pub const OUT_OF_SERVICE_RETRY_AFTER: Duration = Duration::from_millis(100);
+
+// The budget of all clients
+
+/// Each of the four shares has the budget divided by this number. A connection may take half of a share.
+pub(crate) const BUDGET_SHARE_DIVISOR: usize = 5;
+/// Shares are counted in units of this size.
+pub(crate) const BUDGET_UNIT_BYTES: usize = 1 << 10;
+/// A connection can always have this many bytes, and is never closed for them.
+pub(crate) const BUDGET_FREE_BYTES: usize = 16 << 10;
+/// Requests and replies up to this size have a share of their own.
+pub(crate) const BUDGET_SMALL_BYTES: usize = 64 << 10;
+/// While a share is full, a client gets once to twice this time to send a request or read a reply.
+pub(crate) const BUDGET_TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long closed connections get to free their buffers, before further ones are closed.
+pub(crate) const BUDGET_CLOSE_PAUSE: Duration = Duration::from_millis(10);
+/// The retry delay that a server suggests when a call finds no room.
+pub(crate) const BUDGET_RETRY_AFTER: Duration = Duration::from_millis(100);
+/// How long a read by gRPC waits for room, unless its deadline is earlier.
+pub(crate) const GRPC_REPLY_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The estimated memory of a call without its messages.
+pub(crate) const GRPC_CALL_BYTES: usize = 4 << 10;
+/// The items of a request up to this size are not counted before they are decoded.
+pub(crate) const GRPC_UNCOUNTED_BYTES_MAX: usize = 8 << 10;
+/// A request whose decoded items would take more memory is refused.
+pub(crate) const GRPC_DECODED_BYTES_MAX: usize = 64 << 20;

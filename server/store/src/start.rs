@@ -175,7 +175,8 @@ fn serve_http(
     node.shutdown.spawn_until_triggered(metrics);
     node.shutdown.spawn_until_triggered(report_view(server.admin().clone()));
     let operator_routes = operator_routes::bind_routes(server.admin());
-    let api = http_router(&node.values, server.messaging(), local_access, operator_routes);
+    let api =
+        http_router(&node.values, server.messaging(), &node.budget, local_access, operator_routes);
     let pages = console::router(statuses.clone()).merge(api.merge(further_pages));
     http::serve(listener, server.readiness(), pages, &node.shutdown)?;
     Ok(())

@@ -44,6 +44,7 @@ use switchboard_raft::{
     HandOverProgress, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
     TransportError,
 };
+use switchboard_service::budget::reserve_reply;
 use switchboard_transport::{Credentials, InboundStreams};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -347,7 +348,10 @@ impl PeerNodes {
                     forwarded_answer::Answer::Error(error) => {
                         Err(errors::from_forwarded_error(error))
                     }
-                    answer => Ok(answer),
+                    answer => {
+                        reserve_reply(|| answer.encoded_len()).await;
+                        Ok(answer)
+                    }
                 },
                 Ok(Some(_)) => Err(errors::unknown_peer_call()),
                 // The request was sent and may have been carried out.

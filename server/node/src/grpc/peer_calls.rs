@@ -5,14 +5,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
+use switchboard_api::rpc::WireMessage as _;
 use switchboard_api::v1::{
     self, PeerAnswer, PeerAnswers, PeerCall, PeerCalls, forwarded_answer::Answer, forwarded_call,
     peer_answer, peer_call::Call,
 };
 use switchboard_engine::NodeState;
 use switchboard_raft::PeerRequest;
+use switchboard_service::budget::{BudgetShare, Charge, ClientAccount, build_reply};
 use switchboard_transport::IncomingMessages;
 use tokio::{sync::mpsc, task::coop::unconstrained};
 use tonic::{Code, Status};
@@ -57,8 +60,9 @@ pub(super) async fn install_snapshot(
 /// Checks the first message of an `Exchange` stream, and serves the stream in a task.
 pub(super) async fn open_exchange(
     store: Arc<StoreNode>,
-    mut calls: IncomingMessages<PeerCalls>,
-) -> Result<ResponseStream<PeerAnswers>, Status> {
+    messages: IncomingMessages<Bytes>,
+) -> Result<ResponseStream<Bytes>, Status> {
+    let mut calls = messages.map(|message| PeerCalls::read_from(message?)).boxed();
     let first = calls.try_next().await?.unwrap_or_default();
     check_caller(&store, first.hello.as_ref())?;
     let (answers, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
@@ -74,17 +78,19 @@ async fn serve_exchange(
     store: Arc<StoreNode>,
     first: PeerCalls,
     calls: IncomingMessages<PeerCalls>,
-    answers: StreamSender<PeerAnswers>,
+    answers: StreamSender<Bytes>,
 ) {
     let token = store.peers.disconnect_token();
     let is_urgent = first.hello.as_ref().is_some_and(|hello| hello.urgent);
     let is_from_other_cell = first.hello.as_ref().is_some_and(|hello| hello.is_from_other_cell);
     let _open = (!is_urgent && !is_from_other_cell).then(|| store.peers.inbound.opened());
+    let account = ClientAccount::open_lasting(&store.budget);
+    let caller = CallingNode { store: &store, account, is_from_other_cell };
     tokio::select! {
         // Ending the stream tells the other node not to wait for answers.
         () = token.cancelled() => {}
         () = wait_for_removal(&store, first.hello) => {}
-        () = answer_calls(&store, first.calls, calls, answers, is_from_other_cell) => {}
+        () = answer_calls(&caller, first.calls, calls, answers) => {}
     }
 }
 
@@ -107,21 +113,33 @@ async fn wait_for_removal(store: &StoreNode, hello: Option<v1::PeerHello>) {
     }
 }
 
+/// The other end of an `Exchange` stream.
+struct CallingNode<'a> {
+    store: &'a StoreNode,
+    account: Arc<ClientAccount>,
+    is_from_other_cell: bool,
+}
+
+struct FinishedCall {
+    answer: PeerAnswer,
+    /// The room of a read's reply.
+    charge: Option<Charge>,
+}
+
 /// Starts the calls in the order in which they arrive, because Raft's pipelining and the order of
 /// messages depend on it. Answers each call as soon as it is done.
 async fn answer_calls(
-    store: &StoreNode,
+    caller: &CallingNode<'_>,
     first: Vec<PeerCall>,
     mut messages: IncomingMessages<PeerCalls>,
-    answers: StreamSender<PeerAnswers>,
-    is_from_other_cell: bool,
+    answers: StreamSender<Bytes>,
 ) {
     let mut in_flight = FuturesUnordered::new();
     let mut next = Some(first);
     loop {
         let mut done = Vec::new();
         for call in next.take().into_iter().flatten() {
-            let mut answer = Box::pin(answer_call(store, call, is_from_other_cell));
+            let mut answer = Box::pin(answer_call(caller, call));
             match start_call(&mut answer) {
                 Some(answer) => done.push(answer),
                 None => in_flight.push(answer),
@@ -130,7 +148,7 @@ async fn answer_calls(
         while let Some(Some(answer)) = in_flight.next().now_or_never() {
             done.push(answer);
         }
-        if !send_answers(&answers, done).await {
+        if !send_answers(caller, &answers, done).await {
             return;
         }
         tokio::select! {
@@ -140,7 +158,7 @@ async fn answer_calls(
                 while let Some(Some(answer)) = in_flight.next().now_or_never() {
                     done.push(answer);
                 }
-                if !send_answers(&answers, done).await {
+                if !send_answers(caller, &answers, done).await {
                     return;
                 }
             }
@@ -156,20 +174,40 @@ async fn answer_calls(
 
 /// Returns false if the stream has ended. The answers are spread over several messages, because
 /// one large message would exceed the other node's limit and break the link.
-async fn send_answers(stream: &StreamSender<PeerAnswers>, mut answers: Vec<PeerAnswer>) -> bool {
-    while !answers.is_empty() {
-        let mut bytes = 0;
-        let last = answers.iter().position(|answer| {
-            bytes += answer.encoded_len();
-            bytes >= limits::PEER_MESSAGE_BYTES
-        });
-        let rest = last.map(|last| answers.split_off(last + 1)).unwrap_or_default();
-        if stream.send(Ok(PeerAnswers { answers })).await.is_err() {
+async fn send_answers(
+    caller: &CallingNode<'_>,
+    stream: &StreamSender<Bytes>,
+    finished: Vec<FinishedCall>,
+) -> bool {
+    let mut finished = finished.into_iter();
+    while finished.len() > 0 {
+        let message = encode_next_answers(&caller.account, &mut finished);
+        if stream.send(Ok(message)).await.is_err() {
             return false;
         }
-        answers = rest;
     }
     true
+}
+
+/// The message keeps the charges of its answers until the connection has taken it.
+fn encode_next_answers(
+    account: &Arc<ClientAccount>,
+    finished: &mut impl Iterator<Item = FinishedCall>,
+) -> Bytes {
+    let mut answers = Vec::new();
+    let mut charge = Charge::new(account, 0);
+    let mut bytes = 0;
+    while bytes < limits::PEER_MESSAGE_BYTES
+        && let Some(call) = finished.next()
+    {
+        bytes += call.answer.encoded_len();
+        answers.push(call.answer);
+        if let Some(reply) = call.charge {
+            charge.merge(reply);
+        }
+    }
+    let encoded = PeerAnswers { answers }.encode_to_vec();
+    if charge.bytes() == 0 { encoded.into() } else { charge.attach_to(encoded) }
 }
 
 /// Polls a call once, so that it takes its place in a queue. Returns its answer if that is ready.
@@ -180,7 +218,9 @@ fn start_call<F: Future + Unpin>(call: &mut F) -> Option<F::Output> {
     unconstrained(call).now_or_never()
 }
 
-async fn answer_call(store: &StoreNode, call: PeerCall, is_from_other_cell: bool) -> PeerAnswer {
+async fn answer_call(caller: &CallingNode<'_>, call: PeerCall) -> FinishedCall {
+    let CallingNode { store, is_from_other_cell, .. } = *caller;
+    let mut charge = None;
     let answer = match call.call {
         Some(Call::Raft(raft)) if !is_from_other_cell => answer_raft(store, raft).await,
         Some(Call::DiskReport(report)) if !is_from_other_cell => {
@@ -191,15 +231,14 @@ async fn answer_call(store: &StoreNode, call: PeerCall, is_from_other_cell: bool
         }
         Some(Call::Forwarded(v1::ForwardedCall { call: Some(call), waited_ms })) => {
             let waited = Duration::from_millis(waited_ms.into());
-            let answer = answer_forwarded(store, call, waited, is_from_other_cell).await;
-            Some(peer_answer::Answer::Forwarded(answer))
+            let answer = answer_forwarded(caller, call, waited, &mut charge).await;
+            let answer = Some(answer.unwrap_or_else(|status| encode_error(&status)));
+            Some(peer_answer::Answer::Forwarded(v1::ForwardedAnswer { answer }))
         }
         Some(_) | None => None,
     };
-    PeerAnswer {
-        id: call.id,
-        answer: Some(answer.unwrap_or(peer_answer::Answer::Unanswered(true))),
-    }
+    let answer = Some(answer.unwrap_or(peer_answer::Answer::Unanswered(true)));
+    FinishedCall { answer: PeerAnswer { id: call.id, answer }, charge }
 }
 
 async fn answer_raft(store: &StoreNode, call: v1::RaftCall) -> Option<peer_answer::Answer> {
@@ -297,28 +336,42 @@ fn check_other_cell(store: &StoreNode, hello: &v1::PeerHello) -> Result<(), Stat
     can_serve.then_some(()).ok_or_else(|| errors::not_yet("this node does not serve that cell"))
 }
 
-/// Answers a request that another node forwarded. That node has checked the caller's
-/// permissions.
+/// Answers a request that another node forwarded. That node has checked the caller's permissions,
+/// and has charged the request. A large read waits for room here, and leaves it in `charge`.
 async fn answer_forwarded(
-    store: &StoreNode,
+    caller: &CallingNode<'_>,
     call: forwarded_call::Call,
     waited: Duration,
-    is_from_other_cell: bool,
-) -> v1::ForwardedAnswer {
-    let table = store.find_table(&call);
-    let answer = if is_from_other_cell {
-        table.answer_other_cell(call, waited).await
-    } else {
-        table.answer_call(call, waited).await
+    charge: &mut Option<Charge>,
+) -> Result<Answer, Status> {
+    use forwarded_call::Call::{Fetch, GetValues, ScanShard};
+    let table = caller.store.find_table(&call);
+    let start = |call| {
+        if caller.is_from_other_cell {
+            table.answer_other_cell(call, waited)
+        } else {
+            table.answer_call(call, waited)
+        }
     };
-    let answer = answer.unwrap_or_else(|status| {
-        Answer::Error(v1::ForwardedError {
-            code: status.code().into(),
-            message: status.message().to_owned(),
-            details: bytes::Bytes::copy_from_slice(status.details()),
-        })
-    });
-    v1::ForwardedAnswer { answer: Some(answer) }
+    if !matches!(call, GetValues(_) | ScanShard(_) | Fetch(_)) {
+        return start(call).await;
+    }
+    let read = || start(call.clone());
+    let measure = |answer: &Result<Answer, Status>| answer.as_ref().map_or(0, Answer::encoded_len);
+    let share = BudgetShare::Forwarded;
+    let reading = build_reply(&caller.account, share, limits::BUDGET_WAIT_MAX, read, measure);
+    // Without the box, every call of Raft would carry the state of a read.
+    let (answer, reply) = Box::pin(reading).await?;
+    *charge = Some(reply);
+    answer
+}
+
+fn encode_error(status: &Status) -> Answer {
+    Answer::Error(v1::ForwardedError {
+        code: status.code().into(),
+        message: status.message().to_owned(),
+        details: Bytes::copy_from_slice(status.details()),
+    })
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ rpc_table! {
     CellPeerService::Call for [Node] {
         serve: peer_calls::answer_cell(store, request).await,
     }
-    PeerService::Exchange for [Node] {
+    PeerService::Exchange as Undecoded for [Node] {
         serve: peer_calls::open_exchange(store, request).await,
     }
     PeerService::InstallSnapshot for [Node] {

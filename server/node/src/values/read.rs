@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use switchboard_engine::{ShardRange, Value, ValueInfo, ValueKey, ValueKind, planted::PlantedBug};
 use switchboard_raft::{Consistency, Group, NodeId, shard_of};
-use switchboard_service::grpc::Patience;
+use switchboard_service::{budget::reserve_reply, grpc::Patience};
 
 use super::{
     NodeValues, PendingResults,
@@ -281,12 +281,14 @@ async fn select_data(
         room.take(0)?;
         let view = ValueView::of_fields(&info, now_ms, selection);
         room.take(view.data.len())?;
+        reserve_reply(|| view.data.len()).await;
         return Ok(Some(view));
     }
     if matches!(selection, DataSelection::Nothing) {
         return Ok(Some(ValueView::without_data(&info, now_ms)));
     }
     room.take(info.size())?;
+    reserve_reply(|| info.size()).await;
     match load(&group, info).await? {
         Some(value) => {
             let view = ValueView::without_data(value.info(), now_ms);

@@ -10,6 +10,7 @@ use switchboard_engine::{
     limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
 };
 use switchboard_node::{EventKind, ListedValue, NewEvent, ShardScan, StoreNode, key_in_scope};
+use switchboard_process::budget::{BudgetFull, Charge};
 
 use crate::{
     RespError, RespReply, glob,
@@ -17,7 +18,7 @@ use crate::{
     plan::CommandPlan,
     replies::parse_number,
     results::{RespResult, name_kind},
-    server::namespace_of_database,
+    server::{RespServer, namespace_of_database},
     session::RespSession,
 };
 
@@ -121,14 +122,20 @@ async fn list_page(store: &StoreNode, pattern: &ValueKey, options: &ScanOptions)
 
 /// `KEYS` reads page after page, so it pauses nobody.
 pub(super) fn list_all(plan: &mut CommandPlan, pattern: &Bytes) -> RespResult<()> {
-    let (store, pattern) = (plan.server.store.clone(), plan.key(pattern)?);
+    let server = plan.server.clone();
+    let pattern = plan.key(pattern)?;
     plan.run_on_database(Box::pin(async move {
-        store.replicas.read_shards(|| list_shards(&store, &pattern)).await
+        server.store.replicas.read_shards(|| list_shards(&server, &pattern)).await
     }))
 }
 
-async fn list_shards(store: &StoreNode, pattern: &ValueKey) -> RespResult {
-    let (prefix, mut keys, mut bytes) = (find_prefix(pattern)?, Vec::new(), 0);
+async fn list_shards(server: &RespServer, pattern: &ValueKey) -> RespResult {
+    let store = &server.store;
+    let prefix = find_prefix(pattern)?;
+    let bytes_max = server.reply_bytes_max().min(RESP_COMMAND_BYTES_MAX);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    let mut charge = Charge::new(&server.shared_account, 0);
     for shard in store.values.shards_of_prefix(&prefix)? {
         let limit = VALUE_PAGE_MAX as u32;
         let mut next = Some(ShardScan { limit, ..ShardScan::new(shard, prefix.clone()) });
@@ -140,10 +147,13 @@ async fn list_shards(store: &StoreNode, pattern: &ValueKey) -> RespResult {
                 // A key from another node shares the buffer of its whole page.
                 keys.push(RespReply::text(Bytes::copy_from_slice(&key)));
             }
-            if bytes > RESP_COMMAND_BYTES_MAX {
-                let limit =
-                    format!("ERR the keys have more than {RESP_COMMAND_BYTES_MAX} bytes: use SCAN");
+            if bytes > bytes_max {
+                let limit = format!("ERR the keys have more than {bytes_max} bytes: use SCAN");
                 return Err(RespError::new(limit));
+            }
+            charge.set_bytes(bytes + size_of_val(&keys[..]));
+            if !store.budget.has_room_for(0) {
+                return Err(RespError::new(format!("TRYAGAIN {BudgetFull}, or use SCAN")));
             }
         }
     }

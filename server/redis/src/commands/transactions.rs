@@ -9,11 +9,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
 use switchboard_node::DataSelection;
+use switchboard_process::budget::Charge;
 
 use super::subscriptions::build_publish_call;
 use crate::{
     RespError, RespReply,
-    fallback::{ArrayBuilder, run_step},
+    fallback::{array::ArrayBuilder, run_step},
     limits::{RESP_KEYS_PER_READ_MAX, RESP_WATCHED_KEYS_MAX},
     plan::PlannedWork,
     replies::{encode_error, split_array, take_line},
@@ -137,7 +138,7 @@ pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {
         return plan.push(PlannedWork::Step(RespStep::Transaction(transaction)));
     }
     let task = run_mixed(plan.server.clone(), std::mem::take(&mut plan.work), watched, is_resp3);
-    let charge = session.client.buffers.charge_task(queued.bytes);
+    let charge = Charge::new(&session.client.account, queued.bytes);
     plan.push(PlannedWork::Task(Box::pin(async move {
         let _charge = charge;
         task.await.unwrap_or_else(encode_error)
@@ -181,7 +182,7 @@ async fn run_mixed(
     if is_divided && work.len() > 1 {
         server.totals.count_divided_step();
     }
-    let mut array = ArrayBuilder::new(work.len());
+    let mut array = ArrayBuilder::new(&server, work.len());
     let mut rest = &mut work[..];
     loop {
         let len = rest.iter().position(uses_database).map_or(rest.len(), |last| last + 1);

@@ -49,9 +49,10 @@ async fn run_on_thread(
     mut draft: KeyDraft,
 ) -> RespResult<(KeyDraft, Bytes)> {
     let permit = server.script_threads.clone().acquire_owned().await;
+    let reply_bytes_max = server.reply_bytes_max();
     let thread = tokio::task::spawn_blocking(move || {
         let mut reply = BytesMut::new();
-        draft.is_refused = !step.run(&mut Keyspace::new(&mut draft), &mut reply);
+        draft.is_refused = !step.run(&mut Keyspace::new(&mut draft, reply_bytes_max), &mut reply);
         drop(permit);
         (draft, reply.freeze())
     });

@@ -35,7 +35,7 @@ impl PreparedSource {
     }
 
     fn run(&mut self, server: &RespServer, step: &RespStep) -> Bytes {
-        let mut keyspace = Keyspace::new(self);
+        let mut keyspace = Keyspace::new(self, server.reply_bytes_max());
         let mut reply = BytesMut::new();
         step.run(&mut keyspace, &mut reply);
         server.totals.count_reads(keyspace.hits, keyspace.misses);

@@ -11,13 +11,11 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::v1::{CountSubscriptionsRequest, count_subscriptions_request::Kind};
 use switchboard_node::{ChannelPrefixes, SubscriptionCounts};
+use switchboard_process::budget::{Charge, ClientAccount};
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{
-    buffers::{BufferBudget, BufferCharge, ClientBuffers},
-    clients::ClientEntry,
-};
+use super::clients::ClientEntry;
 use crate::{RespReply, glob, limits::RESP_REPLY_BYTES_MAX};
 
 /// All channels for the events of keys begin with this.
@@ -54,7 +52,8 @@ fn is_for_key_events(kind: NameKind, name: &[u8]) -> bool {
 type SubscriberTable = HashMap<Bytes, HashMap<i64, Arc<Inbox>>>;
 
 pub(crate) struct Channels {
-    budget: Arc<BufferBudget>,
+    /// Pays for each message once, for as long as any subscriber has it.
+    account: Arc<ClientAccount>,
     /// By [`NameKind`].
     tables: RwLock<[SubscriberTable; NameKind::ALL.len()]>,
     /// It runs for as long as a subscriber holds it.
@@ -69,7 +68,7 @@ pub(crate) struct KeyEventTask {
 
 struct Inbox {
     queue: mpsc::UnboundedSender<Delivery>,
-    buffers: Arc<ClientBuffers>,
+    account: Arc<ClientAccount>,
     close_connection: CancellationToken,
     created_at: Instant,
 }
@@ -80,7 +79,7 @@ struct Delivery {
     name: Bytes,
     channel: Bytes,
     message: Bytes,
-    _charge: BufferCharge,
+    _charge: Charge,
 }
 
 impl Delivery {
@@ -91,7 +90,7 @@ impl Delivery {
 
 impl Inbox {
     fn add(&self, delivery: Delivery) {
-        if self.buffers.inbox_bytes.fetch_add(delivery.bytes(), Ordering::Relaxed)
+        if self.account.inbox_bytes.fetch_add(delivery.bytes(), Ordering::Relaxed)
             > RESP_REPLY_BYTES_MAX
         {
             self.close_connection.cancel();
@@ -103,8 +102,8 @@ impl Inbox {
 }
 
 impl Channels {
-    pub(crate) fn new(budget: Arc<BufferBudget>) -> Self {
-        Self { budget, tables: RwLock::default(), key_events: Mutex::default() }
+    pub(crate) fn new(account: Arc<ClientAccount>) -> Self {
+        Self { account, tables: RwLock::default(), key_events: Mutex::default() }
     }
 
     /// Returns the number of subscriptions that have got the message.
@@ -118,15 +117,19 @@ impl Channels {
         for (kind, (name, inboxes)) in by_name.into_iter().chain(by_pattern) {
             // A copy does not keep the whole buffer of the publisher alive.
             let copies =
-                copies.get_or_insert_with(|| [channel, message].map(|it| self.budget.share(it)));
+                copies.get_or_insert_with(|| [channel, message].map(|it| self.copy_message(it)));
             for inbox in inboxes.values() {
                 let [channel, message] = copies.clone();
-                let _charge = BufferCharge::new(&self.budget, size_of::<Delivery>());
+                let _charge = Charge::new(&self.account, size_of::<Delivery>());
                 inbox.add(Delivery { kind, name: name.clone(), channel, message, _charge });
                 count += 1;
             }
         }
         count
+    }
+
+    fn copy_message(&self, message: &[u8]) -> Bytes {
+        Charge::new(&self.account, message.len()).attach_to(message.to_vec())
     }
 
     /// Closes the connections that may have missed something. `has_missed` gets each subscription, and
@@ -204,9 +207,9 @@ impl Subscriber {
     ) -> Self {
         let (queue, deliveries) = mpsc::unbounded_channel();
         let id = client.id;
-        let buffers = client.buffers.clone();
+        let account = client.account.clone();
         let created_at = Instant::now();
-        let inbox = Arc::new(Inbox { queue, buffers, close_connection, created_at });
+        let inbox = Arc::new(Inbox { queue, account, close_connection, created_at });
         Self { id, channels, names: Default::default(), inbox, deliveries, key_events: None }
     }
 
@@ -225,7 +228,7 @@ impl Subscriber {
     }
 
     pub(crate) fn has_overflowed(&self) -> bool {
-        self.inbox.buffers.inbox_bytes.load(Ordering::Relaxed) > RESP_REPLY_BYTES_MAX
+        self.inbox.account.inbox_bytes.load(Ordering::Relaxed) > RESP_REPLY_BYTES_MAX
     }
 
     pub(crate) fn list(&self, kind: NameKind) -> Vec<Bytes> {
@@ -256,7 +259,7 @@ impl Subscriber {
             let Some(delivery) = ready!(self.deliveries.poll_recv(context)) else {
                 return Poll::Pending;
             };
-            self.inbox.buffers.inbox_bytes.fetch_sub(delivery.bytes(), Ordering::Relaxed);
+            self.inbox.account.inbox_bytes.fetch_sub(delivery.bytes(), Ordering::Relaxed);
             let Delivery { kind, name, channel, message, .. } = delivery;
             let words = match kind {
                 _ if !self.names[kind as usize].contains(&name) => continue,
@@ -274,7 +277,7 @@ impl Drop for Subscriber {
         for kind in NameKind::ALL {
             self.list(kind).iter().for_each(|name| self.remove(kind, name));
         }
-        self.inbox.buffers.inbox_bytes.store(0, Ordering::Relaxed);
+        self.inbox.account.inbox_bytes.store(0, Ordering::Relaxed);
     }
 }
 

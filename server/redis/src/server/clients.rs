@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use switchboard_process::budget::{ClientAccount, ClientBudget};
 use tokio_util::sync::CancellationToken;
 
-use super::buffers::{BufferBudget, ClientBuffers};
 use super::socket::SharedSocket;
 use crate::{
     RespError, RespReply,
-    limits::{RESP_EVICTION_PAUSE, RESP_NAME_BYTES_MAX},
+    limits::RESP_NAME_BYTES_MAX,
     replies::{quote, unknown_subcommand},
     results::RespResult,
 };
@@ -18,11 +18,10 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct ClientTable {
     by_id: Arc<Mutex<BTreeMap<i64, ClientDetails>>>,
-    budget: Arc<BufferBudget>,
+    budget: Arc<ClientBudget>,
 }
 
 struct ClientDetails {
-    buffers: Arc<ClientBuffers>,
     address: SocketAddr,
     socket: SharedSocket,
     stop: CancellationToken,
@@ -37,38 +36,13 @@ struct ClientDetails {
 pub(crate) struct ClientEntry {
     pub(crate) id: i64,
     pub(crate) address: SocketAddr,
-    pub(crate) buffers: Arc<ClientBuffers>,
+    pub(crate) account: Arc<ClientAccount>,
     table: ClientTable,
 }
 
 impl ClientTable {
-    pub(crate) fn new(budget: Arc<BufferBudget>) -> Self {
+    pub(crate) fn new(budget: Arc<ClientBudget>) -> Self {
         Self { by_id: Arc::default(), budget }
-    }
-
-    /// Keeps the buffers of all clients within their limit. Does not return.
-    pub(crate) async fn enforce_buffer_limit(self) {
-        loop {
-            self.cut_largest(self.budget.wait_for_excess().await);
-            tokio::time::sleep(RESP_EVICTION_PAUSE).await;
-        }
-    }
-
-    /// Cuts connections that have at least `excess` bytes together.
-    fn cut_largest(&self, mut excess: usize) {
-        let clients = self.by_id.lock();
-        let mut by_size = Vec::from_iter(clients.values().map(|it| (it.buffers.bytes(), it)));
-        by_size.sort_unstable_by_key(|(bytes, _)| *bytes);
-        while excess > 0
-            && let Some((bytes @ 1.., client)) = by_size.pop()
-        {
-            if !client.stop.is_cancelled() {
-                tracing::warn!(address = %client.address, bytes, "closing the Redis client with the largest buffers: all together are at their limit");
-            }
-            client.stop.cancel();
-            client.socket.cut();
-            excess = excess.saturating_sub(bytes);
-        }
     }
 
     /// `stop` closes the connection after the replies that are due.
@@ -79,21 +53,23 @@ impl ClientTable {
         socket: SharedSocket,
         stop: CancellationToken,
     ) -> ClientEntry {
-        let (connected_at, [name, library, library_version]) = (Instant::now(), Default::default());
-        let buffers = ClientBuffers::new(self.budget.clone());
         let details = ClientDetails {
-            buffers: buffers.clone(),
             address,
-            socket,
-            stop,
-            connected_at,
+            socket: socket.clone(),
+            stop: stop.clone(),
+            connected_at: Instant::now(),
             database: 0,
-            name,
-            library,
-            library_version,
+            name: String::new(),
+            library: String::new(),
+            library_version: String::new(),
         };
+        let close = move || {
+            stop.cancel();
+            socket.cut();
+        };
+        let account = ClientAccount::open(&self.budget, format!("Redis client {address}"), close);
         self.by_id.lock().insert(id, details);
-        ClientEntry { id, address, buffers, table: self.clone() }
+        ClientEntry { id, address, account, table: self.clone() }
     }
 
     pub(crate) fn describe(&self, ids: RangeInclusive<i64>) -> RespReply {
@@ -185,36 +161,5 @@ impl ClientEntry {
             }
         }
         Ok(RespReply::OK)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::FutureExt as _;
-    use tokio::net::{TcpListener, TcpStream};
-
-    use super::*;
-    use crate::limits::RESP_BUFFER_STEP_BYTES;
-
-    #[tokio::test]
-    async fn only_the_largest_client_is_closed_and_its_running_transaction_counts() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let table = ClientTable::new(BufferBudget::new(6 * RESP_BUFFER_STEP_BYTES));
-        let mut clients = Vec::new();
-        for (id, size) in [(1, 2), (2, 1), (3, 2)] {
-            let socket = SharedSocket::new(TcpStream::connect(address).await.unwrap());
-            let client = table.add(id, address, socket, CancellationToken::new());
-            client.buffers.set_own_bytes(size * RESP_BUFFER_STEP_BYTES);
-            clients.push(client);
-        }
-        let enforce_limit = || {
-            assert!(table.clone().enforce_buffer_limit().now_or_never().is_none());
-            Vec::from_iter(table.by_id.lock().values().map(|it| it.stop.is_cancelled()))
-        };
-        drop(clients[0].buffers.charge_task(2 * RESP_BUFFER_STEP_BYTES));
-        assert_eq!(enforce_limit(), [false; 3]);
-        let _running = clients[1].buffers.charge_task(2 * RESP_BUFFER_STEP_BYTES);
-        assert_eq!(enforce_limit(), [false, true, false]);
     }
 }

@@ -14,7 +14,7 @@ use switchboard_node::{
 };
 use switchboard_raft::{
     executor::{AfterCommit, StepAnswer, StepBatch, StepRefusal, StepTime},
-    limits::STEP_BYTES_MAX,
+    limits::{STEP_BYTES_MAX, STEP_REPLY_BYTES_MAX},
 };
 
 use super::{
@@ -75,7 +75,8 @@ impl StepBatch for RespBatch {
         let core = (values.context().may_block && step.has_script()).then(CoreShare::take);
         let mut source =
             ShardSource { values, time, step, placement: self.placement, used_bytes: 0 };
-        let mut keyspace = Keyspace::new(&mut source);
+        // The executor passes a step with a longer reply back to the client's node.
+        let mut keyspace = Keyspace::new(&mut source, STEP_REPLY_BYTES_MAX);
         let is_accepted = step.run(&mut keyspace, reply);
         let publications = keyspace.notices.iter().filter(|notice| notice.is_publication());
         let channels = Vec::from_iter(publications.map(|notice| notice.subject.clone()));

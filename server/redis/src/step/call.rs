@@ -211,6 +211,7 @@ impl StepCall {
             CallTarget::Command(command, arguments) => command.run(keyspace, arguments),
             CallTarget::Script(call) => call.run(keyspace),
         };
-        ReplyWriter::new(out, self.is_resp3).put(&result.unwrap_or_else(RespReply::Error));
+        let mut writer = ReplyWriter::new(out, self.is_resp3).up_to(keyspace.reply_bytes_max);
+        writer.put(&result.unwrap_or_else(RespReply::Error));
     }
 }

@@ -14,6 +14,7 @@ use tracing::warn;
 use super::outage::ClientConnection;
 use crate::{
     CertificateRole, ProcessCertificate,
+    budget::ClientAccount,
     limits::LOG_THROTTLE_INTERVAL,
     log_lines::{LogThrottle, printable},
 };
@@ -28,6 +29,8 @@ pub struct Caller {
     certificate: Option<Arc<ProcessCertificate>>,
     /// `None` for a caller in this process, which has no other server to go to.
     pub(super) connection: Option<Arc<ClientConnection>>,
+    /// `None` for a caller in this process, and on a server without a budget.
+    pub account: Option<Arc<ClientAccount>>,
     /// Shared by the calls of one connection.
     watch_slots: Arc<Semaphore>,
     pub patience: Patience,
@@ -70,7 +73,13 @@ fn read_milliseconds(headers: &HeaderMap, name: &str) -> Result<Option<Duration>
 impl Caller {
     pub(super) fn trusted() -> Self {
         let watch_slots = Arc::new(Semaphore::new(WATCHES_PER_CONNECTION_MAX));
-        Self { certificate: None, connection: None, watch_slots, patience: Patience::default() }
+        Self {
+            certificate: None,
+            connection: None,
+            account: None,
+            watch_slots,
+            patience: Patience::default(),
+        }
     }
 
     pub(super) fn certified(certificate: ProcessCertificate) -> Self {

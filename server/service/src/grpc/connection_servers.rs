@@ -1,7 +1,7 @@
 //! Gives each connection a server of tonic, on the event loop of its socket. tonic spawns the tasks
 //! of a connection where its server runs, and closes connections gracefully only with their server.
 
-use std::{collections::HashMap, convert::Infallible, future::pending, pin::pin};
+use std::{collections::HashMap, convert::Infallible, future::pending, pin::pin, sync::Arc};
 
 use futures::{Stream, StreamExt as _, stream};
 use tokio::{runtime, task::JoinSet};
@@ -12,11 +12,16 @@ use super::{
     connection::ServedConnection, dispatch::Dispatcher, incoming::AcceptedConnection,
     outage::ClientConnection,
 };
-use crate::{Readiness, event_loops};
+use crate::{
+    Readiness,
+    budget::{ClientAccount, ClientBudget},
+    event_loops,
+};
 
 pub(super) struct ConnectionServers {
     pub(super) server: Server,
     pub(super) dispatcher: Dispatcher,
+    pub(super) budget: Option<Arc<ClientBudget>>,
     pub(super) readiness: Readiness,
     pub(super) shutdown: CancellationToken,
 }
@@ -63,8 +68,14 @@ impl ConnectionServers {
         let is_socket = matches!(accepted.stream, Either::Left(_));
         let client = is_socket.then(|| ClientConnection::new(&self.readiness));
         accepted.caller.connection.clone_from(&client);
+        let end = server_end.child_token();
+        if is_socket && let Some(budget) = &self.budget {
+            let name = format!("gRPC client {}", accepted.caller.name().unwrap_or("in plain text"));
+            let end = end.clone();
+            accepted.caller.account = Some(ClientAccount::open(budget, name, move || end.cancel()));
+        }
         let closing = self.shutdown.child_token();
-        let connection = ServedConnection::new(accepted, server_end, closing.clone().drop_guard());
+        let connection = ServedConnection::new(accepted, &end, closing.clone().drop_guard());
         let unwanted = async move {
             match client {
                 Some(client) => client.wait_until_unwanted().await,

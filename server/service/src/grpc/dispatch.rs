@@ -3,7 +3,11 @@
 use std::{collections::HashMap, convert::Infallible, future::ready, sync::Arc};
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, MapOk, TryFutureExt as _};
+use futures::{
+    StreamExt as _,
+    future::{BoxFuture, MapOk, TryFutureExt as _},
+};
+use http_body::Body as _;
 use switchboard_api::rpc::{AnyMessage, WireCodec, split_path};
 use tonic::{
     Request, Response, Status, Streaming,
@@ -14,9 +18,15 @@ use tonic::{
 
 use super::{
     Caller, Patience,
-    rpc::{Handler, OutgoingResponses, PendingCall, Permission, Rpc},
+    charged_call::ChargedCall,
+    decoded_size::check_items,
+    rpc::{BudgetRule, Handler, OutgoingResponses, PendingCall, Permission, Rpc, respond_once},
 };
-use crate::CertificateRole::{Application, Chat, Gateway, Node, Operator};
+use crate::{
+    CertificateRole::{Application, Chat, Gateway, Node, Operator},
+    budget::{BudgetShare, build_reply},
+    limits::GRPC_REPLY_WAIT_MAX,
+};
 
 /// The rpcs that every server has: health checks and reflection.
 pub const STANDARD_PERMISSIONS: &[Permission] = &[
@@ -102,13 +112,13 @@ impl Dispatcher {
             let serve = self.standard_services.get(service).ok_or_else(unknown_method)?;
             return Ok(serve(request));
         };
-        let mut grpc =
-            Grpc::new(WireCodec::default()).max_decoding_message_size(rpc.request_bytes_max);
         let mut caller = caller.clone();
         caller.patience = Patience::from_headers(request.headers())?;
-        let call = PermittedCall { rpc: rpc.clone(), caller };
-        // On the wire, a single message is a stream of one message.
-        Ok(Box::pin(async move { Ok(grpc.streaming(call, request).await) }))
+        let charged = match rpc.budget_rule {
+            BudgetRule::Exempt => None,
+            BudgetRule::Write | BudgetRule::Read => caller.account.as_ref().map(ChargedCall::new),
+        };
+        Ok(Box::pin(PermittedCall { rpc: rpc.clone(), caller, charged }.serve(request)))
     }
 }
 
@@ -127,9 +137,72 @@ impl Service<http::Request<Body>> for Dispatcher {
 }
 
 /// A call that has passed the check of the caller's role.
+#[derive(Clone)]
 struct PermittedCall {
     rpc: Arc<Rpc>,
     caller: Caller,
+    charged: Option<Arc<ChargedCall>>,
+}
+
+impl PermittedCall {
+    async fn serve(self, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
+        let bytes_max = self.rpc.request_bytes_max;
+        // On the wire, a single message is a stream of one message.
+        let mut grpc = Grpc::new(WireCodec::default()).max_decoding_message_size(bytes_max);
+        let Some(charged) = self.charged.clone() else {
+            return Ok(grpc.streaming(self, request).await);
+        };
+        let request = request.map(|body| match self.rpc.handler {
+            Handler::Single(_) => charged.charge_request(body, bytes_max),
+            Handler::Streamed(_) => charged.count_requests(body, bytes_max),
+        });
+        let has_single_response = self.rpc.has_single_response;
+        let response = grpc.streaming(self, request).await;
+        if !has_single_response {
+            // The stream may stay open for days.
+            drop(charged.take_charge());
+        }
+        // An error has no body. It must stay without one, because its headers end the stream.
+        if response.body().is_end_stream() {
+            return Ok(response);
+        }
+        Ok(response.map(|body| charged.charge_responses(body)))
+    }
+
+    async fn run_handler(
+        self,
+        mut requests: Streaming<Bytes>,
+    ) -> Result<OutgoingResponses, Status> {
+        let Permission { path, roles } = self.rpc.permission;
+        let handler = match &self.rpc.handler {
+            Handler::Single(handler) => handler,
+            // A message between nodes carries the requests of many clients.
+            Handler::Streamed(handler) if roles == [Node] => {
+                return handler(self.caller, requests.boxed()).await;
+            }
+            Handler::Streamed(handler) => {
+                let checked = requests.map(move |request| {
+                    let request = request?;
+                    check_items(path, &request)?;
+                    Ok(request)
+                });
+                return handler(self.caller, checked.boxed()).await;
+            }
+        };
+        let request = requests.message().await?;
+        let request = request.ok_or_else(|| Status::internal("Missing request message."))?;
+        requests.trailers().await?;
+        drop(requests);
+        let item_bytes = check_items(path, &request)?;
+        let Some(charged) = &self.charged else { return handler(self.caller, request).await };
+        if item_bytes > 0 {
+            charged.add_request_bytes(item_bytes)?;
+        }
+        if self.rpc.budget_rule == BudgetRule::Read {
+            return answer_read(charged, || handler(self.caller.clone(), request.clone())).await;
+        }
+        handler(self.caller, request).await
+    }
 }
 
 impl StreamingService<Bytes> for PermittedCall {
@@ -138,8 +211,8 @@ impl StreamingService<Bytes> for PermittedCall {
     type Future = MapOk<PendingCall, fn(OutgoingResponses) -> Response<OutgoingResponses>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
-        let handled = run_handler(self.rpc.clone(), self.caller.clone(), request.into_inner());
-        let client = self.caller.connection.clone().filter(|_| self.rpc.needs_service);
+        let handled = self.clone().run_handler(request.into_inner());
+        let client = if self.rpc.needs_service { self.caller.connection.clone() } else { None };
         let mut call: PendingCall = match client {
             Some(client) => Box::pin(async move {
                 let responses = client.while_in_service(handled).await?;
@@ -154,20 +227,22 @@ impl StreamingService<Bytes> for PermittedCall {
     }
 }
 
-async fn run_handler(
-    rpc: Arc<Rpc>,
-    caller: Caller,
-    mut requests: Streaming<Bytes>,
+/// Runs a read once its reply has room.
+async fn answer_read(
+    charged: &ChargedCall,
+    start: impl Fn() -> PendingCall,
 ) -> Result<OutgoingResponses, Status> {
-    let call = match &rpc.handler {
-        Handler::Streamed(handler) => handler(caller, Box::new(requests)),
-        Handler::Single(handler) => {
-            let request = requests.message().await?;
-            let request = request.ok_or_else(|| Status::internal("Missing request message."))?;
-            requests.trailers().await?;
-            drop(requests);
-            handler(caller, request)
-        }
-    };
-    call.await
+    let read = || take_only_response(start());
+    let measure =
+        |reply: &Result<AnyMessage, Status>| reply.as_ref().map_or(0, AnyMessage::wire_len);
+    let share = BudgetShare::Replies;
+    let (reply, charge) =
+        build_reply(&charged.account, share, GRPC_REPLY_WAIT_MAX, read, measure).await?;
+    charged.add_reply(charge);
+    Ok(respond_once(reply?))
+}
+
+async fn take_only_response(call: PendingCall) -> Result<AnyMessage, Status> {
+    let response = call.await?.next().await;
+    response.unwrap_or_else(|| Err(Status::internal("Missing response message.")))
 }

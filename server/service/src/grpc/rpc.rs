@@ -14,7 +14,7 @@ use futures::{
 use switchboard_api::rpc::{AnyMessage, Method, Single, Streamed, WireMessage};
 use switchboard_transport::IncomingMessages;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::Caller;
 use crate::{CertificateRole, limits::GRPC_REQUEST_BYTES_DEFAULT};
@@ -94,7 +94,20 @@ pub struct Rpc {
     pub interceptor: Option<Interceptor>,
     /// True if the rpc is refused, and its streams end, while the server is out of service.
     pub needs_service: bool,
+    pub budget_rule: BudgetRule,
+    pub(super) has_single_response: bool,
     pub(super) handler: Handler,
+}
+
+/// How the calls of an rpc count against the budget of all clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BudgetRule {
+    /// The calls never wait for the budget, and it never refuses them.
+    Exempt,
+    /// A request needs room. Its reply is only counted, because the call may have taken effect.
+    Write,
+    /// The reply needs room too. The rpc has one request, one response and no effect.
+    Read,
 }
 
 /// Gets the name of an rpc's method and a call that has not started. Returns the wrapped call.
@@ -111,7 +124,7 @@ type HandlerFn<Encoded> = Box<dyn Fn(Caller, Encoded) -> PendingCall + Send + Sy
 /// Answers calls whose requests are still encoded.
 pub enum Handler {
     Single(HandlerFn<Bytes>),
-    Streamed(HandlerFn<Box<Streaming<Bytes>>>),
+    Streamed(HandlerFn<IncomingMessages<Bytes>>),
 }
 
 /// What the handler of `M` gets: a message, or [`IncomingMessages`].
@@ -143,12 +156,19 @@ impl Rpc {
                 responses.await.map(M::ResponseForm::hide_type)
             })
         }));
-        Self::with_defaults(Permission::new::<M>(roles), handler)
+        Self::with_defaults(Permission::new::<M>(roles), handler, M::ResponseForm::IS_SINGLE)
     }
 
-    fn with_defaults(permission: Permission, handler: Handler) -> Self {
-        let request_bytes_max = GRPC_REQUEST_BYTES_DEFAULT;
-        Self { permission, request_bytes_max, interceptor: None, needs_service: false, handler }
+    fn with_defaults(permission: Permission, handler: Handler, has_single_response: bool) -> Self {
+        Self {
+            permission,
+            request_bytes_max: GRPC_REQUEST_BYTES_DEFAULT,
+            interceptor: None,
+            needs_service: false,
+            budget_rule: BudgetRule::Exempt,
+            has_single_response,
+            handler,
+        }
     }
 }
 
@@ -181,11 +201,11 @@ impl<M: WireMessage> RequestForm<M> for Single {
 }
 
 impl<M: WireMessage> RequestForm<M> for Streamed {
-    type Encoded = Box<Streaming<Bytes>>;
+    type Encoded = IncomingMessages<Bytes>;
     type Decoded = IncomingMessages<M>;
 
     fn decode(encoded: Self::Encoded) -> Result<Self::Decoded, Status> {
-        Ok((*encoded).map(|message| M::read_from(message?)).boxed())
+        Ok(encoded.map(|message| M::read_from(message?)).boxed())
     }
 
     fn into_handler(handler: HandlerFn<Self::Encoded>) -> Handler {
@@ -195,12 +215,14 @@ impl<M: WireMessage> RequestForm<M> for Streamed {
 
 /// How a handler returns responses of the type `M`.
 pub trait ResponseForm<M> {
+    const IS_SINGLE: bool;
     type Typed;
 
     fn hide_type(responses: Self::Typed) -> OutgoingResponses;
 }
 
 impl<M: WireMessage> ResponseForm<M> for Single {
+    const IS_SINGLE: bool = true;
     type Typed = M;
 
     fn hide_type(response: M) -> OutgoingResponses {
@@ -209,6 +231,7 @@ impl<M: WireMessage> ResponseForm<M> for Single {
 }
 
 impl<M: WireMessage> ResponseForm<M> for Streamed {
+    const IS_SINGLE: bool = false;
     type Typed = ReceiverStream<Result<M, Status>>;
 
     fn hide_type(responses: Self::Typed) -> OutgoingResponses {
@@ -216,6 +239,6 @@ impl<M: WireMessage> ResponseForm<M> for Streamed {
     }
 }
 
-fn respond_once(response: AnyMessage) -> OutgoingResponses {
+pub(super) fn respond_once(response: AnyMessage) -> OutgoingResponses {
     stream::once(ready(Ok(response))).boxed()
 }

@@ -3,6 +3,7 @@
 mod backup;
 mod cell_accidents;
 mod cells;
+mod client_memory;
 mod cluster;
 mod console;
 mod devices;

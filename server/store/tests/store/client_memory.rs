@@ -1,0 +1,181 @@
+//! Bursts of large requests and replies at nodes with little memory.
+
+use bytes::Bytes;
+use futures::future::join_all;
+use serde_json::json;
+use switchboard_api::rpc::{AnyMessage, WireCodec};
+use switchboard_api::v1::{self, ValueRef, ValueWrite, value_service_client::ValueServiceClient};
+use switchboard_process::budget::{BudgetShare, Charge, ClientAccount};
+use tempfile::TempDir;
+use tokio::net::{TcpListener, TcpStream};
+use tonic::{Code, transport::Channel};
+
+use crate::{
+    cluster::TestStores,
+    harness::{TestStore, address, assert_error, config, member_config, single},
+    http_api::create_back_end,
+    memory::Container,
+    resp_client::RespClient,
+    retries::{retry_unavailable, wait_until},
+    values::write_at,
+};
+
+/// The clients get 8 MiB of it.
+const NODE_MIB: u64 = 40;
+const VALUE_BYTES: usize = 400_000;
+/// So many values are three times what the clients get.
+const BURST: usize = 60;
+
+struct SmallNode {
+    store: TestStore,
+    _files: (TempDir, Container),
+}
+
+impl SmallNode {
+    /// Starts a node that has the large value `page`.
+    async fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let container = Container::with_mib(NODE_MIB);
+        let store = container.start(config(dir.path())).await;
+        write_at(&store, put("page")).await;
+        Self { store, _files: (dir, container) }
+    }
+
+    async fn shutdown(self) {
+        wait_for_empty_budget(&self.store).await;
+        self.store.server.shutdown().await;
+    }
+}
+
+fn put(key: &str) -> ValueWrite {
+    ValueWrite::put(ValueRef::new(key.to_owned()), vec![b'x'; VALUE_BYTES])
+}
+
+/// Returns the length of the value, or `None` if there is none.
+async fn read(channel: &Channel, key: &str) -> Option<usize> {
+    let keys = vec![ValueRef::new(key.to_owned())];
+    let request = v1::GetValuesRequest { keys, ..Default::default() };
+    let mut values = ValueServiceClient::new(channel.clone());
+    let response = retry_unavailable(async || values.get(request.clone()).await).await;
+    single(response.into_inner().results).value.map(|value| value.data.len())
+}
+
+async fn wait_for_empty_budget(store: &TestStore) {
+    let budget = &store.server.node().budget;
+    wait_until("all charges have ended", async || budget.bytes() == 0).await;
+}
+
+/// A connection that sends its calls, and never reads a reply.
+async fn connect_without_reading(store: &TestStore) -> Channel {
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let uri = format!("http://{}", relay.local_addr().unwrap());
+    let mut node = TcpStream::connect(address(&store.server, "store-grpc")).await.unwrap();
+    tokio::spawn(async move {
+        let (mut client, _) = relay.accept().await.unwrap();
+        let _ = tokio::io::copy(&mut client, &mut node).await;
+    });
+    Channel::from_shared(uri).unwrap().initial_stream_window_size(1).connect().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_large_reads_waits_for_room_at_the_leader_and_at_its_followers() {
+    let container = Container::with_mib(NODE_MIB);
+    let mut nodes = TestStores { dirs: Vec::new(), stores: Vec::new() };
+    for node_id in 1..=3 {
+        let dir = tempfile::tempdir().unwrap();
+        nodes.stores.push(container.start(member_config(dir.path(), node_id)).await);
+        nodes.dirs.push(dir);
+    }
+    let nodes = nodes.form_cluster().await;
+    write_at(&nodes.stores[0], put("page")).await;
+    for store in &nodes.stores {
+        let lengths = join_all((0..BURST).map(|_| read(&store.channel, "page"))).await;
+        assert_eq!(lengths, [Some(VALUE_BYTES); BURST]);
+    }
+    for store in &nodes.stores {
+        wait_for_empty_budget(store).await;
+    }
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_without_room_is_refused_and_has_no_effect() {
+    let node = SmallNode::start().await;
+    let channel = &node.store.channel;
+    let budget = &node.store.server.node().budget;
+    let mut taken = Vec::new();
+    for _ in 0..2 {
+        let account = ClientAccount::open_lasting(budget);
+        let mut charge = Charge::new(&account, 0);
+        charge.try_grow(BudgetShare::Requests, 1 << 20).unwrap();
+        taken.push(charge);
+    }
+    let request = v1::WriteValuesRequest { writes: vec![put("refused")] };
+    let write = async |_| ValueServiceClient::new(channel.clone()).write(request.clone()).await;
+    for refused in join_all((0..BURST).map(write)).await {
+        assert_error(&refused.unwrap_err(), Code::ResourceExhausted, "OVERLOADED", true);
+    }
+    assert_eq!(read(channel, "refused").await, None);
+    write_at(&node.store, ValueWrite::put(ValueRef::new("small"), "passes")).await;
+    drop(taken);
+    write_at(&node.store, put("later")).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_do_not_read_are_closed_when_another_needs_their_room() {
+    let node = SmallNode::start().await;
+    for _ in 0..2 {
+        let channel = connect_without_reading(&node.store).await;
+        for _ in 0..BURST {
+            let mut values = ValueServiceClient::new(channel.clone());
+            let keys = vec![ValueRef::new("page")];
+            let request = v1::GetValuesRequest { keys, ..Default::default() };
+            tokio::spawn(async move { values.get(request).await });
+        }
+    }
+    let budget = &node.store.server.node().budget;
+    wait_until("the replies wait", async || budget.bytes() >= 4 * VALUE_BYTES).await;
+    assert_eq!(read(&node.store.channel, "none").await, None);
+    assert_eq!(read(&node.store.channel, "page").await, Some(VALUE_BYTES));
+    node.store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_with_millions_of_items_is_refused_before_it_is_decoded() {
+    let node = SmallNode::start().await;
+    let request = Bytes::from([0x0a, 0].repeat(1_000_000));
+    let mut grpc = tonic::client::Grpc::new(node.store.channel.clone());
+    grpc.ready().await.unwrap();
+    let path = "/switchboard.v1.ValueService/Write".parse().unwrap();
+    let message = tonic::Request::new(AnyMessage::new(request));
+    let codec = WireCodec::<Bytes>::default();
+    let refusal = grpc.unary(message, path, codec).await.unwrap_err();
+    assert_error(&refusal, Code::InvalidArgument, "TOO_MANY_ITEMS", false);
+    assert!(refusal.message().contains("entries in its lists"), "{refusal}");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redis_reply_beyond_the_memory_is_refused_by_name() {
+    let node = SmallNode::start().await;
+    let mut client = RespClient::connect(&node.store).await;
+    let refusal = client.call(&format!("MGET{}", " page none".repeat(BURST))).await;
+    assert!(refusal.starts_with("-ERR the reply is too large"), "{refusal:.80}");
+    assert_eq!(client.call("MGET page none").await.len(), VALUE_BYTES + "[ nil]".len());
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_large_http_requests_waits_for_room() {
+    let node = SmallNode::start().await;
+    let (back_end, _) = create_back_end(&node.store, &["values"]).await;
+    let body = json!({ "text": "y".repeat(VALUE_BYTES) }).to_string();
+    for (method, body) in [("PUT", &body[..]), ("GET", "")] {
+        // A request that has waited too long is refused, and may be repeated.
+        let succeeds =
+            async || back_end.request(method, "/v1/values/page", body).await.status == 200;
+        join_all((0..BURST).map(|_| wait_until("an answer", &succeeds))).await;
+    }
+    node.shutdown().await;
+}
