@@ -36,16 +36,16 @@ function serveDevice(/** @type {any} */ socket) {
 }
 
 function tellDevice(/** @type {any} */ socket, /** @type {any} */ line) {
-  const { type, seq, id, from, text, reason } = line;
+  const { seq, id, from, text, reason } = line;
+  const type = line.type === "error" && id ? "refused" : line.type;
   if (socket.bufferedAmount > 2 ** 25) return socket.terminate(); // The device does not read.
   if (type === "connected") socket.send(JSON.stringify({ ready: true }));
   if (type === "message") socket.send(JSON.stringify({ seq, id, from, text }));
   if (type === "sent") socket.send(JSON.stringify({ sent: id }));
   if (type === "refused") socket.send(JSON.stringify({ refused: id, reason }));
-  if (type === "ended" || type === "error") {
-    socket.send(JSON.stringify({ closed: reason }));
-    socket.close();
-  }
+  if (type !== "ended" && type !== "error") return;
+  socket.send(JSON.stringify({ closed: reason }));
+  socket.close();
 }
 
 for await (const text of createInterface({ input: child.stdout })) {

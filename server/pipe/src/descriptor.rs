@@ -9,7 +9,7 @@ use std::{
 };
 
 use rustix::{
-    event::{PollFd, PollFlags, poll},
+    event::{PollFd, PollFlags, Timespec, poll},
     io::retry_on_intr,
 };
 
@@ -31,6 +31,13 @@ pub(crate) fn write(file: &File, bytes: &[u8]) -> io::Result<usize> {
 
 pub(crate) fn is_closed_by_parent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
+}
+
+/// True if the parent has closed its end. An idle child would notice that only at its next write.
+pub(crate) fn has_lost_reader(output: &File) -> bool {
+    let mut descriptors = [PollFd::new(output, PollFlags::empty())];
+    let is_polled = poll(&mut descriptors, Some(&Timespec::default())).is_ok();
+    is_polled && descriptors[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
 fn call_when_ready(

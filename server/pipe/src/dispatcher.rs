@@ -121,7 +121,7 @@ impl LineDispatcher {
         let memory = self.memory.clone().acquire_many_owned((line.bytes + CALL_BYTES) as u32);
         let memory = unconstrained(memory).await.expect("the semaphore is never closed");
         if let Err(reason) = line.command.and_then(|command| self.dispatch(command, memory)) {
-            self.output.push(&PipeEvent::Error { origin: line.origin, reason: &reason });
+            self.output.push(&PipeEvent::Error { origin: &line.origin, reason: &reason });
         }
     }
 

@@ -44,6 +44,8 @@ pub(crate) const OUTPUT_BACKLOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of checks within that time.
 pub(crate) const STALL_CHECKS: u32 = 10;
+/// How often an idle child checks that its output is still open.
+pub(crate) const READER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// JSON writes a control character as `\u0000`.
 const ESCAPE_BYTES: usize = 6;

@@ -6,6 +6,7 @@
 mod stall_detector;
 
 use std::{
+    convert::Infallible,
     fs::File,
     io,
     sync::{
@@ -23,7 +24,10 @@ use self::stall_detector::{OutputSample, StallDetector};
 use crate::{
     descriptor,
     inbox::TaskInbox,
-    limits::{DELIVERY_BACKLOG_BYTES_MAX, OUTPUT_BACKLOG_BYTES_MAX, STALL_CHECKS, WRITE_BYTES_MAX},
+    limits::{
+        DELIVERY_BACKLOG_BYTES_MAX, OUTPUT_BACKLOG_BYTES_MAX, READER_CHECK_INTERVAL, STALL_CHECKS,
+        WRITE_BYTES_MAX,
+    },
     protocol::event::PipeEvent,
 };
 
@@ -119,6 +123,15 @@ impl PipeOutput {
             lines = &lines[count..];
         }
         Ok(())
+    }
+
+    /// Cancels `stop` once the parent has closed its end. Does not return.
+    pub(crate) async fn stop_without_reader(&self, stop: &CancellationToken) -> Infallible {
+        while !descriptor::has_lost_reader(&self.file) {
+            tokio::time::sleep(READER_CHECK_INTERVAL).await;
+        }
+        stop.cancel();
+        std::future::pending().await
     }
 
     /// Returns when lines have waited for `timeout`, and the parent has read none of them. A parent

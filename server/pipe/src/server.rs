@@ -117,6 +117,7 @@ impl PipeServer {
             served = futures::future::try_join(read_lines, write_lines) => {
                 served.map(drop).map_err(PipeError::Io)
             }
+            never = output.stop_without_reader(&self.stop) => match never {},
             () = output.wait_for_stall(self.stall_timeout, has_connections) => {
                 Err(PipeError::Stalled(self.stall_timeout))
             }

@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use switchboard_api::{
+    limits::ITEMS_PER_BATCH_MAX,
     locate::{
         BorrowedLocateRequest, LocateReply, LocatedDevice, LocatedSession, MalformedLocate,
         encode_on_stream,
@@ -192,8 +193,13 @@ impl Locator {
         let holder = self.forwarder.holder();
         if reach == Reach::AllCells {
             holder.ask(&call, unanswered, patience).await;
-        } else {
-            holder.ask_once(&call, unanswered, reach, Duration::ZERO).await;
+            return call.reply.into_inner();
+        }
+        let was_splitting = self.replicas.active_split().is_some();
+        holder.ask_once(&call, unanswered, reach, Duration::ZERO).await;
+        // While a shard hands users over, no replica has them. So even a stale read has to wait.
+        if reach == Reach::AnyReplica && (was_splitting || self.replicas.active_split().is_some()) {
+            holder.ask(&call, call.list_unavailable(), patience).await;
         }
         call.reply.into_inner()
     }
@@ -225,6 +231,13 @@ struct HeldLookUps<'a> {
 }
 
 impl HeldLookUps<'_> {
+    fn list_unavailable(&self) -> Vec<usize> {
+        let reply = self.reply.lock();
+        let is_unavailable =
+            |position: &usize| reply.user(*position).status() == ItemStatus::Unavailable;
+        (0..self.users.len()).filter(is_unavailable).collect()
+    }
+
     async fn ask_replica(&self, shard: &ShardItems) {
         // A learner does not have every user of its shard yet.
         if shard.replica.is_learner() {
@@ -339,7 +352,7 @@ fn add_gateway_names(reply: &mut LocateReply, meta: &MetaState) {
 }
 
 fn check_size(request: &BorrowedLocateRequest<'_>, encoded: &[u8]) -> Result<(), ValidationError> {
-    validate::items(request.user_count)?;
+    validate::at_most("users", request.user_count, ITEMS_PER_BATCH_MAX)?;
     validate::request_bytes(encoded.len())
 }
 

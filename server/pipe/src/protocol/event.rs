@@ -64,7 +64,7 @@ pub(crate) enum PipeEvent<'a> {
     },
     Error {
         #[serde(flatten)]
-        origin: LineOrigin,
+        origin: &'a LineOrigin,
         reason: &'a str,
     },
 }
@@ -120,13 +120,16 @@ pub(crate) enum PipeCaller {
 }
 
 /// The numbers by which the gateway recognises an invalid line, as far as they could be read.
-#[derive(Clone, Copy, PartialEq, Serialize)]
+#[derive(PartialEq, Serialize)]
 pub(crate) struct LineOrigin {
     pub(super) line: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) connection: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) request: Option<u64>,
+    /// With the id of a `send`, the gateway can refuse one message and keep its device connected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) id: Option<String>,
 }
 
 #[derive(Serialize)]

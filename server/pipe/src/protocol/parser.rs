@@ -3,7 +3,7 @@
 use super::{
     command::PipeCommand,
     event::{LineOrigin, PipeEvent},
-    fields::LineFields,
+    fields::{LineFields, MessageUuid},
 };
 use crate::limits::LINE_BYTES_MAX;
 
@@ -25,7 +25,7 @@ impl ParsedLine {
     pub fn encode_error(&self) -> Option<Vec<u8>> {
         let reason = self.command.as_ref().err()?;
         let mut line = Vec::new();
-        PipeEvent::Error { origin: self.origin, reason }.append_to(&mut line);
+        PipeEvent::Error { origin: &self.origin, reason }.append_to(&mut line);
         Some(line)
     }
 }
@@ -92,10 +92,13 @@ impl LineParser {
         } else {
             syntax.and_then(|()| PipeCommand::read(&mut fields))
         };
+        let id: Option<MessageUuid> =
+            if command.is_err() { fields.optional("id").unwrap_or_default() } else { None };
         let origin = LineOrigin {
             line: self.finished_lines,
             connection: fields.optional("connection").unwrap_or_default(),
             request: fields.optional("request").unwrap_or_default(),
+            id: id.map(|id| id.text),
         };
         Some(ParsedLine { origin, bytes: self.line.len(), command })
     }

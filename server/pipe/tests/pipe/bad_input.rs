@@ -49,13 +49,13 @@ fn each_bad_line_gets_one_error_with_its_number_and_the_reason() {
 }
 
 #[test]
-fn an_error_names_its_connection_even_if_the_rest_cannot_be_read() {
+fn an_error_names_its_connection_and_message_even_if_the_rest_cannot_be_read() {
     let mut parent = TestParent::start();
     let too_long = format!("\"{}\"", "x".repeat(3 * LINE_BYTES_MAX));
     let too_deep = "[".repeat(100_000) + &"]".repeat(100_000);
     for (number, text) in (1..).zip([too_long.as_bytes(), too_deep.as_bytes(), b"\"\xff\""]) {
         parent.write_bytes(&[start_of_send().as_bytes(), b",\"text\":", text, b"}\n"].concat());
-        parent.expect(&json!({"type": "error", "line": number, "connection": 1}));
+        parent.expect(&json!({"type": "error", "line": number, "connection": 1, "id": id(1)}));
     }
     parent.connect(1, "alice");
 }

@@ -111,6 +111,18 @@ fn a_closed_output_ends_the_pipe_like_a_closed_input() {
 }
 
 #[test]
+fn an_idle_pipe_notices_its_closed_output() {
+    for kind in [ChannelKind::Pipe, ChannelKind::Socket] {
+        let mut parent = TestParent::start_with(kind, Duration::from_secs(120));
+        parent.expect(&json!({"type": "ready"}));
+        parent.connect(1, "alice");
+        parent.output = None;
+        parent.wait_for_exit().unwrap();
+        assert_eq!(parent.count_sessions(), 0);
+    }
+}
+
+#[test]
 fn a_parent_that_reads_nothing_loses_its_sessions() {
     // Only Linux tells of lines that wait in a pipe that is not full.
     let counts = if cfg!(target_os = "linux") { &[MANY_LINES, 0][..] } else { &[MANY_LINES] };

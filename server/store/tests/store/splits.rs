@@ -148,6 +148,21 @@ async fn a_client_that_never_repeats_stores_each_message_once_during_a_split() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stale_look_up_waits_while_its_user_is_handed_over() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let client = connect(&store);
+    begin_split(&client, 8).await;
+    let users = users().map(Into::into).collect();
+    let request = v1::LocateRequest { users, read: v1::Read::Local.into(), packed: false };
+    while !has_ended(&client).await {
+        let results = store.sessions.locate(request.clone()).await.unwrap().into_inner().results;
+        assert!(results.iter().all(|it| it.status() == ItemStatus::Ok), "{results:?}");
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_split_ends_a_watch_without_false_deletions_and_epochs_keep_rising() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;
