@@ -10,7 +10,6 @@ use std::{
     time::Duration,
 };
 
-use switchboard_engine::{Options, Store};
 use switchboard_harness::{Signal, free_address, free_addresses};
 use switchboard_replicated::{ClusterOptions, ReplicatedStore};
 
@@ -38,35 +37,51 @@ fn this_file_has_each_rust_example_word_for_word() {
     }
 }
 
-#[test]
 #[rustfmt::skip]
-fn the_store_in_one_process_keeps_a_value_a_session_and_a_message() -> Result<(), Box<dyn Error>> {
-    let dir = tempfile::tempdir()?;
-    let dir = dir.path();
-    let message_id = 1_000;
-    let login_time = std::time::SystemTime::now();
-    let earlier_run = Store::open(dir, Options::default())?;
-    for earlier_id in 0..300 {
-        earlier_run.directory().send(("carol", 1), earlier_id, "bob", "earlier")?;
+mod embedded_program {
+    use std::time::{Duration, SystemTime};
+    use switchboard_engine::{Options, Store};
+
+    fn main() -> Result<(), Box<dyn std::error::Error>> {
+        let store = Store::open("data", Options::default())?;
+        store.put("greeting", "hello", Duration::from_secs(3600))?; // on disk when it returns
+
+        let directory = store.directory();
+        let now = SystemTime::now();
+        let message_id = now.duration_since(SystemTime::UNIX_EPOCH)?.as_nanos();
+        directory.send(("alice", 1), message_id, "bob", "hello")?; // waits up to 30 days for bob
+
+        let bob = directory.gateway("edge-1")?.connect(("bob", 1), now)?; // the time of bob's login
+        println!("bob is at {}", directory.locate("bob")?[0].gateway);
+        if let Some(message) = bob.next()? {
+            println!("bob gets {:?}", message.body());
+            bob.ack(&message)?; // removes this message alone
+        }
+        Ok(())
     }
-    earlier_run.close()?;
 
-    let store = Store::open(dir, Options::default())?;
-    store.put("greeting", "hello", Duration::from_secs(3600))?; // a value, on disk when it returns
-    let greeting = store.get("greeting")?; // `None` after an hour
-
-    let directory = store.directory();
-    directory.send(("alice", 1), message_id, "bob", "hello")?; // waits up to 30 days for bob
-    let bob = directory.gateway("edge-1")?.connect(("bob", 1), login_time)?; // a session
-    let sessions = directory.locate("bob")?; // device 1 is at "edge-1"
-    if let Some(message) = bob.next()? {
-        bob.ack(&message)?; // removes this message alone
+    pub(super) fn run() {
+        main().unwrap();
     }
+}
 
-    assert_eq!(greeting.as_deref(), Some(&b"hello"[..]));
-    assert_eq!(&*sessions[0].gateway, "edge-1");
-    assert_eq!(store.stat(bob.device())?.messages, 300);
-    Ok(())
+/// Set for a test that runs itself in another process, as the program of a README.
+const IS_COPY: &str = "SWITCHBOARD_TEST_IS_COPY";
+
+#[test]
+fn the_first_program_delivers_its_message_at_each_run() {
+    if std::env::var_os(IS_COPY).is_some() {
+        return embedded_program::run();
+    }
+    let dir = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["readme::the_first_program", "--nocapture"]).env(IS_COPY, "1");
+        let output = command.current_dir(&dir).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{output:?}");
+        assert!(printed.contains("bob is at edge-1\nbob gets b\"hello\""), "{printed}");
+    }
 }
 
 #[rustfmt::skip]
@@ -121,7 +136,6 @@ mod replicated_program {
 /// Each copy is this test in another process.
 #[test]
 fn the_program_of_the_replicated_store_succeeds_in_all_three_copies() {
-    const IS_COPY: &str = "SWITCHBOARD_TEST_IS_COPY";
     if std::env::var_os(IS_COPY).is_some() {
         return replicated_program::run();
     }
