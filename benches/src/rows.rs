@@ -105,6 +105,7 @@ pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
         "values-embedded" => print_figures(arguments, values_embedded::run_probe),
         "embedded-background" => print_figures(arguments, embedded_background::run_probe),
         "mailbox-memory" => print_figures(arguments, mailbox_memory::measure_shard),
+        "mailbox-rounds" => print_figures(arguments, mailbox_memory::measure_rounds),
         "key-memory" => print_figures(arguments, mailbox_memory::measure_keys),
         compare::PROBE => print_figures(arguments, compare::run_load),
         floor::PROBE => print_figures(arguments, floor::serve),

@@ -17,6 +17,8 @@
 //! *keys* is measured in the same way, for offline users with one device, its public keys, a push token
 //! and a signed device list. It excludes the bytes of the name and the list. *unlisted* is all memory of
 //! a user without a list.
+//!
+//! *rounds* fills and drains a million mailboxes ten times, with other users each time.
 
 use std::{ops::Range, path::PathBuf, time::Duration};
 
@@ -40,6 +42,7 @@ use crate::workload::{
 
 const MESSAGES: u64 = 1_000_000;
 const USERS_WITH_KEYS: u64 = 1_000_000;
+const ROUNDS: u64 = 10;
 /// Messages per call.
 const BATCH_MESSAGES: u64 = 2_000;
 /// Messages that are enqueued and acknowledged before the baseline is read.
@@ -111,6 +114,10 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let key_bytes = measure_keys(true, false)? - 16.0 - list_bytes;
     let long_key_bytes = measure_keys(true, true)? - 36.0 - list_bytes;
     let unlisted_bytes = measure_keys(false, false)?;
+    run.print_progress("C4: rounds of filling and draining");
+    let arguments = RoundArguments { dir: run.dir().to_owned(), mailboxes: messages };
+    let rounds: Vec<RoundFigures> = probe::run("mailbox-rounds", &arguments)?;
+    let [first, .., last] = rounds[..] else { anyhow::bail!("the probe has made too few rounds") };
     run.print_progress("C4: Redis");
     let redis = PeerOutcome::of_redis("streams, bodies in memory", measure_redis(run, messages));
     let sizes = [quarter, ten, fourfold].map(|figures| figures.bytes_per_message);
@@ -140,6 +147,10 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         .target(195.0),
         cost("C4.long.keys", "the same, names of 36 bytes", long_key_bytes, "B").target(195.0),
         cost("C4.unlisted", "such a user without a list, in all", unlisted_bytes, "B"),
+        cost("C4.rounds.full", "memory with full mailboxes, first round", first.full_bytes, "B"),
+        cost("C4.rounds.last", "the same, tenth round", last.full_bytes, "B")
+            .target(1.1 * first.full_bytes),
+        cost("C4.rounds.drained", "memory after the tenth drain", last.drained_bytes, "B"),
         ReportEntry::growth("C4.growth", growth, sizes),
     ])
 }
@@ -181,6 +192,47 @@ fn measure_messages<const N: usize>(arguments: &MailboxArguments) -> Result<Mail
 }
 
 #[derive(Serialize, Deserialize)]
+pub(super) struct RoundArguments {
+    dir: PathBuf,
+    mailboxes: u64,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct RoundFigures {
+    full_bytes: f64,
+    drained_bytes: f64,
+}
+
+pub(super) fn measure_rounds(arguments: &RoundArguments) -> Result<Vec<RoundFigures>> {
+    let scratch = create_scratch_dir(&arguments.dir)?;
+    let rules = Rules { dedup_ids_max: DEDUP_SLICES, ..Rules::default() };
+    let mut driver = ShardDriver::new(scratch.path(), rules, true)?;
+    let mut rounds = Vec::new();
+    for round in 0..ROUNDS {
+        let users = round * arguments.mailboxes..(round + 1) * arguments.mailboxes;
+        for batch in list_batches(users.clone()) {
+            let enqueue = |n| Enqueue { to_user: device::<16>(n).user, ..message(n, 0) };
+            driver.apply(batch.map(enqueue).map(Command::Enqueue))?;
+        }
+        let full_bytes = own_anonymous_bytes()? as f64;
+        for batch in list_batches(users) {
+            acknowledge::<16>(&mut driver, batch)?;
+        }
+        driver.checkpoint()?;
+        run_light_load(&mut driver)?;
+        rounds.push(RoundFigures { full_bytes, drained_bytes: own_anonymous_bytes()? as f64 });
+    }
+    Ok(rounds)
+}
+
+fn list_batches(numbers: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    let end = numbers.end;
+    numbers
+        .step_by(BATCH_MESSAGES as usize)
+        .map(move |first| first..end.min(first + BATCH_MESSAGES))
+}
+
+#[derive(Serialize, Deserialize)]
 pub(super) struct KeyArguments {
     dir: PathBuf,
     users: u64,
@@ -204,8 +256,7 @@ fn measure_users<const N: usize>(arguments: &KeyArguments) -> Result<f64> {
     let mut driver = ShardDriver::new(scratch.path(), Rules::default(), true)?;
     let list = arguments.has_list.then_some(LIST_OF_ONE);
     let mut memory_after = |users: Range<u64>| {
-        for first in users.clone().step_by(BATCH_MESSAGES as usize) {
-            let batch = (first..users.end).take(BATCH_MESSAGES as usize);
+        for batch in list_batches(users) {
             driver.apply(batch.clone().flat_map(|n| sign_up::<N>(n, 1, list)))?;
             let releases: Option<Vec<_>> =
                 batch.map(|n| build_release::<N>(driver.shard(), n)).collect();
@@ -237,8 +288,7 @@ fn enqueue<const N: usize>(
     messages_per_mailbox: u64,
 ) -> Result<()> {
     let mailboxes = (numbers.end - numbers.start) / messages_per_mailbox;
-    for first in numbers.clone().step_by(BATCH_MESSAGES as usize) {
-        let batch = first..(first + BATCH_MESSAGES).min(numbers.end);
+    for batch in list_batches(numbers) {
         driver.apply(batch.map(|n| {
             let to_user = device::<N>(n % mailboxes).user;
             Command::Enqueue(Enqueue { to_user, ..message(n, 0) })
