@@ -44,8 +44,14 @@ impl StoreConnector {
         {
             let located = reply.user(ticket.positions.start);
             let has_names = located.sessions().all(|(_, it)| located.gateway_name(&it).is_some());
-            if located.status() == ItemStatus::Ok && has_names {
-                return Ok(list_sessions(user, located));
+            if located.status() == ItemStatus::Ok {
+                if has_names {
+                    return Ok(list_sessions(user, located));
+                }
+                let unnamed = list_sessions(user.clone(), located);
+                if let Ok(sessions) = Box::pin(self.add_names(&user, unnamed)).await {
+                    return Ok(sessions.into_iter().map(DeviceSession::from).collect());
+                }
             }
         }
         let attempt = || self.try_locate_with_names(&user);
@@ -54,13 +60,21 @@ impl StoreConnector {
         Ok(sessions.into_iter().map(DeviceSession::from).collect())
     }
 
-    /// Like [`Self::try_locate`], but asks for the names that the answer lacks. Nodes up to release 0.6.0
-    /// send none, and a node may not have heard of a new gateway yet.
+    /// Like [`Self::try_locate`], with the names of all gateways.
     pub(super) async fn try_locate_with_names(
         &self,
         user: &Bytes,
     ) -> Result<Vec<NamedSession>, Error> {
-        let mut sessions = self.try_locate(user).await?;
+        self.add_names(user, self.try_locate(user).await?).await
+    }
+
+    /// Asks for the names that an answer lacks. Nodes up to release 0.6.0 send none, and a node may not
+    /// have heard of a new gateway yet.
+    async fn add_names(
+        &self,
+        user: &Bytes,
+        mut sessions: Vec<NamedSession>,
+    ) -> Result<Vec<NamedSession>, Error> {
         for named in sessions.iter_mut().filter(|named| named.gateway.is_none()) {
             let queues = self.client.core().queues_for(user);
             let ticket = queues.gateway_names.push_item((), named.session.gateway_id)?;
