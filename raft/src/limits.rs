@@ -195,6 +195,10 @@ pub(crate) const IDLE_TURN_MAX: Duration = Duration::from_micros(400);
 pub(crate) const BUSY_LOOP_PAUSE: Duration = Duration::from_millis(10);
 /// Pause before work that found no free file descriptor is repeated.
 pub(crate) const DESCRIPTOR_RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Pause before a snapshot that found no room on the disk is installed again. It doubles up to the
+/// maximum, because each attempt fills the disk.
+pub(crate) const SPACE_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
+pub(crate) const SPACE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How often the checkpointer looks for a group to checkpoint.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the checkpointer waits for openraft to register a checkpoint as a snapshot, and to

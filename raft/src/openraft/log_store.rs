@@ -30,7 +30,7 @@ use super::codec::{decode_vote, encode_vote};
 use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
 use super::election_pause::ElectionPause;
 use super::loop_writer::LoopWriter;
-use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
+use super::types::{EntryData, RaftEntry, RaftLogId, RaftPayload, RaftVote, TypeConfig};
 use crate::limits::{
     APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, CATCH_UP_PIECE_ENTRIES, DAMAGED_ENTRY_RETRY_PAUSE,
 };
@@ -120,6 +120,13 @@ impl LogStore {
         tasks::run_independent(move || read_pinned(&pinned)).await.map_err(io::Error::other)?
     }
 
+    /// What replication gets for an entry that is damaged or gone. openraft forbids an empty result,
+    /// stops the group at an error, and purges nothing while a read waits.
+    fn stand_in_for(&self, index: u64) -> RaftEntry {
+        let log_id = self.log_id_at(index).unwrap_or(LogId { term: u64::MAX, index });
+        RaftEntry { log_id: to_raft(log_id), payload: RaftPayload::Normal(EntryData::UNREADABLE) }
+    }
+
     fn note_damage(&self, error: &io::Error) -> bool {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
         cause.is_some_and(|cause| self.log.note_damage(cause))
@@ -185,9 +192,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
-        let range = self.clamp_to_log(start..end);
-        if range.is_empty() {
+        if start >= end {
             return Ok(Vec::new());
+        }
+        let range = self.clamp_to_log(start..end);
+        if range.is_empty() || range.start != start {
+            return Ok(vec![self.stand_in_for(start)]);
         }
         // A follower that catches up gets one piece in each turn of the loop. It gets no pause, because
         // it has to be faster than the clients.
@@ -195,11 +205,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
             tasks::wait_turns(1).await;
         }
         match self.read(range, APPEND_BYTES_MAX).await {
-            // An error would stop the group. A compaction purges the entry, and the follower that
-            // needs it gets a snapshot.
+            // A compaction purges the entry, and the follower that needs it gets a snapshot.
             Err(error) if self.note_damage(&error) => {
                 tokio::time::sleep(DAMAGED_ENTRY_RETRY_PAUSE).await;
-                Ok(Vec::new())
+                Ok(vec![self.stand_in_for(start)])
             }
             entries => entries,
         }

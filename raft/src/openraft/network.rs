@@ -3,7 +3,7 @@
 //! Heartbeats use a separate `PeerNetwork`. A heartbeat refers only to the last entry that the
 //! follower has confirmed, so it may overtake appends.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ use super::convert::{decode_stored_membership, to_raft};
 use super::election_pause::ElectionPause;
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile, delete_files};
 use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
-use super::types::{RaftVote, TypeConfig};
+use super::types::{RaftVote, TypeConfig, is_unreadable};
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
 use crate::limits::{
@@ -89,7 +89,10 @@ impl PeerNetwork {
     ) -> impl Future<Output = Result<AppendResult<TypeConfig>, RpcError>> + Send + use<'_> {
         let (previous, last, timeout) =
             (append.prev_log_id, append.last_log_id(), option.hard_ttl());
-        let response = if self.is_for_heartbeats {
+        let response = if append.entries.iter().any(is_unreadable) {
+            // openraft backs off, and can purge the entry meanwhile.
+            Box::pin(ready(Err(TransportError::Unreachable(self.target))))
+        } else if self.is_for_heartbeats {
             self.call(PeerRequest::Heartbeat(append), Some(timeout))
         } else {
             self.call(PeerRequest::Append(append), None)

@@ -20,7 +20,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -64,6 +64,20 @@ pub(crate) struct SnapshotDir {
     threads: TaskTracker,
     /// The newest streamed import of each group. The lock is held to replace one.
     imports: Arc<Mutex<BTreeMap<GroupId, Weak<SnapshotPipe>>>>,
+    /// The groups that are installing a snapshot. The lock is held for one access.
+    installing: Arc<Mutex<BTreeSet<GroupId>>>,
+}
+
+/// Keeps further snapshots of a group out until it is dropped.
+pub(crate) struct SnapshotInstallation<'a> {
+    dir: &'a SnapshotDir,
+    group: GroupId,
+}
+
+impl Drop for SnapshotInstallation<'_> {
+    fn drop(&mut self) {
+        self.dir.installing.lock().remove(&self.group);
+    }
 }
 
 impl SnapshotDir {
@@ -85,6 +99,7 @@ impl SnapshotDir {
             budget,
             threads: TaskTracker::new(),
             imports: Arc::default(),
+            installing: Arc::default(),
         })
     }
 
@@ -152,12 +167,23 @@ impl SnapshotDir {
         Ok(PartialSnapshot { file, sink: SnapshotSink::File(writer, self.budget.clone()) })
     }
 
+    pub(crate) fn begin_installation(&self, group: GroupId) -> SnapshotInstallation<'_> {
+        self.installing.lock().insert(group);
+        SnapshotInstallation { dir: self, group }
+    }
+
     /// Begins to receive a snapshot of `shard`. Writing to it blocks.
     pub(crate) fn receive(
         &self,
         shard: &Arc<Shard>,
         urgency: Urgency,
     ) -> io::Result<PartialSnapshot> {
+        // An installation that waits for room has left the shard empty. A streamed import would lock
+        // it out of the shard, and then wait behind it in openraft.
+        if self.installing.lock().contains(&shard.group()) {
+            let reason = "an earlier snapshot is being installed, or waits for room on the disk";
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
+        }
         // A former leader that hangs would otherwise keep the shard from importing.
         if let Some(earlier) = self.imports.lock().get(&shard.group()).and_then(Weak::upgrade) {
             earlier.fail("a newer snapshot is arriving");

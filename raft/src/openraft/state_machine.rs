@@ -16,9 +16,9 @@ use futures::stream::Stream;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
-use switchboard_engine::fs::lacks_descriptors;
-use switchboard_engine::{EntryPayload, EntryReader, Shard};
-use tokio::time::sleep;
+use switchboard_engine::fs::{lacks_descriptors, lacks_space};
+use switchboard_engine::{CheckpointError, EntryPayload, EntryReader, ImportError, Shard};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::apply_notifier::ApplyNotifier;
@@ -26,7 +26,10 @@ use super::catch_ups::CatchUps;
 use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::limits::{APPLY_COMMANDS_PER_TURN, DESCRIPTOR_RETRY_PAUSE};
+use crate::limits::{
+    APPLY_COMMANDS_PER_TURN, DESCRIPTOR_RETRY_PAUSE, SNAPSHOT_CANCEL_INTERVAL,
+    SPACE_RETRY_PAUSE_MAX, SPACE_RETRY_PAUSE_MIN,
+};
 use crate::overlap::Overlap;
 use crate::planted_bugs;
 use crate::replica_health::ReplicaHealth;
@@ -136,6 +139,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> io::Result<()> {
         let file = snapshot.into_file().await?;
         let bytes = file.size();
+        let _installation = self.snapshots.begin_installation(self.shard.group());
         let (shard, expected) = (self.shard.clone(), meta.clone());
         let install = move || {
             let found = file.read_meta()?;
@@ -145,7 +149,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             file.install(&shard)
         };
-        run_when_descriptors_are_free(install).await?;
+        run_when_there_is_room(&self.shard, install).await?;
         tracing::info!(group = self.shard.group(), bytes, "snapshot installed");
         self.notifier.log_time.set_calendar(self.shard.calendar());
         self.notifier.notify_snapshot(self.shard.applied(), self.shard.log_time_ms());
@@ -164,15 +168,39 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Runs blocking work, and repeats it while it lacks file descriptors. Any error stops the group.
-async fn run_when_descriptors_are_free(
+/// Runs blocking work, and repeats it while it lacks file descriptors or disk space. Any error stops
+/// the group.
+///
+/// A check of the free space beforehand is not enough: it shows no quota, and other files grow too.
+async fn run_when_there_is_room(
+    shard: &Shard,
     work: impl FnOnce() -> io::Result<()> + Clone + Send + 'static,
 ) -> io::Result<()> {
+    let mut space_pause = SPACE_RETRY_PAUSE_MIN;
     loop {
         match tasks::run_blocking(work.clone()).await.map_err(io::Error::other)? {
             Err(error) if lacks_descriptors(&error) => sleep(DESCRIPTOR_RETRY_PAUSE).await,
+            Err(error) if is_disk_full(&error) => {
+                tracing::warn!(group = shard.group(), %error, "snapshot waits for room on the disk");
+                let retry_at = Instant::now() + space_pause;
+                while Instant::now() < retry_at && !shard.is_closing() {
+                    sleep(SNAPSHOT_CANCEL_INTERVAL).await;
+                }
+                if shard.is_closing() {
+                    return Err(error);
+                }
+                space_pause = (2 * space_pause).min(SPACE_RETRY_PAUSE_MAX);
+            }
             result => return result,
         }
+    }
+}
+
+fn is_disk_full(error: &io::Error) -> bool {
+    let Some(cause) = error.get_ref() else { return lacks_space(error) };
+    match cause.downcast_ref() {
+        Some(ImportError::Checkpoint(error)) => error.is_disk_full(),
+        _ => cause.downcast_ref().is_some_and(CheckpointError::is_disk_full),
     }
 }
 
@@ -221,7 +249,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         if self.take_checkpoint && self.shard.applied().is_some() {
             let shard = self.shard.clone();
             let take = move || shard.checkpoint().map(drop).map_err(io::Error::other);
-            run_when_descriptors_are_free(take).await?;
+            run_when_there_is_room(&self.shard, take).await?;
         }
         let current = self.current_checkpoint()?;
         Ok(current.unwrap_or_else(|| Snapshot {

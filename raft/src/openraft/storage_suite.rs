@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage as _};
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::{ErrorSubject, ErrorVerb, StorageError, ToStorageResult};
+use openraft::{ErrorSubject, ErrorVerb, RaftLogReader as _, StorageError, ToStorageResult};
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_engine::log::{Log, LogOptions};
 use switchboard_engine::{EntryPayload, LogId, ManualClock, Shard, ShardOptions};
@@ -15,7 +15,7 @@ use super::convert::entry_to_raft;
 use super::log_store::LogStore;
 use super::snapshot::SnapshotDir;
 use super::state_machine::StateMachine;
-use super::types::TypeConfig;
+use super::types::{TypeConfig, is_unreadable};
 use crate::limits::HASH_INTERVAL;
 use crate::replica_health::ReplicaHealth;
 use crate::time::clocks::ClusterClocks;
@@ -61,4 +61,16 @@ async fn an_append_that_the_log_refuses_fails_at_once() {
     let blank = |index| entry_to_raft(LogId::new(1, index), EntryPayload::Blank).expect("valid");
     store.append([blank(1)], IOFlushed::noop()).await.expect("accepted");
     store.append([blank(3)], IOFlushed::noop()).await.expect_err("entry 2 is missing");
+}
+
+#[tokio::test]
+async fn replication_gets_a_stand_in_for_a_missing_entry_and_never_an_empty_result() {
+    let (mut store, _machine) = build_stores().expect("opens");
+    let blank = entry_to_raft(LogId::new(1, 1), EntryPayload::Blank).expect("valid");
+    store.append([blank], IOFlushed::noop()).await.expect("accepted");
+    for (start, is_missing) in [(0, true), (1, false), (2, true)] {
+        let entries = store.limited_get_log_entries(start, 3).await.expect("no error");
+        assert_eq!(entries[0].log_id.index, start);
+        assert_eq!(is_unreadable(&entries[0]), is_missing);
+    }
 }

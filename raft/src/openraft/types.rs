@@ -58,6 +58,16 @@ pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 #[derive(Clone, PartialEq, Eq)]
 pub struct EntryData(pub Bytes);
 
+impl EntryData {
+    /// Stands for an entry that the leader cannot read. No real entry is empty, because each has a
+    /// stamp. The network never sends it.
+    pub(crate) const UNREADABLE: Self = Self(Bytes::new());
+}
+
+pub(crate) fn is_unreadable(entry: &RaftEntry) -> bool {
+    matches!(&entry.payload, RaftPayload::Normal(data) if data.0.is_empty())
+}
+
 // `Debug` and `Display` do not show the content, because it contains users, tokens and message
 // bodies.
 impl fmt::Debug for EntryData {
