@@ -179,7 +179,7 @@ services:
         while :; do
           # A restart makes no further backup, which would push out an older one.
           [ -n "$$(find /backup -maxdepth 1 -name 'switchboard-*.sbb' -mtime -1)" ] ||
-            switchboard backup create /backup --keep ${SWITCHBOARD_BACKUPS_KEPT:-7} || :
+            timeout 6h switchboard backup create /backup --keep ${SWITCHBOARD_BACKUPS_KEPT:-7} || :
           sleep 600
         done
 

@@ -68,6 +68,8 @@ backup:
   claim: ""
   schedule: "17 3 * * *"
   keep: 7
+  # A backup that takes longer is ended, so that the next one can start.
+  deadlineSeconds: 21600
 
 operator:
   # A pod with the operator's certificate, for `kubectl exec`.

@@ -8,6 +8,8 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      # Because of `Forbid`, a pod that is stuck would otherwise keep all later backups from starting.
+      activeDeadlineSeconds: {{ .Values.backup.deadlineSeconds | default 21600 | int }}
       template:
         metadata:
           labels: {{- include "switchboard.labels" (list . "backup") | nindent 12 }}

@@ -33,6 +33,6 @@ spec:
               add() { until switchboard node add "$1" "$2" --zone "$3"; do sleep 1; done; }
               {{- range $pod := until (int .Values.store.nodesPerZone) }}
               {{- range $index, $zone := $.Values.zones }}
-              add {{ add1 $index }}{{ $pod }} {{ include "switchboard.storeAddress" (list $ (add1 $index) $pod) }} {{ squote $zone }}
+              add {{ add1 $index }}{{ $pod }} {{ include "switchboard.storeAddress" (list $ (add1 $index) $pod) }} {{ $zone | replace "'" "'\\''" | squote }}
               {{- end }}
               {{- end }}
