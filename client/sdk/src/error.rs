@@ -69,6 +69,7 @@ pub(crate) const NO_CONNECTION: &str = "NO_CONNECTION";
 
 /// The `reason` with which a node lets go of its clients.
 pub(crate) const OUT_OF_SERVICE: &str = "OUT_OF_SERVICE";
+pub(crate) const TOO_MANY_CONNECTIONS: &str = "TOO_MANY_CONNECTIONS";
 
 /// The wait before a retry, if the server does not specify it.
 pub(crate) const RETRY_AFTER_DEFAULT: Duration = Duration::from_millis(50);

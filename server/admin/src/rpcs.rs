@@ -4,17 +4,17 @@
 use std::sync::Arc;
 
 use switchboard_api::v1::{self, change_placement_request::Change};
-use switchboard_node::{Destination::MetaLeader, EventKind, ResponseStream, fit_nodes, rpc_table};
+use switchboard_node::{
+    Destination::MetaLeader, EventKind, ResponseStream, fit_nodes, name_caller, record_call,
+    rpc_table,
+};
 use switchboard_service::grpc::{Caller, Rpc};
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::{
     admin::Admin,
-    history::{
-        requests::{self, name_caller, record_call},
-        to_audit_record,
-    },
+    history::{requests, to_audit_record},
     limits::AUDIT_RECORDS_MAX,
     placement::Placement,
 };

@@ -13,7 +13,7 @@ use switchboard_engine::log::Log;
 use switchboard_messaging::{Messaging, messaging_rpcs, offer_calls};
 use switchboard_node::{PeerNodes, StoreNode, build_grpc_server};
 use switchboard_raft::Node;
-use switchboard_service::Readiness;
+use switchboard_service::{Readiness, connections::PortRule};
 use switchboard_transport::PipeConnector;
 use tokio::{net::TcpListener, task::JoinHandle};
 
@@ -72,7 +72,9 @@ async fn launch(
     let (node, has_founded_alone) = open_node::open_node(&config, &peers, address, defers).await?;
 
     let machine = switchboard_engine::MachineMemory::find(&config.system_root);
+    let grpc_rule = machine.total_bytes().map_or(PortRule::GRPC, PortRule::grpc_within);
     let store = StoreNode::start(node, peers, machine, config.value_memory_bytes_max);
+    let listener = store.health.ports.limit(listener, grpc_rule);
     let messaging = Messaging::start(&store, config.messaging);
     let founders = config.founders.clone();
     let admin = Admin::start(

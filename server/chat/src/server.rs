@@ -8,6 +8,7 @@ use switchboard_api::{
 };
 use switchboard_process::{
     BindError, Readiness, Shutdown, bind,
+    connections::{PortRule, ServerPorts},
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError, with_reflection},
     http,
     metrics::report_health,
@@ -108,8 +109,9 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     for (key, needed) in config.ignored_keys() {
         warn!("ignored `{key}`, because `{needed}` is not set");
     }
-    let grpc_listener = bind("listen", config.listen)?;
-    let http_listener = bind("http", config.http)?;
+    let ports = ServerPorts::default();
+    let grpc_listener = ports.limit(bind("listen", config.listen)?, PortRule::GRPC);
+    let http_listener = ports.limit(bind("http", config.http)?, PortRule::HTTP);
     let grpc_address = grpc_listener.local_addr()?;
     let advertise = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
     let name = config.name.clone().unwrap_or_else(|| format!("chat@{advertise}"));
@@ -128,6 +130,7 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     spawn_until(&stop, health);
     let alarms = store.alarms();
     let set_alarm = move |name, text| alarms.set(name, text);
+    spawn_until(&stop, ports.report_alarm(set_alarm.clone()));
     spawn_until(&stop, report_expiry(credentials.clone(), None, set_alarm));
     let notifier = Notifier::start(&config.push, store.clone(), &stop)?;
     let events = EventWebhook::start(config)?;

@@ -53,6 +53,7 @@ mod transport;
 mod user_limits;
 
 pub use config::{AttachmentsConfig, BudgetsConfig, GatewayConfig};
+pub use login::WebSocketPort;
 pub use server::{GatewayServer, start, start_in, start_with, start_with_pages};
 pub use sessions::{
     delivery_service::PERMISSIONS as DELIVERY_PERMISSIONS,

@@ -34,8 +34,6 @@ pub(crate) const QUIC_RESET_INTERVAL_MIN: Duration = Duration::from_micros(200);
 /// The length of a QUIC connection id. An id must never repeat, because its stateless reset stays
 /// valid across restarts.
 pub(crate) const QUIC_CONNECTION_ID_BYTES: usize = 16;
-/// Pause after a failed accept. The usual cause is too many open files.
-pub(crate) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 // Login.
 

@@ -16,6 +16,7 @@ mod handshake;
 mod queue;
 mod trusted_proxies;
 
+pub use self::accept::WebSocketPort;
 pub(crate) use self::accept::{accept_quic, accept_tcp};
 
 use std::{sync::Arc, time::Duration};

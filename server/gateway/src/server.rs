@@ -8,7 +8,9 @@ use switchboard_api::{
     v1::{methods::DeliveryService, register_request::Kind},
 };
 use switchboard_process::{
-    Readiness, Shutdown, bind, event_loops,
+    Readiness, Shutdown, bind,
+    connections::{PortRule, ServerPorts},
+    event_loops,
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError, with_reflection},
     http,
     metrics::{report_at_scrapes, report_health},
@@ -26,7 +28,7 @@ use crate::{
     connection::{ConnectionTable, close_overdue_connections},
     gateway::Gateway,
     limits::{CALLER_KEEP_ALIVE, DELIVER_WINDOW_BYTES, LAST_CHARGES_TIMEOUT, SHUTDOWN_TIMEOUT},
-    login::{LoginService, accept_quic, accept_tcp},
+    login::{LoginService, WebSocketPort, accept_quic, accept_tcp},
     metrics::GatewayMetrics,
     reachability,
     sessions::{
@@ -53,6 +55,7 @@ pub struct GatewayServer {
     stop: CancellationToken,
     grpc_failed: CancellationToken,
     readiness: Readiness,
+    websocket_port: Option<WebSocketPort>,
 }
 
 /// Starts a gateway that checks login tokens as configured. If no check is configured, it accepts
@@ -116,9 +119,10 @@ fn launch(
 ) -> Result<GatewayServer, GatewayStartError> {
     let tokens = Arc::new(TokenChecker::new(&config, token_verifier)?);
     let credentials = config.credentials.load()?;
-    let listeners = Listeners::bind(&config, &credentials)?;
-    let grpc_listener = bind("listen", config.listen)?;
-    let http_listener = bind("http", config.http)?;
+    let ports = ServerPorts::default();
+    let listeners = Listeners::bind(&config, &credentials, &ports)?;
+    let grpc_listener = ports.limit(bind("listen", config.listen)?, PortRule::GRPC);
+    let http_listener = ports.limit(bind("http", config.http)?, PortRule::HTTP);
     let grpc_address = grpc_listener.local_addr()?;
     let mut addresses = listeners.addresses()?;
     addresses.push(("gateway-grpc", grpc_address));
@@ -138,6 +142,7 @@ fn launch(
     addresses.push(("gateway-http", http_address));
     let alarms = client.alarms();
     let set_alarm = move |name, text| alarms.set(name, text);
+    spawn_until(&stop, ports.report_alarm(set_alarm.clone()));
     let of_devices = listeners.identity.clone();
     spawn_until(&stop, report_expiry(accepted.credentials.clone(), of_devices, set_alarm));
     let alarms = client.alarms();
@@ -179,10 +184,18 @@ fn launch(
         reachability::run(client.clone(), gateway.clone(), inbound, advertise, readiness.clone());
     spawn_until(&stop, reachability);
     spawn_background_tasks(&gateway, client, &stop);
-    accept_devices(&gateway, listeners, &stop);
+    let websocket_port = accept_devices(&gateway, listeners, &stop);
     stop_on_error.disarm();
-    let server =
-        GatewayServer { addresses, gateway, registration, shutdown, stop, grpc_failed, readiness };
+    let server = GatewayServer {
+        addresses,
+        gateway,
+        registration,
+        shutdown,
+        stop,
+        grpc_failed,
+        readiness,
+        websocket_port,
+    };
     Ok(server)
 }
 
@@ -212,8 +225,13 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
     );
 }
 
-fn accept_devices(gateway: &Arc<Gateway>, listeners: Listeners, stop: &CancellationToken) {
+fn accept_devices(
+    gateway: &Arc<Gateway>,
+    listeners: Listeners,
+    stop: &CancellationToken,
+) -> Option<WebSocketPort> {
     let login = LoginService::new(gateway.clone());
+    let websocket_port = listeners.tcp.iter().find_map(|it| WebSocketPort::of(&login, it));
     for listener in listeners.tcp {
         let event_loop = event_loops::pick();
         let _entered = event_loop.enter();
@@ -227,6 +245,7 @@ fn accept_devices(gateway: &Arc<Gateway>, listeners: Listeners, stop: &Cancellat
         spawn_until(stop, identity.clone().reload_on_change(interval));
         spawn_until(stop, report_at_scrapes(move || GatewayMetrics::report_expiry(&identity)));
     }
+    websocket_port
 }
 
 /// Builds the gRPC server with the services that chat processes and operators call.
@@ -255,6 +274,12 @@ impl GatewayServer {
     #[must_use]
     pub fn addresses(&self) -> Vec<(&'static str, SocketAddr)> {
         self.addresses.clone()
+    }
+
+    /// The port of `listen_ws`, if that is set.
+    #[must_use]
+    pub fn websocket_port(&self) -> Option<WebSocketPort> {
+        self.websocket_port.clone()
     }
 
     /// Resolves when the gateway is registered and devices can log in.

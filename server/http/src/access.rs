@@ -75,12 +75,12 @@ pub(crate) async fn change_settings(api: Arc<HttpApi>, request: ApiRequest) -> A
         return Err(ProblemDetails::missing_field("policy", "budget_factor"));
     }
     let (store, user, policy) = (&api.store, request.user()?, policy.map(|name| name as i32));
-    let item = Item { user: user.clone(), policy, budget_factor, ..Item::default() };
+    let item = Item { user, policy, budget_factor, ..Item::default() };
     validate::access_change(&item).map_err(|fault| ProblemDetails::invalid(&fault))?;
     store.replicas.check_format_supports_access()?;
     let policy = policy.map(|_| item.policy().as_str_name());
-    let (caller, user) = (request.caller.describe(&store.replicas), user.escape_ascii());
-    tracing::info!(caller, %user, policy, budget_factor, "request to change settings of a user");
+    let caller = request.caller.describe(&store.replicas);
+    tracing::info!(caller, policy, budget_factor, "request to change settings of a user");
     let request = v1::ChangeAccessRequest { items: vec![item] };
     match ask_leader(store, request).await?.status() {
         ItemStatus::Ok => Ok(json!({})),

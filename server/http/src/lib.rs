@@ -29,7 +29,7 @@ use axum::{
     Json, Router,
     body::Body,
     extract::Request,
-    http::{HeaderValue, Method, header},
+    http::{HeaderValue, Method, header, request::Parts},
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, on},
 };
@@ -40,7 +40,9 @@ use switchboard_messaging::Messaging;
 use switchboard_node::{
     NodeHealth, NodeValues, Replicas, Scope, check_api_key, limits::RETRY_AFTER, may_lack_api_key,
 };
-use switchboard_process::{Shutdown, grpc::out_of_service};
+use switchboard_process::{
+    Shutdown, grpc::out_of_service, http::HttpConnection, tls::CertificateRole,
+};
 use tokio::{sync::Semaphore, time::timeout};
 
 use self::{
@@ -123,6 +125,14 @@ pub fn http_router(
     router.method_not_allowed_fallback(async || ProblemDetails::method_not_allowed())
 }
 
+/// At a full port, back ends are refused, and operators use their reserve.
+fn admit_connection(request: &Parts, route: &BoundRoute) -> Result<(), ProblemDetails> {
+    let Some(connection) = HttpConnection::of_request(request) else { return Ok(()) };
+    let role =
+        if route.needs_service { CertificateRole::Application } else { CertificateRole::Operator };
+    Ok(connection.admit_as(role)?)
+}
+
 impl RequestGuard {
     async fn serve(self: Arc<Self>, route: Arc<BoundRoute>, request: Request) -> Response {
         let started = Instant::now();
@@ -150,6 +160,7 @@ impl RequestGuard {
             Some(path) => (path, self.local_access.admit(&head.headers, route.scope)),
             None => (head.uri.path(), self.authenticate(&head.headers, route.scope)),
         };
+        let caller = caller.and_then(|caller| admit_connection(&head, route).map(|()| caller));
         let caller = caller.and_then(|caller| {
             let permit = self.permits.try_acquire().map_err(|_| ProblemDetails::overloaded())?;
             Ok((caller, permit))

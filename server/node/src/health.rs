@@ -13,10 +13,9 @@ mod replicas;
 
 use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use switchboard_engine::{CellPhase, META_GROUP};
 use switchboard_raft::{HealthFinding, Sickness};
-use switchboard_service::Readiness;
+use switchboard_service::{Readiness, connections::ServerPorts};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -41,8 +40,7 @@ pub struct NodeHealth {
     leaders: Arc<Leaders>,
     holder: Arc<CallHolder>,
     service: watch::Sender<ServiceState>,
-    /// When the Redis port has last been full, and its limit.
-    last_full_port: Mutex<Option<(Instant, usize)>>,
+    pub ports: ServerPorts,
 }
 
 /// Whether clients should use this node.
@@ -68,23 +66,7 @@ impl NodeHealth {
             leaders: leaders.clone(),
             holder: holder.clone(),
             service: watch::Sender::new(ServiceState::Starting),
-            last_full_port: Mutex::default(),
-        })
-    }
-
-    /// Records that the Redis port has refused a client, because it has `connections_max`.
-    pub fn note_full_port(&self, connections_max: usize) {
-        *self.last_full_port.lock() = Some((Instant::now(), connections_max));
-    }
-
-    /// The text of an alarm, if the Redis port has lately refused a client.
-    pub fn explain_full_port(&self) -> Option<String> {
-        let (refused_at, connections_max) = (*self.last_full_port.lock())?;
-        (refused_at.elapsed() < limits::CONNECTIONS_ALARM_TIME).then(|| {
-            format!(
-                "the Redis port has reached its {connections_max} connections, and refuses further \
-                 ones: look for a leak with `CLIENT LIST`, or add nodes"
-            )
+            ports: ServerPorts::default(),
         })
     }
 

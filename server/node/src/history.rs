@@ -3,6 +3,7 @@
 //! Events do not pass through Raft, because they matter most while there is no majority. Each node
 //! records what it sees, and copies the events of the others.
 
+pub(crate) mod calls;
 mod file;
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use switchboard_api::v1::{self, ClusterEvent};
 use switchboard_engine::Clock;
 use switchboard_raft::NodeId;
-use switchboard_service::log_lines::printable;
+use switchboard_service::log_lines::printable_line;
 
 pub use self::file::HistoryFileError;
 use crate::limits::{EVENT_LOG_INTERVAL, EVENT_MERGE_TIME, EVENT_TEXT_CHARS_MAX, EVENTS_MAX};
@@ -238,7 +239,7 @@ fn is_repeat(one: &ClusterEvent, other: &ClusterEvent) -> bool {
 }
 
 fn to_short_line(text: &str) -> String {
-    printable(text).replace(['\n', '\t'], " ").chars().take(EVENT_TEXT_CHARS_MAX).collect()
+    printable_line(text).chars().take(EVENT_TEXT_CHARS_MAX).collect()
 }
 
 fn log_event(event: &ClusterEvent, is_warning: bool) {

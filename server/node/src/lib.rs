@@ -72,7 +72,10 @@ pub use self::{
         values::serve_writes,
     },
     health::{NodeHealth, describe_alarm},
-    history::{ClusterHistory, EventKind, HistoryFileError, NewEvent},
+    history::{
+        ClusterHistory, EventKind, HistoryFileError, NewEvent,
+        calls::{name_caller, record_call},
+    },
     responses::{
         ResponseStream, StreamSender, end_with_error, end_with_shutdown_error, fit_nodes,
         fit_processes, spawn_stream,

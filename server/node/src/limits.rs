@@ -168,6 +168,13 @@ pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two attempts to connect. It is short, because requests wait for a node that
 /// restarts.
 pub const PEER_DIAL_PAUSE: Duration = Duration::from_millis(100);
+/// How often a link checks whether the certificate of its node has been renewed.
+pub(crate) const LINK_RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a link has failed to move to a connection with the renewed certificate.
+pub(crate) const LINK_RENEWAL_RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// How long a link holds new calls back for that move, while it waits for earlier answers.
+pub(crate) const LINK_PAUSE_MAX: Duration = Duration::from_millis(200);
+pub(crate) const LINK_PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// After a node is added, its peers may refuse it until they have learned of it. So many of these
 /// refusals in a row, which take 3 s, raise no alarm.
 pub(crate) const UNANNOUNCED_REFUSALS_MAX: u64 = 30;
@@ -230,5 +237,3 @@ pub(crate) const EVENT_LOG_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const EVENT_TEXT_CHARS_MAX: usize = 400;
 /// Maximum size of the file of events.
 pub(crate) const EVENTS_FILE_BYTES_MAX: usize = 16 << 20;
-/// The alarm about refused connections lasts this long after the last one.
-pub(crate) const CONNECTIONS_ALARM_TIME: Duration = Duration::from_secs(60);

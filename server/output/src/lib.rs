@@ -146,7 +146,11 @@ pub fn table(columns: impl Into<Row>) -> Table {
 
 /// Formats `table`, followed by the alarms.
 pub fn with_alarms(table: &Table, alarms: impl IntoIterator<Item = String>) -> String {
-    alarms.into_iter().fold(table.to_string(), |text, alarm| format!("{text}\nalarm: {alarm}"))
+    let mut text = table.to_string();
+    for alarm in alarms {
+        text += &format!("\nalarm: {}", telemetry::printable_line(&alarm));
+    }
+    text
 }
 
 /// A table with a label and a value in each row.

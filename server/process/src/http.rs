@@ -1,44 +1,42 @@
 //! The HTTP server of a process: `/healthz` (liveness), `/readyz` (readiness) and `/metrics`.
 
 mod bounded_listener;
+mod connection;
 
 use std::net::SocketAddr;
 
-pub use axum::Router;
+pub use axum::{Router, http::request::Parts as RequestHead};
 use axum::{
-    BoxError,
-    body::Body,
-    extract::Request,
-    http::{StatusCode, Uri, header},
+    extract::{ConnectInfo, Request},
+    http::{HeaderValue, StatusCode, header},
+    middleware::{Next, from_fn},
     response::{IntoResponse, Response},
     routing::get,
 };
-use futures::future::BoxFuture;
-use hyper::{client::conn::http1, upgrade};
-use hyper_util::rt::TokioIo;
-use tokio::{
-    io::copy_bidirectional,
-    net::{TcpListener, TcpStream},
-};
 
 use self::bounded_listener::BoundedListener;
-use crate::{Readiness, Shutdown, limits, metrics};
+pub use self::connection::{DetachedConnection, HttpConnection};
+use crate::{Readiness, Shutdown, connections::LimitedListener, limits, metrics};
 
 /// Serves `/healthz`, `/readyz`, `/metrics` and `routes` in a background task, which ends with
 /// `shutdown`. Returns the bound address.
 ///
+/// While the port is full, a new connection is closed after one request. A route for clients refuses
+/// that request with [`HttpConnection::admit_as`].
+///
 /// # Errors
 /// When the address of the listener cannot be read.
 pub fn serve(
-    listener: TcpListener,
+    listener: LimitedListener,
     readiness: &Readiness,
     routes: Router,
     shutdown: &Shutdown,
 ) -> std::io::Result<SocketAddr> {
     let address = listener.local_addr()?;
     metrics::recorder();
-    let router = build_router(readiness.clone()).merge(routes);
-    let server = axum::serve(BoundedListener::new(listener, readiness), router)
+    let router = build_router(readiness.clone()).merge(routes).layer(from_fn(track_request));
+    let service = router.into_make_service_with_connect_info::<HttpConnection>();
+    let server = axum::serve(BoundedListener::new(listener, readiness), service)
         .with_graceful_shutdown(shutdown.token().cancelled_owned());
     shutdown.spawn(async move {
         if let Err(error) = server.await {
@@ -49,35 +47,17 @@ pub fn serve(
     Ok(address)
 }
 
-/// Passes the request for a WebSocket on to `server`, and then copies the bytes in both directions.
-///
-/// The future is boxed, so that its code is compiled in this crate, which is optimized.
-///
-/// # Errors
-/// When `server` does not answer.
-pub fn relay_websocket(
-    server: SocketAddr,
-    mut request: Request,
-) -> BoxFuture<'static, Result<Response, BoxError>> {
-    Box::pin(async move {
-        // If `server` is the address of all interfaces, this connects to the local machine.
-        let stream = TcpStream::connect(server).await?;
-        stream.set_nodelay(true)?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection.with_upgrades());
-        let client = upgrade::on(&mut request);
-        *request.uri_mut() = Uri::from_static("/");
-        let mut response = sender.send_request(request.map(|_| Body::empty())).await?;
-        let server = upgrade::on(&mut response);
-        tokio::spawn(async move {
-            if let (Ok(client), Ok(server)) = tokio::join!(client, server) {
-                // Either side notices by itself that the connection has failed.
-                let _ =
-                    copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await;
-            }
-        });
-        Ok(response.map(Body::new))
-    })
+async fn track_request(
+    ConnectInfo(connection): ConnectInfo<HttpConnection>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let _in_progress = connection.begin_request();
+    let mut response = next.run(request).await;
+    if connection.came_to_full_port() {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
 }
 
 async fn maintain_metrics() {

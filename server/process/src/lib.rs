@@ -3,6 +3,7 @@
 //! - [`config`] reads the configuration: a TOML file, `SWITCHBOARD_*` variables and flags.
 //!   [`settings!`] declares its keys, and [`shared_settings`] has those of several processes.
 //! - [`bind`], [`http`] and [`grpc`] listen and serve. [`tls`] issues and loads certificates.
+//! - [`connections`] limits the connections of every port.
 //! - [`event_loops`] keeps the work of a message on one thread.
 //! - [`http_client`] sends requests to other servers. [`url`] checks their URLs.
 //! - [`FileChanges`] tells when files have to be read again.
@@ -40,4 +41,6 @@ pub use announce::{announce, notify_service_manager, ready};
 pub use base64_text::decode_base64;
 pub use file_changes::FileChanges;
 pub use signals::shut_down_on_signals;
-pub use switchboard_service::{BindError, Readiness, Shutdown, bind, event_loops, rpcs, tasks};
+pub use switchboard_service::{
+    BindError, Readiness, Shutdown, bind, connections, event_loops, rpcs, tasks,
+};

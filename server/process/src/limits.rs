@@ -4,13 +4,11 @@ use std::time::Duration;
 
 pub use switchboard_service::limits::*;
 
-/// Maximum number of connections per HTTP listener. Further connections wait in the kernel's
-/// backlog.
-pub const HTTP_CONNECTIONS_MAX: usize = 2_048;
-
 /// An HTTP connection without reads and writes is closed after this time.
 pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(60);
-/// The same for a connection that is between two requests when its server goes out of service.
+/// After this time, it may be closed to make room for a new connection.
+pub const HTTP_IDLE_AT_LIMIT_MIN: Duration = Duration::from_secs(1);
+/// The timeout of a connection that is between two requests when its server goes out of service.
 pub const HTTP_IDLE_AT_OUTAGE_MAX: Duration = Duration::from_millis(250);
 
 /// Maximum number of idle connections per host in the HTTP client's pool.
@@ -71,5 +69,3 @@ pub const EXPORT_RETRY_MAX: Duration = Duration::from_secs(30);
 pub const EXPORT_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a process that exits waits until its last spans are exported.
 pub const EXPORT_FLUSH_MAX: Duration = Duration::from_secs(1);
-
-const _: () = assert!(HTTP_CONNECTIONS_MAX > 0 && HTTP_CONNECTIONS_MAX <= LISTEN_BACKLOG as usize);

@@ -1,6 +1,7 @@
 //! The limit of open files. Each connection of a device is an open file.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+pub use switchboard_service::connections::open_files_max as limit;
 
 use crate::limits::OPEN_FILES_MAX;
 
@@ -31,11 +32,6 @@ fn set_highest<E>(
             result => return result,
         }
     }
-}
-
-/// The number of files that this process may have open. `None`: no limit.
-pub fn limit() -> Option<u64> {
-    getrlimit(Resource::Nofile).current
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-pub use switchboard_service::log_lines::{LogThrottle, is_unprintable, printable};
+pub use switchboard_service::log_lines::{LogThrottle, is_unprintable, printable, printable_line};
 use tracing::Metadata;
 use tracing_subscriber::{
     EnvFilter, filter::filter_fn, layer::SubscriberExt as _, util::SubscriberInitExt as _,

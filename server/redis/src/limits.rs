@@ -10,10 +10,10 @@ pub(crate) use switchboard_node::limits::{
 
 // The Redis protocol
 
-/// Further connections are refused. They also get at most half of the process's open files.
+/// Further connections are refused.
 pub(crate) const RESP_CONNECTIONS_MAX: usize = 10_000;
-/// Maximum number of further connections that are being told so.
-pub(crate) const RESP_REFUSALS_MAX: usize = 32;
+/// The connections also get at most the process's open files divided by this number.
+pub(crate) const RESP_FILES_DIVISOR: usize = 2;
 /// `SELECT` takes numbers below this one, like Redis by default.
 pub(crate) const RESP_DATABASES: i64 = 16;
 /// Maximum number of words in a command.

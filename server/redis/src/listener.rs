@@ -1,16 +1,19 @@
 //! Accepts the connections of Redis clients.
 
-use std::{collections::VecDeque, io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use switchboard_node::StoreNode;
-use switchboard_process::{event_loops, tls::Identity};
+use switchboard_process::{
+    connections::{Admission, PortRule},
+    event_loops,
+    tls::Identity,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     commands, connection, limits,
@@ -18,6 +21,13 @@ use crate::{
         RespServer, StepOrder, passwords::RespPasswords, socket::SharedSocket, stats::CommandStats,
     },
     session::RespSession,
+};
+
+const PORT_RULE: PortRule = PortRule {
+    name: "Redis",
+    connections_max: limits::RESP_CONNECTIONS_MAX,
+    files_divisor: limits::RESP_FILES_DIVISOR,
+    advice: "look for a leak with `CLIENT LIST`, or add nodes",
 };
 
 /// Accepts the connections of Redis clients.
@@ -65,41 +75,33 @@ impl RespListener {
     }
 
     async fn accept(self, store: Arc<StoreNode>, port: u16, tls: Option<TlsAcceptor>) {
-        // The log and the other nodes need files too.
-        let files_max =
-            switchboard_process::open_files::limit().map_or(usize::MAX, |it| it as usize / 2);
-        let connections_max = limits::RESP_CONNECTIONS_MAX.min(files_max);
+        let listener = store.health.ports.limit(self.listener, PORT_RULE);
         let stats = CommandStats::new(commands::list_names(), store.values.clone());
         let server = RespServer::new(
             store,
             self.needs_key,
             self.passwords,
             port,
-            connections_max,
+            listener.limit().clone(),
             self.order,
             stats,
         );
         server.store.shutdown.spawn_until_triggered(close_during_outages(server.clone()));
         server.store.shutdown.spawn_until_triggered(server.clients.clone().enforce_buffer_limit());
-        let mut refusals = VecDeque::new();
         for id in 1.. {
             let event_loop = event_loops::pick();
-            let accepted = event_loops::accept_for(&event_loop, self.listener.accept()).await;
-            let Ok((socket, address)) = accepted else {
-                sleep(limits::RETRY_AFTER).await;
-                continue;
-            };
-            if server.clients.count() >= connections_max {
+            let (socket, address, admission) =
+                event_loops::accept_for(&event_loop, listener.accept()).await;
+            if let Admission::Spare(spare) = admission {
                 server.totals.rejected_connections.add(1);
-                server.store.health.note_full_port(connections_max);
-                // The oldest gives way, so that silent clients cannot keep a health check waiting.
-                if refusals.len() >= limits::RESP_REFUSALS_MAX {
-                    refusals.pop_front();
-                }
+                listener.limit().note_full();
                 let refusal = refuse(socket, tls.clone(), explain_refusal(&server));
-                let refusal =
-                    event_loop.spawn(async { timeout(limits::RESP_CLOSE_WAIT, refusal).await });
-                refusals.push_back(AbortOnDropHandle::new(refusal));
+                event_loop.spawn(async move {
+                    tokio::select! {
+                        _ = refusal => {}
+                        () = spare.wait_for_dismissal() => {}
+                    }
+                });
                 continue;
             }
             server.totals.connections.add(1);
@@ -122,6 +124,7 @@ impl RespListener {
                 }
                 connections.decrement(1);
                 values.traffic().remove_redis_client();
+                drop(admission);
                 drop(values);
                 drop(guard);
             });

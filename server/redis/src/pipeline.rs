@@ -208,14 +208,15 @@ impl CommandPipeline {
         let unfit = self.queue.first_steps().take_while(|queued| queued.needs_fallback(placement));
         let steps =
             Vec::from_iter(unfit.take(ITEMS_PER_BATCH_MAX).map(|queued| queued.step.clone()));
-        // A node that is joining does not know yet that the leader can run the step as a whole.
+        // A node that is joining or founding a cluster does not know yet that the leader will run the
+        // step as a whole.
         let has_parts =
             steps.first().is_some_and(|step| step.calls().len() > 1 || step.keys().count() > 1);
-        if has_parts
-            && !placement.has_executors
-            && !self.server.store.values.is_sure_of_no_executors()
-        {
-            self.queue.answer_first_steps(vec![encode_error(ValueCallError::NoLeader.into())]);
+        let values = &self.server.store.values;
+        if has_parts && !placement.has_executors && !values.is_sure_of_no_executors() {
+            let error = values.check_format_supports_values().err();
+            let error = error.unwrap_or(ValueCallError::NoLeader);
+            self.queue.answer_first_steps(vec![encode_error(error.into())]);
         } else if !steps.is_empty() {
             self.phase = PipelinePhase::Fallback((self.run_fallback)(
                 self.server.clone(),

@@ -25,6 +25,7 @@ use switchboard_api::v1::{
     tell_clients_request::{News, Publication},
 };
 use switchboard_node::{ChannelPrefixes, RedisPort, StoreNode, SubscriptionCounts, hex};
+use switchboard_process::connections::PortLimit;
 use tokio::sync::Semaphore;
 
 use self::{
@@ -62,7 +63,7 @@ pub(crate) struct RespServer {
     pub(crate) port: u16,
     /// Changes at each start. Clients then load their scripts again.
     pub(crate) run_id: String,
-    pub(crate) connections_max: usize,
+    pub(crate) port_limit: Arc<PortLimit>,
     pub(crate) clients: ClientTable,
     pub(crate) channels: Arc<Channels>,
     pub(crate) order: StepOrder,
@@ -123,7 +124,7 @@ impl RespServer {
         needs_key: bool,
         passwords: Option<Arc<RespPasswords>>,
         port: u16,
-        connections_max: usize,
+        port_limit: Arc<PortLimit>,
         order: StepOrder,
         stats: CommandStats,
     ) -> Arc<Self> {
@@ -143,7 +144,7 @@ impl RespServer {
             passwords,
             port,
             run_id: hex(&rand::random::<[u8; 20]>()),
-            connections_max,
+            port_limit,
             clients: ClientTable::new(buffers),
             channels,
             order,

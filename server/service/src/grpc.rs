@@ -1,8 +1,8 @@
 //! A gRPC server with certificates, health checks and a graceful shutdown.
 //!
 //! ```text
-//! TcpListener ─▶ incoming (TLS) ── Caller ──▶ dispatch ──▶ the handler of an Rpc
-//!                                             finds the rpc and checks the caller's role
+//! LimitedListener ─▶ incoming (TLS) ── Caller ──▶ dispatch ──▶ the handler of an Rpc
+//!                                                 finds the rpc and checks the caller's role
 //! ```
 
 mod caller;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use switchboard_transport::PipeConnector;
-use tokio::{io::DuplexStream, net::TcpListener, sync::mpsc};
+use tokio::{io::DuplexStream, sync::mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Error, Server};
 use tonic_health::{ServingStatus, server::HealthReporter};
@@ -37,6 +37,7 @@ use self::{
 };
 use crate::{
     Readiness, Shutdown,
+    connections::LimitedListener,
     limits::{
         HTTP2_HEADER_BYTES_MAX, HTTP2_INVALID_STREAMS_MAX, HTTP2_RESET_STREAMS_MAX,
         HTTP2_STREAMS_MAX,
@@ -128,7 +129,7 @@ impl GrpcServer {
     /// When connections cannot be accepted.
     pub fn serve(
         self,
-        listener: TcpListener,
+        listener: LimitedListener,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, Result<(), Error>> {
         // Without the box, each crate that awaits this would compile the HTTP/2 server again.
@@ -137,7 +138,7 @@ impl GrpcServer {
 
     async fn serve_until_shutdown(
         self,
-        listener: TcpListener,
+        listener: LimitedListener,
         shutdown: CancellationToken,
     ) -> Result<(), Error> {
         let watch_certificate = certificate_expiry::watch(self.accepted.credentials.clone());
@@ -180,7 +181,7 @@ impl GrpcServer {
 
     /// Serves in the background, in a task that [`Shutdown::drain`] waits for. The returned token
     /// is cancelled if the server ends before the shutdown begins.
-    pub fn spawn(self, listener: TcpListener, shutdown: &Shutdown) -> CancellationToken {
+    pub fn spawn(self, listener: LimitedListener, shutdown: &Shutdown) -> CancellationToken {
         let failed = CancellationToken::new();
         let (token, ended) = (shutdown.token(), failed.clone());
         shutdown.spawn(async move {

@@ -2,6 +2,7 @@
 //! settings, or installs a logger, a recorder of metrics or a signal handler.
 //!
 //! - [`bind`] and [`grpc`] listen and serve. A [`ProcessCertificate`] gives each caller its roles.
+//! - [`connections`] limits the connections of every port.
 //! - [`event_loops`] keeps the work of a request on one thread. [`tasks`] starts background tasks.
 //! - [`Readiness`] says whether a server can serve, and [`Shutdown`] ends it gracefully.
 //! - [`traces`] follows single messages through all processes.
@@ -11,6 +12,7 @@
 
 mod bind;
 mod certificate_dates;
+pub mod connections;
 mod credentials_error;
 pub mod event_loops;
 pub mod grpc;

@@ -1,4 +1,4 @@
-//! The bounds of event loops and of the gRPC server.
+//! The bounds of event loops, of connections and of the gRPC server.
 
 use std::time::Duration;
 
@@ -30,12 +30,48 @@ pub const LOG_THROTTLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a TLS handshake between processes may take.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// Maximum number of concurrent TLS handshakes per gRPC listener. Further connections wait.
-pub const HANDSHAKES_MAX: usize = 1024;
+/// Maximum number of clients of a gRPC port.
+pub(crate) const GRPC_CONNECTIONS_MAX: usize = 10_000;
+/// About the memory of an idle gRPC connection with TLS.
+pub(crate) const GRPC_CONNECTION_BYTES: u64 = 128 * 1024;
+/// The connections of a node's gRPC port take at most its memory divided by this number.
+pub(crate) const GRPC_MEMORY_DIVISOR: u64 = 8;
+/// Maximum number of clients of an HTTP port.
+pub(crate) const HTTP_CONNECTIONS_MAX: usize = 2_048;
+/// A gRPC or HTTP port takes at most the process's open files divided by this number.
+pub(crate) const PORT_FILES_DIVISOR: usize = 8;
+/// A process keeps its open files divided by this number from its clients. It needs them for its
+/// data, its own connections, and the slots below.
+pub(crate) const OWN_FILES_DIVISOR: usize = 16;
+/// It keeps at least so many, or a quarter if that is less.
+pub(crate) const OWN_FILES_MIN: usize = 256;
+/// Beyond its limit, a port takes the limit divided by this number of gateways, and as many of chat
+/// processes and of operators.
+pub(crate) const ROLE_RESERVE_DIVISOR: usize = 8;
+pub(crate) const ROLE_RESERVE_MIN: usize = 8;
+/// Maximum number of connections to a full port that are neither admitted nor closed yet.
+pub(crate) const SPARE_SLOTS_MAX: usize = 128;
+/// After this time, such a connection gives way to a newer one.
+pub(crate) const SPARE_SLOT_TIME_MIN: Duration = Duration::from_millis(100);
+/// After this time, it is cut.
+pub(crate) const SPARE_SLOT_TIME_MAX: Duration = HANDSHAKE_MAX;
+/// How often a new connection looks for a free spare slot.
+pub(crate) const SPARE_SLOT_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+/// The retry delay that a full port suggests.
+pub(crate) const FULL_PORT_RETRY_AFTER: Duration = Duration::from_millis(100);
+/// The alarm about a full port lasts this long after the last refusal.
+pub(crate) const CONNECTIONS_ALARM_TIME: Duration = Duration::from_secs(60);
+/// How often a gateway or a chat process updates that alarm.
+pub(crate) const CONNECTIONS_ALARM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long calls in flight may take to end after the caller's certificate has expired.
+pub(crate) const EXPIRED_CALLS_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How often a process checks the expiry date of its certificate. After a renewal, the metric shows
 /// the old date for this time at most.
 pub const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The same around the end of the certificate, so that a late renewal is still in time.
+pub const LAST_EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the log warns about a certificate that expires soon.
 pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(60 * 60);

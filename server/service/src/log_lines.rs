@@ -24,6 +24,12 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     }
 }
 
+/// Like [`printable`], for text that must stay within one line or one cell of a table.
+#[must_use]
+pub fn printable_line(text: &str) -> String {
+    printable(text).replace(['\n', '\t', '\u{2028}', '\u{2029}'], " ")
+}
+
 /// Allows one log line in each interval, so that other processes cannot fill the log.
 #[derive(Debug)]
 pub struct LogThrottle {
@@ -58,5 +64,6 @@ mod tests {
     fn text_of_others_cannot_control_a_terminal() {
         assert_eq!(printable("a\tb\nc é"), "a\tb\nc é");
         assert_eq!(printable("\x1b[2J\u{9b}\r\u{202e}x"), "\u{fffd}[2J\u{fffd}\u{fffd}\u{fffd}x");
+        assert_eq!(printable_line("a\tb\nc\r"), "a b c\u{fffd}");
     }
 }

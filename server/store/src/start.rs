@@ -15,6 +15,7 @@ use switchboard_http::{LocalAccess, http_router};
 use switchboard_messaging::MessagingOptions;
 use switchboard_process::{
     bind,
+    connections::PortRule,
     grpc::{AcceptedCallers, with_reflection},
     http,
     tls::{Credentials, Identity},
@@ -177,6 +178,7 @@ fn serve_http(
     let operator_routes = operator_routes::bind_routes(server.admin());
     let api = http_router(&node.values, server.messaging(), local_access, operator_routes);
     let pages = console::router(statuses.clone()).merge(api.merge(further_pages));
+    let listener = node.health.ports.limit(listener, PortRule::HTTP);
     http::serve(listener, server.readiness(), pages, &node.shutdown)?;
     Ok(())
 }

@@ -197,7 +197,7 @@ impl ClientCore {
             let wait = match &error {
                 Error::Rejected { .. } => return Err(error),
                 Error::Retryable { retry_after, reason, .. } if is_sent => {
-                    if reason == error::OUT_OF_SERVICE {
+                    if reason == error::OUT_OF_SERVICE || reason == error::TOO_MANY_CONNECTIONS {
                         node.health.avoid();
                     }
                     backoff.next_at_least(*retry_after)

@@ -2,50 +2,7 @@
 
 use switchboard_api::v1::{self, change_cells_request::Change};
 use switchboard_controller::list_ids;
-use switchboard_node::{ClusterHistory, EventKind, NewEvent};
-use switchboard_service::grpc::Caller;
-use tonic::Status;
-
-/// Records `event` when `call` has ended, or when its caller has left before that.
-pub(crate) async fn record_call<T>(
-    history: &ClusterHistory,
-    caller: &Caller,
-    event: impl Into<Option<NewEvent>>,
-    call: impl Future<Output = Result<T, Status>>,
-) -> Result<T, Status> {
-    let event = event.into().map(|event| event.by(name_caller(caller)));
-    let mut pending = PendingEvent { history, event };
-    pending.set_error("the caller has left, and the outcome is unknown");
-    let result = call.await;
-    pending.set_error(result.as_ref().err().map_or("", Status::message));
-    result
-}
-
-pub(crate) fn name_caller(caller: &Caller) -> &str {
-    caller.name().unwrap_or("a caller without a certificate")
-}
-
-/// Records its event when it is dropped.
-struct PendingEvent<'a> {
-    history: &'a ClusterHistory,
-    event: Option<NewEvent>,
-}
-
-impl PendingEvent<'_> {
-    fn set_error(&mut self, error: &str) {
-        if let Some(event) = &mut self.event {
-            error.clone_into(&mut event.error);
-        }
-    }
-}
-
-impl Drop for PendingEvent<'_> {
-    fn drop(&mut self) {
-        if let Some(event) = self.event.take() {
-            self.history.record(event);
-        }
-    }
-}
+use switchboard_node::{EventKind, NewEvent};
 
 pub(crate) fn init_cluster(request: &v1::InitClusterRequest) -> NewEvent {
     let nodes = list_ids("node", request.peers.iter().map(|peer| peer.node_id));

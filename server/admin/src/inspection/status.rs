@@ -20,7 +20,9 @@ use switchboard_node::{
     StoreNode, describe_alarm, estimate_memory, hex, node_infos,
 };
 use switchboard_raft::NodeId;
-use switchboard_service::{CertificateDates, explain_nearest_expiry, unix_seconds};
+use switchboard_service::{
+    CertificateDates, connections::CONNECTIONS_ALARM, explain_nearest_expiry, unix_seconds,
+};
 use tonic::Status;
 
 use super::catch_ups::list_catch_ups;
@@ -152,7 +154,7 @@ impl NodeStatuses {
             "certificate" => certificates.iter().any(|it| it.has_expired(unix_seconds())),
             "cell" => self.replicas.explain_idle_cell().is_some(),
             "claimed" => self.health.is_restored_beside_cluster(),
-            "connections" => true,
+            CONNECTIONS_ALARM => true,
             _ => false,
         };
         let refusing = alarms.iter().map(|(name, _)| *name).filter(means_refusals);
@@ -196,7 +198,7 @@ impl NodeStatuses {
         alarms.extend(self.replicas.raft().health().iter().filter_map(describe_alarm));
         alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
         alarms.extend(self.values.memory_alarms());
-        alarms.extend(self.health.explain_full_port().map(|text| ("connections", text)));
+        alarms.extend(self.health.ports.explain_full().map(|text| (CONNECTIONS_ALARM, text)));
         let expiry = explain_nearest_expiry(&self.certificates(), unix_seconds());
         alarms.extend(expiry.map(|text| ("certificate", text)));
         alarms.extend(self.explain_missing_copies().map(|text| (COPIES_ALARM, text)));

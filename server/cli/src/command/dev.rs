@@ -148,12 +148,14 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         .await
         .map_err(|error| gateway_error(&error, ServerLayout::Dev))?;
 
-    if let Some(websocket) = address_of(&gateway.addresses(), "gateway-ws") {
+    if config.listen_ws.is_some() {
         let credentials = config.credentials.load().context("cannot read the certificate")?;
         let options = ClientOptions::default().with_credentials(credentials);
         let store = Client::connect(&store_addresses, options).context("cannot call the store")?;
         let push_key = Some(read_vapid_public_key(&vapid_key_file)?);
-        let _ = web_chat_servers.set(web_chat::Servers { websocket, store: Some(store), push_key });
+        if let Some(servers) = web_chat::Servers::new(&gateway, Some(store), push_key) {
+            web_chat_servers.get_or_init(|| servers);
+        }
     }
     announce_addresses(&store);
     announce_addresses(&chat);

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use axum::Router;
 use clap::Args;
+use futures::TryFutureExt as _;
 use switchboard_gateway::{GatewayConfig, GatewayServer, GatewayStartError};
 use switchboard_output::CommandError;
 use switchboard_process::{BindError, config::ConfigSources};
@@ -13,7 +14,7 @@ use switchboard_transport::InProcessNetwork;
 
 use self::with_chat::{EmbeddedChatArgs, GatewayWithChat};
 use super::block_on_servers;
-use super::server::{ConfigArgs, ServerLayout, address_of, run_server, start_error, start_traces};
+use super::server::{ConfigArgs, ServerLayout, run_server, start_error, start_traces};
 use super::settings::SettingFlags;
 use super::web_chat::{self, RunningServers, read_vapid_public_key};
 
@@ -66,19 +67,20 @@ impl GatewayCommand {
             let key_file = chat.as_ref().and_then(|chat| chat.push.vapid_key_file.as_deref());
             push_key = key_file.map(read_vapid_public_key).transpose()?;
         }
-        let on_start = |listeners: &[_]| {
-            if let Some(websocket) = address_of(listeners, "gateway-ws") {
-                servers.get_or_init(|| web_chat::Servers { websocket, store: None, push_key });
+        let serve_web_chat = |gateway: &GatewayServer| {
+            if let Some(started) = web_chat::Servers::new(gateway, None, push_key) {
+                servers.get_or_init(|| started);
             }
         };
         match chat {
             Some(chat) => {
                 let start = GatewayWithChat::start(config, chat, pages, &sources);
-                block_on_servers(run_server(start, on_start))
+                let start = start.inspect_ok(|both| serve_web_chat(&both.gateway));
+                block_on_servers(run_server(start, |_| {}))
             }
             None => {
                 let start = start_gateway(config, InProcessNetwork::default(), pages, &sources);
-                block_on_servers(run_server(start, on_start))
+                block_on_servers(run_server(start.inspect_ok(serve_web_chat), |_| {}))
             }
         }
     }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use switchboard_api::v1::{GatewayInfo, register_request::Kind};
 use switchboard_output::format::format_time;
 use switchboard_output::{CommandError, OutputFormat, row, table, with_alarms};
+use switchboard_process::telemetry::printable_line;
 use switchboard_sdk::Client;
 
 use super::store_client::StoreArgs;
@@ -126,11 +127,11 @@ fn process_table(processes: &[RegisteredProcess]) -> comfy_table::Table {
             false => "ended".to_owned(),
         };
         table.add_row(row![
-            process.name,
+            printable_line(&process.name),
             process.kind,
             process.gateway_id,
             process.incarnation,
-            process.address,
+            printable_line(&process.address),
             process.connections,
             lease,
             format_time(process.registered_at_ms)

@@ -15,10 +15,12 @@ use rcgen::KeyPair;
 use serde_json::{Value, json};
 use switchboard_api::v1;
 use switchboard_core::SignedDeviceList;
+use switchboard_gateway::{GatewayServer, WebSocketPort};
 use switchboard_output::{CommandError, ErrorContext};
-use switchboard_process::http::relay_websocket;
 use switchboard_sdk::Client;
 use switchboard_transport::read_pem_file;
+
+use super::server::address_of;
 
 macro_rules! files {
     ($($prefix:literal = $folder:literal [$($name:literal,)*])*) => {
@@ -108,11 +110,24 @@ static PAGE_VERSION: LazyLock<String> = LazyLock::new(|| {
 /// The running servers that the web chat's routes depend on.
 pub(super) struct Servers {
     /// The address of the gateway's WebSocket listener.
-    pub(super) websocket: SocketAddr,
+    websocket: SocketAddr,
+    websocket_port: WebSocketPort,
     /// Only `dev` has one, because it tells everybody the devices of any user.
-    pub(super) store: Option<Client>,
+    store: Option<Client>,
     /// The public VAPID key, with which browsers subscribe to Web Push.
-    pub(super) push_key: Option<String>,
+    push_key: Option<String>,
+}
+
+impl Servers {
+    /// `None` if the gateway has no WebSocket listener.
+    pub(super) fn new(
+        gateway: &GatewayServer,
+        store: Option<Client>,
+        push_key: Option<String>,
+    ) -> Option<Self> {
+        let websocket = address_of(&gateway.addresses(), "gateway-ws")?;
+        Some(Self { websocket, websocket_port: gateway.websocket_port()?, store, push_key })
+    }
 }
 
 /// Empty until the servers have started.
@@ -141,13 +156,19 @@ async fn serve_page(State(servers): State<RunningServers>) -> Response {
     if servers.get().is_some() { serve_file("index.html") } else { starting_response() }
 }
 
-/// Passes the WebSocket of the web chat on to the gateway. The page then needs only its own
+/// Hands the connection of a WebSocket over to the gateway. The page then needs only its own
 /// address, also behind a proxy or in a container.
 async fn serve_websocket(State(servers): State<RunningServers>, request: Request) -> Response {
     let Some(servers) = servers.get() else { return starting_response() };
-    relay_websocket(servers.websocket, request).await.unwrap_or_else(|error| {
-        (StatusCode::BAD_GATEWAY, format!("the gateway does not answer: {error}\n")).into_response()
-    })
+    let (request, _) = request.into_parts();
+    match servers.websocket_port.adopt(&request).await {
+        // This response is not sent, because the gateway has the socket.
+        Ok(()) => StatusCode::NO_CONTENT.into_response(),
+        Err(error) => {
+            let reason = format!("the gateway does not answer: {error}\n");
+            (StatusCode::BAD_GATEWAY, reason).into_response()
+        }
+    }
 }
 
 fn starting_response() -> Response {

@@ -6,20 +6,27 @@ mod tests;
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use quinn::{Endpoint, Incoming, VarInt};
 use rustls::ServerConfig;
 use switchboard_api::device::v1::error::Code;
-use switchboard_process::{event_loops, tasks::spawn_tracked};
-use tokio::{
-    io::join,
-    net::{TcpListener, TcpStream},
-    time::{Instant, sleep, timeout, timeout_at},
+use switchboard_process::{
+    connections::{Admission, ConnectionSlot, PortLimit},
+    event_loops,
+    http::{DetachedConnection, HttpConnection, RequestHead},
+    tasks::spawn_tracked,
 };
-use tracing::{debug, error, warn};
+use tokio::{
+    io::{AsyncReadExt as _, join, split},
+    net::TcpStream,
+    runtime::Handle,
+    time::{Instant, timeout, timeout_at},
+};
+use tracing::{debug, error};
 
 use super::{
     LoginService,
@@ -30,7 +37,7 @@ use super::{
 use crate::{
     connection::CloseReason,
     connection_task,
-    limits::{ACCEPT_RETRY_PAUSE, CLOSE_TIMEOUT, TCP_UNSENT_BYTES_MAX},
+    limits::{CLOSE_TIMEOUT, TCP_UNSENT_BYTES_MAX},
     metrics::GatewayMetrics,
     transport::{
         DeviceSocket, DeviceStream, Listener, ListenerProtocol, TlsStream, read_proxy_header,
@@ -46,38 +53,118 @@ const WEBSOCKET_PREFIX: &[u8] = b"GE";
 pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
     let Listener { name, socket, protocol } = listener;
     // The listener moves to the event loop of this task, so that no other thread has to notice a device.
-    let socket = match socket.into_std().and_then(TcpListener::from_std) {
+    let socket = match socket.move_to_current_runtime() {
         Ok(socket) => socket,
         Err(error) => return error!(%error, listener = name, "cannot accept connections"),
     };
     loop {
         let event_loop = event_loops::pick();
-        let accepted = tokio::select! {
+        let (stream, address, admission) = tokio::select! {
             () = login.gateway.drain.wait_for_shutdown() => return,
             accepted = event_loops::accept_for(&event_loop, socket.accept()) => accepted,
         };
-        match accepted {
-            Ok((stream, address)) => {
-                let (task_login, protocol) = (login.clone(), protocol.clone());
-                let task = async move {
-                    handle_tcp_connection(&task_login, stream, address, protocol).await;
-                };
-                let task = Box::pin(login.gateway.tasks.track_future(task));
-                event_loop.spawn(async { event_loops::spawn_connection(task) });
-            }
-            Err(error) => {
-                warn!(%error, listener = name, "cannot accept a connection");
-                sleep(ACCEPT_RETRY_PAUSE).await;
-            }
-        }
+        let (task_login, protocol) = (login.clone(), protocol.clone());
+        spawn_login(&login, &event_loop, socket.limit(), admission, move |room| async move {
+            handle_tcp_connection(&task_login, stream, address, protocol, room).await;
+        });
     }
 }
 
-/// The client's IP address, and its slot in the per-address connection limit.
+/// Whether the port that a device has come to has room for it.
+enum PortRoom {
+    /// Without a slot for QUIC, whose connections need no open file.
+    Admitted(Option<ConnectionSlot>),
+    Full,
+}
+
+/// Runs `serve` on `event_loop`. A device that is only going to be refused gets little time.
+fn spawn_login<F: Future<Output = ()> + Send + 'static>(
+    login: &LoginService,
+    event_loop: &Handle,
+    limit: &PortLimit,
+    admission: Admission,
+    serve: impl FnOnce(PortRoom) -> F,
+) {
+    let task: BoxFuture<'static, ()> = match admission {
+        Admission::Admitted(slot) => Box::pin(serve(PortRoom::Admitted(Some(slot)))),
+        Admission::Spare(spare) => {
+            limit.note_full();
+            let refusal = Box::pin(serve(PortRoom::Full));
+            Box::pin(async move {
+                tokio::select! {
+                    () = refusal => {}
+                    () = spare.wait_for_dismissal() => {}
+                }
+            })
+        }
+    };
+    let task = login.gateway.tasks.track_future(task);
+    event_loop.spawn(async { event_loops::spawn_connection(task) });
+}
+
+/// The WebSocket port of a gateway, for devices that have connected to an HTTP port of its process.
+#[derive(Clone)]
+pub struct WebSocketPort {
+    login: Weak<LoginService>,
+    limit: Arc<PortLimit>,
+}
+
+impl WebSocketPort {
+    pub(crate) fn of(login: &Arc<LoginService>, listener: &Listener) -> Option<Self> {
+        let is_websocket = matches!(listener.protocol, ListenerProtocol::WebSocket);
+        let limit = listener.socket.limit().clone();
+        is_websocket.then(|| Self { login: Arc::downgrade(login), limit })
+    }
+
+    /// Takes over the connection of `request` and answers it, as if the device had connected to this
+    /// port. The future is boxed, so that its code is compiled in this crate, which is optimized.
+    ///
+    /// # Errors
+    /// If the gateway is stopping, or the connection has ended.
+    pub fn adopt<'a>(&'a self, request: &'a RequestHead) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let login = self.login.upgrade().ok_or(io::ErrorKind::ConnectionRefused)?;
+            let connection = HttpConnection::of_request(request);
+            let connection = connection.ok_or(io::ErrorKind::NotConnected)?;
+            let admission = self.limit.admit().await;
+            let detached = connection.detach(request)?;
+            let task_login = login.clone();
+            spawn_login(
+                &login,
+                &event_loops::pick(),
+                &self.limit,
+                admission,
+                move |room| async move {
+                    handle_adopted_connection(&task_login, detached, room).await;
+                },
+            );
+            Ok(())
+        })
+    }
+}
+
+async fn handle_adopted_connection(
+    login: &Arc<LoginService>,
+    DetachedConnection { socket, peer, request }: DetachedConnection,
+    room: PortRoom,
+) {
+    let ip = peer.ip().to_canonical();
+    let stream =
+        match TcpStream::from_std(socket).and_then(|it| set_socket_options(&it).map(|()| it)) {
+            Ok(stream) => DeviceStream::Tcp(stream),
+            Err(error) => return debug!(peer = %ip, %error, "connection ended before its login"),
+        };
+    let slot = login.address_limiter.acquire(ip);
+    let client = ClientAddress { ip, slot, room, lacks_proxy_header: false };
+    handle_websocket_connection(login, stream, &request, client, login.hello_deadline()).await;
+}
+
+/// The client's IP address, and its slots in the limits of connections.
 struct ClientAddress {
     ip: IpAddr,
     /// `None` if the address has reached its limit.
     slot: Option<AddressSlot>,
+    room: PortRoom,
     /// Whether the connection comes from a trusted proxy that has sent no valid PROXY header.
     lacks_proxy_header: bool,
 }
@@ -87,11 +174,12 @@ async fn handle_tcp_connection(
     mut stream: TcpStream,
     address: SocketAddr,
     protocol: ListenerProtocol,
+    room: PortRoom,
 ) {
     let hello_deadline = login.hello_deadline();
     let peer = address.ip().to_canonical();
     let client = match set_socket_options(&stream) {
-        Ok(()) => identify_client(login, &mut stream, peer, hello_deadline).await,
+        Ok(()) => identify_client(login, &mut stream, peer, room, hello_deadline).await,
         Err(error) => Err(error),
     };
     let client = match client {
@@ -105,7 +193,7 @@ async fn handle_tcp_connection(
         }
         ListenerProtocol::WebSocket => {
             let stream = DeviceStream::Tcp(stream);
-            Box::pin(handle_websocket_connection(login, stream, client, hello_deadline)).await;
+            Box::pin(handle_websocket_connection(login, stream, &[], client, hello_deadline)).await;
         }
         ListenerProtocol::Tls(config) => {
             Box::pin(handle_tls_connection(login, stream, config, client, hello_deadline)).await;
@@ -132,6 +220,7 @@ async fn identify_client(
     login: &LoginService,
     stream: &mut TcpStream,
     peer: IpAddr,
+    room: PortRoom,
     hello_deadline: Instant,
 ) -> io::Result<ClientAddress> {
     let is_proxy = is_trusted(&login.gateway.config.trusted_proxies, peer);
@@ -141,7 +230,7 @@ async fn identify_client(
     };
     let ip = header.and_then(|header| header.client).unwrap_or(peer);
     let slot = login.address_limiter.acquire(ip);
-    Ok(ClientAddress { ip, slot, lacks_proxy_header: is_proxy && header.is_none() })
+    Ok(ClientAddress { ip, slot, room, lacks_proxy_header: is_proxy && header.is_none() })
 }
 
 async fn handle_tls_connection(
@@ -171,23 +260,30 @@ async fn handle_tls_connection(
         };
     let stream = DeviceStream::Tls(stream);
     if is_http {
-        handle_websocket_connection(login, stream, client, hello_deadline).await;
+        handle_websocket_connection(login, stream, &[], client, hello_deadline).await;
     } else {
         log_in(login, DeviceSocket::delimited(stream), client, hello_deadline).await;
     }
 }
 
+/// `received` has been read from `stream` already.
 async fn handle_websocket_connection(
     login: &Arc<LoginService>,
     mut stream: DeviceStream,
+    received: &[u8],
     mut client: ClientAddress,
     hello_deadline: Instant,
 ) {
     let (config, peer) = (&login.gateway.config, client.ip);
     let mut address = peer;
-    let upgrading = upgrade(&mut stream, hello_deadline, &config.allowed_origins, |headers| {
-        address = client_of_request(&config.trusted_proxies, peer, headers);
-    });
+    let upgrading = async {
+        let (reader, writer) = split(&mut stream);
+        let mut whole = join(received.chain(reader), writer);
+        let find_client = |headers: &_| {
+            address = client_of_request(&config.trusted_proxies, peer, headers);
+        };
+        upgrade(&mut whole, hello_deadline, &config.allowed_origins, find_client).await
+    };
     if let Err(status) = Box::pin(upgrading).await {
         debug!(%address, %status, "WebSocket refused");
         GatewayMetrics::count_refusal(status.as_str());
@@ -243,7 +339,8 @@ async fn handle_quic_connection(login: &Arc<LoginService>, incoming: Incoming) {
         }
     };
     // The stream keeps the connection open after `connection` is dropped.
-    let client = ClientAddress { ip, slot, lacks_proxy_header: false };
+    let client =
+        ClientAddress { ip, slot, room: PortRoom::Admitted(None), lacks_proxy_header: false };
     let socket = DeviceSocket::delimited(DeviceStream::Quic(Box::new(join(receive, send))));
     log_in(login, socket, client, hello_deadline).await;
 }
@@ -256,28 +353,30 @@ async fn log_in(
     hello_deadline: Instant,
 ) {
     let address = client.ip;
-    let logged_in = match client.slot {
+    let logged_in = match (client.slot, client.room) {
         _ if client.lacks_proxy_header => {
             let message = "no valid PROXY header before the first frame: the proxy must send one";
             Err(CloseReason::error(Code::Protocol, message, Duration::ZERO))
         }
-        None => {
-            let message = "too many connections from this address";
-            Err(CloseReason::error(Code::TooManyConnections, message, Duration::from_secs(5)))
-        }
-        Some(slot) => {
+        (_, PortRoom::Full) => Err(too_many_connections("this gateway has too many connections")),
+        (None, _) => Err(too_many_connections("too many connections from this address")),
+        (Some(address_slot), PortRoom::Admitted(port_slot)) => {
             let logged_in = handshake::log_in(login, &mut socket, hello_deadline).await;
-            logged_in.map(|device| (device, slot))
+            logged_in.map(|device| (device, (address_slot, port_slot)))
         }
     };
     match logged_in {
-        Ok(((registration, conversation), slot)) => {
+        Ok(((registration, conversation), slots)) => {
             debug!(%address, connection_id = registration.handle.connection_id, "logged in");
-            connection_task::spawn(socket, registration, conversation, slot);
+            connection_task::spawn(socket, registration, conversation, slots);
         }
         Err(reason) => {
             debug!(%address, ?reason, "login refused");
             connection_task::close(&mut socket, reason).await;
         }
     }
+}
+
+fn too_many_connections(message: &'static str) -> CloseReason {
+    CloseReason::error(Code::TooManyConnections, message, Duration::from_secs(5))
 }

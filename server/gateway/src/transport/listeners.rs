@@ -5,9 +5,9 @@ use std::{io, net::SocketAddr, sync::Arc};
 use rustls::ServerConfig;
 use switchboard_process::{
     BindError, bind,
+    connections::{LimitedListener, PortRule, ServerPorts},
     tls::{Credentials, Identity},
 };
-use tokio::net::TcpListener;
 
 use super::quic;
 use crate::{config::GatewayConfig, start_error::GatewayStartError};
@@ -26,10 +26,23 @@ pub(crate) enum ListenerProtocol {
     Tls(Arc<ServerConfig>),
 }
 
+impl ListenerProtocol {
+    /// Devices may have all open files that the process can spare.
+    fn port_rule(&self) -> PortRule {
+        let name = match self {
+            Self::Tcp => "TCP",
+            Self::WebSocket => "WebSocket",
+            Self::Tls(_) => "TLS",
+        };
+        let advice = "raise the limit of open files, or add gateways";
+        PortRule { name, connections_max: usize::MAX, files_divisor: 1, advice }
+    }
+}
+
 /// A bound TCP listener.
 pub(crate) struct Listener {
     pub(crate) name: &'static str,
-    pub(crate) socket: TcpListener,
+    pub(crate) socket: LimitedListener,
     pub(crate) protocol: ListenerProtocol,
 }
 
@@ -44,6 +57,7 @@ impl Listeners {
     pub(crate) fn bind(
         config: &GatewayConfig,
         credentials: &Credentials,
+        ports: &ServerPorts,
     ) -> Result<Self, GatewayStartError> {
         let identity = match (&config.tls_cert, &config.tls_key) {
             (Some(certificate), Some(key)) => {
@@ -58,15 +72,17 @@ impl Listeners {
         ] {
             require_loopback(config, key, address, "plain text")?;
             if let Some(address) = address {
-                tcp.push(Listener { name, socket: bind(key, address)?, protocol });
+                let socket = ports.limit(bind(key, address)?, protocol.port_rule());
+                tcp.push(Listener { name, socket, protocol });
             }
         }
         let mut quic = None;
         if let Some(identity) = &identity {
             if let Some(address) = config.listen_tls {
                 let tls = Arc::new(identity.server_config(&[ALPN_FRAMES, ALPN_HTTP])?);
-                let (name, socket) = ("gateway-tls", bind("listen_tls", address)?);
-                tcp.push(Listener { name, socket, protocol: ListenerProtocol::Tls(tls) });
+                let protocol = ListenerProtocol::Tls(tls);
+                let socket = ports.limit(bind("listen_tls", address)?, protocol.port_rule());
+                tcp.push(Listener { name: "gateway-tls", socket, protocol });
             }
             if let Some(address) = config.listen_quic {
                 let tls = identity.server_config(&[ALPN_FRAMES])?;

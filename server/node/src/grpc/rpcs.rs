@@ -46,7 +46,7 @@ rpc_table! {
         check: check_namespaces(&caller, request.writes.iter().map(|write| write.key.as_ref())),
         check: check_batch(&request, request.writes.len()),
         check: valid(request.writes.iter().try_for_each(validate::value_write)),
-        serve: values::serve_writes(&store.values, request.writes).await,
+        serve: values::write(&store.values, &store.history, &caller, request.writes).await,
         forward: WriteValues,
         from_cell: values::answer_writes(&store.values, request, ThisCell).await,
         answer: values::answer_writes(&store.values, request, ThisNode).await,

@@ -4,7 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, future::BoxFuture};
-use switchboard_api::v1::{self, ItemStatus, get_values_response, write_values_response};
+use switchboard_api::v1::{
+    self, ItemStatus, get_values_response, value_write::Operation, write_values_response,
+};
 use switchboard_engine::{Command, ValueKey, ValueOutcome, ValueReply};
 use switchboard_service::{grpc::Caller, tasks};
 use switchboard_wire as wire;
@@ -14,6 +16,7 @@ use tonic::{Code, Status};
 use crate::{
     cluster::holding::Reach,
     errors,
+    history::{ClusterHistory, EventKind, calls::record_call},
     limits::{RETRY_AFTER, STREAM_RESPONSES_MAX, VALUE_PAGE_DEFAULT},
     responses::ResponseStream,
     values::{
@@ -64,7 +67,22 @@ pub(super) async fn get(
     Ok(v1::GetValuesResponse { results: results.collect() })
 }
 
-/// `ValueService.Write`, which the HTTP API uses too.
+/// `ValueService.Write`. A request with a flush is recorded, also if its caller leaves.
+pub(super) async fn write(
+    values: &Arc<NodeValues>,
+    history: &ClusterHistory,
+    caller: &Caller,
+    writes: Vec<v1::ValueWrite>,
+) -> Result<v1::WriteValuesResponse, Status> {
+    let is_flush = |write: &v1::ValueWrite| write.operation() == Operation::FlushShard;
+    if !writes.iter().any(is_flush) {
+        return serve_writes(values, writes).await;
+    }
+    let event = EventKind::Flush.event("FLUSH_SHARD: empty a namespace in a shard");
+    record_call(history, caller, event, serve_writes(values, writes)).await
+}
+
+/// Makes the writes of a client, also for the HTTP API.
 pub fn serve_writes(
     values: &Arc<NodeValues>,
     messages: Vec<v1::ValueWrite>,

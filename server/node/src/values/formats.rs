@@ -36,7 +36,7 @@ impl NodeValues {
         Ok(self.replicas.require(needed, call)?)
     }
 
-    pub(super) fn check_format_supports_values(&self) -> ValueResult<()> {
+    pub fn check_format_supports_values(&self) -> ValueResult<()> {
         self.check_format(FormatFeature::Values, "using values")
     }
 

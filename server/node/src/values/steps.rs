@@ -14,7 +14,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_api::v1::{
     self, forwarded_answer::Answer, forwarded_call::Call, run_steps_response::Stop,
 };
-use switchboard_engine::{FormatFeature, KeyRouting};
+use switchboard_engine::{FormatFeature, KeyRouting, MetaState};
 use switchboard_raft::{
     Group, NodeId,
     executor::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets},
@@ -124,12 +124,17 @@ impl NodeValues {
     }
 
     /// False if the cluster has executors, or if this node may only not have heard of them yet.
+    ///
+    /// A cluster that is being founded has no format or the oldest one, which has no values. It gets
+    /// values and executors at once.
     pub fn is_sure_of_no_executors(&self) -> bool {
         let meta = self.replicas.meta();
         let is_current = meta.is_leader() || meta.staleness().ms.is_some();
-        let has_caught_up =
-            self.has_caught_up.fetch_or(is_current, Ordering::Relaxed) || is_current;
-        has_caught_up && !self.key_placement().has_executors
+        let has_only_values = |meta: &MetaState| {
+            meta.supports(FormatFeature::Values) && !meta.supports(FormatFeature::Steps)
+        };
+        self.replicas.read_meta(has_only_values)
+            && (self.has_caught_up.fetch_or(is_current, Ordering::Relaxed) || is_current)
     }
 
     /// Makes one attempt. The steps are queued before this returns, so calls keep their order.
@@ -277,6 +282,10 @@ impl NodeValues {
             return Err(errors::no_leader(self.shard_of(&request.routing_key)));
         }
         let placement = self.key_placement();
+        // After the refusal below, the sender would run a transaction in parts.
+        if !placement.has_executors && !self.replicas.is_cell() {
+            return Err(errors::not_yet("this node has not heard of the cluster's format yet"));
+        }
         let decoder = self.step_decoder.get().filter(|_| placement.has_executors);
         let steps = decoder.and_then(|decode| decode(request.steps, placement));
         let steps = steps.ok_or_else(errors::unknown_peer_call)?;

@@ -1,4 +1,5 @@
-//! A listener that limits its connections and closes idle ones, at once when an outage begins.
+//! A listener that limits its connections and closes idle ones: after a timeout, to make room, and
+//! when an outage begins.
 //!
 //! The listener of axum has no limit and never closes a connection that sends no request.
 
@@ -7,34 +8,52 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::Arc,
+    sync::Weak,
     task::{Context, Poll},
 };
 
+use axum::{extract::connect_info::Connected, serve::IncomingStream};
 use futures::{FutureExt as _, future::BoxFuture};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, Sleep, sleep},
 };
 
+use super::connection::{HttpConnection, SharedConnection};
 use crate::{
     Readiness,
-    limits::{HTTP_CONNECTIONS_MAX, HTTP_IDLE_AT_OUTAGE_MAX, HTTP_IDLE_MAX},
+    connections::LimitedListener,
+    limits::{HTTP_IDLE_AT_LIMIT_MIN, HTTP_IDLE_AT_OUTAGE_MAX, HTTP_IDLE_MAX},
 };
 
-/// Accepts at most [`HTTP_CONNECTIONS_MAX`] connections at a time.
 pub(super) struct BoundedListener {
-    listener: TcpListener,
-    permits: Arc<Semaphore>,
+    listener: LimitedListener,
+    /// The admitted connections. Closed ones are removed before the list grows.
+    admitted: Vec<Weak<SharedConnection>>,
     readiness: Readiness,
 }
 
 impl BoundedListener {
-    pub(super) fn new(listener: TcpListener, readiness: &Readiness) -> Self {
-        let permits = Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
-        Self { listener, permits, readiness: readiness.clone() }
+    pub(super) fn new(listener: LimitedListener, readiness: &Readiness) -> Self {
+        Self { listener, admitted: Vec::new(), readiness: readiness.clone() }
+    }
+
+    fn close_longest_idle(&self) {
+        let open = self.admitted.iter().filter_map(Weak::upgrade);
+        let idle = open.filter_map(|connection| Some((connection.idle_since()?, connection)));
+        if let Some((idle_since, connection)) = idle.min_by_key(|(idle_since, _)| *idle_since)
+            && idle_since.elapsed() >= HTTP_IDLE_AT_LIMIT_MIN
+        {
+            self.listener.limit().note_full();
+            connection.close_if_idle(idle_since);
+        }
+    }
+
+    fn add_admitted(&mut self, connection: &HttpConnection) {
+        if self.admitted.len() == self.admitted.capacity() {
+            self.admitted.retain(|connection| connection.strong_count() > 0);
+        }
+        self.admitted.push(connection.downgrade());
     }
 }
 
@@ -43,24 +62,24 @@ impl axum::serve::Listener for BoundedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (IdleTimeoutStream, SocketAddr) {
-        loop {
-            let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else {
-                // Cannot happen: the semaphore is never closed.
-                std::future::pending::<()>().await;
-                continue;
-            };
-            let (stream, peer) = axum::serve::Listener::accept(&mut self.listener).await;
-            // A relayed WebSocket has small frames. Without this option, they only arrive later.
-            let _ = stream.set_nodelay(true);
-            let timeout = Box::pin(sleep(HTTP_IDLE_MAX));
-            let readiness = self.readiness.clone();
-            let is_in_service = readiness.explain_outage().is_none();
-            let outage = async move { drop(readiness.wait_for_outage().await) };
-            let outage = is_in_service.then(|| outage.boxed());
-            let connection =
-                IdleTimeoutStream { stream, timeout, outage, has_request: false, _permit: permit };
-            return (connection, peer);
+        let (socket, peer) = self.listener.accept_uncounted().await;
+        if self.listener.limit().is_full() {
+            self.close_longest_idle();
         }
+        let admission = self.listener.limit().admit().await;
+        let _ = socket.set_nodelay(true);
+        let spare_slot = admission.spare_slot().cloned();
+        let connection = HttpConnection::new(socket, peer, admission);
+        if spare_slot.is_none() {
+            self.add_admitted(&connection);
+        }
+        let dismissal = spare_slot.map(|it| async move { it.wait_for_dismissal().await }.boxed());
+        let timeout = Box::pin(sleep(HTTP_IDLE_MAX));
+        let readiness = self.readiness.clone();
+        let is_in_service = readiness.explain_outage().is_none();
+        let outage = async move { drop(readiness.wait_for_outage().await) };
+        let outage = is_in_service.then(|| outage.boxed());
+        (IdleTimeoutStream { connection, timeout, outage, dismissal }, peer)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -68,15 +87,20 @@ impl axum::serve::Listener for BoundedListener {
     }
 }
 
+impl Connected<IncomingStream<'_, BoundedListener>> for HttpConnection {
+    fn connect_info(stream: IncomingStream<'_, BoundedListener>) -> Self {
+        stream.io().connection.clone()
+    }
+}
+
 /// A connection that fails after [`HTTP_IDLE_MAX`] without reads and writes.
 pub(super) struct IdleTimeoutStream {
-    stream: TcpStream,
+    connection: HttpConnection,
     timeout: Pin<Box<Sleep>>,
     /// `None` once an outage has begun.
     outage: Option<BoxFuture<'static, ()>>,
-    /// True from a read until the next write.
-    has_request: bool,
-    _permit: OwnedSemaphorePermit,
+    /// Resolves when a connection to a full port has had its time.
+    dismissal: Option<BoxFuture<'static, ()>>,
 }
 
 impl IdleTimeoutStream {
@@ -91,9 +115,12 @@ impl IdleTimeoutStream {
             return result;
         }
         if self.outage.take_if(|outage| outage.poll_unpin(context).is_ready()).is_some()
-            && !self.has_request
+            && self.connection.is_idle()
         {
             self.timeout.as_mut().reset(Instant::now() + HTTP_IDLE_AT_OUTAGE_MAX);
+        }
+        if self.dismissal.take_if(|it| it.poll_unpin(context).is_ready()).is_some() {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         self.timeout.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
@@ -105,8 +132,8 @@ impl AsyncRead for IdleTimeoutStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let result = Pin::new(&mut self.stream).poll_read(context, buffer);
-        self.has_request |= result.is_ready();
+        let result =
+            self.connection.poll_socket(context, |it, context| it.poll_read(context, buffer));
         self.check_timeout(context, result)
     }
 }
@@ -117,16 +144,18 @@ impl AsyncWrite for IdleTimeoutStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let result = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.has_request &= result.is_pending();
+        let result =
+            self.connection.poll_socket(context, |it, context| it.poll_write(context, bytes));
+        self.connection.set_write_blocked(result.is_pending());
         self.check_timeout(context, result)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+    /// A TCP socket has nothing to flush.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.connection.poll_socket(context, AsyncWrite::poll_shutdown)
     }
 }

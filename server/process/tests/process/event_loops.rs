@@ -5,10 +5,11 @@ use std::{env, process::Command, sync::mpsc, thread, time::Duration};
 use switchboard_api::v1::{DrainRequest, drain_service_client::DrainServiceClient};
 use switchboard_process::{
     Readiness, Shutdown,
+    connections::PortRule,
     event_loops::EventLoops,
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer},
 };
-use tokio::{net::TcpListener, runtime::Runtime};
+use tokio::runtime::Runtime;
 use tonic::{Status, transport::Channel};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,7 +57,7 @@ fn connections_take_turns_on_the_loops_and_their_calls_stay_there() {
             &Readiness::new(),
             AcceptedCallers::default(),
         );
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = crate::listen(PortRule::GRPC);
         let endpoint =
             Channel::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
         let shutdown = Shutdown::new();

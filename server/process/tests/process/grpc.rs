@@ -12,10 +12,14 @@ use rustls::{
 };
 use switchboard_api::{
     rpc::{AnyMessage, WireCodec},
-    v1::{DrainRequest, drain_service_client::DrainServiceClient},
+    v1::{
+        DrainRequest, ShardMapRequest, cluster_service_client::ClusterServiceClient,
+        drain_service_client::DrainServiceClient,
+    },
 };
 use switchboard_process::{
     Readiness, Shutdown,
+    connections::PortRule,
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, with_reflection},
     http,
     limits::GRPC_REQUEST_BYTES_DEFAULT,
@@ -26,7 +30,7 @@ use switchboard_transport::{Credentials, Endpoint, KeepAlive, endpoint};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
@@ -36,6 +40,7 @@ use tonic_health::pb::{
 };
 
 use crate::bad_requests::{header_flood, oversized_handshake, rapid_resets, tls12_handshake};
+use crate::listen;
 
 /// Longest wait for any condition.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,6 +71,21 @@ impl TestAuthority {
         load(self.0.path(), name)
     }
 
+    /// Writes `admin.pem` and `admin.key`.
+    fn issue_operator_for(&self, life: time::Duration) {
+        let read = |name| fs::read_to_string(self.0.path().join(name)).unwrap();
+        let authority = rcgen::KeyPair::from_pem(&read("ca.key")).unwrap();
+        let authority = rcgen::Issuer::from_ca_cert_pem(&read("ca.pem"), authority).unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        let role = CertificateRole::Operator.uri().try_into().unwrap();
+        params.subject_alt_names.push(rcgen::SanType::URI(role));
+        params.not_after = time::OffsetDateTime::now_utc() + life;
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let certificate = params.signed_by(&pair, &authority).unwrap();
+        fs::write(self.0.path().join("admin.pem"), certificate.pem()).unwrap();
+        fs::write(self.0.path().join("admin.key"), pair.serialize_pem()).unwrap();
+    }
+
     fn issue_for_loopback(&self, name: &str, role: CertificateRole) -> Credentials {
         self.issue(name, role, "127.0.0.1")
     }
@@ -80,10 +100,15 @@ fn load(dir: &Path, name: &str) -> Credentials {
 switchboard_process::rpcs! {
     |nothing: (), caller, request|
     DrainService::Drain for [Operator] => Err(Status::unimplemented("nothing to drain")),
+    ClusterService::ShardMap for [Application, Operator, Node] => Err(Status::unimplemented("no map")),
 }
 
 /// Starts a server that has health checks, reflection and `Drain`. It ends with the test.
 async fn start(credentials: Credentials) -> SocketAddr {
+    start_with_rule(credentials, PortRule::GRPC).await
+}
+
+async fn start_with_rule(credentials: Credentials, rule: PortRule) -> SocketAddr {
     let accepted = AcceptedCallers { credentials, insecure: false };
     let server = with_reflection(GrpcServer::new(
         rpcs(&Arc::default()),
@@ -92,7 +117,7 @@ async fn start(credentials: Credentials) -> SocketAddr {
         accepted,
     ))
     .unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = listen(rule);
     let address = listener.local_addr().unwrap();
     server.spawn(listener, &Shutdown::new());
     address
@@ -249,6 +274,48 @@ async fn new_connections_use_replaced_certificates_and_authorities() {
 }
 
 #[tokio::test]
+async fn a_connection_ends_with_its_certificate_and_comes_back_with_the_renewed_one() {
+    let authority = TestAuthority::new();
+    let address = start(authority.issue_for_loopback("store-1", CertificateRole::Node)).await;
+    // On a busy machine, a certificate may expire before it is used.
+    let mut life = time::Duration::SECOND;
+    let (channel, mut watch) = loop {
+        life *= 2;
+        authority.issue_operator_for(life);
+        let channel = endpoint_at(address, &load(authority.0.path(), "admin")).connect_lazy();
+        let mut health = HealthClient::new(channel.clone());
+        if let Ok(watch) = health.watch(HealthCheckRequest::default()).await {
+            break (channel, watch.into_inner());
+        }
+    };
+    let stream_ends = async { while let Ok(Some(_)) = watch.message().await {} };
+    timeout(TIMEOUT + life.unsigned_abs(), stream_ends).await.expect("the stream is cut");
+    assert!(check_health(channel.clone()).await.is_err());
+    authority.issue_operator_for(time::Duration::DAY);
+    check_health(channel).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_full_port_refuses_applications_and_takes_probes_operators_and_nodes() {
+    let authority = TestAuthority::new();
+    let credentials = authority.issue_for_loopback("store-1", CertificateRole::Node);
+    let rule = PortRule { connections_max: 0, ..PortRule::GRPC };
+    let address = start_with_rule(credentials, rule).await;
+    for (role, expected) in [
+        (CertificateRole::Application, Code::Unavailable),
+        (CertificateRole::Operator, Code::Unimplemented),
+        (CertificateRole::Node, Code::Unimplemented),
+    ] {
+        let credentials = authority.issue_for_loopback(role.as_str(), role);
+        call(address, &credentials).await.unwrap();
+        let mut client =
+            ClusterServiceClient::new(endpoint_at(address, &credentials).connect_lazy());
+        let status = client.shard_map(ShardMapRequest::default()).await.unwrap_err();
+        assert_eq!(status.code(), expected, "{role}: {status}");
+    }
+}
+
+#[tokio::test]
 async fn clients_with_old_tls_or_oversized_handshakes_are_refused() {
     metrics::recorder();
     let authority = TestAuthority::new();
@@ -270,7 +337,7 @@ async fn connections_that_flood_the_server_are_closed() {
 
 #[tokio::test]
 async fn connections_that_flood_the_http_port_are_closed() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = listen(PortRule::HTTP);
     let shutdown = Shutdown::new();
     let address = http::serve(listener, &Readiness::new(), axum::Router::new(), &shutdown).unwrap();
     let endless_headers = ["GET /healthz HTTP/1.1\r\n", &"a: b\r\n".repeat(100_000)].concat();
@@ -304,7 +371,7 @@ async fn a_watcher_of_health_gets_each_status_once() {
     let accepted = AcceptedCallers::default();
     let server =
         with_reflection(GrpcServer::new(Vec::new(), OPTIONS, &readiness, accepted)).unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = listen(PortRule::GRPC);
     let endpoint = endpoint_at(listener.local_addr().unwrap(), &Credentials::default());
     let stop = shutdown.token();
     tokio::spawn(server.serve(listener, stop.clone()));

@@ -11,15 +11,19 @@ use rustls::{
     version::TLS12,
 };
 use switchboard_process::{
-    Readiness, Shutdown, bind, http,
+    Readiness, Shutdown,
+    connections::PortRule,
+    http::{self, HttpConnection},
     http_client::{HttpClient, tls_config},
-    tls::{CertificateAuthority, CertificateRequest},
+    tls::{CertificateAuthority, CertificateRequest, CertificateRole},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
+    sync::Semaphore,
 };
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 async fn get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
@@ -34,7 +38,7 @@ async fn get(address: SocketAddr, path: &str) -> String {
 async fn the_server_offers_health_readiness_metrics_and_further_routes() {
     let shutdown = Shutdown::new();
     let readiness = Readiness::new();
-    let listener = bind("http", "127.0.0.1:0".parse().unwrap()).unwrap();
+    let listener = crate::listen(PortRule::HTTP);
     let routes = axum::Router::new().route("/", axum::routing::get(async || "console"));
     let address = http::serve(listener, &readiness, routes, &shutdown).unwrap();
 
@@ -50,6 +54,45 @@ async fn the_server_offers_health_readiness_metrics_and_further_routes() {
     shutdown.trigger();
     assert!(shutdown.drain(Duration::from_secs(60)).await);
     assert!(TcpStream::connect(address).await.is_err());
+}
+
+#[tokio::test]
+async fn a_full_port_answers_probes_and_closes_only_idle_connections_to_make_room() {
+    let (release, requests) = (CancellationToken::new(), Arc::new(Semaphore::new(0)));
+    let (released, arrived) = (release.clone(), requests.clone());
+    let slow = async move || {
+        arrived.add_permits(1);
+        released.cancelled().await;
+    };
+    let for_clients = async |request: http::RequestHead| {
+        let connection = HttpConnection::of_request(&request).unwrap();
+        if connection.admit_as(CertificateRole::Application).is_ok() { "served" } else { "refused" }
+    };
+    let routes = axum::Router::new()
+        .route("/slow", axum::routing::get(slow))
+        .route("/client", axum::routing::get(for_clients));
+    let listener = crate::listen(PortRule { connections_max: 2, ..PortRule::HTTP });
+    let address = http::serve(listener, &Readiness::new(), routes, &Shutdown::new()).unwrap();
+    let mut busy = TcpStream::connect(address).await.unwrap();
+    busy.write_all(b"GET /slow HTTP/1.0\r\n\r\n").await.unwrap();
+    requests.acquire().await.unwrap().forget();
+    let mut idle = TcpStream::connect(address).await.unwrap();
+    while get(address, "/client").await.ends_with("refused") {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(idle.read(&mut [0]).await.unwrap(), 0, "closed, although `busy` is older");
+
+    let mut second = TcpStream::connect(address).await.unwrap();
+    second.write_all(b"GET /slow HTTP/1.0\r\n\r\n").await.unwrap();
+    requests.acquire().await.unwrap().forget();
+    assert!(get(address, "/client").await.ends_with("refused"));
+    for path in ["/healthz", "/metrics"] {
+        assert!(get(address, path).await.starts_with("HTTP/1.1 200"), "{path}");
+    }
+    release.cancel();
+    let mut response = String::new();
+    busy.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.0 200"), "{response}");
 }
 
 #[tokio::test]

@@ -8,3 +8,11 @@ mod grpc;
 mod http;
 mod http_client;
 mod tls;
+
+use switchboard_process::connections::{LimitedListener, PortRule, ServerPorts};
+
+/// Binds a free port on loopback.
+fn listen(rule: PortRule) -> LimitedListener {
+    let listener = switchboard_process::bind("listen", ([127, 0, 0, 1], 0).into()).unwrap();
+    ServerPorts::default().limit(listener, rule)
+}

@@ -41,7 +41,7 @@ fn get(plan: &mut CommandPlan, patterns: &[Bytes]) -> RespResult<()> {
         ("appendonly", "yes".to_owned()),
         ("cluster-enabled", "no".to_owned()),
         ("databases", RESP_DATABASES.to_string()),
-        ("maxclients", plan.server.connections_max.to_string()),
+        ("maxclients", plan.server.port_limit.connections_max().to_string()),
         ("maxmemory", store.values.memory_bytes_max().to_string()),
         ("maxmemory-policy", "noeviction".to_owned()),
         ("port", plan.server.port.to_string()),

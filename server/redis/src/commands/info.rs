@@ -76,7 +76,8 @@ pub(super) fn describe_server(plan: &mut CommandPlan, wanted: &[Bytes]) -> RespR
 
 /// Each section with its fields, separated by spaces.
 fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
-    let RespServer { store, totals, channels, port, connections_max, run_id, .. } = server;
+    let RespServer { store, totals, channels, port, port_limit, run_id, .. } = server;
+    let connections_max = port_limit.connections_max();
     let (version, uptime) = (env!("CARGO_PKG_VERSION"), store.started_at.elapsed().as_secs());
     let replicas = store.replicas.shard_replicas();
     let used: u64 = replicas.iter().map(|it| it.shard().value_stats().memory_bytes).sum();

@@ -15,11 +15,21 @@ use super::outage::ClientConnection;
 use crate::{
     CertificateRole, ProcessCertificate,
     limits::LOG_THROTTLE_INTERVAL,
-    log_lines::{LogThrottle, printable},
+    log_lines::{LogThrottle, printable_line},
+    unix_seconds,
 };
 
 /// Limits the log lines about refused calls.
 static LOG_THROTTLE: LogThrottle = LogThrottle::new(LOG_THROTTLE_INTERVAL);
+
+/// The last role has the best claim to a connection.
+const ROLES_BY_RANK: [CertificateRole; 5] = [
+    CertificateRole::Application,
+    CertificateRole::Gateway,
+    CertificateRole::Chat,
+    CertificateRole::Operator,
+    CertificateRole::Node,
+];
 
 /// The calling process, and what it has said about its call.
 #[derive(Clone, Debug)]
@@ -96,6 +106,35 @@ impl Caller {
         self.watch_slots.clone().try_acquire_owned().ok()
     }
 
+    /// How long the caller's certificate stays valid, which it is during its last second too.
+    pub(super) fn remaining_certificate_life(&self) -> Duration {
+        let Some(certificate) = &self.certificate else { return Duration::MAX };
+        let seconds = certificate.expires_at.saturating_sub(unix_seconds()).saturating_add(1);
+        Duration::from_secs(seconds.try_into().unwrap_or(0))
+    }
+
+    /// Checks that the port has room for the caller's connection. `roles` may make the call.
+    ///
+    /// In plain text, only the call tells who calls. Operators begin with calls that applications
+    /// make too, so only a call that `needs_service` is refused then.
+    ///
+    /// # Errors
+    /// UNAVAILABLE if the port is full.
+    pub(super) fn check_admission(
+        &self,
+        roles: &[CertificateRole],
+        needs_service: bool,
+    ) -> Result<(), Status> {
+        let Some(connection) = &self.connection else { return Ok(()) };
+        let mut by_rank = ROLES_BY_RANK.into_iter();
+        let role = match &self.certificate {
+            Some(certificate) => by_rank.rfind(|role| certificate.roles.contains(role)),
+            None => by_rank.find(|role| roles.contains(role)),
+        };
+        let needs_slot = self.certificate.is_some() || needs_service;
+        connection.admit_call(role.unwrap_or(CertificateRole::Application), needs_slot)
+    }
+
     /// Lets go of the caller's connection as soon as the server is out of service.
     pub fn mark_as_client(&self) {
         if let Some(connection) = &self.connection {
@@ -145,7 +184,7 @@ fn refusal_status(call: &str, roles: &[CertificateRole], caller: &ProcessCertifi
         found if found.is_empty() => "no role".to_owned(),
         found => format!("the role {found}"),
     };
-    let name = printable(&caller.name);
+    let name = printable_line(&caller.name);
     let message =
         format!("{call} needs the role {needed}, but the certificate of `{name}` has {role}");
     let reason =

@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 
 use futures::{StreamExt as _, stream};
-use http_body::Frame;
+use http_body::{Body as _, Frame};
 use http_body_util::{BodyStream, StreamBody};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{
@@ -64,6 +64,10 @@ where
                 response = response => response?,
                 () = ended.cancelled() => return Ok(shutting_down_status().into_http()),
             };
+            // An error such as NOT_FOUND is in the headers, which must then end the stream.
+            if response.body().is_end_stream() {
+                return Ok(response);
+            }
             Ok(response.map(|body| cancellable_response(body, ended, end_requests)))
         })
     }
@@ -93,4 +97,24 @@ fn shutting_down_trailers() -> Result<Frame<Bytes>, Status> {
 
 fn shutting_down_status() -> Status {
     Status::unavailable("the server is shutting down")
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::Full;
+    use tonic::Code;
+
+    use super::*;
+
+    /// Otherwise clients miss the trailers, and report another status. That of tonic does not.
+    #[tokio::test]
+    async fn the_check_of_an_unknown_service_ends_with_the_headers_of_not_found() {
+        let (_, health) = tonic_health::server::health_reporter();
+        let mut service = CancellableStreams::new(health, &CancellationToken::new());
+        let check_of_x = Body::new(Full::new(Bytes::from_static(b"\0\0\0\0\x03\x0a\x01x")));
+        let request = http::Request::post("/grpc.health.v1.Health/Check").body(check_of_x).unwrap();
+        let response = service.call(request).await.unwrap();
+        assert_eq!(Status::from_header_map(response.headers()).unwrap().code(), Code::NotFound);
+        assert!(response.body().is_end_stream());
+    }
 }

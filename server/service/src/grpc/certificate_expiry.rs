@@ -5,7 +5,7 @@ use tracing::warn;
 
 use crate::{
     CertificateDates, explain_nearest_expiry,
-    limits::{EXPIRY_CHECK_INTERVAL, EXPIRY_WARNING_INTERVAL},
+    limits::{EXPIRY_CHECK_INTERVAL, EXPIRY_WARNING_INTERVAL, LAST_EXPIRY_CHECK_INTERVAL},
     log_lines::LogThrottle,
     unix_seconds,
 };
@@ -17,7 +17,11 @@ pub(super) async fn watch(credentials: Credentials) {
         // This loads changed files, also while nobody connects.
         drop(credentials.certificate());
         let certificates = CertificateDates::of_credentials(&credentials);
+        let mut pause = EXPIRY_CHECK_INTERVAL;
         if let Some(own) = certificates.first() {
+            if own.expires_at.abs_diff(unix_seconds()) <= 2 * EXPIRY_CHECK_INTERVAL.as_secs() {
+                pause = LAST_EXPIRY_CHECK_INTERVAL;
+            }
             metrics::gauge!("switchboard_certificate_expires_timestamp_seconds")
                 .set(own.expires_at as f64);
         }
@@ -26,6 +30,6 @@ pub(super) async fn watch(credentials: Credentials) {
         {
             warn!("{alarm}");
         }
-        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+        tokio::time::sleep(pause).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A connection that ends with its server.
+//! A connection that its server can cut, and that ends with its server.
 //!
 //! tonic runs each connection in a task of its own, which outlives the server until the client answers.
 //! That task holds the handlers, so a silent client would keep the data directory locked.
@@ -20,22 +20,20 @@ use super::{
 
 pub(super) struct ServedConnection {
     accepted: AcceptedConnection,
-    server_end: Pin<Box<WaitForCancellationFutureOwned>>,
+    cut: Pin<Box<WaitForCancellationFutureOwned>>,
     _reports_close: DropGuard,
 }
 
 impl ServedConnection {
     pub(super) fn new(
         accepted: AcceptedConnection,
-        server_end: &CancellationToken,
+        cut: CancellationToken,
         reports_close: DropGuard,
     ) -> Self {
-        // A token of its own, because each poll takes the token's lock.
-        let server_end = Box::pin(server_end.child_token().cancelled_owned());
-        Self { accepted, server_end, _reports_close: reports_close }
+        Self { accepted, cut: Box::pin(cut.cancelled_owned()), _reports_close: reports_close }
     }
 
-    /// Polls a read or a write. Once the server has ended, it fails instead of waiting.
+    /// Polls a read or a write. Once the connection is cut, it fails instead of waiting.
     fn poll_stream<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -43,7 +41,7 @@ impl ServedConnection {
     ) -> Poll<io::Result<T>> {
         match poll_io(Pin::new(&mut self.accepted.stream), context) {
             Poll::Pending => {
-                let end = self.server_end.as_mut().poll(context);
+                let end = self.cut.as_mut().poll(context);
                 end.map(|()| Err(io::ErrorKind::ConnectionAborted.into()))
             }
             ready => ready,

@@ -1,18 +1,20 @@
 //! Gives each connection a server of tonic, on the event loop of its socket. tonic spawns the tasks
 //! of a connection where its server runs, and closes connections gracefully only with their server.
 
-use std::{collections::HashMap, convert::Infallible, future::pending, pin::pin};
+use std::{
+    collections::HashMap, convert::Infallible, future::pending, pin::pin, sync::Arc, time::Duration,
+};
 
 use futures::{Stream, StreamExt as _, stream};
-use tokio::{runtime, task::JoinSet};
-use tokio_util::{either::Either, sync::CancellationToken};
+use tokio::{runtime, task::JoinSet, time::sleep};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::{Error, Server};
 
 use super::{
     connection::ServedConnection, dispatch::Dispatcher, incoming::AcceptedConnection,
     outage::ClientConnection,
 };
-use crate::{Readiness, event_loops};
+use crate::{Readiness, event_loops, limits::EXPIRED_CALLS_TIME_MAX};
 
 pub(super) struct ConnectionServers {
     pub(super) server: Server,
@@ -60,24 +62,55 @@ impl ConnectionServers {
         mut accepted: AcceptedConnection,
         server_end: &CancellationToken,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let is_socket = matches!(accepted.stream, Either::Left(_));
-        let client = is_socket.then(|| ClientConnection::new(&self.readiness));
+        let spare_slot = accepted.admission.as_ref().map(|it| it.spare_slot().cloned());
+        let client = spare_slot.map(|spare| ClientConnection::new(&self.readiness, spare));
         accepted.caller.connection.clone_from(&client);
-        let closing = self.shutdown.child_token();
-        let connection = ServedConnection::new(accepted, server_end, closing.clone().drop_guard());
-        let unwanted = async move {
-            match client {
-                Some(client) => client.wait_until_unwanted().await,
-                None => pending().await,
-            }
-        };
+        let certificate_life = accepted.caller.remaining_certificate_life();
+        let closed = CancellationToken::new();
+        let cut = server_end.child_token();
+        let connection = ServedConnection::new(accepted, cut.clone(), closed.clone().drop_guard());
+        let close = self.shutdown.child_token();
+        let supervision = supervise(client, certificate_life, close.clone(), cut);
+        let server_close = closed.clone();
         let close = async move {
-            closing.run_until_cancelled(unwanted).await;
+            server_close.run_until_cancelled(close.cancelled()).await;
         };
         // The server would close its connection at the end of this stream.
         let only_connection =
             stream::iter([Ok::<_, Infallible>(connection)]).chain(stream::pending());
         let server = self.server.clone();
-        server.serve_with_incoming_shutdown(self.dispatcher.clone(), only_connection, close)
+        let serving =
+            server.serve_with_incoming_shutdown(self.dispatcher.clone(), only_connection, close);
+        async move { tokio::join!(serving, closed.run_until_cancelled(supervision)).0 }
     }
+}
+
+/// Cancels `close` to send HTTP/2's GOAWAY, after which calls in flight go on. Cancels `cut` to end
+/// them too.
+///
+/// The life of a certificate is measured from the handshake. So a system clock that jumps does not
+/// cut a node off from its cluster.
+async fn supervise(
+    client: Option<Arc<ClientConnection>>,
+    certificate_life: Duration,
+    close: CancellationToken,
+    cut: CancellationToken,
+) {
+    let Some(client) = client else { return };
+    let close_if_unwanted = async {
+        client.wait_until_unwanted().await;
+        close.cancel();
+        pending().await
+    };
+    let close_at_expiry = async {
+        sleep(certificate_life).await;
+        close.cancel();
+        sleep(EXPIRED_CALLS_TIME_MAX).await;
+    };
+    tokio::select! {
+        () = close_if_unwanted => {}
+        () = close_at_expiry => {}
+        () = client.wait_for_dismissal() => {}
+    }
+    cut.cancel();
 }

@@ -102,6 +102,7 @@ impl Dispatcher {
             let serve = self.standard_services.get(service).ok_or_else(unknown_method)?;
             return Ok(serve(request));
         };
+        caller.check_admission(permission.roles, rpc.needs_service)?;
         let mut grpc =
             Grpc::new(WireCodec::default()).max_decoding_message_size(rpc.request_bytes_max);
         let mut caller = caller.clone();

@@ -1,7 +1,7 @@
 //! Accepts the connections of a gRPC server, with TLS if the process has certificates.
 //!
-//! Each handshake has a timeout, and the number of concurrent handshakes is limited. So a slow or
-//! malicious client can delay the new connections of other clients, but never their calls.
+//! Handshakes run concurrently and count as connections of the port, and each has a timeout. So a slow
+//! or malicious client delays no other.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use rustls::ServerConfig;
 use switchboard_transport::{Credentials, TLS_READ_BUFFER_BYTES};
 use tokio::{
     io::{BufReader, DuplexStream},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     runtime,
     sync::mpsc,
     time::timeout,
@@ -21,8 +21,10 @@ use tracing::{debug, warn};
 
 use super::Caller;
 use crate::{
-    ProcessCertificate, event_loops,
-    limits::{ACCEPT_RETRY_PAUSE, HANDSHAKE_MAX, HANDSHAKES_MAX, LOG_THROTTLE_INTERVAL},
+    ProcessCertificate,
+    connections::{Admission, LimitedListener},
+    event_loops,
+    limits::{HANDSHAKE_MAX, LOG_THROTTLE_INTERVAL},
     log_lines::LogThrottle,
 };
 
@@ -35,19 +37,20 @@ pub struct AcceptedCallers {
     pub insecure: bool,
 }
 
-/// Bounds of the TLS handshakes of one listener.
-#[derive(Clone, Copy)]
-struct HandshakeLimits {
-    at_once: usize,
-    duration: Duration,
-}
-
 type PlainOrTlsStream = Either<TcpStream, TlsStream<BufReader<TcpStream>>>;
 pub(super) type SocketOrPipe = Either<PlainOrTlsStream, DuplexStream>;
 
 pub(super) struct AcceptedConnection {
     pub(super) stream: SocketOrPipe,
     pub(super) caller: Caller,
+    /// `None` for a pipe.
+    pub(super) admission: Option<Admission>,
+}
+
+impl AcceptedConnection {
+    fn new(stream: SocketOrPipe, caller: Caller) -> Self {
+        Self { stream, caller, admission: None }
+    }
 }
 
 /// Why a connection was refused.
@@ -61,15 +64,16 @@ enum RefusedConnection {
     Handshake(#[from] io::Error),
     #[error("the certificate cannot be read")]
     Certificate,
+    #[error("the port is full, and the TLS handshake has not ended in time")]
+    Full,
 }
 
 /// Returns the connections of `listener`, each with the event loop of its socket. The stream never ends.
 pub(super) fn accept_connections(
-    listener: TcpListener,
+    listener: LimitedListener,
     accepted: AcceptedCallers,
 ) -> impl Stream<Item = (runtime::Id, AcceptedConnection)> + Send {
-    let limits = HandshakeLimits { at_once: HANDSHAKES_MAX, duration: HANDSHAKE_MAX };
-    accept_with_limits(listener, accepted, limits)
+    accept_with_timeout(listener, accepted, HANDSHAKE_MAX)
 }
 
 /// Accepts connections from this process. They are trusted, because it can read the node's data anyway.
@@ -77,28 +81,35 @@ pub(super) fn accept_pipes(
     mut pipes: mpsc::Receiver<DuplexStream>,
 ) -> impl Stream<Item = (runtime::Id, AcceptedConnection)> + Send {
     stream::poll_fn(move |context| pipes.poll_recv(context)).map(|pipe| {
-        let accepted =
-            AcceptedConnection { stream: Either::Right(pipe), caller: Caller::trusted() };
+        let accepted = AcceptedConnection::new(Either::Right(pipe), Caller::trusted());
         (event_loops::pick().id(), accepted)
     })
 }
 
-fn accept_with_limits(
-    listener: TcpListener,
+fn accept_with_timeout(
+    listener: LimitedListener,
     accepted: AcceptedCallers,
-    limits: HandshakeLimits,
+    handshake_max: Duration,
 ) -> impl Stream<Item = (runtime::Id, AcceptedConnection)> + Send {
     let throttle = Arc::new(LogThrottle::new(LOG_THROTTLE_INTERVAL));
     stream::unfold(listener, async |listener| {
-        let accept = accept_socket(&listener);
         let event_loop = event_loops::pick();
-        Some(((event_loops::accept_for(&event_loop, accept).await, event_loop.id()), listener))
+        let socket = event_loops::accept_for(&event_loop, listener.accept()).await;
+        Some(((socket, event_loop.id()), listener))
     })
-    .map(move |((tcp, address), event_loop)| {
+    .map(move |((tcp, address, admission), event_loop)| {
         let (accepted, throttle) = (accepted.clone(), throttle.clone());
         async move {
-            match accept(tcp, address, &accepted, limits.duration).await {
-                Ok(connection) => Some((event_loop, connection)),
+            let opened = tokio::select! {
+                biased;
+                opened = accept(tcp, address, &accepted, handshake_max) => opened,
+                () = admission.wait_for_dismissal() => Err(RefusedConnection::Full),
+            };
+            match opened {
+                Ok(mut connection) => {
+                    connection.admission = Some(admission);
+                    Some((event_loop, connection))
+                }
                 Err(refused) => {
                     refused.report(address, &throttle);
                     None
@@ -106,19 +117,9 @@ fn accept_with_limits(
             }
         }
     })
-    .buffer_unordered(limits.at_once)
+    // The limit of the port bounds the handshakes.
+    .buffer_unordered(usize::MAX)
     .filter_map(std::future::ready)
-}
-
-/// Tries again after an error, such as too many open files.
-async fn accept_socket(listener: &TcpListener) -> (TcpStream, SocketAddr) {
-    loop {
-        match listener.accept().await {
-            Ok(accepted) => return accepted,
-            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-            Err(_) => tokio::time::sleep(ACCEPT_RETRY_PAUSE).await,
-        }
-    }
 }
 
 async fn accept(
@@ -135,7 +136,7 @@ async fn accept(
             return Err(RefusedConnection::PlainText);
         }
         let stream = Either::Left(Either::Left(tcp));
-        return Ok(AcceptedConnection { stream, caller: Caller::trusted() });
+        return Ok(AcceptedConnection::new(stream, Caller::trusted()));
     };
     // Each handshake runs in its own task, so that handshakes use all cores.
     let handshake = timeout(handshake_max, handshake(tcp, config));
@@ -155,7 +156,7 @@ async fn handshake(
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let caller = certificates.first().and_then(|certificate| ProcessCertificate::read(certificate));
     let caller = Caller::certified(caller.ok_or(RefusedConnection::Certificate)?);
-    Ok(AcceptedConnection { stream: Either::Left(Either::Right(stream)), caller })
+    Ok(AcceptedConnection::new(Either::Left(Either::Right(stream)), caller))
 }
 
 impl RefusedConnection {
@@ -165,6 +166,7 @@ impl RefusedConnection {
             Self::PlainText => return "plain_text",
             Self::Timeout(_) => return "timeout",
             Self::Certificate => return "certificate",
+            Self::Full => return "full",
             Self::Handshake(error) => error.get_ref().and_then(|error| error.downcast_ref()),
         };
         match tls_error {
@@ -193,11 +195,15 @@ impl RefusedConnection {
 
 #[cfg(test)]
 mod tests {
-    use futures::pin_mut;
+    use futures::{FutureExt as _, pin_mut};
     use switchboard_transport::{KeepAlive, endpoint};
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
 
     use super::*;
+    use crate::connections::{PortRule, ServerPorts};
 
     /// Longest wait for any condition.
     const TIMEOUT: Duration = Duration::from_secs(30);
@@ -234,8 +240,9 @@ mod tests {
         let connect = async || TcpStream::connect(address).await.unwrap();
         let silent = [connect().await, connect().await];
         let accepted = AcceptedCallers { credentials: credentials.clone(), insecure: false };
-        let limits = HandshakeLimits { at_once: silent.len(), duration: Duration::from_millis(20) };
-        let connections = accept_with_limits(listener, accepted, limits);
+        let rule = PortRule { connections_max: silent.len(), ..PortRule::GRPC };
+        let listener = ServerPorts::default().limit(listener, rule);
+        let connections = accept_with_timeout(listener, accepted, Duration::from_millis(20));
         pin_mut!(connections);
         let keep_alive = KeepAlive { interval: TIMEOUT, timeout: TIMEOUT };
         let client = endpoint(&address.to_string(), TIMEOUT, keep_alive, &credentials).unwrap();
@@ -248,8 +255,11 @@ mod tests {
         });
         assert!(timeout(TIMEOUT, connections.next()).await.expect("a connection").is_some());
         client.abort();
-        for mut silent in silent {
-            assert_eq!(silent.read(&mut [0]).await.unwrap(), 0, "closed by the server");
-        }
+        let all_closed = async {
+            for mut silent in silent {
+                assert_eq!(silent.read(&mut [0]).await.unwrap(), 0, "closed by the server");
+            }
+        };
+        connections.take_until(timeout(TIMEOUT, all_closed).map(Result::unwrap)).count().await;
     }
 }

@@ -1,11 +1,11 @@
-//! Lets go of clients while the server is out of service, so that a load balancer sends them to
-//! another one.
+//! Lets go of clients while the server is out of service or its port is full, so that a load balancer
+//! sends them to another one.
 //!
 //! A connection is a client's once it has made a call that needs the service. Its calls and streams
 //! then end with an error, and it gets HTTP/2's GOAWAY. Other connections stay, such as those of
 //! peers, operators and health checks.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, future::pending, sync::Arc, time::Duration};
 
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -15,7 +15,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, codegen::Poll};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::{Readiness, limits::OUT_OF_SERVICE_RETRY_AFTER};
+use crate::{
+    CertificateRole, Readiness, connections::SpareSlot, limits::OUT_OF_SERVICE_RETRY_AFTER,
+};
 
 /// A connection from another process.
 #[derive(Debug)]
@@ -23,11 +25,41 @@ pub(super) struct ClientConnection {
     readiness: Readiness,
     /// Cancelled by the first call that needs the service.
     is_client: CancellationToken,
+    /// Set if the port was full when the connection came.
+    spare_slot: Option<Arc<SpareSlot>>,
+    is_refused: CancellationToken,
 }
 
 impl ClientConnection {
-    pub(super) fn new(readiness: &Readiness) -> Arc<Self> {
-        Arc::new(Self { readiness: readiness.clone(), is_client: CancellationToken::new() })
+    pub(super) fn new(readiness: &Readiness, spare_slot: Option<Arc<SpareSlot>>) -> Arc<Self> {
+        Arc::new(Self {
+            readiness: readiness.clone(),
+            is_client: CancellationToken::new(),
+            spare_slot,
+            is_refused: CancellationToken::new(),
+        })
+    }
+
+    /// Admits a connection that came to a full port, if there is room for `role`.
+    ///
+    /// # Errors
+    /// If there is none and the call `needs_slot`. The connection is then closed.
+    pub(super) fn admit_call(&self, role: CertificateRole, needs_slot: bool) -> Result<(), Status> {
+        match &self.spare_slot {
+            Some(spare) if !spare.try_admit_as(role) && needs_slot => {
+                self.is_refused.cancel();
+                Err(spare.refuse())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Resolves when a connection that was not admitted has to be cut.
+    pub(super) async fn wait_for_dismissal(&self) {
+        match &self.spare_slot {
+            Some(spare) => spare.wait_for_dismissal().await,
+            None => pending().await,
+        }
     }
 
     pub(super) fn mark_as_client(&self) {
@@ -36,8 +68,11 @@ impl ClientConnection {
 
     /// Resolves when the server has to let go of this connection.
     pub(super) async fn wait_until_unwanted(&self) {
-        self.is_client.cancelled().await;
-        self.readiness.wait_for_outage().await;
+        let outage = async {
+            self.is_client.cancelled().await;
+            self.readiness.wait_for_outage().await;
+        };
+        self.is_refused.run_until_cancelled(outage).await;
     }
 
     pub(super) async fn while_in_service<T>(

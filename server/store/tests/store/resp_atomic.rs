@@ -2,7 +2,9 @@
 
 use futures::future::join_all;
 
-use crate::{cluster::TestStores, harness::start, resp_client::RespClient};
+use switchboard_engine::{FORMAT_OLDEST, Formats};
+
+use crate::{cluster::TestStores, harness::start, resp_client::RespClient, resp_steps::start_with};
 
 const UNLOCK: &str = "EVAL \"if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0\"";
 
@@ -162,4 +164,44 @@ async fn a_transaction_with_too_many_replies_is_refused_before_its_commit() {
     let steps = ["MULTI => OK\n", &"GET k => QUEUED\n".repeat(257), "DEL k => QUEUED\n"].concat();
     client.expect(&(steps + "EXEC => -ERR the replies of a transaction\nEXISTS k => 1")).await;
     store.server.shutdown().await;
+}
+
+/// Sends a transaction that writes sessions and gives each its lifetime. Returns the reply to `EXEC`.
+async fn log_in(client: &mut RespClient, tag: usize, sessions: usize) -> String {
+    let commands = (0..sessions).flat_map(|number| {
+        [format!("HSET {{{tag}}}:{number} user alice"), format!("EXPIRE {{{tag}}}:{number} 3600")]
+    });
+    let lines = ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]);
+    client.pipeline(lines).await.pop().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_is_refused_as_a_whole_in_the_format_in_which_a_cluster_is_founded() {
+    let oldest = Formats { newest: FORMAT_OLDEST, ..Formats::OF_THIS_BUILD };
+    let (_dir, store) = start_with(|config| config.formats = oldest).await;
+    let reply = log_in(&mut RespClient::connect(&store).await, 0, 2).await;
+    assert!(reply.starts_with('-') && reply.contains("cluster upgrade"), "{reply}");
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_meets_the_founding_of_a_cluster_runs_whole_or_not_at_all() {
+    let nodes = TestStores::start_unjoined().await;
+    let mut clients = Vec::new();
+    for tag in 0..6 {
+        let mut client = RespClient::connect(&nodes.stores[tag % 3]).await;
+        clients.push(tokio::spawn(async move {
+            loop {
+                let reply = log_in(&mut client, tag, 200).await;
+                if !reply.starts_with('-') {
+                    break assert!(!reply.contains('-'), "{reply}");
+                }
+            }
+        }));
+    }
+    let nodes = nodes.form_cluster().await;
+    for client in clients {
+        client.await.unwrap();
+    }
+    nodes.shutdown().await;
 }

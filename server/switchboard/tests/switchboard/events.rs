@@ -6,10 +6,15 @@ use std::os::unix::{fs::PermissionsExt as _, net::UnixDatagram};
 use std::{fs, path::Path, process::Command};
 
 use serde_json::Value;
+use switchboard_api::v1::{
+    ValueRef, ValueWrite, WriteValuesRequest, register_request::Kind,
+    value_service_client::ValueServiceClient, value_write::Operation,
+};
 use switchboard_harness::{TestProcess, wait_until};
+use switchboard_sdk::{Client, ClientOptions, Load, Registration};
 
 use crate::dev::parse_json;
-use crate::support::{binary, command, run, run_successfully, spawn, start_cluster, text};
+use crate::support::{command, run, run_successfully, spawn, start_cluster, text};
 
 pub(crate) fn single_store_args(data: &Path) -> Vec<String> {
     let flags = "store --single --listen 127.0.0.1:0 --http 127.0.0.1:0 --listen-resp 127.0.0.1:0";
@@ -38,7 +43,7 @@ pub(crate) fn try_redis(node: &TestProcess, words: &[&str]) -> io::Result<String
     Ok(replies)
 }
 
-fn store_flag(node: &TestProcess) -> String {
+pub(crate) fn store_flag(node: &TestProcess) -> String {
     format!("--store={}", node.address("store-grpc").unwrap())
 }
 
@@ -107,23 +112,41 @@ fn the_status_fails_while_writes_are_refused_for_memory() {
     assert!(text(&output.stderr).contains("writes are refused"), "{}", text(&output.stderr));
 }
 
-#[test]
-fn a_full_redis_port_refuses_only_further_clients_and_fails_the_status() {
+#[tokio::test]
+async fn a_flush_by_grpc_is_an_event() {
     let dir = tempfile::tempdir().unwrap();
-    let mut limited = Command::new("sh");
-    limited.args(["-c", "ulimit -n 256 && exec \"$@\"", "sh"]).arg(binary().path());
-    limited.args(single_store_args(dir.path()));
-    let node = start_ready(limited);
-    let connect = |_| TcpStream::connect(node.address("store-resp").unwrap()).unwrap();
-    // Many more than 128, and all of them silent.
-    let mut clients = Vec::from_iter((0..200).map(connect));
-    assert_eq!(ask_redis(&node, &["PING"]), "-ERR max number of clients reached\r\n");
-    clients[0].write_all(b"PING\r\n").unwrap();
-    let mut reply = [0; 5];
-    clients[0].read_exact(&mut reply).unwrap();
-    assert_eq!(&reply, b"+PONG");
-    let output = run(["cluster", "status", &store_flag(&node)]);
-    assert!(text(&output.stderr).contains("its 128 connections"), "{}", text(&output.stderr));
+    let node = start_ready(command(single_store_args(dir.path())));
+    let address = format!("http://{}", node.address("store-grpc").unwrap());
+    let mut values = ValueServiceClient::connect(address).await.unwrap();
+    let mut flush = ValueWrite { key: Some(ValueRef::new("secret")), ..ValueWrite::default() };
+    flush.set_operation(Operation::FlushShard);
+    values.write(WriteValuesRequest { writes: vec![flush] }).await.unwrap();
+    let events = list_events(&node);
+    let event = events.iter().find(|event| event["kind"] == "flush").expect("an event");
+    assert_eq!(event["caller"], "a caller without a certificate");
+    assert!(!event.to_string().contains("secret"), "{event}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_name_and_the_alarm_of_a_gateway_start_no_new_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_ready(command(single_store_args(dir.path())));
+    let address = node.address("store-grpc").unwrap().to_string();
+    let client = Client::connect(&[address], ClientOptions::default()).unwrap();
+    client.alarms().set("test", Some("one\nforged alarm".to_owned()));
+    let _registration = Registration::start(
+        client,
+        "edge\nforged name",
+        "127.0.0.1:1",
+        Kind::Gateway,
+        Load::default,
+    );
+    for [group, action] in [["cluster", "status"], ["gateway-ctl", "list"]] {
+        let print = || text(&run([group, action, &store_flag(&node)]).stdout);
+        wait_until("the alarm is shown", || print().contains("forged alarm"));
+        let printed = print();
+        assert!(printed.lines().all(|line| !line.trim().starts_with("forged")), "{printed}");
+    }
 }
 
 #[test]

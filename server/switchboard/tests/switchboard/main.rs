@@ -4,6 +4,7 @@
 mod abuse;
 mod bench_values;
 mod blocking;
+mod connections;
 mod controller;
 mod conversations;
 mod dev;

@@ -289,6 +289,22 @@ fn the_status_names_a_certificate_that_ends_soon_until_it_is_renewed() {
     wait_until("the alarm has ended", || !text(&status().stdout).contains("the certificate in"));
 }
 
+#[test]
+fn the_links_between_nodes_move_to_renewed_certificates() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path(), 2);
+    let mut nodes = [1, 2].map(|id| start_node(dir.path(), id));
+    nodes.iter_mut().for_each(|node| drop(node.wait_ready().unwrap()));
+    run_successfully(["cert", "renew", "--dir", dir.path().to_str().unwrap()]);
+    // Each command opens connections, at which the nodes read their files again.
+    assert!(operate(dir.path(), "node list").status.success());
+    for node in &nodes {
+        node.wait_for_message("link moves to the renewed certificate");
+    }
+    let put = operate(dir.path(), "value put key value");
+    assert!(put.status.success(), "{}", text(&put.stderr));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_names_the_expired_certificate_of_a_node() {
     let dir = tempfile::tempdir().unwrap();

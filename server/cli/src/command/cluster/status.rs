@@ -6,6 +6,7 @@ use serde_json::Value;
 use switchboard_engine::{Clock as _, SystemClock};
 use switchboard_output::format::format_minute;
 use switchboard_output::{CommandError, OutputFormat};
+use switchboard_process::telemetry::printable_line;
 use switchboard_store::summary::StoreSummary;
 use switchboard_store::view::{ClusterProblem, ClusterView, Severity, find_problems};
 
@@ -86,7 +87,7 @@ impl ClusterStatus {
         if !self.shards_without_leader.is_empty() {
             faults.push(format!("shards without a leader: {:?}", self.shards_without_leader));
         }
-        Some(if faults.is_empty() { first.line.clone() } else { faults.join("; ") })
+        Some(if faults.is_empty() { printable_line(&first.line) } else { faults.join("; ") })
     }
 }
 
@@ -101,7 +102,7 @@ fn describe(view: &ClusterView, problems: &[ClusterProblem]) -> String {
     });
     for problem in problems {
         let label = if problem.severity == Severity::Notice { "note" } else { "alarm" };
-        lines.push(format!("{label}: {}", problem.line));
+        lines.push(format!("{label}: {}", printable_line(&problem.line)));
     }
     let catch_ups = view.nodes.iter().flat_map(|node| &node.report.catch_ups);
     lines.extend(catch_ups.map(|it| ReplicaCatchUp::new(it).to_string()));

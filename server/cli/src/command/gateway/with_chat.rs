@@ -88,7 +88,7 @@ impl EmbeddedChatArgs {
 
 /// A running gateway and its chat.
 pub(super) struct GatewayWithChat {
-    gateway: GatewayServer,
+    pub(super) gateway: GatewayServer,
     chat: ChatServer,
 }
 

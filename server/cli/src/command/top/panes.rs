@@ -1,6 +1,7 @@
 //! Builds each pane as a table of text, for both the live view and a printed sample.
 
 use switchboard_output::format::{format_bytes, format_node, format_option};
+use switchboard_process::telemetry::printable_line;
 
 use super::rates::ApplyRates;
 use super::sample::{ClusterSample, NodeSample, ProcessSample, ShardSample};
@@ -143,12 +144,12 @@ fn build_gateways_pane(sample: &ClusterSample) -> PaneContent {
     let style = if is_stale { RowStyle::Stale } else { RowStyle::Normal };
     let row = |process: &ProcessSample| {
         let cells = vec![
-            process.name.clone(),
+            printable_line(&process.name),
             process.kind.to_owned(),
             process.connections.to_string(),
             format!("{:.0} %", process.load * 100.0),
             format!("{:.1} s", process.lease_ms_left as f64 / 1e3),
-            process.address.clone(),
+            printable_line(&process.address),
         ];
         (style, cells)
     };

@@ -3,6 +3,7 @@
 use comfy_table::Table;
 use switchboard_output::format::format_bytes;
 use switchboard_output::{CommandError, OutputFormat, row, table};
+use switchboard_process::telemetry::printable_line;
 
 use super::panes::Pane;
 use super::sample::ClusterSample;
@@ -29,7 +30,7 @@ pub(super) async fn print_sample(
             text += &format!("\n{table}");
         }
         for alarm in &sample.totals.alarms {
-            text += &format!("\nalarm: {alarm}");
+            text += &format!("\nalarm: {}", printable_line(alarm));
         }
         text
     })

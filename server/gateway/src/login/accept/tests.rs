@@ -3,7 +3,7 @@ use std::net::Ipv4Addr;
 use futures::StreamExt as _;
 use prost::Message as _;
 use switchboard_api::device::v1::{ServerFrame, server_frame::Frame};
-use tokio::{io::duplex, net::TcpListener};
+use tokio::{io::duplex, net::TcpListener, time::sleep};
 use tokio_tungstenite::{client_async, tungstenite::ClientRequestBuilder};
 
 use super::*;
@@ -30,10 +30,11 @@ async fn the_handshake_of_a_device_reduces_the_time_for_its_hello() {
     let (device, stream) = duplex(1_024);
     let ip = Ipv4Addr::LOCALHOST.into();
     let slot = login.address_limiter.acquire(ip);
-    let client = ClientAddress { ip, slot, lacks_proxy_header: false };
+    let client =
+        ClientAddress { ip, slot, room: PortRoom::Admitted(None), lacks_proxy_header: false };
     let deadline = login.hello_deadline();
     let stream = DeviceStream::Memory(stream);
-    let serving = handle_websocket_connection(&login, stream, client, deadline);
+    let serving = handle_websocket_connection(&login, stream, &[], client, deadline);
     let connecting = async {
         sleep(login.hello_timeout() / 2).await;
         let uri = "ws://localhost/".parse().unwrap();

@@ -3,19 +3,28 @@
 //!
 //! Without a stream every call fails at once. When the stream breaks, all calls in flight fail:
 //! their outcome is unknown, and the callers decide whether to repeat them.
+//!
+//! The peer closes a connection when the certificate that has opened it expires. So after a renewal,
+//! the link moves to a new connection, at a moment when no call is in flight.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
-    v1::{PeerAnswers, PeerHello, peer_answer, peer_call, peer_service_client::PeerServiceClient},
+    v1::{
+        IdentifyRequest, PeerAnswers, PeerHello, peer_answer, peer_call,
+        peer_service_client::PeerServiceClient,
+    },
 };
 use switchboard_service::event_loops;
 use switchboard_transport::{
     Credentials, Endpoint, KeepAlive, RequestSource, endpoint, for_each_response, open_stream,
 };
-use tokio::sync::oneshot;
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
 
@@ -39,11 +48,15 @@ impl PeerTarget {
         PeerHello { summary: Some(summary), ..self.hello.clone() }
     }
 
+    fn loaded_certificate(&self) -> Option<Vec<u8>> {
+        self.credentials.loaded_certificates().map(|(own, _)| own.to_vec())
+    }
+
     pub(super) fn endpoint(&self) -> Result<Endpoint, tonic::transport::Error> {
         let keep_alive =
             KeepAlive { interval: limits::PEER_PING_INTERVAL, timeout: limits::PEER_PING_TIMEOUT };
-        let timeout = limits::PEER_CONNECT_TIMEOUT;
-        let endpoint = endpoint(&self.address, timeout, keep_alive, &self.credentials)?;
+        let endpoint =
+            endpoint(&self.address, limits::PEER_CONNECT_TIMEOUT, keep_alive, &self.credentials)?;
         Ok(endpoint.windows(limits::HTTP2_WINDOW_BYTES, limits::HTTP2_WINDOW_BYTES))
     }
 }
@@ -136,9 +149,15 @@ async fn keep_connected(
     let mut early_refusals = 0_u64;
     loop {
         // Each link has its own connection, so that links cannot delay each other.
-        let end = match endpoint.connect().await {
-            Ok(channel) => exchange(target, source, refusal, channel).await,
-            Err(error) => Status::unavailable(error.to_string()),
+        let end = match LinkConnection::open(target, &endpoint).await {
+            Ok(mut connection) => loop {
+                let LinkConnection { channel, certificate } = connection;
+                connection = tokio::select! {
+                    end = exchange(target, source, refusal, channel) => break end,
+                    renewed = prepare_renewal(target, &endpoint, source, certificate) => renewed,
+                };
+            },
+            Err(status) => status,
         };
         fail_all(source);
         let is_refused = end.code() == tonic::Code::FailedPrecondition;
@@ -152,8 +171,68 @@ async fn keep_connected(
             }
         }
         tracing::debug!(address = target.address, %end, "peer link ended");
-        tokio::time::sleep(limits::PEER_DIAL_PAUSE).await;
+        sleep(limits::PEER_DIAL_PAUSE).await;
     }
+}
+
+struct LinkConnection {
+    channel: Channel,
+    /// The certificate of this node when the connection was opened.
+    certificate: Option<Vec<u8>>,
+}
+
+impl LinkConnection {
+    async fn open(target: &PeerTarget, endpoint: &Endpoint) -> Result<Self, Status> {
+        let certificate = target.loaded_certificate();
+        let channel = endpoint.connect().await.map_err(|it| Status::unavailable(it.to_string()))?;
+        Ok(Self { channel, certificate })
+    }
+
+    /// In TLS 1.3, only a call shows whether the peer accepts this node's certificate.
+    async fn open_verified(target: &PeerTarget, endpoint: &Endpoint) -> Result<Self, Status> {
+        let connection = Self::open(target, endpoint).await?;
+        PeerServiceClient::new(connection.channel.clone()).identify(IdentifyRequest {}).await?;
+        Ok(connection)
+    }
+}
+
+/// Resolves once `certificate` is renewed, the peer has accepted the new one, and the queue is paused
+/// without a call in flight.
+async fn prepare_renewal(
+    target: &PeerTarget,
+    endpoint: &Endpoint,
+    source: &RequestSource<PeerCallQueue>,
+    certificate: Option<Vec<u8>>,
+) -> LinkConnection {
+    if certificate.is_none() {
+        return std::future::pending().await;
+    }
+    while target.loaded_certificate() == certificate {
+        sleep(limits::LINK_RENEWAL_CHECK_INTERVAL).await;
+    }
+    loop {
+        let opening = LinkConnection::open_verified(target, endpoint);
+        if let Ok(Ok(connection)) = timeout(limits::PEER_CONNECT_TIMEOUT, opening).await
+            && pause_until_answered(source).await
+        {
+            tracing::info!(address = target.address, "link moves to the renewed certificate");
+            return connection;
+        }
+        sleep(limits::LINK_RENEWAL_RETRY_PAUSE).await;
+    }
+}
+
+/// Returns false, and lets the queue go on, if some call takes too long.
+async fn pause_until_answered(source: &RequestSource<PeerCallQueue>) -> bool {
+    source.with_queue(|queue| queue.set_paused(true));
+    let answered = async {
+        while source.with_queue(|queue| queue.has_calls_in_flight()) {
+            sleep(limits::LINK_PAUSE_CHECK_INTERVAL).await;
+        }
+    };
+    let is_answered = timeout(limits::LINK_PAUSE_MAX, answered).await.is_ok();
+    source.with_queue(|queue| queue.set_paused(is_answered));
+    is_answered
 }
 
 /// Whether the peer may only have to learn that it, or this node, has just been added.
@@ -173,7 +252,7 @@ async fn exchange(
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(usize::MAX);
     let hello = target.current_hello();
-    source.with_queue(|queue| queue.open(hello));
+    source.end_stream(|queue| queue.open(hello));
     let opening = client.exchange(source.begin_stream());
     match open_stream(limits::PEER_CONNECT_TIMEOUT, opening).await {
         Ok(responses) => {

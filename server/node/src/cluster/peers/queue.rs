@@ -24,6 +24,8 @@ pub(super) struct PeerCallQueue {
     /// once until it has answered the next hello.
     was_accepted: bool,
     is_open: bool,
+    /// Calls are accepted, and wait for the next stream.
+    is_paused: bool,
     /// Sent with the first message of a stream.
     hello: Option<PeerHello>,
     waiting: VecDeque<PeerCall>,
@@ -37,6 +39,17 @@ impl PeerCallQueue {
     pub(super) fn open(&mut self, hello: PeerHello) {
         self.hello = Some(hello);
         self.is_open = true;
+        self.is_paused = false;
+    }
+
+    pub(super) fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
+    /// Whether a caller waits for the answer to a call that has been sent.
+    pub(super) fn has_calls_in_flight(&self) -> bool {
+        let first_unsent = self.waiting.front().map_or(self.next_id, |call| call.id);
+        self.pending.keys().any(|id| *id < first_unsent)
     }
 
     /// Refuses further calls and drops those that wait to be sent. Returns the senders of the
@@ -99,7 +112,7 @@ impl RequestQueue for PeerCallQueue {
     type Request = PeerCalls;
 
     fn has_request(&self) -> bool {
-        self.hello.is_some() || !self.waiting.is_empty()
+        !self.is_paused && (self.hello.is_some() || !self.waiting.is_empty())
     }
 
     /// Builds the next message from as many queued calls as fit, in order.
@@ -174,6 +187,20 @@ mod tests {
         assert!(queue.waiting_bytes <= limits::LINK_BYTES_MAX);
         assert_eq!(call_ids(queue.next_request()), [2]);
         assert!(queue.push(call(1 << 20)).is_some(), "there is room again");
+    }
+
+    #[test]
+    fn a_paused_queue_keeps_its_calls_for_the_next_stream() {
+        let mut queue = open_queue();
+        let (sent, _answer) = queue.push(call(1)).unwrap();
+        queue.next_request().unwrap();
+        queue.set_paused(true);
+        let (held, _answer) = queue.push(call(1)).unwrap();
+        assert!(queue.next_request().is_none() && queue.has_calls_in_flight());
+        queue.complete(sent, peer_answer::Answer::Unanswered(true));
+        assert!(!queue.has_calls_in_flight());
+        queue.open(PeerHello::default());
+        assert_eq!(call_ids(queue.next_request()), [held]);
     }
 
     #[test]
