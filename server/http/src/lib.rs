@@ -29,7 +29,7 @@ use std::{sync::Arc, time::Instant};
 use axum::{
     Router,
     extract::Request,
-    http::{HeaderValue, Method, header},
+    http::{HeaderValue, Method, header, request::Parts},
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, on},
 };
@@ -39,8 +39,13 @@ use switchboard_messaging::Messaging;
 use switchboard_node::{
     NodeHealth, NodeValues, Replicas, Scope, check_api_key, limits::RETRY_AFTER, may_lack_api_key,
 };
-use switchboard_process::budget::{BudgetShare, ClientAccount, ClientBudget, build_reply};
-use switchboard_process::{Shutdown, grpc::out_of_service};
+use switchboard_process::{
+    Shutdown,
+    budget::{BudgetShare, ClientAccount, ClientBudget, build_reply},
+    grpc::out_of_service,
+    http::HttpConnection,
+    tls::CertificateRole,
+};
 use tokio::time::timeout;
 
 use self::{
@@ -125,6 +130,14 @@ pub fn http_router(
     router.method_not_allowed_fallback(async || ProblemDetails::method_not_allowed())
 }
 
+/// At a full port, back ends are refused, and operators use their reserve.
+fn admit_connection(request: &Parts, route: &BoundRoute) -> Result<(), ProblemDetails> {
+    let Some(connection) = HttpConnection::of_request(request) else { return Ok(()) };
+    let role =
+        if route.needs_service { CertificateRole::Application } else { CertificateRole::Operator };
+    Ok(connection.admit_as(role)?)
+}
+
 impl RequestGuard {
     async fn serve(self: Arc<Self>, route: Arc<BoundRoute>, request: Request) -> Response {
         let started = Instant::now();
@@ -152,6 +165,7 @@ impl RequestGuard {
             Some(path) => (path, self.local_access.admit(&head.headers, route.scope)),
             None => (head.uri.path(), self.authenticate(&head.headers, route.scope)),
         };
+        let caller = caller.and_then(|caller| admit_connection(&head, route).map(|()| caller));
         let bytes_max = match (&caller, route.scope) {
             (Err(_), _) => 0,
             (_, Scope::Values) => limits::API_VALUE_REQUEST_BYTES_MAX,
@@ -184,8 +198,12 @@ impl RequestGuard {
         }
     }
 
-    fn open_account(&self, _request: &axum::http::request::Parts) -> Arc<ClientAccount> {
-        ClientAccount::open(&self.budget, "HTTP client".to_owned(), || {})
+    fn open_account(&self, request: &Parts) -> Arc<ClientAccount> {
+        let Some(connection) = HttpConnection::of_request(request).cloned() else {
+            return ClientAccount::open_lasting(&self.budget);
+        };
+        let name = format!("HTTP client {}", connection.peer());
+        ClientAccount::open(&self.budget, name, move || connection.close())
     }
 
     /// Checks the request's API key.

@@ -1,8 +1,8 @@
 //! A gRPC server with certificates, health checks and a graceful shutdown.
 //!
 //! ```text
-//! TcpListener ─▶ incoming (TLS) ── Caller ──▶ dispatch ──▶ the handler of an Rpc
-//!                                             finds the rpc and checks the caller's role
+//! LimitedListener ─▶ incoming (TLS) ── Caller ──▶ dispatch ──▶ the handler of an Rpc
+//!                                                 finds the rpc and checks the caller's role
 //! ```
 
 mod caller;
@@ -21,7 +21,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use switchboard_transport::PipeConnector;
-use tokio::{io::DuplexStream, net::TcpListener, sync::mpsc};
+use tokio::{io::DuplexStream, sync::mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Error, Server};
 use tonic_health::{ServingStatus, server::HealthReporter};
@@ -40,6 +40,7 @@ use self::{
 use crate::{
     Readiness, Shutdown,
     budget::ClientBudget,
+    connections::LimitedListener,
     limits::{
         HTTP2_HEADER_BYTES_MAX, HTTP2_INVALID_STREAMS_MAX, HTTP2_RESET_STREAMS_MAX,
         HTTP2_STREAMS_MAX,
@@ -139,7 +140,7 @@ impl GrpcServer {
     /// When connections cannot be accepted.
     pub fn serve(
         self,
-        listener: TcpListener,
+        listener: LimitedListener,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, Result<(), Error>> {
         // Without the box, each crate that awaits this would compile the HTTP/2 server again.
@@ -148,7 +149,7 @@ impl GrpcServer {
 
     async fn serve_until_shutdown(
         self,
-        listener: TcpListener,
+        listener: LimitedListener,
         shutdown: CancellationToken,
     ) -> Result<(), Error> {
         let watch_certificate = certificate_expiry::watch(self.accepted.credentials.clone());
@@ -192,7 +193,7 @@ impl GrpcServer {
 
     /// Serves in the background, in a task that [`Shutdown::drain`] waits for. The returned token
     /// is cancelled if the server ends before the shutdown begins.
-    pub fn spawn(self, listener: TcpListener, shutdown: &Shutdown) -> CancellationToken {
+    pub fn spawn(self, listener: LimitedListener, shutdown: &Shutdown) -> CancellationToken {
         let failed = CancellationToken::new();
         let (token, ended) = (shutdown.token(), failed.clone());
         shutdown.spawn(async move {

@@ -3,6 +3,7 @@
 //!
 //! - [`bind`] and [`grpc`] listen and serve. A [`ProcessCertificate`] gives each caller its roles.
 //! - [`budget`] bounds the memory that clients can take.
+//! - [`connections`] limits the connections of every port.
 //! - [`event_loops`] keeps the work of a request on one thread. [`tasks`] starts background tasks.
 //! - [`Readiness`] says whether a server can serve, and [`Shutdown`] ends it gracefully.
 //! - [`traces`] follows single messages through all processes.
@@ -13,6 +14,7 @@
 mod bind;
 pub mod budget;
 mod certificate_dates;
+pub mod connections;
 mod credentials_error;
 pub mod event_loops;
 pub mod grpc;

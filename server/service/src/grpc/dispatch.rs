@@ -112,6 +112,7 @@ impl Dispatcher {
             let serve = self.standard_services.get(service).ok_or_else(unknown_method)?;
             return Ok(serve(request));
         };
+        caller.check_admission(permission.roles, rpc.needs_service)?;
         let mut caller = caller.clone();
         caller.patience = Patience::from_headers(request.headers())?;
         let charged = match rpc.budget_rule {
