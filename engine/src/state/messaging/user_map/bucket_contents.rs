@@ -67,7 +67,7 @@ impl BucketContents {
         if self.hot.is_sparse() {
             self.compact_hot_records(index, bucket);
         }
-        if self.cold.is_sparse(bytes_min) {
+        if self.cold.is_sparse(bytes_min, bucket) {
             self.compact_cold_records(index, bucket);
         }
         if self.mailboxes.is_sparse(bytes_min) {

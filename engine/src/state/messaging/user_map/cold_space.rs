@@ -18,8 +18,11 @@ pub(super) const COLD_ADDRESS_BITS: u32 = 38;
 const BLOCK_BYTES: usize = 16 * 1024;
 /// The newest block doubles until it is full. It begins with at least this part of the space.
 const GROWTH_DIVISOR: usize = 48;
-/// Holes may add this part to the records.
+/// Holes may add at most this part to the records.
 const HOLES_DIVISOR: usize = 8;
+/// Buckets get their holes at the same pace. So they have this many different limits, from half of
+/// that part on, and their compactions do not come all at once.
+const HOLE_LIMITS: usize = 64;
 /// The fields that frequent commands read usually end within these bytes.
 const PREFETCHED_BYTES: usize = 128;
 
@@ -113,8 +116,10 @@ impl ColdSpace {
 
     /// True if a compaction would free enough, and at least `bytes_min`.
     #[inline]
-    pub(super) fn is_sparse(&self, bytes_min: usize) -> bool {
-        self.hole_bytes > bytes_min.max(self.live_bytes / HOLES_DIVISOR)
+    pub(super) fn is_sparse(&self, bytes_min: usize, bucket: usize) -> bool {
+        let highest_limit = self.live_bytes / HOLES_DIVISOR;
+        let reduction = highest_limit / (2 * HOLE_LIMITS) * (bucket % HOLE_LIMITS);
+        self.hole_bytes > bytes_min.max(highest_limit - reduction)
     }
 
     #[cfg(test)]

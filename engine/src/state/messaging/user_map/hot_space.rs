@@ -19,8 +19,10 @@ const BLOCK_WORDS_MAX: usize = 2_048;
 const BLOCK_RECORDS_MIN: usize = 6;
 /// Holes of this total size are never worth a compaction.
 const IGNORED_HOLE_WORDS: usize = 128;
+/// A link leaves the low byte of its word 0. A late reader then finds an empty name, which is no user's.
+const LINK_SHIFT: u32 = 8;
 
-/// The holes of one size. The first word of each has the address of the next, or 0.
+/// The holes of one size. The first word of each links to the next, or is 0.
 #[derive(Debug)]
 struct HoleList {
     words: usize,
@@ -51,7 +53,7 @@ impl HotSpace {
         fence(Ordering::Release);
         self.live_words += words;
         if let Some(list) = self.holes.iter_mut().find(|it| it.words == words && it.first != 0) {
-            let next = arena.words_from(list.first)[0].load(Ordering::Relaxed);
+            let next = arena.words_from(list.first)[0].load(Ordering::Relaxed) >> LINK_SHIFT;
             self.hole_words -= words;
             return std::mem::replace(&mut list.first, next);
         }
@@ -78,7 +80,7 @@ impl HotSpace {
             Some(list) => next = std::mem::replace(&mut list.first, address),
             None => self.holes.push(HoleList { words, first: address }),
         }
-        arena.words_from(address)[0].store(next, Ordering::Relaxed);
+        arena.words_from(address)[0].store(next << LINK_SHIFT, Ordering::Relaxed);
     }
 
     /// True if a third of the space is holes. A compaction then copies two words for each freed one.
