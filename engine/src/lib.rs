@@ -83,7 +83,7 @@ pub use self::directory::{Directory, DirectoryError};
 pub use command::{Enqueue, MessageKind};
 pub use device::DeviceId;
 #[doc(hidden)]
-pub use machine_memory::MachineMemory;
+pub use machine_memory::{MachineMemory, MemorySample};
 #[doc(hidden)]
 pub use state::BareUserMap;
 #[doc(hidden)]

@@ -186,8 +186,25 @@ pub(crate) const FREQUENT_WRITE_INTERVAL: Duration = Duration::from_millis(1);
 /// A snapshot yields the records that were replaced meanwhile once they have this part of the values'
 /// memory.
 pub(crate) const REPLACED_VALUES_DIVISOR: u64 = 16;
-/// One step of a defragmentation visits this many ids.
+/// Values are defragmented when their holes have this part of their memory. So at most this many
+/// bytes are copied for each freed one.
+pub(crate) const HOLES_DIVISOR: u64 = 4;
+/// The same part while the memory is almost full.
+pub(crate) const URGENT_HOLES_DIVISOR: u64 = 32;
+/// Fewer bytes of holes are left alone.
+pub(crate) const HOLE_BYTES_MIN: u64 = 4 << 20;
+/// Beyond [`HOLE_BYTES_MIN`], spare blocks take at most this part of the values' memory.
+pub(crate) const SPARE_BLOCKS_DIVISOR: u64 = 2;
+/// A new record tries this many spare blocks, which readers may still use.
+pub(crate) const SPARE_BLOCK_ATTEMPTS_MAX: usize = 4;
+/// One step of a defragmentation moves or frees this many blocks.
 pub(crate) const DEFRAGMENTED_VALUES_PER_STEP: u32 = 256;
+/// Before that, each step notes the addresses of this many blocks.
+pub(crate) const LISTED_BLOCKS_PER_STEP: usize = 2_048;
+/// A defragmentation empties the memory in regions of this size.
+pub(crate) const DEFRAGMENTED_REGION_BYTES: usize = 256 * 1024;
+/// A defragmentation gives memory back to the system at most this often.
+pub(crate) const MEMORY_RELEASES_MAX: u64 = 32;
 /// The fields of a long hash or set are kept in pages of about this length. A change copies one.
 pub(crate) const FIELD_PAGE_BYTES: usize = 16 * 1024;
 /// Maximum length of a leaf in the trees of a sorted set, unless it has only one member.
@@ -204,6 +221,16 @@ pub(crate) const MEMORY_RESERVE_BYTES: u64 = 128 << 20;
 /// and connections.
 #[doc(hidden)]
 pub const MEMORY_FOR_VALUES_PERCENT: u64 = 66;
+/// Values stop growing while a process uses more of its memory.
+#[doc(hidden)]
+pub const MEMORY_FULL_PERCENT: u64 = 90;
+/// Values that take less than this part of the memory are not the cause of a shortage.
+#[doc(hidden)]
+pub const MEMORY_VALUES_MIN_DIVISOR: u64 = 8;
+const _: () = assert!(
+    MEMORY_FOR_VALUES_PERCENT + MEMORY_FOR_VALUES_PERCENT / HOLES_DIVISOR < MEMORY_FULL_PERCENT
+);
+const _: () = assert!(SPARE_BLOCKS_DIVISOR < HOLES_DIVISOR);
 /// Maximum number of values that a scan collects at once.
 pub const VALUE_PAGE_MAX: usize = 1_024;
 /// Clearing a namespace lists and deletes this many values in one step.

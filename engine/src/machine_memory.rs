@@ -5,7 +5,59 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use crate::limits::{MEMORY_FOR_VALUES_PERCENT, MEMORY_RESERVE_BYTES};
+use crate::limits::{
+    HOLE_BYTES_MIN, HOLES_DIVISOR, MEMORY_FOR_VALUES_PERCENT, MEMORY_FULL_PERCENT,
+    MEMORY_RESERVE_BYTES, MEMORY_VALUES_MIN_DIVISOR, URGENT_HOLES_DIVISOR,
+};
+
+/// The memory of this process at one moment. Nodes and embedded stores draw the same conclusions.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct MemorySample {
+    /// See [`MachineMemory::total_bytes`].
+    pub machine_bytes: Option<u64>,
+    /// See [`MachineMemory::resident_bytes`]. 0 if the system does not say it.
+    pub resident_bytes: u64,
+    /// The memory that the values count for.
+    pub value_bytes: u64,
+}
+
+impl MemorySample {
+    /// True if the process would use more than `percent` of its memory with `further_bytes`.
+    #[must_use]
+    pub fn exceeds(self, further_bytes: u64, percent: u64) -> bool {
+        let needed = self.resident_bytes.saturating_add(further_bytes);
+        self.machine_bytes.is_some_and(|total| needed > total / 100 * percent)
+    }
+
+    /// True if the process uses more than [`MEMORY_FULL_PERCENT`] of its memory.
+    #[must_use]
+    pub fn is_almost_full(self) -> bool {
+        self.exceeds(0, MEMORY_FULL_PERCENT)
+    }
+
+    /// What the values may take until the memory is almost full. A process whose memory is taken by other
+    /// things still gets room for some values.
+    pub(crate) fn room_for_values(self) -> Option<u64> {
+        let total = self.machine_bytes?;
+        let usable_bytes = total / 100 * MEMORY_FULL_PERCENT + self.value_bytes;
+        let room_bytes = usable_bytes.saturating_sub(self.resident_bytes);
+        Some(room_bytes.max(total / MEMORY_VALUES_MIN_DIVISOR))
+    }
+
+    /// True if the values must not grow.
+    #[must_use]
+    pub fn is_exhausted(self) -> bool {
+        self.room_for_values().is_some_and(|room_bytes| self.value_bytes > room_bytes)
+    }
+
+    /// `hole_bytes` is the sum of [`Shard::value_hole_bytes`](crate::Shard::value_hole_bytes).
+    #[must_use]
+    pub fn is_defragmentation_due(self, hole_bytes: u64) -> bool {
+        let divisor = if self.is_almost_full() { URGENT_HOLES_DIVISOR } else { HOLES_DIVISOR };
+        hole_bytes >= HOLE_BYTES_MIN.max(self.value_bytes / divisor)
+    }
+}
 
 /// The files in which the system describes the memory of this process.
 #[derive(Clone, Debug)]
@@ -50,6 +102,13 @@ impl MachineMemory {
     #[must_use]
     pub fn resident_bytes(&self) -> Option<u64> {
         find_kib(&read(&self.proc_dir, "self/status"), "RssAnon:")
+    }
+
+    /// Measures the process, whose values take `value_bytes`.
+    #[must_use]
+    pub fn sample(&self, value_bytes: u64) -> MemorySample {
+        let resident_bytes = self.resident_bytes().unwrap_or(0);
+        MemorySample { machine_bytes: self.total_bytes(), resident_bytes, value_bytes }
     }
 
     /// The part of `total_bytes` that values may take by default.
@@ -155,6 +214,30 @@ mod tests {
         assert_eq!(total_with(mounts, groups, &[unlimited]), Some(MACHINE_BYTES));
         assert_eq!(total(&[("memory/inner/memory.limit_in_bytes", "7\n")]), Some(7));
         assert_eq!(total(&[("memory/memory.stat", "rss 1\nhierarchical_memory_limit 5")]), Some(5));
+    }
+
+    fn sample(resident_mib: u64, value_mib: u64) -> MemorySample {
+        MemorySample {
+            machine_bytes: Some(1_000 << 20),
+            resident_bytes: resident_mib << 20,
+            value_bytes: value_mib << 20,
+        }
+    }
+
+    #[test]
+    fn only_a_process_that_is_full_of_values_stops_their_growth() {
+        assert!(!sample(890, 500).is_exhausted());
+        assert!(sample(910, 500).is_exhausted());
+        assert!(!sample(910, 10).is_exhausted());
+        assert!(!MemorySample { machine_bytes: None, ..sample(910, 500) }.is_exhausted());
+    }
+
+    #[test]
+    fn fewer_holes_are_worth_a_defragmentation_when_the_memory_is_almost_full() {
+        assert!(!sample(890, 400).is_defragmentation_due(99 << 20));
+        assert!(sample(890, 400).is_defragmentation_due(100 << 20));
+        assert!(sample(910, 400).is_defragmentation_due(13 << 20));
+        assert!(!sample(910, 0).is_defragmentation_due(3 << 20));
     }
 
     #[test]

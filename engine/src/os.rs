@@ -15,3 +15,17 @@ pub use unix::count_queued_socket_bytes;
 pub(crate) use unix::*;
 #[cfg(windows)]
 pub(crate) use windows::*;
+
+/// Gives the free pages of the C library's allocator back to the system. glibc keeps all that lie below
+/// a block in use. Other allocators return such pages by themselves. No option of the allocator changes.
+#[allow(unsafe_code)]
+pub(crate) fn release_freed_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu", not(miri)))]
+    {
+        // SAFETY: the signature is that of `malloc.h`, and any thread may call the function at any time.
+        unsafe extern "C" {
+            safe fn malloc_trim(kept_bytes: usize) -> std::ffi::c_int;
+        }
+        malloc_trim(0);
+    }
+}

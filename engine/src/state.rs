@@ -62,7 +62,9 @@ pub use meta::{
 };
 pub(crate) use meta::{decode_meta, encode_meta};
 pub(crate) use snapshot::StateSnapshot;
-pub(crate) use values::{ScanDirection, ValueSnapshot, decide, resolve_expiry};
+pub(crate) use values::{
+    DefragmentationProgress, ScanDirection, ValueSnapshot, decide, resolve_expiry,
+};
 pub use values::{StoredReplies, ValueDraft, ValuePage, ValueSubscription, parse_integer};
 
 use std::{

@@ -14,7 +14,9 @@ use std::{borrow::Cow, fmt, ops::Deref, time::Duration};
 
 use bytes::Bytes;
 
-pub(crate) use block::{BlockCell, BlockRef, EpochGuard, NAME_BYTES_MAX, RecordBlock};
+pub(crate) use block::{
+    BlockCell, BlockRef, EpochGuard, NAME_BYTES_MAX, RecordBlock, SIZE_CLASSES,
+};
 pub use fields::Fields;
 pub(crate) use key::bucket_of_name;
 pub use key::{KeyRouting, ValueKey, ValueLimitError};

@@ -7,7 +7,8 @@ use super::{FetchError, Shard};
 use crate::{
     Position, ShardRange,
     limits::{EXPIRED_VALUES_PER_ENTRY, VALUE_PAGE_MAX},
-    state::{ScanDirection, ValuePage, ValueSubscription},
+    os::release_freed_memory,
+    state::{DefragmentationProgress, ScanDirection, ValuePage, ValueSubscription},
     value::{
         FileLocation, NameRange, NamespaceStats, Value, ValueChange, ValueInfo, ValueKey,
         ValueRecord, ValueStats,
@@ -190,8 +191,8 @@ impl Shard {
         self.state().values.table.lock().stats()
     }
 
-    /// An estimate of the memory that removed values have left unused between the others, since the
-    /// last [defragmentation](Self::defragment_values) began.
+    /// The memory that removed values have left unused between the others, since the last
+    /// [defragmentation](Self::defragment_values) began.
     #[must_use]
     pub fn value_hole_bytes(&self) -> u64 {
         self.state().values.table.lock().hole_bytes()
@@ -201,7 +202,11 @@ impl Shard {
     /// empty. The state does not change. The first `cursor` is 0, and the result is the next one.
     #[must_use]
     pub fn defragment_values(&self, cursor: u32) -> Option<u32> {
-        self.state().values.table.lock().defragment(cursor)
+        let progress = self.state().values.table.lock().defragment();
+        if progress != DefragmentationProgress::Running {
+            release_freed_memory();
+        }
+        (progress != DefragmentationProgress::Finished).then(|| cursor.saturating_add(1))
     }
 
     /// Whether more values have expired by `now_ms`, or were flushed, than one entry frees.

@@ -14,6 +14,7 @@ mod absences;
 mod batch;
 mod cells;
 mod counts;
+mod defragmentation;
 mod draft;
 mod effects;
 mod expiry_tree;
@@ -50,6 +51,7 @@ use crate::{
     value::{NameRange, ValueInfo, ValueKey, ValueRecord},
 };
 
+pub(crate) use defragmentation::DefragmentationProgress;
 pub use draft::ValueDraft;
 pub use effects::StoredReplies;
 pub(crate) use name_order::ScanDirection;

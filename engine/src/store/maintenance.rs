@@ -92,8 +92,8 @@ impl Store {
     }
 
     /// Does now what the store's thread does once a second: frees expired data, checks the files,
-    /// and compacts if that is due. A store with `WriterMode::Stepped`
-    /// has no such thread.
+    /// and defragments and compacts if that is due. A store with `WriterMode::Stepped` has no such
+    /// thread.
     pub fn step_upkeep(&self) {
         if self.check_writable().is_ok() {
             self.upkeep.run_round(|| false);

@@ -1,5 +1,5 @@
 //! What an embedded store does without being called. Once a second it frees expired data, checks
-//! its files, and compacts if that is due.
+//! its files, and defragments and compacts if that is due.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -12,9 +12,9 @@ use super::{
     memory_limit::ValueMemoryLimit,
 };
 use crate::{
-    CheckpointError, CompactionSchedule, MachineMemory, Shard,
+    CheckpointError, CompactionSchedule, MachineMemory, MemorySample, Shard,
     budget::{Urgency, exclude_wait, is_job_yielding, pause_if_due},
-    limits::{FREQUENT_WRITE_INTERVAL, UPKEEP_INTERVAL},
+    limits::{FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL},
     os::monotonic_time,
 };
 
@@ -36,7 +36,8 @@ impl StoreUpkeep {
         options: &Options,
     ) -> Self {
         let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
-        let memory_limit = ValueMemoryLimit::new(MachineMemory::find(Path::new("/")));
+        let machine = MachineMemory::find(Path::new("/"));
+        let memory_limit = ValueMemoryLimit::new(machine, shard.value_stats().memory_bytes);
         let file_watch =
             FileWatch::new(committer.log.clone(), shard.clone(), committer.mode, dir, options);
         Self { shard, committer, file_watch, memory_limit, schedule: Mutex::new(schedule) }
@@ -47,7 +48,8 @@ impl StoreUpkeep {
         let committer = &self.committer;
         committer.log.budget().refresh_load();
         self.check_surroundings();
-        self.free_expired(is_stopping);
+        self.free_expired(&is_stopping);
+        self.defragment_if_due(&is_stopping);
         committer.checkpointer.update_reserve();
         if schedule.is_due(&committer.log, std::slice::from_ref(&self.shard)) {
             let compacted = self.compact_once();
@@ -58,8 +60,38 @@ impl StoreUpkeep {
     }
 
     fn check_surroundings(&self) {
-        self.memory_limit.follow_machine();
+        self.sample_memory();
         self.file_watch.run_round();
+    }
+
+    fn sample_memory(&self) -> MemorySample {
+        self.memory_limit.follow_machine(self.shard.value_stats().memory_bytes)
+    }
+
+    fn defragment_if_due(&self, is_stopping: impl Fn() -> bool) {
+        let hole_bytes = self.shard.value_hole_bytes();
+        if hole_bytes < HOLE_BYTES_MIN {
+            return;
+        }
+        let memory = self.sample_memory();
+        if !memory.is_defragmentation_due(hole_bytes) {
+            return;
+        }
+        let budget = self.committer.log.budget();
+        let _hurry = memory.is_almost_full().then(|| budget.hurry());
+        let _job = budget.begin_job(Urgency::Normal, u64::MAX);
+        let mut checked_at = monotonic_time();
+        let mut cursor = 0;
+        while !is_stopping()
+            && let Some(next) = self.shard.defragment_values(cursor)
+        {
+            cursor = next;
+            pause_if_due();
+            if is_check_due(&mut checked_at) {
+                self.check_surroundings();
+                self.free_expired(&is_stopping);
+            }
+        }
     }
 
     /// Returns whether the compaction is complete.
@@ -92,10 +124,8 @@ impl StoreUpkeep {
             if is_stopping() {
                 return Ok(());
             }
-            // This loop can take minutes while it yields to clients, so it repeats the checks.
-            if is_job_yielding() && monotonic_time() >= checked_at + UPKEEP_INTERVAL {
+            if is_check_due(&mut checked_at) {
                 self.check_surroundings();
-                checked_at = monotonic_time();
             }
             if self.do_writers_free_during(pause) {
                 pause = FREQUENT_WRITE_INTERVAL + self.committer.disk_wait();
@@ -126,6 +156,16 @@ impl StoreUpkeep {
         checkpointer.update_reserve();
         Ok(compacted? && is_renewing && self.shard.wipe_mapped_tail() && log.finish_renewal())
     }
+}
+
+/// A job can take minutes while it yields to clients, so it repeats the checks of a round.
+fn is_check_due(checked_at: &mut Duration) -> bool {
+    let now = monotonic_time();
+    let is_due = now >= *checked_at + UPKEEP_INTERVAL && is_job_yielding();
+    if is_due {
+        *checked_at = now;
+    }
+    is_due
 }
 
 #[cfg(test)]

@@ -52,7 +52,8 @@ impl Store {
     /// How much memory all values may take, in bytes.
     ///
     /// The default is two thirds of the memory beyond 128 MiB that the machine or the container has.
-    /// It follows a container that is resized. Outside of Linux it is 4 GiB.
+    /// It follows a container that is resized. It is lower if the whole process would otherwise take more
+    /// than 90 % of that memory. Outside of Linux it is 4 GiB.
     #[must_use]
     pub fn value_memory_limit(&self) -> u64 {
         self.upkeep.memory_limit.bytes()

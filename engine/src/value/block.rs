@@ -4,7 +4,7 @@
 //! references u32 │ shape u32 │ version u64 │ expiry u64 │ name │ tail │ pointer to a collection, if any
 //! ```
 //! A block is shared like an `Arc`, but its pointer is one word and its head has 24 bytes. Only the
-//! expiry ever changes. `just miri` checks this file.
+//! expiry changes while it is shared. `just miri` checks this file.
 
 #![allow(unsafe_code)]
 
@@ -26,6 +26,13 @@ const HAS_COLLECTION: u32 = 1 << (NAME_LEN_BITS + TAIL_LEN_BITS);
 const TAG_SHIFT: u32 = NAME_LEN_BITS + TAIL_LEN_BITS + 1;
 pub(crate) const NAME_BYTES_MAX: usize = (1 << NAME_LEN_BITS) - 1;
 const TAIL_BYTES_MAX: usize = (1 << TAIL_LEN_BITS) - 1;
+/// Each doubling of the length has two to the power of this many size classes.
+const CLASS_BITS: u32 = 5;
+/// The smallest classes lie two to the power of this many bytes apart.
+const CLASS_STEP_BITS_MIN: u32 = 3;
+pub(crate) const SIZE_CLASSES: usize = 256;
+
+const _: () = assert!(class_of(layout_of(NAME_BYTES_MAX + TAIL_BYTES_MAX, true)) < SIZE_CLASSES);
 
 #[repr(C)]
 struct BlockHead {
@@ -35,17 +42,31 @@ struct BlockHead {
     expires_at_ms: AtomicU64,
 }
 
-fn layout_of(bytes_len: usize, has_collection: bool) -> Layout {
+const fn class_step_bits(size: usize) -> u32 {
+    let bits = size.ilog2().saturating_sub(CLASS_BITS);
+    if bits < CLASS_STEP_BITS_MIN { CLASS_STEP_BITS_MIN } else { bits }
+}
+
+/// All blocks of a size class have the same layout, so one can take the content of another.
+const fn layout_of(bytes_len: usize, has_collection: bool) -> Layout {
     let pointer_len = if has_collection { size_of::<*mut Collection>() } else { 0 };
     let size = size_of::<BlockHead>() + bytes_len + pointer_len;
-    Layout::from_size_align(size, align_of::<BlockHead>())
-        .expect("a name and a tail have a few KiB")
+    let step_mask = (1 << class_step_bits(size)) - 1;
+    match Layout::from_size_align((size + step_mask) & !step_mask, align_of::<BlockHead>()) {
+        Ok(layout) => layout,
+        Err(_) => panic!("a name and a tail have a few KiB"),
+    }
+}
+
+const fn class_of(layout: Layout) -> usize {
+    let step_bits = class_step_bits(layout.size());
+    (((step_bits - CLASS_STEP_BITS_MIN) as usize) << CLASS_BITS) + (layout.size() >> step_bits)
 }
 
 /// Owns one reference to an allocation of [`layout_of`] its name and tail.
 pub(crate) struct RecordBlock(NonNull<BlockHead>);
 
-// SAFETY: after `new`, only the atomic fields of the allocation change. `Collection` is `Send` and `Sync`.
+// SAFETY: only the atomic fields of a shared allocation change. `Collection` is `Send` and `Sync`.
 unsafe impl Send for RecordBlock {}
 // SAFETY: as for `Send`.
 unsafe impl Sync for RecordBlock {}
@@ -65,7 +86,7 @@ impl RecordBlock {
         let shape = flags | (tail.len() as u32) << NAME_LEN_BITS | name.len() as u32;
         let head = BlockHead { references: 1.into(), shape, version, expires_at_ms: 0.into() };
         let layout = layout_of(name.len() + tail.len(), collection.is_some());
-        // SAFETY: the layout is not empty. The writes fill the new allocation exactly.
+        // SAFETY: the layout is not empty. The writes stay within the new allocation.
         unsafe {
             let start = NonNull::new(alloc::alloc(layout).cast::<BlockHead>());
             let start = start.unwrap_or_else(|| alloc::handle_alloc_error(layout));
@@ -96,7 +117,7 @@ impl RecordBlock {
     fn bytes(&self) -> &[u8] {
         let len =
             self.name_len() + ((self.head().shape >> NAME_LEN_BITS) as usize & TAIL_BYTES_MAX);
-        // SAFETY: `new` has written this many bytes behind the head, and they never change.
+        // SAFETY: this many bytes were written behind the head. They do not change while `self` is borrowed.
         unsafe { std::slice::from_raw_parts(self.0.add(1).cast().as_ptr(), len) }
     }
 
@@ -148,40 +169,72 @@ impl RecordBlock {
         self.0 == other.0
     }
 
+    pub(crate) fn address(&self) -> usize {
+        self.0.addr().get()
+    }
+
+    fn layout(&self) -> Layout {
+        layout_of(self.bytes().len(), self.collection_pointer().is_some())
+    }
+
     /// The length of the allocation, without the collection that it points to.
     pub(crate) fn allocated_len(&self) -> usize {
-        layout_of(self.bytes().len(), self.collection_pointer().is_some()).size()
+        self.layout().size()
+    }
+
+    /// Below [`SIZE_CLASSES`]. `None` for a block that points to a collection, which is never copied.
+    pub(crate) fn size_class(&self) -> Option<usize> {
+        self.collection_pointer().is_none().then(|| class_of(self.layout()))
     }
 
     /// A copy in another allocation. `None` for a block that points to a collection.
     pub(crate) fn try_copy(&self) -> Option<Self> {
-        if self.collection_pointer().is_some() {
-            return None;
-        }
-        let (shape, version) = (self.head().shape, self.version());
-        let expires_at_ms = self.current_expiry_ms().into();
-        let head = BlockHead { references: 1.into(), shape, version, expires_at_ms };
-        let bytes = self.bytes();
-        let layout = layout_of(bytes.len(), false);
+        self.size_class()?;
         // A request for zeros bypasses the binary's cache of freed blocks. That cache would return the
         // places that earlier copies have just left.
-        // SAFETY: the layout is not empty. The writes fill the new allocation exactly.
+        // SAFETY: the layout is not empty, and nothing else refers to the new allocation.
         unsafe {
-            let start = NonNull::new(alloc::alloc_zeroed(layout).cast::<BlockHead>())?;
-            start.write(head);
-            start
-                .add(1)
-                .cast::<u8>()
-                .as_ptr()
-                .copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
+            let start = NonNull::new(alloc::alloc_zeroed(self.layout()).cast::<BlockHead>())?;
+            self.copy_to(start);
             Some(Self(start))
+        }
+    }
+
+    /// Makes this block a copy of `source`. Returns false if it is shared, or has another size class.
+    pub(crate) fn try_overwrite(&mut self, source: &Self) -> bool {
+        let fits = self.size_class().is_some() && self.size_class() == source.size_class();
+        // All uses through other references happen before the writes.
+        if !fits || self.head().references.load(Ordering::Acquire) != 1 {
+            return false;
+        }
+        // SAFETY: a size class has one layout. `self` is the only reference. No reader has borrowed
+        // the block from a cell, because a cell keeps its reference until such readers are gone.
+        unsafe { source.copy_to(self.0) };
+        true
+    }
+
+    /// # Safety
+    /// `self` has no collection. `target` has the layout of `self`, and only the caller uses it.
+    unsafe fn copy_to(&self, target: NonNull<BlockHead>) {
+        let head = BlockHead {
+            references: 1.into(),
+            shape: self.head().shape,
+            version: self.version(),
+            expires_at_ms: self.current_expiry_ms().into(),
+        };
+        let bytes = self.bytes();
+        // SAFETY: the layout has room for the head and the bytes.
+        unsafe {
+            target.write(head);
+            let target_bytes = target.add(1).cast::<u8>().as_ptr();
+            target_bytes.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
         }
     }
 
     /// Only for the last reference, when it is dropped.
     fn free(&mut self) {
         let collection = self.collection_pointer();
-        let layout = layout_of(self.bytes().len(), collection.is_some());
+        let layout = self.layout();
         // SAFETY: nothing else uses the block. `new` has made the box, and used the same layout.
         unsafe {
             drop(collection.map(|collection| Box::from_raw(collection)));

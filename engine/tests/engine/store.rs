@@ -14,6 +14,8 @@ mod meeting_calls;
 mod model;
 mod opening;
 mod released;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod resident_memory;
 mod restores;
 mod slow_callers;
 mod small_disk;
@@ -39,6 +41,19 @@ fn options(files: &SimFiles, clock: &Arc<ManualClock>) -> Options {
 
 fn open(files: &SimFiles, clock: &Arc<ManualClock>) -> Store {
     Store::open(Path::new("/store"), options(files, clock)).expect("open")
+}
+
+/// Runs the test `name` again in a process of its own.
+#[cfg(unix)]
+fn run_alone(name: &str, test: impl FnOnce()) {
+    const IS_ALONE: &str = "SWITCHBOARD_TEST_CHILD";
+    if std::env::var_os(IS_ALONE).is_some() {
+        return test();
+    }
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = command.args([name, "--nocapture"]).env(IS_ALONE, "1").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"));
 }
 
 fn message(id: u64, to: &DeviceId, body: &[u8]) -> Enqueue {

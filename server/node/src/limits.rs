@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use switchboard_api::limits;
-use switchboard_engine::limits::MEMORY_FOR_VALUES_PERCENT;
+pub use switchboard_engine::limits::MEMORY_FULL_PERCENT;
 pub use switchboard_raft::limits::REPLICAS_PER_SHARD;
 
 // Calls
@@ -135,24 +135,10 @@ pub(crate) const MEMORY_TIGHT_BYTES: i64 = 128 << 20;
 pub(crate) const MEMORY_TIGHT_SHARE_AGE: Duration = Duration::from_micros(50);
 /// This last part of a node's limit is shared out equally among its shards.
 pub(crate) const MEMORY_SHARED_OUT_DIVISOR: u64 = 10;
-/// A node that uses more of its memory raises an alarm, and values stop growing.
-pub const MEMORY_FULL_PERCENT: u64 = 90;
-/// Values that take less than this part of the memory are not the cause of a shortage.
-pub(crate) const MEMORY_VALUES_MIN_DIVISOR: u64 = 8;
 /// A node raises an alarm once it would use more of its memory during a split.
 pub(crate) const SPLIT_MEMORY_ALARM_PERCENT: u64 = 70;
-/// Values are defragmented when their holes have this part of their memory. So at most this many
-/// bytes are copied for each freed one.
-pub(crate) const HOLES_DIVISOR: u64 = 4;
-/// The same part while the memory is almost full.
-pub(crate) const URGENT_HOLES_DIVISOR: u64 = 32;
-/// Fewer bytes of holes are left alone.
-pub(crate) const HOLE_BYTES_MIN: u64 = 4 << 20;
 
 const _: () = assert!(SPLIT_MEMORY_ALARM_PERCENT < MEMORY_FULL_PERCENT);
-const _: () = assert!(
-    MEMORY_FOR_VALUES_PERCENT + MEMORY_FOR_VALUES_PERCENT / HOLES_DIVISOR < MEMORY_FULL_PERCENT
-);
 
 // The console
 

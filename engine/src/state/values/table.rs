@@ -1,6 +1,6 @@
 //! The writer of the values: keeps the indexes and the totals of a shard's records in step.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use slab::Slab;
 
@@ -9,6 +9,7 @@ use super::{
     absences::AbsenceMarks,
     cells::RecordId,
     counts::ValueCounts,
+    defragmentation::{Defragmentation, DefragmentationProgress},
     expiry_tree::{ExpiryRank, ExpiryTree},
     flush_marks::FlushMarks,
     holes::MemoryHoles,
@@ -19,7 +20,7 @@ use super::{
 };
 use crate::{
     budget::count_record,
-    limits::{DEFRAGMENTED_VALUES_PER_STEP, USER_VALUES_MAX},
+    limits::USER_VALUES_MAX,
     value::{
         EpochGuard, NameRange, NamespaceStats, RecordBlock, RecordSize, ValueChange, ValueKey,
         ValueRecord, ValueStats,
@@ -40,6 +41,7 @@ pub(crate) struct ValueTable {
     pub(crate) size: RecordSize,
     /// Since the last defragmentation began. It is no part of the replicated state.
     holes: MemoryHoles,
+    defragmentation: Option<Defragmentation>,
     pub(super) snapshots: Slab<SnapshotProgress>,
     pub(super) replies: ReplyBlock,
     pub(crate) watchers: ValueWatchers,
@@ -66,6 +68,7 @@ impl ValueTable {
             expired: 0,
             size: RecordSize::default(),
             holes: MemoryHoles::default(),
+            defragmentation: None,
             snapshots: Slab::new(),
             replies: ReplyBlock::default(),
             watchers: ValueWatchers::default(),
@@ -139,8 +142,10 @@ impl ValueTable {
         if !old.zip(new.as_ref()).is_some_and(|(old, new)| old.is_same_allocation(new)) {
             self.size.subtract(old.map(RecordBlock::size).unwrap_or_default());
             self.size.add(new.as_ref().map(RecordBlock::size).unwrap_or_default());
-            old.iter().for_each(|it| self.holes.note_free(it.allocated_len()));
-            new.iter().for_each(|it| self.holes.note_allocation(it.allocated_len()));
+            let new = new.map(|block| self.holes.fill(block));
+            if let Some(old) = old {
+                self.holes.add(old, self.size.memory);
+            }
             cell.store(new, guard);
         }
         self.expiries.update(id, (old_rank, new_rank), read_ranks(&self.index, guard));
@@ -214,22 +219,16 @@ impl ValueTable {
         self.holes.total_bytes()
     }
 
-    /// Moves some records from id `first` on to new allocations. Returns the id to continue with.
-    pub(crate) fn defragment(&mut self, first: RecordId) -> Option<RecordId> {
-        if first == 0 {
-            self.holes = MemoryHoles::default();
+    /// Takes the next step of a defragmentation. Begins one if none is running.
+    pub(crate) fn defragment(&mut self) -> DefragmentationProgress {
+        let defragmentation = self.defragmentation.get_or_insert_with(|| {
+            Defragmentation::new(0..self.next_id, mem::take(&mut self.holes), self.size.memory)
+        });
+        let progress = defragmentation.step(&self.index.cells);
+        if progress == DefragmentationProgress::Finished {
+            self.defragmentation = None;
         }
-        let end = first.saturating_add(DEFRAGMENTED_VALUES_PER_STEP).min(self.next_id);
-        for id in first..end {
-            // Old blocks are freed in step with the number of guards.
-            let guard = &EpochGuard::pin();
-            let cell = self.index.cells.get_or_create(id);
-            // The content stays, so neither snapshots nor totals have to know.
-            if let Some(copy) = cell.load(guard).and_then(|block| block.try_copy()) {
-                cell.store(Some(copy), guard);
-            }
-        }
-        (end < self.next_id).then_some(end)
+        progress
     }
 
     /// Fills an empty table. Returns false if a name occurs twice.

@@ -90,7 +90,7 @@ fn the_table_agrees_with_a_sorted_map_through_snapshots_and_reloads() {
             change_at_random(&state, &mut model, &mut random, step);
             seen.extend(random.one_in(2).then(|| records.next()).flatten());
             if random.one_in(KEYS / 8) {
-                state.table.lock().defragment(random.below(KEYS) as u32);
+                state.table.lock().defragment();
             }
             if random.one_in(KEYS / 4) {
                 expire_some(&state, &mut model, random.below(20), random.below(KEYS / 8) as usize);

@@ -25,3 +25,22 @@ fn a_block_that_a_reader_has_loaded_stays_whole_while_its_cell_is_overwritten() 
         }
     });
 }
+
+#[test]
+fn only_an_unshared_block_of_the_same_size_class_is_overwritten() {
+    let build = |len: usize| RecordBlock::new(len as u64, 1, b"name", &vec![len as u8; len], None);
+    for len in (0..TAIL_BYTES_MAX).step_by(if cfg!(miri) { 997 } else { 1 }) {
+        let source = build(len + 1);
+        let mut block = build(len);
+        let needed_len = size_of::<BlockHead>() + 4 + len;
+        assert!(block.allocated_len() - needed_len <= (needed_len / 32).max(7));
+
+        let reader = block.clone();
+        assert!(!block.try_overwrite(&source));
+        drop(reader);
+        let fits = block.allocated_len() == source.allocated_len();
+        assert_eq!(block.try_overwrite(&source), fits);
+        let expected = build(if fits { len + 1 } else { len });
+        assert_eq!((block.version(), block.tail()), (expected.version(), expected.tail()));
+    }
+}

@@ -133,12 +133,19 @@ fn holes_come_from_shifting_sizes_and_end_with_a_defragmentation() {
     let replica = TestReplica::new(1, ShardOptions::default());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
     write_all(&mut driver, &[&replica], 0..1_000, &put(1, 200));
-    write_all(&mut driver, &[&replica], 0..1_000, &put(2, 200));
-    write_all(&mut driver, &[&replica], 0..100, &Delete);
-    write_all(&mut driver, &[&replica], 0..100, &put(2, 200));
-    assert_eq!(replica.shard.value_hole_bytes(), 0, "values of the same size fill the holes");
+    // A block is reused only after the readers of all threads have left it.
+    let hole_bytes = loop {
+        let before = replica.shard.value_hole_bytes();
+        write_all(&mut driver, &[&replica], 0..1_000, &put(2, 200));
+        write_all(&mut driver, &[&replica], 0..100, &Delete);
+        write_all(&mut driver, &[&replica], 0..100, &put(2, 200));
+        assert!(before < 4 << 20, "values of the same size fill the holes");
+        if replica.shard.value_hole_bytes() == before {
+            break before;
+        }
+    };
     write_all(&mut driver, &[&replica], 0..900, &put(3, 400));
-    assert!((900 * 200..900 * 300).contains(&replica.shard.value_hole_bytes()));
+    assert!((900 * 200..900 * 300).contains(&(replica.shard.value_hole_bytes() - hole_bytes)));
 
     let before = (replica.shard.state_hash(), replica.shard.value_stats());
     defragment(&replica.shard);

@@ -1,9 +1,9 @@
-//! A process forks while it has a store open.
+//! A process forks while it has a store open. A fork copies the locks that other tests hold, so each
+//! test runs alone.
 
 use std::{
     io::{self, Read as _, Write as _},
     panic::{self, AssertUnwindSafe},
-    process::Command,
     thread,
     time::{Duration, SystemTime},
 };
@@ -14,7 +14,7 @@ use switchboard_engine::{
     SystemClock, ValueError, directory::ConnectionEnd, log::WriteMethod,
 };
 
-use super::{message, values::SECOND};
+use super::{message, run_alone, values::SECOND};
 
 // SAFETY: the signatures are those of POSIX. `alarm` and `_exit` take no pointer and accept any number.
 unsafe extern "C" {
@@ -22,18 +22,6 @@ unsafe extern "C" {
     safe fn _exit(code: i32) -> !;
     fn fork() -> i32;
     fn waitpid(process: i32, status: *mut i32, options: i32) -> i32;
-}
-
-/// A fork copies the locks that other tests hold, so each test runs again in a process of its own.
-fn run_alone(name: &str, test: impl FnOnce()) {
-    const IS_ALONE: &str = "SWITCHBOARD_TEST_CHILD";
-    if std::env::var_os(IS_ALONE).is_some() {
-        return test();
-    }
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    let output = command.args([name, "--nocapture"]).env(IS_ALONE, "1").output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"));
 }
 
 /// Calls `work` in a forked child, with its copy of `inherited`. Returns `inherited` and the child.

@@ -12,7 +12,10 @@ use switchboard_api::v1::{
     self,
     memory_response::{Machine, Replica},
 };
-use switchboard_engine::{GroupId, HandOverPhase, MachineMemory, limits::VALUE_MEMORY_BYTES_MAX};
+use switchboard_engine::{
+    GroupId, HandOverPhase, MachineMemory, MemorySample,
+    limits::{MEMORY_VALUES_MIN_DIVISOR, VALUE_MEMORY_BYTES_MAX},
+};
 use switchboard_raft::{Group, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -23,39 +26,11 @@ use super::{
 };
 use crate::limits;
 
-/// The memory of this node at one moment.
-#[derive(Clone, Copy, Default)]
-struct MemorySample {
-    /// `None` if the system does not say it.
-    machine_bytes: Option<u64>,
-    resident_bytes: u64,
-    value_bytes: u64,
-    /// An estimate of the memory of the largest replica, which a split copies.
-    largest_shard_bytes: u64,
-}
-
-impl MemorySample {
-    fn exceeds(self, further_bytes: u64, percent: u64) -> bool {
-        let needed = self.resident_bytes.saturating_add(further_bytes);
-        self.machine_bytes.is_some_and(|total| needed > total / 100 * percent)
-    }
-
-    fn is_almost_full(self) -> bool {
-        self.exceeds(0, limits::MEMORY_FULL_PERCENT)
-    }
-
-    /// A node whose memory is taken by other things must not stop the writes of the whole cluster.
-    fn is_exhausted(self) -> bool {
-        let values_min = self.machine_bytes.unwrap_or(0) / limits::MEMORY_VALUES_MIN_DIVISOR;
-        self.is_almost_full() && self.value_bytes >= values_min
-    }
-
-    /// Whether a split fits, but soon will not.
-    fn is_last_chance_to_split(self) -> bool {
-        self.largest_shard_bytes >= self.resident_bytes / limits::MEMORY_VALUES_MIN_DIVISOR
-            && self.exceeds(self.largest_shard_bytes, limits::SPLIT_MEMORY_ALARM_PERCENT)
-            && !self.exceeds(self.largest_shard_bytes, limits::MEMORY_FULL_PERCENT)
-    }
+/// Whether a split fits, but soon will not. It copies a shard of `shard_bytes`.
+fn is_last_chance_to_split(own: MemorySample, shard_bytes: u64) -> bool {
+    shard_bytes >= own.resident_bytes / MEMORY_VALUES_MIN_DIVISOR
+        && own.exceeds(shard_bytes, limits::SPLIT_MEMORY_ALARM_PERCENT)
+        && !own.exceeds(shard_bytes, limits::MEMORY_FULL_PERCENT)
 }
 
 /// What the memory of all nodes allows.
@@ -71,6 +46,8 @@ pub(crate) struct MemoryAllowance {
 #[derive(Default)]
 struct KnownMemory {
     own: MemorySample,
+    /// An estimate of the memory of the largest replica on this node.
+    largest_shard_bytes: u64,
     /// The memory of each node, as last heard. A node that is down has to fit its replicas later.
     machines: BTreeMap<NodeId, Machine>,
     /// The values of the groups on other nodes, as last heard.
@@ -173,13 +150,15 @@ impl MemoryWatch {
 
     /// The name and the text of an alarm, if the memory of this node is short.
     pub(crate) fn alarm(&self) -> Option<(&'static str, String)> {
-        let own = self.known.lock().own;
+        let KnownMemory { own, largest_shard_bytes, .. } = *self.known.lock();
         let (used, total) = (own.resident_bytes >> 20, own.machine_bytes? >> 20);
         let usage = format!("this node uses {used} of its {total} MiB of memory");
         if own.is_almost_full() {
             let effect = if own.is_exhausted() { ", so values cannot grow" } else { "" };
             Some(("memory", format!("{usage}{effect}: give it more, or delete data")))
-        } else if own.is_last_chance_to_split() && self.replicas.active_split().is_none() {
+        } else if is_last_chance_to_split(own, largest_shard_bytes)
+            && self.replicas.active_split().is_none()
+        {
             let text = format!(
                 "{usage}, and soon has no room for the copy that a split needs: to grow beyond these \
                  machines, run `switchboard shard split` now"
@@ -218,15 +197,10 @@ impl MemoryWatch {
     }
 
     fn sample_own_memory(&self) {
-        let mut own = MemorySample {
-            machine_bytes: self.machine.total_bytes(),
-            resident_bytes: self.machine.resident_bytes().unwrap_or(0),
-            ..MemorySample::default()
-        };
-        for replica in self.replicas.shard_replicas() {
-            own.value_bytes += replica.shard().value_stats().memory_bytes;
-            own.largest_shard_bytes = own.largest_shard_bytes.max(estimate_memory(&replica));
-        }
+        let replicas = self.replicas.shard_replicas();
+        let value_bytes = replicas.iter().map(|it| it.shard().value_stats().memory_bytes).sum();
+        let largest_shard_bytes = replicas.iter().map(|it| estimate_memory(it)).max().unwrap_or(0);
+        let own = self.machine.sample(value_bytes);
         let own_machine = Machine {
             node_id: self.replicas.node_id(),
             memory_bytes: own.machine_bytes.unwrap_or(0),
@@ -234,6 +208,7 @@ impl MemoryWatch {
         };
         let mut known = self.known.lock();
         known.own = own;
+        known.largest_shard_bytes = largest_shard_bytes;
         // A release before 0.6.0 would take a memory of 0 for true.
         known.machines.extend(own.machine_bytes.map(|_| (own_machine.node_id, own_machine)));
         drop(known);
@@ -316,12 +291,7 @@ impl MemoryWatch {
             // A trim makes further holes until it ends.
             replicas.retain(|it| own.is_almost_full() || it.shard().hand_over().is_none());
             let hole_bytes: u64 = replicas.iter().map(|it| it.shard().value_hole_bytes()).sum();
-            let divisor = if own.is_almost_full() {
-                limits::URGENT_HOLES_DIVISOR
-            } else {
-                limits::HOLES_DIVISOR
-            };
-            if hole_bytes < limits::HOLE_BYTES_MIN.max(own.value_bytes / divisor) {
+            if !own.is_defragmentation_due(hole_bytes) {
                 continue;
             }
             let budget = self.replicas.raft().log().budget();
@@ -355,28 +325,17 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn sample(resident_mib: u64, value_mib: u64) -> MemorySample {
-        MemorySample {
-            machine_bytes: Some(1_000 * MIB),
-            resident_bytes: resident_mib * MIB,
-            value_bytes: value_mib * MIB,
-            largest_shard_bytes: value_mib * MIB,
-        }
-    }
-
-    #[test]
-    fn only_a_node_that_is_full_of_values_stops_their_growth() {
-        assert!(!sample(890, 500).is_exhausted());
-        assert!(sample(910, 500).is_exhausted());
-        assert!(!sample(910, 10).is_exhausted());
-        assert!(!MemorySample { machine_bytes: None, ..sample(910, 500) }.is_exhausted());
-    }
-
     #[test]
     fn the_alarm_for_a_split_comes_while_a_copy_of_the_largest_shard_fits() {
-        assert!(!sample(350, 300).is_last_chance_to_split());
-        assert!(sample(400, 350).is_last_chance_to_split());
-        assert!(!sample(500, 450).is_last_chance_to_split());
-        assert!(!sample(800, 1).is_last_chance_to_split());
+        let is_last_chance = |resident_mib: u64, shard_mib: u64| {
+            let mut own = MemorySample::default();
+            own.machine_bytes = Some(1_000 * MIB);
+            own.resident_bytes = resident_mib * MIB;
+            is_last_chance_to_split(own, shard_mib * MIB)
+        };
+        assert!(!is_last_chance(350, 300));
+        assert!(is_last_chance(400, 350));
+        assert!(!is_last_chance(500, 450));
+        assert!(!is_last_chance(800, 1));
     }
 }
