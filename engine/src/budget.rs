@@ -14,6 +14,7 @@ mod job;
 mod load;
 #[cfg(test)]
 mod tests;
+mod watcher_lag;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 
 pub use job::{JobGuard, exclude_wait, pause_if_due};
 pub(crate) use job::{count_record, disk_piece_bytes, is_job_urgent, is_job_yielding};
+pub use watcher_lag::WatcherLag;
 
 use self::load::{ClientLoad, LoadMeter};
 use crate::limits::{
@@ -54,6 +56,8 @@ pub struct BackgroundBudget {
     hurry_guards: AtomicUsize,
     /// The bytes that the log has written since it was opened.
     logged_bytes: AtomicU64,
+    /// The monotonic time until which a backlog of expiry waits for a watcher, in milliseconds.
+    expiry_held_until_ms: AtomicU64,
     /// The lock is held for one calculation.
     schedule: Mutex<PauseSchedule>,
     chores: chores::ChoreQueue,

@@ -176,8 +176,9 @@ pub mod replication {
             ValueOutcome, ValueReply,
         },
         shard::{
-            CheckpointLoadError, ExportHeader, ImportError, PendingStateHash, PublishedKeys,
-            Restoration, Shard, ShardOpenError, ShardOptions,
+            ChangeQueue, ChangeQueueOptions, CheckpointLoadError, ExportHeader, ImportError,
+            PendingStateHash, PublishedKeys, Restoration, Shard, ShardOpenError, ShardOptions,
+            SharedChangeLimit,
         },
         shard_range::ShardRange,
         state::{

@@ -254,8 +254,25 @@ pub(crate) const RANGE_FIRST_PAGE: usize = 16;
 pub(crate) const JSON_DEPTH_MAX: usize = 127;
 /// An iterator reads at most this many values ahead.
 pub(crate) const ITERATOR_PAGE_MAX: usize = 256;
-/// Maximum number of changes that wait for a watch of the embedded store.
-pub(crate) const WATCH_CHANGES_MAX: usize = 16_384;
+/// A watch ends when its unread changes of one shard take more memory. Each takes 90 bytes and its name.
+#[doc(hidden)]
+pub const WATCH_BYTES_MAX: u64 = 64 << 20;
+/// A backlog of expired values waits for a watcher with more unread bytes.
+#[doc(hidden)]
+pub const WATCH_LAG_BYTES: u64 = WATCH_BYTES_MAX / 4;
+/// A watch of a node has this much room, even if other watches have taken all that they share.
+pub(crate) const WATCH_ASSURED_BYTES: u64 = 1 << 20;
+/// A change keeps its value in memory while fewer bytes are unread. That saves a copy of its key.
+pub(crate) const WATCH_DATA_BYTES: u64 = 64 << 10;
+/// The same for a [`ValueWatch`](crate::ValueWatch), whose reader can use the values.
+pub(crate) const VALUE_WATCH_DATA_BYTES: u64 = 72 << 20;
+/// An empty queue of changes keeps the memory for this many.
+pub(crate) const WATCH_SLOTS_KEPT: usize = 64;
+/// How long a backlog of expired values waits after each read of a watcher that is far behind.
+pub(crate) const EXPIRY_HOLD: Duration = Duration::from_secs(2);
+/// How long the backlog waits in all for a watcher that does not catch up.
+pub(crate) const WATCHER_LAG_MAX: Duration = Duration::from_secs(30);
+const _: () = assert!(100_000 * (90 + 512) <= WATCH_BYTES_MAX - WATCH_DATA_BYTES);
 /// How often a waiting watch of the embedded store looks for expired values.
 pub(crate) const WATCH_EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Size of the log's mapped tail. A power cut never loses more than this.

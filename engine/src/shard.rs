@@ -21,6 +21,7 @@
 //! would be unknown when a follower applies an entry that is not yet on its own disk.
 
 mod access;
+mod change_queue;
 mod checkpoint;
 mod compact;
 mod current_session_index;
@@ -65,6 +66,7 @@ use crate::{
     },
 };
 
+pub use change_queue::{ChangeQueue, ChangeQueueOptions, SharedChangeLimit};
 pub use error::{
     CheckpointError, CheckpointLoadError, ExportError, FetchError, ImportError, ShardOpenError,
 };

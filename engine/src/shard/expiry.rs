@@ -17,6 +17,12 @@ use crate::{
 };
 
 impl Shard {
+    /// True if there is a [backlog](Self::has_expiry_backlog), and it does not wait for a watcher.
+    #[must_use]
+    pub fn may_free_backlog(&self, now_ms: u64) -> bool {
+        self.has_expiry_backlog(now_ms) && !self.budget.is_expiry_held()
+    }
+
     /// The commands that free the next piece of a [backlog](Self::has_expiry_backlog). At full load,
     /// these are `paced_ticks` ticks.
     #[must_use]
@@ -28,13 +34,13 @@ impl Shard {
         vec![Command::Tick; paced_count.max(ordinary_count)]
     }
 
-    /// Makes a new entry a paced one, if clients would otherwise wait for a backlog. In a cluster,
-    /// that needs [`FORMAT_STEPS`](crate::FORMAT_STEPS).
+    /// Makes a new entry a paced one, if clients would otherwise wait for a backlog, or a watcher be
+    /// overrun by it. In a cluster, that needs [`FORMAT_STEPS`](crate::FORMAT_STEPS).
     #[must_use]
     pub fn pace_expiry(&self, entry: Bytes) -> Bytes {
         let should_pace = read_stamp_ms(&entry)
             .is_some_and(|now_ms| self.has_expiry_backlog(now_ms))
-            && self.budget.should_yield(Urgency::Normal)
+            && (self.budget.should_yield(Urgency::Normal) || self.budget.is_expiry_held())
             && self.may_pace_entry(&entry);
         if should_pace { copy_as_paced(&entry) } else { entry }
     }

@@ -8,6 +8,7 @@
 //! A queued call waits for its replies, either on its thread or as a future.
 
 mod dropped_writes;
+mod expiry;
 
 use std::{
     collections::VecDeque,
@@ -24,15 +25,14 @@ use crossbeam_queue::SegQueue;
 use parking_lot::Mutex;
 
 use self::dropped_writes::{CallResult, DroppedWrites};
+pub(super) use self::expiry::ExpiryBacklog;
 use super::{
     CommitMode, GROUP, StoreError, checkpointer::StoreCheckpointer, error::has_left_log_unchanged,
     process::OwnerProcess, session_listeners::SessionListeners, time::StoreTime,
 };
 use crate::{
-    Clock, Command, CommandStatus, DeviceId, EntryBuilder, EntryPayload, Page, Reply, Shard,
-    ValueOperation,
-    budget::Urgency,
-    limits::{ENTRY_HEAD_BYTES, FREQUENT_WRITE_INTERVAL, SPACE_CHECK_BYTES, STORE_EXPIRY_TICKS},
+    Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard, ValueOperation,
+    limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
     log::{AppendError, Log, Record},
 };
 
@@ -54,13 +54,6 @@ pub(super) struct Committer {
     on_queued: Option<SyncSender<()>>,
     /// Set when it is unknown whether an entry is durable. No call is accepted after that.
     is_closed: AtomicBool,
-}
-
-/// What a call does if many expired values wait to be freed. Freeing some costs it a commit.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ExpiryBacklog {
-    Free,
-    Leave,
 }
 
 /// The commands of one call may be spread over several entries.
@@ -294,19 +287,6 @@ impl Committer {
         if self.mode == CommitMode::Synced { self.log.budget().sync_time() } else { Duration::ZERO }
     }
 
-    /// A slow disk allows few entries, and ticks in an entry of their own would cost a writer a sync.
-    fn add_expiry_piece(&self, entry: &mut EntryBuilder, now_ms: u64) {
-        if self.disk_wait() > FREQUENT_WRITE_INTERVAL
-            && self.log.budget().should_yield(Urgency::Normal)
-            && self.shard.has_expiry_backlog(now_ms)
-        {
-            for _ in 0..STORE_EXPIRY_TICKS {
-                // A full entry frees enough without them.
-                let _ = entry.push(&Command::Tick);
-            }
-        }
-    }
-
     /// Commits the entry that `build` makes for the current log time, after a correction of the date
     /// if one is due.
     fn commit_entry(&self, build: impl FnOnce(u64) -> Bytes) -> CallResult {
@@ -357,47 +337,6 @@ impl Committer {
         })
     }
 
-    /// Commits a `Tick`, unless that would use the room that a full disk has left for removals.
-    pub(super) fn tick_if_room(&self) -> CallResult {
-        if self.mode != CommitMode::ReadOnly {
-            self.log.check_spare_room()?;
-        }
-        self.commit(vec![Command::Tick])
-    }
-
-    /// Lets the log pass an expiry before a read reports it, so that no restart and no clock brings
-    /// the value back. Reads go on while the store refuses writes, so an error is not returned.
-    pub(super) fn record_time(&self) {
-        if self.tick_if_room().is_err() {
-            self.time.hold(self.time.read().log_time_ms);
-        }
-    }
-
-    pub(super) fn fetch(
-        &self,
-        device: &DeviceId,
-        after_seq: u64,
-        messages_max: usize,
-        bytes_max: usize,
-    ) -> Result<Page, StoreError> {
-        let now_ms = self.tick_if_due(ExpiryBacklog::Leave)?;
-        let (page, has_newly_expired) =
-            self.shard.read_page(device, after_seq, messages_max, bytes_max, now_ms)?;
-        if has_newly_expired {
-            self.record_time();
-        }
-        Ok(page)
-    }
-
-    /// Returns the log time for a read of a mailbox. First lets the log pass the expiries in it.
-    pub(super) fn prepare_mailbox_read(&self, device: &DeviceId) -> Result<u64, StoreError> {
-        let now_ms = self.tick_if_due(ExpiryBacklog::Leave)?;
-        if self.shard.has_newly_expired_message(device, now_ms) {
-            self.record_time();
-        }
-        Ok(now_ms)
-    }
-
     /// Whether to look at the length of the log and at the free space. Beside a sync that costs little.
     fn is_check_due(&self) -> bool {
         self.mode != CommitMode::Mapped
@@ -426,53 +365,6 @@ impl Committer {
         self.check_process()?;
         self.shard.close_open_entry();
         if self.mode == CommitMode::ReadOnly { Ok(()) } else { Ok(self.log.flush()?) }
-    }
-
-    pub(super) fn has_expiry_backlog(&self) -> bool {
-        self.shard.has_expiry_backlog(self.time.read().log_time_ms)
-    }
-
-    /// Frees a piece of a backlog. Under load, the piece is so small that mapped writes hardly wait.
-    pub(super) fn free_expiry_piece(&self) -> Result<(), StoreError> {
-        if self.log.budget().should_yield(Urgency::Normal)
-            && self.try_write_mapped(Command::Tick, true).is_ok()
-        {
-            return Ok(());
-        }
-        // These ticks remove many values, so they may use the room for removals.
-        self.commit(self.shard.list_expiry_ticks(STORE_EXPIRY_TICKS)).map(drop)
-    }
-
-    /// Commits a `Tick` if something is due to expire, because only new entries advance log time. That
-    /// happens at most once a second, unless the call frees a backlog.
-    ///
-    /// Reads call it, so a shortage of space or descriptors is no error. Returns the log time of the call.
-    pub(super) fn tick_if_due(&self, backlog: ExpiryBacklog) -> Result<u64, StoreError> {
-        self.check_process()?;
-        match self.try_tick_if_due(backlog) {
-            Err(error) if error.is_shortage() => Ok(self.time.read().log_time_ms),
-            result => result,
-        }
-    }
-
-    fn try_tick_if_due(&self, backlog: ExpiryBacklog) -> Result<u64, StoreError> {
-        let mut reading = self.time.read();
-        if reading.correction.is_some() {
-            self.commit(vec![Command::Tick])?;
-            reading = self.time.read();
-        }
-        let now_ms = reading.log_time_ms;
-        let since_last_entry =
-            Duration::from_millis(now_ms.saturating_sub(self.shard.log_time_ms()));
-        let is_due = since_last_entry >= Duration::from_secs(1)
-            && self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms);
-        if backlog == ExpiryBacklog::Free && self.shard.has_expiry_backlog(now_ms) {
-            // These ticks remove many values, so they may use the room for removals.
-            self.commit(self.shard.list_expiry_ticks(STORE_EXPIRY_TICKS))?;
-        } else if is_due {
-            self.tick_if_room()?;
-        }
-        Ok(now_ms)
     }
 }
 

@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::{
     ApplyError, CheckpointError, CommandStatus, FetchError, ImportError, ShardOpenError,
     ValueLimitError, WrongDirectory,
-    limits::{BATCH_WRITES_MAX, USER_VALUES_MAX, WATCH_CHANGES_MAX},
+    limits::{BATCH_WRITES_MAX, USER_VALUES_MAX},
     log::{AppendError, LogOpenError},
 };
 
@@ -128,9 +128,7 @@ pub enum ValueError {
     #[error("the user has {USER_VALUES_MAX} values in this namespace: delete some")]
     UserFull,
     /// Later changes are missing. Start a new watch, and then scan.
-    #[error(
-        "the watch has ended: {WATCH_CHANGES_MAX} changes were unread, or the store was closed"
-    )]
+    #[error("the watch has ended: too many changes were unread, or the store was closed")]
     WatchEnded,
     /// The batch exceeds its limit.
     #[error("the batch has {count} writes: the limit is {BATCH_WRITES_MAX}")]

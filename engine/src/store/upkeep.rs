@@ -14,7 +14,7 @@ use super::{
 use crate::{
     CheckpointError, CompactionSchedule, MachineMemory, MemorySample, Shard,
     budget::{Urgency, exclude_wait, is_job_yielding, pause_if_due},
-    limits::{FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL},
+    limits::{FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL, WATCH_EXPIRY_INTERVAL},
     os::monotonic_time,
 };
 
@@ -98,7 +98,7 @@ impl StoreUpkeep {
     pub(super) fn compact(&self) -> Result<bool, CheckpointError> {
         let _guard = self.schedule.lock();
         let repaired = self.file_watch.repair();
-        self.free_expired(|| false);
+        self.free_all_expired();
         // On a full disk, the log can be renewed only after its entries are purged.
         let is_complete = self.compact_once()? || self.compact_once()?;
         self.committer.checkpointer.note_result(None);
@@ -115,13 +115,24 @@ impl StoreUpkeep {
         }
     }
 
+    /// Waits for slow watchers, where a round leaves the rest to the next one.
+    #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
+    fn free_all_expired(&self) {
+        while self.committer.has_expiry_backlog() && self.free_backlog(|| false).is_ok() {
+            if self.committer.log.budget().is_expiry_held() {
+                std::thread::sleep(WATCH_EXPIRY_INTERVAL);
+            }
+        }
+        let _ = self.committer.tick_if_due(ExpiryBacklog::Leave);
+    }
+
     fn free_backlog(&self, is_stopping: impl Fn() -> bool) -> Result<(), StoreError> {
         // Expiry keeps no entries in the log, so a growing log is no reason to hurry.
         let _job = self.committer.log.budget().begin_job(Urgency::Normal, u64::MAX);
         let mut checked_at = monotonic_time();
         let mut pause = Duration::ZERO;
         while self.committer.has_expiry_backlog() {
-            if is_stopping() {
+            if is_stopping() || self.committer.log.budget().is_expiry_held() {
                 return Ok(());
             }
             if is_check_due(&mut checked_at) {

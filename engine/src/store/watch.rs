@@ -3,11 +3,7 @@
 use std::{
     fmt,
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-        mpsc::{self, Receiver, RecvTimeoutError},
-    },
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -21,8 +17,8 @@ use super::{
     process::OwnerProcess,
 };
 use crate::{
-    ValueChange, ValueInfo, ValueKey, ValueSubscription,
-    limits::{WATCH_CHANGES_MAX, WATCH_EXPIRY_INTERVAL},
+    ChangeQueue, ChangeQueueOptions, ValueChange, ValueInfo, ValueKey,
+    limits::{VALUE_WATCH_DATA_BYTES, WATCH_EXPIRY_INTERVAL},
 };
 
 /// Empty once the store is dropped. The lock makes that wait for a watch that is using the files.
@@ -31,68 +27,51 @@ pub(super) type WatchedCommitter = Arc<Mutex<Option<Arc<Committer>>>>;
 /// The changes under a prefix, in the order of the writes. It does not keep its store open.
 #[derive(Debug)]
 pub struct ValueWatch {
-    changes: Receiver<(ValueChange, ValueInfo)>,
-    /// The length of `changes`. A bounded channel would allocate all its slots at once.
-    unread_count: Arc<AtomicUsize>,
+    changes: ChangeQueue,
     committer: WatchedCommitter,
     owner: OwnerProcess,
-    _subscription: ValueSubscription,
 }
 
 impl ValueWatch {
     pub(super) fn start(store: &Store, prefix: ValueKey) -> Self {
-        let (sender, changes) = mpsc::channel();
-        let unread_count = Arc::new(AtomicUsize::new(0));
-        let sent_count = unread_count.clone();
-        let send = move |change, info| {
-            sent_count.fetch_add(1, Ordering::Relaxed) < WATCH_CHANGES_MAX
-                && sender.send((change, info)).is_ok()
-        };
-        let _subscription = store.shard.watch_values(prefix, send);
+        let options =
+            ChangeQueueOptions { data_bytes_max: VALUE_WATCH_DATA_BYTES, ..Default::default() };
         Self {
-            changes,
-            unread_count,
+            changes: store.shard.queue_changes(prefix, options),
             committer: Arc::clone(&store.for_watches),
             owner: store.committer.owner,
-            _subscription,
         }
     }
 
     /// Waits for the next change. Returns `None` after `timeout`.
     ///
+    /// While 72 MiB are unread, further changes come without their values:
+    /// [`ValueInfo::into_small_value`] fails for them. After another 64 MiB, the watch ends.
+    ///
     /// # Errors
     /// [`ValueError::WatchEnded`] after the last change that the watch could keep.
     pub fn wait(&self, timeout: Duration) -> Result<Option<(ValueChange, ValueInfo)>, ValueError> {
-        let change = self.receive(timeout)?;
-        if change.is_some() {
-            self.unread_count.fetch_sub(1, Ordering::Relaxed);
-        }
-        Ok(change)
-    }
-
-    fn receive(
-        &self,
-        mut timeout: Duration,
-    ) -> Result<Option<(ValueChange, ValueInfo)>, ValueError> {
         if self.owner.is_forked() {
             return Err(ValueError::Forked);
         }
-        loop {
-            if let Ok(change) = self.changes.try_recv() {
-                return Ok(Some(change));
-            }
+        let mut time_left = timeout;
+        let mut next = self.changes.wait(Duration::ZERO);
+        while next.is_pending() {
             // Only log entries remove expired values, and an idle store writes none.
             if let Some(committer) = &*self.committer.lock() {
                 committer.tick_if_due(ExpiryBacklog::Free)?;
             }
-            let pause = timeout.min(WATCH_EXPIRY_INTERVAL);
-            timeout -= pause;
-            match self.changes.recv_timeout(pause) {
-                Ok(change) => return Ok(Some(change)),
-                Err(RecvTimeoutError::Disconnected) => return Err(ValueError::WatchEnded),
-                Err(RecvTimeoutError::Timeout) if timeout.is_zero() => return Ok(None),
-                Err(RecvTimeoutError::Timeout) => {}
+            let pause = time_left.min(WATCH_EXPIRY_INTERVAL);
+            time_left -= pause;
+            next = self.changes.wait(pause);
+            if time_left.is_zero() {
+                break;
             }
+        }
+        match next {
+            Poll::Ready(None) => Err(ValueError::WatchEnded),
+            Poll::Ready(change) => Ok(change),
+            Poll::Pending => Ok(None),
         }
     }
 }
@@ -142,17 +121,12 @@ impl AsyncValueWatch {
     }
 
     pub(super) fn of_store(store: &Store, prefix: ValueKey) -> Self {
-        let (sender, changes) = async_channel::unbounded();
-        let subscription = store.shard.watch_values(prefix, move |change, info| {
-            sender.len() < WATCH_CHANGES_MAX && sender.try_send((change, info)).is_ok()
-        });
+        let mut changes = store.shard.queue_changes(prefix, ChangeQueueOptions::default());
         let owner = store.committer.owner;
-        let mut changes = Box::pin(changes);
         let changes = stream::poll_fn(move |context| {
             if owner.is_forked() { Poll::Ready(None) } else { changes.poll_next_unpin(context) }
         });
-        Self::new(changes.map(move |(change, info): (_, ValueInfo)| {
-            let _lasts_as_long_as_the_stream = &subscription;
+        Self::new(changes.map(|(change, info): (_, ValueInfo)| {
             ValueEvent::new(change, info.key().to_vec(), info.version())
         }))
     }

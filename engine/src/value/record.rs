@@ -183,6 +183,17 @@ impl ValueRecord {
         Self { block, expires_at_ms: self.expires_at_ms }
     }
 
+    /// Frees the record of its value's memory. Its kind and its length stay.
+    pub(crate) fn without_data(self) -> Self {
+        if self.data_len() <= LOCATION_BYTES || self.location().is_some() {
+            return self;
+        }
+        let tail = [0, 0, 0, self.data_len() as u32].map(u32::to_le_bytes);
+        let tag = self.tag() | IS_LARGE;
+        let block = RecordBlock::new(self.version(), tag, self.name(), tail.as_flattened(), None);
+        Self { block, expires_at_ms: self.expires_at_ms }
+    }
+
     #[inline]
     pub(crate) fn expires_at_ms(&self) -> u64 {
         self.expires_at_ms
@@ -249,9 +260,12 @@ impl RecordBlock {
         }
     }
 
-    /// The location and the length of a large string.
+    /// The location and the length of a large string, or of a record [without data](ValueRecord::without_data).
     fn large_string(&self) -> Option<(FileLocation, usize)> {
-        let numbers = self.tail().as_chunks().0.first_chunk().filter(|_| self.tag() == IS_LARGE)?;
+        if self.tag() & IS_LARGE == 0 {
+            return None;
+        }
+        let numbers = self.tail().as_chunks().0.first_chunk()?;
         let [crc, file, offset, len] = numbers.map(u32::from_le_bytes);
         Some((FileLocation { crc, file, offset }, len as usize))
     }
@@ -271,7 +285,7 @@ impl RecordBlock {
 
     /// The length of what follows the name in an encoded record.
     fn encoded_data_len(&self) -> usize {
-        if self.tag() == IS_LARGE { LOCATION_BYTES } else { self.data_len() }
+        if self.large_string().is_some() { LOCATION_BYTES } else { self.data_len() }
     }
 
     pub(crate) fn size(&self) -> RecordSize {

@@ -21,6 +21,7 @@ mod slow_callers;
 mod small_disk;
 mod updates;
 mod values;
+mod watch_bursts;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 

@@ -24,10 +24,11 @@ impl Group {
         is_committed
     }
 
-    /// Frees a backlog of expired or flushed values, for as long as this replica leads.
+    /// Frees a backlog of expired or flushed values, for as long as this replica leads, and no watcher
+    /// on this node needs a break.
     pub(crate) async fn free_expired(&self) {
-        while self.shard.has_expiry_backlog(self.log_time_now_ms()) {
-            // Larger pieces would overrun the watches of values, which share this event loop.
+        while self.shard.may_free_backlog(self.log_time_now_ms()) {
+            // The watchers on other nodes cannot ask for a break, and could not keep up with larger pieces.
             if !self.propose_pieces(vec![Command::Tick; NODE_EXPIRY_TICKS], 1).await {
                 return;
             }

@@ -101,7 +101,7 @@ pub(crate) const SPLIT_LOSS_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 pub const VALUE_PAGE_DEFAULT: u32 = 100;
 /// How many shards one scan asks at the same time.
 pub(crate) const SCAN_SHARDS_IN_FLIGHT_MAX: usize = 4;
-/// A watch ends if this many changes of one shard wait for its client.
+/// The Redis port publishes the events of about this many keys after one read of its setting.
 pub const VALUE_CHANGES_MAX: usize = 8_192;
 
 // Watches
@@ -114,7 +114,9 @@ pub(crate) const CLUSTER_STREAMS_MAX: usize = 4_096;
 pub(crate) const OPERATOR_STREAMS_MAX: usize = 256;
 /// Watches of sessions and values may take this part of the node's memory.
 pub(crate) const WATCH_MEMORY_DIVISOR: u64 = 4;
-/// The node's memory for that limit, if the system does not tell it.
+/// The changes of values that wait for their watchers may take this part of it.
+pub(crate) const UNREAD_CHANGES_DIVISOR: u64 = 8;
+/// The node's memory for these limits, if the system does not tell it.
 pub(crate) const ASSUMED_MEMORY_BYTES: u64 = 4 << 30;
 /// The estimated memory of a watch's stream, with its tasks and buffers.
 pub(crate) const WATCH_STREAM_BYTES: u64 = 32 << 10;

@@ -86,6 +86,7 @@ pub(crate) fn follow(server: &RespServer) -> Arc<KeyEventTask> {
     let (has_started, stop) = (CancellationToken::new(), store.shutdown.token().child_token());
     let task = Arc::new(KeyEventTask {
         has_started: has_started.clone(),
+        budget: store.replicas.raft().log().budget().clone(),
         _stop: stop.clone().drop_guard(),
     });
     *running = Arc::downgrade(&task);
@@ -127,13 +128,13 @@ async fn publish_removals(
         // Each read counts as a client's load, and many would slow down a backlog of expiries.
         if read_for_expiries_at.is_none_or(|at| at.elapsed() >= EXPIRY_SETTING_AGE_MAX) {
             // Read after the removals, so a setting holds for each removal that followed it. The
-            // watch would overflow if it were not read meanwhile.
+            // removals that come meanwhile share the read.
             let mut read = std::pin::pin!(read_setting(store));
             *letters = loop {
                 tokio::select! {
                     biased;
                     read = &mut read => break read.unwrap_or(letters.clone()),
-                    Some(more) = removals.next() => chunk.extend(more),
+                    Some(more) = removals.next(), if chunk.len() < VALUE_CHANGES_MAX => chunk.extend(more),
                 }
             };
             read_for_expiries_at = are_all_expiries(&chunk).then(Instant::now);

@@ -33,8 +33,7 @@ pub(crate) const RESP_LOGIN_BYTES_MAX: usize = 16 << 10;
 pub(crate) const RESP_BUFFER_BYTES: usize = 16 << 10;
 /// A connection executes what it has read after at most this many bytes.
 pub(crate) const RESP_READ_BYTES_MAX: usize = 64 << 10;
-/// A connection executes nothing while this many bytes of replies wait for its client. As many bytes of
-/// publications may wait behind them; then the subscriber is dropped.
+/// A connection executes nothing while this many bytes of replies wait for its client.
 pub(crate) const RESP_REPLY_BYTES_MAX: usize = 32 << 20;
 /// Meanwhile it keeps this many bytes of further commands.
 pub(crate) const RESP_BACKLOG_BYTES_MAX: usize = 256 << 20;
@@ -50,6 +49,10 @@ pub(crate) const RESP_BUFFER_STEP_BYTES: usize = 16 << 10;
 pub(crate) const RESP_EVICTION_PAUSE: Duration = Duration::from_millis(10);
 /// For how long the commands of a client that has left still run.
 pub(crate) const RESP_ORPHAN_TIME_MAX: Duration = Duration::from_secs(10);
+/// A subscriber is dropped when more bytes of publications wait for it. They have room for both events
+/// of 100,000 keys.
+pub(crate) const RESP_PUBLICATION_BYTES_MAX: usize =
+    switchboard_engine::limits::WATCH_BYTES_MAX as usize;
 /// Maximum number of channels and patterns that a connection subscribes to.
 pub(crate) const RESP_SUBSCRIPTIONS_MAX: usize = 65_536;
 /// Maximum length of a channel. The channel of a key's events contains the key.

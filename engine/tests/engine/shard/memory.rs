@@ -1,9 +1,17 @@
 //! What keeps the memory of a shard near that of its values.
 
-use std::io::{self, Read, Write};
+use std::{
+    io::{self, Read, Write},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
+use futures::{FutureExt as _, StreamExt as _};
 use switchboard_engine::{
-    Command, Expiry, ImportError, Rules, Shard, ShardOptions, ShardRange, ValueKey,
+    ChangeQueueOptions, Command, Expiry, ImportError, Rules, Shard, ShardOptions, ShardRange,
+    SharedChangeLimit, ValueKey,
     ValueOperation::{self, Delete, Put},
     WriteValue,
 };
@@ -151,4 +159,31 @@ fn holes_come_from_shifting_sizes_and_end_with_a_defragmentation() {
     defragment(&replica.shard);
     assert_eq!(replica.shard.value_hole_bytes(), 0);
     assert_eq!((replica.shard.state_hash(), replica.shard.value_stats()), before);
+}
+
+#[test]
+fn queues_that_share_a_limit_keep_a_little_room_and_give_theirs_back() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let unread_bytes = Arc::new(AtomicU64::new(0));
+    let start_queue = || {
+        let mut options = ChangeQueueOptions::default();
+        options.shared_limit = Some(SharedChangeLimit::new(unread_bytes.clone(), 1));
+        replica.shard.queue_changes(ValueKey::new(b"", b"web", b"").unwrap(), options)
+    };
+    let mut unread = start_queue();
+    let mut read = start_queue();
+    for _ in 0..15 {
+        write_all(&mut driver, &[&replica], 0..1_000, &put(1, 200));
+        let sizes =
+            std::iter::from_fn(|| read.next().now_or_never()).map(|it| it.unwrap().1.size());
+        assert_eq!(sizes.sum::<usize>(), 1_000 * 200);
+    }
+    assert!(unread.next().now_or_never().unwrap().is_none());
+    assert_eq!(unread_bytes.load(Ordering::Relaxed), 0);
+
+    write_all(&mut driver, &[&replica], 0..1, &put(1, 200));
+    assert!(unread_bytes.load(Ordering::Relaxed) > 0);
+    drop(read);
+    assert_eq!(unread_bytes.load(Ordering::Relaxed), 0);
 }

@@ -12,6 +12,7 @@ use std::sync::{
 };
 
 use switchboard_api::limits::WATCHES_PER_CONNECTION_MAX;
+use switchboard_engine::SharedChangeLimit;
 use switchboard_service::grpc::Caller;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
@@ -20,8 +21,8 @@ use super::memory_watch::MemoryWatch;
 use crate::{
     errors,
     limits::{
-        ASSUMED_MEMORY_BYTES, CLUSTER_STREAMS_MAX, OPERATOR_STREAMS_MAX, WATCH_MEMORY_DIVISOR,
-        WATCH_STREAM_BYTES,
+        ASSUMED_MEMORY_BYTES, CLUSTER_STREAMS_MAX, OPERATOR_STREAMS_MAX, UNREAD_CHANGES_DIVISOR,
+        WATCH_MEMORY_DIVISOR, WATCH_STREAM_BYTES,
     },
 };
 
@@ -29,6 +30,8 @@ pub struct WatchLimits {
     memory: Arc<MemoryWatch>,
     /// The estimated memory of all watches.
     reserved_bytes: AtomicU64,
+    /// The changes of values that wait for all watches.
+    unread_bytes: Arc<AtomicU64>,
     cluster_streams: Arc<Semaphore>,
     operator_streams: Arc<Semaphore>,
 }
@@ -38,6 +41,7 @@ impl WatchLimits {
         Arc::new(Self {
             memory: memory.clone(),
             reserved_bytes: AtomicU64::new(0),
+            unread_bytes: Arc::default(),
             cluster_streams: Arc::new(Semaphore::new(CLUSTER_STREAMS_MAX)),
             operator_streams: Arc::new(Semaphore::new(OPERATOR_STREAMS_MAX)),
         })
@@ -51,6 +55,12 @@ impl WatchLimits {
     /// The part of [`Self::bytes_max`] that open watches take.
     pub fn reserved_bytes(&self) -> u64 {
         self.reserved_bytes.load(Relaxed)
+    }
+
+    /// The limit for the unread changes of all watches of values together.
+    pub(crate) fn limit_unread_changes(&self) -> SharedChangeLimit {
+        let machine_bytes = self.memory.machine_bytes().unwrap_or(ASSUMED_MEMORY_BYTES);
+        SharedChangeLimit::new(self.unread_bytes.clone(), machine_bytes / UNREAD_CHANGES_DIVISOR)
     }
 
     /// Admits a watch that needs `bytes` beyond its stream. `caller` is `None` within this process.

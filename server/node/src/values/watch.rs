@@ -4,12 +4,10 @@ use std::future::ready;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
-use switchboard_engine::{ValueChange, ValueKey};
+use switchboard_engine::{ChangeQueueOptions, SharedChangeLimit, ValueChange, ValueKey};
 use switchboard_raft::Group;
 use switchboard_service::grpc::Caller;
 use switchboard_transport::IncomingMessages;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, transport::Channel};
 
 use super::{
@@ -18,10 +16,7 @@ use super::{
     forwarding::forward_watch,
     view::{ChangedValue, ListedValue, WatchFilter},
 };
-use crate::{
-    cluster::watches::ShardWatch,
-    limits::{VALUE_CHANGES_MAX, WATCHED_SHARD_BYTES},
-};
+use crate::{cluster::watches::ShardWatch, limits::WATCHED_SHARD_BYTES};
 
 /// It never skips a change: it ends with an error instead.
 pub type ValueChanges = BoxStream<'static, ValueResult<ChangedValue>>;
@@ -36,7 +31,8 @@ impl NodeValues {
         shards: Vec<u32>,
     ) -> BoxFuture<'a, ValueResult<ValueChanges>> {
         Box::pin(async move {
-            let request = ValueWatchRequest { filter, shards };
+            let shared_limit = self.watches.limits.limit_unread_changes();
+            let request = ValueWatchRequest { filter, shards, shared_limit };
             let prefix = request.prefix();
             let permit = match request.filter {
                 WatchFilter::Prefix(_) => {
@@ -56,6 +52,7 @@ impl NodeValues {
 struct ValueWatchRequest {
     filter: WatchFilter,
     shards: Vec<u32>,
+    shared_limit: SharedChangeLimit,
 }
 
 impl ValueWatchRequest {
@@ -76,13 +73,11 @@ impl ShardWatch for ValueWatchRequest {
 
     fn follow_replica(&self, replica: &Group) -> Result<BoxStream<'static, Self::Event>, Status> {
         let wants_only_removals = matches!(self.filter, WatchFilter::Removals);
-        let (sender, changes) = mpsc::channel(VALUE_CHANGES_MAX);
-        let subscription = replica.shard().watch_values(self.prefix(), move |change, info| {
-            let is_removal = matches!(change, ValueChange::Deleted | ValueChange::Expired);
-            (wants_only_removals && !is_removal) || sender.try_send((change, info)).is_ok()
-        });
-        let events = ReceiverStream::new(changes).map(move |(change, info)| {
-            let _lasts_as_long_as_the_stream = &subscription;
+        let mut options = ChangeQueueOptions::default();
+        options.wants_only_removals = wants_only_removals;
+        options.shared_limit = Some(self.shared_limit.clone());
+        let changes = replica.shard().queue_changes(self.prefix(), options);
+        let events = changes.map(move |(change, info)| {
             let namespace = if wants_only_removals { info.namespace() } else { &[] };
             Some(ChangedValue {
                 change: if change == ValueChange::Dropped { ValueChange::Deleted } else { change },

@@ -10,6 +10,10 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::v1::{CountSubscriptionsRequest, count_subscriptions_request::Kind};
+use switchboard_engine::{
+    budget::{BackgroundBudget, WatcherLag},
+    limits::WATCH_LAG_BYTES,
+};
 use switchboard_node::{ChannelPrefixes, SubscriptionCounts};
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -18,7 +22,7 @@ use super::{
     buffers::{BufferBudget, BufferCharge, ClientBuffers},
     clients::ClientEntry,
 };
-use crate::{RespReply, glob, limits::RESP_REPLY_BYTES_MAX};
+use crate::{RespReply, glob, limits::RESP_PUBLICATION_BYTES_MAX};
 
 /// All channels for the events of keys begin with this.
 pub(crate) const KEY_EVENT_PREFIX: &[u8] = b"__key";
@@ -64,6 +68,8 @@ pub(crate) struct Channels {
 /// The task that turns the removals of values into publications.
 pub(crate) struct KeyEventTask {
     pub(crate) has_started: CancellationToken,
+    /// Through it, a subscriber that is far behind makes a backlog of expired keys wait.
+    pub(crate) budget: Arc<BackgroundBudget>,
     pub(crate) _stop: DropGuard,
 }
 
@@ -92,7 +98,7 @@ impl Delivery {
 impl Inbox {
     fn add(&self, delivery: Delivery) {
         if self.buffers.inbox_bytes.fetch_add(delivery.bytes(), Ordering::Relaxed)
-            > RESP_REPLY_BYTES_MAX
+            > RESP_PUBLICATION_BYTES_MAX
         {
             self.close_connection.cancel();
         } else if !self.close_connection.is_cancelled() {
@@ -194,6 +200,7 @@ pub(crate) struct Subscriber {
     inbox: Arc<Inbox>,
     deliveries: mpsc::UnboundedReceiver<Delivery>,
     pub(crate) key_events: Option<Arc<KeyEventTask>>,
+    lag: WatcherLag,
 }
 
 impl Subscriber {
@@ -207,7 +214,8 @@ impl Subscriber {
         let buffers = client.buffers.clone();
         let created_at = Instant::now();
         let inbox = Arc::new(Inbox { queue, buffers, close_connection, created_at });
-        Self { id, channels, names: Default::default(), inbox, deliveries, key_events: None }
+        let lag = WatcherLag::default();
+        Self { id, channels, names: Default::default(), inbox, deliveries, key_events: None, lag }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -225,7 +233,7 @@ impl Subscriber {
     }
 
     pub(crate) fn has_overflowed(&self) -> bool {
-        self.inbox.buffers.inbox_bytes.load(Ordering::Relaxed) > RESP_REPLY_BYTES_MAX
+        self.inbox.buffers.inbox_bytes.load(Ordering::Relaxed) > RESP_PUBLICATION_BYTES_MAX
     }
 
     pub(crate) fn list(&self, kind: NameKind) -> Vec<Bytes> {
@@ -250,13 +258,25 @@ impl Subscriber {
         }
     }
 
+    fn note_read(&mut self, delivery: &Delivery) {
+        let bytes = self.inbox.buffers.inbox_bytes.fetch_sub(delivery.bytes(), Ordering::Relaxed);
+        if bytes == delivery.bytes() {
+            self.lag.end();
+        } else if bytes as u64 >= WATCH_LAG_BYTES
+            && delivery.channel.starts_with(KEY_EVENT_PREFIX)
+            && let Some(task) = &self.key_events
+        {
+            self.lag.hold_expiry(&task.budget);
+        }
+    }
+
     /// The next publication for a subscription that still exists.
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<RespReply> {
         loop {
             let Some(delivery) = ready!(self.deliveries.poll_recv(context)) else {
                 return Poll::Pending;
             };
-            self.inbox.buffers.inbox_bytes.fetch_sub(delivery.bytes(), Ordering::Relaxed);
+            self.note_read(&delivery);
             let Delivery { kind, name, channel, message, .. } = delivery;
             let words = match kind {
                 _ if !self.names[kind as usize].contains(&name) => continue,

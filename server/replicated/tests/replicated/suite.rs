@@ -31,6 +31,7 @@ async fn run_suite(handles: Handles) {
     meeting_calls::check_many_updates_of_one_key(&within("updates")).await;
     meeting_calls::check_fair_updates(&within("fairness")).await;
     meeting_calls::check_scan_beside_batches(&within("scans")).await;
+    meeting_calls::check_watch_beside_a_burst(&within("bursts")).await;
 }
 
 async fn run_embedded(durability: Durability) {

@@ -94,3 +94,44 @@ async fn a_subscriber_that_does_not_read_is_dropped_and_delays_nobody() {
     let _ = reader.0.read_to_end(&mut Vec::new()).await;
     store.server.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscriber_hears_of_every_key_of_a_large_del_and_of_a_mass_expiry() {
+    const KEYS: usize = 10_000;
+    let nodes = TestStores::start_with_steady_leaders(Formats::OF_THIS_BUILD).await;
+    let mut writer = RespClient::connect(&nodes.stores[0]).await;
+    writer.expect("CONFIG SET notify-keyspace-events Egx => OK").await;
+    let mut readers = Vec::new();
+    for store in &nodes.stores[..2] {
+        let mut reader = RespClient::connect(store).await;
+        reader.expect("PSUBSCRIBE __keyevent@* => [psubscribe __keyevent@* 1]").await;
+        readers.push(reader);
+    }
+    // The tag puts all keys into one shard, so that one entry removes them.
+    let keys = Vec::from_iter((0..KEYS).map(|number| format!("{{tag}}{number:05}")));
+    let pairs = keys.iter().flat_map(|key| [key.as_bytes(), b"v"]);
+    let set_all = Vec::from_iter([&b"MSET"[..]].into_iter().chain(pairs));
+    let delete_all =
+        Vec::from_iter([&b"DEL"[..]].into_iter().chain(keys.iter().map(String::as_bytes)));
+    let script = format!(
+        "EVAL \"for n = 0, {KEYS} - 1 do redis.call('PEXPIRE', string.format('{{tag}}%05d', n), 1) end\" 1 {{tag}}"
+    );
+    for event in ["del", "expired"] {
+        assert_eq!(writer.call_with(&set_all).await, "OK");
+        if event == "del" {
+            assert_eq!(writer.call_with(&delete_all).await, KEYS.to_string());
+        } else {
+            assert_eq!(writer.call(&script).await, "nil");
+        }
+        for reader in &mut readers {
+            let mut heard = Vec::new();
+            for _ in 0..KEYS {
+                heard.push(reader.read().await);
+            }
+            heard.sort_unstable();
+            let describe = |key| format!("[pmessage __keyevent@* __keyevent@0__:{event} {key}]");
+            assert!(heard.into_iter().eq(keys.iter().map(describe)), "{event}");
+        }
+    }
+    nodes.shutdown().await;
+}

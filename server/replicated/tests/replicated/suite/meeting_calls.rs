@@ -135,3 +135,23 @@ pub(super) async fn check_scan_beside_batches([writer, reader, _]: &Handles) {
     };
     tokio::join!(rotate, scan);
 }
+
+pub(super) async fn check_watch_beside_a_burst([values, other, _]: &Handles) {
+    const KEYS: usize = 10_000;
+    // The values of a user are in one shard, and one entry removes them all.
+    let values = values.of_user("bob");
+    let mut watch = other.of_user("bob").watch("").await.unwrap();
+    for first in (0..KEYS).step_by(1_000) {
+        let mut batch = Batch::new();
+        for number in first..first + 1_000 {
+            batch.put(number.to_string(), "a session of some length", None);
+        }
+        values.apply(&batch).await.unwrap();
+    }
+    assert_eq!(values.delete_all().await.unwrap(), KEYS as u64);
+    for change in [ValueChange::Written, ValueChange::Deleted] {
+        for _ in 0..KEYS {
+            assert_eq!(watch.wait().await.unwrap().change, change);
+        }
+    }
+}
