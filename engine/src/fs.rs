@@ -21,6 +21,7 @@ mod read_only;
 mod real;
 mod removed_files;
 pub mod sim;
+mod unlocked;
 
 use std::error::Error;
 use std::io::{self, Read, Write};
@@ -31,6 +32,7 @@ use bytes::Bytes;
 
 pub(crate) use read_only::ReadOnlyFiles;
 pub use real::RealFiles;
+pub(crate) use unlocked::{UnlockedFiles, is_file_reused};
 
 use crate::budget::{disk_piece_bytes, pause_if_due};
 
@@ -137,6 +139,8 @@ pub trait FileHandle: Send + Sync + 'static {
 
     /// Maps the whole file into memory, read-only. The file stays mapped while any part of the
     /// returned bytes is alive. The bytes change if the file does, so hand out only copies.
+    ///
+    /// After [`io::ErrorKind::Unsupported`], the engine reads the file with [`Self::read_at`].
     fn map(&self) -> io::Result<Bytes>;
 
     /// True if the file is known to have no name any more, not even in another directory.

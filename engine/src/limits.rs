@@ -275,6 +275,8 @@ pub(crate) const WATCHER_LAG_MAX: Duration = Duration::from_secs(30);
 const _: () = assert!(100_000 * (90 + 512) <= WATCH_BYTES_MAX - WATCH_DATA_BYTES);
 /// How often a waiting watch of the embedded store looks for expired values.
 pub(crate) const WATCH_EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A snapshot of a running store is read at most this often, while the writer keeps replacing its files.
+pub(crate) const SNAPSHOT_ATTEMPTS_MAX: u32 = 100;
 /// Size of the log's mapped tail. A power cut never loses more than this.
 pub(crate) const MAPPED_TAIL_BYTES: usize = 2 * 1024 * 1024;
 /// The size that release 0.3.0 gave the mapped tail.

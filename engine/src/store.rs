@@ -35,6 +35,7 @@ mod process;
 mod restore;
 mod scope;
 mod session_listeners;
+mod snapshot;
 mod threads;
 mod time;
 mod turns;

@@ -10,11 +10,13 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use memmap2::{Mmap, MmapMut};
 
+use super::FileHandle;
 use crate::os::read_pages;
 
 /// Maps `file` read-only for as long as any part of the returned bytes is alive.
@@ -47,48 +49,86 @@ pub(crate) fn map_writable(file: &File) -> io::Result<MmapMut> {
 /// Number of parts into which a [`FileMap`] is divided. Each part is loaded as a whole.
 const PARTS: usize = 64;
 
-/// A memory map that loads each part from disk before its first use, to avoid SIGBUS.
-pub(crate) struct FileMap {
-    bytes: Bytes,
-    /// Bitmap of the parts that have been loaded.
-    parts_read: AtomicU64,
+/// A file that no longer changes, and is read in many small parts.
+pub(crate) enum FileMap {
+    /// Each part is loaded from disk before its first use, to avoid SIGBUS.
+    Mapped {
+        bytes: Bytes,
+        /// Bitmap of the parts that have been loaded.
+        parts_read: AtomicU64,
+    },
+    /// The file must not be mapped, so each read is a system call.
+    Unmapped { file: Arc<dyn FileHandle>, len: usize },
 }
 
 impl FileMap {
-    pub(crate) fn new(bytes: Bytes) -> Self {
-        Self { bytes, parts_read: AtomicU64::new(0) }
+    pub(crate) fn open(file: &Arc<dyn FileHandle>) -> io::Result<Self> {
+        match file.map() {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                let len = usize::try_from(file.size()?).map_err(io::Error::other)?;
+                Ok(Self::Unmapped { file: Arc::clone(file), len })
+            }
+            mapped => mapped.map(Self::new),
+        }
+    }
+
+    fn new(bytes: Bytes) -> Self {
+        Self::Mapped { bytes, parts_read: AtomicU64::new(0) }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.bytes.len()
+        match self {
+            Self::Mapped { bytes, .. } => bytes.len(),
+            Self::Unmapped { len, .. } => *len,
+        }
     }
 
     /// Prefetches what [`Self::read`] will copy, as far as it is in memory.
     pub(crate) fn prefetch(&self, start: usize, len: usize) {
-        crate::prefetch::prefetch_slice(
-            self.bytes.get(start..start.saturating_add(len)).unwrap_or_default(),
-        );
+        if let Self::Mapped { bytes, .. } = self {
+            let range = start..start.saturating_add(len);
+            crate::prefetch::prefetch_slice(bytes.get(range).unwrap_or_default());
+        }
     }
 
     /// Copies the bytes in `range`. Returns `None` if `range` extends past the end of the file.
     pub(crate) fn read(&self, range: Range<usize>) -> io::Result<Option<Bytes>> {
-        let Some(bytes) = self.bytes.get(range.clone()) else { return Ok(None) };
-        let part_bytes = self.bytes.len().div_ceil(PARTS).max(1);
+        let Self::Mapped { bytes, parts_read } = self else { return self.read_once(range) };
+        let Some(wanted) = bytes.get(range.clone()) else { return Ok(None) };
+        let part_bytes = bytes.len().div_ceil(PARTS).max(1);
         for part in range.start / part_bytes..range.end.div_ceil(part_bytes) {
-            let (start, bit) = (part * part_bytes, 1 << part);
-            if self.parts_read.load(Ordering::Relaxed) & bit != 0 {
+            let start = part * part_bytes;
+            let bit = 1 << part;
+            if parts_read.load(Ordering::Relaxed) & bit != 0 {
                 continue;
             }
-            let end = self.bytes.len().min(start + part_bytes);
-            if read_pages(&self.bytes[start..end]).is_err() {
-                // The damaged sector may lie elsewhere in this part, so retry with only the
-                // requested range.
-                read_pages(bytes)?;
-                break;
+            let end = bytes.len().min(start + part_bytes);
+            if read_pages(&bytes[start..end]).is_err() {
+                // The damaged sector may lie elsewhere in this part.
+                return self.read_once(range);
             }
-            self.parts_read.fetch_or(bit, Ordering::Relaxed);
+            parts_read.fetch_or(bit, Ordering::Relaxed);
         }
-        Ok(Some(Bytes::copy_from_slice(bytes)))
+        Ok(Some(Bytes::copy_from_slice(wanted)))
+    }
+
+    /// Like [`Self::read`], but loads nothing beyond `range` from the disk.
+    pub(crate) fn read_once(&self, range: Range<usize>) -> io::Result<Option<Bytes>> {
+        if range.start > range.end || range.end > self.len() {
+            return Ok(None);
+        }
+        match self {
+            Self::Mapped { bytes, .. } => {
+                let wanted = &bytes[range];
+                read_pages(wanted)?;
+                Ok(Some(Bytes::copy_from_slice(wanted)))
+            }
+            Self::Unmapped { file, .. } => {
+                let mut copy = vec![0; range.len()];
+                let read = file.read_at(&mut copy, range.start as u64)?;
+                Ok((read == copy.len()).then(|| copy.into()))
+            }
+        }
     }
 }
 

@@ -28,6 +28,14 @@ pub(crate) enum LogUse {
     /// Opening changes no file. The log must be [stepped](WriterMode::Stepped), and appends stay in
     /// memory.
     ReadOnly,
+    /// Like `ReadOnly`, but another process may be appending.
+    Snapshot,
+}
+
+impl LogUse {
+    pub(crate) fn writes(self) -> bool {
+        matches!(self, Self::Node | Self::Store)
+    }
 }
 
 /// How frames are written; see `docs/design/storage.md`.

@@ -115,7 +115,8 @@ pub(super) fn open<E: From<LogOpenError>>(
         }
     };
     let mut directory = LogDirectory::new(&*files, dir, disk_id);
-    if log_use == LogUse::ReadOnly {
+    directory.may_grow = log_use == LogUse::Snapshot;
+    if !log_use.writes() {
         directory = directory.read_only().with_threads();
     } else if options.writer == WriterMode::Thread {
         directory = directory.with_threads();

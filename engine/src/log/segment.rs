@@ -6,8 +6,8 @@
 //!      └── renamed to the next sequence, when no reader or map refers to it ───┘
 //! ```
 //!
-//! References to a [`SegmentFile`] are counted. The index, running reads, pinned entries and the
-//! file's memory map each hold a reference. A retired file is written again only after all other
+//! References to a [`SegmentFile`] are counted. The index, running reads and pinned entries hold
+//! one through the [`Segment`], which also owns the file's memory map. A retired file is written again only after all other
 //! references are dropped, which [`Arc::try_unwrap`] checks.
 
 use std::path::{Path, PathBuf};
@@ -67,22 +67,10 @@ impl SegmentFile {
 
 /// A segment whose header has been written, and from which entries can be read.
 pub(super) struct Segment {
+    /// Declared before `file`, so that the file is unmapped before it can be written again.
+    map: OnceLock<FileMap>,
     pub(super) file: Arc<SegmentFile>,
     is_sealed: AtomicBool,
-    map: OnceLock<FileMap>,
-}
-
-/// A memory map of a segment file. While it exists, the file is not written again.
-struct SegmentMap {
-    // Field order matters: `map` must be dropped (unmapped) before `_file` is released.
-    map: Bytes,
-    _file: Arc<SegmentFile>,
-}
-
-impl AsRef<[u8]> for SegmentMap {
-    fn as_ref(&self) -> &[u8] {
-        &self.map
-    }
 }
 
 /// The offset of an entry's record in its segment, and the header fields to expect there.
@@ -144,11 +132,10 @@ impl Segment {
         if let Some(map) = self.map.get() {
             return Ok(map);
         }
-        let map = self.file.handle.map().map_err(|e| FileError::new("map", &self.file.path, e))?;
-        // The map refers to the file, not to this segment: a reference cycle would leak both.
-        let map = Bytes::from_owner(SegmentMap { map, _file: self.file.clone() });
+        let map = FileMap::open(&self.file.handle);
+        let map = map.map_err(|e| FileError::new("map", &self.file.path, e))?;
         // If two readers map the file at once, the second map is dropped.
-        Ok(self.map.get_or_init(|| FileMap::new(map)))
+        Ok(self.map.get_or_init(|| map))
     }
 
     /// Reads an entry. Verifies its CRC, and that its group, log id and length match `location`.

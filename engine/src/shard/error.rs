@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 use thiserror::Error;
 
-use crate::fs::lacks_space;
+use crate::fs::{is_file_reused, lacks_space};
 use crate::{
     BodyError, DecodeError, GroupId, LogId, SectionError, WrongDirectory,
     limits::GENERATION_MAX,
@@ -108,10 +108,10 @@ pub struct CheckpointLoadError(#[from] StateLoadError);
 pub enum FetchError {
     /// A message cannot be read from the log.
     #[error(transparent)]
-    Log(#[from] ReadError),
+    Log(ReadError),
     /// A message cannot be read from a body file.
     #[error(transparent)]
-    Bodies(#[from] BodyError),
+    Bodies(BodyError),
     /// The CRC of a message record is correct, but the record cannot be decoded.
     #[error("cannot decode the record of message {seq}: {source}")]
     Record {
@@ -126,6 +126,35 @@ pub enum FetchError {
         /// The seq of the message.
         seq: u64,
     },
+    /// The writer has reused or removed a file since [`Store::open_snapshot`](crate::Store::open_snapshot).
+    /// Nothing is damaged.
+    #[error("the snapshot is outdated, because the store has reused {path}: open it again")]
+    SnapshotOutdated {
+        /// The file.
+        path: PathBuf,
+    },
+}
+
+impl From<ReadError> for FetchError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Fault(fault) if is_file_reused(&fault.error) => {
+                Self::SnapshotOutdated { path: fault.path }
+            }
+            error => Self::Log(error),
+        }
+    }
+}
+
+impl From<BodyError> for FetchError {
+    fn from(error: BodyError) -> Self {
+        match error {
+            BodyError::Io { path, source, .. } if is_file_reused(&source) => {
+                Self::SnapshotOutdated { path }
+            }
+            error => Self::Bodies(error),
+        }
+    }
 }
 
 /// Why a checkpoint has failed. The newest durable checkpoint remains valid.

@@ -99,19 +99,23 @@ impl MappedTail {
         Ok(())
     }
 
-    /// Reads the entries from index `first` on that an earlier process has left. `None` if there is no
-    /// such file.
-    pub(crate) fn read_entries(
-        files: &dyn Files,
+    /// Reads the file that another process has written. `None` if there is none.
+    pub(crate) fn read(files: &dyn Files, dir: &Path) -> Result<Option<Vec<u8>>, LogOpenError> {
+        let path = dir.join(MAPPED_TAIL_FILE);
+        match read_whole(files, &path, OLD_MAPPED_TAIL_BYTES) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => Ok(Some(read.map_err(|e| FileError::new("read", &path, e))?)),
+        }
+    }
+
+    /// The entries from index `first` on, in the bytes that [`Self::read`] has returned.
+    pub(crate) fn decode_entries(
+        bytes: Vec<u8>,
         dir: &Path,
         log: &Log,
         first: u64,
-    ) -> Result<Option<Vec<Bytes>>, LogOpenError> {
+    ) -> Result<Vec<Bytes>, LogOpenError> {
         let path = dir.join(MAPPED_TAIL_FILE);
-        let bytes = match read_whole(files, &path, OLD_MAPPED_TAIL_BYTES) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|e| FileError::new("read", &path, e))?,
-        };
         // A process that ends while it creates the file leaves only zeros. Release 0.3.0 did not sync
         // the new file, so a power cut could shorten it at any time.
         let is_short = bytes.len() < MAPPED_TAIL_BYTES && bytes.iter().any(|byte| *byte != 0);
@@ -129,7 +133,7 @@ impl MappedTail {
         let consecutive = entries.take_while(|(records, expected)| {
             records[0].0 == *expected && EntryReader::new(records[0].1.clone()).is_ok()
         });
-        Ok(Some(consecutive.map(|(records, _)| join_entry(records)).collect()))
+        Ok(consecutive.map(|(records, _)| join_entry(records)).collect())
     }
 
     /// Entries behind a gap must never come back, because new entries get their indexes.

@@ -153,8 +153,8 @@ impl BodyFiles {
         let _mapping = self.mapping.read();
         let path = self.path(number);
         let file = self.files.open(&path, OpenMode::Read).map_err(BodyError::io("open", &path))?;
-        let map = file.map().map_err(BodyError::io("map", &path))?;
-        let mapped = MappedBodyFile::new(number, FileMap::new(map), self.group);
+        let map = FileMap::open(&file).map_err(BodyError::io("map", &path))?;
+        let mapped = MappedBodyFile::new(number, map, self.group);
         let mapped = Arc::new(mapped.map_err(|error| self.to_body_error(error, number, 0))?);
         Ok(self.maps.lock().by_number.entry(number).or_insert(mapped).clone())
     }

@@ -40,7 +40,7 @@ use super::{
 use crate::{
     GroupId, LogId,
     budget::BackgroundBudget,
-    fs::{FileCursor, Files, OpenMode},
+    fs::{FileCursor, Files, OpenMode, map::FileMap},
     limits::FILE_WRITE_BYTES,
     planted,
     state::{DedupWindow, ReplicatedState, encode_dedup_index, encode_user_count},
@@ -155,7 +155,7 @@ impl CheckpointFiles {
         id_files: &IdFiles,
     ) -> Result<(ReplicatedState, BodyFileUsage), StateLoadError> {
         let opened = self.files.open(&self.path(index), OpenMode::Read);
-        let map = opened.and_then(|file| file.map());
+        let map = opened.and_then(|file| FileMap::open(&file));
         let map = map.map_err(|source| SectionError::Io { at: 0, source })?;
         load::load(&SectionIndex::new(map, FILE_KIND)?, self.group, id_files)
     }

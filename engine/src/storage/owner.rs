@@ -179,6 +179,17 @@ pub(crate) fn open_log<E: From<LogOpenError> + From<WrongDirectory>>(
     })
 }
 
+/// The directory of an embedded store, and all its folders that have files.
+pub(crate) fn list_store_folders(dir: &Path) -> [PathBuf; 4] {
+    let group = STORE_GROUP.to_string();
+    [
+        dir.to_owned(),
+        dir.join("checkpoints"),
+        dir.join("bodies").join(&group),
+        dir.join("ids").join(group),
+    ]
+}
+
 fn list_if_present(files: &dyn Files, dir: &Path) -> Result<Vec<String>, FileError> {
     use io::ErrorKind::{NotADirectory, NotFound};
     match files.list(dir) {

@@ -4,12 +4,13 @@ use std::io::{self, Write};
 
 use bytes::Bytes;
 
-use super::{GROUP, Store, StoreError, refused_error};
+use super::{Store, StoreError, refused_error};
 use crate::{
     Command, CommandStatus, Erase, EraseReply, ExportError, Reply, Sweep,
-    fs::OpenMode,
+    fs::{OpenMode, is_file_reused},
     limits::SWEEP_SESSIONS_MAX,
     log::{AppendError, Space},
+    storage::owner::list_store_folders,
 };
 
 /// What a store holds and takes.
@@ -28,13 +29,13 @@ impl Store {
     /// Counts keys, memory and disk space. It reads the sizes of the files.
     pub fn usage(&self) -> io::Result<StoreUsage> {
         self.committer.check_process().map_err(io::Error::other)?;
-        let folders = ["checkpoints".to_owned(), format!("bodies/{GROUP}"), format!("ids/{GROUP}")];
         let mut disk_bytes = 0;
-        for dir in folders.iter().map(|it| self.dir.join(it)).chain([self.dir.clone()]) {
+        for dir in list_store_folders(&self.dir) {
             for name in self.files.list(&dir)? {
                 match self.files.open(&dir.join(name), OpenMode::Read) {
                     // A checkpoint may have removed the file meanwhile.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    Err(error) if is_file_reused(&error) => {}
                     file => disk_bytes += file?.size()?,
                 }
             }

@@ -1,6 +1,10 @@
 //! Opens and closes an embedded store.
 
-use std::{mem, path::Path, sync::Arc};
+use std::{
+    mem,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 
@@ -49,7 +53,8 @@ impl Store {
     }
 
     /// Opens an existing store without changing any file, also after a crash and on a read-only disk.
-    /// Several processes can do that at once, while none has the store open for writing.
+    /// Several processes can do that at once, while none has the store open for writing. Beside a
+    /// writer, use [`Self::open_snapshot`].
     ///
     /// Writes of values fail with [`ValueError::ReadOnly`](crate::ValueError::ReadOnly), and other
     /// changes are refused as [`CommandStatus::Invalid`].
@@ -57,23 +62,27 @@ impl Store {
         dir: impl AsRef<Path>,
         mut options: Options,
     ) -> Result<Self, StoreOpenError> {
-        let dir = dir.as_ref();
-        if read_disk_id(&*options.files, dir)?.is_none() {
-            let (dir, file) = (dir.to_owned(), dir.join("disk-id"));
-            let what = "a store that is opened read-only must exist".to_owned();
-            return Err(LogOpenError::Missing { dir, file, what }.into());
-        }
-        let (files, dir) = hold_data_dir(&options.files, dir)?;
+        let (files, dir) = hold_existing_dir(&options.files, dir.as_ref())?;
         (options.files, options.log.writer) = (Arc::new(ReadOnlyFiles(files)), WriterMode::Stepped);
         Self::open_held(&dir, &options, CommitMode::ReadOnly)
     }
 
     fn open_held(dir: &Path, options: &Options, mode: CommitMode) -> Result<Self, StoreOpenError> {
+        let accepted = [DirectoryKind::Unused, DirectoryKind::Store];
+        let (log, shard) = open_shard(dir, options, mode, &accepted)?;
+        Self::start(dir, options, mode, log, shard)
+    }
+
+    pub(super) fn start(
+        dir: &Path,
+        options: &Options,
+        mode: CommitMode,
+        log: Log,
+        shard: Arc<Shard>,
+    ) -> Result<Self, StoreOpenError> {
         let owner = OwnerProcess::current();
         let owner =
             owner.map_err(|e| LogOpenError::from(FileError::new("watch forks for", dir, e)))?;
-        let accepted = [DirectoryKind::Unused, DirectoryKind::Store];
-        let (log, shard) = open_shard(dir, options, mode, &accepted)?;
         if mode != CommitMode::ReadOnly {
             log.mark_newest_segment().map_err(LogOpenError::from)?;
         }
@@ -175,6 +184,18 @@ impl Drop for Store {
     }
 }
 
+/// Like [`hold_data_dir`], but creates nothing.
+pub(super) fn hold_existing_dir(
+    files: &Arc<dyn Files>,
+    dir: &Path,
+) -> Result<(Arc<dyn Files>, PathBuf), LogOpenError> {
+    if read_disk_id(&**files, dir)?.is_none() {
+        let what = "a store that is opened read-only must exist".to_owned();
+        return Err(LogOpenError::Missing { dir: dir.to_owned(), file: dir.join("disk-id"), what });
+    }
+    hold_data_dir(files, dir)
+}
+
 /// Returns `None` if the disk is full. The store then syncs each write.
 fn create_tail(files: &dyn Files, dir: &Path) -> Result<Option<MappedTail>, LogOpenError> {
     match MappedTail::create(files, dir) {
@@ -189,12 +210,25 @@ pub(super) fn open_shard(
     mode: CommitMode,
     accepted: &[DirectoryKind],
 ) -> Result<(Log, Arc<Shard>), StoreOpenError> {
-    let (files, writes) = (&options.files, mode != CommitMode::ReadOnly);
-    let log_use = if writes { LogUse::Store } else { LogUse::ReadOnly };
+    let files = &options.files;
+    let log_use = if mode == CommitMode::ReadOnly { LogUse::ReadOnly } else { LogUse::Store };
     let log = open_log::<StoreOpenError>(log_use, files, dir, options.log.clone(), accepted)?;
+    let shard = load_shard(files, dir, &log, log_use, MappedTail::read(&**files, dir)?)?;
+    Ok((log, shard))
+}
+
+/// Appends the entries that only the mapped tail has, and then loads the state.
+pub(super) fn load_shard(
+    files: &Arc<dyn Files>,
+    dir: &Path,
+    log: &Log,
+    log_use: LogUse,
+    mapped_tail: Option<Vec<u8>>,
+) -> Result<Arc<Shard>, StoreOpenError> {
+    let writes = log_use.writes();
     let first = log.group_state(GROUP).last.map_or(1, |last| last.index + 1);
-    if let Some(entries) = MappedTail::read_entries(&**files, dir, &log, first)? {
-        for (index, payload) in (first..).zip(entries) {
+    if let Some(bytes) = mapped_tail {
+        for (index, payload) in (first..).zip(MappedTail::decode_entries(bytes, dir, log, first)?) {
             log.append_admitted(vec![Shard::build_entry(GROUP, index, payload)])?;
         }
         if writes {
@@ -214,5 +248,5 @@ pub(super) fn open_shard(
     if let Some(upto) = shard.applied().filter(|_| writes && state.last.is_none()) {
         log.append_wait(vec![Record::Purge { group: GROUP, upto }])?;
     }
-    Ok((log, Arc::new(shard)))
+    Ok(Arc::new(shard))
 }

@@ -394,9 +394,13 @@ impl<'a> Values<'a> {
     }
 
     #[inline]
+    fn keep_if_live(self, info: ValueInfo) -> Option<ValueInfo> {
+        if self.store.is_live(&info) { Some(info) } else { self.find_again(&info) }
+    }
+
+    #[inline]
     pub(super) fn load_if_live(self, info: ValueInfo) -> Result<Option<Value>, ValueError> {
-        let live = if self.store.is_live(&info) { Some(info) } else { self.find_again(&info) };
-        match live.map(ValueInfo::into_small_value).transpose() {
+        match self.keep_if_live(info).map(ValueInfo::into_small_value).transpose() {
             Ok(value) => Ok(value),
             Err(info) => Ok(self.store.shard.load_value(info).map_err(StoreError::from)?),
         }

@@ -19,6 +19,7 @@ mod resident_memory;
 mod restores;
 mod slow_callers;
 mod small_disk;
+mod snapshots;
 mod updates;
 mod values;
 mod watch_bursts;

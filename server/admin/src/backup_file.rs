@@ -18,7 +18,7 @@ use std::{
 use futures::{TryStreamExt as _, stream::BoxStream};
 use switchboard_api::v1::{self, backup_response::Content};
 use switchboard_engine::{
-    GroupId, LogId, META_GROUP,
+    ExportError, GroupId, LogId, META_GROUP, Store,
     backup::{Manifest, Part},
     fs::{Files, RealFiles},
 };
@@ -100,6 +100,12 @@ pub fn salvage_backup(
     let files: Arc<dyn Files> = Arc::new(RealFiles);
     PartialFile::create(path.to_owned())?
         .write_with(|out| switchboard_raft::salvage(&files, dirs, out))
+}
+
+/// Writes what [`Store::back_up`] does to a new file, and returns its size. Blocks the calling thread.
+pub fn back_up_store(store: &Store, path: &Path) -> Result<u64, ExportError> {
+    let ((), bytes) = PartialFile::create(path.to_owned())?.write_with(|out| store.back_up(out))?;
+    Ok(bytes)
 }
 
 /// A backup does not say which shard a group has, because splits renumber the shards.

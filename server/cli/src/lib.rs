@@ -34,9 +34,7 @@ pub fn run(build: BuildInfo) -> ExitCode {
     switchboard_process::tls::install_provider();
     let mut command = Cli::command().version(build.version);
     let mut matches = command.get_matches_mut();
-    if let Some(flags) = matches.subcommand_matches("directory")
-        && let Err(error) = command::directory::DirectoryCommand::check_flags(flags)
-    {
+    if let Err(error) = command::store_client::check_one_store(&matches) {
         return error.report();
     }
     let cli = Cli::from_arg_matches_mut(&mut matches)

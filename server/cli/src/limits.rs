@@ -33,3 +33,6 @@ pub(crate) const DATA_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const DATA_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often `directory` checks that its parent process lives.
 pub(crate) const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a command opens the snapshot of an embedded store, while its writer keeps reusing the files.
+pub(crate) const OUTDATED_SNAPSHOTS_MAX: u32 = 10;

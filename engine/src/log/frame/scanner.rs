@@ -132,6 +132,14 @@ impl<'a> FrameScanner<'a> {
         Ok(NextFrame::Valid(header))
     }
 
+    /// Reads the file again, and returns whether the next frame is valid now. The scanner stays before it.
+    pub(crate) fn has_new_frame(&mut self) -> io::Result<bool> {
+        let mut again = Self::new(self.file, self.segment, self.crc_seed, Vec::new())?;
+        again.offset = self.offset;
+        again.previous_crc = self.previous_crc;
+        Ok(matches!(again.next_frame()?, NextFrame::Valid(_)))
+    }
+
     fn check_header(&self, header: &FrameHeader) -> Result<(), LogFrameError> {
         if header.place != (LogPlace { segment: self.segment, offset: self.offset }) {
             return Err(LogFrameError::Place);

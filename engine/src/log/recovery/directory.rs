@@ -102,12 +102,14 @@ pub(crate) struct LogDirectory<'a> {
     mode: OpenMode,
     /// How many threads check segments.
     pub(super) threads: usize,
+    /// True if another process may append while the log is read.
+    pub(super) may_grow: bool,
 }
 
 impl<'a> LogDirectory<'a> {
     pub(crate) fn new(files: &'a dyn Files, dir: &'a Path, disk_id: [u8; 16]) -> Self {
         let (crc_seed, mode) = (crc_seed(&disk_id), OpenMode::Write);
-        Self { files, dir, disk_id, crc_seed, mode, threads: 1 }
+        Self { files, dir, disk_id, crc_seed, mode, threads: 1, may_grow: false }
     }
 
     /// Enables parallel checking of segments, with one thread per CPU, up to

@@ -39,7 +39,7 @@ pub(super) fn start(
         retired,
     } = recovered;
     let truncated_bytes = original_bytes.map(|_| newest.bytes);
-    let writes = log_use != LogUse::ReadOnly;
+    let writes = log_use.writes();
     if writes {
         if let Some(bytes) = original_bytes {
             restore_size(&mut newest, bytes)?;

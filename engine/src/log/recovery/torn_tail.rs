@@ -46,7 +46,14 @@ pub(super) fn check_log_end(
     scanner: &mut FrameScanner<'_>,
     found: NextFrame,
 ) -> Result<bool, LogOpenError> {
-    check_may_cut(directory, path, scanner, found)?;
+    if let Err(damage) = check_may_cut(directory, path, scanner, found) {
+        // A writer may have added this frame and the later one since the scanner looked.
+        let has_grown = directory.may_grow
+            && scanner.has_new_frame().map_err(|e| FileError::new("read", path, e))?;
+        if !has_grown {
+            return Err(damage);
+        }
+    }
     Ok(matches!(found, NextFrame::Invalid(_)))
 }
 

@@ -72,6 +72,16 @@ impl<'a> ValueIter<'a> {
         Ok(Some(first))
     }
 
+    /// Lists the values without their bytes, so it reads no file.
+    #[doc(hidden)]
+    pub fn into_infos(mut self) -> Result<Vec<ValueInfo>, ValueError> {
+        let mut infos = Vec::new();
+        while let Some(info) = self.next_info(ScanDirection::Forward)? {
+            infos.extend(self.values.keep_if_live(info));
+        }
+        Ok(infos)
+    }
+
     /// Returns the names that were not yielded, and leaves the iterator at its end.
     fn take_rest(&mut self) -> Result<Option<NameRange>, ValueError> {
         let mut rest = mem::replace(&mut self.rest, Ok(None))?;

@@ -16,12 +16,12 @@ use switchboard_engine::{
 use super::{START_MS, fetch_bodies, message, open, values::SECOND};
 
 /// All files and directories below `dir`.
-fn list_tree(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn list_tree(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().map(|it| it.unwrap().path());
     entries.flat_map(|path| [list_tree(&path), vec![path]].concat()).collect()
 }
 
-fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+pub(super) fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     list_tree(dir).into_iter().map(|path| (path.clone(), std::fs::read(path).ok())).collect()
 }
 

@@ -7,7 +7,7 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use clap::{ArgMatches, Args, parser::ValueSource};
+use clap::Args;
 use serde::{Deserialize, Serialize};
 use switchboard_engine::log::LogOpenError;
 use switchboard_engine::{AsyncStore, Directory, DirectoryError, Options, Store, StoreOpenError};
@@ -47,16 +47,6 @@ pub(crate) struct DirectoryCommand {
 }
 
 impl DirectoryCommand {
-    /// Refuses `--data` beside `--store`. A conflict of clap would also refuse it beside the variable
-    /// `SWITCHBOARD_STORE`, which an operator's shell often has.
-    pub(crate) fn check_flags(matches: &ArgMatches) -> Result<(), CommandError> {
-        let is_given = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
-        if is_given("data") && is_given("store") {
-            return Err(CommandError::usage("--data and --store name two stores: give only one"));
-        }
-        Ok(())
-    }
-
     pub(crate) fn run(self) -> Result<(), CommandError> {
         start_logging()?;
         // An embedded store wakes tasks from its own threads. By default, such tasks get only one turn in

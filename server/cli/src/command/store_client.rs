@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{ArgMatches, Args, parser::ValueSource};
 use futures::future::join_all;
 use switchboard_api::v1::cluster_service_client::ClusterServiceClient;
 use switchboard_api::v1::{ItemStatus, ShardMapRequest, StatusRequest, StatusResponse};
@@ -33,6 +33,24 @@ pub(crate) struct StoreArgs {
     store: Vec<String>,
     #[command(flatten)]
     credentials: CredentialArgs,
+}
+
+/// Refuses `--data` beside `--store`. A conflict of clap would also refuse it beside the variable
+/// `SWITCHBOARD_STORE`, which an operator's shell often has.
+pub(crate) fn check_one_store(matches: &ArgMatches) -> Result<(), CommandError> {
+    let flags = match matches.subcommand() {
+        Some(("directory", flags)) => flags,
+        Some(("value", value)) => match value.subcommand() {
+            Some(("get" | "list", flags)) => flags,
+            _ => return Ok(()),
+        },
+        _ => return Ok(()),
+    };
+    let is_given = |flag| flags.value_source(flag) == Some(ValueSource::CommandLine);
+    if is_given("data") && is_given("store") {
+        return Err(CommandError::usage("--data and --store name two stores: give only one"));
+    }
+    Ok(())
 }
 
 impl StoreArgs {

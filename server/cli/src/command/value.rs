@@ -1,8 +1,10 @@
 //! `value get|put|delete|list|watch|import`: the key-value store.
 
+mod embedded;
 mod import;
 
 use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,12 +39,13 @@ pub(crate) enum ValueCommand {
     /// Print a value; a file or a pipe gets the exact bytes of a string
     #[command(after_help = "Examples:
   switchboard value get greeting
-  switchboard value get avatar --user alice > avatar.png")]
+  switchboard value get avatar --user alice > avatar.png
+  switchboard value get greeting --data ./data")]
     Get {
         /// Key of up to 8 KiB
         key: String,
         #[command(flatten)]
-        scope: ValueScopeArgs,
+        source: ValueSourceArgs,
     },
     /// Create or replace a value
     #[command(after_help = "Examples:
@@ -81,12 +84,13 @@ pub(crate) enum ValueCommand {
     /// List keys in byte order, with their sizes, expiries and kinds
     #[command(after_help = "Examples:
   switchboard value list sess:
-  switchboard value list --user alice --namespace logins --output json")]
+  switchboard value list --user alice --namespace logins --output json
+  switchboard value list sess: --data ./data")]
     List {
         /// Only keys that begin with this
         prefix: Option<String>,
         #[command(flatten)]
-        scope: ValueScopeArgs,
+        source: ValueSourceArgs,
     },
     /// Print each change; `started` marks the beginning, and each place where changes are missing
     #[command(after_help = "Examples:
@@ -118,18 +122,36 @@ pub(crate) struct ValueScopeArgs {
 }
 
 impl ValueScopeArgs {
-    async fn connect(self, key: Option<String>) -> Result<(Client, ValueRef), CommandError> {
-        let [key, namespace] = [key, self.namespace].map(|text| text.unwrap_or_default().into());
-        let name = ValueRef { key, namespace, user: self.user.unwrap_or_default() };
+    fn build_name(&self, key: Option<String>) -> Result<ValueRef, CommandError> {
+        let name = ValueRef {
+            key: key.unwrap_or_default().into(),
+            namespace: self.namespace.clone().unwrap_or_default().into(),
+            user: self.user.clone().unwrap_or_default(),
+        };
         validate::value_ref(&name).map_err(CommandError::usage)?;
+        Ok(name)
+    }
+
+    async fn connect(self, key: Option<String>) -> Result<(Client, ValueRef), CommandError> {
+        let name = self.build_name(key)?;
         Ok((self.store.connect().await?, name))
     }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ValueSourceArgs {
+    /// Read the data directory of an embedded store, which may be running, instead of a cluster; needs as
+    /// much memory as that store
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    #[command(flatten)]
+    scope: ValueScopeArgs,
 }
 
 impl ValueCommand {
     pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         match self {
-            Self::Get { key, scope } => get(scope.connect(Some(key)).await?, output).await,
+            Self::Get { key, source } => get(key, source, output).await,
             Self::Put { key, value, ttl, if_version, scope } => {
                 let data = value.map_or_else(read_input, |text| Ok(text.into_bytes()))?;
                 let (client, name) = scope.connect(Some(key)).await?;
@@ -149,7 +171,7 @@ impl ValueCommand {
                 let deleted = if all { result.number } else { is_applied.into() };
                 output.print(&json!({ "deleted": deleted }), |_| format!("deleted: {deleted}"))
             }
-            Self::List { prefix, scope } => list(scope.connect(prefix).await?, output).await,
+            Self::List { prefix, source } => list(prefix, source, output).await,
             Self::Watch { prefix, scope } => watch(scope.connect(prefix).await?, output).await,
             Self::Import(import) => Box::pin(import.run(output)).await,
         }
@@ -165,9 +187,18 @@ fn read_input() -> Result<Vec<u8>, CommandError> {
     Ok(data)
 }
 
-async fn get((client, name): (Client, ValueRef), output: OutputFormat) -> Result<(), CommandError> {
+async fn get(
+    key: String,
+    source: ValueSourceArgs,
+    output: OutputFormat,
+) -> Result<(), CommandError> {
+    let name = source.scope.build_name(Some(key))?;
+    let value = match &source.data {
+        Some(dir) => embedded::get(dir, &name)?,
+        None => source.scope.store.connect().await?.get_value(name.clone()).await?,
+    };
     let missing = || CommandError::new(format!("`{}` has no value", format_user(&name.key)));
-    let value = client.get_value(name.clone()).await?.ok_or_else(missing)?;
+    let value = value.ok_or_else(missing)?;
     let mut object = describe_with_kind(&name.key, &value);
     if value.kind() != ValueKind::String {
         return print_fields(&value, object, output);
@@ -241,10 +272,7 @@ fn insert_bytes(object: &mut Value, [text_key, base64_key]: [&str; 2], bytes: &[
     }
 }
 
-async fn list(
-    (client, prefix): (Client, ValueRef),
-    output: OutputFormat,
-) -> Result<(), CommandError> {
+async fn scan_all(client: &Client, prefix: ValueRef) -> Result<Vec<StoredValue>, CommandError> {
     let mut request = ScanValuesRequest {
         prefix: Some(prefix),
         after: None,
@@ -255,9 +283,21 @@ async fn list(
     loop {
         let page = client.scan_values(request.clone()).await?;
         values.extend(page.values);
-        let Some(after) = page.next_after else { break };
+        let Some(after) = page.next_after else { return Ok(values) };
         request.after = Some(after);
     }
+}
+
+async fn list(
+    prefix: Option<String>,
+    source: ValueSourceArgs,
+    output: OutputFormat,
+) -> Result<(), CommandError> {
+    let prefix = source.scope.build_name(prefix)?;
+    let values = match &source.data {
+        Some(dir) => embedded::list(dir, &prefix)?,
+        None => scan_all(&source.scope.store.connect().await?, prefix).await?,
+    };
     let rows = values.iter().map(|it| {
         let (key, expires) = (format_user(&it.key), format_time(it.expires_at_ms));
         (describe_with_kind(&it.key, it), row![key, it.size, it.version, expires, kind_name(it)])

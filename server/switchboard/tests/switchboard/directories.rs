@@ -61,6 +61,7 @@ fn check_stores_refuse(dir: &Path, kind: DirectoryKind) {
         Store::open(dir, Options::default()),
         Store::open_with(dir, Options::default(), Durability::Mapped),
         Store::open_read_only(dir, Options::default()),
+        Store::open_snapshot(dir, Options::default()),
     ] {
         let error = opened.unwrap_err();
         assert_eq!(error.wrong_directory().map(|wrong| wrong.found), Some(kind), "{error}");
@@ -149,13 +150,56 @@ async fn only_a_store_opens_the_directory_of_a_store() {
         let before = read_tree(&dir);
         check_node_greets(alone(&root.join(format!("grown-{name}"))).grow_from(&dir)).await;
         assert!(read_tree(&dir) == before, "growing has changed {name}");
-        let store = Store::open(&dir, Options::default()).unwrap();
-        assert_eq!(*store.get("greeting").unwrap().unwrap(), *b"hello", "{name}");
+        for open in [Store::open_snapshot, Store::open] {
+            let store = open(&dir, Options::default()).unwrap();
+            assert_eq!(*store.get("greeting").unwrap().unwrap(), *b"hello", "{name}");
+        }
     }
     let earlier = unpack(STORES_OF_RELEASE_3);
     for entry in fs::read_dir(&earlier).unwrap() {
         check_others_refuse(&entry.unwrap().path(), DirectoryKind::Store, root).await;
     }
+}
+
+#[test]
+fn commands_read_and_back_up_a_running_store() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("data");
+    let data = dir.to_str().unwrap();
+    let store = Store::open_with(&dir, Options::default(), Durability::Mapped).unwrap();
+    let large = "x".repeat(9_000);
+    store.put("greeting", "hello", None).unwrap();
+    store.put("gone", "v", Duration::ZERO).unwrap();
+    let logins = store.values().in_namespace("logins").of_user("ann");
+    let version = logins.put("phone", &large, Duration::from_secs(3_600)).unwrap();
+
+    assert_eq!(run_successfully(["value", "get", "greeting", "--data", data]), "hello");
+    let scope = ["--namespace", "logins", "--user", "ann", "--data", data];
+    assert_eq!(run_successfully([&["value", "get", "phone"][..], &scope].concat()), large);
+    let listed = run_successfully([&["value", "list", "--output", "json"][..], &scope].concat());
+    let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
+    let expires_at_ms = logins.get("phone").unwrap().unwrap().info().expires_at_ms();
+    let expected = serde_json::json!([{
+        "key": "phone",
+        "kind": "string",
+        "bytes": 9_000,
+        "version": version,
+        "version_str": version.to_string(),
+        "expires_at_ms": expires_at_ms,
+    }]);
+    assert_eq!(listed, expected);
+    check_command_fails(&["value", "get", "gone"], &dir, "has no value");
+    check_command_fails(&["value", "list"], &root.path().join("typo"), "must exist");
+    check_command_fails(&["value", "list", "--store", ANY_PORT], &dir, "two stores");
+
+    let backup = root.path().join("store.backup");
+    run_successfully(["backup", "create", backup.to_str().unwrap(), "--from", data]);
+    store.delete("greeting").unwrap();
+    run_successfully(["backup", "verify", backup.to_str().unwrap()]);
+    let backup = fs::File::open(backup).unwrap();
+    let restored = Store::restore(root.path().join("copy"), Options::default(), backup).unwrap();
+    assert_eq!(*restored.get("greeting").unwrap().unwrap(), *b"hello");
+    assert_eq!(restored.value_stats().values, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,6 +208,7 @@ async fn only_a_node_opens_the_directory_of_a_node() {
     let root = released.path();
     let node = ReplicatedStore::start(alone(&root.join("node-of-today"))).await.unwrap();
     node.put("greeting", "hello", None).await.unwrap();
+    check_command_fails(&["value", "list"], &root.join("node-of-today"), "with --store");
     node.close().await.unwrap();
     for name in ["node-of-today", "node-single", "node-killed"] {
         check_others_refuse(&root.join(name), DirectoryKind::Node, root).await;

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::command::store_client::{StoreArgs, channel};
 
-/// Back up a running cluster, or what stopped nodes have, to a file
+/// Back up a running cluster, an embedded store, or what stopped nodes have, to a file
 ///
 /// The backup contains everything that was acknowledged before this command. The data comes from
 /// the replicas of the node given by --store, after they have caught up with their leaders. Shards
@@ -45,7 +45,7 @@ pub(crate) struct BackupCreateArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Read the data directory of a stopped node, or a node's folder set-aside, instead of a running
-    /// cluster; repeat it if no node has all shards
+    /// cluster; repeat it if no node has all shards. The directory of an embedded store may be in use
     #[arg(long, value_name = "DIR", conflicts_with = "keep")]
     from: Vec<PathBuf>,
     #[command(flatten)]
