@@ -70,7 +70,7 @@ impl Store {
     fn open_held(dir: &Path, options: &Options, mode: CommitMode) -> Result<Self, StoreOpenError> {
         let accepted = [DirectoryKind::Unused, DirectoryKind::Store];
         let (log, shard) = open_shard(dir, options, mode, &accepted)?;
-        Self::start(dir, options, mode, log, shard)
+        Self::start(dir, options, mode, log, &shard)
     }
 
     pub(super) fn start(
@@ -78,7 +78,7 @@ impl Store {
         options: &Options,
         mode: CommitMode,
         log: Log,
-        shard: Arc<Shard>,
+        shard: &Arc<Shard>,
     ) -> Result<Self, StoreOpenError> {
         let owner = OwnerProcess::current();
         let owner =

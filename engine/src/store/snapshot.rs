@@ -79,7 +79,7 @@ impl Store {
         let accepted = [DirectoryKind::Store];
         let log = open_log::<StoreOpenError>(LogUse::Snapshot, files, dir, log.clone(), &accepted)?;
         let shard = load_shard(files, dir, &log, LogUse::Snapshot, mapped_tail)?;
-        Self::start(dir, options, CommitMode::ReadOnly, log, shard)
+        Self::start(dir, options, CommitMode::ReadOnly, log, &shard)
     }
 }
 

@@ -113,15 +113,14 @@ async fn a_subscriber_hears_of_every_key_of_a_large_del_and_of_a_mass_expiry() {
     let set_all = Vec::from_iter([&b"MSET"[..]].into_iter().chain(pairs));
     let delete_all =
         Vec::from_iter([&b"DEL"[..]].into_iter().chain(keys.iter().map(String::as_bytes)));
-    let script = format!(
-        "EVAL \"for n = 0, {KEYS} - 1 do redis.call('PEXPIRE', string.format('{{tag}}%05d', n), 1) end\" 1 {{tag}}"
-    );
     for event in ["del", "expired"] {
         assert_eq!(writer.call_with(&set_all).await, "OK");
         if event == "del" {
             assert_eq!(writer.call_with(&delete_all).await, KEYS.to_string());
         } else {
-            assert_eq!(writer.call(&script).await, "nil");
+            let replies =
+                writer.pipeline(keys.iter().map(|key| format!("PEXPIRE {key} 300"))).await;
+            assert!(replies.iter().all(|reply| reply == "1"));
         }
         for reader in &mut readers {
             let mut heard = Vec::new();

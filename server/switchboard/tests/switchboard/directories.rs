@@ -150,10 +150,10 @@ async fn only_a_store_opens_the_directory_of_a_store() {
         let before = read_tree(&dir);
         check_node_greets(alone(&root.join(format!("grown-{name}"))).grow_from(&dir)).await;
         assert!(read_tree(&dir) == before, "growing has changed {name}");
-        for open in [Store::open_snapshot, Store::open] {
-            let store = open(&dir, Options::default()).unwrap();
-            assert_eq!(*store.get("greeting").unwrap().unwrap(), *b"hello", "{name}");
-        }
+        let snapshot = Store::open_snapshot(&dir, Options::default()).unwrap();
+        assert_eq!(*snapshot.get("greeting").unwrap().unwrap(), *b"hello", "{name}");
+        let store = Store::open(&dir, Options::default()).unwrap();
+        assert_eq!(*store.get("greeting").unwrap().unwrap(), *b"hello", "{name}");
     }
     let earlier = unpack(STORES_OF_RELEASE_3);
     for entry in fs::read_dir(&earlier).unwrap() {
