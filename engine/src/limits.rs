@@ -186,8 +186,25 @@ pub(crate) const FREQUENT_WRITE_INTERVAL: Duration = Duration::from_millis(1);
 /// A snapshot yields the records that were replaced meanwhile once they have this part of the values'
 /// memory.
 pub(crate) const REPLACED_VALUES_DIVISOR: u64 = 16;
-/// One step of a defragmentation visits this many ids.
+/// Values are defragmented when their holes have this part of their memory. So at most this many
+/// bytes are copied for each freed one.
+pub(crate) const HOLES_DIVISOR: u64 = 4;
+/// The same part while the memory is almost full.
+pub(crate) const URGENT_HOLES_DIVISOR: u64 = 32;
+/// Fewer bytes of holes are left alone.
+pub(crate) const HOLE_BYTES_MIN: u64 = 4 << 20;
+/// Beyond [`HOLE_BYTES_MIN`], spare blocks take at most this part of the values' memory.
+pub(crate) const SPARE_BLOCKS_DIVISOR: u64 = 2;
+/// A new record tries this many spare blocks, which readers may still use.
+pub(crate) const SPARE_BLOCK_ATTEMPTS_MAX: usize = 4;
+/// One step of a defragmentation moves or frees this many blocks.
 pub(crate) const DEFRAGMENTED_VALUES_PER_STEP: u32 = 256;
+/// Before that, each step notes the addresses of this many blocks.
+pub(crate) const LISTED_BLOCKS_PER_STEP: usize = 2_048;
+/// A defragmentation empties the memory in regions of this size.
+pub(crate) const DEFRAGMENTED_REGION_BYTES: usize = 256 * 1024;
+/// A defragmentation gives memory back to the system at most this often.
+pub(crate) const MEMORY_RELEASES_MAX: u64 = 32;
 /// The fields of a long hash or set are kept in pages of about this length. A change copies one.
 pub(crate) const FIELD_PAGE_BYTES: usize = 16 * 1024;
 /// Maximum length of a leaf in the trees of a sorted set, unless it has only one member.
@@ -204,6 +221,16 @@ pub(crate) const MEMORY_RESERVE_BYTES: u64 = 128 << 20;
 /// and connections.
 #[doc(hidden)]
 pub const MEMORY_FOR_VALUES_PERCENT: u64 = 66;
+/// Values stop growing while a process uses more of its memory.
+#[doc(hidden)]
+pub const MEMORY_FULL_PERCENT: u64 = 90;
+/// Values that take less than this part of the memory are not the cause of a shortage.
+#[doc(hidden)]
+pub const MEMORY_VALUES_MIN_DIVISOR: u64 = 8;
+const _: () = assert!(
+    MEMORY_FOR_VALUES_PERCENT + MEMORY_FOR_VALUES_PERCENT / HOLES_DIVISOR < MEMORY_FULL_PERCENT
+);
+const _: () = assert!(SPARE_BLOCKS_DIVISOR < HOLES_DIVISOR);
 /// Maximum number of values that a scan collects at once.
 pub const VALUE_PAGE_MAX: usize = 1_024;
 /// Clearing a namespace lists and deletes this many values in one step.
@@ -227,10 +254,29 @@ pub(crate) const RANGE_FIRST_PAGE: usize = 16;
 pub(crate) const JSON_DEPTH_MAX: usize = 127;
 /// An iterator reads at most this many values ahead.
 pub(crate) const ITERATOR_PAGE_MAX: usize = 256;
-/// Maximum number of changes that wait for a watch of the embedded store.
-pub(crate) const WATCH_CHANGES_MAX: usize = 16_384;
+/// A watch ends when its unread changes of one shard take more memory. Each takes 90 bytes and its name.
+#[doc(hidden)]
+pub const WATCH_BYTES_MAX: u64 = 64 << 20;
+/// A backlog of expired values waits for a watcher with more unread bytes.
+#[doc(hidden)]
+pub const WATCH_LAG_BYTES: u64 = WATCH_BYTES_MAX / 4;
+/// A watch of a node has this much room, even if other watches have taken all that they share.
+pub(crate) const WATCH_ASSURED_BYTES: u64 = 1 << 20;
+/// A change keeps its value in memory while fewer bytes are unread. That saves a copy of its key.
+pub(crate) const WATCH_DATA_BYTES: u64 = 64 << 10;
+/// The same for a [`ValueWatch`](crate::ValueWatch), whose reader can use the values.
+pub(crate) const VALUE_WATCH_DATA_BYTES: u64 = 72 << 20;
+/// An empty queue of changes keeps the memory for this many.
+pub(crate) const WATCH_SLOTS_KEPT: usize = 64;
+/// How long a backlog of expired values waits after each read of a watcher that is far behind.
+pub(crate) const EXPIRY_HOLD: Duration = Duration::from_secs(2);
+/// How long the backlog waits in all for a watcher that does not catch up.
+pub(crate) const WATCHER_LAG_MAX: Duration = Duration::from_secs(30);
+const _: () = assert!(100_000 * (90 + 512) <= WATCH_BYTES_MAX - WATCH_DATA_BYTES);
 /// How often a waiting watch of the embedded store looks for expired values.
 pub(crate) const WATCH_EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A snapshot of a running store is read at most this often, while the writer keeps replacing its files.
+pub(crate) const SNAPSHOT_ATTEMPTS_MAX: u32 = 100;
 /// Size of the log's mapped tail. A power cut never loses more than this.
 pub(crate) const MAPPED_TAIL_BYTES: usize = 2 * 1024 * 1024;
 /// The size that release 0.3.0 gave the mapped tail.

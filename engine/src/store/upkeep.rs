@@ -1,5 +1,5 @@
 //! What an embedded store does without being called. Once a second it frees expired data, checks
-//! its files, and compacts if that is due.
+//! its files, and defragments and compacts if that is due.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -12,9 +12,9 @@ use super::{
     memory_limit::ValueMemoryLimit,
 };
 use crate::{
-    CheckpointError, CompactionSchedule, MachineMemory, Shard,
+    CheckpointError, CompactionSchedule, MachineMemory, MemorySample, Shard,
     budget::{Urgency, exclude_wait, is_job_yielding, pause_if_due},
-    limits::{FREQUENT_WRITE_INTERVAL, UPKEEP_INTERVAL},
+    limits::{FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL, WATCH_EXPIRY_INTERVAL},
     os::monotonic_time,
 };
 
@@ -36,7 +36,8 @@ impl StoreUpkeep {
         options: &Options,
     ) -> Self {
         let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
-        let memory_limit = ValueMemoryLimit::new(MachineMemory::find(Path::new("/")));
+        let machine = MachineMemory::find(Path::new("/"));
+        let memory_limit = ValueMemoryLimit::new(machine, shard.value_stats().memory_bytes);
         let file_watch =
             FileWatch::new(committer.log.clone(), shard.clone(), committer.mode, dir, options);
         Self { shard, committer, file_watch, memory_limit, schedule: Mutex::new(schedule) }
@@ -47,7 +48,8 @@ impl StoreUpkeep {
         let committer = &self.committer;
         committer.log.budget().refresh_load();
         self.check_surroundings();
-        self.free_expired(is_stopping);
+        self.free_expired(&is_stopping);
+        self.defragment_if_due(&is_stopping);
         committer.checkpointer.update_reserve();
         if schedule.is_due(&committer.log, std::slice::from_ref(&self.shard)) {
             let compacted = self.compact_once();
@@ -58,15 +60,45 @@ impl StoreUpkeep {
     }
 
     fn check_surroundings(&self) {
-        self.memory_limit.follow_machine();
+        self.sample_memory();
         self.file_watch.run_round();
+    }
+
+    fn sample_memory(&self) -> MemorySample {
+        self.memory_limit.follow_machine(self.shard.value_stats().memory_bytes)
+    }
+
+    fn defragment_if_due(&self, is_stopping: impl Fn() -> bool) {
+        let hole_bytes = self.shard.value_hole_bytes();
+        if hole_bytes < HOLE_BYTES_MIN {
+            return;
+        }
+        let memory = self.sample_memory();
+        if !memory.is_defragmentation_due(hole_bytes) {
+            return;
+        }
+        let budget = self.committer.log.budget();
+        let _hurry = memory.is_almost_full().then(|| budget.hurry());
+        let _job = budget.begin_job(Urgency::Normal, u64::MAX);
+        let mut checked_at = monotonic_time();
+        let mut cursor = 0;
+        while !is_stopping()
+            && let Some(next) = self.shard.defragment_values(cursor)
+        {
+            cursor = next;
+            pause_if_due();
+            if is_check_due(&mut checked_at) {
+                self.check_surroundings();
+                self.free_expired(&is_stopping);
+            }
+        }
     }
 
     /// Returns whether the compaction is complete.
     pub(super) fn compact(&self) -> Result<bool, CheckpointError> {
         let _guard = self.schedule.lock();
         let repaired = self.file_watch.repair();
-        self.free_expired(|| false);
+        self.free_all_expired();
         // On a full disk, the log can be renewed only after its entries are purged.
         let is_complete = self.compact_once()? || self.compact_once()?;
         self.committer.checkpointer.note_result(None);
@@ -83,19 +115,28 @@ impl StoreUpkeep {
         }
     }
 
+    /// Waits for slow watchers, where a round leaves the rest to the next one.
+    #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
+    fn free_all_expired(&self) {
+        while self.committer.has_expiry_backlog() && self.free_backlog(|| false).is_ok() {
+            if self.committer.log.budget().is_expiry_held() {
+                std::thread::sleep(WATCH_EXPIRY_INTERVAL);
+            }
+        }
+        let _ = self.committer.tick_if_due(ExpiryBacklog::Leave);
+    }
+
     fn free_backlog(&self, is_stopping: impl Fn() -> bool) -> Result<(), StoreError> {
         // Expiry keeps no entries in the log, so a growing log is no reason to hurry.
         let _job = self.committer.log.budget().begin_job(Urgency::Normal, u64::MAX);
         let mut checked_at = monotonic_time();
         let mut pause = Duration::ZERO;
         while self.committer.has_expiry_backlog() {
-            if is_stopping() {
+            if is_stopping() || self.committer.log.budget().is_expiry_held() {
                 return Ok(());
             }
-            // This loop can take minutes while it yields to clients, so it repeats the checks.
-            if is_job_yielding() && monotonic_time() >= checked_at + UPKEEP_INTERVAL {
+            if is_check_due(&mut checked_at) {
                 self.check_surroundings();
-                checked_at = monotonic_time();
             }
             if self.do_writers_free_during(pause) {
                 pause = FREQUENT_WRITE_INTERVAL + self.committer.disk_wait();
@@ -126,6 +167,16 @@ impl StoreUpkeep {
         checkpointer.update_reserve();
         Ok(compacted? && is_renewing && self.shard.wipe_mapped_tail() && log.finish_renewal())
     }
+}
+
+/// A job can take minutes while it yields to clients, so it repeats the checks of a round.
+fn is_check_due(checked_at: &mut Duration) -> bool {
+    let now = monotonic_time();
+    let is_due = now >= *checked_at + UPKEEP_INTERVAL && is_job_yielding();
+    if is_due {
+        *checked_at = now;
+    }
+    is_due
 }
 
 #[cfg(test)]

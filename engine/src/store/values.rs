@@ -52,7 +52,8 @@ impl Store {
     /// How much memory all values may take, in bytes.
     ///
     /// The default is two thirds of the memory beyond 128 MiB that the machine or the container has.
-    /// It follows a container that is resized. Outside of Linux it is 4 GiB.
+    /// It follows a container that is resized. It is lower if the whole process would otherwise take more
+    /// than 90 % of that memory. Outside of Linux it is 4 GiB.
     #[must_use]
     pub fn value_memory_limit(&self) -> u64 {
         self.upkeep.memory_limit.bytes()
@@ -393,9 +394,13 @@ impl<'a> Values<'a> {
     }
 
     #[inline]
+    fn keep_if_live(self, info: ValueInfo) -> Option<ValueInfo> {
+        if self.store.is_live(&info) { Some(info) } else { self.find_again(&info) }
+    }
+
+    #[inline]
     pub(super) fn load_if_live(self, info: ValueInfo) -> Result<Option<Value>, ValueError> {
-        let live = if self.store.is_live(&info) { Some(info) } else { self.find_again(&info) };
-        match live.map(ValueInfo::into_small_value).transpose() {
+        match self.keep_if_live(info).map(ValueInfo::into_small_value).transpose() {
             Ok(value) => Ok(value),
             Err(info) => Ok(self.store.shard.load_value(info).map_err(StoreError::from)?),
         }

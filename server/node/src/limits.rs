@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use switchboard_api::limits;
-use switchboard_engine::limits::MEMORY_FOR_VALUES_PERCENT;
+pub use switchboard_engine::limits::MEMORY_FULL_PERCENT;
 pub use switchboard_raft::limits::REPLICAS_PER_SHARD;
 
 // Calls
@@ -108,7 +108,7 @@ pub(crate) const SPLIT_LOSS_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 pub const VALUE_PAGE_DEFAULT: u32 = 100;
 /// How many shards one scan asks at the same time.
 pub(crate) const SCAN_SHARDS_IN_FLIGHT_MAX: usize = 4;
-/// A watch ends if this many changes of one shard wait for its client.
+/// The Redis port publishes the events of about this many keys after one read of its setting.
 pub const VALUE_CHANGES_MAX: usize = 8_192;
 
 // Watches
@@ -121,7 +121,9 @@ pub(crate) const CLUSTER_STREAMS_MAX: usize = 4_096;
 pub(crate) const OPERATOR_STREAMS_MAX: usize = 256;
 /// Watches of sessions and values may take this part of the node's memory.
 pub(crate) const WATCH_MEMORY_DIVISOR: u64 = 4;
-/// The node's memory for that limit, if the system does not tell it.
+/// The changes of values that wait for their watchers may take this part of it.
+pub(crate) const UNREAD_CHANGES_DIVISOR: u64 = 8;
+/// The node's memory for these limits, if the system does not tell it.
 pub(crate) const ASSUMED_MEMORY_BYTES: u64 = 4 << 30;
 /// The estimated memory of a watch's stream, with its tasks and buffers.
 pub(crate) const WATCH_STREAM_BYTES: u64 = 32 << 10;
@@ -142,24 +144,10 @@ pub(crate) const MEMORY_TIGHT_BYTES: i64 = 128 << 20;
 pub(crate) const MEMORY_TIGHT_SHARE_AGE: Duration = Duration::from_micros(50);
 /// This last part of a node's limit is shared out equally among its shards.
 pub(crate) const MEMORY_SHARED_OUT_DIVISOR: u64 = 10;
-/// A node that uses more of its memory raises an alarm, and values stop growing.
-pub const MEMORY_FULL_PERCENT: u64 = 90;
-/// Values that take less than this part of the memory are not the cause of a shortage.
-pub(crate) const MEMORY_VALUES_MIN_DIVISOR: u64 = 8;
 /// A node raises an alarm once it would use more of its memory during a split.
 pub(crate) const SPLIT_MEMORY_ALARM_PERCENT: u64 = 70;
-/// Values are defragmented when their holes have this part of their memory. So at most this many
-/// bytes are copied for each freed one.
-pub(crate) const HOLES_DIVISOR: u64 = 4;
-/// The same part while the memory is almost full.
-pub(crate) const URGENT_HOLES_DIVISOR: u64 = 32;
-/// Fewer bytes of holes are left alone.
-pub(crate) const HOLE_BYTES_MIN: u64 = 4 << 20;
 
 const _: () = assert!(SPLIT_MEMORY_ALARM_PERCENT < MEMORY_FULL_PERCENT);
-const _: () = assert!(
-    MEMORY_FOR_VALUES_PERCENT + MEMORY_FOR_VALUES_PERCENT / HOLES_DIVISOR < MEMORY_FULL_PERCENT
-);
 
 // The console
 
