@@ -34,7 +34,7 @@
 //! | `executor` | runs commands, transactions and scripts in order at the leader |
 //! | `background` | ticks, checkpoints, scrubs, clock exchange, failures |
 //! | `openraft` | the adapter: log, state machine, network, wire format |
-//! | `restore` | creates a data directory from a backup |
+//! | `restore` | creates data directories from a backup |
 //! | `salvage` | saves the last copy: from a stopped node, and before a rebuild |
 //! | `tasks` | spawns and joins tasks, and runs blocking work |
 //!
@@ -102,10 +102,14 @@ pub use propose::proposer::ProposerStats;
 pub use propose::replies::PendingReplies;
 pub use read::barrier::Consistency;
 pub use read::staleness::Staleness;
+#[doc(hidden)]
+pub use restore::{
+    BackupContents, ClusterLayout, GroupSize, RestoredNode, check_empty, restore_cluster,
+    restore_onto_node,
+};
 pub use restore::{
     RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,
-    import_store, restore, restore_store_dir, restore_with_api_keys, restore_with_values, verify,
-    verify_with_values,
+    import_store, restore, restore_store_dir, restore_with_values, verify, verify_with_values,
 };
 pub use salvage::{SalvageError, SalvagedBackup, salvage};
 pub use shard_of::shard_of;

@@ -1,42 +1,47 @@
-//! Verifies a backup, and restores a backup into a new data directory that no node uses yet.
+//! Verifies a backup, and restores a backup into new data directories that no node uses yet.
 //!
 //! ```text
 //!  backup ─ group by group ─▶ Shard::restore in DIR ─▶ sync ─▶ remove DIR/restoring
 //!           (checksummed)      + a vote for the term of its last entry
 //! ```
-//! Each restored group has one voter, which is the node that will be started on the directory. The
-//! cluster gets a new id, and all logs continue at a position that comes from the date. Each group
-//! gets a stored vote for the term of its last entry, so that no later entry has a lower term.
+//! The cluster gets a new id, and all logs continue at a position that comes from the date. In a
+//! restore onto one node, that node is the only voter of each group.
 //!
-//! A marker file is in the directory until everything is durable, and no node starts while it is
-//! there. The directory itself is never replaced: it may be a mount point, and keeps its owner.
-//!
-//! The backup of an embedded store takes the way of [`store_import`].
+//! | module | contents |
+//! |---|---|
+//! | `contents` | reads and verifies a whole backup |
+//! | `directory` | writes the directory of one node |
+//! | `cluster` | writes the directories of several nodes |
+//! | `store_import` | takes the backup or the directory of an embedded store |
 
+mod cluster;
+mod contents;
+mod directory;
 mod store_import;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::DirEntry;
 use std::io::{self, Read};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::Membership;
-use switchboard_engine::META_GROUP;
 use switchboard_engine::backup::{BackupError, BackupReader, Manifest, Part};
 use switchboard_engine::fs::{Files, RealFiles};
-use switchboard_engine::log::{AppendError, Log, LogOpenError, LogOptions, Record};
-use switchboard_engine::owner::{RESTORING_FILE, STORE_GROUP};
+use switchboard_engine::log::{AppendError, LogOpenError, LogOptions};
+use switchboard_engine::owner::STORE_GROUP;
 use switchboard_engine::{
-    Clock as _, GroupId, ImportError, LogId, Position, Restoration, SectionError, Shard,
-    ShardOpenError, ShardOptions, ShardStats, StoreOpenError, SystemClock, WrongDirectory,
+    Clock as _, GroupId, ImportError, Position, Restoration, ShardOpenError, ShardStats,
+    StoreOpenError, SystemClock, WrongDirectory,
 };
 
+pub use self::cluster::{ClusterLayout, RestoredNode, restore_cluster};
+pub use self::contents::{BackupContents, GroupSize};
+pub use self::directory::check_empty;
+pub(crate) use self::directory::is_restore_unfinished;
+use self::directory::{NodeDirectory, create_marker, remove_marker};
 pub use self::store_import::{import_store, restore_store_dir};
 use crate::NodeId;
-use crate::openraft::codec::{encode_membership, encode_vote};
-use crate::openraft::types::RaftVote;
+use crate::openraft::codec::encode_membership;
 
 /// Why a backup is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -115,6 +120,37 @@ pub enum RestoreError {
         /// The directory of the store.
         path: PathBuf,
     },
+    /// A file system is too small for the directories that it would get.
+    #[error(
+        "the disk of {} has {} MiB free, and the restore needs {} MiB there", path.display(),
+        free_bytes >> 20, needed_bytes.div_ceil(1 << 20)
+    )]
+    NoSpace {
+        /// The first directory on that file system.
+        path: PathBuf,
+        /// An estimate for all directories on it.
+        needed_bytes: u64,
+        /// Its free space.
+        free_bytes: u64,
+    },
+    /// The backup of an embedded store cannot be restored onto several nodes.
+    #[error(
+        "the backup is that of an embedded store, which has one shard: restore it onto one node, \
+         and let that node found the cluster"
+    )]
+    NotCluster,
+    /// The meta group of the backup does not take the new nodes or their replicas.
+    #[error("the nodes and their replicas cannot be recorded: {reason}")]
+    Layout {
+        /// What was refused.
+        reason: String,
+    },
+}
+
+impl RestoreError {
+    fn in_directory(path: &Path, source: io::Error) -> Self {
+        Self::Directory { path: path.to_owned(), source }
+    }
 }
 
 /// Where and how to restore a backup.
@@ -174,34 +210,10 @@ pub fn verify(
 /// See [`VerifyError`].
 pub fn verify_with_values(
     input: &mut dyn Read,
-    mut on_progress: impl FnMut(u64),
+    on_progress: impl FnMut(u64),
 ) -> Result<(Manifest, Vec<VerifiedGroup>, ValueCounts), VerifyError> {
-    let mut magic = Vec::new();
-    let peeked = input.take(Shard::EXPORT_MAGIC.len() as u64).read_to_end(&mut magic);
-    peeked.map_err(|source| BackupError::from(SectionError::Io { at: 0, source }))?;
-    let mut input = magic.chain(input);
-    if magic == Shard::EXPORT_MAGIC {
-        return store_import::verify_backup(&mut input);
-    }
-    let mut backup = BackupReader::new(&mut input)?;
-    let (mut groups, mut values) = (Vec::new(), ValueCounts::new());
-    while let Some(mut reader) = backup.next_part()? {
-        let part = reader.part();
-        let verified = Shard::verify_export_with_values(part.group, &mut reader);
-        if let Some(failure) = reader.take_failure() {
-            return Err(failure.into());
-        }
-        let (header, stats, value_stats) = verified
-            .map_err(|source| VerifyError::Group { group: part.group, source: source.into() })?;
-        if header.at != Some(part.at) || header.generation != part.generation {
-            return Err(VerifyError::StateMismatch { group: part.group });
-        }
-        on_progress(reader.bytes_read());
-        reader.finish()?;
-        groups.push(VerifiedGroup { part, stats });
-        values.insert(part.group, value_stats.values);
-    }
-    Ok((backup.manifest().clone(), groups, values))
+    let contents = BackupContents::read(input, on_progress)?;
+    Ok((contents.manifest, contents.groups, contents.values))
 }
 
 /// Verifies a backup and restores it into a new data directory. Blocks the calling thread.
@@ -227,55 +239,41 @@ pub fn restore_with_values(
     options: &RestoreOptions,
     on_progress: impl FnMut(u64),
 ) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
-    restore_with_api_keys(open, options, on_progress, |_| {})
+    let (restored, contents) = restore_onto_node(open, options, on_progress)?;
+    Ok((restored, contents.values))
 }
 
-/// Like [`restore_with_values`], and calls `on_api_key` with the name of each restored API key.
+/// Like [`restore`], and also describes the backup.
 ///
 /// # Errors
 /// See [`RestoreError`].
 #[doc(hidden)]
-pub fn restore_with_api_keys(
+pub fn restore_onto_node(
     mut open: impl FnMut() -> io::Result<Box<dyn Read>>,
     options: &RestoreOptions,
     mut on_progress: impl FnMut(u64),
-    mut on_api_key: impl FnMut(&str),
-) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
+) -> Result<(RestoredCluster, BackupContents), RestoreError> {
     let dir = &options.data_dir;
-    let at = |path: &Path, source| RestoreError::Directory { path: path.to_owned(), source };
+    let failed = |source| RestoreError::in_directory(dir, source);
     store_import::check_empty_or_interrupted(options)?;
-    let (_, groups, values) =
-        verify_with_values(&mut open().map_err(|e| at(dir, e))?, &mut on_progress)?;
-    let start = choose_start(
-        groups.iter().map(|group| group.part),
-        options.generation,
-        SystemClock.unix_ms(),
-    )?;
-    let mut input = open().map_err(|error| at(dir, error))?;
-    if let [only] = &groups[..]
+    let contents = BackupContents::read(&mut open().map_err(failed)?, &mut on_progress)?;
+    let start = choose_start(contents.parts(), options.generation, SystemClock.unix_ms())?;
+    let mut input = open().map_err(failed)?;
+    if let [only] = &contents.groups[..]
         && only.part.group == STORE_GROUP
     {
-        return store_import::restore_backup(&mut input, only.part, options);
+        let (restored, _) = store_import::restore_backup(&mut input, only.part, options)?;
+        return Ok((restored, contents));
     }
-    let mut cluster_id = [0; 16];
-    RealFiles.fill_random(&mut cluster_id).map_err(|error| at(dir, error))?;
-    let identity = ClusterIdentity { node_id: options.node_id, start, cluster_id };
+    let identity = ClusterIdentity::with_random_id(start).map_err(failed)?;
     // A node may have been started on the directory while the backup was verified.
     check_empty(dir)?;
-    create_marker(dir).map_err(|error| at(dir, error))?;
+    create_marker(dir)?;
     let files: Arc<dyn Files> = Arc::new(RealFiles);
-    let log = Log::open(files.clone(), dir, LogOptions::default())?;
-    let manifest = restore_groups(
-        &identity,
-        &mut input,
-        &log,
-        &files,
-        dir,
-        &mut on_progress,
-        &mut on_api_key,
-    )?;
-    remove_marker(dir).map_err(|error| at(dir, error))?;
-    Ok((RestoredCluster { manifest, cluster_id, generation: start.generation(), groups }, values))
+    let directory = NodeDirectory::open(options.node_id, files, dir, LogOptions::default())?;
+    restore_all_groups(&identity, &mut input, &directory, &mut on_progress)?;
+    remove_marker(dir)?;
+    Ok((identity.describe_cluster(&contents), contents))
 }
 
 /// Like [`restore`], with the disk, the clock and the id of a simulated node.
@@ -284,21 +282,12 @@ pub fn restore_with_api_keys(
 /// See [`RestoreError`].
 #[cfg(feature = "simulation")]
 pub fn restore_node(backup: &[u8], node: &crate::NodeOptions) -> Result<(), RestoreError> {
-    let (_, groups) = verify(&mut &backup[..], |_| {})?;
-    let start = choose_start(groups.iter().map(|group| group.part), None, node.clock.unix_ms())?;
-    let cluster_id = u128::from(start.get()).to_le_bytes();
-    let identity = ClusterIdentity { node_id: node.node_id, start, cluster_id };
-    let log = Log::open(node.files.clone(), &node.data_dir, node.log.clone())?;
-    restore_groups(
-        &identity,
-        &mut &backup[..],
-        &log,
-        &node.files,
-        &node.data_dir,
-        &mut |_| {},
-        &mut |_| {},
-    )?;
-    Ok(())
+    let contents = BackupContents::read(&mut &backup[..], |_| {})?;
+    let start = choose_start(contents.parts(), None, node.clock.unix_ms())?;
+    let identity = ClusterIdentity { start, cluster_id: u128::from(start.get()).to_le_bytes() };
+    let directory =
+        NodeDirectory::open(node.node_id, node.files.clone(), &node.data_dir, node.log.clone())?;
+    restore_all_groups(&identity, &mut &backup[..], &directory, &mut |_| {})
 }
 
 /// The position after which the logs of all groups continue.
@@ -323,94 +312,52 @@ fn choose_start(
     })
 }
 
-/// Whether a restore into `dir` is running or was interrupted.
-pub(crate) fn is_restore_unfinished(dir: &Path) -> bool {
-    dir.join(RESTORING_FILE).exists()
-}
-
-fn check_empty(dir: &Path) -> Result<(), RestoreError> {
-    // A new file system has `lost+found`.
-    let is_ignored =
-        |entry: io::Result<DirEntry>| entry.is_ok_and(|it| it.file_name() == "lost+found");
-    match std::fs::read_dir(dir).map(|mut entries| entries.all(is_ignored)) {
-        Ok(false) => Err(RestoreError::NotEmpty { path: dir.to_owned() }),
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            Err(RestoreError::Directory { path: dir.to_owned(), source })
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Creates the marker durably. A missing directory is created for its owner only.
-fn create_marker(dir: &Path) -> io::Result<()> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    std::fs::File::create_new(dir.join(RESTORING_FILE))?;
-    RealFiles.sync_dir(dir)?;
-    RealFiles.sync_dir(&dir.join(".."))
-}
-
-fn remove_marker(dir: &Path) -> io::Result<()> {
-    RealFiles.sync_dir(dir)?;
-    RealFiles.remove(&dir.join(RESTORING_FILE))?;
-    RealFiles.sync_dir(dir)
-}
-
 /// The values that a restored cluster does not take from the backup.
 struct ClusterIdentity {
-    node_id: NodeId,
     start: Position,
     cluster_id: [u8; 16],
 }
 
 impl ClusterIdentity {
-    /// Lets the log start after the checkpoint, as it does after the installation of a snapshot.
-    fn begin_log(&self, log: &Log, part: Part) -> Result<(), AppendError> {
-        let group = part.group;
-        let bytes = encode_vote(&RaftVote::new(part.at.term, self.node_id));
-        let upto = LogId::new(part.at.term, self.start.index());
-        log.append_wait(vec![Record::Vote { group, bytes }, Record::Purge { group, upto }])
+    fn with_random_id(start: Position) -> io::Result<Self> {
+        let mut cluster_id = [0; 16];
+        RealFiles.fill_random(&mut cluster_id)?;
+        Ok(Self { start, cluster_id })
     }
 
-    fn to_restoration(&self) -> Restoration {
-        let voters = BTreeSet::from([self.node_id]);
-        let membership = Membership::new_with_defaults(vec![voters], []);
+    /// The `members` that are no `voters` are learners.
+    fn to_restoration(&self, voters: &[NodeId], members: &[NodeId]) -> Restoration {
+        let voters = BTreeSet::from_iter(voters.iter().copied());
+        let membership = Membership::new_with_defaults(vec![voters], members.iter().copied());
         Restoration {
             generation: self.start.generation(),
             membership: encode_membership(&membership),
             cluster_id: self.cluster_id,
         }
     }
-}
 
-fn restore_groups(
-    identity: &ClusterIdentity,
-    input: &mut dyn Read,
-    log: &Log,
-    files: &Arc<dyn Files>,
-    dir: &Path,
-    on_progress: &mut dyn FnMut(u64),
-    on_api_key: &mut dyn FnMut(&str),
-) -> Result<Manifest, RestoreError> {
-    let index = identity.start.index();
-    let mut backup = BackupReader::new(input).map_err(VerifyError::from)?;
-    while let Some(mut reader) = backup.next_part().map_err(VerifyError::from)? {
-        let part = reader.part();
-        let options = ShardOptions::default();
-        let shard = Shard::open(log.clone(), files.clone(), dir, part.group, options)?;
-        let restored = shard.restore_at(&mut reader, &identity.to_restoration(), index);
-        if let Some(failure) = reader.take_failure() {
-            return Err(VerifyError::from(failure).into());
-        }
-        restored
-            .map_err(|source| VerifyError::Group { group: part.group, source: source.into() })?;
-        on_progress(reader.bytes_read());
-        reader.finish().map_err(VerifyError::from)?;
-        identity.begin_log(log, part)?;
-        if part.group == META_GROUP {
-            shard.meta(|meta| meta.api_keys().for_each(|key| on_api_key(&key.name)));
+    fn describe_cluster(&self, contents: &BackupContents) -> RestoredCluster {
+        RestoredCluster {
+            manifest: contents.manifest.clone(),
+            cluster_id: self.cluster_id,
+            generation: self.start.generation(),
+            groups: contents.groups.clone(),
         }
     }
-    let manifest = backup.manifest().clone();
-    log.flush()?;
-    Ok(manifest)
+}
+
+fn restore_all_groups(
+    identity: &ClusterIdentity,
+    input: &mut dyn Read,
+    directory: &NodeDirectory,
+    on_progress: &mut dyn FnMut(u64),
+) -> Result<(), RestoreError> {
+    let restoration = identity.to_restoration(&[directory.node_id], &[]);
+    let mut backup = BackupReader::new(input).map_err(VerifyError::from)?;
+    while let Some(mut reader) = backup.next_part().map_err(VerifyError::from)? {
+        directory.restore_part(&mut reader, &restoration, identity.start.index())?;
+        on_progress(reader.bytes_read());
+        reader.finish().map_err(VerifyError::from)?;
+    }
+    Ok(directory.log.flush()?)
 }

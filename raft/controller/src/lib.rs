@@ -12,6 +12,7 @@
 //! | `observer`, `view` | what is, and what has been asked for |
 //! | `decision` | the next steps, as a pure function of the view |
 //! | `planner`, `layout`, `capacity` | which replica goes where |
+//! | `first_placement` | the same for a cluster that is restored |
 //! | `checks` | what a request would do, and why it is refused |
 //! | `mover`, `progress` | the record of one move |
 //! | `move_steps` | one step of a move, at the leader of its shard |
@@ -28,6 +29,7 @@ pub mod checks;
 mod controller;
 mod decision;
 mod error;
+mod first_placement;
 mod host;
 mod layout;
 pub mod limits;
@@ -48,6 +50,7 @@ pub use self::{
     capacity::ResourceBytes,
     controller::{Controller, PlacementLock},
     error::PlacementError,
+    first_placement::{FirstPlacement, plan_first_placement},
     host::{ControllerHost, NodeReport},
     lists::list_ids,
     move_steps::{MoveStepReport, MoveStepRequest, take_move_step},

@@ -90,6 +90,11 @@ fn plan_voters(
     (chosen != *voters && has_majority && !weakens).then_some(chosen)
 }
 
+/// The voters of a cluster that has none yet.
+pub(crate) fn choose_first_voters(view: &PlacementView) -> BTreeSet<NodeId> {
+    plan_voters(view, &BTreeSet::new(), |_| true).unwrap_or_default()
+}
+
 async fn transfer_leadership(leader: &Node, voters: &[NodeId]) {
     for to in voters {
         match leader.meta().transfer_leader(*to).await {

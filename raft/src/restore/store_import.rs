@@ -13,13 +13,12 @@ use std::path::Path;
 use switchboard_engine::backup::{Manifest, Part};
 use switchboard_engine::log::{Log, Record};
 use switchboard_engine::owner::{STORE_GROUP, open_node_log};
-use switchboard_engine::{
-    DirectoryKind, ExportHeader, ImportError, Options, Shard, ShardOptions, Store,
-};
+use switchboard_engine::{DirectoryKind, ExportHeader, ImportError, Options, Shard, Store};
 
+use super::directory::{NodeDirectory, check_empty};
 use super::{
     ClusterIdentity, RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup,
-    VerifyError, check_empty, choose_start,
+    VerifyError, choose_start,
 };
 use crate::local_node::ImportMark;
 use crate::local_node::options::NodeOptions;
@@ -71,17 +70,7 @@ pub fn restore_store_dir(
     copy_store(open_store(source, &node)?, &node, options.generation)
 }
 
-/// Verifies what [`Store::back_up`] has written.
-pub(super) fn verify_backup(
-    input: &mut dyn Read,
-) -> Result<(Manifest, Vec<VerifiedGroup>, ValueCounts), VerifyError> {
-    let (header, stats, values) =
-        Shard::verify_export_with_values(STORE_GROUP, input).map_err(invalid_state)?;
-    let group = VerifiedGroup { part: describe_part(&header), stats };
-    Ok((describe_backup(), vec![group], [(STORE_GROUP, values.values)].into()))
-}
-
-/// Restores a backup that [`verify_backup`] has described as `part`.
+/// Restores a verified backup whose only group is `part`.
 pub(super) fn restore_backup(
     input: &mut dyn Read,
     part: Part,
@@ -177,13 +166,18 @@ fn finish_import(
     import_id: u128,
 ) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
     let start = choose_start([part], generation, node.clock.unix_ms())?;
-    let identity = ClusterIdentity { node_id: node.node_id, start, cluster_id: NO_CLUSTER };
-    let options = ShardOptions::default();
-    let shard = Shard::open(log.clone(), node.files.clone(), &node.data_dir, part.group, options)?;
+    let identity = ClusterIdentity { start, cluster_id: NO_CLUSTER };
+    let directory = NodeDirectory {
+        node_id: node.node_id,
+        log: log.clone(),
+        files: node.files.clone(),
+        path: node.data_dir.clone(),
+    };
+    let shard = directory.open_shard(part.group)?;
     shard
-        .restore_at(export, &identity.to_restoration(), start.index())
+        .restore_at(export, &identity.to_restoration(&[node.node_id], &[]), start.index())
         .map_err(|error| RestoreError::Import(error.into()))?;
-    identity.begin_log(log, part)?;
+    directory.begin_log(&shard)?;
     log.flush()?;
     ImportMark::Imported { node_id: node.node_id, import_id }.write(node)?;
     let restored = RestoredCluster {
@@ -195,12 +189,12 @@ fn finish_import(
     Ok((restored, [(STORE_GROUP, shard.value_stats().values)].into()))
 }
 
-fn describe_backup() -> Manifest {
+pub(super) fn describe_backup() -> Manifest {
     let made_by = "an embedded store".to_owned();
     Manifest { cluster_id: NO_CLUSTER, shards: 1, created_at_ms: 0, made_by }
 }
 
-fn describe_part(header: &ExportHeader) -> Part {
+pub(super) fn describe_part(header: &ExportHeader) -> Part {
     Part { group: STORE_GROUP, at: header.at.unwrap_or_default(), generation: header.generation }
 }
 

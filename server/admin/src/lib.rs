@@ -6,6 +6,7 @@
 //!    ▼
 //!  rpcs.rs        the operators' gRPC calls
 //!  backup_file/   collects a backup from the nodes, for the command line and for programs
+//!  restore.rs     turns a backup into the directories of a new cluster
 //!    ▼
 //!  admin.rs       holds the parts below, and starts their tasks
 //!    ▼
@@ -35,6 +36,7 @@ mod history;
 mod inspection;
 pub mod limits;
 mod placement;
+mod restore;
 mod rpcs;
 mod server;
 pub mod view;
@@ -51,6 +53,7 @@ pub use self::{
         status::{COPIES_ALARM, NodeStatuses, replica_status},
     },
     placement::moves::replica_move,
+    restore::{ClusterRestore, InvalidPeers},
     rpcs::PERMISSIONS,
     server::{
         ApiKeyFileError, ServerOptions, StoreFailure, StoreServer, StoreStartError, start_node,

@@ -24,17 +24,17 @@ mod view_metrics;
 pub use config::{DefaultPolicy, LimitsConfig, RespOrder, StoreConfig};
 pub use start::{Environment, start, start_with};
 pub use switchboard_admin::{
-    ApiKeyFileError, PERMISSIONS as ADMIN_PERMISSIONS, StoreFailure, StoreServer, StoreStartError,
-    backup_file, event_json, generate_api_key,
+    ApiKeyFileError, ClusterRestore, PERMISSIONS as ADMIN_PERMISSIONS, StoreFailure, StoreServer,
+    StoreStartError, backup_file, event_json, generate_api_key,
     view::{self, summary},
 };
 pub use switchboard_messaging::PERMISSIONS as MESSAGING_PERMISSIONS;
 pub use switchboard_node::{MembershipFileError, PERMISSIONS as NODE_PERMISSIONS, hash_key, hex};
 /// For verifying and restoring backups without a running store.
 pub use switchboard_raft::{
-    RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,
-    restore, restore_store_dir, restore_with_api_keys, restore_with_values, verify,
-    verify_with_values,
+    BackupContents, ClusterLayout, RestoreError, RestoreOptions, RestoredCluster, ValueCounts,
+    VerifiedGroup, VerifyError, restore, restore_onto_node, restore_store_dir, restore_with_values,
+    verify, verify_with_values,
 };
 #[doc(hidden)]
 pub use switchboard_redis::key_events;

@@ -51,7 +51,10 @@ impl Placement {
         let zone = if request.zone.is_empty() { role.zone } else { request.zone };
         let role = SetNodeState { node_id, state: role.state, zone };
         self.replicas.change_meta(Command::SetNodeState(role)).await?;
-        self.invite_member(&member, cluster.cluster_id).await?;
+        // The only node of a cluster has no list of members, and would refuse its own invitation.
+        if self.replicas.raft().known_nodes().len() > 1 {
+            self.invite_member(&member, cluster.cluster_id).await?;
+        }
         self.wait_for_answer(node_id).await
     }
 

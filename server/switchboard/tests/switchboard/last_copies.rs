@@ -63,7 +63,7 @@ pub(crate) fn has_alarm(node: &TestProcess, name: &str) -> bool {
 }
 
 /// Leaves out the files that a running node removes meanwhile.
-fn read_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn read_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {

@@ -4,6 +4,7 @@
 mod abuse;
 mod bench_values;
 mod blocking;
+mod cluster_restores;
 mod controller;
 mod conversations;
 mod dev;

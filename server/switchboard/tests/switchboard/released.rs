@@ -21,7 +21,7 @@ type Items = BTreeSet<String>;
 /// Number of messages for Bob in the data directory.
 const MESSAGES: usize = 20;
 
-fn released_folder() -> PathBuf {
+pub(crate) fn released_folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/switchboard/released")
 }
 

@@ -1,110 +1,205 @@
-//! `backup restore FILE --data DIR`
+//! `backup restore FILE --data DIR`, and `backup restore FILE --peers … --out DIR`
 
-use std::{fs::File, path::PathBuf};
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
-use switchboard_engine::{Clock as _, META_GROUP, SystemClock};
-use switchboard_output::format::{format_id, format_time, format_with_causes};
-use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, object};
-use switchboard_store::RestoreOptions;
+use indicatif::ProgressBar;
+use switchboard_api::v1;
+use switchboard_engine::{Clock as _, SystemClock};
+use switchboard_output::format::{format_bytes, format_id, format_time, format_with_causes};
+use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, object, row, table};
+use switchboard_store::{
+    BackupContents, ClusterRestore, RestoreError, RestoreOptions, RestoredCluster,
+    config::parse_peer,
+};
 
 use super::{count_messages, describe_groups, new_progress_bar, open_backup};
 
 /// A backup may seem this much newer than the restore without a warning.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 
-/// Create the data directory of a new cluster's first node from a backup
+const CLUSTER_ADVICE: &str = "The copy of a cell serves nobody yet. Unless this is a trial, end \
+                              with `switchboard backup claim-files`";
+
+/// Create the data directories of a new cluster from a backup
 ///
-/// Verifies the backup first. The directory must be missing or empty. Versions, epochs and seqs
+/// With --peers, each node gets the directory node-ID in --out, with its share of the shards. The
+/// nodes start on them as a whole cluster. The command needs the memory of one shard, and disk space
+/// for three copies. With --data, one node gets all shards, and needs the memory for all of them.
+///
+/// Verifies the backup first. Each data directory must be missing or empty. Versions, epochs and seqs
 /// continue above those of the old cluster and of all earlier restores. They come from the date, so
 /// the clock of this machine must be right. Gateways and chats register again. The new cluster
 /// deletes no attachments until `backup claim-files`.
 ///
-/// Also takes the backup of an embedded `Store`, or its directory, which is only read. The node then
-/// founds a cluster of one shard: with --single, or by `cluster init` with its address as --store.
+/// --data also takes the backup of an embedded `Store`, or its directory, which is only read. The node
+/// then founds a cluster of one shard: with --single, or by `cluster init` with its address as --store.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
+  switchboard backup restore /backup/monday.sbb --out restored \\
+      --peers 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
   switchboard backup restore /backup/monday.sbb --data ./store-data
   switchboard store --data ./store-data --node-id 1 --single
   switchboard backup restore ./sessions --data ./store-data     from a `Store`
 
-To restore a cluster of several nodes, run this command on only one of them.")]
+Run this command once for a cluster. The directories of two runs belong to two clusters.")]
 pub(crate) struct BackupRestoreArgs {
     /// Backup file, or the directory of a closed `Store`
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Data directory to create
-    #[arg(long, value_name = "DIR")]
-    data: PathBuf,
-    /// Id of the node that will use the directory
+    /// Data directory to create, for one node with all shards
+    #[arg(
+        long,
+        value_name = "DIR",
+        required_unless_present_any = ["peers", "out"],
+        conflicts_with_all = ["peers", "out", "zone"]
+    )]
+    data: Option<PathBuf>,
+    /// Id of the node that will use --data
     #[arg(
         long,
         value_name = "N",
         default_value = "1",
-        value_parser = clap::value_parser!(u64).range(1..)
+        value_parser = clap::value_parser!(u64).range(1..),
+        conflicts_with_all = ["peers", "out"]
     )]
     node_id: u64,
+    /// All nodes of the new cluster as ID=HOST:PORT, each with the address that it advertises
+    #[arg(
+        long,
+        value_name = "1=A,2=A,3=A",
+        value_delimiter = ',',
+        value_parser = parse_peer,
+        requires = "out"
+    )]
+    peers: Vec<v1::NodeInfo>,
+    /// Directory for the data directories of --peers; created if missing
+    #[arg(long, value_name = "DIR", requires = "peers")]
+    out: Option<PathBuf>,
+    /// Zones of --peers as ID=ZONE; an empty ZONE means none [default: the zone that the id has in
+    /// the backup]
+    #[arg(long, value_name = "1=Z,2=Z,3=Z", value_delimiter = ',', value_parser = parse_zone)]
+    zone: Vec<(u64, String)>,
     /// Generation of the new cluster, if a clock is or was wrong; choose one above that of every
     /// cluster that has used this data [default: from the date]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=127))]
     generation: Option<u8>,
 }
 
+fn parse_zone(text: &str) -> Result<(u64, String), String> {
+    let invalid = || "must have the form ID=ZONE".to_owned();
+    let (id, zone) = text.split_once('=').ok_or_else(invalid)?;
+    Ok((id.parse().map_err(|_| invalid())?, zone.to_owned()))
+}
+
 impl BackupRestoreArgs {
     pub(super) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         // The library does not know this path, and would name the data directory instead.
         File::open(&self.file).context(format_args!("cannot open {}", self.file.display()))?;
+        match (&self.data, &self.out) {
+            (Some(data), _) => self.restore_onto_node(data, output),
+            (None, Some(out)) => self.restore_cluster(out, output),
+            (None, None) => Err(CommandError::usage("give --data, or --peers and --out")),
+        }
+    }
+
+    fn restore_cluster(&self, out: &Path, output: OutputFormat) -> Result<(), CommandError> {
+        let restore =
+            ClusterRestore::new(&self.peers, &self.zone, out).map_err(CommandError::usage)?;
+        if self.file.is_dir() {
+            let error = format!("{} is a directory, not a backup file", self.file.display());
+            return Err(CommandError::new(error)
+                .with_help("restore the directory of an embedded `Store` with --data"));
+        }
         let bar = new_progress_bar(Some(0));
-        let options = RestoreOptions {
-            data_dir: self.data.clone(),
-            node_id: self.node_id,
-            generation: self.generation,
+        let restored = restore.run(&mut self.open_for_each_pass(&bar), self.generation);
+        bar.finish_and_clear();
+        let (restored, contents, layout) = restored.map_err(|error| self.explain_error(&error))?;
+        self.check_clock(&restored);
+
+        let mut node_table = table(["node", "address", "zone", "shards", "memory", "directory"]);
+        let mut nodes = Vec::new();
+        for node in &layout.nodes {
+            let node_id = node.node_id;
+            let shards = layout.groups_on(node_id).count();
+            let size = contents.sum_sizes(layout.groups_on(node_id));
+            let data = node.data_dir.display().to_string();
+            let memory = format_bytes(size.memory_bytes);
+            node_table.add_row(row![node_id, node.address, node.zone, shards, memory, data]);
+            nodes.push(object! {
+                node_id,
+                address: node.address.clone(),
+                zone: node.zone.clone(),
+                shards,
+                memory_bytes: size.memory_bytes,
+                value_memory_bytes: size.value_bytes,
+                data,
+            });
+        }
+        let (groups, group_table) = describe_groups(&restored.groups, &contents.values);
+        let api_keys = list_api_keys(&contents);
+        let of_keys = describe_api_keys(&api_keys, restored.manifest.created_at_ms);
+        let generation = restored.generation;
+        let next_step = format!(
+            "restored with generation {generation}; make each directory the `data` of its node, and \
+             start all nodes. {CLUSTER_ADVICE}"
+        );
+        let result = object! {
+            api_keys,
+            nodes,
+            cluster_id: format_id(&restored.cluster_id),
+            restored_from_cluster_id: format_id(&restored.manifest.cluster_id),
+            generation,
+            messages: count_messages(&restored.groups),
+            values: contents.values.values().sum::<u64>(),
+            groups,
         };
-        // The file is read twice: to verify it, and to restore it.
-        let mut times_opened = 0;
-        let open = || {
-            times_opened += 1;
-            bar.set_message(if times_opened == 1 { "verifying" } else { "restoring" });
-            open_backup(&self.file, &bar)
-        };
-        let mut api_keys = Vec::new();
+        output.print(&result, |_| format!("{group_table}\n{node_table}\n{of_keys}\n{next_step}"))
+    }
+
+    fn restore_onto_node(&self, data: &Path, output: OutputFormat) -> Result<(), CommandError> {
+        let node_id = self.node_id;
+        let options =
+            RestoreOptions { data_dir: data.to_owned(), node_id, generation: self.generation };
+        let bar = new_progress_bar(Some(0));
+        let mut cluster_backup = None;
         let restored = if self.file.is_dir() {
             switchboard_store::restore_store_dir(&self.file, &options)
         } else {
-            let on_api_key = |name: &str| api_keys.push(name.to_owned());
-            switchboard_store::restore_with_api_keys(open, &options, |_| {}, on_api_key)
+            let open = self.open_for_each_pass(&bar);
+            let restored = switchboard_store::restore_onto_node(open, &options, |_| {});
+            restored.map(|(restored, contents)| {
+                let values = contents.values.clone();
+                cluster_backup = contents.meta.is_some().then_some(contents);
+                (restored, values)
+            })
         };
         bar.finish_and_clear();
-        let (restored, values) = restored.map_err(|error| {
-            let (file, error) = (self.file.display(), format_with_causes(&error));
-            CommandError::new(format!("cannot restore {file}: {error}"))
-        })?;
-        let created_at_ms = restored.manifest.created_at_ms;
-        if self.generation.is_none() && SystemClock.unix_ms() + CLOCK_SKEW_MS_MAX < created_at_ms {
-            eprintln!(
-                "warning: the backup is from {}, which is in this machine's future. If its clock is \
-                 wrong, correct it and restore again, or versions may be lower than earlier ones",
-                format_time(created_at_ms)
-            );
-        }
+        let (restored, values) = restored.map_err(|error| self.explain_error(&error))?;
+        self.check_clock(&restored);
+
         let (groups, table) = describe_groups(&restored.groups, &values);
-        let (data, node_id, generation) =
-            (self.data.display().to_string(), self.node_id, restored.generation);
-        let is_cluster = restored.groups.iter().any(|group| group.part.group == META_GROUP);
-        let advice = if is_cluster {
-            "The copy of a cell serves nobody yet. Unless this is a trial, end with `switchboard \
-             backup claim-files`"
+        let data = data.display().to_string();
+        let generation = restored.generation;
+        let mut api_keys = Vec::new();
+        let mut lines = vec![table.to_string()];
+        let advice = if let Some(contents) = &cluster_backup {
+            warn_of_single_node(node_id, contents);
+            api_keys = list_api_keys(contents);
+            lines.push(describe_api_keys(&api_keys, restored.manifest.created_at_ms));
+            CLUSTER_ADVICE
         } else {
             "For several nodes, leave out --single, and run `switchboard cluster init` with this \
              node as --store"
         };
-        let next_step = format!(
+        lines.push(format!(
             "restored with generation {generation}; start the node with `switchboard store --data \
              {data} --node-id {node_id} --single`. {advice}"
-        );
-        api_keys.sort();
-        let of_keys = describe_api_keys(&api_keys, created_at_ms);
-        let of_keys = if is_cluster { format!("{of_keys}\n") } else { String::new() };
+        ));
         let result = object! {
             api_keys,
             data,
@@ -116,8 +211,67 @@ impl BackupRestoreArgs {
             values: values.values().sum::<u64>(),
             groups,
         };
-        output.print(&result, |_| format!("{table}\n{of_keys}{next_step}"))
+        output.print(&result, |_| lines.join("\n"))
     }
+
+    /// The first pass over the file verifies it.
+    fn open_for_each_pass(&self, bar: &ProgressBar) -> impl FnMut() -> io::Result<Box<dyn Read>> {
+        let mut copy = 0;
+        move || {
+            bar.set_message(match copy {
+                0 => "verifying".to_owned(),
+                _ => format!("restoring copy {copy}"),
+            });
+            copy += 1;
+            open_backup(&self.file, bar)
+        }
+    }
+
+    fn explain_error(&self, error: &RestoreError) -> CommandError {
+        let cause = format_with_causes(error);
+        let failure = CommandError::new(format!("cannot restore {}: {cause}", self.file.display()));
+        match error {
+            RestoreError::NotCluster => {
+                failure.with_help("use --data instead of --peers and --out")
+            }
+            RestoreError::NoSpace { .. } => failure.with_help(
+                "nothing was written: choose another --out, or mount a disk at each node-ID in it",
+            ),
+            _ => failure,
+        }
+    }
+
+    fn check_clock(&self, restored: &RestoredCluster) {
+        let created_at_ms = restored.manifest.created_at_ms;
+        if self.generation.is_none() && SystemClock.unix_ms() + CLOCK_SKEW_MS_MAX < created_at_ms {
+            eprintln!(
+                "warning: the backup is from {}, which is in this machine's future. If its clock is \
+                 wrong, correct it and restore again, or versions may be lower than earlier ones",
+                format_time(created_at_ms)
+            );
+        }
+    }
+}
+
+fn warn_of_single_node(node_id: u64, contents: &BackupContents) {
+    let size = contents.sum_sizes(contents.sizes.keys().copied());
+    eprintln!(
+        "warning: node {node_id} gets all shards. They need about {} of memory, of which {} count \
+         against its limit for values. `--peers … --out DIR` divides them among several nodes",
+        format_bytes(size.memory_bytes),
+        format_bytes(size.value_bytes)
+    );
+    eprintln!(
+        "warning: node {node_id} must be among the `peers` of each node that has this setting. \
+         Otherwise those nodes found a second, empty cluster when they start without data"
+    );
+}
+
+fn list_api_keys(contents: &BackupContents) -> Vec<String> {
+    let keys = contents.meta.iter().flat_map(|meta| meta.api_keys());
+    let mut names = Vec::from_iter(keys.map(|key| key.name.clone()));
+    names.sort();
+    names
 }
 
 fn describe_api_keys(names: &[String], backup_ms: u64) -> String {

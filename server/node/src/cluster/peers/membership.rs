@@ -125,7 +125,7 @@ impl Membership {
     }
 
     /// Saves the membership durably.
-    pub(crate) fn save(&self, files: &dyn Files, dir: &Path) -> Result<(), MembershipFileError> {
+    pub fn save(&self, files: &dyn Files, dir: &Path) -> Result<(), MembershipFileError> {
         let written = self.to_json().and_then(|json| write_atomic(files, dir, FILE_NAME, &json));
         written.map_err(|error| MembershipFileError::from_io_error(dir, &error))
     }

@@ -1,0 +1,88 @@
+//! Places the replicas of a cluster that has none yet, by the rules of a rebalance.
+
+use std::collections::BTreeMap;
+
+use switchboard_raft::NodeId;
+
+use crate::{
+    layout::ReplicaLayout,
+    limits::REPLICAS_PER_SHARD,
+    meta_voters::choose_first_voters,
+    planner::plan_rounds,
+    view::{PlacementNode, PlacementShard, PlacementView},
+};
+
+pub struct FirstPlacement {
+    /// The nodes of each shard.
+    pub replicas: BTreeMap<u32, Vec<NodeId>>,
+    pub meta_voters: Vec<NodeId>,
+}
+
+/// `zones` has each node with its zone, which is empty if unknown.
+pub fn plan_first_placement(
+    zones: &BTreeMap<NodeId, String>,
+    shards: impl Iterator<Item = u32>,
+) -> FirstPlacement {
+    let mut view = PlacementView::default();
+    for (id, zone) in zones {
+        view.nodes.insert(*id, PlacementNode { zone: zone.clone(), ..PlacementNode::default() });
+    }
+    view.shards.extend(shards.map(|shard| (shard, PlacementShard::default())));
+
+    let mut layout = ReplicaLayout::new(&view);
+    let mut placed = view.clone();
+    for (shard, placement) in &mut placed.shards {
+        for _ in 0..REPLICAS_PER_SHARD {
+            if let Ok(copy) = layout.choose_target(*shard, 0, false) {
+                layout.add_move(copy);
+            }
+        }
+        placement.replicas = layout.nodes_of(*shard).to_vec();
+    }
+    placed.intent.is_rebalancing = true;
+    let (_, balanced) = plan_rounds(&placed);
+    FirstPlacement {
+        meta_voters: Vec::from_iter(choose_first_voters(&balanced)),
+        replicas: balanced.shards.into_iter().map(|(shard, it)| (shard, it.replicas)).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn place(zones: &[&str], shards: u32) -> FirstPlacement {
+        let zones = (1..).zip(zones.iter().map(|zone| (*zone).to_owned())).collect();
+        plan_first_placement(&zones, 0..shards)
+    }
+
+    fn count_replicas(placement: &FirstPlacement, node: NodeId) -> usize {
+        placement.replicas.values().filter(|nodes| nodes.contains(&node)).count()
+    }
+
+    #[test]
+    fn each_shard_gets_up_to_three_copies_and_each_node_its_share() {
+        for nodes in 1..=7 {
+            let placement = place(&vec![""; nodes], 16);
+            let copies = nodes.min(REPLICAS_PER_SHARD);
+            assert!(placement.replicas.values().all(|it| it.len() == copies));
+            for node in 1..=nodes as NodeId {
+                let share = count_replicas(&placement, node);
+                assert!([16 * copies / nodes, (16 * copies).div_ceil(nodes)].contains(&share));
+            }
+        }
+    }
+
+    #[test]
+    fn copies_and_votes_are_spread_over_the_zones() {
+        let zones = ["a", "a", "a", "b", "b", "c"];
+        let count_zones = |nodes: &[NodeId]| {
+            BTreeSet::from_iter(nodes.iter().map(|node| zones[*node as usize - 1])).len()
+        };
+        let placement = place(&zones, 8);
+        assert!(placement.replicas.values().all(|nodes| count_zones(nodes) == 3));
+        assert_eq!(placement.meta_voters, [1, 2, 4, 5, 6]);
+    }
+}
