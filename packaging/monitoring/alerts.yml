@@ -37,7 +37,7 @@ groups:
           runbook_url: docs/monitoring.md#a-process-is-not-ready
 
       - alert: SwitchboardAlarmRaised
-        expr: switchboard_alarm == 1
+        expr: switchboard_alarm{alarm!="backup"} == 1
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -109,6 +109,15 @@ groups:
         annotations:
           summary: "Shard {{ $labels.shard }} has fewer than three replicas"
           runbook_url: docs/operations/resize.md#add-nodes
+
+      # The leader of the meta group has this alarm, and may change.
+      - alert: SwitchboardBackupOverdue
+        expr: max(switchboard_alarm{alarm="backup"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The scheduled backup is overdue"
+          runbook_url: docs/operations/backup.md#back-up-every-day
 
       - alert: SwitchboardMoveStalled
         expr: max(switchboard_store_moves_stalled) > 0

@@ -571,3 +571,15 @@ tests:
         eval_time: 1445m
         exp_samples:
           - { labels: '{alertname="SwitchboardReportsWait"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_alarm{alarm="backup",instance="first-leader"}
+        values: 1x24 0x5
+      - series: switchboard_alarm{alarm="backup",instance="second-leader"}
+        values: 0x24 1x5
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardBackupOverdue"}', value: 1 }

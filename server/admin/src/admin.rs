@@ -10,7 +10,7 @@ use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_controller::Controller;
 use switchboard_messaging::Leases;
 use switchboard_node::{
-    ClusterHistory, EventKind, Forwarder, Leaders, NodeValues, Replicas, StoreNode, Watches,
+    ClusterHistory, Forwarder, Leaders, NodeValues, Replicas, StoreNode, Watches,
 };
 use switchboard_service::Shutdown;
 use tokio::time::timeout;
@@ -25,8 +25,9 @@ use crate::{
     },
     history::HistoryKeeper,
     inspection::{
-        comparison::ReplicaComparison, mailbox_search::MailboxSearch, probe::Probes,
-        shard_load::watch_shard_load, status::NodeStatuses,
+        backup_schedule::backup_event, comparison::ReplicaComparison,
+        mailbox_search::MailboxSearch, probe::Probes, shard_load::watch_shard_load,
+        status::NodeStatuses,
     },
     limits::STATUS_TIMEOUT,
     placement::{Placement, PlacementLock, host::ServerHost, move_steps::MoveSteps},
@@ -175,8 +176,8 @@ impl Admin {
     }
 
     /// Records that `caller` has written a complete backup.
-    pub fn record_backup(&self, caller: &str) {
-        self.history.record(EventKind::Backup.event("a backup is complete").by(caller));
+    pub fn record_backup(&self, caller: &str, is_scheduled: bool) {
+        self.history.record(backup_event(is_scheduled).by(caller));
     }
 
     /// What this node tells others about itself and its cluster.

@@ -42,6 +42,17 @@ pub(crate) const REBUILD_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The elections within this time are one event.
 pub(crate) const ELECTIONS_MERGE_TIME: Duration = Duration::from_millis(100);
 
+// Scheduled backups
+
+/// A backup is overdue after one and a half of the usual gaps, and this time.
+pub(crate) const BACKUP_DELAY_MAX: Duration = Duration::from_secs(60 * 60);
+/// The usual gap between backups is learned from this many, which cover two weekends of a daily job.
+pub(crate) const BACKUP_GAPS_MAX: usize = 14;
+/// The gaps count once the backups span this time.
+pub(crate) const BACKUP_SCHEDULE_AGE_MIN: Duration = Duration::from_secs(23 * 60 * 60);
+/// The gap that is assumed until then.
+pub(crate) const BACKUP_GAP_UNKNOWN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
 // The console
 
 /// Maximum number of actions over HTTP in the overview's list `audit`.

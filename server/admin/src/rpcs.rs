@@ -214,7 +214,7 @@ rpc_table! {
     }
     HistoryService::RecordBackup for [Operator] {
         serve: {
-            admin.record_backup(name_caller(&caller));
+            admin.record_backup(name_caller(&caller), request.is_scheduled);
             Ok(v1::RecordBackupResponse {})
         },
     }

@@ -13,6 +13,6 @@ pub(crate) async fn back_up(running: &RunningNode, file: &Path) -> Result<(), Ba
     let shutdown = running.node.upgrade().ok_or_else(stopped)?.shutdown.token();
     let created = shutdown.run_until_cancelled(create_backup(&*admin, file)).await;
     created.ok_or_else(stopped)??;
-    admin.record_backup("the program of this node");
+    admin.record_backup("the program of this node", false);
     Ok(())
 }

@@ -3932,6 +3932,21 @@ pub struct StatusResponse {
     /// The part of the free disk space that new data must not use.
     #[prost(uint64, tag = "38")]
     pub disk_reserve_bytes: u64,
+    /// One for each silent node that has replicas. Only the leader of the meta group reports them.
+    #[prost(message, repeated, tag = "45")]
+    pub replacements: ::prost::alloc::vec::Vec<ReplacementStatus>,
+}
+/// When other nodes take the replicas of a node that stays silent.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplacementStatus {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// 0: the time has come.
+    #[prost(uint64, tag = "2")]
+    pub due_in_ms: u64,
+    /// Why the replicas will stay where they are, and what to do. Empty if nothing is in the way.
+    #[prost(string, tag = "3")]
+    pub obstacle: ::prost::alloc::string::String,
 }
 /// A certificate that a node uses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6466,7 +6481,11 @@ pub struct ClusterEvent {
     pub count: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordBackupRequest {}
+pub struct RecordBackupRequest {
+    /// A job repeats this backup. The cluster raises the alarm `backup` once the next one is overdue.
+    #[prost(bool, tag = "1")]
+    pub is_scheduled: bool,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordBackupResponse {}
 /// Generated client implementations.

@@ -23,7 +23,7 @@ use switchboard_raft::NodeId;
 use switchboard_service::{CertificateDates, explain_nearest_expiry, unix_seconds};
 use tonic::Status;
 
-use super::catch_ups::list_catch_ups;
+use super::{backup_schedule::explain_overdue_backup, catch_ups::list_catch_ups};
 use crate::limits;
 
 /// The name of the alarm that a shard has fewer replicas than the nodes allow.
@@ -186,6 +186,7 @@ impl NodeStatuses {
             value_traffic: Some(self.values.traffic().sum_of_last(limits::STATUS_TRAFFIC_SECONDS)),
             has_messenger: self.replicas.read_meta(|meta| meta.gateways().next().is_some()),
             catch_ups: list_catch_ups(&self.replicas),
+            replacements: Vec::new(),
         }
     }
 
@@ -200,6 +201,7 @@ impl NodeStatuses {
         let expiry = explain_nearest_expiry(&self.certificates(), unix_seconds());
         alarms.extend(expiry.map(|text| ("certificate", text)));
         alarms.extend(self.explain_missing_copies().map(|text| (COPIES_ALARM, text)));
+        alarms.extend(self.check_backup_schedule().map(|text| ("backup", text)));
         alarms.extend(self.placement_obstacles.lock().iter().map(|it| ("placement", it.clone())));
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
             let text = "this node has other members, but still the setting `single`, with which it \
@@ -253,6 +255,15 @@ impl NodeStatuses {
             alarms.push(("clock", text.to_owned()));
         }
         alarms
+    }
+
+    /// Only the leader of the meta group raises this alarm, so that the cluster has it once.
+    fn check_backup_schedule(&self) -> Option<String> {
+        if !self.replicas.meta().is_leader() {
+            return None;
+        }
+        let backups = self.history.newest(Some(EventKind::Backup), usize::MAX);
+        explain_overdue_backup(&backups, self.replicas.clock().unix_ms())
     }
 
     /// Only the leader of the meta group raises this alarm, so that the cluster has it once.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::join_all;
+use futures::{StreamExt as _, future::join_all, stream::FuturesOrdered};
 use switchboard_api::v1::cluster_service_client::ClusterServiceClient;
-use switchboard_api::v1::{ItemStatus, ShardMapRequest, StatusRequest, StatusResponse};
+use switchboard_api::v1::{ItemStatus, ListMovesRequest, ShardMapRequest, StatusResponse};
 use switchboard_output::CommandError;
 use switchboard_output::format::format_with_causes;
 use switchboard_process::{shared_settings::STORE_ADDRESS, telemetry};
@@ -83,15 +83,30 @@ impl StoreArgs {
         if self.store.len() == 1 || !client.status().await.is_ok_and(|it| is_cut_off(&it)) {
             return Ok(client);
         }
-        let checks = self.store.iter().map(|address| {
-            let check = check_majority(address, client.credentials());
-            tokio::time::timeout(NODE_PROBE_TIMEOUT, check)
-        });
-        let results = join_all(checks).await;
-        let Some(address) = results.into_iter().find_map(|result| result.ok().flatten()) else {
+        let Some((_, address)) = self.find_node_with_majority(client.credentials()).await else {
             return Ok(client);
         };
-        Self { store: vec![address], credentials: self.credentials.clone() }.connect().await
+        let store = vec![address.to_owned()];
+        Self { store, credentials: self.credentials.clone() }.connect().await
+    }
+
+    /// The first node in `--store` through which the leader of the meta group answers. A node that is
+    /// cut off or removed still has a cluster, but is never this one.
+    async fn find_node_with_majority(&self, credentials: &Credentials) -> Option<(Channel, &str)> {
+        let mut checks = FuturesOrdered::new();
+        for address in &self.store {
+            checks.push_back(async move {
+                let check = check_majority(address, credentials);
+                let channel = tokio::time::timeout(NODE_PROBE_TIMEOUT, check).await.ok()??;
+                Some((channel, address.as_str()))
+            });
+        }
+        while let Some(found) = checks.next().await {
+            if found.is_some() {
+                return found;
+            }
+        }
+        None
     }
 
     /// Like `connect`, but with a custom timeout for slow calls.
@@ -208,11 +223,16 @@ impl StoreArgs {
         channel(self.first_address(), &self.credentials()?).await
     }
 
-    /// Opens a channel to the first node in `--store` that answers and belongs to a cluster, for
-    /// calls that must all reach one node. Also returns its address.
+    /// Opens a channel to the first node in `--store` that has a majority, or else to the first that
+    /// belongs to a cluster, for calls that must all reach one node. Also returns its address.
     pub(crate) async fn member_channel(&self) -> Result<(Channel, &str), CommandError> {
         let credentials = self.credentials()?;
-        for address in self.store.iter().filter(|_| self.store.len() > 1) {
+        if self.store.len() > 1
+            && let Some(found) = self.find_node_with_majority(&credentials).await
+        {
+            return Ok(found);
+        }
+        for address in &self.store {
             let Ok(channel) = channel(address, &credentials).await else { continue };
             let mut node = ClusterServiceClient::new(channel.clone());
             let map = tokio::time::timeout(CALL_TIMEOUT, node.shard_map(ShardMapRequest {})).await;
@@ -254,11 +274,11 @@ fn is_cut_off(status: &StatusResponse) -> bool {
     status.alarm_names.iter().any(|name| name == "cut_off")
 }
 
-/// Returns the address if its node belongs to a cluster, and is not cut off from the majority.
-async fn check_majority(address: &str, credentials: &Credentials) -> Option<String> {
-    let mut node = ClusterServiceClient::new(channel(address, credentials).await.ok()?);
-    let status = node.status(StatusRequest {}).await.ok()?.into_inner();
-    (!status.nodes.is_empty() && !is_cut_off(&status)).then(|| address.to_owned())
+/// Returns a channel to the node if the leader of the meta group answers through it.
+async fn check_majority(address: &str, credentials: &Credentials) -> Option<Channel> {
+    let channel = channel(address, credentials).await.ok()?;
+    ClusterServiceClient::new(channel.clone()).list_moves(ListMovesRequest {}).await.ok()?;
+    Some(channel)
 }
 
 /// Opens a gRPC channel to one node.

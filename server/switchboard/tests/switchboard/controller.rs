@@ -267,3 +267,23 @@ fn a_fourth_copy_goes_by_a_drain_or_a_rebalance() {
         cluster.wait_for_all_shards_on(&[1, 2, 3]);
     }
 }
+
+#[test]
+fn a_backup_passes_over_a_removed_node_and_the_status_needs_no_majority() {
+    let mut cluster = MortalCluster::start(4, 1, "");
+    let removed = cluster.nodes.remove(&4).unwrap();
+    cluster.must("node remove 4");
+    let store =
+        format!("--store={},{}", removed.arg("--listen"), cluster.nodes[&1].arg("--listen"));
+    let file = cluster.dir.path().join("backup.sbb");
+    wait_until("a backup is made", || {
+        run(["backup", "create", file.to_str().unwrap(), &store]).status.success()
+    });
+    cluster.wait_for_output("cluster events", "a backup is complete");
+
+    cluster.kill(2);
+    cluster.kill(3);
+    wait_until("the status names the lost majority", || {
+        text(&run(["cluster", "status", &store]).stdout).contains("No majority for shard 0")
+    });
+}

@@ -6,7 +6,7 @@ use std::os::unix::{fs::PermissionsExt as _, net::UnixDatagram};
 use std::{fs, path::Path, process::Command};
 
 use serde_json::Value;
-use switchboard_harness::{TestProcess, wait_until};
+use switchboard_harness::{TestProcess, http_get, wait_until};
 
 use crate::dev::parse_json;
 use crate::support::{binary, command, run, run_successfully, spawn, start_cluster, text};
@@ -149,6 +149,35 @@ fn scheduled_backups_are_private_bounded_and_known_to_the_status() {
     let restored = format!("--data={}", data.path().join("restored").display());
     let said = run_successfully(["backup", "restore", &files[2], &restored]);
     assert!(said.contains("revoked later: shop. API keys that were created after"), "{said}");
+}
+
+#[test]
+fn an_overdue_backup_is_a_warning_until_the_job_runs_again() {
+    let data = tempfile::tempdir().unwrap();
+    let backups = tempfile::tempdir().unwrap();
+    let run_job = |node: &TestProcess| {
+        let folder = backups.path().to_str().unwrap();
+        run_successfully(["backup", "create", folder, "--keep=7", &store_flag(node)]);
+    };
+    let mut node = start_ready(command(single_store_args(data.path())));
+    run_job(&node);
+    node.terminate().unwrap();
+
+    let file = data.path().join("events.json");
+    let mut stored = parse_json(&fs::read_to_string(&file).unwrap());
+    for event in stored["events"].as_array_mut().unwrap() {
+        for field in ["first_at_ms", "at_ms"] {
+            event[field] = (event[field].as_u64().unwrap() - 60 * 86_400_000).into();
+        }
+    }
+    fs::write(&file, stored.to_string()).unwrap();
+    let node = start_ready(command(single_store_args(data.path())));
+    let status = || run_successfully(["cluster", "status", &store_flag(&node)]);
+    assert!(status().contains("alarm: node 1: the scheduled backup is overdue"), "{}", status());
+    let read_metrics = || http_get(node.address("store-http").unwrap(), "/metrics").1;
+    wait_until("the metric has the alarm", || read_metrics().contains("alarm=\"backup\""));
+    run_job(&node);
+    assert!(!status().contains("overdue"), "{}", status());
 }
 
 #[test]

@@ -41,7 +41,8 @@ pub(crate) struct BackupCreateArgs {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Name the file by the time, and afterwards delete all but the newest N such files of this
-    /// cluster; those of other clusters stay, also those from before a restore
+    /// cluster; those of other clusters stay, also those from before a restore. The cluster takes
+    /// this for a scheduled backup, and warns once the next one is overdue
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Read the data directory of a stopped node, or a node's folder set-aside, instead of a running
@@ -78,7 +79,7 @@ impl BackupCreateArgs {
         let created = create_backup(&client, &path).await;
         client.bar.finish_and_clear();
         let (manifest, bytes) = created.map_err(CommandError::new)?;
-        client.record_backup().await;
+        client.record_backup(self.keep.is_some()).await;
         if let Some(keep) = self.keep {
             remove_older_backups(&self.file, &path, manifest.cluster_id, keep as usize)?;
         }
@@ -98,10 +99,10 @@ struct OperatorBackup {
 
 impl OperatorBackup {
     /// Tells the cluster of the complete file. A node of an earlier release keeps no events.
-    async fn record_backup(&self) {
+    async fn record_backup(&self, is_scheduled: bool) {
         let Ok((channel, _)) = self.store.member_channel().await else { return };
-        let recorded =
-            HistoryServiceClient::new(channel).record_backup(v1::RecordBackupRequest {}).await;
+        let request = v1::RecordBackupRequest { is_scheduled };
+        let recorded = HistoryServiceClient::new(channel).record_backup(request).await;
         if let Err(status) = recorded
             && status.code() != Code::Unimplemented
         {
