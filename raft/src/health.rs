@@ -16,6 +16,7 @@
 //! | `monitor` | the task that judges |
 //! | `disk` | when a disk counts as stalled |
 //! | `links` | whom this node reaches |
+//! | `outages` | for how long a peer has been of no use |
 //! | `report` | what nodes tell each other |
 //! | `view` | how nodes compare |
 //! | `sickness` | the findings |
@@ -23,6 +24,7 @@
 mod disk;
 mod links;
 mod monitor;
+mod outages;
 mod report;
 mod sickness;
 mod view;

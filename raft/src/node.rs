@@ -9,6 +9,7 @@
 //! independent. [`Node`] is only a handle: each method calls one of the node's [`parts`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -163,6 +164,14 @@ impl Node {
     #[must_use]
     pub fn health(&self) -> Vec<HealthFinding> {
         self.parts.health.view().findings.clone()
+    }
+
+    /// For how long this node and most others have found `peer` silent, or its disk stalled. The time in
+    /// which the meta group had no majority does not count.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn agreed_outage(&self, peer: NodeId) -> Duration {
+        self.parts.health.view().outages.get(&peer).copied().unwrap_or_default()
     }
 
     /// The folder in which this node has set replicas aside, until an operator deletes them. They have

@@ -21,6 +21,10 @@ pub(crate) enum Resource {
     Disk,
 }
 
+impl Resource {
+    pub(crate) const ALL: [Self; 3] = [Self::Values, Self::Memory, Self::Disk];
+}
+
 impl ResourceBytes {
     pub(crate) fn get(self, resource: Resource) -> u64 {
         match resource {

@@ -147,11 +147,12 @@ impl Controller {
         }
         let begin = BeginMoves { placement_version: view.version, moves: moves.clone() };
         commit(self.node.meta(), vec![Command::BeginMoves(begin)]).await?;
-        for (id, _) in view.nodes.iter().filter(|(_, node)| node.is_lost) {
+        for (id, node) in view.nodes.iter().filter(|(_, it)| it.is_lost || it.sheds_replica) {
             let mut replaced = moves.iter().filter(|moved| moved.from == *id).peekable();
             if replaced.peek().is_some() {
+                let state = if node.is_lost { "lost" } else { "almost full" };
                 let shards = list_ids("shard", replaced.map(|moved| moved.shard));
-                self.host.record_event(format!("node {id} is lost: other nodes take {shards}"));
+                self.host.record_event(format!("node {id} is {state}: other nodes take {shards}"));
             }
         }
         Ok(())
@@ -182,10 +183,12 @@ impl Controller {
         let reports = join_all(members.iter().map(|it| self.host.poll_node(it.node_id))).await;
         let intent = self.intent();
         let mut observer = self.observer.lock();
-        for (member, report) in members.iter().zip(reports) {
-            observer.record(member, report);
-        }
-        self.read_meta(|meta| observer.build_view(meta, intent, self.replace_after))
+        self.read_meta(|meta| {
+            for (member, report) in members.iter().zip(reports) {
+                observer.record(meta, member, report, self.node.agreed_outage(member.node_id));
+            }
+            observer.build_view(meta, intent, self.replace_after)
+        })
     }
 
     /// The view by the last poll. `None` if that has missed a member.

@@ -88,13 +88,15 @@ fn may_get_work(view: &PlacementView) -> bool {
 }
 
 /// At most [`MOVES_AT_ONCE_MAX`] moves copy data, those of the weakest shards first. A move that makes no
-/// progress takes no turn away from another.
+/// progress takes no turn away from another. The relief of a full node takes none from a replacement.
 fn choose_actions(view: &PlacementView) -> Vec<(ActiveMove, MoveAction)> {
     let layout = ReplicaLayout::new(view);
     let nodes_of = |moving: &ActiveMove| &view.shards[&moving.replica.shard].replicas;
     let mut actions = Vec::new();
     let mut queued = Vec::new();
     let mut copying = 0;
+    let is_replacing = view.moves().any(|moving| view.is_lost(moving.replica.from));
+    let yields = |moving: &ActiveMove| is_replacing && view.relieves_full_node(moving.replica);
     for moving in view.moves() {
         let action = choose_action(view, &layout, moving);
         let can_copy = action == MoveAction::Advance
@@ -104,12 +106,14 @@ fn choose_actions(view: &PlacementView) -> Vec<(ActiveMove, MoveAction)> {
             queued.push(moving.clone());
             continue;
         }
-        if can_copy && moving.stalled.is_empty() {
+        if can_copy && moving.stalled.is_empty() && !yields(moving) {
             copying += 1;
         }
         actions.push((moving.clone(), action));
     }
-    queued.sort_by_key(|it| (!it.stalled.is_empty(), view.count_sound(nodes_of(it)), it.id));
+    queued.sort_by_key(|it| {
+        (!it.stalled.is_empty(), yields(it), view.count_sound(nodes_of(it)), it.id)
+    });
     queued.truncate(MOVES_AT_ONCE_MAX.saturating_sub(copying));
     actions.extend(queued.into_iter().map(|moving| (moving, MoveAction::Advance)));
     actions
@@ -128,10 +132,18 @@ fn choose_action(
     if to == 0 {
         return choose_removal_action(view, moving.replica);
     }
+    if view.relieves_full_node(moving.replica)
+        && moving.step < MoveStep::Changing
+        && let Some(&lost) = replicas.iter().find(|node| view.is_lost(**node))
+        && let Some(fault) = view.fault(lost)
+    {
+        return MoveAction::Undo(lost, fault);
+    }
     let Some(target @ &PlacementNode { fault: Some(fault), .. }) = view.nodes.get(&to) else {
         return MoveAction::Advance;
     };
-    let needs_other_move = replicas.iter().any(|node| view.gives_up_replicas(*node));
+    let needs_other_move = replicas.iter().any(|node| view.gives_up_replicas(*node))
+        || view.nodes.get(&from).is_some_and(|source| source.sheds_replica);
     let cannot_wait = target.is_lost || view.intent.is_rebalancing || needs_other_move;
     let must_undo = if target.is_draining {
         true

@@ -23,6 +23,7 @@ struct NodeLoad {
     bytes: ResourceBytes,
 }
 
+#[derive(Clone)]
 pub(crate) struct ReplicaLayout<'a> {
     view: &'a PlacementView,
     replicas: BTreeMap<u32, Vec<NodeId>>,
@@ -130,6 +131,32 @@ impl<'a> ReplicaLayout<'a> {
         if is_forced { Ok(moved) } else { Err(PlacementError::NoRoom(shortage)) }
     }
 
+    /// Finds the best sound node that keeps its headroom with the replica of `from`. Unlike
+    /// [`Self::choose_target`], it never accepts a node for being no fuller than the present ones.
+    pub(crate) fn choose_target_with_headroom(
+        &self,
+        shard: u32,
+        from: NodeId,
+    ) -> Option<ReplicaMove> {
+        let size = self.size_on_arrival(shard);
+        let has_room = |node| {
+            Resource::ALL.into_iter().all(|it| self.check_room(shard, node, it, size).is_none())
+        };
+        let mut moves = self.rank_moves(shard, from).into_iter();
+        moves.find(|moved| self.view.is_sound(moved.to) && has_room(moved.to))
+    }
+
+    /// The snapshot stays on the disk until it is imported.
+    fn size_on_arrival(&self, shard: u32) -> ResourceBytes {
+        let size = self.size(shard);
+        ResourceBytes { disk: size.disk.saturating_mul(2), ..size }
+    }
+
+    /// Whether a move leaves its shard in fewer zones, or adds a copy to a zone that has one.
+    pub(crate) fn misses_zone(&self, moved: ReplicaMove) -> bool {
+        self.count_gained_zones(moved) < isize::from(moved.from == 0)
+    }
+
     /// The zone that gets most replicas of a shard through this move.
     pub(crate) fn find_new_majority_zone(&self, moved: ReplicaMove) -> Option<&'a str> {
         let had_none = self.view.majority_zone(self.nodes_of(moved.shard)).is_none();
@@ -157,16 +184,14 @@ impl<'a> ReplicaLayout<'a> {
         if planted_bugs::TARGET_WITHOUT_ROOM.is_planted() {
             return None;
         }
-        let mut size = self.size(shard);
-        // The snapshot stays on the disk until it is imported.
-        size.disk = size.disk.saturating_mul(2);
+        let size = self.size_on_arrival(shard);
         let is_worse_than_now = |resource: &Resource| {
             let room_after =
                 self.room(node, *resource).unwrap_or(0) - i128::from(size.get(*resource));
             let mut rooms = self.nodes_of(shard).iter().filter_map(|it| self.room(*it, *resource));
             rooms.all(|room| room_after < room)
         };
-        let resources = [Resource::Values, Resource::Memory, Resource::Disk].into_iter();
+        let resources = Resource::ALL.into_iter();
         resources.filter(is_worse_than_now).find_map(|it| self.check_room(shard, node, it, size))
     }
 

@@ -3,11 +3,16 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use futures::future::join_all;
 use switchboard_engine::{MoveStep, ReplicaMove};
 use switchboard_raft::{CatchUpPhase, CatchUpProgress, Group, MembershipError, NodeId};
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    limits::{CATCH_UP_ENTRIES_MAX, HAND_OVER_ENTRIES_MAX, REPLAY_BYTES_MAX},
+    limits::{
+        CATCH_UP_ENTRIES_MAX, CATCH_UP_POLL_INTERVAL, CATCH_UP_TIME_MAX, HAND_OVER_ENTRIES_MAX,
+        REPLAY_BYTES_MAX,
+    },
     planted_bugs,
 };
 
@@ -105,7 +110,7 @@ impl MovingShard<'_> {
             self.group.add_learner(to).await?;
             return Ok(MoveStepReport::at(MoveStep::CatchingUp));
         };
-        if !progress.is_near(CATCH_UP_ENTRIES_MAX) {
+        if !self.keeps_up(to).await {
             let is_snapshot = |it: &CatchUpProgress| it.node == to && it.phase != CatchUpPhase::Log;
             let snapshot = self.group.catch_ups().into_iter().find(is_snapshot);
             return Ok(MoveStepReport {
@@ -123,7 +128,7 @@ impl MovingShard<'_> {
         // that leads keeps its vote until it has handed the lead over.
         if from != self.leader {
             self.voters.remove(&from);
-            self.check_voters_are_current()?;
+            self.check_voters_are_current().await?;
         }
         match self.group.change_voters(&self.voters).await {
             Ok(()) => Ok(MoveStepReport::at(MoveStep::HandingOver)),
@@ -146,7 +151,7 @@ impl MovingShard<'_> {
         if from == self.leader {
             self.transfer_leadership().await?;
         } else {
-            self.check_voters_are_current()?;
+            self.check_voters_are_current().await?;
             self.group.change_voters(&self.voters).await?;
         }
         Ok(MoveStepReport::at(MoveStep::Removing))
@@ -184,10 +189,34 @@ impl MovingShard<'_> {
         progress.filter(|it| it.matched.is_some()).map_or(u64::MAX, |it| it.behind())
     }
 
-    fn check_voters_are_current(&self) -> StepResult<()> {
-        let is_behind = |node: &&NodeId| self.count_missing_entries(**node) > CATCH_UP_ENTRIES_MAX;
-        let behind = Vec::from_iter(self.voters.iter().filter(is_behind));
-        if behind.len() * 2 < self.voters.len() {
+    /// Whether a replica lags by few entries, or gets the present ones within a short time.
+    async fn keeps_up(&self, node: NodeId) -> bool {
+        let Some(first) = self.group.replication_progress(node) else { return false };
+        let deadline = Instant::now() + CATCH_UP_TIME_MAX;
+        while let Some(progress) = self.group.replication_progress(node) {
+            if progress.is_near(CATCH_UP_ENTRIES_MAX) || progress.matched >= Some(first.last) {
+                return true;
+            }
+            if progress.matched.is_none() || Instant::now() >= deadline {
+                break;
+            }
+            sleep(CATCH_UP_POLL_INTERVAL).await;
+        }
+        false
+    }
+
+    async fn check_voters_are_current(&self) -> StepResult<()> {
+        let is_minority = |nodes: &[NodeId]| nodes.len() * 2 < self.voters.len();
+        let is_behind = |node: &NodeId| self.count_missing_entries(*node) > CATCH_UP_ENTRIES_MAX;
+        let mut behind = Vec::from_iter(self.voters.iter().copied().filter(is_behind));
+        if !is_minority(&behind) {
+            let mut checks = Vec::new();
+            for node in behind {
+                checks.push(async move { (!self.keeps_up(node).await).then_some(node) });
+            }
+            behind = join_all(checks).await.into_iter().flatten().collect();
+        }
+        if is_minority(&behind) {
             return Ok(());
         }
         Err(format!("nodes {behind:?} lack too many entries for a change of the voters").into())

@@ -1,9 +1,9 @@
 //! Plans which replicas move, as a pure function of the view.
 //!
-//! The goals, in this order: no copy is missing; draining nodes are empty; no copy is surplus; the replicas
-//! of a shard are in as many zones as possible; all nodes have the same number of replicas. Each move
-//! improves one goal and harms no earlier one, so planning terminates. A round has at most one move for
-//! each shard.
+//! The goals, in this order: no copy is missing; draining nodes are empty; full nodes have room; no copy is
+//! surplus; the replicas of a shard are in as many zones as possible; all nodes have the same number of
+//! replicas. Each move improves one goal and harms no earlier one, so planning terminates. A round has at
+//! most one move for each shard.
 
 #[cfg(test)]
 mod tests;
@@ -21,14 +21,14 @@ use crate::{
     layout::ReplicaLayout,
     limits::REPLICAS_PER_SHARD,
     lists::list_ids,
-    view::{PlacementNode, PlacementView},
+    view::{NodeFault, PlacementNode, PlacementView},
 };
 
 /// The moves that can begin together.
 #[derive(Default)]
 pub(crate) struct MoveRound {
     pub(crate) moves: Vec<ReplicaMove>,
-    /// The shards that these moves give a majority in one zone, for lack of a better node.
+    /// The shards that these moves leave without a zone, or with a majority in one, for lack of a better node.
     pub(crate) shards_to_spread: Vec<u32>,
     /// Why replicas cannot leave a draining or lost node, once for each node and kind of cause.
     pub(crate) obstacles: Vec<PlacementError>,
@@ -51,6 +51,7 @@ pub(crate) fn plan_round(view: &PlacementView) -> MoveRound {
     planner.add_missing_copies(is_rebalancing);
     let is_balancing = is_rebalancing && planner.round.moves.is_empty();
     planner.empty_nodes(|node| node.fault.is_none());
+    planner.relieve_full_nodes();
     if is_balancing {
         planner.remove_surplus_copies();
     }
@@ -65,6 +66,8 @@ pub(crate) fn plan_round(view: &PlacementView) -> MoveRound {
 /// Plans all rounds until nothing is left to do. Also returns the view at the end.
 pub(crate) fn plan_rounds(view: &PlacementView) -> (Vec<Vec<ReplicaMove>>, PlacementView) {
     let mut view = view.clone();
+    // Only its next report shows whether a full node has to give up more.
+    view.nodes.values_mut().for_each(|node| node.sheds_replica = false);
     let mut rounds = Vec::new();
     loop {
         let moves = plan_round(&view).moves;
@@ -100,7 +103,7 @@ struct RoundPlanner<'a> {
 
 impl RoundPlanner<'_> {
     fn add_move(&mut self, moved: ReplicaMove) {
-        if self.layout.find_new_majority_zone(moved).is_some() {
+        if self.layout.misses_zone(moved) || self.layout.find_new_majority_zone(moved).is_some() {
             self.round.shards_to_spread.push(moved.shard);
         }
         self.layout.add_move(moved);
@@ -192,6 +195,51 @@ impl RoundPlanner<'_> {
                 self.add_move(moved);
             }
         }
+    }
+
+    /// Takes one replica from each node that sheds one, unless another is still leaving it.
+    fn relieve_full_nodes(&mut self) {
+        for (id, node) in &self.view.nodes {
+            let is_busy = || self.view.moves().any(|moving| moving.replica.from == *id);
+            if node.sheds_replica
+                && node.keeps_replicas()
+                && !is_busy()
+                && let Some(moved) = self.plan_relief(*id)
+            {
+                self.add_move(moved);
+            }
+        }
+    }
+
+    /// Chooses the largest replica that fits elsewhere. A shard has one move at a time, so one with a
+    /// silent replica is left alone.
+    fn plan_relief(&self, node: NodeId) -> Option<ReplicaMove> {
+        let layout = self.reserve_room_for_silent_nodes();
+        let is_silent = |other: &NodeId| self.view.fault(*other).is_some_and(NodeFault::is_silence);
+        let mut shards = Vec::from_iter(self.view.shards_on(node));
+        shards.retain(|(shard, placed)| {
+            self.unplanned.contains(shard)
+                && !placed.is_pinned
+                && self.view.has_majority(&placed.replicas)
+                && !placed.replicas.iter().any(is_silent)
+        });
+        shards.sort_by_key(|(_, placed)| Reverse(placed.size.disk));
+        shards.into_iter().find_map(|(shard, _)| layout.choose_target_with_headroom(*shard, node))
+    }
+
+    /// The layout once the nodes that are silent now have been replaced.
+    fn reserve_room_for_silent_nodes(&self) -> ReplicaLayout<'_> {
+        let mut layout = self.layout.clone();
+        for (id, _) in self.view.nodes.iter().filter(|(_, node)| node.is_silent()) {
+            for (shard, _) in self.view.shards_on(*id) {
+                if layout.nodes_of(*shard).contains(id)
+                    && let Ok(moved) = layout.choose_target(*shard, *id, false)
+                {
+                    layout.add_move(moved);
+                }
+            }
+        }
+        layout
     }
 
     /// Prefers the move that gives most zones, and then the one from the fullest node.

@@ -12,3 +12,5 @@ pub const TARGET_WITHOUT_ROOM: PlantedBug = PlantedBug("target-without-room");
 pub const SICK_TARGET: PlantedBug = PlantedBug("sick-target");
 /// The replicas of a silent node are never copied.
 pub const LOST_COPIES_STAY: PlantedBug = PlantedBug("lost-copies-stay");
+/// A new leader of the meta group counts each silence from its own first poll.
+pub const ELECTION_FORGETS_SILENCE: PlantedBug = PlantedBug("election-forgets-silence");

@@ -36,9 +36,19 @@ impl PlacementView {
         self.shards.get_mut(&shard).unwrap()
     }
 
+    /// The node has been almost full for longer than the controller waits.
+    pub(crate) fn fill(&mut self, id: NodeId) {
+        self.node(id).fault = Some(NodeFault::DiskFull);
+        self.node(id).sheds_replica = true;
+    }
+
     pub(crate) fn silence(&mut self, id: NodeId, seconds: u64) {
+        self.silence_by(NodeFault::Silent, id, seconds);
+    }
+
+    pub(crate) fn silence_by(&mut self, fault: NodeFault, id: NodeId, seconds: u64) {
         let node = self.node(id);
-        node.fault = Some(NodeFault::Silent);
+        node.fault = Some(fault);
         node.silent_for = Duration::from_secs(seconds);
         node.faulty_for = node.silent_for;
         self.mark_lost_nodes(REPLACE_AFTER);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use switchboard_engine::{ActiveMove, PlacementIntent};
+use switchboard_engine::{ActiveMove, PlacementIntent, ReplicaMove};
 use switchboard_raft::NodeId;
 
 use crate::{
@@ -17,16 +17,24 @@ pub enum NodeFault {
     Silent,
     /// The node has lost its disk, and is not readmitted yet.
     Returning,
+    /// The node answers, but its disk finishes no sync.
+    DiskStalled,
     DiskFull,
     /// With the name of the sickness.
     Sick(&'static str),
 }
 
 impl NodeFault {
+    /// A hung disk counts as silence, because its copies take no writes either.
+    pub(crate) fn is_silence(self) -> bool {
+        matches!(self, Self::Silent | Self::DiskStalled)
+    }
+
     pub(crate) fn describe(self, node: NodeId) -> String {
         match self {
             Self::Silent => format!("node {node} does not answer"),
             Self::Returning => format!("node {node} has lost its disk"),
+            Self::DiskStalled => format!("the disk of node {node} has stalled"),
             Self::DiskFull => format!("the disk of node {node} is almost full"),
             Self::Sick(name) => format!("node {node} is sick ({name})"),
         }
@@ -40,7 +48,10 @@ pub(crate) struct PlacementNode {
     pub(crate) is_draining: bool,
     pub(crate) fault: Option<NodeFault>,
     pub(crate) faulty_for: Duration,
+    /// Includes the time for which its disk has stalled.
     pub(crate) silent_for: Duration,
+    /// The node's disk has been almost full for so long that it gives up a replica now.
+    pub(crate) sheds_replica: bool,
     /// The node's replicas are replaced without a command. See [`PlacementView::mark_lost_nodes`].
     pub(crate) is_lost: bool,
     pub(crate) limits: ResourceBytes,
@@ -49,6 +60,10 @@ pub(crate) struct PlacementNode {
 impl PlacementNode {
     pub(crate) fn keeps_replicas(&self) -> bool {
         !self.is_draining && !self.is_lost
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        self.fault.is_some_and(NodeFault::is_silence)
     }
 
     pub(crate) fn has_brief_fault(&self) -> bool {
@@ -85,7 +100,7 @@ impl PlacementView {
 
         // A drain or a report of a lost disk explains a silence.
         let is_unexplained = |node: &NodeId| {
-            self.fault(*node) == Some(NodeFault::Silent)
+            self.nodes[node].is_silent()
                 && !self.nodes[node].is_draining
                 && self.shards_on(*node).next().is_some()
         };
@@ -124,8 +139,22 @@ impl PlacementView {
         self.fault(node).is_none()
     }
 
+    /// A stalled disk may only be slow, so it counts towards a majority until its node is lost.
     pub(crate) fn answers(&self, node: NodeId) -> bool {
-        !matches!(self.fault(node), Some(NodeFault::Silent | NodeFault::Returning))
+        match self.fault(node) {
+            Some(NodeFault::Silent | NodeFault::Returning) => false,
+            Some(NodeFault::DiskStalled) => !self.nodes[&node].is_lost,
+            Some(NodeFault::DiskFull | NodeFault::Sick(_)) | None => true,
+        }
+    }
+
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|it| it.is_lost)
+    }
+
+    /// Whether a move takes a replica from a node that is almost full, and is meant to keep others.
+    pub(crate) fn relieves_full_node(&self, moved: ReplicaMove) -> bool {
+        self.fault(moved.from) == Some(NodeFault::DiskFull) && self.keeps_replicas(moved.from)
     }
 
     pub(crate) fn keeps_replicas(&self, node: NodeId) -> bool {

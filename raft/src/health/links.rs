@@ -91,6 +91,14 @@ impl PeerLinks {
         silent.map(|(peer, _)| *peer).collect()
     }
 
+    /// The peers that are silent, or have reported a stalled disk.
+    pub(super) fn list_out(&self, now: Duration) -> BTreeSet<NodeId> {
+        let is_out = |link: &PeerLink| {
+            self.is_silent(link, now) || link.report.as_ref().is_some_and(|it| it.is_disk_stalled)
+        };
+        self.peers.iter().filter(|(_, link)| is_out(link)).map(|(peer, _)| *peer).collect()
+    }
+
     pub(super) fn list_cut(&self, now: Duration) -> Vec<NodeId> {
         let is_up = |peer: &NodeId| {
             self.fresh(now).any(|(other, link)| {

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::disk::DiskWatch;
 use super::links::PeerLinks;
+use super::outages::PeerOutages;
 use super::report::{HealthReport, ReplicaReport};
 use super::sickness::{HealthFinding, Sickness};
 use super::view::{HashVerdict, HealthBoard, HealthView, is_majority};
@@ -33,6 +34,7 @@ pub(crate) struct HealthMonitor {
     now: Duration,
     disk: DiskWatch,
     links: PeerLinks,
+    outages: PeerOutages,
     /// When each present sickness was found.
     found_at: BTreeMap<Sickness, Duration>,
     /// When each unlinked peer was first seen to be up.
@@ -49,7 +51,8 @@ impl HealthMonitor {
     ) -> Self {
         let links = PeerLinks::new(local.id(), local.options().timing());
         let (now, disk, found_at, cut_at) = Default::default();
-        Self { local, groups, board, now, disk, links, found_at, cut_at, sick_at: None }
+        let outages = PeerOutages::default();
+        Self { local, groups, board, now, disk, links, outages, found_at, cut_at, sick_at: None }
     }
 
     pub(crate) async fn run(mut self, stop: CancellationToken) {
@@ -90,6 +93,7 @@ impl HealthMonitor {
         let members: BTreeSet<_> = groups.iter().flat_map(|group| group.known_members()).collect();
         self.links.set_members(&members, now);
         let mut found = self.find_link_sicknesses();
+        self.count_outages(members.len());
         let mut view = self.begin_view(disk.level, &groups);
         for group in &groups {
             found.extend(judge_replica(group, &view, disk));
@@ -108,6 +112,15 @@ impl HealthMonitor {
         found.extend(log_damage.map(|detail| Sickness::Damaged { group: None, detail }));
         view.findings = self.date_findings(found);
         self.board.publish(view);
+    }
+
+    fn count_outages(&mut self, member_count: usize) {
+        let out = self.links.list_out(self.now);
+        let voters = self.groups.meta().known_voters();
+        let working = voters.iter().filter(|voter| !out.contains(voter)).count();
+        let elapsed =
+            if is_majority(working, &voters) { DISK_SPACE_INTERVAL } else { Duration::ZERO };
+        self.outages.advance(&out, elapsed, &self.links.list_linked(self.now), member_count);
     }
 
     fn find_link_sicknesses(&mut self) -> Vec<Sickness> {
@@ -147,10 +160,13 @@ impl HealthMonitor {
             heard: self.links.list_heard(now),
             silent: self.links.list_silent(now),
             replicas: groups.iter().map(|group| (group.id(), describe_replica(group))).collect(),
+            is_disk_stalled: self.disk.has_stalled_recently(now),
+            outages: self.outages.own.clone(),
         };
         let (node_id, peers) = (self.local.id(), self.links.list_linked(now));
         let one_way_peers = self.links.list_one_way(now);
-        HealthView { node_id, is_stalled, own, peers, one_way_peers, findings: Vec::new() }
+        let outages = self.outages.agreed.clone();
+        HealthView { node_id, is_stalled, own, peers, one_way_peers, outages, findings: Vec::new() }
     }
 
     /// Logs what has begun and what has ended.

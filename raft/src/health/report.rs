@@ -1,6 +1,7 @@
 //! What a node tells its peers about its health. `docs/file-format.md` has the byte table.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use switchboard_engine::codec::{ByteReader, put_count};
@@ -8,6 +9,7 @@ use switchboard_engine::{DecodeError, GroupId};
 
 use crate::NodeId;
 use crate::replica_health::StateDigest;
+use crate::time::whole_millis;
 
 const VERSION: u8 = 1;
 const REPLICA_BYTES_MIN: usize = 4 + 4 + 8;
@@ -27,6 +29,10 @@ pub(super) struct HealthReport {
     /// The peers that have not answered for a while.
     pub(super) silent: Vec<NodeId>,
     pub(super) replicas: BTreeMap<GroupId, ReplicaReport>,
+    /// A sync has hung, now or a moment ago. Release 0.6.0 reports neither this nor `outages`.
+    pub(super) is_disk_stalled: bool,
+    /// For how long each peer has been silent, or its disk stalled.
+    pub(super) outages: BTreeMap<NodeId, Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,6 +62,12 @@ impl HealthReport {
             out.put_u32_le(*group);
             replica.put(&mut out);
         }
+        out.put_u8(self.is_disk_stalled.into());
+        put_count(&mut out, self.outages.len());
+        for (node, outage) in &self.outages {
+            out.put_u64_le(*node);
+            out.put_u64_le(whole_millis(*outage));
+        }
         out.freeze()
     }
 
@@ -64,7 +76,7 @@ impl HealthReport {
         let mut reader = ByteReader::new(bytes);
         reader.version("health report", VERSION)?;
         let read_replica = |it: &mut ByteReader| Ok((it.u32()?, ReplicaReport::read(it)?));
-        Ok(Self {
+        let mut report = Self {
             is_disk_slow: reader.bool("slow disk flag")?,
             lacks_room: reader.bool("lack of room flag")?,
             is_disk_full: reader.bool("full disk flag")?,
@@ -73,7 +85,15 @@ impl HealthReport {
             heard: reader.list(8, ByteReader::u64)?,
             silent: reader.list(8, ByteReader::u64)?,
             replicas: reader.list(REPLICA_BYTES_MIN, read_replica)?.into_iter().collect(),
-        })
+            ..Self::default()
+        };
+        if reader.remaining() > 0 {
+            let read_outage =
+                |it: &mut ByteReader| Ok((it.u64()?, Duration::from_millis(it.u64()?)));
+            report.is_disk_stalled = reader.bool("stalled disk flag")?;
+            report.outages = reader.list(8 + 8, read_outage)?.into_iter().collect();
+        }
+        Ok(report)
     }
 }
 
@@ -129,8 +149,13 @@ mod tests {
         let node = [&[1, 0, 1, 0, 0][..], &one, &one, &two, &one, &three].concat();
         let replicas = [&one[..], &one, &[0, 1, 0], &four, &[1], &five, &six].concat();
         let golden = Bytes::from([node, replicas].concat());
-        assert_eq!(report.encode(), golden);
-        assert_eq!(HealthReport::decode([&golden[..], &[9]].concat().into()).unwrap(), report);
+        assert_eq!(HealthReport::decode(golden.clone()).unwrap(), report);
+
+        let outages = BTreeMap::from([(3, Duration::from_millis(4))]);
+        let report = HealthReport { is_disk_stalled: true, outages, ..report };
+        let extended = [&golden[..], &[1], &one, &three, &four].concat();
+        assert_eq!(report.encode(), extended);
+        assert_eq!(HealthReport::decode([&extended[..], &[9]].concat().into()).unwrap(), report);
         for length in 0..golden.len() {
             assert!(HealthReport::decode(golden.slice(..length)).is_err(), "{length}");
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -35,6 +36,8 @@ pub(crate) struct HealthView {
     pub(super) peers: LinkedPeers,
     /// The peers that answer this node, but cannot call it.
     pub(super) one_way_peers: BTreeMap<NodeId, Arc<HealthReport>>,
+    /// For how long a majority has found each peer silent, or its disk stalled.
+    pub(crate) outages: BTreeMap<NodeId, Duration>,
     pub(crate) findings: Vec<HealthFinding>,
 }
 

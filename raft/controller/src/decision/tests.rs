@@ -164,3 +164,86 @@ fn a_lost_copy_that_waits_for_a_split_is_an_obstacle() {
     let decision = decide(&view);
     assert!(decision.new_moves.is_empty() && decision.obstacles[0].contains("split"));
 }
+
+#[test]
+fn a_hung_disk_counts_as_silence() {
+    let mut view = cluster(&[""; 5], 1, &[1, 2, 3]);
+    view.silence_by(NodeFault::DiskStalled, 3, LOST_SECONDS - 1);
+    assert_eq!(decide(&view).new_moves, []);
+    view.silence_by(NodeFault::DiskStalled, 3, LOST_SECONDS);
+    assert_eq!(decide(&view).new_moves, [moved(0, 3, 4)]);
+    view.silence_by(NodeFault::DiskStalled, 2, 60);
+    let decision = decide(&view);
+    assert!(decision.new_moves.is_empty() && decision.obstacles[0].contains("silent together"));
+}
+
+#[test]
+fn a_full_node_gives_up_its_largest_replica_that_fits_and_only_one() {
+    let mut view = cluster(&[""; 4], 3, &[1, 2, 3]);
+    for (shard, bytes) in [(0, 10), (1, 40), (2, 48)] {
+        view.shard(shard).size.disk = bytes;
+    }
+    view.nodes.values_mut().for_each(|node| node.limits.disk = 100);
+    view.fill(3);
+    // Node 4 would have more room than node 3 with shard 2 as well, but not its headroom.
+    assert_eq!(decide(&view).new_moves, [moved(1, 3, 4)]);
+    view.begin(moved(1, 3, 4), MoveStep::CatchingUp);
+    assert_eq!(decide(&view).new_moves, []);
+    let mut without_target = view.clone();
+    without_target.silence(4, 60);
+    assert_eq!(first_action(&without_target), UNDO);
+    view.shard(1).moving = None;
+    view.node(4).limits.disk = 20;
+    assert_eq!(decide(&view).new_moves, []);
+}
+
+#[test]
+fn a_full_node_takes_neither_the_shard_nor_the_room_that_a_silent_one_needs() {
+    let mut view = cluster(&[""; 6], 2, &[1, 2, 3]);
+    view.shard(1).replicas = vec![1, 2, 4];
+    view.shards.values_mut().for_each(|shard| shard.size.disk = 40);
+    for (node, bytes) in [(3, 50), (4, 50), (5, 100), (6, 1)] {
+        view.node(node).limits.disk = bytes;
+    }
+    view.fill(3);
+    assert_eq!(decide(&view).new_moves, [moved(0, 3, 5)]);
+    view.silence(4, 60);
+    assert_eq!(decide(&view).new_moves, []);
+    view.silence(4, LOST_SECONDS);
+    assert_eq!(decide(&view).new_moves, [moved(1, 4, 5)]);
+
+    let mut view = cluster(&[""; 5], 1, &[1, 2, 4]);
+    view.fill(1);
+    view.silence(4, 60);
+    assert_eq!(decide(&view).new_moves, []);
+    view.begin(moved(0, 1, 3), MoveStep::CatchingUp);
+    view.silence(4, LOST_SECONDS);
+    assert_eq!(first_action(&view), UNDO);
+}
+
+#[test]
+fn the_moves_of_full_nodes_take_no_turn_from_a_replacement() {
+    let mut view = cluster(&[""; 9], 5, &[1, 2, 3]);
+    for (shard, full) in (0..4).zip(4..) {
+        view.shard(shard).replicas = vec![1, 2, full];
+        view.fill(full);
+        view.begin(moved(shard, full, 9), MoveStep::CatchingUp);
+    }
+    view.silence(3, LOST_SECONDS);
+    assert_eq!(decide(&view).new_moves, [moved(4, 3, 8)]);
+    view.begin(moved(4, 3, 8), MoveStep::Waiting);
+    assert_eq!(decide(&view).actions.len(), 5);
+}
+
+#[test]
+fn one_of_two_zones_gets_back_the_copy_that_it_has_lost() {
+    let zones = ["home", "home", "home", "remote"];
+    let mut view = cluster(&zones, 1, &[1, 2, 4]);
+    view.silence(4, LOST_SECONDS);
+    let decision = decide(&view);
+    assert_eq!(decision.new_moves, [moved(0, 4, 3)]);
+
+    let mut view = cluster(&zones, 1, &[1, 2, 3]);
+    view.intent = decision.intent;
+    assert_eq!(decide(&view).new_moves, [moved(0, 3, 4)]);
+}

@@ -93,8 +93,13 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
     let usable_bytes =
         status.disk_free_bytes.map(|it| it.saturating_sub(status.disk_reserve_bytes));
     let sickness = find_sickness(status).map(NodeFault::Sick);
+    let fault = if status.alarm_names.iter().any(|name| name == "disk_stalled") {
+        Some(NodeFault::DiskStalled)
+    } else {
+        status.disk_almost_full.then_some(NodeFault::DiskFull).or(sickness)
+    };
     NodeReport {
-        fault: status.disk_almost_full.then_some(NodeFault::DiskFull).or(sickness),
+        fault,
         limits: ResourceBytes {
             values: status.node_value_bytes_max,
             memory: status.memory_total_bytes,

@@ -287,3 +287,14 @@ fn a_backup_passes_over_a_removed_node_and_the_status_needs_no_majority() {
         text(&run(["cluster", "status", &store]).stdout).contains("No majority for shard 0")
     });
 }
+
+#[test]
+fn the_second_of_two_zones_gets_its_copy_back() {
+    let mut cluster = MortalCluster::start(4, 1, "replace_after_ms = 3000");
+    cluster.set_zones(&["home", "home", "remote", "home"]);
+    let remote = cluster.kill(3);
+    cluster.wait_for_all_shards_on(&[1, 2, 4]);
+    cluster.restart(3, remote);
+    wait_until("the zone has its copy", || cluster.placement()[0].contains(&3));
+    cluster.assert_serves();
+}

@@ -11,7 +11,7 @@ use switchboard_raft::operator::{self, GroupMembers};
 use switchboard_raft::{Consistency, Group, NodeId};
 
 use super::commands::OperatorCommand;
-use super::host::{SimHost, UNFIT_NODE, Unfitness};
+use super::host::{SimHost, SmallDisks, UNFIT_NODE, Unfitness};
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::process::{NodeCrash, NodeProcess};
 use crate::sim::simulation::{GROUPS, Simulation, VoteEvent};
@@ -25,6 +25,7 @@ pub(super) struct ControlledCluster<'a> {
     pub(super) sim: &'a mut Simulation,
     pub(super) replace_after: Duration,
     pub(super) unfitness: Option<Unfitness>,
+    pub(super) small_disks: SmallDisks,
     pub(super) dead: BTreeSet<NodeId>,
     /// The node that has lost its disk, until the others accept its new one.
     pub(super) wiped: Option<NodeId>,
@@ -51,6 +52,7 @@ impl<'a> ControlledCluster<'a> {
                 .get(sim.random.below(3) as usize)
                 .copied(),
             sim,
+            small_disks: SmallDisks::default(),
             dead: BTreeSet::new(),
             wiped: None,
             controllers: BTreeMap::new(),
@@ -96,8 +98,12 @@ impl<'a> ControlledCluster<'a> {
             let Some(node) = process.node().filter(|_| running.strong_count() == 0) else {
                 continue;
             };
-            let network = self.sim.network.clone();
-            let host = Arc::new(SimHost { node: node.clone(), network, unfitness: self.unfitness });
+            let host = Arc::new(SimHost {
+                node: node.clone(),
+                network: self.sim.network.clone(),
+                unfitness: self.unfitness,
+                small_disks: self.small_disks.clone(),
+            });
             let controller = Controller::new(node, host, self.replace_after, lock.clone());
             *running = Arc::downgrade(&controller);
             process.spawn(controller.run());

@@ -1,12 +1,15 @@
 //! The commands of an operator, as the leader of the meta group carries them out.
 
 use switchboard_controller::{Controller, PlacementError, checks};
-use switchboard_engine::{BeginMoves, Command, NodeInfo, ReadmitNode, ReplicaMove, SetNode};
+use switchboard_engine::{
+    BeginMoves, Command, NodeInfo, NodeState, ReadmitNode, ReplicaMove, SetNode, SetNodeState,
+};
 use switchboard_raft::{Group, NodeId};
 
 #[derive(Clone, Debug)]
 pub(super) enum OperatorCommand {
     Add(NodeInfo),
+    SetZone(NodeId, &'static str),
     ReportLostDisk(NodeInfo),
     Drain(NodeId),
     EndDrain(NodeId),
@@ -32,6 +35,10 @@ impl OperatorCommand {
             Self::Abort(shard) => return controller.abort_move(shard).await,
             Self::Add(NodeInfo { node_id, address, disk_id }) => {
                 Command::SetNode(SetNode { node_id, address, disk_id })
+            }
+            Self::SetZone(node_id, zone) => {
+                let zone = zone.to_owned();
+                Command::SetNodeState(SetNodeState { node_id, state: NodeState::Active, zone })
             }
             Self::ReportLostDisk(NodeInfo { node_id, disk_id, .. }) => {
                 Command::ReadmitNode(ReadmitNode { node_id, disk_id, is_forgotten: false })

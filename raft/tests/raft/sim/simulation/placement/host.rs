@@ -1,13 +1,16 @@
 //! Connects a controller to the simulated network.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use switchboard_controller::{
     ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ResourceBytes,
     take_move_step,
 };
-use switchboard_raft::{Node, NodeId};
+use switchboard_raft::{Node, NodeId, Sickness};
 use tokio::sync::oneshot;
 
 use crate::sim::network::{NodeJob, SimMessage, SimNetwork};
@@ -24,10 +27,14 @@ pub(super) enum Unfitness {
     Sick,
 }
 
+/// The nodes with a small disk. Each is almost full while it has more replicas than its number here.
+pub(super) type SmallDisks = Arc<Mutex<BTreeMap<NodeId, usize>>>;
+
 pub(super) struct SimHost {
     pub(super) node: Node,
     pub(super) network: SimNetwork,
     pub(super) unfitness: Option<Unfitness>,
+    pub(super) small_disks: SmallDisks,
 }
 
 impl SimHost {
@@ -47,14 +54,23 @@ impl SimHost {
 impl ControllerHost for SimHost {
     fn poll_node(&self, id: NodeId) -> BoxFuture<'_, Option<NodeReport>> {
         let unfitness = self.unfitness.filter(|_| id == UNFIT_NODE);
+        let replicas_max = self.small_disks.lock().get(&id).copied();
         Box::pin(self.call(id, move |node| async move {
             let mut report = NodeReport::default();
             for (shard, replica) in (0..).zip(node.shard_table().iter()) {
                 report.replicas.extend(replica.as_ref().map(|_| (shard, REPLICA_SIZE)));
             }
+            if let Some(replicas_max) = replicas_max {
+                report.limits.disk = 1 + replicas_max as u64 * REPLICA_SIZE.disk;
+                report.fault =
+                    (report.replicas.len() > replicas_max).then_some(NodeFault::DiskFull);
+            }
+            if node.health().iter().any(|it| matches!(it.sickness, Sickness::DiskStalled { .. })) {
+                report.fault = Some(NodeFault::DiskStalled);
+            }
             match unfitness {
                 Some(Unfitness::Small) => report.limits.values = REPLICA_SIZE.values / 2,
-                Some(Unfitness::Sick) => report.fault = Some(NodeFault::Sick("disk stalled")),
+                Some(Unfitness::Sick) => report.fault = Some(NodeFault::Sick("damaged data")),
                 None => {}
             }
             report
