@@ -18,6 +18,7 @@ use crate::{
     checks,
     decision::decide,
     error::PlacementError,
+    forecast::forecast_replacements,
     host::ControllerHost,
     limits::{BRIEF_FAULT_MAX, MOVE_CHECK_INTERVAL, NODE_POLL_PAUSE},
     lists::list_ids,
@@ -107,6 +108,7 @@ impl Controller {
             *self.observer.lock() = NodeObserver::default();
             self.mover.progress.clear();
             self.host.report_obstacles(Vec::new());
+            self.host.report_replacements(Vec::new());
         }
         false
     }
@@ -119,6 +121,7 @@ impl Controller {
         };
         let decision = decide(&view);
         self.host.report_obstacles(decision.obstacles);
+        self.host.report_replacements(forecast_replacements(&view, self.replace_after));
         for (moving, action) in decision.actions {
             let shard = moving.replica.shard;
             let mover = self.mover.clone();

@@ -7,6 +7,7 @@ use switchboard_raft::NodeId;
 
 use crate::{
     capacity::ResourceBytes,
+    forecast::ReplacementForecast,
     move_steps::{MoveStepReport, MoveStepRequest},
     view::NodeFault,
 };
@@ -37,4 +38,7 @@ pub trait ControllerHost: Send + Sync {
 
     /// Replaces the list of what the controller cannot do, one sentence each.
     fn report_obstacles(&self, obstacles: Vec<String>);
+
+    /// Replaces the list of the silent nodes that have replicas.
+    fn report_replacements(&self, forecasts: Vec<ReplacementForecast>);
 }

@@ -13,6 +13,7 @@
 //! | `decision` | the next steps, as a pure function of the view |
 //! | `planner`, `layout`, `capacity` | which replica goes where |
 //! | `first_placement` | the same for a cluster that is restored |
+//! | `forecast` | when the replicas of a silent node will be replaced |
 //! | `checks` | what a request would do, and why it is refused |
 //! | `mover`, `progress` | the record of one move |
 //! | `move_steps` | one step of a move, at the leader of its shard |
@@ -30,6 +31,7 @@ mod controller;
 mod decision;
 mod error;
 mod first_placement;
+mod forecast;
 mod host;
 mod layout;
 pub mod limits;
@@ -51,6 +53,7 @@ pub use self::{
     controller::{Controller, PlacementLock},
     error::PlacementError,
     first_placement::{FirstPlacement, plan_first_placement},
+    forecast::ReplacementForecast,
     host::{ControllerHost, NodeReport},
     lists::list_ids,
     move_steps::{MoveStepReport, MoveStepRequest, take_move_step},

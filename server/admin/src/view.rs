@@ -9,6 +9,7 @@
 mod cluster;
 mod node;
 mod problems;
+mod silent_nodes;
 pub mod summary;
 mod test_views;
 

@@ -19,6 +19,7 @@ pub(crate) mod log;
 pub(crate) mod mailbox;
 mod moves;
 pub(crate) mod node;
+mod port_probe;
 pub(crate) mod push;
 mod server;
 pub(crate) mod session;

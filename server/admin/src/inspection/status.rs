@@ -51,6 +51,8 @@ pub struct NodeStatuses {
     split_advice: AtomicU32,
     /// What the controller cannot do. Empty unless this node leads the meta group.
     placement_obstacles: Mutex<Vec<String>>,
+    /// When the controller replaces the silent nodes. Empty unless this node leads the meta group.
+    replacements: Mutex<Vec<v1::ReplacementStatus>>,
 }
 
 impl NodeStatuses {
@@ -70,6 +72,7 @@ impl NodeStatuses {
             has_single_setting: AtomicBool::new(false),
             split_advice: AtomicU32::new(0),
             placement_obstacles: Mutex::default(),
+            replacements: Mutex::default(),
         })
     }
 
@@ -84,6 +87,10 @@ impl NodeStatuses {
 
     pub(crate) fn set_placement_obstacles(&self, obstacles: Vec<String>) {
         *self.placement_obstacles.lock() = obstacles;
+    }
+
+    pub(crate) fn set_replacements(&self, replacements: Vec<v1::ReplacementStatus>) {
+        *self.replacements.lock() = replacements;
     }
 
     /// Adds the certificate of the Redis port to the status and the alarms.
@@ -186,7 +193,7 @@ impl NodeStatuses {
             value_traffic: Some(self.values.traffic().sum_of_last(limits::STATUS_TRAFFIC_SECONDS)),
             has_messenger: self.replicas.read_meta(|meta| meta.gateways().next().is_some()),
             catch_ups: list_catch_ups(&self.replicas),
-            replacements: Vec::new(),
+            replacements: self.replacements.lock().clone(),
         }
     }
 

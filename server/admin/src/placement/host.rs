@@ -5,7 +5,8 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use switchboard_api::v1;
 use switchboard_controller::{
-    ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ResourceBytes,
+    ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ReplacementForecast,
+    ResourceBytes,
 };
 use switchboard_engine::{FormatFeature, MoveStep};
 use switchboard_node::{ClusterHistory, EventKind, Forwarder, Leaders, StoreNode};
@@ -79,6 +80,15 @@ impl ControllerHost for ServerHost {
 
     fn report_obstacles(&self, obstacles: Vec<String>) {
         self.statuses.set_placement_obstacles(obstacles);
+    }
+
+    fn report_replacements(&self, forecasts: Vec<ReplacementForecast>) {
+        let describe = |forecast: ReplacementForecast| v1::ReplacementStatus {
+            node_id: forecast.node,
+            due_in_ms: u64::try_from(forecast.due_in.as_millis()).unwrap_or(u64::MAX),
+            obstacle: forecast.obstacle.unwrap_or_default(),
+        };
+        self.statuses.set_replacements(forecasts.into_iter().map(describe).collect());
     }
 }
 

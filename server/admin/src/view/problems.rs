@@ -13,6 +13,7 @@ use switchboard_controller::{find_majority_zone, list_ids};
 use super::{
     cluster::{ClusterView, ShardView, is_majority},
     node::NodeView,
+    silent_nodes::advise_on_silent_node,
 };
 use crate::{
     inspection::status::COPIES_ALARM,
@@ -165,11 +166,8 @@ fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<Cluste
     let id = node.node;
     if !node.reachable {
         let problem = format!("Node {id} does not answer");
-        let remedy = format!(
-            "Start it again. If it cannot return, add a node, drain this one, and run \
-             `switchboard node remove {id}`."
-        );
-        let item = Severity::Warning.item(problem, remedy, "store-failures.md#a-node-has-died");
+        let (remedy, section) = advise_on_silent_node(view, node);
+        let item = Severity::Warning.item(problem, remedy, section);
         items.push(ClusterProblem { is_failure: true, ..item });
     }
     if node.disk_almost_full {

@@ -11,9 +11,10 @@ use switchboard_output::format::format_with_causes;
 use switchboard_process::{shared_settings::STORE_ADDRESS, telemetry};
 use switchboard_sdk::{Client, ClientOptions, Credentials};
 use switchboard_transport::{Endpoint, KeepAlive};
-use tonic::{Code, transport::Channel};
+use tonic::{Code, Status, transport::Channel};
 
 use super::credentials::{CredentialArgs, is_about_expiry};
+use super::port_probe::explain_port;
 use crate::limits::NODE_PROBE_TIMEOUT;
 
 /// How long a command waits for a connection, and for each answer.
@@ -131,30 +132,35 @@ impl StoreArgs {
     }
 
     /// Returns the error to show if no member of a cluster answers. It says why, if only one address
-    /// is given or a certificate has expired.
+    /// is given, a certificate has expired, or something answers at an address.
     async fn no_answer_error(&self, credentials: &Credentials) -> CommandError {
-        let attempts = join_all(self.store.iter().map(|address| channel(address, credentials)));
-        let mut errors = Vec::from_iter(attempts.await.into_iter().filter_map(Result::err));
-        if let Some(at) = errors.iter().position(is_about_expiry) {
-            return errors.swap_remove(at).with_help(
-                "the certificate of this node has expired: renew it with `switchboard cert renew`, \
-                 and copy it to the node, which needs no restart",
-            );
+        let answers = self.query_join_status(credentials, NODE_PROBE_TIMEOUT).await;
+        let mut explanations = Vec::new();
+        for (address, answer) in self.store.iter().zip(&answers) {
+            let JoinStatus::Failed(failure) = answer else { continue };
+            let error = CommandError::new(format!("{}: {failure}", no_answer_message(address)));
+            if is_about_expiry(&error) {
+                return error.with_help(
+                    "the certificate of this node has expired: renew it with `switchboard cert \
+                     renew`, and copy it to the node, which needs no restart",
+                );
+            }
+            explanations.push(explain_port(address, credentials, failure));
         }
-        let error = match errors.pop() {
-            Some(error) if self.store.len() == 1 => error,
-            _ => CommandError::new(self.describe_unreachable_nodes(credentials).await),
-        };
-        error.with_help(
+        if let Some(error) = join_all(explanations).await.into_iter().flatten().next() {
+            return error;
+        }
+        CommandError::new(self.describe_unreachable_nodes(answers)).with_help(
             "start a store with `switchboard dev`, or give the address of another store node \
-             with --store or SWITCHBOARD_STORE. A cluster with certificates needs --cluster-ca, \
-             --cluster-cert and --cluster-key",
+             with --store or SWITCHBOARD_STORE",
         )
     }
 
     /// Lists the nodes that do not answer, and then the nodes that have no cluster.
-    async fn describe_unreachable_nodes(&self, credentials: &Credentials) -> String {
-        let answers = self.query_join_status(credentials, NODE_PROBE_TIMEOUT).await;
+    fn describe_unreachable_nodes(&self, answers: Vec<JoinStatus>) -> String {
+        if let [JoinStatus::Failed(failure)] = &answers[..] {
+            return format!("{}: {failure}", no_answer_message(self.first_address()));
+        }
         let mut empty = Vec::new();
         let mut silent = Vec::new();
         for (address, answer) in self.store.iter().zip(answers) {
@@ -180,7 +186,7 @@ impl StoreArgs {
             match answer {
                 JoinStatus::Member => return None,
                 JoinStatus::Refused(reason) => return Some(wrong_role_error(&reason)),
-                JoinStatus::Silent => is_any_silent = true,
+                JoinStatus::Silent | JoinStatus::Failed(_) => is_any_silent = true,
                 JoinStatus::NoCluster => {}
             }
         }
@@ -232,13 +238,19 @@ impl StoreArgs {
         {
             return Ok(found);
         }
+        let mut has_answer = false;
         for address in &self.store {
-            let Ok(channel) = channel(address, &credentials).await else { continue };
-            let mut node = ClusterServiceClient::new(channel.clone());
-            let map = tokio::time::timeout(CALL_TIMEOUT, node.shard_map(ShardMapRequest {})).await;
-            if map.is_ok_and(|map| map.is_ok_and(|map| map.get_ref().shards > 0)) {
-                return Ok((channel, address));
+            match JoinStatus::request(address, &credentials, CALL_TIMEOUT).await {
+                JoinStatus::Member => return Ok((channel(address, &credentials).await?, address)),
+                JoinStatus::NoCluster | JoinStatus::Refused(_) => has_answer = true,
+                JoinStatus::Failed(_) | JoinStatus::Silent => {}
             }
+        }
+        // An invalid address has an exit code of its own.
+        endpoint(self.first_address(), &credentials)
+            .map_err(|error| invalid_address_error(self.first_address(), &error))?;
+        if !has_answer {
+            return Err(self.no_answer_error(&credentials).await);
         }
         Ok((self.first_channel().await?, self.first_address()))
     }
@@ -250,23 +262,38 @@ enum JoinStatus {
     NoCluster,
     /// The node does not accept the role of the certificate.
     Refused(String),
+    /// The connection or the call has failed, with this cause.
+    Failed(String),
     Silent,
 }
 
 impl JoinStatus {
     async fn request(address: &str, credentials: &Credentials, timeout: Duration) -> Self {
-        let shard_map = async {
-            let mut node = ClusterServiceClient::new(channel(address, credentials).await.ok()?);
-            Some(node.shard_map(ShardMapRequest {}).await)
-        };
-        match tokio::time::timeout(timeout, shard_map).await.ok().flatten() {
-            Some(Ok(map)) if map.get_ref().shards > 0 => Self::Member,
-            Some(Ok(_)) => Self::NoCluster,
-            Some(Err(status)) if status.code() == Code::PermissionDenied => {
-                Self::Refused(status.message().to_owned())
+        let ask = async {
+            let endpoint = endpoint(address, credentials).map_err(|it| format_with_causes(&it))?;
+            let channel = endpoint.connect().await.map_err(|it| format_with_causes(&it))?;
+            match ClusterServiceClient::new(channel).shard_map(ShardMapRequest {}).await {
+                Ok(map) if map.get_ref().shards > 0 => Ok(Self::Member),
+                Ok(_) => Ok(Self::NoCluster),
+                Err(status) if status.code() == Code::PermissionDenied => {
+                    Ok(Self::Refused(status.message().to_owned()))
+                }
+                Err(status) => Err(describe_failed_call(&status)),
             }
-            _ => Self::Silent,
+        };
+        match tokio::time::timeout(timeout, ask).await {
+            Ok(answer) => answer.unwrap_or_else(Self::Failed),
+            Err(_) => Self::Silent,
         }
+    }
+}
+
+/// Only a status that comes from the connection has a source.
+fn describe_failed_call(status: &Status) -> String {
+    match std::error::Error::source(status) {
+        Some(source) => format_with_causes(source),
+        None if status.message().is_empty() => status.code().to_string(),
+        None => status.message().to_owned(),
     }
 }
 
@@ -286,9 +313,8 @@ pub(crate) async fn channel(
     address: &str,
     credentials: &Credentials,
 ) -> Result<Channel, CommandError> {
-    let endpoint = endpoint(address, credentials).map_err(|error| {
-        CommandError::usage(format!("invalid address `{address}` of a store node: {error}"))
-    })?;
+    let endpoint =
+        endpoint(address, credentials).map_err(|error| invalid_address_error(address, &error))?;
     endpoint.connect().await.map_err(|error| {
         CommandError::new(format!("{}: {}", no_answer_message(address), format_with_causes(&error)))
     })
@@ -314,6 +340,10 @@ pub(crate) async fn wait_for_ctrl_c() {
 
 fn no_answer_message(address: &str) -> String {
     format!("no answer from a store at {address}")
+}
+
+fn invalid_address_error(address: &str, error: &tonic::transport::Error) -> CommandError {
+    CommandError::usage(format!("invalid address `{address}` of a store node: {error}"))
 }
 
 fn wrong_role_error(refusal: &str) -> CommandError {

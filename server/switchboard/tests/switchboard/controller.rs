@@ -155,6 +155,7 @@ fn a_lost_node_is_replaced_without_a_command_and_can_come_back() {
     cluster.wait_for_all_shards_on(&[2, 3, 4]);
     wait_until("node 4 has the vote", || cluster.meta_voters() == [2, 3, 4]);
     cluster.wait_for_output("cluster events", "node 1 is lost");
+    cluster.wait_for_output("cluster status", "copies that it had have been replaced");
 
     cluster.kill(2);
     cluster.assert_serves();
@@ -167,6 +168,7 @@ fn a_lost_node_is_replaced_without_a_command_and_can_come_back() {
 fn a_dead_node_blocks_no_move_no_drain_and_no_split() {
     let mut cluster = MortalCluster::start(4, 4, "");
     cluster.kill(3);
+    cluster.wait_for_output("cluster status", "its copies will be replaced in 1");
     cluster.must("shard move 0 --from 2 --to 4");
     cluster.expect_refusal("shard rebalance --yes", "node 3 (unreachable)");
     cluster.must("node drain 3 --wait");

@@ -10,6 +10,7 @@ use switchboard_harness::{TestProcess, free_address, wait_until};
 use switchboard_process::tls::{CertificateRequest, CertificateRole, Identity};
 
 use crate::dev::parse_json;
+use crate::events::{single_store_args, start_ready};
 use crate::support::{binary, command, run, run_successfully, start_process, text};
 
 /// Returns the addresses of the nodes.
@@ -250,6 +251,58 @@ fn a_further_node_takes_over_the_settings_and_a_clash_changes_nothing() {
         assert_eq!(refused.status.code(), Some(2), "{clash}");
         assert_eq!(read_files(dir.path()), files);
     }
+}
+
+#[test]
+fn a_further_node_gets_the_data_directory_however_toml_spells_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = prepare_with_names(dir.path());
+    let model = dir.path().join("node-1/store.toml");
+    let original = fs::read_to_string(&model).unwrap();
+    let add_with = |id: u32, line: &str| {
+        fs::write(&model, original.replace("data = \"/srv/data\"", line)).unwrap();
+        run(["cluster", "prepare", "--out", &out, "--add", &format!("{id}=10.0.0.{id}")])
+    };
+    for (id, line) in (3..).zip(["data = \"/mnt/a\" # the big disk", "  'data'='/mnt/a'"]) {
+        assert!(add_with(id, line).status.success(), "{line}");
+        let config = fs::read_to_string(dir.path().join(format!("node-{id}/store.toml"))).unwrap();
+        assert!(config.contains("data = \"/mnt/a\"\n"), "{line}: {config}");
+    }
+    for (line, cause) in [("data = /mnt/a", "is not valid TOML"), ("data = 7", "must be a path")] {
+        let errors = text(&add_with(9, line).stderr);
+        assert!(errors.contains(cause) && !dir.path().join("node-9").exists(), "{line}: {errors}");
+    }
+}
+
+#[test]
+fn a_missing_certificate_and_a_wrong_port_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let secured = prepare(dir.path(), 1).remove(0);
+    let _node = start_node(dir.path(), 1);
+    let plain = start_ready(command(single_store_args(&dir.path().join("plain"))));
+    let port = |name| plain.address(name).unwrap().to_string();
+    let backup = format!("backup create {}/new.sbb", dir.path().display());
+    let without_variables = |line: &str, store: &str| {
+        command(line.split(' ')).args(["--store", store]).output().unwrap()
+    };
+    let cases = [
+        ("cluster status", secured.clone(), "demands a certificate"),
+        ("node list", format!("{},{secured}", free_address()), "demands a certificate"),
+        (&backup, secured, "demands a certificate"),
+        ("cluster status", port("store-http"), "it speaks HTTP"),
+        ("cluster status", port("store-resp"), "it speaks the Redis protocol"),
+    ];
+    // Each command waits for some seconds, because the node may be starting.
+    std::thread::scope(|scope| {
+        for (line, store, cause) in &cases {
+            scope.spawn(move || {
+                let errors = text(&without_variables(line, store).stderr);
+                assert!(errors.contains(cause) && !errors.contains("start a store"), "{errors}");
+            });
+        }
+        let refused = operate(dir.path(), &format!("node list --store {}", port("store-grpc")));
+        assert!(text(&refused.stderr).contains("has no certificate"), "{refused:?}");
+    });
 }
 
 /// Gives node 1 a certificate that began a year ago, and ends after `days_left`.

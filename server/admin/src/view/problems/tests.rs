@@ -1,5 +1,7 @@
+use switchboard_api::v1::ReplacementStatus;
+
 use super::*;
-use crate::view::MoveView;
+use crate::view::{MoveView, ReplicaLag};
 
 /// Also checks that the manual has the section of each item.
 fn problems(view: &ClusterView) -> Vec<String> {
@@ -150,4 +152,44 @@ fn a_zone_with_most_replicas_is_a_warning_if_there_are_three_zones() {
     assert_eq!(list_problems(["a", "a", "b", "c"]), [expected]);
     assert_eq!(list_problems(["a", "a", "b", "b"]), [""; 0]);
     assert_eq!(list_problems(["a", "b", "c", "a"]), [""; 0]);
+}
+
+fn advice_for_node_3(view: &ClusterView) -> String {
+    problems(view);
+    let mut items = find_problems(view).into_iter();
+    items.find(|item| item.problem == "Node 3 does not answer").unwrap().remedy
+}
+
+#[test]
+fn the_entry_of_a_dead_node_says_what_becomes_of_its_copies() {
+    let mut view = ClusterView::for_test(5);
+    view.lose_node(3);
+    for (due_in_ms, obstacle, expected) in [
+        (839_500, "", "will be replaced in 14 min"),
+        (4_200, "", "will be replaced in 5 s"),
+        (0, "", "are being replaced"),
+        (4_200, "no node has room", "will not be replaced, because no node has room."),
+    ] {
+        let replacement =
+            ReplacementStatus { node_id: 3, due_in_ms, obstacle: obstacle.to_owned() };
+        view.nodes[0].report.replacements = vec![replacement];
+        assert!(advice_for_node_3(&view).contains(expected), "{}", advice_for_node_3(&view));
+    }
+    for shard in &mut view.shards {
+        shard.replicas[2] = ReplicaLag { node: 4, lag: Some(0) };
+    }
+    let advice = advice_for_node_3(&view);
+    assert!(advice.contains("have been replaced") && !advice.contains("drain"), "{advice}");
+}
+
+#[test]
+fn without_a_majority_the_advice_is_a_backup_and_no_drain() {
+    // With five nodes, only the shards lack their majority.
+    for nodes in [3, 5] {
+        let mut view = ClusterView::for_test(nodes);
+        view.lose_node(2);
+        view.lose_node(3);
+        assert!(advice_for_node_3(&view).contains("backup create --from"));
+        assert!(find_problems(&view).iter().all(|item| !item.line.contains("drain")));
+    }
 }

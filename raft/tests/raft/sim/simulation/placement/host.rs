@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use switchboard_controller::{
-    ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ResourceBytes,
-    take_move_step,
+    ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ReplacementForecast,
+    ResourceBytes, take_move_step,
 };
 use switchboard_raft::{Node, NodeId, Sickness};
 use tokio::sync::oneshot;
@@ -97,4 +97,6 @@ impl ControllerHost for SimHost {
     fn record_event(&self, _: String) {}
 
     fn report_obstacles(&self, _: Vec<String>) {}
+
+    fn report_replacements(&self, _: Vec<ReplacementForecast>) {}
 }

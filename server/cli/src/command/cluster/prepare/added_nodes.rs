@@ -5,6 +5,7 @@ use std::path::Path;
 
 use switchboard_output::format::quote_argument;
 use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, object};
+use switchboard_process::config::CONFIG_DIR;
 use switchboard_process::tls::{CertificateAuthority, CertificateRequest};
 use switchboard_transport::read_text_file;
 
@@ -18,7 +19,7 @@ use super::texts;
 /// What a further node takes over from an existing one.
 struct NodeModel {
     balancer_hosts: Vec<String>,
-    /// `None` if the data lies in the node's folder.
+    /// The setting `data`, as it is written.
     data: Option<String>,
 }
 
@@ -36,12 +37,13 @@ pub(super) fn add_nodes(
     })?;
     let authority = CertificateAuthority::open(&operator).map_err(CommandError::new)?;
     let model = NodeModel::read(out, &balancer.nodes)?;
-    let shares_data = data.is_none() && model.data.is_some();
+    let is_inherited = data.is_none();
     let data = data.or(model.data);
+    let has_one_path = data.as_ref().is_some_and(|path| !path.starts_with(CONFIG_DIR));
     balancer.nodes.extend_from_slice(added);
     balancer.nodes.sort_by_key(|node| node.id);
-    check_distinct(&balancer.nodes, shares_data)?;
-    check_distinct(added, data.is_some())?;
+    check_distinct(&balancer.nodes, is_inherited && has_one_path)?;
+    check_distinct(added, has_one_path)?;
 
     let draft = DraftFolders::create(out, added.iter().map(PreparedNode::name).collect())?;
     for node in added {
@@ -72,10 +74,20 @@ impl NodeModel {
         // The first host is the node's own.
         let balancer_hosts =
             certificate.map_err(CommandError::new)?.hosts.into_iter().skip(1).collect();
-        let config = read(&folder.join("store.toml"))?;
-        let data = config.lines().find_map(|line| line.strip_prefix("data = "));
-        let data = data.and_then(|text| serde_json::from_str::<String>(text).ok());
-        Ok(Self { balancer_hosts, data: data.filter(|path| path.starts_with('/')) })
+        Ok(Self { balancer_hosts, data: read_data_setting(&folder.join("store.toml"))? })
+    }
+}
+
+fn read_data_setting(path: &Path) -> Result<Option<String>, CommandError> {
+    let parsed = read(path)?.parse::<toml::Table>();
+    let mut config = parsed.context(format_args!("{} is not valid TOML", path.display()))?;
+    match config.remove("data") {
+        None => Ok(None),
+        Some(toml::Value::String(data)) => Ok(Some(data)),
+        Some(other) => Err(CommandError::new(format!(
+            "`data` in {} is {other}, but must be a path in quotes",
+            path.display()
+        ))),
     }
 }
 
