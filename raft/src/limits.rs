@@ -222,6 +222,8 @@ pub use switchboard_engine::limits::{
 /// After a step, the store follows the clock once the clock has kept pace with monotonic time for
 /// this long. A clock that was set wrong by mistake may be corrected meanwhile.
 pub const CLOCK_STEADY_MIN: Duration = Duration::from_secs(20);
+/// After a start, a group waits this long for missing nodes whose clocks may outvote a median that is ahead.
+pub(crate) const CLOCK_DISPUTE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// How often a node reads the clocks of its peers.
 pub const CLOCK_EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,9 +8,10 @@
 //! ```
 //! The [clock exchange](crate::background::clock_exchange) refreshes the readings every second.
 //!
-//! Invariant: while a majority of the clocks are right, so is the median. If the number of clocks
-//! is even, the median is the lower of the two middle values: log time that is too low only delays
-//! expiry, while log time that is too high loses messages.
+//! Invariant: while a majority of the known clocks are right, so is the median. While a majority of all
+//! clocks are right, a *confirmed* median is not ahead. If the number of clocks is even, the median is
+//! the lower of the two middle values: log time that is too low only delays expiry, while log time that
+//! is too high loses messages.
 //!
 //! After a wrong clock is corrected, other nodes still use their last reading of it until they read
 //! the clock again. This takes at most [`CLOCK_READING_AGE_MAX`].
@@ -26,7 +27,9 @@ use switchboard_engine::{Clock, GroupId};
 
 use super::{ClockPace, whole_millis};
 use crate::NodeId;
-use crate::limits::{CLOCK_JUMP_MAX_MS, CLOCK_READING_AGE_MAX, CLOCK_STEADY_MIN};
+use crate::limits::{
+    CLOCK_DISPUTE_WAIT_MAX, CLOCK_JUMP_MAX_MS, CLOCK_READING_AGE_MAX, CLOCK_STEADY_MIN,
+};
 
 /// A peer's clock, read at an instant of this node's monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +55,11 @@ pub(crate) struct MedianClock {
     pub(crate) unix_ms: u64,
     /// True if a majority of all nodes is known to be no further ahead.
     pub(crate) is_certain: bool,
+    /// True if a majority of all nodes is known to be no further behind.
+    pub(crate) is_confirmed: bool,
+    /// True for up to [`CLOCK_DISPUTE_WAIT_MAX`] while the median is not confirmed, and is ahead of a
+    /// known clock. The missing clocks may show that it is wrong.
+    pub(crate) is_disputed: bool,
 }
 
 /// The clocks of all nodes that share a group with this one.
@@ -66,6 +74,8 @@ pub(crate) struct ClusterClocks {
     /// The log time of the shard that arrives from another cell, until its group is opened.
     arrival: Mutex<Option<(GroupId, ClockReading)>>,
     pace: ClockPace,
+    /// The monotonic time at which the median was first disputed. Locked after `peers`.
+    disputed_at: Mutex<Option<Duration>>,
     is_own_clock_wrong: AtomicBool,
     alarms: AtomicU64,
 }
@@ -80,6 +90,7 @@ impl ClusterClocks {
             peers: Mutex::default(),
             arrival: Mutex::default(),
             pace: ClockPace::default(),
+            disputed_at: Mutex::default(),
             is_own_clock_wrong,
             alarms,
         }
@@ -118,10 +129,43 @@ impl ClusterClocks {
         clocks.sort_unstable();
         let majority_ms = *clocks.get(nodes / 2).filter(|_| nodes > 0)?;
         let unix_ms = clocks[(clocks.len() - 1) / 2];
+
+        let mut agreeing = 0;
+        let mut has_clock_behind = false;
+        let readings = peers.values().filter_map(|reading| (*reading)?.unix_ms_at(now));
+        for clock_ms in readings.chain([own_ms]) {
+            if clock_ms.saturating_add(CLOCK_JUMP_MAX_MS) >= unix_ms {
+                agreeing += 1;
+            } else {
+                has_clock_behind = true;
+            }
+        }
+        let is_confirmed = 2 * agreeing > peers.len() + 1;
         Some(MedianClock {
             unix_ms,
             is_certain: majority_ms.abs_diff(unix_ms) <= CLOCK_JUMP_MAX_MS,
+            is_confirmed,
+            is_disputed: self.observe_dispute(is_confirmed, has_clock_behind, now),
         })
+    }
+
+    /// Returns whether there is a dispute that is still worth waiting for.
+    fn observe_dispute(&self, is_confirmed: bool, has_clock_behind: bool, now: Duration) -> bool {
+        let mut disputed_at = self.disputed_at.lock();
+        if is_confirmed {
+            *disputed_at = None;
+        }
+        if is_confirmed || !has_clock_behind {
+            return false;
+        }
+        let disputed_at = disputed_at.get_or_insert_with(|| {
+            tracing::warn!(
+                "the clocks of the running nodes differ, and no majority of all nodes agrees: \
+                 correct the clocks, or start the other nodes"
+            );
+            now
+        });
+        now.saturating_sub(*disputed_at) < CLOCK_DISPUTE_WAIT_MAX
     }
 
     /// Notes the current median, and returns whether the median has kept pace with monotonic time

@@ -8,6 +8,9 @@
 //! elapsed time is unknown, so nothing is stamped until a majority of clocks is known. The
 //! alternatives would be a single clock, which may be wrong, or the last stamp, which may be a day
 //! old. Messages with an old stamp would expire as soon as the correct time is known.
+//!
+//! While nodes are missing, most of the known clocks may be wrong. So a group follows a step only once a
+//! majority of all nodes has made it. After a start it has no pace to keep, and waits for a while.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,15 +46,35 @@ struct LogTimeState {
     keeper: Timekeeper,
     /// A copy of the shard's.
     calendar: Calendar,
+    /// True if the keeper has had its pace while the median was confirmed. The pace of an idle group
+    /// stays a guess, because no entry records it.
+    is_pace_confirmed: bool,
     is_doubtful: bool,
     alarms: u64,
+}
+
+impl LogTimeState {
+    fn has_sound_pace(&self) -> bool {
+        self.keeper.is_settled() || (self.keeper.has_pace() && self.is_pace_confirmed)
+    }
+
+    /// Whether the group neither follows this median nor has a pace that it can keep instead.
+    fn waits_for_clocks(&self, median: Option<MedianClock>) -> bool {
+        !self.has_sound_pace() && median.is_some_and(|it| it.is_disputed)
+    }
 }
 
 impl LogTime {
     /// `floor_ms` is the last applied stamp, and 0 for a new group.
     pub(crate) fn new(clocks: Arc<ClusterClocks>, floor_ms: u64) -> Self {
         let (keeper, calendar) = (Timekeeper::new(floor_ms), Calendar::default());
-        let state = LogTimeState { keeper, calendar, is_doubtful: false, alarms: 0 };
+        let state = LogTimeState {
+            keeper,
+            calendar,
+            is_pace_confirmed: false,
+            is_doubtful: false,
+            alarms: 0,
+        };
         Self {
             clocks,
             members: Mutex::default(),
@@ -98,9 +121,12 @@ impl LogTime {
     /// Reads the time, and raises or ends the alarm. `may_guess` lets the reading start a pace.
     fn advance(&self, is_leader: bool, may_guess: bool) -> TimeReading {
         let mut state = self.state.lock();
-        let (keeper, reading) = self.read(&state);
+        let median = self.median();
+        let (keeper, reading) = self.read_by(&state, median);
         // A leap counts only once its entry is applied, because the entry may be lost.
         if !reading.has_leapt && (may_guess || state.keeper.has_pace()) {
+            state.is_pace_confirmed &= state.keeper.has_pace();
+            state.is_pace_confirmed |= median.is_some_and(|it| it.is_confirmed);
             state.keeper = keeper;
         }
         // Only the leader can end a lasting difference, and it may see none.
@@ -108,7 +134,7 @@ impl LogTime {
         if is_doubtful && !state.is_doubtful {
             state.alarms += 1;
             tracing::warn!(
-                clock_ms = self.median().map(|it| it.unix_ms),
+                clock_ms = median.map(|it| it.unix_ms),
                 date_ms = state.calendar.to_unix_ms(reading.log_time_ms),
                 "the median of the clocks differs from the store's date: the store follows it \
                  once it has been steady for {CLOCK_STEADY_MIN:?}"
@@ -138,16 +164,27 @@ impl LogTime {
 
     /// The current reading, and the timekeeper after it.
     fn read(&self, state: &LogTimeState) -> (Timekeeper, TimeReading) {
+        self.read_by(state, self.median())
+    }
+
+    fn read_by(
+        &self,
+        state: &LogTimeState,
+        median: Option<MedianClock>,
+    ) -> (Timekeeper, TimeReading) {
+        let mut keeper = state.keeper;
         let sample = if planted_bugs::OWN_CLOCK.is_planted() {
             Some(ClockSample { unix_ms: self.clock_ms(), is_steady: true, is_certain: true })
+        } else if state.waits_for_clocks(median) {
+            keeper.withdraw_guess();
+            None
         } else {
-            self.median().map(|MedianClock { unix_ms, is_certain }| ClockSample {
+            median.map(|MedianClock { unix_ms, is_certain, is_confirmed, .. }| ClockSample {
                 unix_ms,
-                is_steady: self.clocks.observe_median(unix_ms),
+                is_steady: self.clocks.observe_median(unix_ms) && is_confirmed,
                 is_certain,
             })
         };
-        let mut keeper = state.keeper;
         let reading = keeper.advance(self.clocks.own_clock().monotonic(), sample, &state.calendar);
         (keeper, reading)
     }
@@ -178,7 +215,12 @@ impl LogTime {
 
     /// Whether the current time is known well enough to stamp entries.
     pub(crate) fn can_stamp(&self) -> bool {
-        self.state.lock().keeper.has_pace() || self.median().is_some()
+        let state = self.state.lock();
+        if state.has_sound_pace() {
+            return true;
+        }
+        let median = self.median();
+        (state.keeper.has_pace() || median.is_some()) && !state.waits_for_clocks(median)
     }
 
     /// False while stamps come from the clock alone. The entries of the log have to be applied

@@ -5,6 +5,7 @@ use std::time::Duration;
 use switchboard_engine::{CorrectDate, Expiry, ManualClock, ValueKey, ValueOperation, WriteValue};
 
 use super::*;
+use crate::limits::{CLOCK_DISPUTE_WAIT_MAX, CLOCK_READING_AGE_MAX};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -168,4 +169,90 @@ fn a_former_leader_keeps_no_leap_whose_entry_was_lost() {
     assert_eq!(log_time.stamp(), 3 * HOUR_MS + 20_000);
     clock.set_unix_ms(HOUR_MS + 20_000);
     assert_eq!(log_time.stamp(), HOUR_MS + 20_000);
+}
+
+/// Node 1 of five, with a group on nodes 1, 4 and 5 whose last entry is an hour old.
+struct FiveClocks {
+    own: Arc<ManualClock>,
+    own_error_ms: u64,
+    clocks: Arc<ClusterClocks>,
+    log_time: LogTime,
+}
+
+const START_MS: u64 = 2 * HOUR_MS;
+const WRONG_MS: u64 = 9 * HOUR_MS;
+const ALL_RIGHT: [(NodeId, u64); 4] = [(2, 0), (3, 0), (4, 0), (5, 0)];
+const TWO_WRONG: [(NodeId, u64); 2] = [(4, WRONG_MS), (5, WRONG_MS)];
+
+impl FiveClocks {
+    fn start(own_error_ms: u64) -> Self {
+        let own = Arc::new(ManualClock::at_unix_ms(START_MS + own_error_ms));
+        let clocks = Arc::new(ClusterClocks::new(own.clone()));
+        clocks.set_peers(Some(&[2, 3, 4, 5].into()));
+        let log_time = LogTime::new(clocks.clone(), HOUR_MS);
+        log_time.set_members(&[1, 4, 5]);
+        Self { own, own_error_ms, clocks, log_time }
+    }
+
+    fn true_ms(&self) -> u64 {
+        self.log_time.clock_ms() - self.own_error_ms
+    }
+
+    /// Lets time pass, in which these peers answer, each with the error of its clock.
+    fn run(&self, time: Duration, peers: &[(NodeId, u64)]) {
+        for _ in 0..time.as_secs() {
+            self.own.advance(Duration::from_secs(1));
+            let read_at = self.log_time.monotonic();
+            for (peer, error_ms) in peers {
+                let unix_ms = self.true_ms() + error_ms;
+                self.clocks.observe(*peer, ClockReading { unix_ms, read_at });
+            }
+            self.clocks.check_own_clock();
+            self.log_time.find_due_command(true, true);
+        }
+    }
+}
+
+#[test]
+fn a_running_group_keeps_its_pace_until_a_majority_of_all_nodes_has_made_the_step() {
+    for has_entry in [false, true] {
+        let node = FiveClocks::start(0);
+        node.run(Duration::from_secs(2), &ALL_RIGHT);
+        if has_entry {
+            node.log_time.observe(node.log_time.stamp());
+        }
+        for _ in 0..10 {
+            node.run(CLOCK_READING_AGE_MAX, &TWO_WRONG);
+            assert!(node.log_time.can_stamp());
+            assert_eq!(node.log_time.now_ms(), node.true_ms());
+        }
+        assert!(node.log_time.is_alarm_active());
+        node.run(Duration::from_secs(1), &[(3, WRONG_MS), (4, WRONG_MS), (5, WRONG_MS)]);
+        assert_eq!(node.log_time.now_ms(), node.true_ms() + WRONG_MS);
+    }
+}
+
+#[test]
+fn after_a_start_a_median_that_is_ahead_of_a_known_clock_waits_for_the_missing_ones() {
+    // The two wrong clocks are a majority of the group, and know each other first.
+    let node = FiveClocks::start(WRONG_MS);
+    node.run(Duration::from_secs(1), &[(4, WRONG_MS)]);
+    node.run(CLOCK_DISPUTE_WAIT_MAX, &[(4, WRONG_MS), (5, 0)]);
+    assert_eq!((node.log_time.can_stamp(), node.log_time.now_ms()), (false, HOUR_MS));
+    node.run(Duration::from_secs(1), &[(2, 0), (3, 0), (4, WRONG_MS), (5, 0)]);
+    assert_eq!((node.log_time.can_stamp(), node.log_time.stamp()), (true, node.true_ms()));
+}
+
+#[test]
+fn the_wait_for_missing_clocks_is_bounded_and_only_for_a_median_that_is_ahead() {
+    let node = FiveClocks::start(0);
+    node.run(CLOCK_DISPUTE_WAIT_MAX, &TWO_WRONG);
+    assert!(!node.log_time.can_stamp());
+    node.run(Duration::from_secs(1), &TWO_WRONG);
+    assert!(node.log_time.can_stamp() && node.log_time.is_alarm_active());
+    assert_eq!(node.log_time.stamp(), node.true_ms() + WRONG_MS);
+
+    let node = FiveClocks::start(0);
+    node.run(Duration::from_secs(1), &[(4, 0), (5, WRONG_MS)]);
+    assert_eq!((node.log_time.can_stamp(), node.log_time.stamp()), (true, node.true_ms()));
 }
