@@ -25,7 +25,7 @@ use switchboard_service::{
 };
 use tonic::Status;
 
-use super::catch_ups::list_catch_ups;
+use super::{backup_schedule::explain_overdue_backup, catch_ups::list_catch_ups};
 use crate::limits;
 
 /// The name of the alarm that a shard has fewer replicas than the nodes allow.
@@ -53,6 +53,8 @@ pub struct NodeStatuses {
     split_advice: AtomicU32,
     /// What the controller cannot do. Empty unless this node leads the meta group.
     placement_obstacles: Mutex<Vec<String>>,
+    /// When the controller replaces the silent nodes. Empty unless this node leads the meta group.
+    replacements: Mutex<Vec<v1::ReplacementStatus>>,
 }
 
 impl NodeStatuses {
@@ -72,6 +74,7 @@ impl NodeStatuses {
             has_single_setting: AtomicBool::new(false),
             split_advice: AtomicU32::new(0),
             placement_obstacles: Mutex::default(),
+            replacements: Mutex::default(),
         })
     }
 
@@ -86,6 +89,10 @@ impl NodeStatuses {
 
     pub(crate) fn set_placement_obstacles(&self, obstacles: Vec<String>) {
         *self.placement_obstacles.lock() = obstacles;
+    }
+
+    pub(crate) fn set_replacements(&self, replacements: Vec<v1::ReplacementStatus>) {
+        *self.replacements.lock() = replacements;
     }
 
     /// Adds the certificate of the Redis port to the status and the alarms.
@@ -188,6 +195,7 @@ impl NodeStatuses {
             value_traffic: Some(self.values.traffic().sum_of_last(limits::STATUS_TRAFFIC_SECONDS)),
             has_messenger: self.replicas.read_meta(|meta| meta.gateways().next().is_some()),
             catch_ups: list_catch_ups(&self.replicas),
+            replacements: self.replacements.lock().clone(),
         }
     }
 
@@ -202,6 +210,7 @@ impl NodeStatuses {
         let expiry = explain_nearest_expiry(&self.certificates(), unix_seconds());
         alarms.extend(expiry.map(|text| ("certificate", text)));
         alarms.extend(self.explain_missing_copies().map(|text| (COPIES_ALARM, text)));
+        alarms.extend(self.check_backup_schedule().map(|text| ("backup", text)));
         alarms.extend(self.placement_obstacles.lock().iter().map(|it| ("placement", it.clone())));
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
             let text = "this node has other members, but still the setting `single`, with which it \
@@ -255,6 +264,15 @@ impl NodeStatuses {
             alarms.push(("clock", text.to_owned()));
         }
         alarms
+    }
+
+    /// Only the leader of the meta group raises this alarm, so that the cluster has it once.
+    fn check_backup_schedule(&self) -> Option<String> {
+        if !self.replicas.meta().is_leader() {
+            return None;
+        }
+        let backups = self.history.newest(Some(EventKind::Backup), usize::MAX);
+        explain_overdue_backup(&backups, self.replicas.clock().unix_ms())
     }
 
     /// Only the leader of the meta group raises this alarm, so that the cluster has it once.

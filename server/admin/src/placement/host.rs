@@ -5,7 +5,8 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use switchboard_api::v1;
 use switchboard_controller::{
-    ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ResourceBytes,
+    ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ReplacementForecast,
+    ResourceBytes,
 };
 use switchboard_engine::{FormatFeature, MoveStep};
 use switchboard_node::{ClusterHistory, EventKind, Forwarder, Leaders, StoreNode};
@@ -80,6 +81,15 @@ impl ControllerHost for ServerHost {
     fn report_obstacles(&self, obstacles: Vec<String>) {
         self.statuses.set_placement_obstacles(obstacles);
     }
+
+    fn report_replacements(&self, forecasts: Vec<ReplacementForecast>) {
+        let describe = |forecast: ReplacementForecast| v1::ReplacementStatus {
+            node_id: forecast.node,
+            due_in_ms: u64::try_from(forecast.due_in.as_millis()).unwrap_or(u64::MAX),
+            obstacle: forecast.obstacle.unwrap_or_default(),
+        };
+        self.statuses.set_replacements(forecasts.into_iter().map(describe).collect());
+    }
 }
 
 /// A release before 0.6.0 reports no limits.
@@ -93,8 +103,13 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
     let usable_bytes =
         status.disk_free_bytes.map(|it| it.saturating_sub(status.disk_reserve_bytes));
     let sickness = find_sickness(status).map(NodeFault::Sick);
+    let fault = if status.alarm_names.iter().any(|name| name == "disk_stalled") {
+        Some(NodeFault::DiskStalled)
+    } else {
+        status.disk_almost_full.then_some(NodeFault::DiskFull).or(sickness)
+    };
     NodeReport {
-        fault: status.disk_almost_full.then_some(NodeFault::DiskFull).or(sickness),
+        fault,
         limits: ResourceBytes {
             values: status.node_value_bytes_max,
             memory: status.memory_total_bytes,

@@ -155,6 +155,7 @@ fn a_lost_node_is_replaced_without_a_command_and_can_come_back() {
     cluster.wait_for_all_shards_on(&[2, 3, 4]);
     wait_until("node 4 has the vote", || cluster.meta_voters() == [2, 3, 4]);
     cluster.wait_for_output("cluster events", "node 1 is lost");
+    cluster.wait_for_output("cluster status", "copies that it had have been replaced");
 
     cluster.kill(2);
     cluster.assert_serves();
@@ -167,6 +168,7 @@ fn a_lost_node_is_replaced_without_a_command_and_can_come_back() {
 fn a_dead_node_blocks_no_move_no_drain_and_no_split() {
     let mut cluster = MortalCluster::start(4, 4, "");
     cluster.kill(3);
+    cluster.wait_for_output("cluster status", "its copies will be replaced in 1");
     cluster.must("shard move 0 --from 2 --to 4");
     cluster.expect_refusal("shard rebalance --yes", "node 3 (unreachable)");
     cluster.must("node drain 3 --wait");
@@ -266,4 +268,35 @@ fn a_fourth_copy_goes_by_a_drain_or_a_rebalance() {
         cluster.must(line);
         cluster.wait_for_all_shards_on(&[1, 2, 3]);
     }
+}
+
+#[test]
+fn a_backup_passes_over_a_removed_node_and_the_status_needs_no_majority() {
+    let mut cluster = MortalCluster::start(4, 1, "");
+    let removed = cluster.nodes.remove(&4).unwrap();
+    cluster.must("node remove 4");
+    let store =
+        format!("--store={},{}", removed.arg("--listen"), cluster.nodes[&1].arg("--listen"));
+    let file = cluster.dir.path().join("backup.sbb");
+    wait_until("a backup is made", || {
+        run(["backup", "create", file.to_str().unwrap(), &store]).status.success()
+    });
+    cluster.wait_for_output("cluster events", "a backup is complete");
+
+    cluster.kill(2);
+    cluster.kill(3);
+    wait_until("the status names the lost majority", || {
+        text(&run(["cluster", "status", &store]).stdout).contains("No majority for shard 0")
+    });
+}
+
+#[test]
+fn the_second_of_two_zones_gets_its_copy_back() {
+    let mut cluster = MortalCluster::start(4, 1, "replace_after_ms = 3000");
+    cluster.set_zones(&["home", "home", "remote", "home"]);
+    let remote = cluster.kill(3);
+    cluster.wait_for_all_shards_on(&[1, 2, 4]);
+    cluster.restart(3, remote);
+    wait_until("the zone has its copy", || cluster.placement()[0].contains(&3));
+    cluster.assert_serves();
 }
