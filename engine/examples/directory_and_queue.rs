@@ -2,6 +2,8 @@
 //!
 //! `cargo run -p switchboard-engine --example directory_and_queue`
 
+#![allow(clippy::disallowed_methods, reason = "only the engine itself must not use the clock")]
+
 use std::{
     error::Error,
     thread,
@@ -15,7 +17,6 @@ const SHORT_TTL: Duration = Duration::from_secs(1);
 fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     // A real gateway takes this time from the device's token.
-    #[allow(clippy::disallowed_methods, reason = "only the engine itself must not read the clock")]
     let issued_at = SystemTime::now();
 
     let store = Store::open(dir.path(), Options::default())?;

@@ -109,6 +109,7 @@ impl HttpConnection {
         Ok(DetachedConnection { socket: socket.into_std()?, peer: self.0.peer, request })
     }
 
+    /// The address of the client, or of its proxy.
     #[must_use]
     pub fn peer(&self) -> SocketAddr {
         self.0.peer
