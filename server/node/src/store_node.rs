@@ -25,7 +25,6 @@ use crate::{
     },
     health::NodeHealth,
     history::ClusterHistory,
-    limits::{CLIENT_BYTES_DEFAULT, CLIENT_MEMORY_DIVISOR},
     values::NodeValues,
 };
 
@@ -63,7 +62,7 @@ impl StoreNode {
         let leaders = Leaders::new(&replicas, &peers);
         let shard_map = ShardMap::new(&replicas, &leaders, &shutdown);
         let memory = MemoryWatch::new(&replicas, &peers, machine, value_memory_bytes_max);
-        let budget = new_budget(memory.machine_bytes());
+        let budget = memory.client_budget.clone();
         let watches = Watches::new(&replicas, &peers, &leaders, &memory, &shutdown);
         let holder = CallHolder::new(&replicas, &leaders);
         let client_news = ClientNews::start(&replicas, &peers, &leaders, &shutdown);
@@ -114,9 +113,4 @@ impl StoreNode {
         let mut further = self.further_tables.get().into_iter().flatten();
         further.find(|table| table.has_call(call)).map_or(self, |table| &**table)
     }
-}
-
-fn new_budget(machine_bytes: Option<u64>) -> Arc<ClientBudget> {
-    let bytes = machine_bytes.map_or(CLIENT_BYTES_DEFAULT, |bytes| bytes / CLIENT_MEMORY_DIVISOR);
-    ClientBudget::new(usize::try_from(bytes).unwrap_or(usize::MAX))
 }

@@ -35,6 +35,7 @@ use std::{
 use parking_lot::Mutex;
 use switchboard_engine::{CellId, ValueInfo, ValueKey};
 use switchboard_raft::shard_of;
+use switchboard_service::budget::ClientAccount;
 use switchboard_transport::RequestIdPool;
 
 use crate::cluster::client_news::ClientNews;
@@ -65,6 +66,8 @@ pub struct NodeValues {
     open_batches: write_batches::OpenBatches,
     turns: turns::LeaderTurns,
     tickets: tickets::TicketBook,
+    /// Pays for the large replies to the steps of other nodes.
+    forwarded_steps: Arc<ClientAccount>,
     step_decoder: OnceLock<steps::StepDecoder>,
     split_loss: Mutex<steps::SplitLossHistory>,
     /// The formats that other cells are known to have reached.
@@ -96,6 +99,7 @@ impl NodeValues {
             open_batches: Mutex::default(),
             turns: turns::LeaderTurns::default(),
             tickets: tickets::TicketBook::new(RequestIdPool::default().take().id.to_le_bytes()),
+            forwarded_steps: ClientAccount::open_lasting(&memory.client_budget),
             step_decoder: OnceLock::new(),
             split_loss: Mutex::new(steps::SplitLossHistory::new()),
             cell_formats: Mutex::default(),

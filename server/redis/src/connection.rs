@@ -4,6 +4,8 @@
 //! connection executes nothing, but reads on into a backlog. If that fills up too, both sides would wait
 //! for each other, so the client gets an error.
 
+mod word_room;
+
 use std::{
     collections::VecDeque,
     future::poll_fn,
@@ -22,6 +24,7 @@ use tokio::{
 };
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 
+use self::word_room::WordRoom;
 use crate::{
     RespError, commands,
     fallback::open_pipeline,
@@ -61,6 +64,7 @@ struct RespConnection {
     backlog_timeout: Option<Pin<Box<Sleep>>>,
     /// Counts the commands and replies in the buffers.
     charge: Charge,
+    word_room: WordRoom,
     bytes_without_login: usize,
     /// Whether a command has ended or a reply has left since the last check for a stall.
     has_progressed: bool,
@@ -81,6 +85,7 @@ pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -
         backlog: VecDeque::new(),
         backlog_timeout: None,
         charge,
+        word_room: WordRoom::default(),
         bytes_without_login: 0,
         has_progressed: true,
     };
@@ -167,6 +172,7 @@ impl RespConnection {
         let mut bytes_read = 0;
         loop {
             let has_more_replies = self.take_replies(context);
+            self.word_room.note_progress(self.parser.awaited_bytes(), self.pipeline.is_empty());
             let is_blocked =
                 !self.gathers_replies(context) && self.poll_write(context)?.is_pending();
             if is_blocked && self.output.len() >= RESP_REPLY_BYTES_MAX {
@@ -249,6 +255,16 @@ impl RespConnection {
     }
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.session.is_logged_in() {
+            let account = &self.session.client.account;
+            let word_bytes = self.parser.awaited_bytes();
+            ready!(self.word_room.poll_room(
+                account,
+                word_bytes,
+                self.pipeline.is_empty(),
+                context
+            ));
+        }
         // Words that wait keep their buffer alive, so a new one is only for when that is nearly full.
         if !self.input.try_reclaim(RESP_BUFFER_BYTES)
             && self.input.capacity() - self.input.len() < RESP_BUFFER_BYTES / 4
@@ -339,6 +355,9 @@ impl RespConnection {
         self.session.is_closing |= read == 0;
         self.session.forget_revoked_key();
         let commands = self.parse_commands();
+        if commands > 0 {
+            self.word_room.finish_word();
+        }
         let session = &mut self.session;
         // A command with a million keys may take long to arrive.
         self.has_progressed |= commands > 0 || read >= RESP_BUFFER_BYTES / 2;

@@ -37,6 +37,7 @@ pub struct RespParser {
     is_too_large: bool,
     /// Bytes that are dropped as they arrive.
     to_skip: usize,
+    awaited_bytes: usize,
 }
 
 impl RespParser {
@@ -51,6 +52,12 @@ impl RespParser {
     #[must_use]
     pub fn is_in_command(&self) -> bool {
         self.missing + self.to_skip > 0
+    }
+
+    /// The size of the bulk string that has begun to arrive, or 0.
+    #[must_use]
+    pub fn awaited_bytes(&self) -> usize {
+        self.awaited_bytes
     }
 
     /// The name of the command that was returned last, unless the name itself was skipped.
@@ -127,7 +134,10 @@ impl RespParser {
             len > RESP_WORD_BYTES_MAX || self.bytes + total > RESP_COMMAND_BYTES_MAX;
         match input.get(total - 2..total) {
             _ if self.is_too_large => self.to_skip = total,
-            None => return Ok(false),
+            None => {
+                self.awaited_bytes = total;
+                return Ok(false);
+            }
             Some(b"\r\n") => {
                 let mut word = input.split_to(total).freeze();
                 word.advance(head_len);
@@ -136,6 +146,7 @@ impl RespParser {
             }
             Some(_) => return Err(invalid),
         }
+        self.awaited_bytes = 0;
         self.bytes += total;
         self.missing -= 1;
         Ok(true)

@@ -17,6 +17,7 @@ use switchboard_engine::{
     limits::{MEMORY_VALUES_MIN_DIVISOR, VALUE_MEMORY_BYTES_MAX},
 };
 use switchboard_raft::{Group, NodeId};
+use switchboard_service::budget::ClientBudget;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -62,9 +63,17 @@ pub(crate) struct MemoryWatch {
     machine: MachineMemory,
     /// The configured limit for the values of all shards together, or 0.
     pub(crate) configured_bytes_max: u64,
+    /// Sized by the memory that the node has at its start.
+    pub(crate) client_budget: Arc<ClientBudget>,
     /// Neither lock is held during I/O, or together with the other.
     known: Mutex<KnownMemory>,
     allowance: Mutex<MemoryAllowance>,
+}
+
+fn new_client_budget(machine_bytes: Option<u64>) -> Arc<ClientBudget> {
+    let share = machine_bytes.map(|bytes| bytes / limits::CLIENT_MEMORY_DIVISOR);
+    let bytes = share.unwrap_or(limits::CLIENT_BYTES_DEFAULT);
+    ClientBudget::new(usize::try_from(bytes).unwrap_or(usize::MAX))
 }
 
 impl MemoryWatch {
@@ -78,6 +87,7 @@ impl MemoryWatch {
         let watch = Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
+            client_budget: new_client_budget(machine.total_bytes()),
             machine,
             configured_bytes_max,
             known: Mutex::default(),

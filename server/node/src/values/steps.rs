@@ -20,6 +20,7 @@ use switchboard_raft::{
     executor::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets},
     shard_of,
 };
+use switchboard_service::budget::ClientAccount;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -75,6 +76,8 @@ pub trait ClientSteps: StepBatch {
     fn may_write(&self, index: usize) -> bool;
     /// Lets the executor send the publications of the steps.
     fn publish_through(&self, news: &Arc<ClientNews>);
+    /// Lets large reads take room for their replies. One without room goes back to its client's node.
+    fn charge_replies_to(&self, account: &Arc<ClientAccount>);
     /// If the executor has sent some, waits until they have arrived, and adds their receivers.
     fn add_receivers<'a>(&'a self, answer: &'a mut StepAnswer) -> Option<BoxFuture<'a, ()>>;
 }
@@ -289,6 +292,7 @@ impl NodeValues {
         let decoder = self.step_decoder.get().filter(|_| placement.has_executors);
         let steps = decoder.and_then(|decode| decode(request.steps, placement));
         let steps = steps.ok_or_else(errors::unknown_peer_call)?;
+        steps.charge_replies_to(&self.forwarded_steps);
         if request.leader_publishes {
             steps.publish_through(&self.client_news);
         }

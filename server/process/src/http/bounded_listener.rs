@@ -154,6 +154,23 @@ impl AsyncWrite for IdleTimeoutStream {
         self.check_timeout(context, result)
     }
 
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let result = self
+            .connection
+            .poll_socket(context, |it, context| it.poll_write_vectored(context, slices));
+        self.connection.set_write_blocked(result.is_pending());
+        self.check_timeout(context, result)
+    }
+
+    /// Otherwise the server copies each body into a buffer, which the connection then keeps.
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
     /// A TCP socket has nothing to flush.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))

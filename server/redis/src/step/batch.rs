@@ -12,6 +12,7 @@ use switchboard_engine::{
 use switchboard_node::{
     ClientNews, ClientSteps, DataSelection, KeyPlacement, StepCounts, ValueCallError, ValueView,
 };
+use switchboard_process::budget::{BudgetShare, Charge, ClientAccount};
 use switchboard_raft::{
     executor::{AfterCommit, StepAnswer, StepBatch, StepRefusal, StepTime},
     limits::{STEP_BYTES_MAX, STEP_REPLY_BYTES_MAX},
@@ -25,7 +26,9 @@ use super::{
 use crate::{
     RespError, RespReply,
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
-    limits::{RESP_INLINE_BYTES_MAX, RESP_INLINE_USE_BYTES, RESP_STEP_READ_BYTES_MAX},
+    limits::{
+        RESP_INLINE_BYTES_MAX, RESP_INLINE_USE_BYTES, RESP_LARGE_BYTES, RESP_STEP_READ_BYTES_MAX,
+    },
     lua::shares::CoreShare,
     notices::Notice,
     replies::ReplyWriter,
@@ -41,6 +44,10 @@ pub(crate) struct RespBatch {
     news: OnceLock<Arc<ClientNews>>,
     /// Created by the first step that has notices.
     publisher: OnceLock<Arc<StepPublisher>>,
+    /// Set for the steps of another node.
+    account: OnceLock<Arc<ClientAccount>>,
+    /// The room of the large replies. The lock is held to add one.
+    charges: Mutex<Vec<Charge>>,
 }
 
 impl RespBatch {
@@ -51,7 +58,23 @@ impl RespBatch {
             counts: Mutex::default(),
             news: OnceLock::new(),
             publisher: OnceLock::new(),
+            account: OnceLock::new(),
+            charges: Mutex::default(),
         }
+    }
+
+    /// Returns false if the reply to a large read of one key has no room. The client's node then makes
+    /// a plain read, which can wait.
+    fn try_charge_reply(&self, step: &RespStep, bytes: usize) -> bool {
+        let Some(account) = self.account.get() else { return true };
+        let RespStep::Single(call) = step else { return true };
+        if bytes < RESP_LARGE_BYTES || call.may_write() || call.keys().nth(1).is_some() {
+            return true;
+        }
+        let mut charge = Charge::new(account, 0);
+        let has_room = charge.try_grow(BudgetShare::Forwarded, bytes).is_ok();
+        self.charges.lock().push(charge);
+        has_room
     }
 }
 
@@ -89,6 +112,9 @@ impl StepBatch for RespBatch {
         }
         if values.is_halted() {
             return;
+        }
+        if !self.try_charge_reply(step, reply.len()) {
+            return values.halt(StepHalt::Unfit);
         }
         if !is_accepted {
             return values.effects().discard_writes();
@@ -147,6 +173,10 @@ impl ClientSteps for RespBatch {
 
     fn publish_through(&self, news: &Arc<ClientNews>) {
         self.news.get_or_init(|| news.clone());
+    }
+
+    fn charge_replies_to(&self, account: &Arc<ClientAccount>) {
+        self.account.get_or_init(|| account.clone());
     }
 
     fn add_receivers<'a>(&'a self, answer: &'a mut StepAnswer) -> Option<BoxFuture<'a, ()>> {

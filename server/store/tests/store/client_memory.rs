@@ -91,6 +91,9 @@ async fn a_burst_of_large_reads_waits_for_room_at_the_leader_and_at_its_follower
     for store in &nodes.stores {
         let lengths = join_all((0..BURST).map(|_| read(&store.channel, "page"))).await;
         assert_eq!(lengths, [Some(VALUE_BYTES); BURST]);
+        let replies =
+            RespClient::connect(store).await.pipeline(vec!["GET page".to_owned(); 6]).await;
+        assert!(replies.iter().all(|reply| reply.len() == VALUE_BYTES));
     }
     for store in &nodes.stores {
         wait_for_empty_budget(store).await;
@@ -177,5 +180,18 @@ async fn a_burst_of_large_http_requests_waits_for_room() {
             async || back_end.request(method, "/v1/values/page", body).await.status == 200;
         join_all((0..BURST).map(|_| wait_until("an answer", &succeeds))).await;
     }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_redis_command_is_not_read_while_it_has_no_room() {
+    let node = SmallNode::start().await;
+    let budget = &node.store.server.node().budget;
+    let value = vec![b'y'; VALUE_BYTES];
+    let words: [&[u8]; 3] = [b"SET", b"page", &value];
+    // More than the budget, unless most of the clients wait.
+    let count = budget.bytes_max() / VALUE_BYTES + 4;
+    let set = async |_| RespClient::connect(&node.store).await.call_with(&words).await;
+    assert_eq!(join_all((0..count).map(set)).await, vec!["OK"; count]);
     node.shutdown().await;
 }
