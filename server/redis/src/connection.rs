@@ -412,7 +412,7 @@ impl RespConnection {
         let is_in_command = !self.input.is_empty() || self.parser.is_in_command();
         let waits_for_client =
             !self.output.is_empty() || (is_in_command && self.pipeline.is_empty());
-        let is_idle = !waits_for_client;
+        let is_idle = !waits_for_client || self.word_room.is_waiting();
         let has_progressed = std::mem::replace(&mut self.has_progressed, is_idle);
         let is_alive = self.session.is_logged_in() && (is_idle || has_progressed);
         if is_alive { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use switchboard_api::limits;
 pub(crate) use switchboard_node::limits::{
-    BUDGET_WAIT_MAX, CLIENT_NEWS_TIMEOUT, HOLD_MAX, RETRY_AFTER, VALUE_BATCH_BYTES_MAX,
-    VALUE_CHANGES_MAX, VALUE_RESPONSE_BYTES,
+    CLIENT_NEWS_TIMEOUT, HOLD_MAX, RETRY_AFTER, VALUE_BATCH_BYTES_MAX, VALUE_CHANGES_MAX,
+    VALUE_RESPONSE_BYTES,
 };
 
 // The Redis protocol
@@ -41,6 +41,8 @@ pub(crate) const RESP_BACKLOG_BYTES_MAX: usize = 256 << 20;
 pub(crate) const RESP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// A word or a forwarded reply of this size needs room in the budget of all clients.
 pub(crate) const RESP_LARGE_BYTES: usize = 64 << 10;
+/// How long such a word waits for room, before it is read nevertheless.
+pub(crate) const RESP_ROOM_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The buffers of a connection are counted in steps of this size.
 pub(crate) const RESP_BUFFER_STEP_BYTES: usize = 16 << 10;
 /// For how long the commands of a client that has left still run.

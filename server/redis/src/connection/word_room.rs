@@ -9,7 +9,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_process::budget::{BudgetShare, Charge, ClientAccount, ClientTransfer};
 use tokio::time::Instant;
 
-use crate::limits::{BUDGET_WAIT_MAX, RESP_LARGE_BYTES};
+use crate::limits::{RESP_LARGE_BYTES, RESP_ROOM_WAIT_MAX};
 
 #[derive(Default)]
 pub(super) struct WordRoom {
@@ -30,6 +30,10 @@ impl WordRoom {
         if is_idle {
             self.received.clear();
         }
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
     }
 
     pub(super) fn finish_word(&mut self) {
@@ -67,7 +71,7 @@ impl WordRoom {
 }
 
 fn wait(account: Arc<ClientAccount>, bytes: usize) -> BoxFuture<'static, Option<Charge>> {
-    let deadline = Instant::now() + BUDGET_WAIT_MAX;
+    let deadline = Instant::now() + RESP_ROOM_WAIT_MAX;
     Box::pin(
         async move { Charge::wait(&account, BudgetShare::Requests, bytes, deadline).await.ok() },
     )
