@@ -78,6 +78,7 @@ fn parse<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<ParserEvent> {
         assert!(buffer.len() < RESP_COMMAND_BYTES_MAX, "{} bytes wait", buffer.len());
         let words_bytes_max = RESP_COMMAND_BYTES_MAX + RESP_ARGUMENTS_MAX * size_of::<Bytes>();
         assert!(parser.buffered_bytes() <= words_bytes_max, "an unfinished command is bounded");
+        assert!(parser.awaited_bytes() <= RESP_COMMAND_BYTES_MAX, "a word is bounded");
         assert!(buffer.capacity() <= capacity, "a declared length reserves no memory");
     }
     if parser.is_in_command() || !buffer.is_empty() {
