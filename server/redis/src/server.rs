@@ -64,7 +64,7 @@ pub(crate) struct RespServer {
     pub(crate) run_id: String,
     pub(crate) port_limit: Arc<PortLimit>,
     pub(crate) clients: ClientTable,
-    /// Pays for publications, and for long replies while they are built.
+    /// The account that is charged for publications, and for long replies while they are built.
     pub(crate) shared_account: Arc<ClientAccount>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) order: StepOrder,

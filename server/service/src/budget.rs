@@ -63,7 +63,7 @@ pub struct ClientBudget {
     bytes_max: usize,
     bytes: AtomicUsize,
     shares: ShareSemaphores,
-    /// What one connection may take of each share.
+    /// The number of units that one connection may take of each share.
     client_units_max: u32,
     /// The accounts that have a connection to close. The lock is not held while one is dropped.
     accounts: Mutex<BTreeMap<u64, Weak<ClientAccount>>>,
@@ -150,7 +150,7 @@ impl ClientBudget {
         }
     }
 
-    /// Closes the connections whose present transfers do not end in time.
+    /// Closes each connection that takes too long for a request or reply that is in transit now.
     async fn close_slow_clients(&self) {
         let mut watched = Vec::new();
         for account in self.list_accounts() {

@@ -63,7 +63,8 @@ pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
             () = login.gateway.drain.wait_for_shutdown() => return,
             accepted = event_loops::accept_for(&event_loop, socket.accept()) => accepted,
         };
-        let (task_login, protocol) = (login.clone(), protocol.clone());
+        let task_login = login.clone();
+        let protocol = protocol.clone();
         spawn_login(&login, &event_loop, socket.limit(), admission, move |room| async move {
             handle_tcp_connection(&task_login, stream, address, protocol, room).await;
         });

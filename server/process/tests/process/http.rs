@@ -58,8 +58,10 @@ async fn the_server_offers_health_readiness_metrics_and_further_routes() {
 
 #[tokio::test]
 async fn a_full_port_answers_probes_and_closes_only_idle_connections_to_make_room() {
-    let (release, requests) = (CancellationToken::new(), Arc::new(Semaphore::new(0)));
-    let (released, arrived) = (release.clone(), requests.clone());
+    let release = CancellationToken::new();
+    let requests = Arc::new(Semaphore::new(0));
+    let released = release.clone();
+    let arrived = requests.clone();
     let slow = async move || {
         arrived.add_permits(1);
         released.cancelled().await;

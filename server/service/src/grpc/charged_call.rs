@@ -46,7 +46,7 @@ impl ChargedCall {
         std::mem::replace(&mut self.charge.lock(), Charge::new(&self.account, 0))
     }
 
-    /// Charges the request of an rpc that has only one.
+    /// Charges the request of an rpc whose client sends a single message.
     pub(super) fn charge_request(self: &Arc<Self>, body: Body, message_bytes_max: usize) -> Body {
         Body::new(ChargedRequest {
             body,
