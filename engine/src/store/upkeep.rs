@@ -124,6 +124,10 @@ impl StoreUpkeep {
             }
         }
         let _ = self.committer.tick_if_due(ExpiryBacklog::Leave);
+        // A tick is due only once a second, and the last entry may have left expired data.
+        if self.committer.has_expired_data() {
+            let _ = self.committer.tick_if_room();
+        }
     }
 
     fn free_backlog(&self, is_stopping: impl Fn() -> bool) -> Result<(), StoreError> {

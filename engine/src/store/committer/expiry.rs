@@ -78,6 +78,11 @@ impl Committer {
         self.shard.has_expiry_backlog(self.time.read().log_time_ms)
     }
 
+    pub(in crate::store) fn has_expired_data(&self) -> bool {
+        let now_ms = self.time.read().log_time_ms;
+        self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
+    }
+
     /// Frees a piece of a backlog. Under load, the piece is so small that mapped writes hardly wait.
     pub(in crate::store) fn free_expiry_piece(&self) -> Result<(), StoreError> {
         if self.log.budget().should_yield(Urgency::Normal)

@@ -132,8 +132,19 @@ fn a_backlog_of_expiry_waits_for_a_watcher_that_is_far_behind() {
     std::thread::scope(|scope| {
         scope.spawn(|| store.compact().unwrap());
         for _ in 0..=count {
-            watch.wait(Duration::MAX).unwrap();
+            watch.wait(120 * SECOND).unwrap().expect("an event is missing");
         }
     });
     assert_eq!(store.value_stats().values, 1);
+}
+
+#[test]
+fn a_compaction_frees_what_has_expired_within_a_second_of_the_last_write() {
+    let (store, clock) = start();
+    store.put("session", "ann", Some(SECOND / 2)).unwrap();
+    let watch = store.values().watch("").unwrap();
+    clock.advance(SECOND / 2);
+    store.compact().unwrap();
+    assert_eq!(store.value_stats().values, 0);
+    assert_eq!(read_all(&watch).count(), 1);
 }
