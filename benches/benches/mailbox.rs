@@ -21,7 +21,8 @@ fn bench_store(group: &mut BenchmarkGroup<'_, WallTime>) {
     let mut iteration = 0;
     group.bench_function("switchboard", |bencher| {
         bencher.iter(|| {
-            let (first, to) = (iteration * MESSAGES, iteration % USERS);
+            let first = iteration * MESSAGES;
+            let to = iteration % USERS;
             let batch: Vec<_> = (first..first + MESSAGES).map(|n| message(n, to)).collect();
             store.enqueue(&batch).expect("enqueue");
             let page = store.fetch(&device(to), 0, MESSAGES as usize).expect("fetch");
@@ -39,7 +40,8 @@ fn bench_queue<Q: DurableQueue>(group: &mut BenchmarkGroup<'_, WallTime>) {
     let mut iteration = 0;
     group.bench_function(Q::NAME, |bencher| {
         bencher.iter(|| {
-            let (first, to) = (iteration * MESSAGES + 1, user(iteration % USERS));
+            let first = iteration * MESSAGES + 1;
+            let to = user(iteration % USERS);
             let message = |seq| NewMessage { to, seq, expires_at_ms: 0, body: &body };
             let batch: Vec<_> = (first..first + MESSAGES).map(message).collect();
             queue.enqueue(&batch).expect("enqueue");

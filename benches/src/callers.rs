@@ -17,7 +17,8 @@ pub(crate) async fn call_from_tasks<C: Clone + Send + 'static, F>(
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
-    let (end, mut tasks) = (Instant::now() + duration, Vec::new());
+    let end = Instant::now() + duration;
+    let mut tasks = Vec::new();
     for (caller, index) in callers.into_iter().zip(0_u64..) {
         tasks.push(tokio::spawn(async move {
             let mut latencies = Vec::new();

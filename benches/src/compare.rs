@@ -163,7 +163,8 @@ mod tests {
         let runs = |rates: [f64; 3]| {
             rates.map(|per_second| Throughput { per_second, cpu_us: 1.0, p50_ms: 1.0, p99_ms: 1.0 })
         };
-        let (candidate, baseline) = (runs([9e3, 1e3, 3e3]), runs([2e3, 8e3, 1e3]));
+        let candidate = runs([9e3, 1e3, 3e3]);
+        let baseline = runs([2e3, 8e3, 1e3]);
         let cells = format_figure(&candidate, &baseline, |run| run.per_second);
         assert_eq!(cells, ["3 000 (1 000 to 9 000)", "1.50 x"]);
     }

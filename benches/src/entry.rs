@@ -213,7 +213,8 @@ mod tests {
     fn a_ratio_above_one_is_always_in_favour_of_switchboard() {
         let cost = cost("C0.cost", "", 50.0, "ns");
         let rate = rate("C0.rate", "", 100.0);
-        let (cost, rate) = (cost.baseline("peer", 100.0), rate.baseline("peer", 50.0));
+        let cost = cost.baseline("peer", 100.0);
+        let rate = rate.baseline("peer", 50.0);
         assert_eq!((cost.ratio, rate.ratio), (Some(2.0), Some(2.0)));
     }
 

@@ -86,7 +86,8 @@ pub fn written_bytes(pid: u32) -> Result<u64> {
 /// is unknown.
 pub fn device_written_bytes(dir: &Path) -> Result<Option<u64>> {
     let device = rustix::fs::stat(dir)?.st_dev;
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     let Ok(text) = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")) else {
         return Ok(None);
     };
@@ -142,7 +143,8 @@ impl Throughput {
     ) -> Result<Self> {
         let read_cpu =
             || server_pids.iter().map(|pid| CpuReading::read(*pid)).collect::<Result<Vec<_>>>();
-        let (before, mut latencies) = (read_cpu()?, Vec::new());
+        let before = read_cpu()?;
+        let mut latencies = Vec::new();
         let (items, seconds) = timed(|| work(&mut latencies))?;
         ensure!(items > 0, "the server did none of the requested work");
         let cpu = read_cpu()?.into_iter().zip(before).map(|(now, then)| now.seconds_since(then));

@@ -94,7 +94,8 @@ struct StaleSessionPoint {
 pub fn plot_storm(storm: &PlottedStorm) -> String {
     let killed = storm.calm_seconds;
     let mut total = 0;
-    let (mut rate, mut reconnected) = (vec![(killed, 0.0)], vec![(0.0, 0.0), (killed, 0.0)]);
+    let mut rate = vec![(killed, 0.0)];
+    let mut reconnected = vec![(0.0, 0.0), (killed, 0.0)];
     for (step, reconnects) in storm.back_by_step.iter().enumerate() {
         let at = killed + (step as f64 + 1.0) * storm.step_ms / 1e3;
         total += reconnects;

@@ -121,7 +121,8 @@ fn take_samples(
         }
         let mut latencies = Vec::from_iter(recent.iter().flatten().copied());
         let p99_us = percentile(&mut latencies, 0.99).as_micros() as u64;
-        let (memory_bytes, disk_bytes) = (own_resident_bytes()?, total_file_bytes(dir)?);
+        let memory_bytes = own_resident_bytes()?;
+        let disk_bytes = total_file_bytes(dir)?;
         samples.push(SoakSample { second, memory_bytes, disk_bytes, p99_us, calls });
         if has_failed() {
             bail!("a caller failed after {second} s");

@@ -39,7 +39,8 @@ pub type UserName = [u8; 16];
 
 /// The name of user `n`: 16 bytes, like a UUID.
 pub fn user(n: u64) -> UserName {
-    let (high, low) = (mix(n).to_be_bytes(), mix(!n).to_be_bytes());
+    let high = mix(n).to_be_bytes();
+    let low = mix(!n).to_be_bytes();
     let mut name = [0; 16];
     name[..8].copy_from_slice(&high);
     name[8..].copy_from_slice(&low);
@@ -169,7 +170,8 @@ impl ShardDriver {
     }
 
     fn apply_entry(&mut self, builder: EntryBuilder) -> Result<Vec<Reply>> {
-        let (commands, log_id) = (builder.len(), LogId::new(TERM, self.next_index));
+        let commands = builder.len();
+        let log_id = LogId::new(TERM, self.next_index);
         let payload = EntryPayload::Commands(builder.finish());
         if let Some(log) = &self.log {
             let entry = Record::Entry { group: GROUP, log_id, payload: payload.clone() };

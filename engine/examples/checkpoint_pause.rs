@@ -58,7 +58,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let is_done = Arc::new(AtomicBool::new(false));
     let checkpoint = std::thread::spawn({
-        let (shard, is_done) = (Arc::clone(&applier.shard), Arc::clone(&is_done));
+        let shard = Arc::clone(&applier.shard);
+        let is_done = Arc::clone(&is_done);
         move || {
             let started = now();
             let taken = shard.checkpoint();
@@ -66,7 +67,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             (taken, elapsed_since(started))
         }
     });
-    let (mut times, mut memory_max) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut memory_max = 0;
     while !is_done.load(Ordering::Acquire) {
         times.push(applier.claim_again(sessions)?);
         if times.len() % 1_000 == 0 {

@@ -83,7 +83,8 @@ fn run_child(dir: &Path, round: u64) -> Result<()> {
 /// Makes random calls. Message numbers increase across all rounds, so that lost and repeated
 /// messages are detected.
 fn call_forever(store: &Store, thread: u64, round: u64) -> Result<()> {
-    let (device, mut random) = (device(thread), Random::new(round * 100 + thread));
+    let device = device(thread);
+    let mut random = Random::new(round * 100 + thread);
     let mut number = round * 1_000_000;
     let print = |line: String| writeln!(std::io::stdout(), "{thread} {line}");
     loop {
@@ -139,7 +140,8 @@ struct ExpectedUser {
 fn run_rounds(dir: &Path, rounds: u64, seed: u64) -> Result<()> {
     let mut random = Random::new(seed);
     let mut expected: Vec<ExpectedUser> = (0..THREADS).map(|_| ExpectedUser::default()).collect();
-    let (mut reply_count, mut unknown_count) = (0, 0);
+    let mut reply_count = 0;
+    let mut unknown_count = 0;
     for round in 1..=rounds {
         let mut child = Command::new(std::env::current_exe()?)
             .args(["child", &dir.to_string_lossy(), &round.to_string()])
@@ -228,7 +230,8 @@ fn check_user(store: &Store, thread: u64, expected: &mut ExpectedUser) -> Result
             _ => break,
         }
     }
-    let (acked, sent) = (expected.acking.take(), expected.sending.take());
+    let acked = expected.acking.take();
+    let sent = expected.sending.take();
     let unknown_calls = [acked.is_some(), sent.is_some(), expected.is_claiming];
     if let Some(seq) = acked.filter(|_| found != expected.messages) {
         expected.messages.retain(|waiting, _| *waiting > seq);

@@ -143,7 +143,8 @@ impl CellMove {
     }
 
     fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let (successor, partner) = (reader.u32()?, reader.u8()?);
+        let successor = reader.u32()?;
+        let partner = reader.u8()?;
         Ok(Self { successor, partner, sources: reader.strings("address", ADDRESS_BYTES_MAX)? })
     }
 }
@@ -256,11 +257,15 @@ impl CellMap {
         let at = reader.offset();
         let invalid = || DecodeError::Range { what: "map of cells", at };
         let decode_owner = |reader: &mut ByteReader| {
-            let (cell, version, group) = (reader.u8()?, reader.u32()?, reader.u32()?);
+            let cell = reader.u8()?;
+            let version = reader.u32()?;
+            let group = reader.u32()?;
             Ok(ShardOwner { cell, version, group: (group != 0).then_some(group) })
         };
         let phases = [Serving, Joining, Restored, Replaced, Removed];
-        let (id, own, phase) = (reader.array()?, reader.u8()?, reader.u8()?);
+        let id = reader.array()?;
+        let own = reader.u8()?;
+        let phase = reader.u8()?;
         let key_routing = KeyRouting::from_flag(phase & HAS_HASH_TAGS);
         let phase = phase & !HAS_HASH_TAGS;
         let mut map = Self {

@@ -73,7 +73,8 @@ impl Calendar {
     /// the later one counts. But an old date that is over a week ahead would hold for too long.
     /// Then a date between the correction and `now_ms` follows the event.
     pub(crate) fn may_precede(&self, unix_ms: u64, event_ms: u64, now_ms: u64) -> bool {
-        let (old_ms, new_ms) = (self.recorded_unix_ms(event_ms), self.to_unix_ms(event_ms));
+        let old_ms = self.recorded_unix_ms(event_ms);
+        let new_ms = self.to_unix_ms(event_ms);
         let follows_correction = self.corrections.last().is_some_and(|&(at_ms, _)| {
             let latest_ms = self.to_unix_ms(now_ms).saturating_add(CLOCK_SKEW_MS_MAX);
             self.to_unix_ms(at_ms) < unix_ms && unix_ms <= latest_ms
@@ -124,7 +125,8 @@ impl Calendar {
     }
 
     pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let (is_foreign, count) = (reader.bool("foreign date flag")?, reader.u8()?);
+        let is_foreign = reader.bool("foreign date flag")?;
+        let count = reader.u8()?;
         if usize::from(count) > DATE_CORRECTIONS_MAX {
             return Err(DecodeError::Range { what: "date corrections", at: reader.offset() });
         }
@@ -174,7 +176,8 @@ mod tests {
     #[test]
     fn a_clock_that_is_set_back_revives_no_revoked_token() {
         // Issued at 9:20 and revoked at 9:30. At 10:00, the clock is set to 9:00.
-        let (mut calendar, issued_ms) = (Calendar::default(), 9 * HOUR_MS + HOUR_MS / 3);
+        let mut calendar = Calendar::default();
+        let issued_ms = 9 * HOUR_MS + HOUR_MS / 3;
         calendar.correct(10 * HOUR_MS, CorrectDate { offset_ms: HOUR_MS as i64 });
         let revoked_ms = 9 * HOUR_MS + HOUR_MS / 2;
         assert!(calendar.may_precede(issued_ms, revoked_ms, 11 * HOUR_MS));
@@ -185,7 +188,8 @@ mod tests {
     #[test]
     fn a_revocation_under_a_clock_that_was_a_year_ahead_locks_no_user_out() {
         const YEAR_MS: u64 = 365 * 24 * HOUR_MS;
-        let (mut calendar, revoked_ms) = (Calendar::default(), YEAR_MS + 9 * HOUR_MS);
+        let mut calendar = Calendar::default();
+        let revoked_ms = YEAR_MS + 9 * HOUR_MS;
         calendar.correct(revoked_ms + HOUR_MS, CorrectDate { offset_ms: YEAR_MS as i64 });
         let is_revoked = |ms| calendar.may_precede(ms, revoked_ms, revoked_ms + 2 * HOUR_MS);
         // Issued before the revocation by a right clock and by the wrong one, and after it.

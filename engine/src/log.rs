@@ -156,7 +156,8 @@ impl Log {
         check: &dyn Fn(&GroupStates) -> Result<(), E>,
     ) -> Result<Self, E> {
         let (shared, writer) = recovery::open(files, dir, options, log_use, check)?;
-        let (writer, threads) = (Arc::new(Mutex::new(writer)), Mutex::new(None));
+        let writer = Arc::new(Mutex::new(writer));
+        let threads = Mutex::new(None);
         let handle = LogHandle { shared, writer, threads };
         if handle.shared.options.writer == WriterMode::Thread {
             *handle.threads.lock() = Some(LogThreads::start(&handle).map_err(LogOpenError::from)?);
@@ -251,7 +252,8 @@ impl Log {
     /// If the log has room for an entry of about `wanted` bytes, returns how many it may have. The
     /// caller can then [append it](Self::append_admitted) later, before any other entry.
     pub(crate) fn admit_entry(&self, wanted: usize) -> Option<usize> {
-        let (shared, queue) = (self.shared(), self.shared().queue.lock());
+        let shared = self.shared();
+        let queue = self.shared().queue.lock();
         let bytes = wanted.min(limits::payload_bytes_max(shared.options.segment_bytes) / 4);
         let has_room = append::check_room(shared, &queue, bytes as u64, true).is_ok();
         (has_room && queue.closed.is_none()).then_some(bytes)
@@ -388,7 +390,8 @@ impl LogThreads {
         let segment_pool = spawn(&handle.shared, "log-segments", move || {
             shared.segment_pool.run_until_stopped(|| shared.update_segment_status());
         })?;
-        let (shared, writer) = (handle.shared.clone(), handle.writer.clone());
+        let shared = handle.shared.clone();
+        let writer = handle.writer.clone();
         let writer = spawn(&handle.shared, "log-writer", move || {
             group_commit::run_writer_thread(&shared, &writer);
         });

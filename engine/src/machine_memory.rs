@@ -74,7 +74,8 @@ impl MachineMemory {
     #[must_use]
     pub fn find(root: &Path) -> Self {
         let proc_dir = root.join("proc");
-        let (groups, mounts) = (read(&proc_dir, "self/cgroup"), read(&proc_dir, "self/mountinfo"));
+        let groups = read(&proc_dir, "self/cgroup");
+        let mounts = read(&proc_dir, "self/mountinfo");
         let dirs = mounts.lines().filter_map(|mount| list_cgroup_dirs(mount, &groups)).flatten();
         let cgroup_dirs = dirs.map(|dir| root.join(dir)).collect();
         let visible = Self { proc_dir, cgroup_dirs, hidden_limit_bytes: None };
@@ -148,7 +149,8 @@ fn list_cgroup_dirs(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
     };
     let mut paths =
         place.split(' ').skip(3).map(|it| it.replace("\\040", " ").replace("\\134", "\\"));
-    let (mounted_group, mount_point) = (paths.next()?, paths.next()?);
+    let mounted_group = paths.next()?;
+    let mount_point = paths.next()?;
     let own_group = groups.lines().find_map(|line| {
         // The path may contain colons.
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;

@@ -175,7 +175,8 @@ mod tests {
             ),
         ) {
             let mut highest = Position::new(1, 77, 0).expect("in range");
-            let (mut unix_ms, mut backups) = (1_800_000_000_000, vec![highest]);
+            let mut unix_ms = 1_800_000_000_000;
+            let mut backups = vec![highest];
             for (backup, length_ms, entries_per_ms) in lives {
                 let start = Position::after_restore(*backup.get(&backups), unix_ms);
                 let start = start.expect("a generation is left");

@@ -75,7 +75,8 @@ impl ShardRange {
     /// The inverse of [`Self::group_at_version`]. `None` for a group that no move has created.
     #[must_use]
     pub fn of_moved_group(group: crate::GroupId) -> Option<(Self, u32)> {
-        let (range, version) = (group % (2 * SHARDS_MAX), group / (2 * SHARDS_MAX));
+        let range = group % (2 * SHARDS_MAX);
+        let version = group / (2 * SHARDS_MAX);
         (range > 0 && version > 0).then_some((Self(range), version))
     }
 
@@ -99,7 +100,8 @@ impl ShardRange {
     }
 
     pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let (at, number) = (reader.offset(), reader.u32()?);
+        let at = reader.offset();
+        let number = reader.u32()?;
         let is_valid = (1..2 * SHARDS_MAX).contains(&number);
         is_valid.then_some(Self(number)).ok_or(DecodeError::Range { what: "shard range", at })
     }

@@ -43,7 +43,8 @@ pub fn run(data: &[u8]) {
     // record.
     let _ = RecordHead::split(payload.clone());
     let Ok(reader) = EntryReader::new(payload.clone()) else { return };
-    let (stamp_ms, count) = (reader.stamp_ms(), reader.len());
+    let stamp_ms = reader.stamp_ms();
+    let count = reader.len();
     let Ok(decoded) = reader.collect::<Result<Vec<_>, _>>() else { return };
     assert_eq!(decoded.len(), count, "the entry has as many commands as its head says");
 
@@ -146,7 +147,8 @@ fn build_shard_entry() -> Vec<u8> {
     let from_user =
         EnqueueFromUser::new(AccessPolicy::AllowedOnly, Some(3), enqueue(&device, 302, b"hi"));
     push(Command::EnqueueFromUser(from_user));
-    let (mut change, mut charge) = (AccessChange::default(), BudgetCharge::default());
+    let mut change = AccessChange::default();
+    let mut charge = BudgetCharge::default();
     change.marks.push(("eve".into(), AccessMark::Blocked, true));
     charge.recipients.push(("bob".into(), true));
     let report = AccessCommand::AddReport([1; 16], "report".into());
@@ -155,9 +157,11 @@ fn build_shard_entry() -> Vec<u8> {
     }
     let keys = Bytes::from_static(b"keys");
     push(Command::PublishKeys(PublishKeys { device: device.clone(), one_time_keys: 2, keys }));
-    let (claimer, request_id) = (DeviceId::new("bob", 1), [6; 16]);
+    let claimer = DeviceId::new("bob", 1);
+    let request_id = [6; 16];
     push(Command::ClaimKey(ClaimKey { device: device.clone(), claimer, request_id }));
-    let (user, list) = (device.user.clone(), Bytes::from_static(b"signed"));
+    let user = device.user.clone();
+    let list = Bytes::from_static(b"signed");
     push(Command::SetDeviceList(SetDeviceList { user, previous_version: 300, version: 1, list }));
     push(ack(&device, 1 << 40, 1 << 50, vec![1, 300, 1 << 60]));
     push(Command::Purge(Purge { device, reason: Bytes::from_static(b"reason") }));
@@ -171,7 +175,8 @@ fn build_meta_entry() -> Vec<u8> {
     let address = "127.0.0.1:7400".to_owned();
     push(Command::SetNode(SetNode { node_id: 1, address: address.clone(), disk_id: [2; 16] }));
     push(Command::SetPlacement(SetPlacement { shard: 1, replicas: vec![1, 2, 3] }));
-    let (kind, name) = (GatewayKind::Gateway, "gw".to_owned());
+    let kind = GatewayKind::Gateway;
+    let name = "gw".to_owned();
     push(Command::RegisterGateway(RegisterGateway { kind, name, address }));
     push(Command::EndIncarnation(EndIncarnation { gateway_id: 1, incarnation: 2 }));
     push(Command::RaiseFormat(RaiseFormat { to: 2 }));

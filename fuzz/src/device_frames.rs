@@ -52,7 +52,8 @@ pub fn run(data: &[u8]) {
 /// Decodes all frames up to the end or the first error.
 fn decode_frames(stream: &[u8], read_size: usize) -> (Vec<ClientFrame>, Result<(), FrameError>) {
     let decoder = Decoder::new();
-    let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
+    let mut buffer = BytesMut::new();
+    let mut frames = Vec::new();
     for piece in stream.chunks(read_size) {
         buffer.extend_from_slice(piece);
         loop {

@@ -65,7 +65,8 @@ fn apply_entries(replica: &mut FuzzReplica) {
     if last.index >= switchboard_engine::limits::LOG_INDEX_MAX - 4 {
         return;
     }
-    let (one, all) = (DeviceId::new("ann", 1), DeviceId::new("ann", 0));
+    let one = DeviceId::new("ann", 1);
+    let all = DeviceId::new("ann", 0);
     replica.propose(&[Command::Enqueue(enqueue(&all, 77, b"new")), claim(&one, 9, b"")]);
     replica.propose(&[&[ack(&one, 0, u64::MAX, Vec::new())][..], &sample_value_writes()].concat());
     replica.now_ms = replica.now_ms.saturating_add(100 * 24 * 60 * 60 * 1000);

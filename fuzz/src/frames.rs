@@ -59,7 +59,8 @@ fn frame_len(segment: &[u8], at: usize) -> Option<usize> {
 /// Corrects one frame. Returns its CRC, which the next frame contains.
 fn repair_frame(frame: &mut [u8], previous_crc: Option<u32>, seed: u32) -> u32 {
     let (head, mut records) = frame.split_at_mut(FRAME_HEAD_BYTES);
-    let (mut count, mut bytes) = (0_u32, 0);
+    let mut count = 0_u32;
+    let mut bytes = 0;
     let mut records_crc = crc32fast::Hasher::new();
     while records.len() >= RECORD_HEAD_BYTES {
         let len = (u32_at(records, 0) as usize).min(records.len() - RECORD_HEAD_BYTES);

@@ -187,7 +187,8 @@ pub(crate) fn put_large_value() -> Command {
 pub(crate) fn sample_shard() -> FuzzReplica {
     let rules = Rules { dedup_horizon_ms: 1_000, ..Rules::default() };
     let mut replica = FuzzReplica::new_initialized(rules);
-    let (one, two) = (DeviceId::new("ann", 1), DeviceId::new("ann", 2));
+    let one = DeviceId::new("ann", 1);
+    let two = DeviceId::new("ann", 2);
     let long = DeviceId::new("a user with a name that does not fit into a small slot", 1);
     replica.propose(&[claim(&one, 1, b""), claim(&two, 2, b"token"), claim(&long, 3, b"")]);
     let to_all = DeviceId::new("ann", 0);

@@ -57,7 +57,9 @@ pub fn run(data: &[u8]) {
 }
 
 fn parse<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<ParserEvent> {
-    let (mut parser, mut buffer, mut events) = (RespParser::default(), BytesMut::new(), Vec::new());
+    let mut parser = RespParser::default();
+    let mut buffer = BytesMut::new();
+    let mut events = Vec::new();
     for piece in pieces {
         buffer.extend_from_slice(piece);
         let capacity = buffer.capacity();

@@ -75,7 +75,8 @@ impl ValueModel {
         generation: u8,
         input: &mut FuzzInput<'_>,
     ) {
-        let (name, now_ms) = (choose_name(input), replica.now_ms);
+        let name = choose_name(input);
+        let now_ms = replica.now_ms;
         let write = self.choose_write(name, now_ms, input);
         let command = Command::WriteValue(write.clone());
         if command.check().is_err() {
@@ -103,7 +104,8 @@ impl ValueModel {
         generation: u8,
         input: &mut FuzzInput<'_>,
     ) {
-        let (now_ms, mut names) = (replica.now_ms, Vec::new());
+        let now_ms = replica.now_ms;
+        let mut names = Vec::new();
         let mut batch = ValueBatch::new(Vec::new());
         for _ in 0..3 {
             let name = choose_name(input);
@@ -156,7 +158,8 @@ impl ValueModel {
             (_, ms) => Expiry::AtMs(now_ms + ms - 500),
         };
         let mut write = WriteValue::new(engine_key(name), operation, expiry);
-        let (choice, request) = (usize::from(input.u8()), input.u8());
+        let choice = usize::from(input.u8());
+        let request = input.u8();
         let version = self.values.get(&name).map_or(0, |value| value.version);
         write.if_version = [version, 0, version + 1].get(choice % 7).copied();
         write.condition = CONDITIONS.get(15 - choice / 16).copied().unwrap_or_default();
@@ -206,7 +209,8 @@ impl ValueModel {
         if !has_version || !holds(write.condition, old_ms, expires_at_ms) {
             return Err(ValueOutcome::ConditionFailed);
         }
-        let (existing, mut sum) = (old.ok_or(ValueOutcome::NotFound), 0);
+        let existing = old.ok_or(ValueOutcome::NotFound);
+        let mut sum = 0;
         let kind = ValueKind::String;
         let operation = match &write.operation {
             ValueOperation::RemoveRanks(ranks) => {
@@ -291,7 +295,8 @@ impl ValueModel {
     pub(crate) fn check_scans(&self, shard: &Shard, now_ms: u64) {
         for scope in SCOPES {
             let live = KEYS.into_iter().filter(|key| self.get((scope, *key), now_ms).is_some());
-            let (live, prefix) = (Vec::from_iter(live.map(str::as_bytes)), engine_key((scope, "")));
+            let live = Vec::from_iter(live.map(str::as_bytes));
+            let prefix = engine_key((scope, ""));
             let page = shard.scan_values(&prefix, None, usize::MAX);
             let kept = page.values.iter().filter(|it| it.expires_at_log_time_ms() != Some(0));
             assert_eq!(Vec::from_iter(kept.map(|it| it.key())), live, "{scope:?}");

@@ -17,13 +17,17 @@ use switchboard_raft::{Group, Node, NodeOptions};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1).map(|argument| argument.parse::<u64>());
     let mut next = |default| arguments.next().unwrap_or(Ok(default));
-    let (shards, callers, seconds, body_bytes) = (next(1)?, next(1_000)?, next(5)?, next(256)?);
+    let shards = next(1)?;
+    let callers = next(1_000)?;
+    let seconds = next(5)?;
+    let body_bytes = next(256)?;
 
     let dir = std::env::temp_dir().join(format!("switchboard-proposals-{}", std::process::id()));
     let node = Node::open(NodeOptions::new(&dir, 1, "127.0.0.1:0")).await?;
     node.bootstrap_single_node(u32::try_from(shards)?).await?;
     let applied = Arc::new(AtomicU64::new(0));
-    let (started, cpu) = (Instant::now(), read_cpu_seconds());
+    let started = Instant::now();
+    let cpu = read_cpu_seconds();
     let body = Bytes::from(vec![7; usize::try_from(body_bytes)?]);
     let tasks: Vec<_> = (0..callers)
         .map(|caller| {
@@ -35,7 +39,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     for task in tasks {
         task.await?;
     }
-    let (elapsed, cpu) = (started.elapsed().as_secs_f64(), read_cpu_seconds() - cpu);
+    let elapsed = started.elapsed().as_secs_f64();
+    let cpu = read_cpu_seconds() - cpu;
     let commands = applied.load(Ordering::Relaxed) as f64;
     let entries: u64 = node.shards().iter().map(|group| group.status().proposer.entries).sum();
     println!(

@@ -36,12 +36,14 @@ impl CellClient {
         wait_max: Duration,
     ) -> BoxFuture<'a, Result<Bytes, CellError>> {
         Box::pin(async move {
-            let (request, count) = (&request.encode(false), cell.addresses.len());
+            let request = &request.encode(false);
+            let count = cell.addresses.len();
             let contacts = &self.contacts;
             let first = contacts.lock().get(&cell.name).copied().unwrap_or(0);
             let nodes = cell.addresses.iter().enumerate().cycle().skip(first).take(count);
             let mut waiting: VecDeque<_> = nodes.collect();
-            let (mut calls, mut reason) = (FuturesUnordered::new(), "no node answers".to_owned());
+            let mut calls = FuturesUnordered::new();
+            let mut reason = "no node answers".to_owned();
             let answered = timeout(wait_max, async {
                 loop {
                     if let Some((index, address)) = waiting.pop_front() {

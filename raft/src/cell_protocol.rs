@@ -190,7 +190,9 @@ impl CellChange {
     }
 
     fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let (at, kind, number) = (reader.offset(), reader.u8()?, reader.u32()?);
+        let at = reader.offset();
+        let kind = reader.u8()?;
+        let number = reader.u32()?;
         let name = reader.string("name", TEXT_BYTES_MAX)?;
         let address = reader.string("address", TEXT_BYTES_MAX)?;
         let device_urls = reader.strings("URL", TEXT_BYTES_MAX)?;
@@ -253,7 +255,8 @@ impl CellRequest {
     pub(crate) fn decode(bytes: Bytes) -> Result<(Self, bool), DecodeError> {
         let reader = &mut ByteReader::new(bytes);
         reader.version("request of a cell", VERSION)?;
-        let (is_forwarded, at) = (reader.bool("forwarding flag")?, reader.offset());
+        let is_forwarded = reader.bool("forwarding flag")?;
+        let at = reader.offset();
         let request = match reader.u8()? {
             1 => Self::Report(reader.optional("report", CellReport::decode)?.map(Box::new)),
             2 => Self::Change(CellChange::decode(reader)?, reader.u32()?),
@@ -298,7 +301,9 @@ mod tests {
 
     #[test]
     fn the_bytes_of_requests_stay_and_other_lengths_are_refused() {
-        let (id, group, offset) = ([9; 16], &[2, 1, 0, 0][..], &[3, 0, 0, 0, 0, 0, 0, 0][..]);
+        let id = [9; 16];
+        let group = &[2, 1, 0, 0][..];
+        let offset = &[3, 0, 0, 0, 0, 0, 0, 0][..];
         let remove = CellChange::Remove { names: vec!["b".into()], force: true };
         let removal = [2, 7, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0, b'b', 4, 0, 0, 0];
         let golden: [(CellRequest, &[&[u8]]); 11] = [

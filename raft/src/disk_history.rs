@@ -195,7 +195,8 @@ impl DiskHistory {
         lacks: &dyn Fn(&AcknowledgedEntry) -> bool,
     ) -> Result<NodeId, DecodeError> {
         let report = DiskReport::decode(bytes)?;
-        let (peer, position) = (report.from, self.log.durable_position());
+        let peer = report.from;
+        let position = self.log.durable_position();
         let own_mark = report.receiver_mark.filter(|it| it.disk_id == self.log.disk_id());
         let is_behind = |mark| !self.state.read().file.runs.has_reached(&mark, position);
         // Without a mark, the entries may be those of an earlier disk of this node.
@@ -234,7 +235,8 @@ impl DiskHistory {
             if includes_positions { *saved == file } else { saved.has_same_runs(&file) }
         };
         if !saved.as_ref().is_some_and(is_current) {
-            let (files, dir) = (self.files.clone(), self.data_dir.clone());
+            let files = self.files.clone();
+            let dir = self.data_dir.clone();
             // The lock moves along, because the write goes on if this future is dropped.
             let write = move || file.write(&*files, &dir).map(|()| *saved = Some(file));
             if let Err(error) = tasks::run_or_panic(write).await {

@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn the_pace_counts_from_the_last_step() {
-        let (pace, second) = (ClockPace::default(), Duration::from_secs);
+        let pace = ClockPace::default();
+        let second = Duration::from_secs;
         assert_eq!(pace.observe(1_000_000, second(5)), Duration::ZERO);
         assert_eq!(pace.observe(1_060_050, second(65)), second(60), "drift is not a step");
         assert_eq!(pace.observe(5_000_000, second(70)), Duration::ZERO);

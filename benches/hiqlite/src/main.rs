@@ -70,7 +70,8 @@ fn find_free_addresses(count: usize) -> Result<Vec<String>> {
 }
 
 async fn start_switchboard(dir: &Path) -> Result<Vec<ReplicatedStore>> {
-    let (addresses, mut starts) = (find_free_addresses(3)?, JoinSet::new());
+    let addresses = find_free_addresses(3)?;
+    let mut starts = JoinSet::new();
     for id in 1..=3 {
         let dir = dir.join(format!("switchboard-{id}"));
         starts.spawn(ReplicatedStore::start(ClusterOptions::new(id, dir, (1..).zip(&addresses))));
@@ -79,7 +80,8 @@ async fn start_switchboard(dir: &Path) -> Result<Vec<ReplicatedStore>> {
 }
 
 async fn start_hiqlite(dir: &Path) -> Result<Vec<Handle>> {
-    let (addresses, mut starts) = (find_free_addresses(6)?, JoinSet::new());
+    let addresses = find_free_addresses(6)?;
+    let mut starts = JoinSet::new();
     let nodes = (1..).zip(addresses.chunks(2));
     let nodes: Vec<_> = nodes
         .map(|(id, it)| Node { id, addr_raft: it[0].clone(), addr_api: it[1].clone() })
@@ -129,11 +131,13 @@ async fn fill(nodes: &[Handle]) -> Result<()> {
 /// Prints a row for one call at a time, and one for 64. Each caller takes the nodes in turn.
 async fn measure(name: &str, nodes: &[Handle], call: Call, duration: Duration) -> Result<()> {
     for in_flight in [1, 64] {
-        let (started, mut callers) = (Instant::now(), JoinSet::<Result<_>>::new());
+        let started = Instant::now();
+        let mut callers = JoinSet::<Result<_>>::new();
         for caller in 0..in_flight {
             let nodes = nodes.to_vec();
             callers.spawn(async move {
-                let (mut latencies, mut before) = (Vec::new(), Instant::now());
+                let mut latencies = Vec::new();
+                let mut before = Instant::now();
                 while before < started + duration {
                     let number = caller + latencies.len() * in_flight;
                     nodes[number % 3].call(call, number * 7_919).await?;
@@ -146,7 +150,8 @@ async fn measure(name: &str, nodes: &[Handle], call: Call, duration: Duration) -
             });
         }
         let all = callers.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
-        let (seconds, mut latencies) = (started.elapsed().as_secs_f64(), all.concat());
+        let seconds = started.elapsed().as_secs_f64();
+        let mut latencies = all.concat();
         latencies.sort_unstable();
         let rate = latencies.len() as f64 / seconds;
         let [p50, p99] = [50, 99].map(|percent| latencies[latencies.len() * percent / 100]);

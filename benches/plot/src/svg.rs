@@ -47,7 +47,8 @@ impl Svg {
 
     /// A rectangle that shows `tooltip` under the pointer.
     pub fn rect_with_tooltip(&mut self, area: [f64; 4], fill: &str, tooltip: &str) {
-        let ([x, y, width, height], tooltip) = (area, escape(tooltip));
+        let [x, y, width, height] = area;
+        let tooltip = escape(tooltip);
         self.push(format_args!(
             r#"<path d="M{x:.0} {y:.0}h{width:.1}v{height:.0}H{x:.0}" fill="{fill}"><title>{tooltip}</title></path>"#
         ));
@@ -55,7 +56,8 @@ impl Svg {
 
     /// A straight line in the colour `stroke`.
     pub fn line(&mut self, from: (f64, f64), to: (f64, f64), stroke: &str) {
-        let ((x1, y1), (x2, y2)) = (from, to);
+        let (x1, y1) = from;
+        let (x2, y2) = to;
         self.push(format_args!(
             r#"<line x1="{x1:.1}" y1="{y1:.1}" x2="{x2:.1}" y2="{y2:.1}" stroke="{stroke}"/>"#
         ));
@@ -79,7 +81,9 @@ impl Svg {
             TextAnchor::Start => "start",
             TextAnchor::End => "end",
         };
-        let (x, y, text) = (position.0, position.1, escape(text));
+        let x = position.0;
+        let y = position.1;
+        let text = escape(text);
         self.push(format_args!(
             r#"<text x="{x:.1}" y="{y:.1}" font-size="{size}" text-anchor="{anchor}" fill="{TEXT_COLOR}">{text}</text>"#
         ));

@@ -166,7 +166,8 @@ impl<P: ChatProtocol> MessageExchange<P> {
 
     fn send(&mut self, sender: usize, due: Duration) -> Result<()> {
         self.sent += 1;
-        let (number, count) = (self.sent, self.devices.len());
+        let number = self.sent;
+        let count = self.devices.len();
         let recipient = (sender + 1 + mix(number) as usize % (count - 1)) % count;
         let body = encode_body(due, sender)?;
         self.append(sender, |device| P::write_message(&mut device.output, recipient, number, &body))

@@ -145,7 +145,8 @@ impl FullDeployment {
 
     /// Runs `switchboard bench message` with these arguments. Its devices always use plain TCP.
     pub fn bench_messages(&self, arguments: &[&str]) -> Result<BenchReport> {
-        let (store, gateways) = (self.store_addresses(), self.gateway_urls("gateway-tcp", "tcp")?);
+        let store = self.store_addresses();
+        let gateways = self.gateway_urls("gateway-tcp", "tcp")?;
         let pids = pid_list(&self.pids());
         let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
         let arguments = [&["message", "--quiet"], &servers[..], arguments].concat();

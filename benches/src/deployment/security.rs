@@ -58,7 +58,8 @@ impl SecurityFiles {
             DeploymentSecurity::Open => {}
             DeploymentSecurity::DeviceTls | DeploymentSecurity::AllTls => {
                 issue(&["gateway"])?;
-                let (certificate, key) = (path("gateway.pem"), path("gateway.key"));
+                let certificate = path("gateway.pem");
+                let key = path("gateway.key");
                 gateway_arguments = vec!["--tls-cert".to_owned(), certificate];
                 gateway_arguments.extend(["--tls-key".to_owned(), key]);
                 for listener in ["--listen-tls", "--listen-quic"] {
@@ -111,7 +112,8 @@ impl SecurityComparison {
         run: &BenchRun,
         measure: impl Fn(DeploymentSecurity) -> Result<f64>,
     ) -> Result<Self> {
-        let (mut open, mut secured) = (Vec::new(), Vec::new());
+        let mut open = Vec::new();
+        let mut secured = Vec::new();
         let rounds = if run.is_quick() { 1 } else { ROUNDS };
         for round in 0..rounds {
             let mut runs = [

@@ -49,10 +49,12 @@ impl StoreCluster {
 
     /// Adds a node, which has no replicas at first.
     pub fn add_node(&mut self, run: &BenchRun) -> Result<()> {
-        let (store, index) = (self.addresses(), self.nodes.len());
+        let store = self.addresses();
+        let index = self.nodes.len();
         self.start_node(run, &[])?;
         let node = &mut self.nodes[index];
-        let (id, address) = (node.arg("--node-id"), node.arg("--listen"));
+        let id = node.arg("--node-id");
+        let address = node.arg("--listen");
         self.binary.run(["node", "add", &id, &address, "--store", &store])?;
         node.wait_ready().map(drop)
     }
@@ -90,7 +92,8 @@ impl StoreCluster {
 
     /// Runs `switchboard bench` with these arguments on the cluster.
     pub fn bench(&self, arguments: &[impl AsRef<str>]) -> Result<BenchReport> {
-        let (store, pids) = (self.addresses(), pid_list(&self.pids()));
+        let store = self.addresses();
+        let pids = pid_list(&self.pids());
         let cluster = ["--quiet", "--store", &store, "--pid", &pids];
         let arguments: Vec<&str> = arguments.iter().map(AsRef::as_ref).chain(cluster).collect();
         let report = bench(&arguments, &[])?;
@@ -100,7 +103,8 @@ impl StoreCluster {
     }
 
     fn start_node(&mut self, run: &BenchRun, flags: &[&str]) -> Result<()> {
-        let (id, data) = (self.nodes.len() as u64 + 1, run.scratch_dir()?);
+        let id = self.nodes.len() as u64 + 1;
+        let data = run.scratch_dir()?;
         self.nodes.push(self.binary.start_store(id, data.path(), flags)?);
         self.data.push(data);
         Ok(())

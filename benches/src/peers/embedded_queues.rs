@@ -133,7 +133,8 @@ impl DurableQueue for RedbQueue {
     fn fetch(&self, user: &UserName, messages: &mut Vec<WaitingMessage>) -> Result<usize> {
         use redb::ReadableDatabase;
         let stored = self.database.begin_read()?.open_table(MESSAGES)?;
-        let (first, last) = (message_key(user, 0), message_key(user, u64::MAX));
+        let first = message_key(user, 0);
+        let last = message_key(user, u64::MAX);
         let mut bytes = 0;
         for entry in stored.range(first.as_slice()..=last.as_slice())? {
             let (key, value) = entry?;

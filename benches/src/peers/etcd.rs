@@ -79,7 +79,8 @@ struct EtcdCluster {
 impl EtcdCluster {
     /// Starts all nodes.
     fn start(dir: &Path) -> Result<Self> {
-        let (client_addresses, peer_addresses) = (free_addresses()?, free_addresses()?);
+        let client_addresses = free_addresses()?;
+        let peer_addresses = free_addresses()?;
         let servers = Vec::new();
         let mut cluster = Self { servers, client_addresses, peer_addresses, dir: dir.to_owned() };
         for node in 0..NODES {

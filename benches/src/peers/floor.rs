@@ -42,7 +42,8 @@ pub(crate) struct FloorRole {
 
 impl FloorServers {
     pub(crate) fn start<const NODES: usize>(dir: &Path) -> Result<Self> {
-        let (addresses, mut processes) = (free_addresses::<NODES>()?, Vec::new());
+        let addresses = free_addresses::<NODES>()?;
+        let mut processes = Vec::new();
         for (index, address) in addresses.into_iter().enumerate() {
             let followers = (index == NODES - 1).then(|| addresses[..index].to_vec());
             let role = FloorRole { address, dir: dir.join(index.to_string()), followers };
@@ -72,7 +73,8 @@ pub(crate) fn serve(role: &FloorRole) -> Result<()> {
 /// Syncs what arrives, and answers with the number of bytes that are durable.
 fn follow(mut leader: TcpStream, log: &mut RingLog) -> Result<()> {
     leader.set_nodelay(true)?;
-    let (mut input, mut durable) = (vec![0; WRITE_BYTES_MAX], 0_u64);
+    let mut input = vec![0; WRITE_BYTES_MAX];
+    let mut durable = 0_u64;
     while let read @ 1.. = leader.read(&mut input)? {
         log.append(&input[..read])?;
         durable += read as u64;
@@ -84,9 +86,12 @@ fn follow(mut leader: TcpStream, log: &mut RingLog) -> Result<()> {
 fn lead(listener: TcpListener, log: &mut RingLog, followers: &mut Followers) -> Result<()> {
     listener.set_nonblocking(true)?;
     let mut listener = mio::net::TcpListener::from_std(listener);
-    let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1_024));
+    let mut poll = Poll::new()?;
+    let mut events = Events::with_capacity(1_024);
     poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
-    let (mut clients, mut writes, mut buffer) = (Vec::new(), Vec::new(), vec![0; 64 << 10]);
+    let mut clients = Vec::new();
+    let mut writes = Vec::new();
+    let mut buffer = vec![0; 64 << 10];
     let value_reply = [format!("${}\r\n", VALUE.len()).as_bytes(), &VALUE, b"\r\n"].concat();
     loop {
         poll.poll(&mut events, None)?;
@@ -148,7 +153,8 @@ fn split_command(input: &[u8]) -> Option<(&[u8], &[u8])> {
         let digits = input.get(1..end.checked_sub(1)?)?.iter();
         Some((digits.fold(0, |sum, it| sum * 10 + usize::from(it & 15)), &input[end + 1..]))
     }
-    let ((words, mut rest), mut name) = (split_length(input)?, None);
+    let (words, mut rest) = split_length(input)?;
+    let mut name = None;
     for _ in 0..words {
         let (length, word) = split_length(rest)?;
         rest = word.get(length + 2..)?;
@@ -165,7 +171,8 @@ struct Followers {
 
 impl Followers {
     fn connect(addresses: &[SocketAddr]) -> Result<Self> {
-        let (poll, mut sockets) = (Poll::new()?, Vec::new());
+        let poll = Poll::new()?;
+        let mut sockets = Vec::new();
         for address in addresses {
             // The socket blocks. It is read only when it has something.
             let mut socket = mio::net::TcpStream::from_std(TcpStream::connect(address)?);
@@ -182,7 +189,8 @@ impl Followers {
     }
 
     fn wait_for_one(&mut self) -> Result<()> {
-        let (mut events, mut answers) = (Events::with_capacity(8), [0; 4_096]);
+        let mut events = Events::with_capacity(8);
+        let mut answers = [0; 4_096];
         let mut has_majority = self.sockets.is_empty();
         while !has_majority {
             self.poll.poll(&mut events, None)?;

@@ -35,7 +35,8 @@ impl PeerMessenger for Mosquitto {
     fn start(dir: &Path) -> Result<(PeerProcess, SocketAddr)> {
         let [address] = free_addresses()?;
         let config_path = dir.join("config");
-        let (port, host) = (address.port(), address.ip());
+        let port = address.port();
+        let host = address.ip();
         let config = format!(
             "listener {port} {host}\nallow_anonymous true\nmax_queued_messages 100000\n\
              set_tcp_nodelay true\nlog_type error\nuser root\n"
@@ -109,7 +110,9 @@ impl ChatProtocol for Mosquitto {
 /// Splits off a packet and returns its first byte and its content. `None` if it is incomplete.
 fn split_packet(input: &mut BytesMut) -> Option<(u8, BytesMut)> {
     let first_byte = *input.first()?;
-    let (mut length, mut shift, mut position) = (0_usize, 0, 1);
+    let mut length = 0_usize;
+    let mut shift = 0;
+    let mut position = 1;
     loop {
         let byte = *input.get(position)?;
         length |= usize::from(byte & 0x7f) << shift;

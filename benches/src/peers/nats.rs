@@ -192,7 +192,9 @@ fn publish_for(
 ) -> Result<Vec<Duration>> {
     let mut client = NatsClient::connect(address)?;
     let started = Instant::now();
-    let (mut sent, mut in_flight, mut latencies) = (0, 0, Vec::new());
+    let mut sent = 0;
+    let mut in_flight = 0;
+    let mut latencies = Vec::new();
     loop {
         while in_flight < in_flight_max && started.elapsed() < duration {
             let user = mix(sent * PUBLISHERS as u64 + publisher) % USERS;

@@ -97,7 +97,8 @@ impl RedisServer {
         let clients = (0..connections).map(|_| Ok((self.connect()?, None::<Instant>)));
         let mut clients = clients.collect::<Result<Vec<_>>>()?;
         let mut run_for = |duration, latencies: &mut Vec<Duration>| {
-            let (mut items, started) = (0, Instant::now());
+            let mut items = 0;
+            let started = Instant::now();
             while started.elapsed() < duration {
                 // While one client waits for its answers, the commands of the others are in flight.
                 for (client, sent) in &mut clients {

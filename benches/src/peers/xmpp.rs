@@ -35,9 +35,11 @@ impl PeerMessenger for Ejabberd {
     fn start(dir: &Path) -> Result<(PeerProcess, SocketAddr)> {
         let libraries = find_library_dir().ok_or(NotInstalled)?;
         let [address] = free_addresses()?;
-        let (config, spool) = (dir.join("ejabberd.yml"), dir.join("spool"));
+        let config = dir.join("ejabberd.yml");
+        let spool = dir.join("spool");
         std::fs::create_dir_all(&spool)?;
-        let (port, host) = (address.port(), address.ip());
+        let port = address.port();
+        let host = address.ip();
         std::fs::write(
             &config,
             format!(
@@ -105,7 +107,8 @@ impl ChatProtocol for Ejabberd {
             return Ok(Some(ChatPacket::Other));
         };
         let attribute = |prefix| find_text(&stanza, prefix, b'\'').context("a message has no head");
-        let (from, id) = (attribute(b" from='")?, attribute(b" id='")?);
+        let from = attribute(b" from='")?;
+        let id = attribute(b" id='")?;
         output.put_slice(b"<message to='");
         output.put_slice(from);
         output.put_slice(b"' type='chat'><received xmlns='urn:xmpp:receipts' id='");
@@ -158,7 +161,8 @@ mod tests {
 
     #[test]
     fn only_messages_are_answered_with_receipts() {
-        let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+        let mut input = BytesMut::new();
+        let mut output = BytesMut::new();
         let head = "<message xml:lang='en' to='u1@localhost/1' from='u2@localhost/9' type='chat' \
                     id='m7'>";
         input.put_slice(head.as_bytes());

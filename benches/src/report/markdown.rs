@@ -46,7 +46,8 @@ fn format_tables(entries: &[&ReportEntry]) -> String {
 /// Replaces the tables between the markers of a page. In a marker, `C5.rate` names one entry, and
 /// `C5.rate*` also those whose ids go on with a dot.
 pub(super) fn fill_page(page: &str, entries: &[ReportEntry]) -> Result<String> {
-    let (mut filled, mut rest) = (String::new(), page);
+    let mut filled = String::new();
+    let mut rest = page;
     while let Some((before, marker)) = rest.split_once(TABLES_START) {
         let (ids, tables) = marker.split_once("-->").context("a marker has no `-->`")?;
         let end = tables.split_once(TABLES_END);
@@ -116,7 +117,8 @@ fn format_loads(entries: &[&ReportEntry]) -> String {
                 format_value(figure(&load), "", &all, is_higher_better)
             };
             let rate = cell(true, |load| load.per_second);
-            let (p50, p99) = (cell(false, |load| load.p50_ms), cell(false, |load| load.p99_ms));
+            let p50 = cell(false, |load| load.p50_ms);
+            let p99 = cell(false, |load| load.p99_ms);
             format!("{rate} | {p50} | {p99} | {}", cell(false, |load| load.cpu_us))
         });
         let cells = cells.unwrap_or_else(|error| format!("{} | | |", format_error(error)));

@@ -92,8 +92,10 @@ pub(super) fn open_connections(
     arguments: &[&str],
 ) -> Result<BenchReport> {
     let deployment = FullDeployment::start(run, gateways as usize, security)?;
-    let (store, gateways) = (deployment.store_addresses(), deployment.gateway_addresses()?);
-    let (count, pids) = (count.to_string(), pid_list(&deployment.gateway_pids()));
+    let store = deployment.store_addresses();
+    let gateways = deployment.gateway_addresses()?;
+    let count = count.to_string();
+    let pids = pid_list(&deployment.gateway_pids());
     let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
     // Warm-up: the first connections cause one-time allocations.
     let warm_up = ["connections", "--count", "200", "--prefix", "warm", "--hold", "1"];

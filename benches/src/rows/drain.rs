@@ -88,7 +88,8 @@ fn measure_embedded_queues(_: &BenchRun, _: u64) -> [Result<Throughput>; 2] {
 }
 
 pub(super) fn drain_store(arguments: &DrainArguments) -> Result<Throughput> {
-    let (scratch, recipients) = (create_scratch_dir(&arguments.dir)?, arguments.recipients);
+    let scratch = create_scratch_dir(&arguments.dir)?;
+    let recipients = arguments.recipients;
     let store = Store::open(scratch.path(), Options::default())?;
     fill_mailboxes(&store, recipients)?;
     measure_batches(std::process::id(), recipients, |batch| drain_mailboxes(&store, batch))

@@ -70,7 +70,8 @@ impl DeviceRing {
         count: usize,
     ) -> Result<Self> {
         let gateway = deployment.gateway_addresses()?.parse()?;
-        let (key, trust) = (DatabaseKey::create(), Trust::authority(&deployment.authority())?);
+        let key = DatabaseKey::create();
+        let trust = Trust::authority(&deployment.authority())?;
         let options =
             DeviceOptions { trust: Some(trust), ..DeviceOptions::new("", 1, vec![gateway]) };
         let start = async |number| {

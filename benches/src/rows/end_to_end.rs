@@ -33,7 +33,8 @@ pub(super) const ROUNDS: u64 = 3;
 const DEVICES: u64 = 2_000;
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    let (mut entries, mut refused) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut refused = 0;
     for load in &LOADS {
         let runs = measure_in_turns(run, load)?;
         refused += runs.refused;

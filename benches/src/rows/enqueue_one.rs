@@ -47,7 +47,8 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         cluster.bench(&depth.arguments("enqueue", warm_up, seconds)).map(|run| run.throughput())
     };
     let deep = bench(DEEP, run.scaled_seconds(WARM_UP_SECONDS))?;
-    let (shallow, single) = (bench(SHALLOW, 1)?, bench(SINGLE, 1)?);
+    let shallow = bench(SHALLOW, 1)?;
+    let single = bench(SINGLE, 1)?;
     drop(cluster);
     let duration = Duration::from_secs(seconds);
     run.print_progress("C6: Redis");
@@ -98,7 +99,8 @@ fn measure_bare_write_us(run: &BenchRun) -> Result<f64> {
 fn measure_redis(run: &BenchRun, depth: LoadDepth, duration: Duration) -> Result<Throughput> {
     let scratch = run.scratch_dir()?;
     let server = RedisServer::start(scratch.path(), DURABLE)?;
-    let (mut sent, batch) = (0, depth.batch_items as u64);
+    let mut sent = 0;
+    let batch = depth.batch_items as u64;
     let push = |client: &mut RedisClient| {
         for n in sent..sent + batch {
             client.push_message(mix(n) % REDIS_STREAMS)?;

@@ -24,15 +24,14 @@ const SECONDS: u64 = 5;
 const USERS: u64 = 400_000;
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    let (seconds, users) = (run.scaled_seconds(SECONDS), run.scaled(USERS));
+    let seconds = run.scaled_seconds(SECONDS);
+    let users = run.scaled(USERS);
     let bench_locate = |users: u64| -> Result<Throughput> {
         run.print_progress(format_args!("C5: {users} users"));
         let mut arguments = DEEP.arguments("locate", run.scaled(WARM_UP_SECONDS), seconds);
         arguments.push(format!("--users={users}"));
-        let (cluster, runtime) = (
-            StoreCluster::start::<1>(run, StoreCluster::DEFAULT_SHARDS)?,
-            tokio::runtime::Runtime::new()?,
-        );
+        let cluster = StoreCluster::start::<1>(run, StoreCluster::DEFAULT_SHARDS)?;
+        let runtime = tokio::runtime::Runtime::new()?;
         let _gateway =
             runtime.block_on(add_keys_and_second_devices(&cluster.addresses(), users))?;
         Ok(cluster.bench(&arguments)?.throughput())
@@ -41,7 +40,8 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     run.print_progress("C5: Redis");
     let redis = measure_redis(run, users, Duration::from_secs(seconds));
     let redis = PeerOutcome::of_redis("MGET", redis);
-    let (own, costs) = (sizes[2], sizes.map(|size| 1e6 / size.per_second));
+    let own = sizes[2];
+    let costs = sizes.map(|size| 1e6 / size.per_second);
     Ok(vec![
         load("C5.rate", DEEP.describe("look-ups, one node"), own).peer_load(&redis),
         load("C5.times", "the same, relative to the peer", own)
@@ -59,7 +59,8 @@ fn measure_redis(run: &BenchRun, keys: u64, duration: Duration) -> Result<Throug
     let server = RedisServer::start(scratch.path(), IN_MEMORY)?;
     let mut client = server.connect()?;
     client.run_batches(keys, |client, n| client.push(&[b"SET", &user(n), &[b'v'; 2 * 48]]))?;
-    let (mut read, batch) = (0, DEEP.batch_items as u64);
+    let mut read = 0;
+    let batch = DEEP.batch_items as u64;
     let push = |client: &mut RedisClient| {
         let users: Vec<_> = (read..read + batch).map(|n| user(mix(n) % keys)).collect();
         let mut command: Vec<&[u8]> = vec![b"MGET"];

@@ -46,7 +46,8 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         appender.append_single(WRITES_PER_TURN)?;
     }
     let median_us = |latencies: &mut [Duration]| percentile(latencies, 0.5).as_secs_f64() * 1e6;
-    let (alone, bare) = (median_us(&mut appender.single_latencies), median_us(&mut bare.latencies));
+    let alone = median_us(&mut appender.single_latencies);
+    let bare = median_us(&mut bare.latencies);
     run.print_progress("C2: batches");
     // The first round creates segments, the second reuses them.
     appender.append_batches(512, run.scaled(BATCHES))?;
@@ -74,7 +75,8 @@ pub(super) struct BareWriter {
 
 impl BareWriter {
     pub(super) fn new(dir: &Path, is_direct: bool) -> Result<Self> {
-        let (files, path) = (RealFiles, dir.join("bare"));
+        let files = RealFiles;
+        let path = dir.join("bare");
         let file = files.open(&path, OpenMode::CreateNew)?;
         file.write_at(&vec![0; BARE_FILE_BYTES as usize], 0)?;
         file.sync_data()?;
@@ -126,7 +128,8 @@ impl Appender {
     fn append_batches(&mut self, batch_records: u64, batches: u64) -> Result<Throughput> {
         Throughput::measure(&[std::process::id()], |latencies| {
             let (sender, receiver) = mpsc::channel();
-            let (mut sent, mut done) = (0, 0);
+            let mut sent = 0;
+            let mut done = 0;
             while done < batches {
                 while sent < batches && sent - done < BATCHES_IN_FLIGHT {
                     let mut records: Vec<Record> =
@@ -135,7 +138,8 @@ impl Appender {
                         let index = self.next_index.saturating_sub(10 * batch_records).max(1);
                         records.push(Record::Purge { group: GROUP, upto: LogId::new(1, index) });
                     }
-                    let (sender, started) = (sender.clone(), Instant::now());
+                    let sender = sender.clone();
+                    let started = Instant::now();
                     let on_durable = move |result: Result<(), _>| {
                         // The receiver is gone if an earlier append failed.
                         let _ = sender.send(result.ok().map(|()| started.elapsed()));

@@ -99,8 +99,8 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let long_ten = measure_names(messages, 10, false, true)?;
     let ten = measure(messages, 10, false)?;
     let one = measure(messages, 1, false)?;
-    let (quarter, fourfold) =
-        (measure(messages / 4, 10, false)?, measure(messages * 4, 10, false)?);
+    let quarter = measure(messages / 4, 10, false)?;
+    let fourfold = measure(messages * 4, 10, false)?;
     let with_ids = measure(messages, 10, true)?;
     run.print_progress("C4: public keys");
     let users = run.scaled(USERS_WITH_KEYS);

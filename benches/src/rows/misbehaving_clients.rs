@@ -31,8 +31,10 @@ pub(super) fn measure(run: &BenchRun) -> Result<[ReportEntry; 2]> {
     let deployment = FullDeployment::start(run, 1, DeploymentSecurity::DeviceTls)?;
     let seconds = run.scaled_seconds(SECONDS).to_string();
     let load = ["--devices", "200", "--rate", "2000", "--warmup", "1", "--seconds", &seconds];
-    let (gateway, store) = (deployment.gateway_addresses()?, deployment.store_addresses());
-    let (mut calm, mut disturbed) = (Vec::new(), Vec::new());
+    let gateway = deployment.gateway_addresses()?;
+    let store = deployment.store_addresses();
+    let mut calm = Vec::new();
+    let mut disturbed = Vec::new();
     for _ in 0..run.scaled(ROUNDS).max(1) {
         calm.push(deployment.bench_messages(&load)?);
         disturbed.push(thread::scope(|scope| {
@@ -59,7 +61,8 @@ fn misbehave(gateway: &str, store: &str, is_done: impl Fn() -> bool) -> io::Resu
         (store, rapid_resets()),
         (store, header_flood()),
     ];
-    let (mut stalled, mut due) = (Vec::new(), Instant::now());
+    let mut stalled = Vec::new();
+    let mut due = Instant::now();
     while !is_done() {
         for (address, request) in &requests {
             send_until_closed(address, request)?;

@@ -75,7 +75,9 @@ fn measure_names(run: &BenchRun, has_long_names: bool) -> Result<Vec<ReportEntry
     let users = run.scaled(USERS);
     let measure = |map: &str, users: u64| -> Result<MapFigures> {
         run.print_progress(format_args!("C1: {map}, {users} users"));
-        let (map, lookups, dir) = (map.to_owned(), run.scaled(LOOKUPS), run.dir().to_owned());
+        let map = map.to_owned();
+        let lookups = run.scaled(LOOKUPS);
+        let dir = run.dir().to_owned();
         probe::run("session-map", &MapArguments { map, users, lookups, dir, has_long_names })
     };
     let sizes = [
@@ -300,7 +302,8 @@ fn look_up_batches<const N: usize>(
     lookups: u64,
     shard: &Shard,
 ) -> Result<u64> {
-    let (mut sum, mut found) = (0_u64, 0);
+    let mut sum = 0_u64;
+    let mut found = 0;
     for first in (0..lookups).step_by(BATCH_LOOKUPS) {
         let name = |index| sized_user(random_user(thread, first + index as u64, users));
         let names: [[u8; N]; BATCH_LOOKUPS] = std::array::from_fn(name);

@@ -74,7 +74,8 @@ pub(super) fn run_probe(arguments: &EmbeddedRun) -> Result<Vec<ReportEntry>> {
 
 fn measure_million(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let keys = run.scaled(KEYS);
-    let (few, own) = (measure_store::<Store>(run, keys / 10)?, measure_store::<Store>(run, keys)?);
+    let few = measure_store::<Store>(run, keys / 10)?;
+    let own = measure_store::<Store>(run, keys)?;
     let growth = vec![
         ReportEntry::tenfold_growth("C19.growth.get", "get", few[0], own[0]),
         ReportEntry::tenfold_growth("C19.growth.mapped", "mapped put", few[1], own[1]),
@@ -119,7 +120,8 @@ fn compare_with_bare_sync(run: &BenchRun) -> Result<ReportEntry> {
     while (puts.len() as u64) < run.scaled(SYNCED_PUTS) {
         bare.write(WRITES_PER_TURN)?;
         for _ in 0..WRITES_PER_TURN {
-            let (key, started) = (puts.len() as u64, Instant::now());
+            let key = puts.len() as u64;
+            let started = Instant::now();
             store.put_values(key..key + 1)?;
             puts.push(started.elapsed());
         }
@@ -169,7 +171,8 @@ fn measure_store<S: ExpiringStore>(run: &BenchRun, keys: u64) -> Result<LoadFigu
 /// The store's clock stands still while the store is filled.
 fn measure_expiry(run: &BenchRun, keys: u64) -> Result<Vec<ReportEntry>> {
     run.print_progress("C19: expiry");
-    let (scratch, clock) = (run.scratch_dir()?, Arc::new(ManualClock::at_unix_ms(STAMP_MS)));
+    let scratch = run.scratch_dir()?;
+    let clock = Arc::new(ManualClock::at_unix_ms(STAMP_MS));
     let options = Options { clock: clock.clone(), ..Options::default() };
     let store = Store::open_with(scratch.path(), options, Durability::Mapped)?;
     for key in 0..keys {
@@ -183,7 +186,8 @@ fn measure_expiry(run: &BenchRun, keys: u64) -> Result<Vec<ReportEntry>> {
         Ok(started.elapsed())
     };
     let mut calm = (0..keys / 10).map(|_| time_calls()).collect::<Result<Vec<_>>>()?;
-    let (started, mut during) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut during = Vec::new();
     while store.value_stats().values > 1 {
         ensure!(
             started.elapsed() < EXPIRY_TIMEOUT,

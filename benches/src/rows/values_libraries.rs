@@ -21,7 +21,8 @@ const UNLOCK: &str =
 const LOADS: [(&str, &str); 2] = [("hset", "HSET"), ("unlock", "a script that frees a lock")];
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    let (one, three) = (measure_cluster::<1>(run)?, measure_cluster::<3>(run)?);
+    let one = measure_cluster::<1>(run)?;
+    let three = measure_cluster::<3>(run)?;
     let redis = PeerOutcome::of_redis("synced", measure_redis(run));
     let mut entries = Vec::new();
     for (index, (id, description)) in LOADS.into_iter().enumerate() {
@@ -56,11 +57,13 @@ fn measure_redis(run: &BenchRun) -> Result<[Throughput; 2]> {
 }
 
 fn measure_server(run: &BenchRun, address: SocketAddr, pids: &[u32]) -> Result<[Throughput; 2]> {
-    let (requests, locks) = (run.scaled(REQUESTS), run.scaled(10 * REQUESTS));
+    let requests = run.scaled(REQUESTS);
+    let locks = run.scaled(10 * REQUESTS);
     RedisClient::connect(address)?.run_batches(locks, |client, number| {
         client.push(&[b"SET", format!("lock:{number:012}").as_bytes(), b"owner"])
     })?;
-    let (range, value) = (locks.to_string(), "v".repeat(VALUE.len()));
+    let range = locks.to_string();
+    let value = "v".repeat(VALUE.len());
     let measure = |command: &[&str]| {
         run_benchmark(address, pids, requests, [&["-c", "50", "-r", &range], command].concat())
     };

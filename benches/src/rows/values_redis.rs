@@ -175,7 +175,8 @@ impl RespServer<'_> {
     /// Writes every key that `redis-benchmark` asks for. Returns how long that took.
     fn fill(&self) -> Result<Duration> {
         self.run.print_progress(format_args!("C20: {} keys", self.keys));
-        let (mut client, started) = (RedisClient::connect(self.address)?, Instant::now());
+        let mut client = RedisClient::connect(self.address)?;
+        let started = Instant::now();
         client.run_batches(self.keys, |client, n| client.push(&[b"SET", &key_of(n), &VALUE]))?;
         Ok(started.elapsed())
     }
@@ -190,7 +191,9 @@ impl RespServer<'_> {
 
     fn measure_load(&self, load: &RespLoad) -> Result<Throughput> {
         let RespLoad { command, clients, pipeline, .. } = load;
-        let (requests, keys, bytes) = (self.run.scaled(load.requests), self.keys, VALUE.len());
+        let requests = self.run.scaled(load.requests);
+        let keys = self.keys;
+        let bytes = VALUE.len();
         let options = format!("-t {command} -c {clients} -P {pipeline} -r {keys} -d {bytes}");
         let figures = run_benchmark(self.address, &self.pids, requests, options.split(' '))?;
         self.run.print_progress(format_args!("C20: {command}, {clients} x {pipeline}: {figures}"));
@@ -201,13 +204,15 @@ impl RespServer<'_> {
         let mut client = RedisClient::connect(self.address)?;
         // Setting the expiries takes about as long as the fill.
         let delay = 2 * (fill_time + CALM_TIME);
-        let (begins, first_ms) = (Instant::now() + delay, unix_ms_after(delay));
+        let begins = Instant::now() + delay;
+        let first_ms = unix_ms_after(delay);
         client.run_batches(self.keys, |client, n| {
             client.push(&[b"PEXPIREAT", &key_of(n), (first_ms + n % 1_000).to_string().as_bytes()])
         })?;
         ensure!(Instant::now() < begins, "setting the expiries took more than {delay:?}");
         std::thread::sleep((begins - CALM_TIME).saturating_duration_since(Instant::now()));
-        let (mut calm, mut during) = (time_calls(&mut client, begins)?, Vec::new());
+        let mut calm = time_calls(&mut client, begins)?;
+        let mut during = Vec::new();
         let mut is_freed = false;
         while !is_freed {
             ensure!(begins.elapsed() < EXPIRY_TIMEOUT, "keys remain after {EXPIRY_TIMEOUT:?}");
@@ -221,7 +226,8 @@ impl RespServer<'_> {
         let summarize = |samples: &mut [Duration]| {
             [0.99, 1.0].map(|quantile| percentile(samples, quantile).as_secs_f64() * 1e3)
         };
-        let ([p99, max], [calm_p99, calm_max]) = (summarize(&mut during), summarize(&mut calm));
+        let [p99, max] = summarize(&mut during);
+        let [calm_p99, calm_max] = summarize(&mut calm);
         Ok([p99, max, calm_p99, calm_max, freed])
     }
 }

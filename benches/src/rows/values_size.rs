@@ -85,12 +85,14 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
 pub(super) fn fill(SessionStore { dir, keys }: &SessionStore) -> Result<FillFigures> {
     let store = Store::open_with(dir, Options::default(), Durability::Mapped)?;
     std::thread::sleep(SETTLE_TIME);
-    let (empty_bytes, before) = (store.usage()?.disk_bytes, own_anonymous_bytes()?);
+    let empty_bytes = store.usage()?.disk_bytes;
+    let before = own_anonymous_bytes()?;
     (0..*keys).try_for_each(|number| store.put(session_key(number), VALUE, TTL).map(drop))?;
     std::thread::sleep(SETTLE_TIME);
     let overhead_bytes = (own_anonymous_bytes()? - before) as f64 / *keys as f64 - SESSION_BYTES;
     let time_scan = |number| {
-        let (key, started) = (session_key(mix(number) % keys), Instant::now());
+        let key = session_key(mix(number) % keys);
+        let started = Instant::now();
         ensure!(store.values().scan(key, None, 1)?.len() == 1, "a value is missing");
         Ok(started.elapsed())
     };
@@ -114,7 +116,8 @@ pub(super) fn open(SessionStore { dir, keys }: &SessionStore) -> Result<f64> {
 fn measure_redis(run: &BenchRun, keys: u64) -> Result<(f64, f64)> {
     let scratch = run.scratch_dir()?;
     let server = RedisServer::start(scratch.path(), REDIS_OPTIONS)?;
-    let (mut client, before) = (server.connect()?, anonymous_bytes(server.pid())?);
+    let mut client = server.connect()?;
+    let before = anonymous_bytes(server.pid())?;
     client.run_batches(keys, |client, number| {
         client.push(&[b"SET", session_key(number).as_bytes(), &VALUE, b"EX", b"86400"])
     })?;

@@ -69,7 +69,8 @@ pub(super) struct WriteFigures {
 }
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    let (warm_up_messages, messages) = (run.scaled(WARM_UP_MESSAGES), run.scaled(MESSAGES));
+    let warm_up_messages = run.scaled(WARM_UP_MESSAGES);
+    let messages = run.scaled(MESSAGES);
     run.print_progress(format_args!("C10: {messages} messages"));
     let arguments = WriteArguments { dir: run.dir().to_owned(), warm_up_messages, messages };
     let figures: WriteFigures = probe::run("write-amplification", &arguments)?;
@@ -175,7 +176,8 @@ impl MessageTraffic {
                 commands.push(Command::Ack(Ack { device, epoch: 0, up_to_seq, seqs: Vec::new() }));
             }
         }
-        let (unacknowledged, mut numbers) = (&mut self.unacknowledged, batch);
+        let unacknowledged = &mut self.unacknowledged;
+        let mut numbers = batch;
         self.driver.apply_with(commands, |reply| {
             if let Reply::Enqueued(enqueued) = reply
                 && let Some(n) = numbers.next()

@@ -45,10 +45,11 @@ pub fn sign_up<const N: usize>(
 ) -> Vec<Command> {
     let user = Bytes::copy_from_slice(&sized_user::<N>(n));
     let sessions = &sessions(n)[..devices];
-    let (mut commands, mut push_token) = (Vec::new(), Bytes::from_static(PUSH_TOKEN));
+    let mut commands = Vec::new();
+    let mut push_token = Bytes::from_static(PUSH_TOKEN);
     for &(number, SessionRecord { gateway_id, incarnation, connection_id, .. }) in sessions {
-        let (device, push_token) =
-            (DeviceId::new(user.clone(), number), std::mem::take(&mut push_token));
+        let device = DeviceId::new(user.clone(), number);
+        let push_token = std::mem::take(&mut push_token);
         let keys =
             PublishKeys { device: device.clone(), one_time_keys: ONE_TIME_KEYS, keys: KEYS.into() };
         let claim = Claim { device, gateway_id, incarnation, connection_id, push_token };
@@ -56,7 +57,8 @@ pub fn sign_up<const N: usize>(
     }
     if let Some(list) = list {
         // Clients use the time as the version.
-        let (version, list) = (STAMP_MS, list.into());
+        let version = STAMP_MS;
+        let list = list.into();
         let list = SetDeviceList { user: user.clone(), previous_version: 0, version, list };
         let listed = SetListedDevices::new(user, version, sessions.iter().map(|it| it.0).collect());
         commands.extend([Command::SetDeviceList(list), Command::SetListedDevices(listed)]);

@@ -255,7 +255,8 @@ mod tests {
                 encode(frame, &mut stream).unwrap();
             }
             let decoder = Decoder::new();
-            let (mut buffer, mut seen) = (BytesMut::new(), Vec::new());
+            let mut buffer = BytesMut::new();
+            let mut seen = Vec::new();
             let mut cuts = cuts.into_iter().cycle();
             while !stream.is_empty() {
                 let piece = stream.split_to(cuts.next().unwrap().min(stream.len()));

@@ -36,7 +36,9 @@ pub fn commit(key: &[u8; KEY_BYTES], content: &ReportableContent) -> [u8; KEY_BY
 #[must_use]
 pub fn derive_content_key(file: &ReportedFile) -> [u8; KEY_BYTES] {
     let ReportedFile { name, media_type, bytes, thumbnail, sha256, seed } = file;
-    let (name, media_type, bytes) = (name.as_bytes(), media_type.as_bytes(), bytes.to_le_bytes());
+    let name = name.as_bytes();
+    let media_type = media_type.as_bytes();
+    let bytes = bytes.to_le_bytes();
     let fields = [&b"switchboard file"[..], name, media_type, &bytes, thumbnail, sha256];
     authenticate(seed, &fields).finalize().into_bytes().into()
 }

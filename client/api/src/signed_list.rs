@@ -165,7 +165,8 @@ mod tests {
         let devices = [1, 2].map(|device| ListedDevice { device, ..<_>::default() }).into();
         let replaced_keys = vec![vec![7; 16]];
         let list = ListContent { user: "bob".into(), version, devices, replaced_keys };
-        let (user_key, signature) = (vec![key; 32], vec![0; 64]);
+        let user_key = vec![key; 32];
+        let signature = vec![0; 64];
         let signed = SignedList { list: list.encode_to_vec(), user_key, signature };
         v1::DeviceList { version, signed: signed.encode_to_vec().into(), previous_version: 5 }
     }

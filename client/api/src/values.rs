@@ -64,7 +64,8 @@ impl ValueWrite {
     /// `first_id` on, so that it has few to remember. Pass 1 if their number is unknown.
     pub fn assign_ids(writes: &mut [Self], shards: u32, first_id: u128, sequence: u64) {
         // During a split, two neighbours share their memory of ids.
-        let (mut counts, pairs) = (BTreeMap::new(), shards / 2);
+        let mut counts = BTreeMap::new();
+        let pairs = shards / 2;
         // All ids share one allocation.
         let mut ids = BytesMut::with_capacity(writes.len() * size_of_val(&first_id));
         for write in writes.iter_mut().filter(|it| it.request_id.is_empty()) {

@@ -23,7 +23,8 @@ fn decrypt(answer: &Value) -> Option<Value> {
     let bytes = |field: &str| parse_hex(text(field)?);
     let key = |field: &str| <[u8; 32]>::try_from(bytes(field)?).ok();
     let records = answer["keyring"].as_array()?.iter().filter_map(|record| {
-        let (name, value) = (record["name"].as_str()?.into(), record["value"].as_str()?.into());
+        let name = record["name"].as_str()?.into();
+        let value = record["value"].as_str()?.into();
         Some(StoredRecord { name, value })
     });
     let mut keyring = Keyring::restore(records).ok()?;

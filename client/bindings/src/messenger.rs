@@ -48,7 +48,8 @@ impl Messenger {
         options: MessengerOptions,
         tokens: Option<Arc<dyn TokenProvider>>,
     ) -> Result<Self, MessengerError> {
-        let (key, device_options) = (options.parse_database_key()?, options.to_device_options()?);
+        let key = options.parse_database_key()?;
+        let device_options = options.to_device_options()?;
         let path = options.database;
         let (native, updates) = with_runtime(async {
             let Some(tokens) = tokens else {

@@ -33,7 +33,8 @@ fn get_or_start_runtime() -> Result<Handle, MessengerError> {
 pub(crate) async fn with_runtime<T, E: Into<MessengerError>>(
     future: impl Future<Output = Result<T, E>>,
 ) -> Result<T, MessengerError> {
-    let (handle, mut future) = (get_or_start_runtime()?, pin!(future));
+    let handle = get_or_start_runtime()?;
+    let mut future = pin!(future);
     poll_fn(|context| {
         let _entered = handle.enter();
         future.as_mut().poll(context).map_err(Into::into)

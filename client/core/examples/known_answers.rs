@@ -27,7 +27,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 fn create_known_answer(name: &str, kind: ContentKind) -> Result<Value, Box<dyn std::error::Error>> {
-    let (mut alice, mut bob) = (Keyring::new(2), Keyring::new(3));
+    let mut alice = Keyring::new(2);
+    let mut bob = Keyring::new(3);
     let key = bob.create_one_time_keys(1)[0];
     alice.start_session(b"bob", &bob.identity(), &key)?;
     let header = MessageHeader { message_id: ID, from_user: b"alice", from_device: 2 };

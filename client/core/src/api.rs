@@ -190,7 +190,8 @@ impl From<content::CustomContent> for CustomContent {
 impl From<Page> for HistoryPage {
     fn from(Page { messages, before, marks, annotations, .. }: Page) -> Self {
         let positions = |kind| MarkKind::positions(kind, &marks).map(|at| at as u32).collect();
-        let (gaps, key_changes) = (positions(MarkKind::Gap), positions(MarkKind::KeyChange));
+        let gaps = positions(MarkKind::Gap);
+        let key_changes = positions(MarkKind::KeyChange);
         Self {
             messages: messages.into_iter().zip(annotations).map(Message::from).collect(),
             before: before.map(u64::cast_signed),

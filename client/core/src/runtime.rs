@@ -188,8 +188,8 @@ impl Runtime {
         self.mark_undo_point();
         let is_reloaded = is_changed || failed.is_some();
         if is_reloaded {
-            let (records, unfinished) =
-                (store.records().await?, store.unfinished(&RESTORED_STATES).await?);
+            let records = store.records().await?;
+            let unfinished = store.unfinished(&RESTORED_STATES).await?;
             if let Some((held, was_draining)) = failed {
                 (self.is_draining, self.settings_repairs) = (was_draining, <_>::default());
                 self.messenger.reload(records, unfinished, held)?;
@@ -269,7 +269,8 @@ impl Runtime {
     ) -> Result<(), R::Error> {
         let mut outputs = VecDeque::from([(output, self.messenger.take_row_work())]);
         while let Some((output, RowWork { stamps, tasks, blocked, late })) = outputs.pop_front() {
-            let (MessengerOutput { changes, mut actions, events }, now_ms) = (output, self.now_ms);
+            let MessengerOutput { changes, mut actions, events } = output;
+            let now_ms = self.now_ms;
             let mut gaps = GapChanges::new(late);
             self.store_changes(store, changes, stamps, events, &mut gaps).await?;
             for user in &blocked {
@@ -337,7 +338,8 @@ impl Runtime {
         events: Vec<MessengerEvent>,
         gaps: &mut GapChanges,
     ) -> Result<(), R::Error> {
-        let (mut added, mut raised) = (Vec::<LocalMessage>::new(), Vec::new());
+        let mut added = Vec::<LocalMessage>::new();
+        let mut raised = Vec::new();
         for change in changes {
             match change {
                 Change::PutRecord(it) => self.change_record(it.name, Some(it.value)),

@@ -104,7 +104,8 @@ impl Connection {
         from: Option<IpAddr>,
     ) -> Result<Self, ConnectError> {
         let required_trust = || trust.ok_or(ConnectError::NoTrust);
-        let (mut is_resumed, mut quic_endpoint) = (false, None);
+        let mut is_resumed = false;
+        let mut quic_endpoint = None;
         let transport = match gateway {
             GatewayAddress::Tcp(authority) => FrameTransport::delimited(Box::new(
                 byte_stream::connect_tcp(authority, from).await?,

@@ -116,8 +116,9 @@ impl Messenger {
         key: &DatabaseKey,
         start: impl FnOnce(DeviceOptions) -> (Device, mpsc::Receiver<Event>),
     ) -> Result<(Self, mpsc::Receiver<Update>), MessengerError> {
-        let (user, device, connects) =
-            (options.user.to_vec(), options.device, options.start_online);
+        let user = options.user.to_vec();
+        let device = options.device;
+        let connects = options.start_online;
         // A login replaces the previous session of the device, so connect only after the database
         // is open.
         let connection = start(DeviceOptions { manual_ack: true, start_online: false, ..options });
@@ -177,8 +178,8 @@ impl Messenger {
         let (calls, queued_calls) = mpsc::channel(CALLS_QUEUED_MAX);
         let (update_sender, updates) = mpsc::channel(EVENTS_MAX);
         let (stop, stop_request) = watch::channel(());
-        let (reader, file_queue) =
-            (Arc::new(Mutex::new(Some(reader))), Arc::<FileQueue>::default());
+        let reader = Arc::new(Mutex::new(Some(reader)));
+        let file_queue = Arc::<FileQueue>::default();
         let is_online = file_queue.is_online.clone();
         let messenger = Self { user, calls, stop, device: connection.clone(), reader, file_queue };
         tokio::spawn(FileSender::new(&messenger, update_sender.clone()).run());
@@ -275,7 +276,8 @@ impl Messenger {
         to_user: impl Into<Vec<u8>>,
         body: MessageBody,
     ) -> Result<[u8; 16], MessengerError> {
-        let (to_user, message_id) = (to_user.into(), new_message_id());
+        let to_user = to_user.into();
+        let message_id = new_message_id();
         validate::user(&to_user).map_err(MessengerError::InvalidUser)?;
         body.check_for_sending()
             .map_err(|error| MessengerError::NotStored { reason: error.to_string() })?;

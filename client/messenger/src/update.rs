@@ -74,7 +74,8 @@ pub struct QueuedFile {
 impl QueuedFile {
     pub(crate) fn new(message_id: [u8; 16], description: FileDescription, sent_bytes: u64) -> Self {
         let FileDescription { to_user, file, caption, failure, .. } = description;
-        let (name, bytes) = (file.name, file.bytes);
+        let name = file.name;
+        let bytes = file.bytes;
         Self { message_id, to_user, name, caption, bytes, sent_bytes, failure }
     }
 }

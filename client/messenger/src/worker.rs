@@ -99,12 +99,14 @@ impl Worker {
     /// Passes updates to the application until a transaction is due. Returns `None` if the worker
     /// has to stop.
     async fn collect(&mut self, runtime: &Runtime) -> Option<(Vec<Input>, Vec<QueuedCall>)> {
-        let (mut inputs, mut calls) = (Vec::new(), Vec::new());
+        let mut inputs = Vec::new();
+        let mut calls = Vec::new();
         let is_retrying = runtime.is_retrying();
         let mut timer = std::pin::pin!(sleep(runtime.wake_after(unix_ms())));
         loop {
             let has_updates = !self.queued.is_empty();
-            let (queued, updates) = (&mut self.queued, &self.updates);
+            let queued = &mut self.queued;
+            let updates = &self.updates;
             let pass_update = async {
                 let permit = updates.reserve().await.ok()?;
                 queued.pop_front().map(|update| permit.send(update))

@@ -86,7 +86,8 @@ impl ClientCore {
     ) -> Result<Vec<<M::Response as BatchResponse>::ItemResult>, Error> {
         validate::at_most("items", items.len(), ITEMS_PER_BATCH_MAX)?;
         let count = items.len();
-        let (mut calls, mut positions_by_call) = (Vec::new(), Vec::new());
+        let mut calls = Vec::new();
+        let mut positions_by_call = Vec::new();
         for NodeBatch { node, items, positions } in split_by_node(&self.routes(), items, 0, &user) {
             let user = items.first().map(&user).unwrap_or_default().to_vec();
             let call = OutgoingCall::unary::<M>(Arc::new(build_request(items)));
@@ -121,7 +122,8 @@ impl ClientCore {
             calls.into_iter().map(|(call, target)| self.call_with_retries(policy, call, target));
         let calls = join_all(calls);
         Box::pin(async move {
-            let (mut responses, mut rejection) = (Vec::new(), None);
+            let mut responses = Vec::new();
+            let mut rejection = None;
             for result in calls.await {
                 match result {
                     Ok(response) => responses.push(Some(response)),

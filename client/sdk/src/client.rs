@@ -118,7 +118,8 @@ impl Client {
     /// Asks a node for the shard map. See `ClusterService.ShardMap`.
     pub async fn shard_map(&self) -> Result<v1::ShardMapResponse, Error> {
         let request = v1::ShardMapRequest {};
-        let (rpc, policy) = (ClusterService::ShardMap, RetryPolicy::WhenSlow);
+        let rpc = ClusterService::ShardMap;
+        let policy = RetryPolicy::WhenSlow;
         self.core.call_any_member(rpc, policy, request, |map| map.shards == 0).await
     }
 

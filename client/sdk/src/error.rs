@@ -180,7 +180,8 @@ mod tests {
         let wait = Duration::from_millis(120);
         let details = ErrorDetails::with_retry_info(Some(wait));
         let status = Status::with_error_details(Code::Unavailable, "no leader", details);
-        let (reason, message) = (String::new(), "no leader".to_owned());
+        let reason = String::new();
+        let message = "no leader".to_owned();
         assert_eq!(from_status(&status), Error::Retryable { reason, retry_after: wait, message });
     }
 

@@ -214,7 +214,8 @@ fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Er
     }
     let keep_alive =
         KeepAlive { interval: options.keep_alive, timeout: options.keep_alive_timeout };
-    let (timeout, credentials) = (options.connect_timeout, &options.credentials);
+    let timeout = options.connect_timeout;
+    let credentials = &options.credentials;
     let endpoint = switchboard_transport::endpoint(address, timeout, keep_alive, credentials)
         .map_err(|_| invalid())?;
     Ok(endpoint.through_pipe(pipe).windows(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES))

@@ -194,7 +194,8 @@ async fn watch_processes_at(
     let mut client = node.gateways();
     let opening = client.watch(WatchGatewaysRequest { kind: kind.into(), accepts_changes: true });
     let mut stream = open_stream(core.options.stall_timeout, opening).await?;
-    let (mut received, mut live) = (false, BTreeMap::new());
+    let mut received = false;
+    let mut live = BTreeMap::new();
     while let Some(response) = stream.message().await? {
         received = true;
         live.retain(|id, _| response.is_change && !response.ended_ids.contains(id));

@@ -129,8 +129,9 @@ impl AccessCommand {
         let mut summary = ReportSummary::default();
         let request = if let AccessAction::Report { message_ids, reason } = &self.action {
             summary.unproven = message_ids.clone().unwrap_or_default();
-            let (id, reported_user, reason) =
-                (new_message_id().to_vec().into(), self.user.clone(), reason.clone());
+            let id = new_message_id().to_vec().into();
+            let reported_user = self.user.clone();
+            let reason = reason.clone();
             let report = Report { id, reporter: own_user, reported_user, reason, ..<_>::default() };
             validate::report(&report).map(|()| Request::Report(report))
         } else {
@@ -156,7 +157,8 @@ impl AccessCommand {
     }
 
     pub(super) fn format(&self, summary: &ReportSummary) -> String {
-        let (user, included) = (format_user(&self.user), summary.included.len());
+        let user = format_user(&self.user);
+        let included = summary.included.len();
         match self.action {
             AccessAction::Block => return format!("blocked {user}"),
             AccessAction::Unblock => return format!("unblocked {user}"),
@@ -177,7 +179,8 @@ impl AccessCommand {
         summary: &ReportSummary,
         output: OutputFormat,
     ) -> Result<(), CommandError> {
-        let (user, text) = (format_user(&self.user), self.format(summary));
+        let user = format_user(&self.user);
+        let text = self.format(summary);
         if !matches!(self.action, AccessAction::Report { .. }) {
             return output
                 .print(&object! { user, blocked: self.action == AccessAction::Block }, |_| text);

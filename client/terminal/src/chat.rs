@@ -116,7 +116,8 @@ async fn converse<C: Conversation>(
 ) -> Result<(), CommandError> {
     conversation.show_start(console).await?;
     conversation.report_seen().await?;
-    let (mut quit_at, mut has_skipped_line) = (None, false);
+    let mut quit_at = None;
+    let mut has_skipped_line = false;
     // After the last line, the command waits until everything is sent.
     while quit_at.is_none()
         || conversation.has_unsent().await?

@@ -67,7 +67,8 @@ pub(super) struct EncryptedDevice {
 
 impl EncryptedDevice {
     pub(super) async fn open(mut login: DeviceLogin, data: &Path) -> Result<Self, CommandError> {
-        let (user, device) = (login.options.user.to_vec(), login.options.device);
+        let user = login.options.user.to_vec();
+        let device = login.options.device;
         login.options.start_online = false;
         let key = key_file::read_or_create(data)?;
         let turn = ConnectionLock::new(data)?;

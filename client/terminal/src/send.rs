@@ -84,7 +84,8 @@ impl DeviceSendArgs {
                 )
             })?
             .map_err(CommandError::new)?;
-        let (message_id, at_ms) = (format_id(&message_id), accepted.at_ms);
+        let message_id = format_id(&message_id);
+        let at_ms = accepted.at_ms;
         let row = row![message_id, format_time(at_ms)];
         let sent = object! { message_id, at_ms, duplicate: accepted.duplicate };
         output.print_row(&sent, ["sent", "at"], row)

@@ -125,7 +125,8 @@ impl Service<Uri> for TlsConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (connecting, files) = (self.tcp.call(uri.clone()), self.files.clone());
+        let connecting = self.tcp.call(uri.clone());
+        let files = self.files.clone();
         Box::pin(async move {
             // A URI has IPv6 addresses in brackets.
             let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);

@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn waits_grow_within_bounds_and_respect_the_minimum() {
-        let (base, max) = (Duration::from_millis(10), Duration::from_secs(1));
+        let base = Duration::from_millis(10);
+        let max = Duration::from_secs(1);
         let mut backoff = Backoff::new(base, max);
         for attempt in 0..40 {
             let wait = backoff.next_at_least(Duration::ZERO);

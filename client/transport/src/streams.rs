@@ -279,7 +279,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_response_is_overdue_after_the_longest_wait() {
         let source = RequestSource::new(PairQueue::default());
-        let (started, wait_max) = (Instant::now(), Duration::from_secs(5));
+        let started = Instant::now();
+        let wait_max = Duration::from_secs(5);
         let none_in_flight = source.response_overdue(wait_max, |_| None);
         assert!(tokio::time::timeout(10 * wait_max, none_in_flight).await.is_err());
         let sent_at = Instant::now();

@@ -32,7 +32,8 @@ macro_rules! dispatch_calls {
         $_defaults:tt $_output:tt $_body:tt
     )*) => {
         fn dispatch(core: &mut DeviceCore, name: &str, args: &Array, id: &str) -> Result<JsValue, String> {
-            let (is_called, mut args) = (|known| name == script_name(known), args.iter());
+            let is_called = |known| name == script_name(known);
+            let mut args = args.iter();
             $(if is_called(stringify!($name)) {
                 $(let $argument = FromScript::from_js(args.next().into())?;)*
                 return Ok(dispatch_calls!(@$section core id $name $($argument)*));

@@ -111,7 +111,8 @@ impl DeviceCore {
     /// which do not wait for one.
     #[wasm_bindgen(js_name = takeConnectionEvents, unchecked_return_type = "unknown[]")]
     pub fn take_connection_events(&mut self) -> Array {
-        let (events, mut inbox) = (Array::new(), self.inbox.lock());
+        let events = Array::new();
+        let mut inbox = self.inbox.lock();
         while let Some(event) = self.protocol.take_event() {
             if let Some(event) = connection_event_to_js(&event) {
                 events.push(&event);

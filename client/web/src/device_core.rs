@@ -110,9 +110,11 @@ impl DeviceCore {
     /// Handles inputs and calls. The result has an entry for each call: its result, or an `Error`
     /// if it was refused.
     pub fn transact(&mut self) -> Task {
-        let (inputs, calls) = (self.take_inputs(), std::mem::take(&mut self.calls));
+        let inputs = self.take_inputs();
+        let calls = std::mem::take(&mut self.calls);
         let to_results = std::mem::take(&mut self.to_results);
-        let (runtime, cipher) = (self.runtime.clone(), self.cipher.clone());
+        let runtime = self.runtime.clone();
+        let cipher = self.cipher.clone();
         Task::new(async move {
             let store = Store::new(ScriptRows, cipher.as_ref().as_ref());
             let mut runtime = runtime.borrow_mut();

@@ -31,7 +31,8 @@ pub fn open_envelope(
         agreement_key: (*agreement_key).into(),
         signing_key: Ed25519PublicKey::from_slice(signing_key)?,
     };
-    let (message_id, from_user) = (message_id.try_into()?, from_user.as_bytes());
+    let message_id = message_id.try_into()?;
+    let from_user = from_user.as_bytes();
     let header = MessageHeader { message_id, from_user, from_device };
     let to_record = |it: &JsValue| StoredRecord {
         name: text_field(it, "name"),

@@ -90,8 +90,8 @@ pub fn remove_metadata(file: Vec<u8>) -> Result<Vec<u8>, JsError> {
 }
 
 fn to_attachment(value: &JsValue) -> Attachment {
-    let (mut file, number) =
-        (Attachment::default(), |name| to_number(&field(value, name)).unwrap_or(0));
+    let mut file = Attachment::default();
+    let number = |name| to_number(&field(value, name)).unwrap_or(0);
     (file.name, file.media_type) = (text_field(value, "name"), text_field(value, "mediaType"));
     (file.bytes, file.width, file.height) =
         (number("bytes"), number("width") as u32, number("height") as u32);
@@ -140,7 +140,8 @@ impl DeviceCore {
         chunk: &[u8],
         may_hold: bool,
     ) {
-        let (file, transfers) = (to_attachment(file), self.transfers.clone());
+        let file = to_attachment(file);
+        let transfers = self.transfers.clone();
         let operation = Operation::try_from(operation).unwrap_or_default();
         let request = match may_hold {
             true => file.holdable_write(index, chunk),

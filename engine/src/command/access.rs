@@ -194,7 +194,8 @@ impl AccessCommand {
                     .list(2, |it| Ok((decode_user(it)?, it.bool("recipient flag")?)))?,
             }),
             ADD_REPORT => {
-                let (id, len) = (reader.array()?, reader.count(1)?);
+                let id = reader.array()?;
+                let len = reader.count(1)?;
                 Self::AddReport(id, reader.bytes(len)?)
             }
             REMOVE_REPORT => Self::RemoveReport(reader.array()?),

@@ -56,7 +56,9 @@ impl CellGateways {
     /// # Errors
     /// Also if the ids do not ascend.
     pub fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let (at, version, last_incarnation) = (reader.offset(), reader.u64()?, reader.u64()?);
+        let at = reader.offset();
+        let version = reader.u64()?;
+        let last_incarnation = reader.u64()?;
         let live = reader.list(4 + 8 + 2, |it| {
             Ok((it.u32()?, (it.u64()?, it.string("address", ADDRESS_BYTES_MAX)?)))
         })?;

@@ -79,7 +79,8 @@ impl Rules {
     }
 
     pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let (mailbox_messages_max, mailbox_bytes_max) = (reader.u32()?, reader.u64()?);
+        let mailbox_messages_max = reader.u32()?;
+        let mailbox_bytes_max = reader.u64()?;
         let devices = reader.u16()?;
         Ok(Self {
             mailbox_messages_max,
@@ -168,7 +169,8 @@ mod tests {
     fn dropping_the_oldest_is_one_bit_that_is_clear_by_default() {
         let rules = Rules::default();
         let changed = Rules { drop_oldest: true, ..rules };
-        let (before, after) = (encode_to_bytes(&rules), encode_to_bytes(&changed));
+        let before = encode_to_bytes(&rules);
+        let after = encode_to_bytes(&changed);
         let xor: Vec<u8> = before.iter().zip(&after).map(|(a, b)| a ^ b).collect();
         assert_eq!((xor[13], xor.iter().filter(|byte| **byte != 0).count()), (0x80, 1));
         assert_eq!(Rules::decode(&mut ByteReader::new(after.freeze())), Ok(changed));

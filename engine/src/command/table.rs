@@ -58,7 +58,8 @@ macro_rules! commands {
 
             #[deny(unreachable_patterns, reason = "each tag stands for one command")]
             fn decode(reader: &mut ByteReader) -> Result<DecodedCommand, DecodeError> {
-                let (at, mut record) = (reader.offset(), None);
+                let at = reader.offset();
+                let mut record = None;
                 let command = match reader.u8()? {
                     $($tag => Self::$name $(($(<$type>::decode(reader)?.split(&mut record)),+))?,)+
                     tag => return Err(DecodeError::Tag { what: "command", tag, at }),

@@ -151,7 +151,8 @@ impl WriteValue {
     #[must_use]
     #[inline]
     pub fn new(key: ValueKey, operation: ValueOperation, expiry: Expiry) -> Self {
-        let (condition, memory_bytes_max) = (ValueCondition::Always, VALUE_MEMORY_BYTES_MAX);
+        let condition = ValueCondition::Always;
+        let memory_bytes_max = VALUE_MEMORY_BYTES_MAX;
         Self {
             key,
             operation,
@@ -302,7 +303,8 @@ impl WriteValue {
         };
         let if_version = reader.optional("version flag", ByteReader::varint)?;
         let condition = ValueCondition::decode(reader)?;
-        let (at, flags) = (reader.offset(), reader.u8()?);
+        let at = reader.offset();
+        let flags = reader.u8()?;
         if flags > HAS_REQUEST | COUNTS_COMPACTLY {
             return Err(DecodeError::Tag { what: "flags of a write", tag: flags, at });
         }
@@ -314,7 +316,8 @@ impl WriteValue {
         let operation = match (reader.offset(), reader.u8()?) {
             (_, 0) => {
                 let len = reader.u32()?;
-                let (offset, data) = (reader.offset() as u32, reader.bytes(len as usize)?);
+                let offset = reader.offset() as u32;
+                let data = reader.bytes(len as usize)?;
                 let locate = || RecordRef { offset, len, crc: crc32fast::hash(&data) };
                 record = (data.len() > SMALL_VALUE_BYTES_MAX).then(locate);
                 ValueOperation::Put(data)
@@ -324,7 +327,8 @@ impl WriteValue {
             (_, 3) => ValueOperation::Increment(i64::from_le_bytes(reader.array()?)),
             (_, 4) => ValueOperation::DeleteAll,
             (_, 5) => {
-                let (kind, action) = (ValueKind::decode(reader)?, FieldAction::decode(reader)?);
+                let kind = ValueKind::decode(reader)?;
+                let action = FieldAction::decode(reader)?;
                 let len = reader.u32()? as usize;
                 ValueOperation::Fields(kind, action, Fields::read(reader, len)?)
             }

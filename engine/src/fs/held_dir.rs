@@ -40,7 +40,8 @@ impl HeldDir {
     }
 
     fn open_file(&self, path: &Path, flags: OFlags) -> io::Result<File> {
-        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o600));
+        let flags = flags | OFlags::CLOEXEC;
+        let mode = Mode::from_raw_mode(0o600);
         let open = || rustix::fs::openat(&self.dir, self.relative(path), flags, mode);
         Ok(rustix::io::retry_on_intr(open)?.into())
     }
@@ -117,7 +118,8 @@ impl Files for HeldDir {
         if dir != self.path {
             return self.with_dir(dir, os::space_free_at);
         }
-        let (now, (last_bytes, valid_until)) = (os::monotonic_time(), *self.ample_space.lock());
+        let now = os::monotonic_time();
+        let (last_bytes, valid_until) = *self.ample_space.lock();
         if now < valid_until {
             return Ok(last_bytes);
         }

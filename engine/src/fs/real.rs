@@ -249,7 +249,8 @@ mod tests {
     #[test]
     fn a_file_that_is_open_and_mapped_can_be_renamed_and_removed_and_its_name_reused() {
         let dir = tempfile::tempdir().unwrap();
-        let (first, second) = (dir.path().join("first"), dir.path().join("second"));
+        let first = dir.path().join("first");
+        let second = dir.path().join("second");
         let file = create_file(&first, b"old");
         let map = file.map().unwrap();
         RealFiles.rename(&first, &second).unwrap();
@@ -269,8 +270,8 @@ mod tests {
     fn a_removed_file_is_freed_in_parts_unless_a_copy_has_a_hard_link_to_it() {
         let dir = tempfile::tempdir().unwrap();
         let paths = ["file", "link"].map(|name| dir.path().join(name));
-        let (file, bytes) =
-            (create_file(&paths[0], b""), 2 * crate::limits::HURRIED_DISK_PIECE_BYTES);
+        let file = create_file(&paths[0], b"");
+        let bytes = 2 * crate::limits::HURRIED_DISK_PIECE_BYTES;
         file.set_size(bytes).unwrap();
         fs::hard_link(&paths[0], &paths[1]).unwrap();
         for (path, size) in paths.iter().zip([bytes, 0]) {
@@ -287,7 +288,8 @@ mod tests {
         std::thread::scope(|scope| {
             for thread in 0..4_u8 {
                 scope.spawn(move || {
-                    let (offset, mut read) = (u64::from(thread) * 2, [0; 2]);
+                    let offset = u64::from(thread) * 2;
+                    let mut read = [0; 2];
                     for round in 0..=u8::MAX {
                         file.write_at(&[thread, round], offset).unwrap();
                         file.read_at(&mut read, offset).unwrap();

@@ -163,7 +163,8 @@ fn push_in_frames(
     frame_bytes_max: u64,
 ) {
     let records_bytes_max = frame_bytes_max - FRAME_HEADER_BYTES as u64;
-    let (mut frame, mut bytes) = (Vec::new(), 0);
+    let mut frame = Vec::new();
+    let mut bytes = 0;
     for record in records {
         if bytes + record.encoded_len() > records_bytes_max {
             let records = std::mem::take(&mut frame);

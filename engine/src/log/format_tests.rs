@@ -196,7 +196,10 @@ fn any_group_state() -> impl Strategy<Value = GroupState> {
     let vote = option::of(vec(any::<u8>(), 0..256).prop_map(Bytes::from));
     let ids = vec(option::of(any_log_id()), 4);
     (any::<u32>(), vote, ids, option::of(any::<u64>())).prop_map(|(life, vote, ids, first)| {
-        let (committed, purged, checkpoint, last) = (ids[0], ids[1], ids[2], ids[3]);
+        let committed = ids[0];
+        let purged = ids[1];
+        let checkpoint = ids[2];
+        let last = ids[3];
         GroupState { life, vote, committed, purged, checkpoint, first, last }
     })
 }

@@ -155,7 +155,8 @@ impl LogIndex {
         self.written_until = self.written_until.max(last_number);
         let Some(group) = self.groups.get_mut(&id) else { return };
         for (nth, offset) in (0..).zip(offsets) {
-            let (index, number) = (first_index + nth, first_number + nth);
+            let index = first_index + nth;
+            let number = first_number + nth;
             group.set_entry_location(index, number, segment, offset, &mut self.last_entry_end);
         }
     }

@@ -141,7 +141,8 @@ pub(super) fn decode(records: &[u8]) -> Result<SegmentHeader, SegmentHeaderError
         return Err(SegmentHeaderError::Structure("does not start with an origin record"));
     }
     let mut reader = ByteReader::new(Bytes::copy_from_slice(origin.payload));
-    let (disk_id, segment_bytes) = (reader.array()?, reader.u64()?);
+    let disk_id = reader.array()?;
+    let segment_bytes = reader.u64()?;
     reader.expect_end()?;
     let mut groups = BTreeMap::new();
     while !records.is_empty() {
@@ -173,7 +174,10 @@ fn decode_group_state(life: u32, payload: &[u8]) -> Result<GroupState, DecodeErr
     let mut id = |bit| {
         has(bit).then(|| Ok::<_, DecodeError>(LogId::new(reader.u64()?, reader.u64()?))).transpose()
     };
-    let (committed, purged, checkpoint, last) = (id(1)?, id(2)?, id(3)?, id(4)?);
+    let committed = id(1)?;
+    let purged = id(2)?;
+    let checkpoint = id(3)?;
+    let last = id(4)?;
     let first = has(5).then(|| reader.u64()).transpose()?;
     reader.expect_end()?;
     Ok(GroupState { life, vote, committed, purged, checkpoint, first, last })

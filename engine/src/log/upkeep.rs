@@ -189,7 +189,8 @@ impl Log {
     #[must_use]
     pub fn begin_renewal(&self) -> bool {
         let _job = self.budget().begin_job(Urgency::Normal, 0);
-        let (shared, pool) = (self.shared(), &self.shared().segment_pool);
+        let shared = self.shared();
+        let pool = &self.shared().segment_pool;
         shared.retry_segment_if_stepped();
         self.wait_for_pool();
         // The log must not give up its last spare segment.

@@ -178,7 +178,8 @@ impl FrameWriter {
         let place = LogPlace { segment: self.sequence(), offset: self.end };
         // Everything before this frame is synced.
         let durable_until = place;
-        let (kind, seed) = (FrameKind::Records, crc_seed(&shared.disk_id));
+        let kind = FrameKind::Records;
+        let seed = crc_seed(&shared.disk_id);
         let crc = frame.finish(kind, place, durable_until, self.last_frame_crc, seed);
         let written = self.output.write(&self.active.file, &buffer, self.end);
         self.end += buffer.len() as u64;
@@ -201,7 +202,8 @@ impl FrameWriter {
         let segment = self.sequence();
         for run in records.chunk_by(|(before, _), (after, _)| before.is_followed_by(after)) {
             let (Some((first, _)), Some((last, _))) = (run.first(), run.last()) else { continue };
-            let (group, life) = (first.group, first.life);
+            let group = first.group;
+            let life = first.life;
             let applied = match (&first.change, &last.change) {
                 (GroupChange::Entry { id: first, .. }, GroupChange::Entry { id: last, .. }) => {
                     self.durable_groups.apply_entries(group, life, first.index, *last, segment)

@@ -35,7 +35,8 @@ impl Shard {
             let has_dead = |file, _, dead_bytes| {
                 file < first_new_file && dead_bytes > 0 && !planted::DEAD_BODIES_STAY.is_planted()
             };
-            let (sizes, usage) = (self.body_files.read_plain_sizes()?, self.count_body_records());
+            let sizes = self.body_files.read_plain_sizes()?;
+            let usage = self.count_body_records();
             let (files, is_all) = usage.choose_to_rewrite(&sizes, self.room_to_rewrite(), has_dead);
             let is_saved = self.checkpoint_meta().is_some_and(|newest| newest.at >= applied)
                 && !self.checkpoint_files.has_unadopted();
@@ -56,7 +57,8 @@ impl Shard {
     }
 
     fn count_body_records(&self) -> BodyFileUsage {
-        let (snapshot, mut usage) = (self.snapshot(), BodyFileUsage::default());
+        let snapshot = self.snapshot();
+        let mut usage = BodyFileUsage::default();
         for bucket in 0..USER_BUCKETS {
             snapshot.visit(bucket, |_, user| usage.add_user(user, snapshot.header.log_time_ms));
         }

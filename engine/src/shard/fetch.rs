@@ -189,7 +189,8 @@ impl Shard {
         message: &QueuedMessage,
         pinned: &PinnedBody,
     ) -> Result<Bytes, FetchError> {
-        let (len, crc) = (message.record_len(), message.crc);
+        let len = message.record_len();
+        let crc = message.crc;
         match (pinned, message.location()) {
             (PinnedBody::InLog(entry), MessageLocation::InLog { offset, .. }) => {
                 Ok(entry.part(offset as usize, len, crc)?)

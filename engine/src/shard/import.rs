@@ -321,7 +321,8 @@ impl Shard {
     ) -> Result<ReplicatedState, ImportError> {
         // The writer needs the format of the export, which is known only after its header is read.
         // So the writer is created at the first record.
-        let (format, mut writer) = (Cell::new(0), None);
+        let format = Cell::new(0);
+        let mut writer = None;
         let on_accepted = Cell::new(Some(on_accepted));
         let check_header = |header: &GroupHeader| {
             format.set(header.format);

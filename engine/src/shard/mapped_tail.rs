@@ -122,7 +122,8 @@ impl MappedTail {
         if is_short && log.has_newest_mark() {
             let what =
                 "the file was truncated; without it, the store opens but may lack the last writes";
-            let (dir, offset) = (dir.to_owned(), bytes.len() as u64);
+            let dir = dir.to_owned();
+            let offset = bytes.len() as u64;
             return Err(LogOpenError::Corrupt { dir, file: path, offset, what: what.into() });
         }
         let mut reader = ByteReader::new(bytes.into());
@@ -145,7 +146,8 @@ impl MappedTail {
 }
 
 fn read_record(reader: &mut ByteReader) -> Option<(u64, Bytes)> {
-    let (len, crc) = (reader.count(1).ok()?, reader.u32().ok()?);
+    let len = reader.count(1).ok()?;
+    let crc = reader.u32().ok()?;
     let rest = reader.bytes(8 + len).ok().filter(|it| crc32fast::hash(it) == crc)?;
     Some((u64::from_le_bytes(*rest.first_chunk()?), rest.slice(8..)))
 }

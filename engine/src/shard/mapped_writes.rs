@@ -56,7 +56,8 @@ impl Shard {
     }
 
     pub(crate) fn build_entry(group: crate::GroupId, index: u64, payload: Bytes) -> Record {
-        let (log_id, payload) = (LogId::new(TERM, index), EntryPayload::Commands(payload));
+        let log_id = LogId::new(TERM, index);
+        let payload = EntryPayload::Commands(payload);
         Record::Entry { group, log_id, payload }
     }
 
@@ -141,7 +142,8 @@ impl Shard {
                 self.open_entry(writer, now_ms, is_paced, len)?
             }
         };
-        let (place, offset) = (writer.builder.len(), writer.builder.bytes());
+        let place = writer.builder.len();
+        let offset = writer.builder.bytes();
         writer.builder.push(command).ok()?;
         let record = &writer.builder.encoded()[if place == 0 { 0 } else { offset }..];
         if !writer.tail.has_room_for(record) || writer.tail.append(open.at.index, record).is_err() {
@@ -175,7 +177,8 @@ impl Shard {
         payload: Bytes,
     ) -> Result<Vec<Reply>, E> {
         let mut guard = self.lock_between_entries();
-        let (tail, at) = (&mut guard.as_mut().ok_or(AppendError::Closed)?.tail, self.next_log_id());
+        let tail = &mut guard.as_mut().ok_or(AppendError::Closed)?.tail;
+        let at = self.next_log_id();
         let has_room = tail.has_room_for(&payload);
         self.log.append_in_background(vec![Self::build_entry(
             self.group,

@@ -175,7 +175,8 @@ impl Shard {
     #[must_use]
     pub fn count_values_in(&self, range: ShardRange, prefix: &ValueKey) -> u64 {
         let routing = self.state().key_routing();
-        let (mut rest, mut count) = (NameRange::with_prefix(prefix.name()), 0);
+        let mut rest = NameRange::with_prefix(prefix.name());
+        let mut count = 0;
         loop {
             let page = self.scan_range(&rest, ScanDirection::Forward, VALUE_PAGE_MAX).values;
             let kept = page.iter().filter(|it| it.0.expires_at_ms() > 0);

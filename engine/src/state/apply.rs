@@ -71,7 +71,8 @@ impl ReplicatedState {
             EntryPayload::Commands(bytes) => {
                 let malformed = |source| ApplyError::Malformed { at, source };
                 let reader = EntryReader::new(bytes.clone()).map_err(malformed)?;
-                let (stamp_ms, is_paced) = (reader.stamp_ms(), reader.is_paced());
+                let stamp_ms = reader.stamp_ms();
+                let is_paced = reader.is_paced();
                 // The whole entry is decoded first, so that a malformed entry changes nothing.
                 let mut commands = Vec::with_capacity(reader.len());
                 for decoded in reader {
@@ -292,7 +293,8 @@ impl ReplicatedState {
                 self.enqueue(context, &c.enqueue, checks, body)
             }
             Command::EnqueueFromUser(c) => {
-                let (device_list_version, policy) = (c.device_list_version, c.default_policy);
+                let device_list_version = c.device_list_version;
+                let policy = c.default_policy;
                 let checks = EnqueueChecks { device_list_version, default_policy: Some(policy) };
                 self.enqueue(context, &c.enqueue, checks, body)
             }

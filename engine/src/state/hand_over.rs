@@ -80,7 +80,8 @@ impl ReplicatedState {
     pub(super) fn apply_hand_over(&self, command: HandOverCommand, position: u64) -> CommandStatus {
         use HandOverCommand::{Trim, TrimPiece};
         use HandOverPhase::{Copying, Sealed, Trimming};
-        let (group, mut own) = (self.header.read().group, self.range());
+        let group = self.header.read().group;
+        let mut own = self.range();
         let is_own = move |range| [ShardRange::ALL, range].contains(&own);
         let begin = |range, successor| {
             Some(HandOver { id: position, range, predecessor: group, successor, phase: Copying })

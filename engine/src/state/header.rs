@@ -206,7 +206,8 @@ fn encode_hand_over(out: &mut BytesMut, hand_over: Option<HandOver>) {
 }
 
 fn decode_hand_over(reader: &mut ByteReader) -> Result<Option<HandOver>, DecodeError> {
-    let (what, at) = ("hand-over", reader.offset());
+    let what = "hand-over";
+    let at = reader.offset();
     let phase = match reader.u8()? {
         0 => return Ok(None),
         1 => HandOverPhase::Copying,
@@ -214,7 +215,9 @@ fn decode_hand_over(reader: &mut ByteReader) -> Result<Option<HandOver>, DecodeE
         3 => HandOverPhase::Trimming(reader.u16()?),
         tag => return Err(DecodeError::Tag { what, tag, at }),
     };
-    let (id, number, predecessor) = (reader.u64()?, reader.u32()?, reader.u32()?);
+    let id = reader.u64()?;
+    let number = reader.u32()?;
+    let predecessor = reader.u32()?;
     let (range, successor) = match ShardRange::of_moved_group(number) {
         Some((range, _)) => (range, number),
         None if (1..SHARDS_MAX).contains(&number) => {

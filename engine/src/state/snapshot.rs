@@ -189,13 +189,15 @@ mod tests {
             let state = Arc::new(ReplicatedState::new(GroupHeader::new(1)));
             first.iter().for_each(|step| change_user(&state, *step));
             let expected = collect_mailbox_tails(&state);
-            let (snapshot, mut seen) = (StateSnapshot::new(&state), BTreeMap::new());
+            let snapshot = StateSnapshot::new(&state);
+            let mut seen = BTreeMap::new();
             for (step, bucket) in meanwhile {
                 change_user(&state, step);
                 visit(&snapshot, bucket, &mut seen);
             }
             // A second snapshot has copies of its own.
-            let (later, mut seen_later) = (StateSnapshot::new(&state), BTreeMap::new());
+            let later = StateSnapshot::new(&state);
+            let mut seen_later = BTreeMap::new();
             let expected_later = collect_mailbox_tails(&state);
             for bucket in 0..USER_BUCKETS {
                 change_user(&state, (bucket as u8, bucket % 3 == 0));

@@ -154,7 +154,8 @@ impl ValueState {
         for record in records.iter_mut().filter(|record| flushes.hide(record)) {
             *record = record.with_expiry(0);
         }
-        let (more, offset_ms) = (records.len() > max, self.date_offset_ms.load(Ordering::Relaxed));
+        let more = records.len() > max;
+        let offset_ms = self.date_offset_ms.load(Ordering::Relaxed);
         let values = records.into_iter().take(max).map(|it| ValueInfo(it, offset_ms)).collect();
         ValuePage { values, more }
     }

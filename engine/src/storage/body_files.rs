@@ -172,7 +172,8 @@ impl BodyFiles {
     }
 
     fn to_body_error(&self, error: BodyReadError, number: u32, offset: u32) -> BodyError {
-        let (path, offset) = (self.path(number), u64::from(offset));
+        let path = self.path(number);
+        let offset = u64::from(offset);
         match error {
             BodyReadError::Io(source) => BodyError::Io { doing: "read", path, source },
             BodyReadError::Damaged(reason) => BodyError::Damaged { path, offset, reason },

@@ -189,7 +189,8 @@ impl CheckpointFiles {
 
 /// Removes all checkpoints of a group, including an unfinished one.
 pub(crate) fn remove_all(files: &dyn Files, data_dir: &Path, group: GroupId) -> io::Result<()> {
-    let (prefix, temporary) = (format!("{group}-"), format!("{group}{TEMPORARY_SUFFIX}"));
+    let prefix = format!("{group}-");
+    let temporary = format!("{group}{TEMPORARY_SUFFIX}");
     let is_of_group =
         |name: &str| (name.starts_with(&prefix) && name.ends_with(SUFFIX)) || name == temporary;
     remove_files(files, &data_dir.join("checkpoints"), is_of_group)

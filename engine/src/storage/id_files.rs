@@ -117,7 +117,8 @@ impl IdFiles {
     /// Reads the ids of a checkpoint's dedup table.
     pub(crate) fn load(&self, index: DedupIndex) -> Result<DedupWindow, StateLoadError> {
         let DedupIndex { window: mut dedup, files: numbers } = index;
-        let (mut files, mut ids) = (Vec::<IdFile>::new(), Vec::new());
+        let mut files = Vec::<IdFile>::new();
+        let mut ids = Vec::new();
         for number in numbers {
             let loaded = self.load_file(number, &mut ids).and_then(|file| {
                 let is_contiguous = files.last().is_none_or(|before| before.end == file.first);
@@ -242,7 +243,9 @@ impl IdFiles {
 /// Decodes the header section of an id file into its group, its `IdFile` and its id count.
 fn decode_header(number: u64, payload: Bytes) -> Result<(GroupId, IdFile, u64), DecodeError> {
     let mut reader = ByteReader::new(payload);
-    let (group, first, count) = (reader.u32()?, reader.u64()?, reader.u64()?);
+    let group = reader.u32()?;
+    let first = reader.u64()?;
+    let count = reader.u64()?;
     reader.expect_end()?;
     let out_of_range = DecodeError::Range { what: "ordinals of ids", at: reader.offset() };
     let end = first.checked_add(count).ok_or(out_of_range)?;

@@ -58,7 +58,8 @@ pub(crate) fn decode_values<E: From<StateLoadError>>(
     payload: Bytes,
     mut locate_large: impl FnMut(usize, FileLocation, &mut ByteReader) -> Result<FileLocation, E>,
 ) -> Result<(), E> {
-    let (reader, last_position) = (&mut ByteReader::new(payload), state.header().last_position());
+    let reader = &mut ByteReader::new(payload);
+    let last_position = state.header().last_position();
     while reader.remaining() > 0 {
         count_record();
         let decoded = ValueRecord::decode(reader);

@@ -273,7 +273,8 @@ impl AsyncValues {
         if self.user.is_some() {
             return self.delete_all().await;
         }
-        let (mut count, mut after) = (0, None::<Value>);
+        let mut count = 0;
+        let mut after = None::<Value>;
         loop {
             let page = self.scan("", after.as_ref().map(Value::key), CLEARED_AT_ONCE).await?;
             if page.is_empty() {

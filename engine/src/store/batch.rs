@@ -136,7 +136,8 @@ impl Batch {
         &'a self,
         mut scope: ValueScope<'a>,
     ) -> Result<Option<ValueBatch>, ValueError> {
-        let (count, mut bytes) = (self.len(), 0);
+        let count = self.len();
+        let mut bytes = 0;
         if count > BATCH_WRITES_MAX {
             return Err(ValueError::TooManyWrites { count });
         }

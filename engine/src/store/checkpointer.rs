@@ -61,7 +61,8 @@ impl CheckpointJob {
 
 impl StoreCheckpointer {
     pub(super) fn new(log: Log, shard: Arc<Shard>, options: &Options, mode: CommitMode) -> Self {
-        let (clock, is_running) = (Arc::clone(&options.clock), AtomicBool::new(false));
+        let clock = Arc::clone(&options.clock);
+        let is_running = AtomicBool::new(false);
         Self {
             log,
             // In a read-only store, no checkpoint is ever due.
@@ -135,7 +136,8 @@ impl StoreCheckpointer {
     }
 
     fn start_thread(&self) -> bool {
-        let (job, mut thread) = (Arc::clone(&self.job), self.thread.lock());
+        let job = Arc::clone(&self.job);
+        let mut thread = self.thread.lock();
         drop(thread.take().map(JoinHandle::join));
         *thread = thread::Builder::new().name("checkpoint".into()).spawn(move || job.run()).ok();
         thread.is_some()

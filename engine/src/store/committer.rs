@@ -244,7 +244,8 @@ impl Committer {
     /// holds `commit_lock`.
     fn commit_calls(&self, own: Option<QueuedCall>) -> Option<CallResult> {
         let queued = (0..self.queue.len()).map_while(|_| self.queue.pop());
-        let (mut calls, mut own_result) = (queued.chain(own).collect::<VecDeque<_>>(), None);
+        let mut calls = queued.chain(own).collect::<VecDeque<_>>();
+        let mut own_result = None;
         let checks_space = self.mode == CommitMode::Mapped || calls.iter().any(|it| it.needs_space);
         if checks_space && let Err(error) = self.check_space() {
             let refused: VecDeque<_>;

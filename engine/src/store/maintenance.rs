@@ -46,9 +46,11 @@ impl Store {
 
     /// Ends all sessions of a gateway, for example after its crash. Returns their number.
     pub fn end_gateway_sessions(&self, gateway: u32) -> Result<u64, StoreError> {
-        let (mut ended, mut next_cursor) = (0, Some(0));
+        let mut ended = 0;
+        let mut next_cursor = Some(0);
         while let Some(cursor) = next_cursor {
-            let (gateway_id, sessions_max) = (gateway, SWEEP_SESSIONS_MAX);
+            let gateway_id = gateway;
+            let sessions_max = SWEEP_SESSIONS_MAX;
             let sweep = Sweep { gateway_id, up_to_incarnation: 0, cursor, sessions_max };
             match self.commit_one(Command::Sweep(sweep))? {
                 Reply::Swept(swept) if swept.status == CommandStatus::Ok => {

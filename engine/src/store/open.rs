@@ -93,7 +93,8 @@ impl Store {
         let has_threads = options.log.writer == WriterMode::Thread;
         let commits = has_threads.then(wake_channel);
         let checkpointer = StoreCheckpointer::new(log.clone(), shard.clone(), options, mode);
-        let (clock, on_queued) = (options.clock.clone(), commits.as_ref().map(|it| it.0.clone()));
+        let clock = options.clock.clone();
+        let on_queued = commits.as_ref().map(|it| it.0.clone());
         let committer =
             Committer::new((log, shard.clone()), mode, owner, clock, checkpointer, on_queued);
         let committer = Arc::new(committer);

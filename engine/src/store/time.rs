@@ -57,7 +57,8 @@ impl StoreTime {
 
     fn advance(&self) -> TimeReading {
         let mut keeper = self.keeper.lock();
-        let (unix_ms, now) = (self.clock.unix_ms(), self.clock.monotonic());
+        let unix_ms = self.clock.unix_ms();
+        let now = self.clock.monotonic();
         keeper.raise_floor(self.shard.log_time_ms(), now);
         // The program's absolute expiries come from this clock, so a step is followed at once.
         let sample = ClockSample { unix_ms, is_steady: true, is_certain: true };

@@ -294,7 +294,8 @@ impl<'a> Values<'a> {
         if self.scope.user.is_some() {
             return self.delete_all();
         }
-        let (mut keys, mut count) = (self.iter(), 0);
+        let mut keys = self.iter();
+        let mut count = 0;
         loop {
             let mut batch = Batch::new();
             for _ in 0..CLEARED_AT_ONCE {
@@ -409,7 +410,8 @@ impl<'a> Values<'a> {
     /// Lets the log pass the expiry of a value. A touch may have come before that.
     #[cold]
     fn find_again(self, expired: &ValueInfo) -> Option<ValueInfo> {
-        let (Store { shard, committer, .. }, key) = (self.store, expired.0.key());
+        let Store { shard, committer, .. } = self.store;
+        let key = expired.0.key();
         shard.find_value(&key)?;
         committer.record_time();
         let now_ms = committer.time.read().log_time_ms;

@@ -154,7 +154,8 @@ impl Fields {
 
     /// `keeps` gets the value of each field here, and its value in `other`.
     fn filter_by(&self, other: &Self, keeps: impl Fn(&[u8], Option<&[u8]>) -> bool) -> Self {
-        let (mut writer, mut others) = (PageWriter::default(), other.iter().peekable());
+        let mut writer = PageWriter::default();
+        let mut others = other.iter().peekable();
         for (name, value) in self.iter() {
             while others.next_if(|other| other.0 < name).is_some() {}
             if keeps(value, others.next_if(|other| other.0 == name).map(|other| other.1)) {

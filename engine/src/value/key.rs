@@ -114,7 +114,8 @@ impl Clone for ValueKey {
 impl fmt::Debug for ValueKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (user, namespace, key) = self.parts();
-        let (user, namespace) = (user.escape_ascii(), namespace.escape_ascii());
+        let user = user.escape_ascii();
+        let namespace = namespace.escape_ascii();
         write!(f, "ValueKey(\"{user}\", \"{namespace}\", {} bytes)", key.len())
     }
 }

@@ -20,7 +20,8 @@ pub(crate) fn map_parts<T: Send>(
         return vec![work(0..count)];
     }
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let (parts, work) = (cores.min(useful).min(LOAD_THREADS_MAX), &work);
+    let parts = cores.min(useful).min(LOAD_THREADS_MAX);
+    let work = &work;
     let part = |number: usize| count * number / parts..count * (number + 1) / parts;
     thread::scope(|scope| {
         let others: Vec<_> = (1..parts).map(part).map(|it| scope.spawn(move || work(it))).collect();

@@ -130,9 +130,13 @@ impl ValueRecord {
     }
 
     pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let (version, expires_at_ms, kind_and_len) = (reader.u64()?, reader.u64()?, reader.u32()?);
-        let (kind, len) = ((kind_and_len >> 24) as u8, kind_and_len as usize & 0xff_ffff);
-        let (name_len, is_string) = (usize::from(reader.u16()?), kind == ValueKind::String as u8);
+        let version = reader.u64()?;
+        let expires_at_ms = reader.u64()?;
+        let kind_and_len = reader.u32()?;
+        let kind = (kind_and_len >> 24) as u8;
+        let len = kind_and_len as usize & 0xff_ffff;
+        let name_len = usize::from(reader.u16()?);
+        let is_string = kind == ValueKind::String as u8;
         let len_max = if is_string { VALUE_BYTES_MAX } else { FIELDS_BYTES_MAX };
         if len > len_max || name_len > NAME_BYTES_MAX || usize::from(kind) >= KINDS.len() {
             return Err(DecodeError::Range { what: "length of a value", at: reader.offset() });
@@ -147,7 +151,9 @@ impl ValueRecord {
             build_fields(version, kind, &name, Fields::read(reader, len)?)
         } else if len > SMALL_VALUE_BYTES_MAX {
             let name = reader.bytes(name_len)?;
-            let (crc, file, offset) = (reader.u32()?, reader.u32()?, reader.u32()?);
+            let crc = reader.u32()?;
+            let file = reader.u32()?;
+            let offset = reader.u32()?;
             build_large(version, len, &name, FileLocation { crc, file, offset })
         } else {
             let (name, data) = reader.slice(name_len + len)?.split_at(name_len);

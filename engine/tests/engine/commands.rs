@@ -245,8 +245,11 @@ fn entry_without_commands_ends_after_its_head() {
 
 #[test]
 fn golden_commands_of_format_2() {
-    let (bob, push_token) = (DeviceId::new("bob", 2), Bytes::from("t"));
-    let (gateway_id, incarnation, connection_id) = (3, 4, 5);
+    let bob = DeviceId::new("bob", 2);
+    let push_token = Bytes::from("t");
+    let gateway_id = 3;
+    let incarnation = 4;
+    let connection_id = 5;
     let device = bob.clone();
     let claim = Claim { device, gateway_id, incarnation, connection_id, push_token: Bytes::new() };
     let golden: [(Command, &[u8]); 4] = [
@@ -272,7 +275,8 @@ fn golden_commands_of_format_2() {
 
 #[test]
 fn golden_commands_of_format_3() {
-    let (bob, al) = (DeviceId::new("bob", 2), DeviceId::new("al", 1));
+    let bob = DeviceId::new("bob", 2);
+    let al = DeviceId::new("al", 1);
     let enqueue = Enqueue {
         to_user: "bob".into(),
         to_device: 0,

@@ -78,7 +78,8 @@ fn fetch_bodies(store: &Store, device: &DeviceId) -> Vec<Bytes> {
 
 #[test]
 fn concurrent_calls_get_their_own_replies() {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let store = open(&files, &clock);
     std::thread::scope(|scope| {
         for thread in 0..8_u64 {
@@ -109,10 +110,12 @@ fn concurrent_calls_get_their_own_replies() {
 
 #[test]
 fn a_long_log_is_checkpointed_and_purged() {
-    let (files, clock) = (SimFiles::new(2), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(2);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let small = || Options { checkpoint_bytes: 128 * 1024, ..options(&files, &clock) };
     let store = Store::open(Path::new("/store"), small()).expect("open");
-    let (kept, gone) = (DeviceId::new("kept", 1), DeviceId::new("gone", 1));
+    let kept = DeviceId::new("kept", 1);
+    let gone = DeviceId::new("gone", 1);
     store.enqueue(&[message(1, &kept, b"stays")]).expect("enqueue");
     for n in 0..400 {
         store.enqueue(&[message(100 + n, &gone, &[7; 4_000])]).expect("enqueue");
@@ -131,7 +134,8 @@ fn a_long_log_is_checkpointed_and_purged() {
 
 #[test]
 fn calls_return_their_replies_while_checkpoints_fail() {
-    let (files, clock) = (SimFiles::new(7), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(7);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let mut options = options(&files, &clock);
     options.checkpoint_bytes = 24 * 1024;
     // Without a cache, checkpoints read the bodies from the disk.
@@ -155,7 +159,8 @@ fn calls_return_their_replies_while_checkpoints_fail() {
 
 #[test]
 fn a_failed_checkpoint_is_tried_again_after_a_pause_even_while_messages_are_refused() {
-    let (files, clock) = (SimFiles::new(9), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(9);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let mut options = options(&files, &clock);
     options.checkpoint_bytes = 256 * 1024;
     options.log.segment_bytes = 256 * 1024;
@@ -189,7 +194,8 @@ fn a_failed_checkpoint_is_tried_again_after_a_pause_even_while_messages_are_refu
 
 #[test]
 fn invalid_items_do_not_affect_others_and_a_batch_may_exceed_an_entry() {
-    let (files, clock) = (SimFiles::new(3), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(3);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let mut options = options(&files, &clock);
     options.log.segment_bytes = 8 << 20;
     let store = Store::open(Path::new("/store"), options).expect("open");
@@ -239,7 +245,8 @@ fn invalid_items_do_not_affect_others_and_a_batch_may_exceed_an_entry() {
 
 #[test]
 fn messages_expire_without_writes() {
-    let (files, clock) = (SimFiles::new(4), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(4);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let store = open(&files, &clock);
     let to = DeviceId::new("bob", 1);
     let brief = Enqueue { ttl_ms: 5_000, ..message(1, &to, b"brief") };
@@ -253,7 +260,8 @@ fn messages_expire_without_writes() {
 
 #[test]
 fn rules_out_of_range_are_refused() {
-    let (files, clock) = (SimFiles::new(5), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(5);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let rules = Rules { devices_max: 0, ..Rules::default() };
     let opened = Store::open(Path::new("/store"), Options { rules, ..options(&files, &clock) });
     assert!(opened.is_err());
@@ -271,8 +279,8 @@ fn successful_calls_are_durable_across_a_power_cut_at_any_operation() {
     let to = DeviceId::new("bob", 1);
     let mut operation = 1;
     loop {
-        let (files, clock) =
-            (SimFiles::new(operation), Arc::new(ManualClock::at_unix_ms(START_MS)));
+        let files = SimFiles::new(operation);
+        let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
         let stepped = || {
             let mut options = options(&files, &clock);
             options.log.writer = WriterMode::Stepped;
@@ -280,7 +288,8 @@ fn successful_calls_are_durable_across_a_power_cut_at_any_operation() {
             options
         };
         files.crash_at(operation);
-        let (mut sent, mut acked) = (BTreeSet::new(), BTreeSet::new());
+        let mut sent = BTreeSet::new();
+        let mut acked = BTreeSet::new();
         let mut ack_attempted = BTreeSet::new();
         // The last call succeeds even if the disk crashes in the checkpoint that it triggers, so
         // `is_down` is checked too.
@@ -334,7 +343,8 @@ fn store_and_ack(
 /// On a full disk, calls that need space are refused, and calls that free space succeed.
 #[test]
 fn a_full_disk_refuses_messages_and_takes_acks_until_there_is_space_again() {
-    let (files, clock) = (SimFiles::new(6), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(6);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     files.set_capacity(Some(2 << 20));
     let mut options = options(&files, &clock);
     options.log.reserve_bytes = 768 * 1024;
@@ -375,7 +385,8 @@ fn a_full_disk_refuses_messages_and_takes_acks_until_there_is_space_again() {
 
 #[test]
 fn a_batch_that_fills_the_disk_returns_the_replies_for_its_stored_messages() {
-    let (files, clock) = (SimFiles::new(8), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(8);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     // The log has space for two segments.
     files.set_capacity(Some(20 << 20));
     let mut options = options(&files, &clock);
@@ -411,7 +422,8 @@ fn wait_until(mut is_met: impl FnMut() -> bool) {
 
 #[test]
 fn an_expired_message_is_not_fetched_and_does_not_return() {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let store = open(&files, &clock);
     let bob = DeviceId::new("bob", 1);
     let ring = |id| Enqueue { ttl_ms: 200, ..message(id, &bob, b"ring") };

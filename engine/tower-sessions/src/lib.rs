@@ -172,7 +172,8 @@ mod tests {
         let store = Arc::new(EmbeddedSessions::new(Store::open(&dir, options).unwrap()));
         let session = |id| Session::new(id, store.clone(), None);
         let visits = async |id| session(id).get::<u32>("visits").await.unwrap();
-        let (ann, bob) = (session(None), session(None));
+        let ann = session(None);
+        let bob = session(None);
         for (session, count) in [(&ann, 1), (&bob, 1), (&ann, 2)] {
             session.insert("visits", count).await.unwrap();
             session.save().await.unwrap();

@@ -49,13 +49,15 @@ struct ConversationHistory {
 /// # Errors
 /// The violation of a promise, followed by the events.
 pub fn run_conversation(seed: u64) -> Result<(), String> {
-    let (mut world, mut model) = (World::new(seed, 10_000, None), ConversationModel::default());
+    let mut world = World::new(seed, 10_000, None);
+    let mut model = ConversationModel::default();
     world.use_few_keys();
     model.devices = USERS.map(|user| {
         let first = world.install(user, None);
         vec![first, world.link(first)]
     });
-    let (screens, events) = (ScreenLog::default(), Vec::new());
+    let screens = ScreenLog::default();
+    let events = Vec::new();
     let has_wrong_clocks = seed.is_multiple_of(3);
     let mut history = ConversationHistory { world, model, screens, has_wrong_clocks, events };
     history.run(seed).map_err(|fault| format!("{fault}\n  {}", history.events.join("\n  ")))
@@ -119,7 +121,8 @@ impl ConversationHistory {
     }
 
     fn write(&mut self, side: Side, device: DeviceIndex, may_close: bool) -> MessageKey {
-        let (to, text) = (USERS[1 - side], self.new_text());
+        let to = USERS[1 - side];
+        let text = self.new_text();
         let life_ms = u64::from(self.world.settings(device, to).timer_seconds) * 1_000;
         let (how, message_id) = match self.world.rng.random_range(0..8) {
             0 if may_close => {
@@ -130,9 +133,11 @@ impl ConversationHistory {
             }
             0 | 1 => ("with a file", self.world.send_file(device, to, &text)),
             2 if may_close => {
-                let (message_id, world) = (self.world.new_message_id(), &mut self.world);
+                let message_id = self.world.new_message_id();
+                let world = &mut self.world;
                 world.oracle.add_message(message_id, device, &world.devices[device], to, &text);
-                let (to_user, body) = (to.into(), MessageBody::Text(text.clone()));
+                let to_user = to.into();
+                let body = MessageBody::Text(text.clone());
                 world.call_and_close(device, Call::Send { message_id, to_user, body });
                 ("and closes", message_id)
             }
@@ -232,7 +237,8 @@ impl ConversationHistory {
             // What only a lost device has cannot come back.
             self.settle()?;
         }
-        let (world, devices) = (&mut self.world, &mut self.model.devices[side]);
+        let world = &mut self.world;
+        let devices = &mut self.model.devices[side];
         let key = world.back_up(device);
         let number = (loses_all && world.rng.random()).then(|| world.state(device).device());
         devices.extract_if(.., |_| loses_all).for_each(|it| world.lose(it));
@@ -247,10 +253,12 @@ impl ConversationHistory {
     /// The other user writes during a block, and may change the timer. After the block, one message
     /// in either direction must bring the two timers together.
     fn block(&mut self, side: Side, device: DeviceIndex) -> Result<(), String> {
-        let (other_side, other) = (1 - side, USERS[1 - side]);
+        let other_side = 1 - side;
+        let other = USERS[1 - side];
         self.describe(side, device, "blocks");
         self.settle()?;
-        let (bystander, writer) = (self.random_device(side), self.random_device(other_side));
+        let bystander = self.random_device(side);
+        let writer = self.random_device(other_side);
         if bystander != device {
             self.world.disconnect(bystander);
             self.model.away_in_block.insert(bystander);
@@ -325,11 +333,14 @@ impl ConversationHistory {
         side: Side,
         device: DeviceIndex,
     ) -> Option<ContentCall> {
-        let (user, other, text) = (USERS[side].as_bytes(), USERS[1 - side], self.new_text());
+        let user = USERS[side].as_bytes();
+        let other = USERS[1 - side];
+        let text = self.new_text();
         self.world.wake(device);
         let shown = read_screen(&self.world, side, device);
         let key = shown.choose(&mut self.world.rng)?.0.key.clone();
-        let (is_author, message) = (key.from_user == user, self.model.messages.get_mut(&key)?);
+        let is_author = key.from_user == user;
+        let message = self.model.messages.get_mut(&key)?;
         Some(match choice {
             // If a deletion for this user is still on its way here, it may drop the edit unsent.
             0..14 if is_author && !self.model.removed[side].contains(&key) => {
@@ -366,11 +377,12 @@ impl ConversationHistory {
 
     /// A text wakes a device unless its conversation is muted.
     fn check_mute(&mut self, side: Side) -> Result<(), String> {
-        let (device, writer) = (self.random_device(side), self.random_device(1 - side));
+        let device = self.random_device(side);
+        let writer = self.random_device(1 - side);
         let before = self.world.count_wake_ups(device);
         self.write(1 - side, writer, false);
-        let (is_woken, is_muted) =
-            (self.world.count_wake_ups(device) > before, self.model.is_muted[side]);
+        let is_woken = self.world.count_wake_ups(device) > before;
+        let is_muted = self.model.is_muted[side];
         match is_woken == is_muted {
             true => Err(format!("device {device} is woken: {is_woken}; it has muted: {is_muted}")),
             false => Ok(()),

@@ -54,7 +54,9 @@ impl Device {
         runtime.divide_key_counts(key_divisor);
         let mut protocol = DeviceProtocol::new(true, 1_024);
         protocol.hold_receipts();
-        let (events, login, responses) = (Vec::new(), Login::default(), mpsc::channel());
+        let events = Vec::new();
+        let login = Login::default();
+        let responses = mpsc::channel();
         Self {
             user,
             number,

@@ -98,14 +98,16 @@ impl World {
         let is_unsent = |state| matches!(state, MessageState::Waiting | MessageState::Refused);
         let message =
             self.page(device, other).messages.into_iter().find(|it| is_unsent(it.state))?;
-        let (id, is_waiting) = (message.key.message_id, message.state == MessageState::Waiting);
+        let id = message.key.message_id;
+        let is_waiting = message.state == MessageState::Waiting;
         self.call(device, if is_waiting { Call::Cancel(id) } else { Call::Retry(id) });
         Some(format!("{} {:?}", if is_waiting { "cancels" } else { "retries" }, message.body))
     }
 
     /// `own` has the linked devices of the user, with `device`.
     fn random_accident(&mut self, device: DeviceIndex, own: &[DeviceIndex]) -> Option<String> {
-        let (user, number) = (self.devices[device].user, self.devices[device].number);
+        let user = self.devices[device].user;
+        let number = self.devices[device].number;
         let remaining = own.iter().copied().find(|other| *other != device);
         Some(match self.rng.random_range(0..25) {
             0..5 => {

@@ -14,7 +14,8 @@ fn main() -> ExitCode {
         eprintln!("usage: switchboard-accounts FIRST_SEED COUNT [accidents|conversations]");
         return ExitCode::from(2);
     };
-    let (mut total, mut violations) = (Tally::default(), 0);
+    let mut total = Tally::default();
+    let mut violations = 0;
     for seed in first..first.saturating_add(count) {
         if runs("conversations")
             && let Err(report) = run_conversation(seed)

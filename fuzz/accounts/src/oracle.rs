@@ -161,7 +161,8 @@ impl Oracle {
     }
 
     pub(crate) fn observe(&mut self, index: DeviceIndex, device: &mut Device) {
-        let (facts, events) = (&mut self.devices[index], std::mem::take(&mut device.events));
+        let facts = &mut self.devices[index];
+        let events = std::mem::take(&mut device.events);
         let devices_of =
             |user: &'static str| device.state().devices(user.as_bytes()).map(move |it| (user, it));
         let known: BTreeSet<_> = USERS.into_iter().flat_map(devices_of).collect();
@@ -202,7 +203,8 @@ impl Oracle {
         }
         self.check_wake_ups()?;
         let alarmed = self.devices.iter().filter(|it| it.has_reported_old_copy && !it.has_copy);
-        let (written, false_alarms) = (self.messages.len() as u64, alarmed.count() as u64);
+        let written = self.messages.len() as u64;
+        let false_alarms = alarmed.count() as u64;
         let mut tally = Tally { written, false_alarms, ..Tally::default() };
         let screens: Vec<_> = devices.iter().map(read_screen).collect();
         for (position, message) in self.messages.iter().enumerate() {

@@ -22,7 +22,8 @@ impl MemoryRows {
     }
 
     pub(crate) fn contains(&self, text: &[u8]) -> bool {
-        let (records, messages) = (self.records.borrow(), self.messages.borrow());
+        let records = self.records.borrow();
+        let messages = self.messages.borrow();
         records
             .values()
             .chain(messages.values().map(|row| &row.content))

@@ -67,7 +67,8 @@ impl Server {
     }
 
     fn empty(now_ms: u64, planted: Option<PlantedBug>) -> Self {
-        let (files, path) = (Arc::new(SimFiles::new(1)) as Arc<dyn Files>, Path::new("/data"));
+        let files = Arc::new(SimFiles::new(1)) as Arc<dyn Files>;
+        let path = Path::new("/data");
         let options = LogOptions {
             segment_bytes: 256 * 1024,
             writer: WriterMode::Stepped,
@@ -76,7 +77,8 @@ impl Server {
         };
         let log = Log::open(files.clone(), path, options).expect("the disk is empty");
         let shard = Shard::open(log.clone(), files, path, GROUP, ShardOptions::default());
-        let (state, shard) = (ServerBackup::default(), shard.expect("the disk is empty"));
+        let state = ServerBackup::default();
+        let shard = shard.expect("the disk is empty");
         Self {
             state,
             now_ms,

@@ -71,7 +71,8 @@ impl World {
     /// If they never rest.
     pub fn run(&mut self) {
         for _ in 0..TURNS_MAX {
-            let (count, mut is_busy) = (self.devices.len(), false);
+            let count = self.devices.len();
+            let mut is_busy = false;
             let first = self.turn_rng.random_range(0..count.max(1));
             for index in (0..count).map(|turn| (first + turn) % count) {
                 if self.devices[index].is_online() {
@@ -283,8 +284,10 @@ impl World {
 
     /// Stores a body for all devices of a user, as a back end or a faulty client does.
     pub fn send_bytes(&mut self, from: &'static str, to: &'static str, body: &[u8]) {
-        let (message_id, kind) = (self.rng.random(), MessageKind::Content);
-        let (from, body) = (DeviceId::new(from, 1), Bytes::copy_from_slice(body));
+        let message_id = self.rng.random();
+        let kind = MessageKind::Content;
+        let from = DeviceId::new(from, 1);
+        let body = Bytes::copy_from_slice(body);
         let message =
             Enqueue { to_user: to.into(), to_device: 0, message_id, from, ttl_ms: 0, kind, body };
         self.server.enqueue(message, None);
@@ -339,7 +342,8 @@ impl World {
 
     /// Starts the last backup of a device as a further one. `None` if there is no backup.
     pub fn start_backup(&mut self, index: DeviceIndex) -> Option<DeviceIndex> {
-        let (rows, old) = (self.device_backups[index].clone()?, &self.devices[index]);
+        let rows = self.device_backups[index].clone()?;
+        let old = &self.devices[index];
         Some(self.add_device(self.open_device(old.user, old.number, rows)))
     }
 
@@ -360,7 +364,8 @@ impl World {
 
     /// The operator empties the mailbox of a device.
     pub fn purge(&mut self, index: DeviceIndex) {
-        let (device, reason) = (self.devices[index].id(), Bytes::new());
+        let device = self.devices[index].id();
+        let reason = Bytes::new();
         self.server.apply(&Command::Purge(Purge { device, reason }));
     }
 

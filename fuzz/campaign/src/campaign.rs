@@ -41,7 +41,8 @@ pub fn run_campaign(args: &CampaignArgs, find_binary: fn() -> Result<PathBuf>) -
         write_file(&args.report, &render_report(records))
     };
     save(&[])?;
-    let (waiting, records) = (Mutex::new(plans.iter()), Mutex::new(Vec::new()));
+    let waiting = Mutex::new(plans.iter());
+    let records = Mutex::new(Vec::new());
     let next_plan = || waiting.lock().next();
     std::thread::scope(|scope| {
         for _ in 0..args.parallel {
@@ -103,7 +104,8 @@ fn print_verdicts(records: &[SeedRecord], report: &Path) -> Result<()> {
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(["guarantee", "verdict", "checks", "violations"]);
     for row in &summary.guarantees {
-        let (checks, violations) = (row.tally.checks.to_string(), row.tally.violations.to_string());
+        let checks = row.tally.checks.to_string();
+        let violations = row.tally.violations.to_string();
         table.add_row([row.guarantee.title(), row.verdict().word(), &checks, &violations]);
     }
     println!("{table}\nreport: {}", report.display());

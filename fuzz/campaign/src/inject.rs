@@ -108,7 +108,9 @@ impl ServerFaultInjector<'_> {
         fault: fn(SideContext<'_>, &mut StdRng) -> Result<String>,
     ) -> Result<String> {
         SIDE_DISK.create()?;
-        let (servers, operator, journal) = (&*self.servers, self.operator, self.journal);
+        let servers = &*self.servers;
+        let operator = self.operator;
+        let journal = self.journal;
         let description = fault(SideContext { servers, operator, journal }, self.random)?;
         SIDE_DISK.remove().map(|()| description)
     }

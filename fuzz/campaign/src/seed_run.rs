@@ -71,7 +71,8 @@ struct SeedRun {
 impl SeedRun {
     fn start(plan: &SeedPlan, runtime: &Handle, service_runtime: &Handle) -> Result<Self> {
         let mut random = StdRng::seed_from_u64(plan.seed);
-        let (network, clocks) = (HostNetwork::create()?, HostClocks::create(&mut random)?);
+        let network = HostNetwork::create()?;
+        let clocks = HostClocks::create(&mut random)?;
         let webhook = EventWebhook::start(service_runtime)?;
         let mut servers = ServerSet::create(plan, clocks.clone())?;
         let operator = ClusterOperator::install(&mut servers, plan.shards, runtime)?;
@@ -270,7 +271,8 @@ fn run_fault(
     let Some(ScheduledFault { kind, seed, .. }) = fault else { return Ok(()) };
     let mut random = StdRng::seed_from_u64(seed);
     std::thread::sleep(Duration::from_millis(random.random_range(FAULT_DELAY_MS)));
-    let (began, (name, _)) = (Instant::now(), kind.name_and_help());
+    let began = Instant::now();
+    let (name, _) = kind.name_and_help();
     let result = inject(kind, &mut random);
     let description =
         result.as_ref().map_or_else(|_| format!("{name}, not finished"), Clone::clone);

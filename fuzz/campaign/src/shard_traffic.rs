@@ -68,7 +68,9 @@ pub fn run_shard_traffic(args: &ShardTrafficArgs) -> Result<()> {
         }
     }
     file.flush()?;
-    let (counts, is_complete, faults) = (checker.counts(), checker.is_complete(), checker.finish());
+    let counts = checker.counts();
+    let is_complete = checker.is_complete();
+    let faults = checker.finish();
     ensure!(is_complete && faults.is_empty(), "the traffic has faults: {counts:?} {faults:#?}");
     let logins: u64 = devices.iter().map(|device| device.stats().connects).sum();
     println!(
@@ -132,7 +134,8 @@ impl ShardTraffic {
         self.checker.submit(expected, message_id, (due - self.began).as_micros() as u64);
         let written = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.messages.push(TimedMessage { from, to, written, latency_us: None });
-        let (to_user, body) = (self.names[to].clone(), BODY.into());
+        let to_user = self.names[to].clone();
+        let body = BODY.into();
         // The result arrives as an event too.
         drop(self.devices[from].send(Outgoing {
             message_id,

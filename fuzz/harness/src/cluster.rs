@@ -22,7 +22,8 @@ static USED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 /// Finds `count` loopback addresses with free ports. No port is returned twice, so a test cannot
 /// take the port of a server that a concurrent test is about to restart.
 pub fn free_addresses(count: usize) -> Result<Vec<SocketAddr>> {
-    let (mut used, mut addresses) = (USED_PORTS.lock(), Vec::new());
+    let mut used = USED_PORTS.lock();
+    let mut addresses = Vec::new();
     if used.len() > USED_PORTS_MAX {
         used.clear();
     }
@@ -65,7 +66,8 @@ impl TestBinary {
 
     /// Starts a store with `flags` as further arguments, and waits until it listens.
     pub fn start_store(&self, node_id: u64, data: &Path, flags: &[&str]) -> Result<TestProcess> {
-        let (node_id, data) = (node_id.to_string(), data.display().to_string());
+        let node_id = node_id.to_string();
+        let data = data.display().to_string();
         let store = ["store", "--node-id", &node_id, "--data", &data];
         self.start_server(&[&store, flags].concat(), &["--listen", "--http"])
     }
@@ -88,7 +90,8 @@ pub fn cluster_init_args(stores: &[&TestProcess], shards: u32) -> Vec<String> {
     let peer =
         |store: &&TestProcess| format!("{}={}", store.arg("--node-id"), store.arg("--listen"));
     let peers = stores.iter().map(peer).collect::<Vec<_>>().join(",");
-    let (first, count) = (stores[0].arg("--listen"), shards.to_string());
+    let first = stores[0].arg("--listen");
+    let count = shards.to_string();
     let init = ["cluster", "init", "--store", &first, "--peers", &peers, "--shards", &count];
     init.into_iter().take(if shards == 0 { 6 } else { 8 }).map(str::to_owned).collect()
 }

@@ -100,7 +100,8 @@ impl ShardWriter {
 
     async fn run(self: Arc<Self>, client: Client, start: Instant) {
         loop {
-            let (sent, id) = (start.elapsed(), self.acknowledged.load(Ordering::Acquire) + 1);
+            let sent = start.elapsed();
+            let id = self.acknowledged.load(Ordering::Acquire) + 1;
             let item = Item {
                 to: first_device(&self.user),
                 from: first_device("writer"),
@@ -122,7 +123,8 @@ impl ShardWriter {
 
     async fn check_mailbox(&self, client: &Client) -> Result<()> {
         let message = |id| InboxMessage { id, from: 0, body: Vec::new() };
-        let (mut after_seq, mut mailbox) = (0, Vec::new());
+        let mut after_seq = 0;
+        let mut mailbox = Vec::new();
         loop {
             let device = first_device(&self.user);
             let page =

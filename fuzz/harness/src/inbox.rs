@@ -18,7 +18,8 @@ pub struct InboxMessage {
 /// Fails unless `inbox` has exactly the `accepted` messages: once, unchanged, and in the order of
 /// each sender.
 pub fn check_inbox(accepted: &[InboxMessage], inbox: &[InboxMessage]) -> Result<()> {
-    let (mut checker, to) = (MessageChecker::default(), usize::MAX);
+    let mut checker = MessageChecker::default();
+    let to = usize::MAX;
     for InboxMessage { id, from, body } in accepted {
         let body_hash = body_hash(body);
         let expected = ExpectedMessage { from: *from, to, body_hash, is_marked_as_read: false };

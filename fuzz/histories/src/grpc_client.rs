@@ -153,7 +153,8 @@ impl HistoryClient {
     /// Performs and records an operation. Returns whether its outcome is known.
     async fn perform(&mut self, user: usize, action: ClientAction) -> bool {
         let operation = self.history.lock().invoke(user, action.clone());
-        let (started, mut is_unknown) = (Instant::now(), false);
+        let started = Instant::now();
+        let mut is_unknown = false;
         let outcome = loop {
             match self.attempt(user, &action).await {
                 AttemptResult::Done(outcome) if self.allows_holding() => {

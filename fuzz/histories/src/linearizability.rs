@@ -85,7 +85,8 @@ impl ModelStep for UserStep<'_> {
 /// Checks the history of one user.
 #[must_use]
 pub fn check_linearizability(history: &History, user: usize) -> Linearizability {
-    let (seqs, epochs) = (history.seqs_by_message(user), history.epochs_by_connection(user));
+    let seqs = history.seqs_by_message(user);
+    let epochs = history.epochs_by_connection(user);
     let prepare = |operation| prepare_operation(operation, &seqs, &epochs);
     search_order(history.operations_of(user).filter_map(prepare).collect())
 }
@@ -171,7 +172,8 @@ impl<S: ModelStep> Search<S> {
             }
             let mut placed = node.placed.clone();
             placed[candidate / 64] |= 1 << (candidate % 64);
-            let (placed_count, first_unplaced) = (node.placed_count + 1, node.first_unplaced);
+            let placed_count = node.placed_count + 1;
+            let first_unplaced = node.first_unplaced;
             if !self.visited.insert((placed.clone(), model.clone())) {
                 continue;
             }

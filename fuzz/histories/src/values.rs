@@ -177,7 +177,8 @@ impl ValueWorkload {
     /// Returns a key and a call. `below` draws a random number below its argument.
     pub fn choose(&self, now_ms: u64, mut below: impl FnMut(u64) -> u64) -> (usize, ValueCall) {
         let key = below(KEYS as u64) as usize;
-        let (number, seen) = (1 + below(1 << 40) as i64, Some(self.versions[key]));
+        let number = 1 + below(1 << 40) as i64;
+        let seen = Some(self.versions[key]);
         let (edit, if_version) = match (key, below(16)) {
             (_, 0..=5) => return (key, ValueCall::Get),
             (_, 6) => (ValueEdit::Touch, seen),

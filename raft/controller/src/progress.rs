@@ -125,7 +125,8 @@ mod tests {
     #[test]
     fn a_move_is_stalled_when_it_has_not_progressed_for_long() {
         let report = |blocked: &str| report(MoveStep::CatchingUp, blocked);
-        let (begun, short) = (active_move(2, ""), Duration::from_millis(250));
+        let begun = active_move(2, "");
+        let short = Duration::from_millis(250);
         assert_eq!(stall_reason(&begun, &report("node 2 does not answer"), short), "");
         let blocked = stall_reason(&begun, &report("x"), limits::MOVE_BLOCKED_AFTER);
         assert_eq!(blocked, "x");

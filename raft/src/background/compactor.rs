@@ -60,7 +60,8 @@ impl Compactor {
     }
 
     async fn run_round(&mut self) {
-        let (log, groups) = (self.log.clone(), self.groups.clone());
+        let log = self.log.clone();
+        let groups = self.groups.clone();
         tasks::run_or_panic(move || {
             log.check_files();
             mark_newest_segment(&log, &groups);

@@ -45,9 +45,11 @@ impl DiskReports {
     }
 
     async fn exchange_repeatedly(&self) {
-        let (history, mut saved_at) = (self.history(), Instant::now());
+        let history = self.history();
+        let mut saved_at = Instant::now();
         loop {
-            let (is_old, peers) = (history.is_old(), self.list_peers());
+            let is_old = history.is_old();
+            let peers = self.list_peers();
             let is_settled = peers.iter().all(|peer| history.is_checked_by(*peer));
             if is_old || !peers.is_empty() {
                 let is_due = saved_at.elapsed() >= DISK_MARKS_SAVE_INTERVAL;
@@ -87,7 +89,8 @@ impl DiskReports {
         let confirmed = |group: &Arc<Group>| {
             let status = group.is_leader().then(|| group.status())?;
             let (_, matched) = status.replication.iter().find(|(node, _)| *node == peer)?;
-            let (group, term) = (status.group, status.term);
+            let group = status.group;
+            let term = status.term;
             matched.map(|at| AcknowledgedEntry { group, term, index: at.index })
         };
         self.history().write_report(peer, self.groups.all().iter().filter_map(confirmed).collect())

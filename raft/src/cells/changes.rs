@@ -90,7 +90,8 @@ impl<'a> CellEditor<'a> {
                 .await?;
         }
         let answer = self.reporter.exchange_reports(&cluster).await.and_then(|report| {
-            let (address, found) = (&cell.addresses[0], &report.map.cell(report.map.own).name);
+            let address = &cell.addresses[0];
+            let found = &report.map.cell(report.map.own).name;
             if *found != cell.name {
                 return Err(Refused(format!("the cluster at {address} is cell {found}")));
             }

@@ -49,7 +49,8 @@ impl CellConfirmation {
 
     async fn keep_up_to_date(&self) {
         let mut entries = self.groups.meta().watch_applied();
-        let (mut contact_at, mut pause) = (Instant::now(), CELL_CONFIRMATION_PAUSE);
+        let mut contact_at = Instant::now();
+        let mut pause = CELL_CONFIRMATION_PAUSE;
         loop {
             entries.mark_unchanged();
             // Also true after the process has been paused.
@@ -109,7 +110,8 @@ impl CellConfirmation {
 
     async fn ask_own_nodes(&self) -> bool {
         let Some(cluster) = self.groups.read_meta(|meta| meta.cluster()) else { return false };
-        let (mut own, node) = (CellInfo::default(), self.groups.meta().node_id());
+        let mut own = CellInfo::default();
+        let node = self.groups.meta().node_id();
         let others = self.groups.known_nodes().into_iter().filter(|it| it.node_id != node);
         own.addresses = others.map(|it| it.address).collect();
         let request = CellRequest::CheckConfirmed(cluster.cluster_id);

@@ -78,14 +78,15 @@ impl ReportExchange {
     }
 
     async fn exchange_with(&self, id: CellId) {
-        let (mut progress_at, mut was_reached) = (Instant::now(), true);
+        let mut progress_at = Instant::now();
+        let mut was_reached = true;
         loop {
             let Some(map) = self.map_if_leader() else {
                 sleep(CELL_STEP_PAUSE).await;
                 continue;
             };
-            let (cell, departure) =
-                (map.cell(id), map.departure.as_ref().filter(|it| it.partner == id));
+            let cell = map.cell(id);
+            let departure = map.departure.as_ref().filter(|it| it.partner == id);
             let pause = self.prepare_pause(departure.is_some());
             let report = self.reporter.exchange_reports(cell).await;
             match (&report, std::mem::replace(&mut was_reached, report.is_ok())) {

@@ -180,10 +180,13 @@ impl<'a> LostShards<'a> {
     /// Creates a group whose only voter is this node, and whose log begins after `index`.
     async fn create_lone_group(&self, id: GroupId, index: u64) -> Result<Arc<Group>, CellError> {
         let shard = self.opener.load(id).await.map_err(CellError::unavailable)?;
-        let (node, log, target) = (self.local.id(), self.local.log().clone(), shard.clone());
+        let node = self.local.id();
+        let log = self.local.log().clone();
+        let target = shard.clone();
         tasks::run_or_panic(move || {
             let voters = Membership::new_with_defaults(vec![BTreeSet::from([node])], []);
-            let (upto, voters) = (LogId::new(1, index), encode_membership(&voters));
+            let upto = LogId::new(1, index);
+            let voters = encode_membership(&voters);
             target
                 .apply(upto, &EntryPayload::Membership(voters))
                 .map_err(CellError::unavailable)?;
@@ -231,8 +234,8 @@ fn list_lost(
     is_given_up: fn(&CellInfo) -> bool,
 ) -> Vec<ShardRange> {
     let is_lost = |range: &ShardRange| {
-        let (owner, mut departures) =
-            (map.owner(*range), reports.iter().flat_map(|it| &it.map.departure));
+        let owner = map.owner(*range);
+        let mut departures = reports.iter().flat_map(|it| &it.map.departure);
         // The old owner still has the sealed shard, and this cell will copy it again.
         let is_offered = departures.any(|it| {
             it.partner == map.own && it.range().covers(*range) && it.version() >= owner.version
@@ -255,9 +258,11 @@ pub(super) fn end_orphaned_arrival(
     draft: &mut MapDraft<'_>,
     report: &CellReport,
 ) -> Result<(), CellError> {
-    let (theirs, own) = (&report.map, draft.map.own);
+    let theirs = &report.map;
+    let own = draft.map.own;
     let Some(arrival) = &theirs.arrival else { return Ok(()) };
-    let (range, owner) = (arrival.range(), draft.map.owner(arrival.range()));
+    let range = arrival.range();
+    let owner = draft.map.owner(arrival.range());
     let is_open = owner.version < arrival.version()
         || (owner.version, owner.cell) == (arrival.version(), theirs.own);
     if !is_open || report.arrival == ArrivalStage::TakenOver {

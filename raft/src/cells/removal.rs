@@ -78,9 +78,11 @@ impl<'a> CellRemoval<'a> {
         let answers = join_all(before.others().map(|(_, cell)| self.insist_on_report(cell))).await;
         let map = self.map.get()?;
         check_serving(&map)?;
-        let (mut running, mut lost) = (Vec::new(), Vec::new());
+        let mut running = Vec::new();
+        let mut lost = Vec::new();
         for ((id, cell), answer) in before.others().zip(answers) {
-            let (name, is_named) = (&cell.name, names.contains(&cell.name));
+            let name = &cell.name;
+            let is_named = names.contains(&cell.name);
             let answer = answer.and_then(|it| match speaks_for_its_cell(&it.map, &map) {
                 true => Ok(it),
                 false => check_serving(&it.map)
@@ -190,7 +192,8 @@ pub(super) fn find_heir(map: &CellMap, names: &[String]) -> Result<CellId, CellE
 }
 
 fn check_empty(map: &CellMap) -> Result<(), CellError> {
-    let (name, shards) = (&map.cell(map.own).name, list_shards_at(map, map.own));
+    let name = &map.cell(map.own).name;
+    let shards = list_shards_at(map, map.own);
     if shards.is_empty() || planted_bugs::LEAVE_WITH_SHARDS.is_planted() {
         return Ok(());
     }

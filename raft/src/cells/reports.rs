@@ -67,7 +67,8 @@ impl CellReporter {
         if !self.map.belongs_to(&report.map)
             || !["", &report.map.cell(report.map.own).name].contains(&cell.name.as_str())
         {
-            let (addresses, found) = (cell.addresses.join(", "), report.map.cell(report.map.own));
+            let addresses = cell.addresses.join(", ");
+            let found = report.map.cell(report.map.own);
             return Err(CellError::Refused(match self.map.belongs_to(&report.map) {
                 true => format!("cell {} answers at {addresses}, not {}", found.name, cell.name),
                 false => format!("the cluster at {addresses} belongs to other cells"),
@@ -117,7 +118,8 @@ impl CellReporter {
         &self,
         needs_stage: &(dyn Fn(&CellMap) -> bool + Sync),
     ) -> Result<CellReport, CellError> {
-        let (map, gateways) = (self.map.get()?, self.groups.read_meta(|meta| meta.own_gateways()));
+        let map = self.map.get()?;
+        let gateways = self.groups.read_meta(|meta| meta.own_gateways());
         let arrival = map.arrival.clone().filter(|_| needs_stage(&map));
         let mut report = CellReport { map, gateways, ..CellReport::default() };
         self.groups.read_meta(|meta| {
@@ -161,7 +163,8 @@ impl CellReporter {
             self.map.get()?;
             return Err(CellError::Refused("this cluster belongs to other cells".to_owned()));
         }
-        let (cell, told) = (report.map.own, &report.gateways);
+        let cell = report.map.own;
+        let told = &report.gateways;
         let mut is_news = false;
         self.map
             .change(|draft| {
@@ -186,8 +189,8 @@ impl CellReporter {
     /// Asks every node of this cluster what it stores.
     pub(super) fn take_inventory(&self) -> BoxFuture<'_, Result<ClusterInventory, CellError>> {
         Box::pin(async move {
-            let (nodes, request) =
-                (self.groups.known_nodes(), CellRequest::Inventory.encode(false));
+            let nodes = self.groups.known_nodes();
+            let request = CellRequest::Inventory.encode(false);
             let calls = nodes.iter().map(|it| {
                 call_address(
                     self.local.transport(),

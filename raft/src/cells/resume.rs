@@ -236,7 +236,8 @@ fn catch_up(
     reports: &[CellReport],
     generation: u8,
 ) -> Result<(), CellError> {
-    let (own, is_restored) = (draft.map.own, draft.map.phase == CellPhase::Restored);
+    let own = draft.map.own;
+    let is_restored = draft.map.phase == CellPhase::Restored;
     if is_restored {
         if draft.meta.split().is_some() {
             return Err(Busy("the shards are being split as in the other cells".to_owned()));

@@ -45,7 +45,8 @@ impl MapDraft<'_> {
     }
 
     pub(super) fn merge_owners(&mut self, theirs: &CellMap) {
-        let (own_count, their_count) = (self.map.shards.len(), theirs.shards.len());
+        let own_count = self.map.shards.len();
+        let their_count = theirs.shards.len();
         for (shard, known) in self.map.shards.iter_mut().enumerate() {
             let parts = &theirs.shards[shard * their_count / own_count..]
                 [..their_count.div_ceil(own_count)];
@@ -164,7 +165,8 @@ impl MapDraft<'_> {
     }
 
     fn begin_arrival(&mut self, theirs: &CellMap) {
-        let (map, meta) = (&mut self.map, self.meta);
+        let map = &mut self.map;
+        let meta = self.meta;
         let Some(mut moving) = theirs.departure.clone().filter(|it| it.partner == map.own) else {
             return;
         };
@@ -172,7 +174,8 @@ impl MapDraft<'_> {
             arrival.sources = moving.sources;
             return;
         }
-        let (owner, shard) = (map.owner(moving.range()), moving.range().shard() as usize);
+        let owner = map.owner(moving.range());
+        let shard = moving.range().shard() as usize;
         // Only a restored cell learns of a move after its decision.
         let is_late = (owner.cell, owner.version) == (map.own, moving.version());
         let is_wanted = is_late || (!map.is_decided(moving.successor) && owner.group.is_none());
@@ -197,7 +200,8 @@ impl MapDraft<'_> {
 
     /// Brings the cell's own entry, and the addresses of its departure, up to date.
     pub(super) fn describe_own_cell(&mut self) {
-        let (meta, own) = (self.meta, self.map.own);
+        let meta = self.meta;
+        let own = self.map.own;
         let cell = &mut self.map.cells[usize::from(own)];
         cell.cluster_id = meta.cluster().map(|it| it.cluster_id).unwrap_or_default();
         cell.addresses = list_addresses(meta);
@@ -304,7 +308,8 @@ mod tests {
             }
             map
         };
-        let (mut earlier, mut later) = (restored(0, 1), restored(1, 2));
+        let mut earlier = restored(0, 1);
+        let mut later = restored(1, 2);
         merge_cells(&mut later, &earlier);
         assert_eq!(later, restored(1, 2));
         merge_cells(&mut earlier, &later);
@@ -315,7 +320,8 @@ mod tests {
     fn a_move_ends_although_the_partner_has_given_half_of_the_shard_to_a_third_cell() {
         let mut moving = CellMove::default();
         (moving.successor, moving.partner) = (ShardRange::ALL.group_at_version(1).unwrap(), 1);
-        let (mut taker, mut giver) = (map_of(0, &[(1, 0)]), map_of(0, &[(1, 1)]));
+        let mut taker = map_of(0, &[(1, 0)]);
+        let mut giver = map_of(0, &[(1, 1)]);
         (taker.shards[0].group, giver.shards[0].group) = (Some(moving.successor), Some(1));
         (taker.arrival, giver.departure) = (Some(moving.clone()), Some(moving));
         let report = CellReport { map: map_of(1, &[(2, 2), (1, 1)]), ..CellReport::default() };

@@ -219,11 +219,13 @@ async fn a_node_that_returns_with_its_old_disk_gets_its_replicas_back() {
         assert_eq!(replies, [Reply::Done(CommandStatus::Ok)]);
     };
     let readmit = |disk| {
-        let (disk_id, is_forgotten) = ([disk; 16], false);
+        let disk_id = [disk; 16];
+        let is_forgotten = false;
         Command::ReadmitNode(ReadmitNode { node_id: 2, disk_id, is_forgotten })
     };
     let placement = || group.shard().meta(|meta| meta.placement().clone());
-    let (address, disk_id) = ("node-2".to_owned(), [1; 16]);
+    let address = "node-2".to_owned();
+    let disk_id = [1; 16];
     apply(Command::SetNode(SetNode { node_id: 2, address, disk_id })).await;
     let more = ReplicaMove { shard: 0, from: 0, to: 2 };
     let begin = || Command::BeginMoves(BeginMoves { placement_version: 0, moves: vec![more] });

@@ -65,7 +65,8 @@ async fn a_heartbeat_is_answered_while_entries_wait_for_the_disk() {
 #[tokio::test]
 async fn a_commit_index_from_a_later_term_than_its_sender_is_ignored() {
     let cluster = LocalCluster::start_nodes(1).await;
-    let (follower, mut stale) = (cluster.node(1), append(None, 3));
+    let follower = cluster.node(1);
+    let mut stale = append(None, 3);
     stale.leader_commit = Some(to_raft(LogId::new(TERM + 1, 2)));
     assert!(answer(follower, PeerRequest::Append(stale)).await.is_success());
     let committed = follower.meta().raft().with_raft_state(|it| it.local_committed().copied());
@@ -76,13 +77,17 @@ async fn a_commit_index_from_a_later_term_than_its_sender_is_ignored() {
 #[tokio::test]
 async fn a_snapshot_that_ends_inside_the_log_keeps_the_later_entries() {
     let cluster = LocalCluster::start_nodes(2).await;
-    let (source, follower, mut committed) = (cluster.node(1), cluster.node(2), append(None, 3));
-    let (vote, last) = (committed.vote, LogId::new(TERM, 2));
+    let source = cluster.node(1);
+    let follower = cluster.node(2);
+    let mut committed = append(None, 3);
+    let vote = committed.vote;
+    let last = LogId::new(TERM, 2);
     committed.leader_commit = Some(to_raft(last));
     answer(source, PeerRequest::Append(committed)).await;
     answer(follower, PeerRequest::Append(append(None, 5))).await;
     wait_until("the source applies", || source.meta().shard().applied() == Some(last)).await;
-    let (mut partial, mut export) = (follower.begin_snapshot().unwrap(), Vec::new());
+    let mut partial = follower.begin_snapshot().unwrap();
+    let mut export = Vec::new();
     source.meta().shard().export(&mut export).unwrap();
     partial.write(&export).unwrap();
 
@@ -102,7 +107,8 @@ async fn a_new_leader_changes_no_members_before_it_has_committed_an_entry() {
     cluster.network.cut_off(new.node_id() % 3 + 1);
     cluster.network.delay_requests_to(old.node_id());
     wait_until("the new leader", || {
-        let (old, to) = (old.clone(), new.node_id());
+        let old = old.clone();
+        let to = new.node_id();
         tokio::spawn(async move { old.meta().transfer_leader(to).await });
         new.meta().is_leader()
     })

@@ -25,7 +25,9 @@ const GROUP: GroupId = group_of_shard(SHARD);
 async fn start_cluster_with_spare_node() -> LocalCluster {
     let cluster = LocalCluster::start_nodes(4).await.bootstrap(3).await;
     let spare = cluster.node(4).node_info();
-    let (node_id, address, disk_id) = (spare.node_id, spare.address, spare.disk_id);
+    let node_id = spare.node_id;
+    let address = spare.address;
+    let disk_id = spare.disk_id;
     cluster.propose_to_meta(Command::SetNode(SetNode { node_id, address, disk_id })).await;
     add_learner(&cluster, META_GROUP, 4).await;
     cluster

@@ -194,7 +194,8 @@ impl TestNetwork {
     /// node knows that the other has lost its disk.
     fn find_receiver(&self, from: NodeId, to: NodeId, group: GroupId) -> Option<Arc<Group>> {
         let state = self.0.lock();
-        let (from, to) = (state.nodes.get(&from)?, state.nodes.get(&to)?);
+        let from = state.nodes.get(&from)?;
+        let to = state.nodes.get(&to)?;
         let is_cut_off = [from, to].iter().any(|node| state.cut_off.contains(&node.node_id()));
         let is_connected = !is_cut_off && trusts_disk_of(from, to) && trusts_disk_of(to, from);
         if is_connected { to.group(group) } else { None }
@@ -259,7 +260,8 @@ impl Transport for LocalTransport {
         request: PeerRequest,
         time_max: Option<Duration>,
     ) -> BoxFuture<'static, Result<PeerResponse, TransportError>> {
-        let (network, from) = (self.network.clone(), self.from);
+        let network = self.network.clone();
+        let from = self.from;
         if matches!(&request, PeerRequest::Append(it) if !it.entries.is_empty())
             && network.is_cut_off(to)
         {
@@ -301,7 +303,8 @@ impl Transport for LocalTransport {
         vote: RaftVote,
         snapshot: SnapshotFile,
     ) -> BoxFuture<'static, Result<RaftVote, TransportError>> {
-        let (network, from) = (self.network.clone(), self.from);
+        let network = self.network.clone();
+        let from = self.from;
         {
             let mut state = network.0.lock();
             state.snapshots_sent.push(SentSnapshot { vote, file: snapshot.number() });

@@ -63,7 +63,8 @@ impl HistoryFile {
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         reader.version("disk history", VERSION)?;
-        let (is_old, runs) = (reader.bool("old disk flag")?, NodeRuns::read(&mut reader)?);
+        let is_old = reader.bool("old disk flag")?;
+        let runs = NodeRuns::read(&mut reader)?;
         let marks = reader.list(8 + DiskMark::BYTES, |it| Ok((it.u64()?, DiskMark::read(it)?)))?;
         reader.expect_end()?;
         Ok(Self { is_old, runs, marks: marks.into_iter().collect() })
@@ -88,7 +89,8 @@ mod tests {
 
     #[test]
     fn version_1_is_unchanged_and_every_flipped_bit_is_reported() {
-        let (files, dir) = (SimFiles::new(1), Path::new("/data"));
+        let files = SimFiles::new(1);
+        let dir = Path::new("/data");
         files.create_dir_all(dir).unwrap();
         assert_eq!(HistoryFile::read(&files, dir).unwrap(), None);
         let mut file = HistoryFile { is_old: true, ..HistoryFile::default() };

@@ -32,7 +32,8 @@ impl Group {
         if self.catch_ups.is_empty() {
             return;
         }
-        let (status, stats) = (self.status(), self.log.stats());
+        let status = self.status();
+        let stats = self.log.stats();
         // Beyond its limit, the log takes at most half of the space before the reserve.
         let has_room = match stats.bytes_total.saturating_sub(log_bytes_max) {
             0 => stats.space.level == SpaceLevel::Ample,

@@ -103,7 +103,8 @@ impl Group {
     /// `replay_bytes_max` of log. A snapshot is sent at a bounded rate and installed off the event
     /// loop, and lacks the messages that were acknowledged. If this fails, they get the log.
     pub async fn limit_replay(self: &Arc<Self>, replay_bytes_max: u64) {
-        let (log, id) = (self.log(), self.id());
+        let log = self.log();
+        let id = self.id();
         let state = log.group_state(id);
         if state.purged.is_some() || log.retained_bytes(id) <= replay_bytes_max {
             return;

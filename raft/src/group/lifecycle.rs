@@ -211,7 +211,8 @@ impl Group {
 /// stops.
 async fn announce_role_changes(raft: GroupRaft, changes: watch::Sender<()>) {
     let mut metrics = raft.server_metrics();
-    let (mut announced, mut checked_at) = (None, Instant::now());
+    let mut announced = None;
+    let mut checked_at = Instant::now();
     loop {
         // These metrics also have the time of the last append, so each append changes them.
         let mut role = metrics.borrow_and_update().clone();

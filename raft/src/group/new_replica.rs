@@ -115,7 +115,9 @@ impl NewReplicaMark {
         if !self.is_set() {
             return Ok(());
         }
-        let (files, dir, name) = (self.files.clone(), self.dir.clone(), self.group.to_string());
+        let files = self.files.clone();
+        let dir = self.dir.clone();
+        let name = self.group.to_string();
         let removed = tasks::run_blocking(move || {
             match files.remove(&dir.join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

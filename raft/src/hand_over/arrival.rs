@@ -70,11 +70,13 @@ impl<'a> ShardArrival<'a> {
         mut self,
         installer: &CopyInstaller,
     ) -> Result<Option<Arc<Shard>>, ShardCopyError> {
-        let (mut partial, mut origin) = (installer.snapshots().create_partial()?, None);
+        let mut partial = installer.snapshots().create_partial()?;
+        let mut origin = None;
         loop {
             let mut response = self.read(CopyPart::Snapshot(partial.bytes())).await?;
             self.report(false, String::new());
-            let (index, size) = (response.u64()?, response.u64()?);
+            let index = response.u64()?;
+            let size = response.u64()?;
             if *origin.get_or_insert((self.turn, index, size)) != (self.turn, index, size) {
                 // The snapshots of two replicas differ in their bytes.
                 (partial, origin) = (installer.snapshots().create_partial()?, None);
@@ -96,7 +98,8 @@ impl<'a> ShardArrival<'a> {
         installer: &CopyInstaller,
         copy: Arc<Shard>,
     ) -> Result<(), ShardCopyError> {
-        let (log, target) = (self.local.log().clone(), copy.clone());
+        let log = self.local.log().clone();
+        let target = copy.clone();
         tasks::run_or_panic(move || copy::begin_log(&log, &target)).await?;
         if is_copying(&copy) && copy.supports(FormatFeature::Dates) {
             // The clocks of the two cells may differ, so only this tells how long the move takes.
@@ -117,8 +120,9 @@ impl<'a> ShardArrival<'a> {
             [],
         ));
         if copy.membership().is_none_or(|(_, old)| old != voters) {
-            let (log, target, seal) =
-                (self.local.log().clone(), copy.clone(), copy.applied().unwrap_or_default());
+            let log = self.local.log().clone();
+            let target = copy.clone();
+            let seal = copy.applied().unwrap_or_default();
             let entry = (LogId::new(seal.term, seal.index + 1), EntryPayload::Membership(voters));
             tasks::run_or_panic(move || copy::apply_entries(&log, &target, vec![entry], false))
                 .await?;
@@ -155,8 +159,8 @@ impl<'a> ShardArrival<'a> {
     /// Asks one replica after the other for as long as the move lasts.
     fn read(&mut self, part: CopyPart) -> BoxFuture<'_, Result<ByteReader, ShardCopyError>> {
         Box::pin(async move {
-            let (request, started) =
-                (CellRequest::Copy(self.successor, part).encode(false), Instant::now());
+            let request = CellRequest::Copy(self.successor, part).encode(false);
+            let started = Instant::now();
             loop {
                 let sources = self.read_move()?.0.sources;
                 let address = sources
@@ -186,12 +190,14 @@ impl<'a> ShardArrival<'a> {
     /// ones.
     async fn follow(&mut self, copy: &Arc<Shard>, end: u64) -> Result<bool, ShardCopyError> {
         let mut response = self.read(CopyPart::Entries(applied_index(copy))).await?;
-        let (last, mut entries) = (response.u64()?, Vec::new());
+        let last = response.u64()?;
+        let mut entries = Vec::new();
         while response.remaining() > 0 {
             entries.push(read_engine_entry(&mut response)?);
         }
         entries.retain(|(at, _)| at.index <= end);
-        let (log, target) = (self.local.log().clone(), copy.clone());
+        let log = self.local.log().clone();
+        let target = copy.clone();
         let skips_users = end == u64::MAX && planted_bugs::STALE_SUCCESSOR.is_planted();
         tasks::run_or_panic(move || copy::apply_entries(&log, &target, entries, skips_users))
             .await?;
@@ -202,7 +208,8 @@ impl<'a> ShardArrival<'a> {
         // After the decision, users wait for the copy.
         while is_copying(copy) && !self.read_move()?.1 {
             let mut response = self.read(CopyPart::Hash).await?;
-            let (index, expected) = (response.u64()?, u128::from_le_bytes(response.array()?));
+            let index = response.u64()?;
+            let expected = u128::from_le_bytes(response.array()?);
             while applied_index(copy) < index && is_copying(copy) {
                 self.follow(copy, index).await?;
             }

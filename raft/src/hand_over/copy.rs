@@ -136,7 +136,8 @@ impl CopyInstaller {
         is_first_candidate: bool,
     ) -> BoxFuture<'_, Result<(), ShardCopyError>> {
         Box::pin(async move {
-            let (group, seal) = (copy.group(), copy.applied().unwrap_or_default());
+            let group = copy.group();
+            let seal = copy.applied().unwrap_or_default();
             let writer = self.groups.lock().await;
             // With this vote, the successor's own entries get higher terms than the copied ones.
             let bytes = encode_vote(&RaftVote::new(seal.term + 1, self.local.id()));
@@ -172,8 +173,8 @@ impl CopyInstaller {
     }
 
     async fn remove_files(&self, group: GroupId) -> io::Result<()> {
-        let (files, dir) =
-            (self.local.options().files.clone(), self.local.options().data_dir.clone());
+        let files = self.local.options().files.clone();
+        let dir = self.local.options().data_dir.clone();
         tasks::run_or_panic(move || Shard::remove_files(&files, &dir, group)).await
     }
 }
@@ -211,7 +212,8 @@ pub(super) fn apply_entries(
     entries: Vec<(LogId, EntryPayload)>,
     skips_users: bool,
 ) -> Result<(), ShardCopyError> {
-    let (group, mut records) = (copy.group(), Vec::new());
+    let group = copy.group();
+    let mut records = Vec::new();
     for (log_id, payload) in entries {
         pause_if_due();
         let is_skipped = skips_users && !has_hand_over_step(&payload);

@@ -91,7 +91,8 @@ impl CopySource {
         {
             Some(export) => export.file,
             None => {
-                let (shard, dir) = (group.shard().clone(), self.snapshots.clone());
+                let shard = group.shard().clone();
+                let dir = self.snapshots.clone();
                 if !self
                     .local
                     .log()
@@ -117,13 +118,15 @@ impl CopySource {
 
     /// Waits a moment for the next entry, so that a seal travels at once.
     async fn read_entries(&self, group: Arc<Group>, after: u64) -> io::Result<Bytes> {
-        let (id, first) = (group.id(), after.saturating_add(1));
+        let id = group.id();
+        let first = after.saturating_add(1);
         let is_idle =
             group.wait_applied(first, Instant::now() + CELL_ENTRIES_WAIT_MAX).await.is_err();
         if is_idle && !group.is_current() {
             return Err(io::Error::other("its replica is behind"));
         }
-        let (log, end) = (self.local.log().clone(), group.shard().applied().unwrap_or_default());
+        let log = self.local.log().clone();
+        let end = group.shard().applied().unwrap_or_default();
         tasks::run_or_panic(move || {
             let mut out = BytesMut::from(&end.index.to_le_bytes()[..]);
             if first <= end.index {

@@ -60,8 +60,8 @@ impl HandOverMonitor {
             Some(group.shard().hand_over().filter(|it| it.range == range).map(|it| it.phase))
         };
         let from = self.groups.read_meta(|meta| meta.group_of(range));
-        let (predecessor, successor) =
-            (phase_after_seal(from), phase_after_seal(range.successor_group()));
+        let predecessor = phase_after_seal(from);
+        let successor = phase_after_seal(range.successor_group());
         let mut progress = self.copy_progress(range.successor_group());
         if progress == HandOverProgress::default() {
             progress.failure = self.find_obstacle(from).unwrap_or_default().to_owned();

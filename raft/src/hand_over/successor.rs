@@ -110,8 +110,8 @@ impl ShardCopier {
     fn find_shard_to_copy(&self) -> Option<(Arc<Group>, GroupId)> {
         self.groups.read_meta(|meta| {
             let range = meta.split()?.range;
-            let (predecessor, id) =
-                (self.groups.get(meta.group_of(range))?, range.successor_group());
+            let predecessor = self.groups.get(meta.group_of(range))?;
+            let id = range.successor_group();
             let hand_over = predecessor.shard().hand_over()?;
             // A node with a new disk replays old hand-overs, and must not take part in them again.
             let is_due = (hand_over.successor, hand_over.phase) == (id, HandOverPhase::Copying)
@@ -126,7 +126,8 @@ impl ShardCopier {
         predecessor: &Group,
         id: GroupId,
     ) -> Result<Option<Arc<Shard>>, ShardCopyError> {
-        let (source, hand_over) = (predecessor.shard(), predecessor.shard().hand_over());
+        let source = predecessor.shard();
+        let hand_over = predecessor.shard().hand_over();
         self.installer
             .check_room(2 * (source.stats().message_bytes + source.checkpoint_file_bytes()))?;
         let snapshots = self.installer.snapshots();
@@ -152,8 +153,9 @@ impl ShardCopier {
         let predecessor = self.groups.get(hand_over.predecessor).ok_or(ShardCopyError::Outdated)?;
         let verified = HandOverProgress { copied_for: hand_over.id, ..Default::default() };
         let is_verified = self.monitor.copy_progress(copy.group()) == verified;
-        let (log, source, target) =
-            (self.local.log().clone(), predecessor.shard().clone(), copy.clone());
+        let log = self.local.log().clone();
+        let source = predecessor.shard().clone();
+        let target = copy.clone();
         tasks::run_or_panic(move || {
             if !is_verified {
                 verify(&log, &source, &target)?;

@@ -86,7 +86,9 @@ impl HealthMonitor {
     }
 
     fn judge(&mut self) {
-        let (log, groups, now) = (self.local.log(), self.groups.all(), self.now);
+        let log = self.local.log();
+        let groups = self.groups.all();
+        let now = self.now;
         let progress = log.write_progress();
         let disk = DiskState { level: log.space().level, is_backlogged: progress.is_backlogged };
         self.disk.observe(progress, now);
@@ -146,7 +148,8 @@ impl HealthMonitor {
 
     fn begin_view(&mut self, space: SpaceLevel, groups: &[Arc<Group>]) -> HealthView {
         let now = self.now;
-        let (is_stalled, lacks_room) = (self.disk.is_stalled(now), space != SpaceLevel::Ample);
+        let is_stalled = self.disk.is_stalled(now);
+        let lacks_room = space != SpaceLevel::Ample;
         let cut_links = u32::try_from(self.cut_peers().count()).unwrap_or(u32::MAX);
         if is_stalled || lacks_room || cut_links > 0 {
             self.sick_at = Some(now);
@@ -163,7 +166,8 @@ impl HealthMonitor {
             is_disk_stalled: self.disk.has_stalled_recently(now),
             outages: self.outages.own.clone(),
         };
-        let (node_id, peers) = (self.local.id(), self.links.list_linked(now));
+        let node_id = self.local.id();
+        let peers = self.links.list_linked(now);
         let one_way_peers = self.links.list_one_way(now);
         let outages = self.outages.agreed.clone();
         HealthView { node_id, is_stalled, own, peers, one_way_peers, outages, findings: Vec::new() }
@@ -201,7 +205,9 @@ fn describe_replica(group: &Group) -> ReplicaReport {
 
 /// Tells a replica what it may do, and returns what is wrong with it.
 fn judge_replica(group: &Group, view: &HealthView, disk: DiskState) -> Option<Sickness> {
-    let (id, health, voters) = (group.id(), group.health(), group.known_voters());
+    let id = group.id();
+    let health = group.health();
+    let voters = group.known_voters();
     let verdict = health.digest().map(|own| view.compare_hashes(id, own, &voters));
     if verdict == Some(HashVerdict::Outvoted) && !planted_bugs::WRONG_HASH_SERVES.is_planted() {
         health.mark_diverged();

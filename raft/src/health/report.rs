@@ -145,7 +145,8 @@ mod tests {
             ..HealthReport::default()
         };
         let [two, three, four, five] = [2, 3, 4, 5].map(u64::to_le_bytes);
-        let (one, six) = (1_u32.to_le_bytes(), 6_u128.to_le_bytes());
+        let one = 1_u32.to_le_bytes();
+        let six = 6_u128.to_le_bytes();
         let node = [&[1, 0, 1, 0, 0][..], &one, &one, &two, &one, &three].concat();
         let replicas = [&one[..], &one, &[0, 1, 0], &four, &[1], &five, &six].concat();
         let golden = Bytes::from([node, replicas].concat());

@@ -115,7 +115,8 @@ impl HealthView {
     }
 
     pub(super) fn assess_other_voters(&self, group: GroupId, voters: &[NodeId]) -> OtherVoters {
-        let (mut others, mut working) = (OtherVoters::default(), 0);
+        let mut others = OtherVoters::default();
+        let mut working = 0;
         for voter in voters {
             let Some((report, replica)) = self.find_replica(*voter, group) else { continue };
             if replica.is_wrong {

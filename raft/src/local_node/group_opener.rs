@@ -87,8 +87,8 @@ impl GroupOpener {
         let may_have_voted = may_have_voted && !planted_bugs::LOST_DISK_VOTES.is_planted();
         Box::pin(async move {
             if !self.has_data(id) {
-                let (files, dir) =
-                    (self.local.options().files.clone(), self.local.options().data_dir.clone());
+                let files = self.local.options().files.clone();
+                let dir = self.local.options().data_dir.clone();
                 tasks::run_or_panic(move || {
                     Shard::remove_files(&files, &dir, id)
                         .and_then(|()| {
@@ -126,7 +126,8 @@ impl GroupOpener {
     /// Loads a group's state from its checkpoint and the log.
     pub(crate) fn load(&self, id: GroupId) -> BoxFuture<'_, Result<Arc<Shard>, NodeOpenError>> {
         Box::pin(async move {
-            let (options, log) = (self.local.options().clone(), self.local.log().clone());
+            let options = self.local.options().clone();
+            let log = self.local.log().clone();
             let open =
                 move || Shard::open(log, options.files, &options.data_dir, id, options.shard);
             tasks::run_or_panic(open)
@@ -144,11 +145,9 @@ impl GroupOpener {
         is_restart: bool,
     ) -> BoxFuture<'_, Result<Arc<Group>, NodeOpenError>> {
         Box::pin(async move {
-            let (id, files, dir) = (
-                shard.group(),
-                self.local.options().files.clone(),
-                self.local.options().data_dir.clone(),
-            );
+            let id = shard.group();
+            let files = self.local.options().files.clone();
+            let dir = self.local.options().data_dir.clone();
             let new_replica = tasks::run_or_panic(move || NewReplicaMark::open(files, &dir, id))
                 .await
                 .map_err(|source| NodeOpenError::NewReplica { group: id, source })?;

@@ -97,12 +97,14 @@ impl NodeOptions {
     /// Refuses segments that are too small for the log to accept a full entry, and an election timeout
     /// outside its range.
     pub(crate) fn check(&self) -> Result<(), NodeOpenError> {
-        let (found, bytes_min) = (self.log.segment_bytes, limits::SEGMENT_BYTES_MIN);
+        let found = self.log.segment_bytes;
+        let bytes_min = limits::SEGMENT_BYTES_MIN;
         if found < bytes_min {
             let reason = format!("{found} is too small: must be at least {bytes_min}");
             return Err(NodeOpenError::Options { option: "log.segment_bytes", reason });
         }
-        let (shortest, longest) = (limits::ELECTION_TIMEOUT, limits::ELECTION_TIMEOUT_LONGEST);
+        let shortest = limits::ELECTION_TIMEOUT;
+        let longest = limits::ELECTION_TIMEOUT_LONGEST;
         if !(shortest..=longest).contains(&self.election_timeout) {
             let reason = format!("must be from {shortest:?} to {longest:?}");
             return Err(NodeOpenError::Options { option: "election_timeout", reason });

@@ -64,7 +64,8 @@ impl NodeParts {
             if is_restore_unfinished(&options.data_dir) {
                 return Err(NodeOpenError::RestoreUnfinished);
             }
-            let (files, dir) = (options.files.clone(), options.data_dir.clone());
+            let files = options.files.clone();
+            let dir = options.data_dir.clone();
             (options.files, options.data_dir) =
                 tasks::run_or_panic(move || hold_data_dir(&files, &dir)).await?;
             let (local, snapshots) = open_files(options).await?;
@@ -143,7 +144,8 @@ impl NodeParts {
                 .run()
         });
         tasks.spawn(|stop| StepProposer::new(groups.clone(), hand_overs.clone()).run(source, stop));
-        let (map, reporter) = (cells.map().clone(), cells.reporter().clone());
+        let map = cells.map().clone();
+        let reporter = cells.reporter().clone();
         let confirmation = CellConfirmation::new(local, groups.clone(), reporter.clone());
         tasks.spawn(|stop| confirmation.run(stop));
         let exchange = ReportExchange::new(groups.clone(), map, reporter, hand_overs.clone());
@@ -153,7 +155,8 @@ impl NodeParts {
 
     fn start_maintenance_tasks(&self) {
         let Self { local, groups, opener, failure, tasks, .. } = self;
-        let (options, log) = (local.options(), local.log());
+        let options = local.options();
+        let log = local.log();
         let policy = CheckpointPolicy {
             group_bytes: options.checkpoint_bytes,
             log_bytes: options.log_bytes_max,
@@ -161,7 +164,8 @@ impl NodeParts {
         let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
         let compactor = Compactor::new(log.clone(), groups.clone(), schedule);
         tasks.spawn(|stop| Checkpointer::new(policy, groups.clone()).run(compactor, stop));
-        let (clocks, transport) = (opener.clocks().clone(), options.transport.clone());
+        let clocks = opener.clocks().clone();
+        let transport = options.transport.clone();
         let roles = opener.watch_roles();
         tasks.spawn(|stop| {
             clock_exchange::run(clocks, transport, local.id(), groups.clone(), roles, stop)
@@ -183,7 +187,8 @@ impl NodeParts {
             // A task may have added a group since the first call.
             groups.iter().for_each(|group| group.shard().cancel_checkpoints());
             self.opener.snapshots().wait_for_streams().await;
-            let (log, groups) = (self.local.log().clone(), self.groups.clone());
+            let log = self.local.log().clone();
+            let groups = self.groups.clone();
             let close = move || log.flush().inspect(|()| mark_newest_segment(&log, &groups));
             match tasks::run_blocking(close).await {
                 Ok(Ok(())) => {}

@@ -62,7 +62,8 @@ pub(super) fn put_vote(out: &mut BytesMut, vote: &RaftVote) {
 }
 
 pub(super) fn read_vote(reader: &mut ByteReader) -> Result<RaftVote, DecodeError> {
-    let (term, node) = (reader.u64()?, reader.u64()?);
+    let term = reader.u64()?;
+    let node = reader.u64()?;
     let is_committed = reader.bool("committed flag of a vote")?;
     Ok(if is_committed { RaftVote::new_committed(term, node) } else { RaftVote::new(term, node) })
 }

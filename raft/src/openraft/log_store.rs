@@ -142,7 +142,8 @@ impl LogStore {
     ///
     /// Terms never decrease along the log, so this is a binary search.
     fn last_of_term(&self, first: LogId, last: LogId) -> io::Result<LogId> {
-        let (mut low, mut high) = (first, last.index);
+        let mut low = first;
+        let mut high = last.index;
         while low.index < high {
             let middle = self.log_id_at(low.index + (high - low.index).div_ceil(2))?;
             if middle.term == first.term { low = middle } else { high = middle.index - 1 }
@@ -225,7 +226,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RangeInclusive<RaftLogId>,
     ) -> io::Result<Vec<RaftLogId>> {
-        let (mut first, last) = (to_engine(range.start()), to_engine(range.end()));
+        let mut first = to_engine(range.start());
+        let last = to_engine(range.end());
         let mut last_log_ids = Vec::new();
         loop {
             let last_of_term = self.last_of_term(first, last)?;

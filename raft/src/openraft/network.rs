@@ -87,8 +87,9 @@ impl PeerNetwork {
         append: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
     ) -> impl Future<Output = Result<AppendResult<TypeConfig>, RpcError>> + Send + use<'_> {
-        let (previous, last, timeout) =
-            (append.prev_log_id, append.last_log_id(), option.hard_ttl());
+        let previous = append.prev_log_id;
+        let last = append.last_log_id();
+        let timeout = option.hard_ttl();
         let response = if append.entries.iter().any(is_unreadable) {
             // openraft backs off, and can purge the entry meanwhile.
             Box::pin(ready(Err(TransportError::Unreachable(self.target))))
@@ -108,7 +109,8 @@ impl PeerNetwork {
     }
 
     fn to_rpc_error(&self, error: TransportError, action: RPCTypes, timeout: Duration) -> RpcError {
-        let (id, target) = (self.factory.node_id, self.target);
+        let id = self.factory.node_id;
+        let target = self.target;
         match error {
             TransportError::Unreachable(_) => RPCError::Unreachable(Unreachable::new(&error)),
             TransportError::Timeout(_) => {
@@ -144,12 +146,14 @@ impl PeerNetwork {
     ///
     /// If a failed transfer has left such a file, the transfer resumes where it was cut off.
     async fn prepare_file(&self, snapshot: RaftSnapshot) -> io::Result<SnapshotFile> {
-        let (catch_ups, target) = (self.factory.catch_ups.clone(), self.target);
+        let catch_ups = self.factory.catch_ups.clone();
+        let target = self.target;
         let (shard, dir) = match snapshot.snapshot {
             SnapshotData::Live { shard, dir } => (shard, dir),
             SnapshotData::File(file) => return Ok(file),
         };
-        let (unsent, needed) = (catch_ups.begin_attempt(target), snapshot.meta.last_log_id);
+        let unsent = catch_ups.begin_attempt(target);
+        let needed = snapshot.meta.last_log_id;
         // openraft continues after `needed`. A newer checkpoint may have purged that entry's successor
         // just before the log was kept.
         if shard.checkpoint_meta().map(|it| to_raft(it.at)) > needed {

@@ -140,7 +140,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let file = snapshot.into_file().await?;
         let bytes = file.size();
         let _installation = self.snapshots.begin_installation(self.shard.group());
-        let (shard, expected) = (self.shard.clone(), meta.clone());
+        let shard = self.shard.clone();
+        let expected = meta.clone();
         let install = move || {
             let found = file.read_meta()?;
             if found != expected {

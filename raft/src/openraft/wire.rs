@@ -53,6 +53,7 @@ fn read_log_id(reader: &mut ByteReader) -> Result<Option<RaftLogId>, DecodeError
     if !reader.bool("presence of a log id")? {
         return Ok(None);
     }
-    let (term, index) = (reader.u64()?, reader.u64()?);
+    let term = reader.u64()?;
+    let index = reader.u64()?;
     Ok(Some(to_raft(LogId { term, index })))
 }

@@ -48,7 +48,8 @@ impl Bootstrap {
         Box::pin(async move {
             check_shard_count(shards)?;
             let deadline = Instant::now() + ONLY_VOTER_WAIT_MAX;
-            let (meta, node_id) = (self.groups.meta(), self.local.id());
+            let meta = self.groups.meta();
+            let node_id = self.local.id();
             make_only_voter(meta, node_id).await?;
             wait_until_leader(meta, node_id, deadline).await?;
             // The number of shards is recorded before the groups of the shards are created.

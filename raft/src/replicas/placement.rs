@@ -175,7 +175,8 @@ impl PlacementFollower {
             if !self.groups.read_meta(|meta| meta.is_obsolete(group.id())) {
                 continue;
             }
-            let (writer, log) = (self.groups.lock().await, self.local.log().clone());
+            let writer = self.groups.lock().await;
+            let log = self.local.log().clone();
             // With an older meta state after a crash, the node would create the replica again.
             if tasks::run_or_panic(move || log.flush()).await.is_ok() {
                 group.set_leaving(true);

@@ -35,7 +35,8 @@ async fn rebuild_repeatedly(groups: &GroupTable, board: &HealthBoard) {
             .retain(|(group, node), _| view.list_rebuilds(*group).iter().any(|it| it.0 == *node));
         for group in groups.all().iter().filter(|it| it.is_leader() && !it.is_wrong()) {
             for (node, last_index) in view.list_rebuilds(group.id()) {
-                let (replica, state) = ((group.id(), node), (group.status().term, last_index));
+                let replica = (group.id(), node);
+                let state = (group.status().term, last_index);
                 let is_due = attempts.get(&replica).is_none_or(|(tried, failed_at)| {
                     *tried != state
                         || failed_at.is_some_and(|at| at.elapsed() > REBUILD_RETRY_PAUSE)
@@ -70,7 +71,8 @@ async fn append_ticks(group: &Group, count: u64) -> bool {
     {
         return false;
     }
-    let (entry, count) = (entry.finish(), count.min(APPEND_ENTRIES_MAX));
+    let entry = entry.finish();
+    let count = count.min(APPEND_ENTRIES_MAX);
     let last = group.last_index() + count;
     for _ in 0..count {
         if group.raft().client_write_ff(EntryData(entry.clone()), None).await.is_err() {

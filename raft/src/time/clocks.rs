@@ -84,7 +84,8 @@ impl ClusterClocks {
     /// Creates the clocks for a node whose peers are not known yet. There is no median until
     /// [`Self::set_peers`] is called.
     pub(crate) fn new(own: Arc<dyn Clock>) -> Self {
-        let (is_own_clock_wrong, alarms) = (AtomicBool::new(false), AtomicU64::new(0));
+        let is_own_clock_wrong = AtomicBool::new(false);
+        let alarms = AtomicU64::new(0);
         Self {
             own,
             peers: Mutex::default(),
@@ -118,7 +119,8 @@ impl ClusterClocks {
     ///
     /// `None` if `among` is empty, or while fewer than a majority of the clocks are known.
     pub(crate) fn median(&self, among: Option<&BTreeSet<NodeId>>) -> Option<MedianClock> {
-        let (own_ms, now) = (self.own.unix_ms(), self.own.monotonic());
+        let own_ms = self.own.unix_ms();
+        let now = self.own.monotonic();
         let peers = self.peers.lock();
         let peers = peers.as_ref()?;
         let nodes = among.map_or(peers.len() + 1, BTreeSet::len);

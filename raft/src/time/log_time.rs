@@ -67,7 +67,8 @@ impl LogTimeState {
 impl LogTime {
     /// `floor_ms` is the last applied stamp, and 0 for a new group.
     pub(crate) fn new(clocks: Arc<ClusterClocks>, floor_ms: u64) -> Self {
-        let (keeper, calendar) = (Timekeeper::new(floor_ms), Calendar::default());
+        let keeper = Timekeeper::new(floor_ms);
+        let calendar = Calendar::default();
         let state = LogTimeState {
             keeper,
             calendar,

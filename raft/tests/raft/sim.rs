@@ -129,7 +129,8 @@ fn every_invariant_holds_under_faults() {
 fn runs_with_the_same_seed_are_identical() {
     let fault_mix = FaultMix::Even;
     let config = SimConfig { seed: 77, fault_ms: 4_000, fault_mix };
-    let (one, two) = (run_with_trace(config, true), run_with_trace(config, true));
+    let one = run_with_trace(config, true);
+    let two = run_with_trace(config, true);
     assert_eq!(one.violation, two.violation);
     assert_eq!(one.counters, two.counters);
     assert_eq!((one.trace.events, one.trace.hash()), (two.trace.events, two.trace.hash()));

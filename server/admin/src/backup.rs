@@ -107,7 +107,8 @@ impl Backups {
             let warning = note.renew().await.unwrap_or_default();
             self.read_points.catch_up_with_leader(&group).await?;
             let id = group.id();
-            let (shard, export) = (group.shard().clone(), GroupExport::new(id, messages.clone()));
+            let shard = group.shard().clone();
+            let export = GroupExport::new(id, messages.clone());
             let exported = tokio::task::spawn_blocking(move || export.run(&shard)).await;
             let bytes = exported.map_err(|error| errors::internal(error.to_string()))?.map_err(
                 |error| {
@@ -151,7 +152,8 @@ impl Backups {
         let token = self.shutdown.token();
         self.shutdown.spawn(async move {
             for group in groups {
-                let (id, shard) = (group.id(), group.shard().clone());
+                let id = group.id();
+                let shard = group.shard().clone();
                 let verified = tokio::task::spawn_blocking(move || verify_replica(id, &shard));
                 let Some(Ok(verified)) = token.run_until_cancelled(verified).await else { break };
                 if messages.send(Ok(verified)).await.is_err() {
@@ -249,7 +251,8 @@ impl GroupExport {
         if self.bytes == 0 {
             let header = Shard::read_export_header(&mut &chunk[..]).map_err(io::Error::other)?;
             let log_id = header.at.unwrap_or_default();
-            let (group, generation) = (self.group, u32::from(header.generation));
+            let group = self.group;
+            let generation = u32::from(header.generation);
             let part = v1::backup_response::Part {
                 group,
                 term: log_id.term,

@@ -165,7 +165,8 @@ impl Bootstrap {
     ) -> Result<(Vec<NodeInfo>, Option<NodeId>), Status> {
         let own_id = self.replicas.node_id();
         let own_cluster = self.peers.membership().map(|membership| membership.cluster_id.to_vec());
-        let (mut members, mut invited) = (Vec::new(), None);
+        let mut members = Vec::new();
+        let mut invited = None;
         for v1::NodeInfo { node_id, address } in nodes {
             let is_own = *node_id == own_id;
             let response = if is_own {

@@ -59,7 +59,8 @@ fn is_plain(size: usize, align: usize) -> bool {
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let (size, align) = (layout.size(), layout.align());
+        let size = layout.size();
+        let align = layout.align();
         if is_plain(size, align)
             && let Some(block) = recent_blocks::take(size)
         {
@@ -78,7 +79,8 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        let (size, align) = (layout.size(), layout.align());
+        let size = layout.size();
+        let align = layout.align();
         // SAFETY: as in `alloc`.
         unsafe {
             if is_plain(size, align) {
@@ -155,7 +157,8 @@ mod tests {
             let layout = Layout::from_size_align(size, align).unwrap();
             // SAFETY: no size is 0, and each block is given back once, with its layout.
             unsafe {
-                let (plain, zeroed) = (Allocator.alloc(layout), Allocator.alloc_zeroed(layout));
+                let plain = Allocator.alloc(layout);
+                let zeroed = Allocator.alloc_zeroed(layout);
                 let grown = Allocator.realloc(zeroed, layout, 3 * size);
                 assert!(
                     [plain, zeroed, grown].iter().all(|it| it.addr() % align == 0),

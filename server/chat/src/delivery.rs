@@ -147,7 +147,8 @@ impl PushDispatcher {
         let sender = Arc::new(PushSender::new(self.metrics.clone(), self.notifier.clone()));
         senders.insert(gateway, sender.clone());
         drop(senders);
-        let (dispatcher, running) = (self.clone(), sender.clone());
+        let dispatcher = self.clone();
+        let running = sender.clone();
         event_loops::pick().spawn(async move {
             let stop = dispatcher.stop.clone();
             let _ = stop.run_until_cancelled(dispatcher.run_sender(gateway, &running)).await;

@@ -95,7 +95,8 @@ impl Notifier {
         store: Client,
         stop: &CancellationToken,
     ) -> Result<Option<Arc<Self>>, NotifierStartError> {
-        let (schedule, tasks) = (Arc::new(SharedSchedule::new(config)), TaskTracker::new());
+        let schedule = Arc::new(SharedSchedule::new(config));
+        let tasks = TaskTracker::new();
         let Some(queues) = open_channels(config, &schedule, &store, &tasks)? else {
             return Ok(None);
         };
@@ -314,7 +315,9 @@ mod tests {
     fn only_the_own_user_can_send_a_message_that_wakes_up_no_device() {
         let wake_ups = |from: &'static str, id: [u8; 16]| {
             let device = |user: &'static str| Some(DeviceRef { user: user.into(), device: 1 });
-            let (from, to, message_id) = (device(from), device("bob"), id.to_vec().into());
+            let from = device(from);
+            let to = device("bob");
+            let message_id = id.to_vec().into();
             let item = enqueue_request::Item { from, to, message_id, ..Default::default() };
             let stored = Stored { device: 1, seq: 1, prev_seq: 0, status: ItemStatus::Ok.into() };
             let result = enqueue_response::Result { stored: vec![stored], ..Default::default() };

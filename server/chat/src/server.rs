@@ -122,7 +122,8 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
         .with_stream_per_runtime();
     let store = Client::connect(&config.store, options)?;
 
-    let (shutdown, stop) = (Shutdown::new(), CancellationToken::new());
+    let shutdown = Shutdown::new();
+    let stop = CancellationToken::new();
     let readiness = Readiness::new();
     let http_address = http::serve(http_listener, &readiness, Default::default(), &shutdown)?;
     let alarms = store.alarms();

@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn acks_are_due_in_common_rounds_and_never_later_than_configured() {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let start = Instant::now();
+        let ms = Duration::from_millis;
         let schedule = AckSchedule::new(ms(250), start);
         for at in (0..1_000).map(ms) {
             let wait = schedule.gateway_wait(start + at);

@@ -133,7 +133,8 @@ impl CellProbe {
             if !self.is_wanted.swap(false, Ordering::Relaxed) {
                 continue;
             }
-            let (began_at, mut lost_cell) = (Instant::now(), None);
+            let began_at = Instant::now();
+            let mut lost_cell = None;
             while let Err(cell) = ask().await {
                 if began_at.elapsed() >= CELL_CUT_OFF_AFTER && lost_cell.is_none() {
                     warn!(cell, "cell does not answer: messages for its users wait");
@@ -158,7 +159,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_silence_cuts_a_cell_off_and_an_unused_cell_is_not_asked() {
-        let (probe, start) = (Arc::new(CellProbe::default()), Instant::now());
+        let probe = Arc::new(CellProbe::default());
+        let start = Instant::now();
         let probes = Arc::new(AtomicU32::new(0));
         let counted = probes.clone();
         tokio::spawn(probe.clone().run(move || {

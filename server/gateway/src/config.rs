@@ -401,7 +401,8 @@ mod tests {
 
     #[test]
     fn a_bucket_needs_exactly_one_whole_kind_of_credentials() {
-        let (key, file) = ("ACCESS_KEY_ID SECRET_FILE", "CREDENTIALS_FILE");
+        let key = "ACCESS_KEY_ID SECRET_FILE";
+        let file = "CREDENTIALS_FILE";
         let identity = "WEB_IDENTITY_FILE ROLE_ARN STS_URL";
         let load = |kinds: &[&str]| {
             let names =

@@ -63,7 +63,8 @@ pub(crate) fn spawn(
     conversation: Box<DeviceConversation>,
     guard: impl Send + 'static,
 ) {
-    let (gateway, handle) = (registration.gateway.clone(), Arc::downgrade(&registration.handle));
+    let gateway = registration.gateway.clone();
+    let handle = Arc::downgrade(&registration.handle);
     let mut task = ConnectionTask {
         io: ConnectionIo::new(socket),
         registration,
@@ -125,7 +126,8 @@ impl ConnectionTask {
     /// Closes the connection, waits for its acknowledgements, and releases the session if
     /// necessary.
     async fn finish(mut self, reason: CloseReason) {
-        let (applies_acks, releases) = (reason.keeps_session_valid(), reason.releases_session());
+        let applies_acks = reason.keeps_session_valid();
+        let releases = reason.releases_session();
         self.handle().defer(DeferredEvents::None);
         self.close_conversation();
         self.io.throttle.count_close(self.state.active().map_or(0, |it| it.unacked_bytes()));
@@ -263,7 +265,8 @@ impl ConnectionTask {
     fn write_stall_at(&mut self, now: Instant) -> Result<Option<Instant>, CloseReason> {
         let gateway = &self.registration.gateway;
         let timeout = Duration::from_millis(gateway.config.write_stall_ms);
-        let (queued, written) = (self.io.socket.queued_bytes(), self.io.socket.bytes_written());
+        let queued = self.io.socket.queued_bytes();
+        let written = self.io.socket.bytes_written();
         let now_coarse = gateway.connections.to_coarse(now);
         match self.write_stall.time_left(queued, written, now_coarse, timeout) {
             None => Ok(None),

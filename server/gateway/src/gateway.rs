@@ -65,7 +65,8 @@ impl Gateway {
         stop: &CancellationToken,
     ) -> io::Result<Arc<Self>> {
         let files = Arc::new(FileService::new(&config.attachments, client.clone())?);
-        let (metrics, chat_stream_ended) = (Arc::new(GatewayMetrics::new()), Arc::default());
+        let metrics = Arc::new(GatewayMetrics::new());
+        let chat_stream_ended = Arc::default();
         let chat_streams = ChatStreams::start(
             client,
             local,
@@ -307,7 +308,8 @@ pub(crate) mod tests {
                 1,
             )
         };
-        let (missed, read) = (register(), register());
+        let missed = register();
+        let read = register();
         let ids = [&missed, &read].map(|connection| connection.handle.connection_id);
         // The queue fills up, because its driver cannot run until this test yields.
         for _ in 0..switchboard_sdk::session_calls::SessionCalls::QUEUED_MAX {

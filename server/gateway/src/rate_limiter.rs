@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn a_burst_is_accepted_and_then_one_send_in_each_interval() {
-        let (rate, start) = (SendRate::new(100, 5), Instant::now());
+        let rate = SendRate::new(100, 5);
+        let start = Instant::now();
         let mut limiter = RateLimiter::new(start);
         for _ in 0..5 {
             assert_eq!(rate.pause(&mut limiter, start), None);

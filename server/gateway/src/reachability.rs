@@ -21,9 +21,11 @@ pub(crate) async fn run(
     advertise: String,
     readiness: Readiness,
 ) {
-    let (alarms, chats) = (client.alarms(), client.watch_gateways(Kind::Chat));
+    let alarms = client.alarms();
+    let chats = client.watch_gateways(Kind::Chat);
     let outbound = || gateway.chat_streams.count_live();
-    let (started_at, mut chat_reached_at) = (Instant::now(), None);
+    let started_at = Instant::now();
+    let mut chat_reached_at = None;
     let report = |missing: usize| {
         if missing > 0 {
             // Chat processes that cannot reach this gateway lose their pushes, so trigger a

@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn pauses_double_within_bounds() {
-        let (min, max) = (Duration::from_millis(10), Duration::from_secs(1));
+        let min = Duration::from_millis(10);
+        let max = Duration::from_secs(1);
         let mut backoff = SeededBackoff::new(min, max, 7);
         for attempt in 0..40_u32 {
             let full = min.saturating_mul(1 << attempt.min(20)).min(max);

@@ -134,7 +134,8 @@ fn launch(
         .with_credentials(accepted.credentials.clone())
         .with_in_process_network(local.clone());
     let client = Client::connect(&config.store, options.clone())?;
-    let (shutdown, stop) = (Shutdown::new(), CancellationToken::new());
+    let shutdown = Shutdown::new();
+    let stop = CancellationToken::new();
     // Ends the tasks if a later step fails.
     let stop_on_error = stop.clone().drop_guard();
     let readiness = Readiness::new();
@@ -305,7 +306,8 @@ impl GatewayServer {
         if timeout(SHUTDOWN_TIMEOUT, self.gateway.tasks.wait()).await.is_err() {
             warn!("shutdown timed out with open connections");
         }
-        let (limits, client) = (&self.gateway.user_limits, self.gateway.store.client());
+        let limits = &self.gateway.user_limits;
+        let client = self.gateway.store.client();
         let _ =
             timeout(LAST_CHARGES_TIMEOUT, charging::finish(limits.clone(), client.clone())).await;
         self.registration.deregister().await;

@@ -74,7 +74,9 @@ pub(crate) async fn change_settings(api: Arc<HttpApi>, request: ApiRequest) -> A
     if policy.is_none() && budget_factor.is_none() {
         return Err(ProblemDetails::missing_field("policy", "budget_factor"));
     }
-    let (store, user, policy) = (&api.store, request.user()?, policy.map(|name| name as i32));
+    let store = &api.store;
+    let user = request.user()?;
+    let policy = policy.map(|name| name as i32);
     let item = Item { user, policy, budget_factor, ..Item::default() };
     validate::access_change(&item).map_err(|fault| ProblemDetails::invalid(&fault))?;
     store.replicas.check_format_supports_access()?;
@@ -144,7 +146,9 @@ pub(crate) async fn change_pairs(api: Arc<HttpApi>, request: ApiRequest) -> ApiR
     if pairs.len() > API_PAIRS_MAX {
         return Err(ProblemDetails::too_many_pairs(pairs.len()));
     }
-    let (mut items, mut pair_of_item, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut pair_of_item = Vec::new();
+    let mut problems = Vec::new();
     for (index, FlatObject(pair)) in pairs.into_iter().enumerate() {
         let directions = pair.into_items().map_err(|it| it.at(&format!("pairs[{index}]")))?;
         let fault = directions.iter().try_for_each(validate::access_change).err();
@@ -157,7 +161,8 @@ pub(crate) async fn change_pairs(api: Arc<HttpApi>, request: ApiRequest) -> ApiR
     api.store.replicas.check_format_supports_access()?;
     let caller = request.caller.describe(&api.store.replicas);
     tracing::info!(caller, pairs = problems.len(), "request to change access lists");
-    let (store, request) = (&api.store, v1::ChangeAccessRequest { items });
+    let store = &api.store;
+    let request = v1::ChangeAccessRequest { items };
     let changed = store.answer_by_leaders(request, PATIENCE).await?;
     for (index, result) in pair_of_item.into_iter().zip(changed.results) {
         if result.status() != ItemStatus::Ok {

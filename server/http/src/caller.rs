@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn each_second_has_its_own_limit() {
-        let (keys, now) = (WrongKeyCounter::default(), Instant::now());
+        let keys = WrongKeyCounter::default();
+        let now = Instant::now();
         for second in 0..3 {
             let now = now + second * SECOND;
             let refused = (0..2 * WRONG_KEYS_PER_S).filter(|_| keys.exceeds_limit(now)).count();

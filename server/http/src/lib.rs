@@ -117,7 +117,8 @@ pub fn http_router(
     let for_clients =
         |route: &Route<HttpApi>| BoundRoute { needs_service: true, ..route.bind(&api) };
     for route in BACK_END_ROUTES.iter().map(for_clients).chain(further_routes).map(Arc::new) {
-        let (guard, served) = (guard.clone(), route.clone());
+        let guard = guard.clone();
+        let served = route.clone();
         let serve = move |request| guard.clone().serve(served.clone(), request);
         let method = MethodFilter::try_from(route.method.clone()).unwrap_or(MethodFilter::GET);
         // The console has routes of its own for values, which are audited.

@@ -102,7 +102,8 @@ pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
 /// or `None` if there are no such devices. A failure does not fail the request, because the caller
 /// would send the message again.
 async fn copy_to_sender(api: &HttpApi, message: route_request::Send) -> Option<bool> {
-    let (from, to) = (message.from.as_ref()?.user.clone(), &message.to.as_ref()?.user);
+    let from = message.from.as_ref()?.user.clone();
+    let to = &message.to.as_ref()?.user;
     if from == SYSTEM_USER || from == to {
         return None;
     }
@@ -130,7 +131,10 @@ fn derive_message_id(
     active_format: u32,
 ) -> Result<Uuid, ProblemDetails> {
     let Some(id) = id else { return Ok(Uuid::now_v7()) };
-    let (field, length, min, max) = ("id", id.len(), 1, REQUEST_ID_BYTES_MAX);
+    let field = "id";
+    let length = id.len();
+    let min = 1;
+    let max = REQUEST_ID_BYTES_MAX;
     if !(min..=max).contains(&length) {
         let fault = ValidationError::TextLength { field, length, min, max };
         return Err(ProblemDetails::invalid(&fault));

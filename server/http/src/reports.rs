@@ -43,7 +43,8 @@ pub(crate) async fn list(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let mut pages = stream::iter([first].into_iter().chain(later))
         .map(|request| list_reports_of_shard(&api.store.replicas, &api.store.forwarder, request))
         .buffered(REPORT_SHARDS_IN_FLIGHT_MAX);
-    let (mut reports, mut has_more) = (Vec::new(), false);
+    let mut reports = Vec::new();
+    let mut has_more = false;
     while !has_more && let Some(page) = pages.next().await {
         let page = page?;
         reports.extend(page.reports);
@@ -93,7 +94,9 @@ fn uuid_json(id: &[u8]) -> Value {
 }
 
 pub(crate) async fn remove(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
-    let (store, reporter, id) = (&api.store, request.user()?, request.report_id()?);
+    let store = &api.store;
+    let reporter = request.user()?;
+    let id = request.report_id()?;
     store.replicas.check_format_supports_access()?;
     let caller = request.caller.describe(&store.replicas);
     tracing::info!(caller, report = %id, "request to remove a report");

@@ -33,7 +33,8 @@ pub struct BoundRoute {
 impl<S: Send + Sync + 'static> Route<S> {
     /// Gives the route the state from which it answers.
     pub fn bind(&self, state: &Arc<S>) -> BoundRoute {
-        let (state, answer) = (state.clone(), self.answer);
+        let state = state.clone();
+        let answer = self.answer;
         let answer = Box::new(move |request| answer(state.clone(), request));
         BoundRoute {
             method: self.method.clone(),

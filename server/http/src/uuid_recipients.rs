@@ -46,7 +46,8 @@ impl Default for UuidRecipients {
 impl UuidRecipients {
     /// Records `to` as the recipient, unless there is an earlier one.
     pub(crate) fn record(&self, uuid: UuidUse<'_>, to: &[u8]) -> EarlierRecipient {
-        let (key, to) = (self.hasher.hash_one(uuid), self.hasher.hash_one(to));
+        let key = self.hasher.hash_one(uuid);
+        let to = self.hasher.hash_one(to);
         let mut recipients = self.recipients.lock();
         match recipients.get(&key) {
             Some(earlier) if *earlier == to => EarlierRecipient::Same,

@@ -63,7 +63,8 @@ impl ImportNote {
         let states =
             [NoteState::Writing, NoteState::Copied, NoteState::Foreign, NoteState::Removing];
         let state = *states.get(usize::from(bytes.get_u8()))?;
-        let (version, source_ttl_ms) = (bytes.get_u64_le(), bytes.get_u64_le());
+        let version = bytes.get_u64_le();
+        let source_ttl_ms = bytes.get_u64_le();
         Some(Self { state, version, source_ttl_ms, digest: bytes.try_into().ok()?, source })
     }
 

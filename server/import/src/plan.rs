@@ -63,7 +63,8 @@ pub(crate) fn plan_key(
     if source.is_deleted() {
         return plan_removal(value, noted);
     }
-    let (digest, ttl_ms) = (digest_value(source.kind, &source.pieces), source.time_left_ms());
+    let digest = digest_value(source.kind, &source.pieces);
+    let ttl_ms = source.time_left_ms();
     let exceeds =
         |ttl_ms: u64, other_ms: u64| ttl_ms > other_ms.saturating_add(IMPORT_TTL_TOLERANCE_MS);
     let is_note_current = |state: NoteState| {
@@ -163,7 +164,8 @@ mod tests {
 
     fn source(pieces: &[&'static str], ttl_ms: u64) -> SourceValue {
         let pieces = pieces.iter().copied().map(Bytes::from).collect();
-        let (key, read_at) = (Bytes::new(), Instant::now());
+        let key = Bytes::new();
+        let read_at = Instant::now();
         SourceValue { key, kind: ValueKind::Hash, pieces, ttl_ms, read_at }
     }
 
@@ -195,8 +197,9 @@ mod tests {
     #[test]
     fn an_import_that_was_interrupted_after_any_step_is_completed() {
         let source = source(&["a", "b"], DAY_MS);
-        let (missing, half, whole) =
-            (StoredKey::default(), value(5, "a", DAY_MS), value(6, "ab", DAY_MS));
+        let missing = StoredKey::default();
+        let half = value(5, "a", DAY_MS);
+        let whole = value(6, "ab", DAY_MS);
         let first = note(NoteState::Writing, 0, "a", DAY_MS);
         let second = note(NoteState::Writing, 5, "ab", DAY_MS);
         for (value, noted, expected) in [
@@ -214,7 +217,8 @@ mod tests {
 
     #[test]
     fn a_key_of_the_application_is_noted_as_foreign() {
-        let (source, missing) = (source(&["new"], DAY_MS), StoredKey::default());
+        let source = source(&["new"], DAY_MS);
+        let missing = StoredKey::default();
         let copied = note(NoteState::Copied, 5, "old", DAY_MS);
         for (value, noted) in [
             (value(5, "own", DAY_MS), missing),
@@ -232,7 +236,8 @@ mod tests {
 
     #[test]
     fn a_deletion_in_redis_removes_only_a_copy_that_the_application_has_not_touched() {
-        let (deleted, missing) = (source(&[], DAY_MS), StoredKey::default());
+        let deleted = source(&[], DAY_MS);
+        let missing = StoredKey::default();
         let copied = note(NoteState::Copied, 5, "a", DAY_MS);
         let removing = note(NoteState::Removing, 5, "a", DAY_MS);
         for (value, noted, expected) in [
@@ -283,8 +288,8 @@ mod tests {
             (20 * DAY_MS, 20 * DAY_MS, DAY_MS, KeyOutcome::Unchanged),
             (NEVER_EXPIRES, NEVER_EXPIRES, DAY_MS, KeyOutcome::Unchanged),
         ] {
-            let (stored, noted) =
-                (value(5, "a", stored_ms), note(NoteState::Copied, 5, "a", noted_ms));
+            let stored = value(5, "a", stored_ms);
+            let noted = note(NoteState::Copied, 5, "a", noted_ms);
             assert_eq!(plan_key(&source(&["a"], source_ms), &stored, &noted).0, expected);
         }
     }

@@ -295,8 +295,8 @@ impl RedisSource {
         while bytes < IMPORT_BATCH_BYTES
             && let Some((key, kind)) = self.requested.pop_front()
         {
-            let (content, ttl) =
-                (self.connection.receive().await?, self.connection.receive().await?);
+            let content = self.connection.receive().await?;
+            let ttl = self.connection.receive().await?;
             match (content, ttl) {
                 // The key has expired, or was deleted.
                 (_, RedisReply::Integer(-2)) => {}
@@ -380,7 +380,9 @@ fn cut_into_pieces(kind: ValueKind, strings: &[Vec<u8>]) -> Result<Vec<Bytes>, S
     if fields.encoded_len() > FIELDS_BYTES_MAX {
         return Err(too_large());
     }
-    let (mut pieces, mut piece, mut piece_bytes) = (Vec::new(), Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut piece = Vec::new();
+    let mut piece_bytes = 0;
     for (name, value) in fields.iter() {
         let bytes = name.len() + value.len() + FIELD_LENGTHS_BYTES;
         if piece_bytes > 0 && piece_bytes + bytes > VALUE_BYTES_MAX {

@@ -127,7 +127,9 @@ impl ImportTarget {
     async fn write(&self, copies: &mut [KeyCopy]) -> Result<(), CommandError> {
         let mut first_refusal: Option<&str> = None;
         loop {
-            let (mut writes, mut indexes, mut bytes) = (Vec::new(), Vec::new(), 0);
+            let mut writes = Vec::new();
+            let mut indexes = Vec::new();
+            let mut bytes = 0;
             for (index, copy) in copies.iter().enumerate() {
                 let Some(write) = self.next_write(copy) else { continue };
                 if writes.is_empty() || bytes + write.data.len() <= CALL_DATA_BYTES_MAX {
@@ -148,7 +150,8 @@ impl ImportTarget {
 
     fn next_write(&self, copy: &KeyCopy) -> Option<ValueWrite> {
         let source = &copy.source;
-        let (version, ttl_ms) = (copy.value_version, source.time_left_ms());
+        let version = copy.value_version;
+        let ttl_ms = source.time_left_ms();
         let change = |operation: Operation| ValueWrite {
             expiry: (ttl_ms != NEVER_EXPIRES).then_some(Expiry::TtlMs(ttl_ms)),
             if_version: Some(version),

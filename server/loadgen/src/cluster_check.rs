@@ -131,7 +131,8 @@ fn measure<'a>(
     measured: Duration,
 ) -> LocalBoxFuture<'a, Vec<CheckedLoad>> {
     Box::pin(async move {
-        let (plan, batch) = (speed.to_load_plan(measured), speed.items_per_call());
+        let plan = speed.to_load_plan(measured);
+        let batch = speed.items_per_call();
         let connection = || StoreConnection::Stream(client.clone());
         let claims = ClaimConnection { client: client.clone(), lease, users: users.clone(), batch };
         let lookups = LocateConnection {

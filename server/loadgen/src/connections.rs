@@ -133,7 +133,8 @@ pub async fn measure_connections(
     for worker in &mut workers {
         worker.send(CONNECT_REQUEST)?;
     }
-    let (mut connections, mut failures) = (0, Vec::new());
+    let mut connections = 0;
+    let mut failures = Vec::new();
     for worker in &mut workers {
         let report = worker.next().await?;
         connections += report.open;
@@ -212,7 +213,8 @@ async fn exchange_messages(
     }
     let started = Instant::now();
     loop {
-        let (mut accepted, mut delivered_us) = (0, Vec::new());
+        let mut accepted = 0;
+        let mut delivered_us = Vec::new();
         for worker in workers.iter_mut() {
             worker.send(REPORT_REQUEST)?;
             let report = worker.next().await?;

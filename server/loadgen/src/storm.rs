@@ -150,7 +150,8 @@ impl<'a> Storm<'a> {
     ) -> Result<Storm<'a>, LoadError> {
         let user_prefix = format!("storm-{:08x}", rand::random::<u32>());
         let addresses = free_addresses(2 * options.gateways + 1).map_err(LoadError::Ports)?;
-        let (bystander_address, rest) = (addresses[0], &addresses[1..]);
+        let bystander_address = addresses[0];
+        let rest = &addresses[1..];
         let (addresses_to_kill, spare_addresses) = rest.split_at(options.gateways);
         let start = async |kind: &str, addresses: &[SocketAddr]| {
             let mut gateways = Vec::new();
@@ -187,7 +188,8 @@ impl<'a> Storm<'a> {
         let crowd = Crowd::start(&crowd_options, tokens, worker_arguments)?;
         let mut progress = Progress::lines(options.quiet, PROGRESS_INTERVAL);
         let on_poll = |status: CrowdStatus| {
-            let (online, devices) = (status.online, options.devices);
+            let online = status.online;
+            let devices = options.devices;
             progress.update(0, "", format_args!("{online} of {devices} devices connected"));
         };
         crowd.wait_until_connected(options.devices, on_poll).await?;
@@ -212,7 +214,8 @@ impl<'a> Storm<'a> {
     /// gateway, or until the timeout.
     async fn kill_gateways(&mut self) -> Result<Reconnection, LoadError> {
         self.crowd.announce_kill(unix_time().as_millis() as u64).await?;
-        let (killed, killed_unix_ms) = (Instant::now(), unix_time().as_millis() as u64);
+        let killed = Instant::now();
+        let killed_unix_ms = unix_time().as_millis() as u64;
         self.gateways_to_kill.iter_mut().for_each(StormGateway::kill);
         self.print_progress("gateways killed");
         let StormOptions { devices, reconnect_timeout, quiet, .. } = *self.options;
@@ -276,7 +279,8 @@ impl<'a> Storm<'a> {
         reconnection: Reconnection,
     ) -> Result<StormReport, LoadError> {
         let Reconnection { killed, killed_unix_ms, completed, session_samples } = reconnection;
-        let (lookups, messages) = (calls.lookups.stop().await, calls.messages.stop().await);
+        let lookups = calls.lookups.stop().await;
+        let messages = calls.messages.stop().await;
         calls.to_crowd.stop().await;
         let accepted = self.bystanders.accepted_messages_to_crowd();
         let all_received = |status: CrowdStatus| status.received >= accepted.len();

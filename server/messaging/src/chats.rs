@@ -155,7 +155,8 @@ impl ChatProcesses {
         if let Some(channel) = self.channels.lock().get(address) {
             return Ok(channel.clone());
         }
-        let (interval, timeout) = (limits::PEER_PING_INTERVAL, limits::PEER_PING_TIMEOUT);
+        let interval = limits::PEER_PING_INTERVAL;
+        let timeout = limits::PEER_PING_TIMEOUT;
         let keep_alive = KeepAlive { interval, timeout };
         let endpoint =
             endpoint(address, limits::PEER_CONNECT_TIMEOUT, keep_alive, &self.credentials)

@@ -61,7 +61,8 @@ impl Messaging {
         let mut is_over_budget = false;
         // Set once no more requests are read.
         let mut end: Option<Result<(), Status>> = None;
-        let (_hold, mut shutdown) = (self.shutdown.hold(), pin!(self.shutdown.triggered()));
+        let _hold = self.shutdown.hold();
+        let mut shutdown = pin!(self.shutdown.triggered());
         while end.is_none() || !in_flight.is_empty() {
             let has_room = in_flight.len() < limits::STREAM_REQUESTS_MAX
                 && items_in_flight < limits::STREAM_ITEMS_MAX

@@ -94,7 +94,8 @@ impl KeyDirectory {
         }
         for _ in 0..limits::KEY_CLAIM_ATTEMPTS_MAX {
             let command = |number: &u32| {
-                let (device, claimer) = (device(*number), claimer.clone());
+                let device = device(*number);
+                let claimer = claimer.clone();
                 Ok(Command::ClaimKey(ClaimKey { device, claimer, request_id }))
             };
             let items = devices.iter().collect();
@@ -156,7 +157,8 @@ impl KeyDirectory {
         device: DeviceId,
     ) -> Result<Option<(u64, DeviceKeys)>, Status> {
         let group = self.replicas.replica_for_user(&device.user)?;
-        let (shard, user) = (group.shard().clone(), device.user.clone());
+        let shard = group.shard().clone();
+        let user = device.user.clone();
         // Keys may have to be read from the disk, which blocks.
         let read = tokio::task::spawn_blocking(move || shard.published_keys(&device));
         let published = match read.await {

@@ -155,7 +155,8 @@ impl Leases {
         let mut applied = self.replicas.meta().watch_applied();
         let token = self.shutdown.token();
         let mut behind = std::pin::pin!(self.replicas.wait_until_behind(self.replicas.meta()));
-        let (mut sent, mut is_change) = (None::<BTreeMap<u32, u64>>, false);
+        let mut sent = None::<BTreeMap<u32, u64>>;
+        let mut is_change = false;
         loop {
             applied.borrow_and_update();
             let (version, mut gateways) = self

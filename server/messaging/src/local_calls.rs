@@ -34,7 +34,8 @@ fn answer_batch<R: BatchRequest + WireMessage + Clone>(
     rpc: &'static str,
     request: &AnyMessage,
 ) -> Option<LocalResponse> {
-    let (request, store) = (request.downcast_ref::<R>()?.clone(), store.clone());
+    let request = request.downcast_ref::<R>()?.clone();
+    let store = store.clone();
     Some(Box::pin(measure_call(rpc, store.shutdown.hold(), async move {
         let response = store.answer_by_leaders(request, Patience::NONE);
         Ok(Box::new(response.await?) as Box<dyn Any + Send>)

@@ -65,7 +65,8 @@ impl Mailboxes {
         }
         let messages_max = validate::page_messages(request.messages_max) as usize;
         let bytes_max = validate::page_bytes(request.bytes_max) as usize;
-        let (shard, user) = (group.shard().clone(), device.user.clone());
+        let shard = group.shard().clone();
+        let user = device.user.clone();
         // Applied log time stands still in an idle shard, while messages expire.
         let now_ms = group.known_time_ms().unwrap_or(0);
         reserve_reply(|| bytes_max.min(shard.stat_at(&device, now_ms).bytes as usize)).await;
@@ -137,9 +138,12 @@ impl Mailboxes {
         let applied = shard.applied().map_or(0, |log_id| log_id.index);
         // Applied log time stands still in an idle shard, while messages expire.
         let stat = shard.stat_at(&device, group.known_time_ms().unwrap_or(0));
-        let (mut epoch, mut log_index) = (0, 0);
-        let (mut connected, mut push_token) = (false, String::new());
-        let (mut expires_at_ms, mut last_seen_ms) = (0, 0);
+        let mut epoch = 0;
+        let mut log_index = 0;
+        let mut connected = false;
+        let mut push_token = String::new();
+        let mut expires_at_ms = 0;
+        let mut last_seen_ms = 0;
         if item.with_push_token {
             let session = shard.session(&device.user, device.device);
             (epoch, log_index) = session.as_ref().map_or((0, 0), |it| (it.epoch, applied));

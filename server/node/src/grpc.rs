@@ -115,7 +115,8 @@ pub fn build_grpc_server(
 ) -> GrpcServer {
     let mut rpcs = rpcs::rpcs(store);
     rpcs.extend(further_rpcs);
-    let (interceptor, mut health_names) = (measure_calls(store.shutdown.clone()), BTreeSet::new());
+    let interceptor = measure_calls(store.shutdown.clone());
+    let mut health_names = BTreeSet::new();
     for rpc in &mut rpcs {
         let (service, _) = split_path(rpc.permission.path);
         if LARGE_REQUEST_SERVICES.contains(&service) {

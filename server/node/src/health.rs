@@ -216,7 +216,8 @@ impl NodeHealth {
                 "it has a restored backup, but a running cluster knows its address".to_owned(),
             );
         }
-        let (findings, grace) = (self.replicas.raft().health(), self.replicas.leaderless_max());
+        let findings = self.replicas.raft().health();
+        let grace = self.replicas.leaderless_max();
         let is_link =
             |it: &HealthFinding| matches!(it.sickness, Sickness::LinkCut { .. } | Sickness::CutOff);
         let ends_service = |finding: &&HealthFinding| match finding.sickness {

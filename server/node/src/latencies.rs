@@ -52,8 +52,8 @@ fn bucket_of(us: u32) -> usize {
 }
 
 fn lowest_us_of(bucket: usize) -> u32 {
-    let (highest_bit, fraction) =
-        (bucket as u32 >> BUCKET_BITS, bucket as u32 % (1 << BUCKET_BITS));
+    let highest_bit = bucket as u32 >> BUCKET_BITS;
+    let fraction = bucket as u32 % (1 << BUCKET_BITS);
     ((1 << BUCKET_BITS) + fraction) << highest_bit.saturating_sub(BUCKET_BITS)
 }
 

@@ -50,7 +50,8 @@ mod tests {
     #[test]
     fn an_error_names_its_reason_and_gives_help_once() {
         let retryable = |reason: &str| {
-            let (reason, message) = (reason.to_owned(), "node 4 is down".to_owned());
+            let reason = reason.to_owned();
+            let message = "node 4 is down".to_owned();
             CommandError::from(Error::Retryable { reason, retry_after: Duration::ZERO, message })
         };
         let unreachable = retryable("NODE_UNREACHABLE");

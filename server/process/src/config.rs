@@ -211,7 +211,8 @@ fn read_file(path: &Path) -> Result<Dict, ConfigError> {
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     toml::from_str(&text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        let (line, message) = (before.split('\n').count(), error.message().to_owned());
+        let line = before.split('\n').count();
+        let message = error.message().to_owned();
         ConfigError::Toml { path: path.to_owned(), line, message }
     })
 }

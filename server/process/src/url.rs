@@ -59,7 +59,8 @@ pub fn parse_protected(url: &str, insecure: bool) -> Result<Uri, UrlFault> {
 /// invalid, has credentials, or is less protected than `base`.
 #[must_use]
 pub fn resolve_link(base: &Uri, link: &str) -> Option<Uri> {
-    let (scheme, authority) = (base.scheme_str()?, host_and_port(base));
+    let scheme = base.scheme_str()?;
+    let authority = host_and_port(base);
     let link = link.split('#').next()?;
     let has_scheme = link.split(['/', '?']).next()?.contains(':');
     let absolute = match link.as_bytes() {
@@ -84,7 +85,8 @@ pub fn hide_secrets(text: &str) -> String {
         }
         _ => parameter.to_owned(),
     };
-    let (mut shown, mut rest) = (String::new(), text);
+    let mut shown = String::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once("://") {
         let end = after.find(|c: char| c.is_whitespace() || "\"'`".contains(c));
         let mut url;

@@ -217,9 +217,11 @@ fn put_string(payload: &mut Vec<u8>, data: &[u8]) {
 fn crc64(bytes: &[u8]) -> u64 {
     const REFLECTED_POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
     static TABLE: [u64; 256] = {
-        let (mut table, mut index) = ([0; 256], 0);
+        let mut table = [0; 256];
+        let mut index = 0;
         while index < table.len() {
-            let (mut crc, mut bit) = (index as u64, 0);
+            let mut crc = index as u64;
+            let mut bit = 0;
             while bit < 8 {
                 crc = (crc >> 1) ^ ((crc & 1) * REFLECTED_POLYNOMIAL);
                 bit += 1;

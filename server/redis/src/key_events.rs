@@ -82,8 +82,10 @@ pub(crate) fn follow(server: &RespServer) -> Arc<KeyEventTask> {
     if let Some(task) = running.upgrade() {
         return task;
     }
-    let (store, channels) = (server.store.clone(), server.channels.clone());
-    let (has_started, stop) = (CancellationToken::new(), store.shutdown.token().child_token());
+    let store = server.store.clone();
+    let channels = server.channels.clone();
+    let has_started = CancellationToken::new();
+    let stop = store.shutdown.token().child_token();
     let task = Arc::new(KeyEventTask {
         has_started: has_started.clone(),
         budget: store.replicas.raft().log().budget().clone(),

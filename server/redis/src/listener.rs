@@ -54,7 +54,8 @@ impl RespListener {
 
     /// Serves until the shutdown. Returns the bound address.
     pub fn start(self, store: &Arc<StoreNode>) -> io::Result<SocketAddr> {
-        let (address, stop) = (self.listener.local_addr()?, store.shutdown.token());
+        let address = self.listener.local_addr()?;
+        let stop = store.shutdown.token();
         let mut tls = None;
         if let Some(identity) = self.identity.clone() {
             tls = Some(
@@ -112,7 +113,8 @@ impl RespListener {
             if let Some(reason) = server.store.health.explain_outage() {
                 session.close_with(RespSession::out_of_service(&reason));
             }
-            let (tls, guard) = (tls.clone(), server.store.shutdown.hold());
+            let tls = tls.clone();
+            let guard = server.store.shutdown.hold();
             let values = server.store.values.clone();
             event_loop.spawn(async move {
                 values.traffic().add_redis_client();

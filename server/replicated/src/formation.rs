@@ -79,7 +79,8 @@ impl<'a> Formation<'a> {
     }
 
     async fn try_founding(&self) -> Result<(), ClusterError> {
-        let (node_id, address) = (self.options.node_id, self.options.address());
+        let node_id = self.options.node_id;
+        let address = self.options.address();
         let waiting_for = if self.options.is_joining {
             format!("this node waits for `switchboard node add {node_id} {address}`")
         } else {

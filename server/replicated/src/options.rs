@@ -172,7 +172,9 @@ impl ClusterOptions {
 
     /// Returns the socket of this node's address.
     fn check(&self) -> Result<SocketAddr, ClusterError> {
-        let (node_id, shards, bytes) = (self.node_id, self.shards, self.memory_bytes_max);
+        let node_id = self.node_id;
+        let shards = self.shards;
+        let bytes = self.memory_bytes_max;
         let (option, reason) = if self.dir.as_os_str().is_empty() {
             ("dir", "the path is empty".to_owned())
         } else if shards != 0 && (!shards.is_power_of_two() || shards > SHARDS_MAX) {

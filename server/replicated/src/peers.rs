@@ -9,7 +9,8 @@ use crate::{ClusterError, ClusterOptions};
 
 /// Says what the program has to do about a conflict.
 pub(crate) fn explain_conflict(options: &ClusterOptions, conflict: PeerConflict) -> ClusterError {
-    let (node_id, address) = (options.node_id, options.address());
+    let node_id = options.node_id;
+    let address = options.address();
     match conflict {
         PeerConflict::LostDisk => ClusterError::LostDisk { node_id, address },
         PeerConflict::NotMember => ClusterError::NotMember { node_id, address },

@@ -43,8 +43,8 @@ impl RunningNode {
     pub(crate) async fn start(options: ClusterOptions) -> Result<Self, ClusterError> {
         let stop = CancellationToken::new();
         let _stops_on_drop = stop.clone().drop_guard();
-        let ((report_start, started), (report_end, end)) =
-            (oneshot::channel(), watch::channel(None));
+        let (report_start, started) = oneshot::channel();
+        let (report_end, end) = watch::channel(None);
         let token = stop.clone();
         tokio::spawn(async move {
             report_end.send_replace(Some(Box::pin(run(&options, &token, report_start)).await));
@@ -141,7 +141,9 @@ async fn serve(
 }
 
 fn explain_start_error(error: StoreStartError, options: &ClusterOptions) -> ClusterError {
-    let (node_id, address, dir) = (options.node_id, options.address(), options.dir.clone());
+    let node_id = options.node_id;
+    let address = options.address();
+    let dir = options.dir.clone();
     match error {
         StoreStartError::OldDisk { .. } => ClusterError::OldDisk { node_id, address },
         StoreStartError::SecondCluster { .. } => ClusterError::SecondCluster { node_id, address },
@@ -159,7 +161,9 @@ fn explain_failure(
     server: &StoreServer,
     options: &ClusterOptions,
 ) -> ClusterError {
-    let (node_id, address, node) = (options.node_id, options.address(), server.node());
+    let node_id = options.node_id;
+    let address = options.address();
+    let node = server.node();
     if node.replicas.raft().has_old_disk() {
         ClusterError::OldDisk { node_id, address }
     } else if node.peers.address_claim().is_some() {

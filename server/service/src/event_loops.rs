@@ -85,7 +85,8 @@ fn start_loop(number: usize) -> io::Result<LoopThread> {
             tokio::time::sleep(LOOP_SLEEP_MAX).await;
         }
     });
-    let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+    let handle = runtime.handle().clone();
+    let (stop, stopped) = oneshot::channel();
     // A short Lua script runs on the loop, and may need 2 MiB of stack by itself.
     let builder = thread::Builder::new().name(format!("loop-{number}")).stack_size(4 << 20);
     let thread = builder.spawn(move || {

@@ -195,7 +195,8 @@ impl GrpcServer {
     /// is cancelled if the server ends before the shutdown begins.
     pub fn spawn(self, listener: LimitedListener, shutdown: &Shutdown) -> CancellationToken {
         let failed = CancellationToken::new();
-        let (token, ended) = (shutdown.token(), failed.clone());
+        let token = shutdown.token();
+        let ended = failed.clone();
         shutdown.spawn(async move {
             if let Err(error) = self.serve(listener, token.clone()).await {
                 tracing::error!(%error, "gRPC server failed");

@@ -221,7 +221,8 @@ impl LimitsConfig {
     fn validate(&self, faults: &mut Faults) {
         let key = |name: &str| format!("limits.{name}");
         faults.check_range(&key("mailbox_messages_max"), self.mailbox_messages_max, 10, 1_000_000);
-        let (min, max) = (contract::BODY_BYTES_MAX as u64, 16 << 30);
+        let min = contract::BODY_BYTES_MAX as u64;
+        let max = 16 << 30;
         faults.check_range(&key("mailbox_bytes_max"), self.mailbox_bytes_max, min, max);
         let devices_max = contract::DEVICES_PER_USER_MAX as u16;
         faults.check_range(&key("devices_max"), self.devices_max, 1, devices_max);

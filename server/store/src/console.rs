@@ -65,7 +65,9 @@ fn respond(kind: &'static str, body: impl IntoResponse) -> Response {
 /// Renders the status of this node, for programs and for browsers without JavaScript. Programs may
 /// depend on the markup. None of the values come from users, so they need no escaping.
 fn render_status(status: &StatusResponse) -> String {
-    let (node, version, uptime) = (status.node_id, &status.version, status.uptime_ms / 1000);
+    let node = status.node_id;
+    let version = &status.version;
+    let uptime = status.uptime_ms / 1000;
     let log_mib = status.log_bytes >> 20;
     let mut html = format!(
         "<h1>Node {node}</h1><p>version {version} · up {uptime} s · log {log_mib} MiB in {} \

@@ -227,7 +227,8 @@ fn report_traffic(values: &NodeValues) {
 }
 
 fn report_replica(shard: &str, group: &Group) {
-    let (raft, state) = (group.status(), group.shard().stats());
+    let raft = group.status();
+    let state = group.shard().stats();
     let gauge = |name: &'static str| gauge!(name, "shard" => shard.to_owned());
     let set = |name: &'static str, value: u64| gauge(name).set(value as f64);
     set("switchboard_store_sessions", state.sessions);

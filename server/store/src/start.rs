@@ -59,7 +59,8 @@ impl Default for Environment {
     fn default() -> Self {
         let clock = Arc::new(SystemClock::new());
         let files = Arc::new(RealFiles);
-        let (pages, local) = (Router::new(), InProcessNetwork::default());
+        let pages = Router::new();
+        let local = InProcessNetwork::default();
         let founding_wait = Some(limits::FOUNDING_WAIT);
         Self { clock, files, pages, local, founding_wait, system_root: "/".into() }
     }

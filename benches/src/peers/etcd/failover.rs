@@ -48,7 +48,8 @@ pub fn measure_failover(dir: &Path, kills: u64) -> Result<Vec<Duration>> {
         let addresses = cluster.client_addresses.iter();
         addresses.map(|address| Ok(endpoint(*address)?.connect_lazy())).collect::<Result<_>>()?
     };
-    let (start, last_write_us) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+    let start = Instant::now();
+    let last_write_us = Arc::new(AtomicU64::new(0));
     let writer = runtime.spawn(write_forever(channels.clone(), start, Arc::clone(&last_write_us)));
     let mut outages = Vec::new();
     for _ in 0..kills {

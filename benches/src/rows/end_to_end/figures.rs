@@ -144,7 +144,8 @@ pub(super) struct LoadRuns {
 
 impl LoadRuns {
     pub(super) fn new() -> Self {
-        let (mosquitto, ejabberd) = (Ok(Vec::new()), Ok(Vec::new()));
+        let mosquitto = Ok(Vec::new());
+        let ejabberd = Ok(Vec::new());
         Self { switchboard: Vec::new(), refused: 0, mosquitto, ejabberd }
     }
 
@@ -155,7 +156,8 @@ impl LoadRuns {
 
     pub(super) fn into_entries(self, load: &RowLoad) -> Vec<ReportEntry> {
         let medians = load.layouts.iter().map(|(layout, _)| self.median(*layout));
-        let (medians, separate) = (medians.collect::<Vec<_>>(), self.median(Separate));
+        let medians = medians.collect::<Vec<_>>();
+        let separate = self.median(Separate);
         let peer = |name, runs: Result<Vec<Throughput>>| {
             PeerOutcome::new(name, runs.map(|runs| Throughput::median_of(&runs)))
         };

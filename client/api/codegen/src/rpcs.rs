@@ -56,7 +56,8 @@ pub fn declare_methods(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> 
     for service in pool.services() {
         writeln!(code, "        {} {{", service.name())?;
         for method in service.methods() {
-            let (request, response) = (name_type(&method.input()), name_type(&method.output()));
+            let request = name_type(&method.input());
+            let response = name_type(&method.output());
             writeln!(
                 code,
                 "            {}({} {request}) -> {} {response};",

@@ -134,7 +134,8 @@ fn device_list(list: &DeviceList) -> Result<(), ValidationError> {
     match list.signed.len() {
         1..=limits::DEVICE_LIST_BYTES_MAX => Ok(()),
         length => {
-            let (field, max) = ("signed", limits::DEVICE_LIST_BYTES_MAX);
+            let field = "signed";
+            let max = limits::DEVICE_LIST_BYTES_MAX;
             Err(ValidationError::TextLength { field, length, min: 1, max })
         }
     }
@@ -189,7 +190,8 @@ pub fn report(report: &Report) -> Result<(), ValidationError> {
     other_user(&report.reporter, &report.reported_user)?;
     check_length("reason", &report.reason, 0, limits::REPORT_REASON_BYTES_MAX)?;
     at_most("messages", report.messages.len(), limits::REPORT_MESSAGES_MAX)?;
-    let (length, max) = (prost::Message::encoded_len(report), limits::REPORT_BYTES_MAX);
+    let length = prost::Message::encoded_len(report);
+    let max = limits::REPORT_BYTES_MAX;
     if length > max {
         return Err(ValidationError::TextLength { field: "report", length, min: 1, max });
     }

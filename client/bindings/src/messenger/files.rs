@@ -95,7 +95,8 @@ impl From<native::QueuedFile> for QueuedFile {
             failure,
             ..
         } = file;
-        let (id, to) = (format_message_id(message_id), format_user(&to_user));
+        let id = format_message_id(message_id);
+        let to = format_user(&to_user);
         Self { id, to, name, caption, bytes, sent_bytes, failure }
     }
 }

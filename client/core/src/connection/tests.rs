@@ -170,7 +170,8 @@ fn a_replaced_device_connects_again_only_on_request() {
 #[test]
 fn a_refused_token_stops_the_device_unless_another_one_may_help() {
     let twice = LoginToken::Requested { refusals_max: Some(2) };
-    let (expired, invalid) = (Code::ExpiredToken, Code::Unauthenticated);
+    let expired = Code::ExpiredToken;
+    let invalid = Code::Unauthenticated;
     for (token, codes) in [
         (LoginToken::Fixed("token".to_owned()), &[expired][..]),
         (ASKS, &[expired, expired, expired, invalid]),
@@ -205,7 +206,8 @@ fn a_device_that_has_slept_logs_in_again() {
 
 #[test]
 fn a_token_is_renewed_by_the_clock_of_the_gateway_until_that_succeeds() {
-    let (server_time_ms, token_expires_at_ms) = (50 * HOUR_MS, 51 * HOUR_MS);
+    let server_time_ms = 50 * HOUR_MS;
+    let token_expires_at_ms = 51 * HOUR_MS;
     let welcome = Welcome {
         server_time_ms,
         token_expires_at_ms,

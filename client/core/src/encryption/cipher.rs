@@ -26,7 +26,8 @@ impl Cipher {
     #[must_use]
     pub fn new(key: &[u8; 32]) -> Self {
         let derive = |purpose: &[u8]| Sha256::new().chain_update(key).chain_update(purpose);
-        let (content_key, hash_key) = (derive(b"content").finalize(), derive(b"hash").finalize());
+        let content_key = derive(b"content").finalize();
+        let hash_key = derive(b"hash").finalize();
         Self { aead: XChaCha20Poly1305::new(&content_key), hash_key: hash_key.into() }
     }
 

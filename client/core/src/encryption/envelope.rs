@@ -104,7 +104,8 @@ impl Envelope {
             plain.extend(FileSeed { seed: key.to_vec() }.encode_to_vec());
             key = derive_content_key(&file);
         }
-        let (padded, associated) = (pad(plain), encode_associated_data(header));
+        let padded = pad(plain);
+        let associated = encode_associated_data(header);
         let payload = Payload { msg: &padded, aad: &associated };
         let ciphertext = ChaCha20Poly1305::new(&key.into())
             .encrypt(&nonce(), payload)
@@ -297,7 +298,8 @@ mod tests {
 
     #[test]
     fn an_envelope_of_release_0_2_may_end_like_a_commitment() {
-        let ((envelope, key), mut wrapped) = (seal(5), WrappedKey::default());
+        let (envelope, key) = seal(5);
+        let mut wrapped = WrappedKey::default();
         append_commitment(&mut wrapped.olm_message, &[9; 32]);
         let body = Envelope { keys: vec![wrapped], commitment: Vec::new(), ..envelope }.to_body();
         assert!(commitment_of(&body).is_some());

@@ -301,7 +301,8 @@ impl Keyring {
                 let started =
                     self.account.create_inbound_session(CONFIG, sender.agreement_key, first);
                 let opened = started.map_err(|error| to_open_error(&error)).and_then(|started| {
-                    let (plaintext, session) = (started.plaintext, started.session);
+                    let plaintext = started.plaintext;
+                    let session = started.session;
                     let decrypted = DecryptedPayload { plaintext, session, position: None };
                     Ok((open_content(&envelope, header, &decrypted, own_user)?, decrypted))
                 });
@@ -355,7 +356,8 @@ impl Keyring {
     pub fn restore(
         records: impl IntoIterator<Item = StoredRecord>,
     ) -> Result<Self, StoredStateError> {
-        let (mut account, mut ratchets) = (None, HashMap::new());
+        let mut account = None;
+        let mut ratchets = HashMap::new();
         for StoredRecord { name, value } in records {
             let damaged = |_| StoredStateError::Damaged { name: name.clone() };
             if name == ACCOUNT {

@@ -18,7 +18,8 @@ impl SafetyNumber {
     /// Calculates the number for two users, in either order.
     #[must_use]
     pub fn new(one: (&[u8], &Ed25519PublicKey), other: (&[u8], &Ed25519PublicKey)) -> Self {
-        let (one, other) = (compute_digit_groups(one), compute_digit_groups(other));
+        let one = compute_digit_groups(one);
+        let other = compute_digit_groups(other);
         Self(if one <= other { [one, other] } else { [other, one] })
     }
 }

@@ -140,7 +140,8 @@ impl AccessState {
     fn add_item(&mut self, change: Item, user: &[u8]) -> Result<(), ValidationError> {
         let change = Item { user: user.to_vec().into(), ..change };
         validate::access_change(&change)?;
-        let (count, max) = (self.stored.unsent.len() + 1, UNSENT_ACCESS_CHANGES_MAX);
+        let count = self.stored.unsent.len() + 1;
+        let max = UNSENT_ACCESS_CHANGES_MAX;
         if count > max {
             return Err(ValidationError::TooMany { field: "unsent changes", count, max });
         }
@@ -183,7 +184,8 @@ impl AccessState {
 
     fn begin_reading(&self, io: &mut MessengerIo) {
         if !io.has_request(|it| matches!(it, KeyRequestPurpose::ReadAccess(_))) {
-            let (first_request, announced) = (io.last_request() + 1, self.announced);
+            let first_request = io.last_request() + 1;
+            let announced = self.announced;
             request_page(AccessReading { first_request, announced, earlier_pages: None }, io);
         }
     }
@@ -197,7 +199,8 @@ impl AccessState {
         io: &mut MessengerIo,
     ) -> bool {
         if let Ok(Response::GetAccess(mut page)) = response {
-            let (entries, has_more) = (std::mem::take(&mut page.entries), page.more);
+            let entries = std::mem::take(&mut page.entries);
+            let has_more = page.more;
             // The version of the first page counts, because later ones may be newer.
             let mut list = reading.earlier_pages.take().unwrap_or(page);
             list.entries.extend(entries);

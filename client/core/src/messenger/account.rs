@@ -323,7 +323,8 @@ impl Account {
             return;
         }
         if transfer.secret != self.stored.link_secret() {
-            let (user, reason) = (self.user().to_vec(), "wrong link secret".to_owned());
+            let user = self.user().to_vec();
+            let reason = "wrong link secret".to_owned();
             return io.emit(MessengerEvent::InvalidKeys { user, reason });
         }
         self.adopt_user_key(UserKey::from_bytes(&transfer.user_key));

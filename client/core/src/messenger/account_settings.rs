@@ -123,7 +123,8 @@ mod tests {
 
     #[test]
     fn the_record_has_the_documented_bytes_and_the_latest_change_wins() {
-        let (mut settings, mut io) = (AccountSettings::default(), MessengerIo::default());
+        let mut settings = AccountSettings::default();
+        let mut io = MessengerIo::default();
         let change = |version, value| Amendment {
             version,
             ..Amendment::new(AmendmentKind::ReadReceipts, &[value])

@@ -148,7 +148,8 @@ impl Backup {
     }
 
     pub(crate) fn status(&self, account: &Account) -> RecoveryStatus {
-        let (stored, key) = (&self.stored, self.recovery_key(account));
+        let stored = &self.stored;
+        let key = self.recovery_key(account);
         RecoveryStatus {
             key: key.map(RecoveryKey::format),
             is_busy: stored.is_requested || !stored.restore_key.is_empty(),
@@ -270,9 +271,11 @@ impl Backup {
     /// The range counts as current at once. If the upload is lost, the server refuses the index.
     pub(crate) fn upload_rows(&mut self, rows: PartRows, account: &Account, io: &mut MessengerIo) {
         let Some(update) = &mut self.update else { return };
-        let ((part, split_at), id) = (rows.finish(), random_bytes()[..16].to_vec());
+        let (part, split_at) = rows.finish();
+        let id = random_bytes()[..16].to_vec();
         update.ranges_left += usize::from(split_at.is_some());
-        let (at, ranges) = (update.ranges_left, &mut self.change().parts);
+        let at = update.ranges_left;
+        let ranges = &mut self.change().parts;
         if let Some(first_row) = split_at {
             ranges.insert(at, RowRange { first_row, ..<_>::default() });
         }
@@ -335,18 +338,21 @@ impl Backup {
         contacts: &Contacts,
         io: &mut MessengerIo,
     ) -> Result<(), RecoveryError> {
-        let (stored, cipher) = (&self.stored, self.cipher(account));
+        let stored = &self.stored;
+        let cipher = self.cipher(account);
         if !self.may_back_up(account, contacts) || (cipher.is_none() && !stored.key.is_empty()) {
             return Err(RecoveryError::NotLinked);
         }
         if key_version_of(&old.data) > stored.key_version && !stored.is_key_new {
             return Err(RecoveryError::WrongKey);
         }
-        let (mut data, mut parts) = (stored.key_version.to_le_bytes().to_vec(), Vec::new());
+        let mut data = stored.key_version.to_le_bytes().to_vec();
+        let mut parts = Vec::new();
         if let Some((cipher, user_key)) = cipher.zip(account.user_key()) {
             let mut index = BackupIndex::open(&cipher, &old.data).unwrap_or_default();
             index.user_key = user_key.to_bytes().to_vec();
-            let (others, old_parts) = (account.other_devices(io.user(), contacts), index.parts());
+            let others = account.other_devices(io.user(), contacts);
+            let old_parts = index.parts();
             index.sections.retain(|it| {
                 others.contains(&(it.device as u16))
                     && it.replaced_version >= stored.restored_version

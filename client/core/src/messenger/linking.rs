@@ -344,6 +344,7 @@ pub(crate) fn import_messages(
 
 /// Reports the progress of the history transfer to `device`.
 pub(crate) fn report_history(device: u16, part: &HistoryPart, io: &mut MessengerIo) {
-    let (messages, total) = (part.messages_sent, part.messages_total);
+    let messages = part.messages_sent;
+    let total = part.messages_total;
     io.emit(MessengerEvent::History { device, messages, total, is_complete: part.is_last });
 }

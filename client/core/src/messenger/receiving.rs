@@ -82,7 +82,9 @@ impl ReceivedMessage {
 
     /// Acknowledges the message without a *delivered* receipt.
     pub(crate) fn acknowledge_unreadable(&self, io: &mut MessengerIo) {
-        let (seq, key, from_device) = (self.seq, self.key(), self.from_device);
+        let seq = self.seq;
+        let key = self.key();
+        let from_device = self.from_device;
         self.acknowledge(io);
         io.add_row_task(RowTask::Unreadable { seq, key, from_device });
     }
@@ -101,8 +103,8 @@ impl ReceivedMessage {
         access: &AccessState,
     ) -> Result<DecryptedMessage, OpenError> {
         let &Self { message_id, ref from_user, from_device, stored_at_ms, .. } = self;
-        let (header, own_user) =
-            (MessageHeader { message_id, from_user, from_device }, account.user().to_vec());
+        let header = MessageHeader { message_id, from_user, from_device };
+        let own_user = account.user().to_vec();
         let verified = contacts
             .get(from_user)
             .map_or_else(Vec::new, |it| it.senders(from_device, stored_at_ms));
@@ -203,7 +205,8 @@ impl ReceivedMessage {
         access: &AccessState,
         io: &mut MessengerIo,
     ) {
-        let (from_user, bytes) = (self.from_user.clone(), self.body.len());
+        let from_user = self.from_user.clone();
+        let bytes = self.body.len();
         if self.seq == 0
             || missing.has_room_for_unsupported(&from_user, bytes, contacts, access, io)
         {

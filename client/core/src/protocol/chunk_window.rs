@@ -53,8 +53,11 @@ mod tests {
     /// Sends 200 chunks over a link that needs `link_ms` for each, and answers after `distance_ms`
     /// more. Returns the mean and the highest number in flight.
     fn send(window: &mut ChunkWindow, link_ms: u64, distance_ms: u64) -> (usize, usize) {
-        let (mut now, mut link_free_at, mut in_flight) = (0, 0, VecDeque::new());
-        let (mut sum, mut most) = (0, 0);
+        let mut now = 0;
+        let mut link_free_at = 0;
+        let mut in_flight = VecDeque::new();
+        let mut sum = 0;
+        let mut most = 0;
         for _ in 0..200 {
             while window.has_room(in_flight.len()) {
                 link_free_at = link_free_at.max(now) + link_ms;

@@ -100,10 +100,11 @@ impl KeyRequests {
         let result = match response.response {
             Some(Response::Error(error)) => match error.code() {
                 Code::RateLimited | Code::Overloaded | Code::Unavailable => {
-                    let (probes, pending) = (self.pending.len(), &mut self.pending[position]);
+                    let probes = self.pending.len();
+                    let pending = &mut self.pending[position];
                     let user = pending.user().filter(|_| error.code() == Code::Unavailable);
-                    let (is_first, mut pause) =
-                        (!pending.backoff.was_refused(), retry_after(error.retry_after_ms));
+                    let is_first = !pending.backoff.was_refused();
+                    let mut pause = retry_after(error.retry_after_ms);
                     if user.is_some() {
                         pause = pending.backoff.next_pause(pause, probes);
                     }
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn a_text_passes_waiting_chunks_and_a_constant_delay_opens_the_window() {
-        let (mut protocol, mut now) = (DeviceProtocol::new(true, 16), Duration::ZERO);
+        let mut protocol = DeviceProtocol::new(true, 16);
+        let mut now = Duration::ZERO;
         protocol.start_connection(1, 0, 0);
         (0..99).for_each(|_| {
             protocol.send_key_request(Request::File(<_>::default()), Callback::new(drop))

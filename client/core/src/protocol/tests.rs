@@ -374,7 +374,8 @@ fn a_limited_read_receipt_or_key_request_holds_up_no_message() {
 
 #[test]
 fn only_what_a_messenger_sends_to_one_device_is_automatic() {
-    let (mut protocol, options) = (connected_protocol(false), SendOptions::default());
+    let mut protocol = connected_protocol(false);
+    let options = SendOptions::default();
     let to_one = |id| Outgoing { to_device: 2, ..outgoing_message(id) };
     protocol.send_encrypted(to_one(1), options);
     protocol.send_encrypted(outgoing_message(2), options);

@@ -117,7 +117,8 @@ impl Runtime {
                 )
                 .await?;
         }
-        let (messenger, now_ms) = (&mut self.messenger, self.now_ms);
+        let messenger = &mut self.messenger;
+        let now_ms = self.now_ms;
         let user = messenger.user().to_vec();
         let own_key = |message_id| MessageKey { from_user: user.clone(), message_id };
         let mut result = CallOutput::default();
@@ -186,7 +187,8 @@ impl Runtime {
                 let found = store.find_stamped(&own_key(message_id)).await?;
                 let failed = found.filter(|(message, _)| message.state == MessageState::Refused);
                 let Some((message, stamp)) = failed else { return Ok(Ok(result)) };
-                let (conversation, state) = (message.conversation.clone(), MessageState::Waiting);
+                let conversation = message.conversation.clone();
+                let state = MessageState::Waiting;
                 store.set_state(&message.key, state, None).await?;
                 self.report(MessengerEvent::State { conversation, message_id, state });
                 Ok(self.messenger.retry(&message, stamp, now_ms))

@@ -160,7 +160,8 @@ impl Runtime {
         store: &Store<'_, R>,
     ) -> Result<(), R::Error> {
         if self.messenger.is_recovery_key_due() {
-            let (id, call) = (self.new_message_id(), ContentCall::BackUp { new_key: true });
+            let id = self.new_message_id();
+            let call = ContentCall::BackUp { new_key: true };
             // The message with the key is too short to be refused.
             let _ = self.handle_content_call(store, id, call).await?;
         }
@@ -249,7 +250,8 @@ impl Runtime {
         store: &Store<'_, R>,
         user: &[u8],
     ) -> Result<Vec<(Vec<u8>, MessageBody)>, R::Error> {
-        let (mut deletions, mut before) = (Vec::new(), None);
+        let mut deletions = Vec::new();
+        let mut before = None;
         loop {
             let mut page = store.page(user, before, DELETED_IDS_MAX).await?;
             while let Some(first) = page.messages.first() {

@@ -66,7 +66,8 @@ impl Effects {
                         to_own_devices: message.to_own_devices,
                         device_list_version: message.device_list_version,
                     };
-                    let (to_user, body) = (to_user.into(), body.into());
+                    let to_user = to_user.into();
+                    let body = body.into();
                     let outgoing = Outgoing { message_id, to_user, to_device, ttl_ms: 0, body };
                     protocol.send_encrypted(outgoing, options);
                 }

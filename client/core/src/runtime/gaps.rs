@@ -44,7 +44,8 @@ impl Runtime {
         stamp: Option<Stamp>,
         gaps: &mut GapChanges,
     ) -> Result<Option<LocalMessage>, R::Error> {
-        let (key, conversation) = (message.key.clone(), message.conversation.clone());
+        let key = message.key.clone();
+        let conversation = message.conversation.clone();
         let is_back_end_copy = !message.is_encrypted && message.state == MessageState::Sent;
         if is_back_end_copy && store.is_in_other_conversation(&key, &conversation).await? {
             self.add_under_derived_id(store, message).await?;
@@ -101,7 +102,8 @@ impl Runtime {
         if message.is_key_change() {
             return store.add_key_change(message, placement).await;
         }
-        let (key, conversation) = (message.key.clone(), message.conversation.clone());
+        let key = message.key.clone();
+        let conversation = message.conversation.clone();
         let is_missing = message.state == MessageState::Missing;
         let is_unstarted = stamp.as_ref().and_then(Stamp::unstarted_life_ms).is_some();
         let shared = stamp.as_ref().filter(|stamp| stamp.is_timer_shared);
@@ -196,7 +198,8 @@ impl Runtime {
         actions: &mut Vec<Action>,
         gaps: &mut GapChanges,
     ) -> Result<Option<MessengerOutput>, R::Error> {
-        let (own_user, now_ms) = (self.messenger.user().to_vec(), self.now_ms);
+        let own_user = self.messenger.user().to_vec();
+        let now_ms = self.now_ms;
         match task {
             RowTask::Unreadable { seq, key, from_device } => {
                 if seq != 0 && !self.has_text(store, &key).await? {
@@ -312,7 +315,8 @@ impl Runtime {
         attempt: SendAttempt,
         gaps: &mut GapChanges,
     ) -> Result<(), R::Error> {
-        let (message_id, now_ms) = (key.message_id, self.messenger.server_time_ms());
+        let message_id = key.message_id;
+        let now_ms = self.messenger.server_time_ms();
         if let Some((_, conversation)) = store.locate(key).await? {
             if self.messenger.is_delivering(&conversation, message_id) {
                 // The attempt of this device will end by itself.

@@ -40,7 +40,8 @@ impl Runtime {
         store: &Store<'_, R>,
         input: Input,
     ) -> Result<(), R::Error> {
-        let (messenger, now_ms) = (&mut self.messenger, self.now_ms);
+        let messenger = &mut self.messenger;
+        let now_ms = self.now_ms;
         let (event, login, tag) = match input {
             Input::Event(event, login) => (event, login, None),
             Input::TaggedMessage(message, tag) => {

@@ -28,7 +28,8 @@ impl Runtime {
         message: &LocalMessage,
         timer: Option<TimerSetting>,
     ) -> Result<(), R::Error> {
-        let (user, sender) = (&message.conversation, &message.key.from_user);
+        let user = &message.conversation;
+        let sender = &message.key.from_user;
         let settings = store.amendments(user, &settings_key()).await?;
         let known = settings.timer();
         if let Some(timer) = &timer {
@@ -44,7 +45,8 @@ impl Runtime {
         {
             self.messenger.mute_at_servers(user, true);
         }
-        let (timer, device) = (timer.unwrap_or_default(), (user.clone(), message.from_device));
+        let timer = timer.unwrap_or_default();
+        let device = (user.clone(), message.from_device);
         let sent_timers = &mut self.settings_repairs.sent_timers;
         if let Some(known) = known.filter(|_| message.is_encrypted)
             && known.seconds != timer.seconds

@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn ticks_are_quick_for_a_while_when_a_message_waits_for_keys() {
-        let (mut ticks, mut now_ms) = (Ticks::default(), 1_000_000);
+        let mut ticks = Ticks::default();
+        let mut now_ms = 1_000_000;
         assert_eq!(tick(&mut ticks, &mut now_ms), 0);
         ticks.observe(&MessengerEvent::WaitingForKeys { user: "bob".into() }, now_ms);
         for _ in 0..QUICK_TICKS_MAX {

@@ -153,7 +153,8 @@ impl<R: Rows> Store<'_, R> {
         message: &LocalMessage,
         mut amendment: Amendment,
     ) -> Result<(), R::Error> {
-        let (kind, sender) = (amendment.kind(), &message.key.from_user);
+        let kind = amendment.kind();
+        let sender = &message.key.from_user;
         let author = std::mem::replace(&mut amendment.user, sender.clone());
         let mut ids = std::mem::replace(&mut amendment.ids, message.key.message_id.to_vec());
         let mut conversation = std::mem::take(&mut amendment.conversation);
@@ -239,7 +240,8 @@ impl<R: Rows> Store<'_, R> {
                 (self.free_id(Placement::End).await?, note)
             }
         };
-        let (was_hidden, is_timer) = (stored.is_hidden(), amendment.kind() == AmendmentKind::Timer);
+        let was_hidden = stored.is_hidden();
+        let is_timer = amendment.kind() == AmendmentKind::Timer;
         let old_seconds = stored.amendments.settings().timer_seconds;
         for loser in stored.amendments.merge(amendment) {
             if loser.kind() == AmendmentKind::Edit

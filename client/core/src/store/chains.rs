@@ -153,7 +153,8 @@ impl<R: Rows> Store<'_, R> {
         user: &[u8],
         before: u64,
     ) -> Result<Vec<MessageRow>, R::Error> {
-        let (visible, hidden) = (self.row_name(user), self.hidden_row_name(user));
+        let visible = self.row_name(user);
+        let hidden = self.hidden_row_name(user);
         let mut rows =
             self.rows.messages_before(Some(&visible), before, SCANNED_MESSAGES_MAX).await?;
         for row in self.rows.messages_before(Some(&hidden), before, SCANNED_MESSAGES_MAX).await? {
@@ -171,7 +172,9 @@ impl<R: Rows> Store<'_, R> {
         user: Option<&[u8]>,
         mut on_shared_timer: impl FnMut(&MessageKey, &Stamp),
     ) -> Result<[Vec<StampedMessage>; 2], R::Error> {
-        let (mut heads, mut followed, mut before) = (Vec::new(), HashSet::new(), ID_END);
+        let mut heads = Vec::new();
+        let mut followed = HashSet::new();
+        let mut before = ID_END;
         let mut failed_or_retried = Vec::new();
         for _ in 0..HEAD_SEARCH_ROWS_MAX / SCANNED_MESSAGES_MAX {
             let rows = match user {

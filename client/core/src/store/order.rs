@@ -60,7 +60,8 @@ impl<R: Rows> Store<'_, R> {
         let moves: Vec<_> = moves.filter(|(place, row)| place.id != row.id).collect();
         // Keys are unique, so each row first gives up its own.
         for (place, _) in &moves {
-            let (key, content) = ([&place.key[..], b"~"].concat(), Vec::new());
+            let key = [&place.key[..], b"~"].concat();
+            let content = Vec::new();
             let conversation = place.conversation.clone();
             self.rows.put_message(MessageRow { key, conversation, content, ..**place }).await?;
         }
@@ -84,8 +85,10 @@ impl<R: Rows> Store<'_, R> {
         late: &HashSet<MessageKey>,
         rows_max: usize,
     ) -> Result<Vec<LinkedRow>, R::Error> {
-        let (mut linked, mut before) = (Vec::<LinkedRow>::new(), ID_END);
-        let (mut found, mut earliest_ms) = (0, u64::MAX);
+        let mut linked = Vec::<LinkedRow>::new();
+        let mut before = ID_END;
+        let mut found = 0;
+        let mut earliest_ms = u64::MAX;
         // Late messages whose place in their chain may lie before the rows that are loaded.
         let mut unbounded = Vec::<usize>::new();
         for _ in 0..rows_max.div_ceil(SCANNED_MESSAGES_MAX) {

@@ -250,7 +250,8 @@ impl<R: Rows> Store<'_, R> {
             message.body.text().is_some_and(|text| wanted.is_in(text))
                 || message.body.file().is_some_and(|file| wanted.is_in(&file.name))
         };
-        let (mut found, mut before) = (Vec::new(), ID_END);
+        let mut found = Vec::new();
+        let mut before = ID_END;
         while found.len() < count {
             let rows = self.rows.messages_before(None, before, SCANNED_MESSAGES_MAX).await?;
             let Some(oldest) = rows.last() else { break };

@@ -155,7 +155,8 @@ impl StoredMessage {
     pub(super) fn encode(&self) -> Vec<u8> {
         let progress = self.progress_without_text.map(|state| state as u32);
         let mut content = self.message.encode();
-        let (stamp, is_key_change) = (self.stamp.clone(), self.note == Some(Note::KeyChange));
+        let stamp = self.stamp.clone();
+        let is_key_change = self.note == Some(Note::KeyChange);
         let amendments = self.amendments.0.clone();
         let is_withheld = self.is_withheld;
         let record = ProgressRecord { progress, stamp, is_key_change, amendments, is_withheld };

@@ -23,7 +23,8 @@ fn a_signed_list_is_accepted_and_may_grow() {
 
 #[test]
 fn a_wrong_list_is_refused_with_its_reason() {
-    let (key, other_key) = (UserKey::create(), UserKey::create());
+    let key = UserKey::create();
+    let other_key = UserKey::create();
     let known = Some((key.public_key(), 5));
     let refusal = |signed: &SignedDeviceList, user: &[u8]| signed.verify(user, known).unwrap_err();
     let signed = new_device_list(5, 2).sign(&key);
@@ -57,8 +58,10 @@ fn no_changed_byte_is_accepted() {
 
 #[test]
 fn both_users_see_the_same_safety_number() {
-    let (alice, bob) = (UserKey::from_bytes(&[1; 32]), UserKey::from_bytes(&[2; 32]));
-    let (alice, bob) = (alice.public_key(), bob.public_key());
+    let alice = UserKey::from_bytes(&[1; 32]);
+    let bob = UserKey::from_bytes(&[2; 32]);
+    let alice = alice.public_key();
+    let bob = bob.public_key();
     let number = SafetyNumber::new((b"alice", &alice), (b"bob", &bob));
     assert_eq!(number, SafetyNumber::new((b"bob", &bob), (b"alice", &alice)));
     let groups: Vec<String> = number.to_string().split(' ').map(str::to_owned).collect();

@@ -9,19 +9,23 @@ use switchboard_core::{
 };
 
 fn alice_and_bob() -> (Keyring, Keyring) {
-    let (mut alice, mut bob) = (Keyring::new(1), Keyring::new(1));
+    let mut alice = Keyring::new(1);
+    let mut bob = Keyring::new(1);
     connect(&mut alice, "bob", &mut bob);
     (alice, bob)
 }
 
 #[test]
 fn every_device_of_both_users_reads_a_message() {
-    let (mut alice, mut bob) = (User::new(3), User::new(3));
+    let mut alice = User::new(3);
+    let mut bob = User::new(3);
     let [sender, others @ ..] = &mut alice.devices[..] else { unreachable!() };
     others.iter_mut().for_each(|device| connect(sender, "alice", device));
     bob.devices.iter_mut().for_each(|device| connect(sender, "bob", device));
-    let (own, recipients) = (alice.identities(), bob.identities());
-    let (sender, header) = (&mut alice.devices[0], header(1, "alice", 1));
+    let own = alice.identities();
+    let recipients = bob.identities();
+    let sender = &mut alice.devices[0];
+    let header = header(1, "alice", 1);
     let body = sender.seal(&header, &text("hello", "bob"), &recipients, &own).unwrap();
     let from = sender.identity();
     for device in &mut bob.devices {
@@ -38,11 +42,13 @@ fn every_device_of_both_users_reads_a_message() {
 #[test]
 fn the_longest_message_fits_into_a_body_for_the_maximum_number_of_devices() {
     let devices_max = limits::DEVICES_PER_USER_MAX as u16;
-    let (mut alice, mut bob) = (User::new(devices_max), User::new(devices_max));
+    let mut alice = User::new(devices_max);
+    let mut bob = User::new(devices_max);
     let [sender, others @ ..] = &mut alice.devices[..] else { unreachable!() };
     others.iter_mut().for_each(|device| connect(sender, "alice", device));
     bob.devices.iter_mut().for_each(|device| connect(sender, "bob", device));
-    let (own, recipients) = (alice.identities(), bob.identities());
+    let own = alice.identities();
+    let recipients = bob.identities();
     let kind = ContentKind::Data(vec![7; limits::MESSAGE_BYTES_MAX]);
     let content = Content { repeats: Some([1; 16]), ..Content::new("bob", u64::MAX, kind) };
     let sealed = alice.devices[0].seal(&header(1, "alice", 1), &content, &recipients, &own);
@@ -89,7 +95,8 @@ fn messages_arrive_in_any_order_and_once() {
 fn devices_that_write_first_at_the_same_moment_understand_each_other() {
     let (mut alice, mut bob) = alice_and_bob();
     connect(&mut bob, "alice", &mut alice);
-    let (to_bob, to_alice) = (header(1, "alice", 1), header(2, "bob", 1));
+    let to_bob = header(1, "alice", 1);
+    let to_alice = header(2, "bob", 1);
     for _ in 0..10 {
         let first = alice.seal(&to_bob, &text("a", "bob"), &[bob.identity()], &[]).unwrap();
         let second = bob.seal(&to_alice, &text("b", "alice"), &[alice.identity()], &[]).unwrap();
@@ -102,7 +109,8 @@ fn devices_that_write_first_at_the_same_moment_understand_each_other() {
 #[test]
 fn a_restarted_device_continues_its_sessions() {
     let (mut alice, mut bob) = alice_and_bob();
-    let (mut stored_alice, mut stored_bob) = (BTreeMap::new(), BTreeMap::new());
+    let mut stored_alice = BTreeMap::new();
+    let mut stored_bob = BTreeMap::new();
     for id in 0..10 {
         let content = text(&format!("message {id}"), "bob");
         assert_eq!(encrypt_and_decrypt(&mut alice, &mut bob, id, &content), Ok(content));
@@ -149,7 +157,8 @@ fn a_message_of_another_sender_is_refused() {
 #[test]
 fn text_and_protobuf_messages_are_never_envelopes() {
     let (mut alice, mut bob) = alice_and_bob();
-    let (header, from) = (header(1, "alice", 1), alice.identity());
+    let header = header(1, "alice", 1);
+    let from = alice.identity();
     // The third one is a protobuf message whose field 1 is the number 1.
     for body in [&b""[..], b"hello", b"\x08\x01", b"\xff\xd8\xff\xe0 a photo", &[0xff; 100]] {
         assert!(!is_envelope(body), "{body:?}");
@@ -187,7 +196,8 @@ fn a_device_that_lost_its_sessions_says_so_and_a_new_session_heals() {
 
 #[test]
 fn nothing_is_sent_to_a_device_without_a_session() {
-    let (mut alice, bob) = (Keyring::new(1), Keyring::new(7));
+    let mut alice = Keyring::new(1);
+    let bob = Keyring::new(7);
     let header = header(1, "alice", 1);
     let sealed = alice.seal(&header, &text("hi", "bob"), &[bob.identity()], &[]);
     assert_eq!(sealed, Err(SealError::NoSession { device: 7 }));
@@ -197,7 +207,9 @@ fn nothing_is_sent_to_a_device_without_a_session() {
 
 #[test]
 fn a_key_that_the_server_made_up_is_refused() {
-    let (mut alice, mut bob, mut server) = (Keyring::new(1), Keyring::new(1), Keyring::new(1));
+    let mut alice = Keyring::new(1);
+    let mut bob = Keyring::new(1);
+    let mut server = Keyring::new(1);
     let forged = server.create_one_time_keys(1)[0];
     let started = alice.start_session(b"bob", &bob.identity(), &forged);
     assert_eq!(started, Err(SessionError::Signature { device: 1 }));
@@ -207,7 +219,8 @@ fn a_key_that_the_server_made_up_is_refused() {
 
 #[test]
 fn messages_to_a_replaced_fallback_key_are_still_read() {
-    let (mut alice, mut bob) = (Keyring::new(1), Keyring::new(1));
+    let mut alice = Keyring::new(1);
+    let mut bob = Keyring::new(1);
     let fallback = bob.create_fallback_key();
     alice.start_session(b"bob", &bob.identity(), &fallback).unwrap();
     bob.create_fallback_key();

@@ -61,7 +61,8 @@ fn a_refused_message_is_marked_with_the_reason() {
     cluster.send(ALICE, "bob", "hello");
     cluster.run();
     let id = cluster.send(ALICE, "bob", "too much");
-    let (now_ms, reason) = (cluster.now_ms, "too many messages wait".to_owned());
+    let now_ms = cluster.now_ms;
+    let reason = "too many messages wait".to_owned();
     let alice = cluster.device(ALICE);
     let output = alice.messenger.refused(id, Code::MailboxFull, reason.clone(), now_ms);
     alice.store(output);
@@ -158,7 +159,8 @@ fn a_device_is_linked_although_it_was_stopped_when_its_code_was_entered() {
 #[test]
 fn the_longest_message_reaches_the_recipient_and_the_history_of_a_new_device() {
     let mut cluster = alice_and_bob();
-    let (now_ms, longest) = (cluster.now_ms, vec![7; MESSAGE_BYTES_MAX]);
+    let now_ms = cluster.now_ms;
+    let longest = vec![7; MESSAGE_BYTES_MAX];
     let alice = cluster.device(ALICE);
     let too_long = MessageBody::Data(vec![7; MESSAGE_BYTES_MAX + 1]);
     let refused = alice.messenger.send([1; 16], b"bob", too_long, now_ms);
@@ -577,7 +579,8 @@ fn a_user_who_lost_all_devices_gets_the_messages_that_wait_when_the_new_key_is_c
     let mut cluster = alice_and_bob();
     let message_id = cluster.send(ALICE, "bob", "before");
     cluster.run();
-    let (by_user, state) = (b"bob".to_vec(), MessageState::Delivered);
+    let by_user = b"bob".to_vec();
+    let state = MessageState::Delivered;
     let receipt = ReceivedReceipt { message_id, by_user, state, seq: 0 };
     cluster.call(ALICE, |alice, now_ms| alice.receipt(receipt, now_ms));
     cluster.add(BOB_2);

@@ -69,8 +69,10 @@ impl SqliteRows<'_> {
 
     fn messages(&self, rest: &str, values: impl Params) -> Result<Vec<MessageRow>, DatabaseError> {
         self.query(&format!("{SELECT_MESSAGES} {rest}"), values, |row| {
-            let (key, conversation) = (row.get(1)?, row.get(2)?);
-            let (state, content) = (row.get(3)?, row.get(4)?);
+            let key = row.get(1)?;
+            let conversation = row.get(2)?;
+            let state = row.get(3)?;
+            let content = row.get(4)?;
             Ok(MessageRow { id: read_number(row, 0)?, key, conversation, state, content })
         })
     }
@@ -153,7 +155,8 @@ impl Rows for SqliteRows<'_> {
         before: u64,
         count: usize,
     ) -> Result<Vec<MessageRow>, DatabaseError> {
-        let (before, count) = (to_integer(before), to_integer(count));
+        let before = to_integer(before);
+        let count = to_integer(count);
         match conversation {
             None => self.messages("WHERE id < ? ORDER BY id DESC LIMIT ?", [before, count]),
             Some(conversation) => self.messages(

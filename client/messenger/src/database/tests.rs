@@ -149,7 +149,8 @@ fn a_refused_message_is_stored_with_the_reason() {
     let mut database = open(&dir.path().join("a.db"));
     let written = message(1, "alice", "bob", "hello");
     add(&mut database, &written);
-    let (key, reason) = (written.key.clone(), "too many messages wait".to_owned());
+    let key = written.key.clone();
+    let reason = "too many messages wait".to_owned();
     apply(&mut database, &[Change::Refuse { message: key, reason: reason.clone() }]);
     let refused = LocalMessage { state: MessageState::Refused, refusal: Some(reason), ..written };
     assert_eq!(database.page(b"bob", None, 10).unwrap().messages, [refused]);
@@ -263,7 +264,8 @@ fn the_history_of_several_devices_comes_before_messages_that_arrived_earlier() {
 fn another_process_sees_changes_and_notices_them() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a.db");
-    let (mut one, mut other) = (open(&path), open(&path));
+    let mut one = open(&path);
+    let mut other = open(&path);
     add(&mut one, &message(1, "bob", "bob", "hello"));
     assert!(other.begin().unwrap());
     other.commit().unwrap();
@@ -334,14 +336,16 @@ fn a_device_starts_without_reading_its_whole_history() {
     });
     apply(&mut open(&path), &history.collect::<Vec<_>>());
 
-    let (read_before, started) = (bytes_read(), std::time::Instant::now());
+    let read_before = bytes_read();
+    let started = std::time::Instant::now();
     let database = open(&path);
     assert!(database.records().unwrap().is_empty() && database.unfinished().unwrap().is_empty());
     assert_eq!(database.conversations().unwrap().len(), 5);
     let opening = started.elapsed();
     assert_eq!(database.page(b"user-0", None, 50).unwrap().messages.len(), 50);
     println!("{count} messages: open {opening:?}, newest page {:?}", started.elapsed() - opening);
-    let (read, size) = (bytes_read() - read_before, path.metadata().unwrap().len());
+    let read = bytes_read() - read_before;
+    let size = path.metadata().unwrap().len();
     assert!(read < size / 5, "read {read} of {size} bytes");
 }
 

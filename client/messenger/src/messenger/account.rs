@@ -163,7 +163,9 @@ impl Messenger {
         message_ids: Option<Vec<[u8; 16]>>,
         reason: impl Into<String>,
     ) -> Result<ReportSummary, MessengerError> {
-        let (id, user, reason) = (new_message_id(), user.into(), reason.into());
+        let id = new_message_id();
+        let user = user.into();
+        let reason = reason.into();
         Ok(self.call_with_output(Call::Report { id, user, message_ids, reason }).await?.report)
     }
 

@@ -91,7 +91,8 @@ impl Messenger {
         let timer_seconds = self.timer_seconds(&to_user).await?;
         let file = describe_file(path, &options);
         let FileOptions { caption, details, as_file, .. } = options;
-        let (path, described) = (path.to_owned(), file.clone());
+        let path = path.to_owned();
+        let described = file.clone();
         let source = spawn_blocking(move || FileSource::open(&path, &described, as_file));
         let source = source.await.map_err(io::Error::from)??;
         let new = NewUpload {
@@ -139,7 +140,8 @@ impl Messenger {
         (new.file.bytes, new.file.digest) = (source.bytes, source.digest.clone());
         let begun =
             self.call_checked(Call::Content(new_id, ContentCall::BeginUpload(new.into()))).await?;
-        let (id, upload) = (begun.message_id, begun.upload.ok_or(ContentError::Cancelled)?);
+        let id = begun.message_id;
+        let upload = begun.upload.ok_or(ContentError::Cancelled)?;
         let uploaded = self.upload_chunks(&upload.file, source, on_progress).await;
         if let Err(ConversationError::FileChanged) = uploaded {
             self.cancel_upload(id).await?;

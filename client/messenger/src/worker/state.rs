@@ -63,7 +63,8 @@ impl WorkerState {
         let callers = queued.into_iter().map(|it| ((it.call.is_some(), it.done), it.call));
         let (callers, calls): (Vec<_>, Vec<_>) = callers.unzip();
         let results = self.database.begin().and_then(|is_changed| {
-            let (inputs, calls) = (std::mem::take(&mut inputs), calls.into_iter().flatten());
+            let inputs = std::mem::take(&mut inputs);
+            let calls = calls.into_iter().flatten();
             let results = complete(self.runtime.transact(
                 &self.database.store(),
                 inputs,

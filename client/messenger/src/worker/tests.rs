@@ -38,7 +38,8 @@ fn create_account(state: &mut WorkerState) {
 #[test]
 fn a_message_is_acknowledged_only_when_the_disk_has_room_for_it() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, key) = (dir.path().join("messages.db"), DatabaseKey::create());
+    let path = dir.path().join("messages.db");
+    let key = DatabaseKey::create();
     let mut state = WorkerState::open(&path, &key, b"bob", 1).unwrap();
     create_account(&mut state);
     let message = Event::Message(Incoming {

@@ -26,7 +26,8 @@ async fn open(
 #[tokio::test]
 async fn a_device_that_acknowledges_messages_before_they_are_stored_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, key) = (dir.path().join("messages.db"), DatabaseKey::create());
+    let path = dir.path().join("messages.db");
+    let key = DatabaseKey::create();
     let open = async |manual_ack| {
         let options = DeviceOptions::new("alice", 1, Vec::new());
         let device = Device::start(DeviceOptions { manual_ack, start_online: false, ..options });
@@ -125,7 +126,8 @@ async fn refused_tokens_are_reported() {
     };
     let update = report(Event::PushTokenRefused { reason: "too long".into() }).await;
     assert_eq!(update, Update::PushTokenRefused { reason: "too long".into() });
-    let (reason, code) = ("revoked".into(), Some(Code::Unauthenticated));
+    let reason = "revoked".into();
+    let code = Some(Code::Unauthenticated);
     let update = report(Event::Offline { reason, code, replaced: false, fatal: true }).await;
     assert!(matches!(update, Update::Offline { code: Some(Code::Unauthenticated), .. }));
 }
@@ -133,7 +135,8 @@ async fn refused_tokens_are_reported() {
 #[tokio::test]
 async fn a_new_database_belongs_to_its_device_when_it_is_open() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, key) = (dir.path().join("db"), DatabaseKey::create());
+    let path = dir.path().join("db");
+    let key = DatabaseKey::create();
     let open_and_close = async |user: &'static str| {
         let options = DeviceOptions::new(user, 1, Vec::new());
         let options = DeviceOptions { manual_ack: true, start_online: false, ..options };

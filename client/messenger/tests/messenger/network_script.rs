@@ -60,10 +60,12 @@ async fn the_application_gets_the_events_of_the_script() {
     let dir = tempfile::tempdir().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gateway = listener.local_addr().unwrap().to_string().parse().unwrap();
-    let (options, key) = (DeviceOptions::new("alice", 1, vec![gateway]), DatabaseKey::create());
+    let options = DeviceOptions::new("alice", 1, vec![gateway]);
+    let key = DatabaseKey::create();
     let (alice, mut updates) =
         Messenger::start(options, dir.path().join("db"), &key).await.unwrap();
-    let (mut connection, mut id) = (None, String::new());
+    let mut connection = None;
+    let mut id = String::new();
     let mut run = async |line: &str| match line.split_once(' ').unwrap_or((line, "")) {
         ("accept", _) => {
             let accepted = (listener.accept().await.unwrap().0, BytesMut::new());
@@ -71,7 +73,8 @@ async fn the_application_gets_the_events_of_the_script() {
         }
         ("await", field) => await_frame(connection.as_mut().unwrap(), field.parse().unwrap()).await,
         ("send", hex) => {
-            let (frame, mut bytes) = (parse_hex(&hex.replace("ID", &id)).unwrap(), Vec::new());
+            let frame = parse_hex(&hex.replace("ID", &id)).unwrap();
+            let mut bytes = Vec::new();
             prost::encode_length_delimiter(frame.len(), &mut bytes).unwrap();
             bytes.extend(frame);
             connection.as_mut().unwrap().0.write_all(&bytes).await.unwrap();

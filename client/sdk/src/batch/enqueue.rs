@@ -143,7 +143,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_change_of_the_shard_map_ends_the_wait() {
-        let (map, started) = (watch::Sender::new(None), Instant::now());
+        let map = watch::Sender::new(None);
+        let started = Instant::now();
         let calls = RefCell::new(0);
         let send = |_| {
             *calls.borrow_mut() += 1;

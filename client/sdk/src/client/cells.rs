@@ -49,7 +49,8 @@ impl Client {
         items: impl IntoIterator<Item = T>,
         user: impl Fn(&T) -> &[u8],
     ) -> BTreeMap<Lane, Vec<T>> {
-        let (routes, mut groups) = (self.core.routes(), BTreeMap::<Lane, Vec<T>>::new());
+        let routes = self.core.routes();
+        let mut groups = BTreeMap::<Lane, Vec<T>>::new();
         for item in items {
             groups.entry(routes.lane_of(user(&item))).or_default().push(item);
         }

@@ -61,7 +61,8 @@ impl Client {
         items: Vec<enqueue_request::Item>,
     ) -> Result<Vec<enqueue_response::Result>, Error> {
         self.core.check_runtime()?;
-        let (budget, shard_map) = (self.core.retry_budgets.get(lane), self.core.shard_map());
+        let budget = self.core.retry_budgets.get(lane);
+        let shard_map = self.core.shard_map();
         let send = |items| self.enqueue_once(items);
         enqueue_with_retries(items, &self.core.options, &budget, shard_map, send).await
     }

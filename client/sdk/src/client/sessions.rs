@@ -128,7 +128,8 @@ impl Client {
         &self,
         request: v1::SessionChangesRequest,
     ) -> v1::SessionChangesResponse {
-        let (routes, mut by_node) = (self.core.routes(), BTreeMap::new());
+        let routes = self.core.routes();
+        let mut by_node = BTreeMap::new();
         for shard in &request.shards {
             if let Some(node) = routes.for_own_shard(shard.shard) {
                 by_node.entry(node.health.address()).or_insert((node, Vec::new())).1.push(*shard);

@@ -66,7 +66,8 @@ impl ClientCore {
         request: M::Request,
         is_empty: fn(&M::Response) -> bool,
     ) -> Result<M::Response, Error> {
-        let (request, mut nodes_left) = (Arc::new(request), self.routes().nodes().len());
+        let request = Arc::new(request);
+        let mut nodes_left = self.routes().nodes().len();
         loop {
             let call = OutgoingCall::unary::<M>(request.clone());
             let response = self.call_with_retries(policy, call, CallTarget::AnyNode).await?;

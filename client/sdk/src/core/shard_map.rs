@@ -23,7 +23,8 @@ impl ClientCore {
     /// Watches the shard map on one node, and moves to the next node when the watch ends. Never
     /// returns.
     pub(super) async fn keep_shard_map_current(&self) {
-        let (mut backoff, mut cells) = (self.backoff(), KnownCells::default());
+        let mut backoff = self.backoff();
+        let mut cells = KnownCells::default();
         for attempt in 0.. {
             let node = self.routes().any(attempt).clone();
             match self.watch_shard_map(&node, &mut cells).await {
@@ -142,11 +143,13 @@ impl KnownCells {
         let index = self.0.iter().position(|it| it.name == route.name).unwrap_or_else(|| {
             // A random node, so that the nodes share the work of forwarding.
             let first = RandomState::new().hash_one(&route.name) as usize % routes.nodes().len();
-            let (name, current) = (route.name.clone(), Arc::new(first.into()));
+            let name = route.name.clone();
+            let current = Arc::new(first.into());
             self.0.push(KnownCell { name, nodes: Vec::new(), current });
             self.0.len() - 1
         });
-        let (known, lane) = (&mut self.0[index], Lane::other(index));
+        let known = &mut self.0[index];
+        let lane = Lane::other(index);
         let in_lane = |home: &Arc<NodeClient>| {
             let address = home.health.address();
             known.nodes.iter().find(|it| it.health.address() == address).cloned().or_else(|| {
@@ -158,7 +161,8 @@ impl KnownCells {
         };
         // No node is left out, because the home lane has accepted the same addresses.
         known.nodes = routes.nodes().iter().filter_map(in_lane).collect();
-        let (nodes, current) = (known.nodes.clone(), known.current.clone());
+        let nodes = known.nodes.clone();
+        let current = known.current.clone();
         routes.add_cell(OtherCell { route: Arc::new(route.clone()), lane, nodes, current });
     }
 }

@@ -229,7 +229,8 @@ pub(crate) struct OtherCell {
 
 impl OtherCell {
     fn node(&self, attempt: usize) -> &Arc<NodeClient> {
-        let (count, current) = (self.nodes.len(), self.current.load(Ordering::Relaxed));
+        let count = self.nodes.len();
+        let current = self.current.load(Ordering::Relaxed);
         let mut positions = (current..current + count).map(|position| position % count);
         let found = positions.find(|it| !self.nodes[*it].health.is_avoided()).unwrap_or(current);
         if found != current {
@@ -250,7 +251,8 @@ pub(crate) mod test_routes {
     use crate::ClientOptions;
 
     pub(crate) fn node(address: &str) -> Arc<NodeClient> {
-        let (refresh, stop) = (Arc::new(Notify::new()), CancellationToken::new());
+        let refresh = Arc::new(Notify::new());
+        let stop = CancellationToken::new();
         Arc::new(
             NodeClient::new(address, Lane::HOME, &ClientOptions::default(), refresh, &stop)
                 .unwrap(),

@@ -60,7 +60,8 @@ impl RemoteGateway {
     }
 
     fn start_registration(&self) -> Result<Registration, Error> {
-        let (client, table) = (&self.store.client, self.table.clone());
+        let client = &self.store.client;
+        let table = self.table.clone();
         let load = move || Load { connections: table.count() as u64, load: 0.0 };
         let _entered = client.core().runtime.enter();
         Registration::start(client.clone(), self.table.name(), NO_ADDRESS, Kind::Gateway, load)

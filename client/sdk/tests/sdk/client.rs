@@ -175,7 +175,8 @@ async fn a_client_started_before_its_store_finds_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_node_leaves_enough_time_to_ask_another_node() {
-    let (store, (_silent, address)) = (FakeStore::start().await, silent_node());
+    let store = FakeStore::start().await;
+    let (_silent, address) = silent_node();
     let addresses = [vec![address], store.addresses()].concat();
     let client = Client::connect(&addresses, ClientOptions::default()).unwrap();
     let claim = claim_request::Item { device: device("bob"), ..Default::default() };
@@ -185,7 +186,8 @@ async fn a_silent_node_leaves_enough_time_to_ask_another_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_node_without_a_cluster_does_not_hide_the_shard_map_of_the_others() {
-    let (empty, member) = (FakeStore::start().await, FakeStore::start().await);
+    let empty = FakeStore::start().await;
+    let member = FakeStore::start().await;
     empty.shared.has_no_cluster.store(true, Ordering::Relaxed);
     // Both listen before the client under test starts, so it does ask the first one.
     connect(&empty).shard_map().await.unwrap();
@@ -255,7 +257,8 @@ async fn a_call_that_reached_no_node_was_not_executed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_that_a_silent_node_received_may_have_been_executed() {
-    let ((_silent, first), (_as_silent, second)) = (silent_node(), silent_node());
+    let (_silent, first) = silent_node();
+    let (_as_silent, second) = silent_node();
     let options = ClientOptions::default().with_deadline(Duration::from_millis(1_500));
     let client = Client::connect(&[first, second], options).unwrap();
     let purged = client.purge(device("bob").unwrap(), "test").await;
@@ -279,7 +282,8 @@ async fn a_look_up_of_the_directory_ends_at_its_deadline_while_its_node_is_silen
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_is_renewed_over_another_node_when_one_is_silent() {
-    let (store, (_silent, address)) = (FakeStore::with_lease(12_000).await, silent_node());
+    let store = FakeStore::with_lease(12_000).await;
+    let (_silent, address) = silent_node();
     // The first process that registers has gateway id 1. It therefore starts its renewals at the
     // second node, which is silent.
     let addresses = [store.addresses(), vec![address]].concat();
@@ -383,7 +387,8 @@ async fn a_process_with_a_wrong_clock_raises_an_alarm_until_the_clock_is_right()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn useless_store_addresses_raise_an_alarm() {
     // Neither node lists the other in its shard map, as after the removal of a node.
-    let (store, removed) = (FakeStore::start().await, FakeStore::start().await);
+    let store = FakeStore::start().await;
+    let removed = FakeStore::start().await;
     let (listener, silent) = silent_node();
     let addresses = [store.addresses(), removed.addresses(), vec![silent.clone()]].concat();
     let client = Client::connect(&addresses, ClientOptions::default()).unwrap();
@@ -416,7 +421,8 @@ async fn a_cell_that_hangs_fills_only_its_own_lane() {
     let (answered, mut statuses) = tokio::sync::mpsc::unbounded_channel();
     let mut sent = 0;
     while statuses.is_empty() {
-        let (items, answered) = ((sent..sent + 1_024).map(|n| to(&far, n)), answered.clone());
+        let items = (sent..sent + 1_024).map(|n| to(&far, n));
+        let answered = answered.clone();
         client
             .enqueue_then(items.collect(), move |it| answered.send(it[0].status()).unwrap())
             .unwrap();

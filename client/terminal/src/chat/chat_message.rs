@@ -28,7 +28,8 @@ pub(crate) struct ChatMessage {
 impl ChatMessage {
     /// A message that the user has just written.
     pub(crate) fn typed(key: MessageKey, text: &str) -> Self {
-        let (heading, text) = (format_user(&key.from_user), text.to_owned());
+        let heading = format_user(&key.from_user);
+        let text = text.to_owned();
         let state = MessageState::Waiting;
         Self { key, heading, text, quote: None, reactions: Vec::new(), state, refusal: None }
     }
@@ -54,7 +55,8 @@ impl ChatMessage {
             return Self::earlier(message);
         }
         let time = format_minute(message.written_at_ms);
-        let (from, to) = (format_user(&message.key.from_user), format_user(&message.conversation));
+        let from = format_user(&message.key.from_user);
+        let to = format_user(&message.conversation);
         Self::stored_with_sender(&format!("{time}  {from} to {to}"), message)
     }
 
@@ -68,7 +70,8 @@ impl ChatMessage {
     pub(crate) fn with_annotations(mut self, annotations: &Annotations) -> Self {
         self.heading += if annotations.is_edited { " (edited)" } else { "" };
         for reaction in &annotations.reactions {
-            let (user, emoji) = (format_user(&reaction.user), format_excerpt(&reaction.emoji));
+            let user = format_user(&reaction.user);
+            let emoji = format_excerpt(&reaction.emoji);
             self.reactions.push(format!("{user} reacted with {emoji}"));
         }
         self

@@ -113,7 +113,8 @@ mod tests {
             draft.take();
         }
         draft.paste("new");
-        let (up, down) = (KeyCode::Up, KeyCode::Down);
+        let up = KeyCode::Up;
+        let down = KeyCode::Down;
         let steps = [(up, "two"), (up, "one"), (up, "one"), (down, "two"), (down, "new")];
         for (key, text) in steps.into_iter().chain([(down, "new")]) {
             draft.edit(key.into());

@@ -27,7 +27,9 @@ pub(super) fn has_known_width(line: &str) -> bool {
 
 /// Breaks a line into at least one row. Each row fits into `columns` in all terminals.
 pub(super) fn wrap(line: &str, columns: usize) -> Vec<&str> {
-    let (mut rows, mut start, mut used) = (Vec::new(), 0, 0);
+    let mut rows = Vec::new();
+    let mut start = 0;
+    let mut used = 0;
     for (offset, grapheme) in line.grapheme_indices(true) {
         let (whole, sum) = possible_widths(grapheme);
         let width = whole.max(sum);
@@ -67,7 +69,9 @@ impl DraftRows {
         // A cursor at the end of a line needs a column too.
         let room = if after.is_empty() || after.starts_with('\n') { " " } else { "" };
         let text = format!("{before}{room}{}", indent(after));
-        let (mut rows, mut start, mut cursor) = (Vec::new(), 0, (0, 0));
+        let mut rows = Vec::new();
+        let mut start = 0;
+        let mut cursor = (0, 0);
         for line in text.split('\n') {
             for row in wrap(line, columns) {
                 if start <= before.len() {

@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn each_message_and_each_mark_is_shown_once() {
-        let (mut shown, sent) = (ShownMessages::default(), key("alice"));
+        let mut shown = ShownMessages::default();
+        let sent = key("alice");
         assert_eq!(shown.update(&sent, MessageState::Waiting), Some(MessageNews::Message));
         assert_eq!((shown.update(&sent, MessageState::Waiting), shown.count_waiting()), (None, 1));
         let news = shown.update(&sent, MessageState::Read);
@@ -77,7 +78,9 @@ mod tests {
 
     #[test]
     fn a_gap_begins_after_the_last_shown_message() {
-        let (mut shown, first, new) = (ShownMessages::default(), key("alice"), key("bob"));
+        let mut shown = ShownMessages::default();
+        let first = key("alice");
+        let new = key("bob");
         assert!(!shown.has_gap_before([&new]), "nothing was shown");
         shown.update(&first, MessageState::Sent);
         assert!(shown.has_gap_before([&new]));

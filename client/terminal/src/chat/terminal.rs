@@ -134,7 +134,8 @@ impl Terminal {
     }
 
     pub(super) fn print_message(&mut self, message: &ChatMessage) -> Result<(), CommandError> {
-        let (text, state) = (message.format_text(), message.format_state());
+        let text = message.format_text();
+        let state = message.format_state();
         self.update_screen(|screen| screen.add_message(&message.key, &text, &state))
     }
 

@@ -84,7 +84,8 @@ impl EncryptedDevice {
         };
         timeout(STORE_TIMEOUT, reset).await.map_err(|_| no_answer_error())??;
         self.finish().await;
-        let (user, device) = (format_user(self.messenger.user()), self.device);
+        let user = format_user(self.messenger.user());
+        let device = self.device;
         output.print(&object! { device }, |_| {
             format!("{user} has a new key, and device {device} is the only one")
         })

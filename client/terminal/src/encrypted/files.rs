@@ -21,7 +21,8 @@ const RESUME_ADVICE: &str = "the same command resumes the transfer";
 pub(super) fn unused_path(directory: &Path, name: &str) -> Result<PathBuf, CommandError> {
     std::fs::create_dir_all(directory).context(format!("cannot create {}", directory.display()))?;
     let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));
-    let (mut path, mut number) = (directory.join(name), 1);
+    let mut path = directory.join(name);
+    let mut number = 1;
     while path.symlink_metadata().is_ok() {
         number += 1;
         path = directory.join(format!("{stem} ({number}){extension}"));
@@ -59,7 +60,8 @@ impl EncryptedDevice {
             return Ok(printed);
         };
         let path = unused_path(directory, &file.name)?;
-        let (messenger, (progress, shown)) = (self.messenger.clone(), watch::channel((0, 0)));
+        let messenger = self.messenger.clone();
+        let (progress, shown) = watch::channel((0, 0));
         let download =
             messenger.save_file(&file, &path, |done, total| _ = progress.send((done, total)));
         match self.transfer(Box::pin(download), shown, DOWNLOAD_STALL_MAX).await? {

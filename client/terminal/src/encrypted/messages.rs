@@ -48,11 +48,9 @@ impl EncryptedDevice {
         if send.trace {
             return Err(CommandError::usage("--trace works only without --data"));
         }
-        let (to, text, wait) = (
-            send.to.user.to_vec(),
-            send.text.unwrap_or_default(),
-            Duration::from_secs(send.timeout.into()),
-        );
+        let to = send.to.user.to_vec();
+        let text = send.text.unwrap_or_default();
+        let wait = Duration::from_secs(send.timeout.into());
         let details = match send.reply_to {
             Some(id) => Some(MessageDetails::reply(&self.find_key(&to, id).await?)),
             None => None,
@@ -142,7 +140,8 @@ impl EncryptedDevice {
         follow: bool,
         save_to: Option<&Path>,
     ) -> Result<(), CommandError> {
-        let (mut is_mailbox_read, mut awaits_history) = (false, false);
+        let mut is_mailbox_read = false;
+        let mut awaits_history = false;
         while follow || !is_mailbox_read || awaits_history || !self.messenger.is_linked().await? {
             let update = tokio::select! {
                 update = self.next_update() => update?,

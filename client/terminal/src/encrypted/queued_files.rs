@@ -121,7 +121,8 @@ impl EncryptedDevice {
     ) -> Result<(), CommandError> {
         let largest = self.messenger.queued_files().await?.iter().map(|it| it.bytes).max();
         let hashing = Duration::from_secs(largest.unwrap_or(0) / HASHED_BYTES_PER_SECOND_MIN);
-        let (messenger, (progress, shown)) = (self.messenger.clone(), watch::channel((1, 0)));
+        let messenger = self.messenger.clone();
+        let (progress, shown) = watch::channel((1, 0));
         tokio::select! {
             biased;
             result = self.drive(follow_queue(&messenger, id, progress)) => result?,

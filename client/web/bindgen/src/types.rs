@@ -91,7 +91,8 @@ macro_rules! declare_calls {
             let mut methods = String::new();
             $(if section == stringify!($section) {
                 let arguments: &[String] = &[$(argument(stringify!($argument), stringify!($type))),*];
-                let (name, output) = (script_name(stringify!($name)), value_type(stringify!($($output)?)));
+                let name = script_name(stringify!($name));
+                let output = value_type(stringify!($($output)?));
                 methods += &member(concat!($($doc),*), &format!("{name}({}): {output};", arguments.join(", ")));
             })*
             methods

@@ -48,7 +48,8 @@ fn unsynced_sectors_are_lost_torn_or_kept() {
 
 #[test]
 fn an_unsynced_name_may_vanish_and_an_unsynced_rename_is_atomic() {
-    let (mut kept, mut lost) = (false, false);
+    let mut kept = false;
+    let mut lost = false;
     for seed in 0..50 {
         let (disk, path, file) = disk_with_file(seed);
         file.write_at(b"x", 0).unwrap();

@@ -42,7 +42,8 @@ impl FrameBuffer {
         }
         let len = self.len();
         self.memory.reserve_exact(DIRECT_ALIGN_BYTES);
-        let (old_start, new_start) = (self.start, self.find_aligned_start());
+        let old_start = self.start;
+        let new_start = self.find_aligned_start();
         self.memory.resize(old_start.max(new_start).saturating_add(len), 0);
         self.memory.copy_within(old_start..old_start + len, new_start);
         self.memory.truncate(new_start + len);

@@ -106,7 +106,9 @@ impl<'a> FrameScanner<'a> {
     /// Checks the next frame, and moves past it only if it is valid.
     pub(crate) fn next_frame(&mut self) -> io::Result<NextFrame> {
         pause_if_due();
-        let (offset, segment, crc_seed) = (self.offset, self.segment, self.crc_seed);
+        let offset = self.offset;
+        let segment = self.segment;
+        let crc_seed = self.crc_seed;
         let header_bytes = self.read_bytes(offset, FRAME_HEADER_BYTES)?;
         let (header, crc) = match FrameHeader::probe(header_bytes, segment, crc_seed) {
             HeaderProbe::Valid(header, crc) => (header, crc),
@@ -178,7 +180,8 @@ impl<'a> FrameScanner<'a> {
         &mut self,
         select: impl Fn(u64, HeaderProbe) -> Option<T>,
     ) -> io::Result<Option<T>> {
-        let (segment, crc_seed) = (self.segment, self.crc_seed);
+        let segment = self.segment;
+        let crc_seed = self.crc_seed;
         let mut offset = self.offset.saturating_add(BLOCK_BYTES);
         while offset < self.file_bytes {
             let bytes = self.read_bytes(offset, FRAME_HEADER_BYTES)?;

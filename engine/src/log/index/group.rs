@@ -48,7 +48,8 @@ pub(crate) struct GroupIndex {
 
 impl GroupIndex {
     pub(super) fn new(state: GroupState) -> Self {
-        let (entries, cached) = (VecDeque::new(), VecDeque::new());
+        let entries = VecDeque::new();
+        let cached = VecDeque::new();
         Self { state, first_index: 0, entries, cached, gaps: VecDeque::new(), bytes: 0 }
     }
 
@@ -208,7 +209,8 @@ impl GroupIndex {
 
     /// The first entry that is in `state` but not in the index.
     pub(super) fn find_missing_entry(&self) -> Option<u64> {
-        let (first, last) = (self.state.first?, self.state.last?);
+        let first = self.state.first?;
+        let last = self.state.last?;
         if self.entries.is_empty() || self.first_index > first {
             return Some(first);
         }

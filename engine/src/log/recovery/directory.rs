@@ -108,7 +108,8 @@ pub(crate) struct LogDirectory<'a> {
 
 impl<'a> LogDirectory<'a> {
     pub(crate) fn new(files: &'a dyn Files, dir: &'a Path, disk_id: [u8; 16]) -> Self {
-        let (crc_seed, mode) = (crc_seed(&disk_id), OpenMode::Write);
+        let crc_seed = crc_seed(&disk_id);
+        let mode = OpenMode::Write;
         Self { files, dir, disk_id, crc_seed, mode, threads: 1, may_grow: false }
     }
 
@@ -145,13 +146,15 @@ impl<'a> LogDirectory<'a> {
         offset: u64,
         what: impl Into<String>,
     ) -> LogOpenError {
-        let (dir, file) = (self.dir.to_path_buf(), file.to_path_buf());
+        let dir = self.dir.to_path_buf();
+        let file = file.to_path_buf();
         LogOpenError::Corrupt { dir, file, offset, what: what.into() }
     }
 
     /// The error for a missing file that the log needs. `name` may be a pattern such as `*.log`.
     pub(super) fn missing_error(&self, name: &str, what: impl Into<String>) -> LogOpenError {
-        let (dir, file) = (self.dir.to_path_buf(), self.dir.join(name));
+        let dir = self.dir.to_path_buf();
+        let file = self.dir.join(name);
         LogOpenError::Missing { dir, file, what: what.into() }
     }
 

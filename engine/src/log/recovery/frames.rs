@@ -42,7 +42,8 @@ pub(super) fn check_segment(
     buffer: &mut Vec<u8>,
 ) -> Result<SegmentRecords, LogOpenError> {
     let file = &segment.file;
-    let (seed, buffer_memory) = (directory.crc_seed, std::mem::take(buffer));
+    let seed = directory.crc_seed;
+    let buffer_memory = std::mem::take(buffer);
     let mut scanner = FrameScanner::new(&*file.handle, file.sequence, seed, buffer_memory)
         .map_err(|e| FileError::new("read", &file.path, e))?;
     let mut records = SegmentRecords {
@@ -152,7 +153,8 @@ impl SegmentRecords {
             // `SEGMENT_BYTES_MAX` keeps every offset within 32 bits.
             let record_offset = u32::try_from(offset).unwrap_or(u32::MAX);
             offset += record.encoded_len();
-            let (group, life) = (record.header.group, record.header.life);
+            let group = record.header.group;
+            let life = record.header.life;
             match record.decode_change()? {
                 GroupChange::Entry { id, payload_bytes, .. } => {
                     self.entries.push((record_offset, payload_bytes));

@@ -80,7 +80,8 @@ fn may_have_data(files: &dyn Files, path: &Path) -> Result<bool, FileError> {
     if (1..SEGMENT_BYTES_MIN).contains(&file.size().map_err(read_error)?) {
         return Ok(true);
     }
-    let (mut chunk, mut offset) = (vec![0; SCAN_BYTES], BLOCK_BYTES);
+    let mut chunk = vec![0; SCAN_BYTES];
+    let mut offset = BLOCK_BYTES;
     loop {
         let read = file.read_at(&mut chunk, offset).map_err(read_error)?;
         if chunk.iter().take(read).any(|byte| *byte != 0) {

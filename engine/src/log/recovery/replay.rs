@@ -23,7 +23,8 @@ pub(super) struct LogReplay<'a> {
 
 impl<'a> LogReplay<'a> {
     pub(super) fn new(directory: &'a LogDirectory<'a>, oldest: &SegmentHeader) -> Self {
-        let (mut index, mut durable_groups) = (LogIndex::default(), DurableGroups::default());
+        let mut index = LogIndex::default();
+        let mut durable_groups = DurableGroups::default();
         for (group, state) in &oldest.groups {
             index.insert_group(*group, state.clone());
             durable_groups.insert(*group, state.clone());

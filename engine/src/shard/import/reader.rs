@@ -32,7 +32,8 @@ pub(super) fn read_state(
 ) -> Result<ReplicatedState, ImportError> {
     let mut sections = SectionReader::new(input, export::FILE_KIND)?;
     let mut loader = StateLoader::default();
-    let (mut users, mut values) = (PendingUsers::default(), Vec::new());
+    let mut users = PendingUsers::default();
+    let mut values = Vec::new();
     loop {
         let at = sections.offset();
         let Some((kind, payload)) = sections.next()? else { break };
@@ -123,7 +124,8 @@ impl PendingUsers {
         let header = state.header();
         let expected =
             UserDecodeContext { has_locations: false, last_position: header.last_position() };
-        let (earlier, users) = (self.users.len(), &mut self.users);
+        let earlier = self.users.len();
+        let users = &mut self.users;
         let decoded = decode_users(payload, expected, |name, user| {
             users.push((Bytes::copy_from_slice(name), user.into_record()));
         });

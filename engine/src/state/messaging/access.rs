@@ -167,7 +167,8 @@ impl AccessTable {
     /// The reply to a repeated message has the time of the original, which usually comes from the
     /// mailbox. Without that time, a sender would notice the block.
     pub(in crate::state) fn record_discard(&mut self, context: &ApplyContext) {
-        let (times, rules) = (Arc::make_mut(&mut self.discard_times), &context.rules);
+        let times = Arc::make_mut(&mut self.discard_times);
+        let rules = &context.rules;
         // The dedup window forgets its ids in slices, so it keeps some beyond the horizon.
         let oldest_ms = context.now_ms.saturating_sub(rules.dedup_horizon_ms.saturating_mul(2));
         let excess = times.len().saturating_sub(rules.dedup_ids_max as usize);

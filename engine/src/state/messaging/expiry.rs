@@ -28,7 +28,8 @@ impl ReplicatedState {
         rules: &Rules,
         format: u8,
     ) {
-        let (from, to) = (previous_ms / EXPIRY_SLOT_MS, now_ms / EXPIRY_SLOT_MS);
+        let from = previous_ms / EXPIRY_SLOT_MS;
+        let to = now_ms / EXPIRY_SLOT_MS;
         let buckets = USER_BUCKETS as u64;
         // One round visits every bucket, so one round is enough even after a long pause.
         for slot in to.saturating_sub(buckets).max(from)..to {

@@ -196,8 +196,9 @@ mod tests {
     #[test]
     fn a_revocation_covers_older_tokens_of_its_device_or_user() {
         let mut revocations = Revocations::default();
-        let (first, second, all) =
-            (DeviceId::new("ann", 1), DeviceId::new("ann", 2), DeviceId::new("ann", ALL_DEVICES));
+        let first = DeviceId::new("ann", 1);
+        let second = DeviceId::new("ann", 2);
+        let all = DeviceId::new("ann", ALL_DEVICES);
         assert!(!revocations.covers(&first, issued(0)));
         assert!(revocations.insert(&first, revocation(1)));
         assert!(

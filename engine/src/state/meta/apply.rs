@@ -33,7 +33,8 @@ impl ReplicatedState {
         context: &ApplyContext,
         command: &Command,
     ) -> Reply {
-        let (position, now_ms) = (context.position.get(), context.unix_ms);
+        let position = context.position.get();
+        let now_ms = context.unix_ms;
         match command {
             Command::Tick => Reply::Done(CommandStatus::Ok),
             Command::CorrectDate(c) => Reply::Done(self.correct_date(context.now_ms, *c)),

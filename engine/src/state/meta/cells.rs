@@ -172,7 +172,8 @@ impl MetaState {
     }
 
     pub(super) fn decode_cells(&mut self, reader: &mut ByteReader) -> Result<(), DecodeError> {
-        let (at, map) = (reader.offset(), CellMap::decode(reader)?);
+        let at = reader.offset();
+        let map = CellMap::decode(reader)?;
         if map.shards.len() != self.shards() as usize {
             return Err(DecodeError::Range { what: "map of cells", at });
         }

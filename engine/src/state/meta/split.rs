@@ -176,7 +176,8 @@ impl MetaState {
     }
 
     pub(super) fn decode_splits(&mut self, reader: &mut ByteReader) -> Result<(), DecodeError> {
-        let (at, shards) = (reader.offset(), self.shards());
+        let at = reader.offset();
+        let shards = self.shards();
         let byte = reader.u8()?;
         self.doublings = byte & !(DEFAULT_SHARDS_BIT | HASH_TAGS_BIT);
         self.key_routing = KeyRouting::from_flag(byte & HASH_TAGS_BIT);

@@ -96,7 +96,9 @@ fn readmitted_node_gets_its_replicas_back_by_moves() {
 fn ended_gateways_make_room_for_others_and_stay_ended() {
     let mut meta = MetaState::default();
     let register = |meta: &mut MetaState, n: usize| {
-        let (name, address, kind) = (format!("gateway-{n}"), "a:1".into(), GatewayKind::Gateway);
+        let name = format!("gateway-{n}");
+        let address = "a:1".into();
+        let kind = GatewayKind::Gateway;
         meta.register_gateway(&RegisterGateway { name, address, kind }, n as u64 + 1, 0)
     };
     let registered: Vec<_> = (0..3).map(|n| register(&mut meta, n)).collect();
@@ -105,7 +107,8 @@ fn ended_gateways_make_room_for_others_and_stay_ended() {
     let live = meta.gateways[&registered[2].gateway_id].clone();
     for n in 3..GATEWAYS_MAX {
         meta.gateway_id_last += 1;
-        let (gateway_id, name) = (meta.gateway_id_last, format!("gateway-{n}"));
+        let gateway_id = meta.gateway_id_last;
+        let name = format!("gateway-{n}");
         meta.gateways.insert(gateway_id, GatewayInfo { gateway_id, name, ..live.clone() });
     }
     for old in &registered[..2] {

@@ -104,7 +104,8 @@ fn second_read_of_a_thread_is_never_older_than_the_first() {
             let table = table.clone();
             thread::spawn(move || write(&table.version, || table.fill(0, 1)))
         };
-        let (before, after) = (table.read(), table.read());
+        let before = table.read();
+        let after = table.read();
         if let (Some((before, _)), Some((after, _))) = (before, after) {
             assert!(before <= after);
         }

@@ -43,7 +43,8 @@ impl ValueTable {
     /// Visits the next `max` records of a flushed namespace.
     pub(super) fn free_flushed(&mut self, max: usize) {
         let Some((scope, version)) = self.flushes.list().first().cloned() else { return };
-        let (mark, mut rest) = (ValueKey::of_flush(&scope), NameRange::with_prefix(scope.name()));
+        let mark = ValueKey::of_flush(&scope);
+        let mut rest = NameRange::with_prefix(scope.name());
         rest.start_after(&self.index.get(&mark).as_ref().map(read_last_name).unwrap_or_default());
         let records = self.index.list(&rest, ScanDirection::Forward, max);
         for record in records.iter().filter(|record| record.version() < version) {

@@ -82,7 +82,8 @@ impl ValueIndex {
 
     #[inline]
     fn wait_for_batch(&self) {
-        let (version, backoff) = (self.batch_version.load(Ordering::Acquire), Backoff::new());
+        let version = self.batch_version.load(Ordering::Acquire);
+        let backoff = Backoff::new();
         while version % 2 == 1 && self.batch_version.load(Ordering::Acquire) == version {
             backoff.snooze();
         }
@@ -142,7 +143,8 @@ impl ValueIndex {
 
     /// Visits each leaf of the range, but only the records at its ends.
     pub(crate) fn count(&self, range: &NameRange) -> u64 {
-        let (guard, mut count) = (&EpochGuard::pin(), 0);
+        let guard = &EpochGuard::pin();
+        let mut count = 0;
         self.order.visit(range, ScanDirection::Forward, (&self.cells, guard), |leaf| {
             count += leaf.len() as u64;
             true

@@ -158,7 +158,8 @@ impl NameOrder {
             return;
         }
         let found = self.find_leaf(Bound::Included(name));
-        let (leaf, new) = (found.value(), found.value().build_entry(name, id));
+        let leaf = found.value();
+        let new = found.value().build_entry(name, id);
         let at = leaf.used().partition_point(|entry| {
             let entry = entry.load(Relaxed);
             let is_below =
@@ -205,7 +206,8 @@ impl NameOrder {
             return;
         }
         let found = self.find_leaf(Bound::Included(name));
-        let (leaf, len) = (found.value(), found.value().used().len());
+        let leaf = found.value();
+        let len = found.value().used().len();
         let Some(at) = leaf.ids().position(|it| it == id) else { return };
         seqlock::write(&leaf.version, || {
             for to in at..len - 1 {
@@ -236,7 +238,8 @@ impl NameOrder {
         if self.policy.must_rebuild_before_read() {
             self.rebuild(cells);
         }
-        let (mut rest, backoff) = (range.clone(), Backoff::new());
+        let mut rest = range.clone();
+        let backoff = Backoff::new();
         while !rest.is_empty() {
             let found = self.find_leaf(match (direction, &rest.end) {
                 (ScanDirection::Forward, _) => Bound::Included(rest.start.name()),
@@ -287,7 +290,8 @@ impl NameOrder {
                     Some(find_bound(load(place.checked_sub(1)?)?.name(), load(place)?.name()))
                 };
                 let lower = bound_before(first).unwrap_or_else(|| ValueKey::join(&[]));
-                let (upper, leaf) = (bound_before(first + FILLED_IDS), Leaf::default());
+                let upper = bound_before(first + FILLED_IDS);
+                let leaf = Leaf::default();
                 let records =
                     load_records(ids[first..].iter().copied().take(FILLED_IDS), cells, guard);
                 leaf.refill(

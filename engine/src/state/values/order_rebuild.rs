@@ -77,12 +77,14 @@ fn sort_by_name(offset: usize, keys: &mut [u128], cells: &RecordCells, guard: &E
     // Keys are padded with zeros, so they never tell `a` from `a\0`. The offset ends that recursion.
     if keys.len() <= COMPARED_NAMES_MAX || offset > NAME_BYTES_MAX {
         return keys.sort_unstable_by(|one, other| {
-            let (one, other) = (load(*one), load(*other));
+            let one = load(*one);
+            let other = load(*other);
             one.as_ref().map(|it| it.name()).cmp(&other.as_ref().map(|it| it.name()))
         });
     }
     for key in &mut *keys {
-        let (block, mut bytes) = (load(*key), [0; size_of::<u128>()]);
+        let block = load(*key);
+        let mut bytes = [0; size_of::<u128>()];
         let rest = block.as_ref().and_then(|it| it.name().get(offset..)).unwrap_or_default();
         bytes[..KEY_BYTES].iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
         *key = u128::from_be_bytes(bytes) | u128::from(*key as RecordId);

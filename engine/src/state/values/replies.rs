@@ -54,7 +54,8 @@ impl ValueTable {
         reply: ValueReply,
         context: &ApplyContext,
     ) {
-        let (version, encoded) = (context.position.get(), encode_reply(sequence, reply));
+        let version = context.position.get();
+        let encoded = encode_reply(sequence, reply);
         let until_ms = context.now_ms.saturating_add(VALUE_REPLY_LIFE_MS);
         if u32::from(context.format) < FORMAT_REPLY_BLOCKS {
             let key = ValueKey::of_reply(id);
@@ -74,7 +75,8 @@ impl ValueTable {
 
     /// Loads the block of an id without its forgotten replies, and returns the id's place in it.
     fn open_block(&mut self, id: &RequestId, now_ms: u64) -> u8 {
-        let (mut first_id, place) = (*id, id[15] % BLOCK_IDS);
+        let mut first_id = *id;
+        let place = id[15] % BLOCK_IDS;
         first_id[15] -= place;
         if self.replies.first_id != Some(first_id) {
             self.close_reply_block();
@@ -90,7 +92,8 @@ impl ValueTable {
     pub(crate) fn close_reply_block(&mut self) {
         let ReplyBlock { first_id, rows, change } = &mut self.replies;
         let changed = first_id.take().zip(change.take()).map(|(first_id, (version, until_ms))| {
-            let (key, data) = (ValueKey::of_reply_block(&first_id), rows.as_flattened());
+            let key = ValueKey::of_reply_block(&first_id);
+            let data = rows.as_flattened();
             ValueRecord::new(&key, version, until_ms, data.as_flattened(), None)
         });
         rows.clear();

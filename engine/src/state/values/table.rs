@@ -166,7 +166,8 @@ impl ValueTable {
 
     /// Removes the values under a prefix in one step. Returns how many of them had not expired.
     pub(crate) fn remove_all(&mut self, prefix: &ValueKey, now_ms: u64) -> i64 {
-        let (index, range) = (Arc::clone(&self.index), NameRange::with_prefix(prefix.name()));
+        let index = Arc::clone(&self.index);
+        let range = NameRange::with_prefix(prefix.name());
         let records = index.list(&range, ScanDirection::Forward, usize::MAX);
         let is_live = |record: &ValueRecord| record.expires_at_ms() > now_ms;
         index.write_batch(|| {
@@ -182,9 +183,11 @@ impl ValueTable {
     /// Frees the first `max` expired records, and the rest of the last one's batch: their order differs
     /// between replicas. Returns whether all are freed.
     pub(super) fn remove_expired(&mut self, now_ms: u64, max: usize) -> bool {
-        let (mut removed, mut last) = (0, ExpiryRank::NONE);
+        let mut removed = 0;
+        let mut last = ExpiryRank::NONE;
         while self.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms) {
-            let (rank, guard) = (self.expiries.earliest(), &EpochGuard::pin());
+            let rank = self.expiries.earliest();
+            let guard = &EpochGuard::pin();
             let id = self.expiries.find_earliest(read_ranks(&self.index, guard));
             let Some(id) = id.filter(|_| removed < max || rank == last) else { return false };
             self.remove_id(id, ValueChange::Expired, guard);

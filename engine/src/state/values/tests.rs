@@ -35,7 +35,8 @@ fn record(key: &ValueKey, version: u64, expires_at_ms: u64) -> ValueRecord {
 }
 
 fn change_at_random(state: &ValueState, model: &mut SortedRecords, random: &mut Random, step: u64) {
-    let (table, key) = (&mut *state.table.lock(), key(random.below(KEYS)));
+    let table = &mut *state.table.lock();
+    let key = key(random.below(KEYS));
     let at_ms = if random.one_in(4) { NEVER } else { 1 + random.below(50) };
     // The table fills and empties in turn.
     let removes = random.below(8) < if (step / (4 * KEYS)).is_multiple_of(2) { 1 } else { 7 };
@@ -80,11 +81,15 @@ fn check_reads(state: &ValueState, model: &SortedRecords, random: &mut Random) {
 
 #[test]
 fn the_table_agrees_with_a_sorted_map_through_snapshots_and_reloads() {
-    let (mut random, mut model) = (Random::new(1), SortedRecords::new());
-    let (mut state, mut step) = (Arc::new(ValueState::new(0, 0)), 0);
+    let mut random = Random::new(1);
+    let mut model = SortedRecords::new();
+    let mut state = Arc::new(ValueState::new(0, 0));
+    let mut step = 0;
     for round in 0..if cfg!(miri) { 8 } else { 40 } {
-        let (snapshot, at_snapshot) = (ValueSnapshot::begin(&state), model.clone());
-        let (mut records, mut seen) = (snapshot.take_records(), Vec::new());
+        let snapshot = ValueSnapshot::begin(&state);
+        let at_snapshot = model.clone();
+        let mut records = snapshot.take_records();
+        let mut seen = Vec::new();
         for _ in 0..KEYS {
             step += 1;
             change_at_random(&state, &mut model, &mut random, step);
@@ -111,8 +116,10 @@ fn the_table_agrees_with_a_sorted_map_through_snapshots_and_reloads() {
 
 #[test]
 fn scans_agree_with_a_sorted_map_during_and_after_a_replay() {
-    let (mut random, mut model) = (Random::new(2), SortedRecords::new());
-    let (state, mut step) = (ValueState::new(0, 0), 0);
+    let mut random = Random::new(2);
+    let mut model = SortedRecords::new();
+    let state = ValueState::new(0, 0);
+    let mut step = 0;
     for round in 0..if cfg!(miri) { 4 } else { 24 } {
         // Reads are frequent enough to keep the order, or rebuild it, or never come.
         let steps_per_read = [KEYS / 20, KEYS / 2, u64::MAX][round % 3];
@@ -152,7 +159,8 @@ fn a_name_that_occurs_twice_is_not_loaded() {
 
 #[test]
 fn readers_miss_no_name_that_stays_while_leaves_split_and_merge() {
-    let (state, is_done) = (ValueState::new(0, 0), AtomicBool::new(false));
+    let state = ValueState::new(0, 0);
+    let is_done = AtomicBool::new(false);
     let mut staying: Vec<_> = (0..KEYS).step_by(9).map(key).collect();
     staying.sort();
     staying.iter().for_each(|key| state.table.lock().insert(record(key, 1, NEVER)));
@@ -168,7 +176,8 @@ fn readers_miss_no_name_that_stays_while_leaves_split_and_merge() {
     };
     std::thread::scope(|scope| {
         for direction in [ScanDirection::Forward, ScanDirection::Backward] {
-            let (read, is_done) = (&read, &is_done);
+            let read = &read;
+            let is_done = &is_done;
             scope.spawn(move || {
                 while !is_done.load(Ordering::Relaxed) {
                     read(direction);
@@ -187,7 +196,8 @@ fn readers_miss_no_name_that_stays_while_leaves_split_and_merge() {
 
 #[test]
 fn a_record_outlives_its_table_and_keeps_its_expiry() {
-    let (state, key) = (ValueState::new(0, 0), key(0));
+    let state = ValueState::new(0, 0);
+    let key = key(0);
     state.table.lock().insert(record(&key, 1, 5));
     let read = state.index.get(&key).unwrap();
     state.table.lock().insert(read.with_expiry(9));

@@ -75,9 +75,11 @@ impl ValueTable {
         in_entry: Option<RecordRef>,
         context: &ApplyContext,
     ) -> ValueReply {
-        let (key, applied) = (&write.key, ValueReply::new(ValueOutcome::Applied, 0));
+        let key = &write.key;
+        let applied = ValueReply::new(ValueOutcome::Applied, 0);
         let (id, old) = self.find_live(key, context.now_ms).unzip();
-        let (position, now_ms) = (context.position.get(), context.now_ms);
+        let position = context.position.get();
+        let now_ms = context.now_ms;
         match write.operation {
             ValueOperation::DeleteAll => {
                 return ValueReply { number: self.remove_all(key, now_ms), ..applied };
@@ -166,7 +168,8 @@ pub(crate) fn decide(
     if !has_version || !holds(write.condition, old_expiry_ms, expiry_ms) {
         return Err(ValueOutcome::ConditionFailed);
     }
-    let (existing, mut number) = (old.ok_or(ValueOutcome::NotFound), 0);
+    let existing = old.ok_or(ValueOutcome::NotFound);
+    let mut number = 0;
     // Only a put gives existing fields a new expiry.
     let expiry_after =
         |action| old_expiry_ms.filter(|_| action != FieldAction::Put).unwrap_or(expiry_ms);

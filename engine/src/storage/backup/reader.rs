@@ -138,7 +138,8 @@ impl std::fmt::Debug for PartReader<'_, '_> {
 
 impl<'r, 'a> PartReader<'r, 'a> {
     fn new(backup: &'r mut BackupReader<'a>, part: Part) -> Self {
-        let (chunk, hash) = (Bytes::new(), Xxh3::new());
+        let chunk = Bytes::new();
+        let hash = Xxh3::new();
         Self { backup, part, chunk, length: 0, hash, has_ended: false, failure: None }
     }
 

@@ -41,7 +41,8 @@ impl<'a> BackupWriter<'a> {
         manifest: &Manifest,
         groups: &[crate::GroupId],
     ) -> io::Result<Self> {
-        let (mut sections, mut bytes) = (SectionWriter::new(out, FILE_KIND)?, manifest.encode());
+        let mut sections = SectionWriter::new(out, FILE_KIND)?;
+        let mut bytes = manifest.encode();
         if !groups.is_empty() {
             crate::codec::put_count(&mut bytes, groups.len());
             groups.iter().for_each(|group| bytes.put_u32_le(*group));

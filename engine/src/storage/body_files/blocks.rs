@@ -73,7 +73,8 @@ pub(super) struct BlockEncoder {
 
 impl BlockEncoder {
     pub(super) fn new() -> Self {
-        let (records, next) = (BytesMut::new(), IndexEntry::FIRST);
+        let records = BytesMut::new();
+        let next = IndexEntry::FIRST;
         Self { records, index: Vec::new(), next, blocks_to_skip: 0 }
     }
 
@@ -169,7 +170,8 @@ impl BlockIndex {
     /// Finds the block that contains a plain offset.
     pub(super) fn find(&self, plain_offset: u32) -> Option<BlockLocation> {
         let after = self.0.partition_point(|entry| entry.plain_offset <= plain_offset);
-        let (start, end) = (self.0.get(after.checked_sub(1)?)?, self.0.get(after)?);
+        let start = self.0.get(after.checked_sub(1)?)?;
+        let end = self.0.get(after)?;
         Some(BlockLocation {
             stored: start.file_offset as usize + BLOCK_HEAD_BYTES..end.file_offset as usize,
             plain_len: end.plain_offset.checked_sub(start.plain_offset)? as usize,
@@ -185,7 +187,8 @@ pub(super) fn read_plain_len(file: &dyn FileHandle, size: u64) -> Option<u32> {
         read_array(file, size.checked_sub(from_end * INDEX_ENTRY_BYTES as u64)?)
             .map(IndexEntry::decode)
     };
-    let (last_block, end) = (entry(2)?, entry(1)?);
+    let last_block = entry(2)?;
+    let end = entry(1)?;
     let len_at = |offset: u64| {
         read_array(file, u64::from(last_block.file_offset) + offset)
             .map(|len| u32::from_le_bytes(len) as usize)
@@ -196,14 +199,16 @@ pub(super) fn read_plain_len(file: &dyn FileHandle, size: u64) -> Option<u32> {
 /// Whether a file of `size` bytes still has its original length. Both the index and the chain of
 /// block heads give that length. One of them is enough, so a flipped bit is not taken for a cut.
 pub(super) fn has_whole_length(file: &dyn FileHandle, size: u64) -> bool {
-    let (head_bytes, entry_bytes) = (BLOCK_HEAD_BYTES as u64, INDEX_ENTRY_BYTES as u64);
+    let head_bytes = BLOCK_HEAD_BYTES as u64;
+    let entry_bytes = INDEX_ENTRY_BYTES as u64;
     let entry_at = |offset| read_array(file, offset).map(IndexEntry::decode);
     let end = size.checked_sub(entry_bytes).and_then(entry_at);
     let first = end.and_then(|end| entry_at(u64::from(end.file_offset) + head_bytes));
     if first == Some(IndexEntry::FIRST) {
         return true;
     }
-    let (mut offset, mut index_bytes) = (HEADER_BYTES as u64, 0);
+    let mut offset = HEADER_BYTES as u64;
+    let mut index_bytes = 0;
     while let Some(stored_len) = read_array(file, offset).map(u32::from_le_bytes) {
         offset += head_bytes + u64::from(stored_len);
         index_bytes += entry_bytes;
@@ -232,7 +237,8 @@ pub(super) fn decompress(stored: &[u8], plain_len: usize) -> Option<Vec<u8>> {
 
 /// Verifies all that follows the header. Returns the first fault, if any.
 pub(super) fn find_damage(input: &mut dyn Read) -> io::Result<Option<Damage>> {
-    let (mut next, mut index) = (IndexEntry::FIRST, Vec::new());
+    let mut next = IndexEntry::FIRST;
+    let mut index = Vec::new();
     loop {
         let offset = u64::from(next.file_offset);
         next.encode(&mut index);

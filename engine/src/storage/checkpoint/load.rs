@@ -31,9 +31,11 @@ pub(super) fn load(
     let (values, others): (Vec<SectionHead>, Vec<SectionHead>) =
         others.iter().partition(|head| head.kind == VALUES);
     let mut loader = StateLoader::default();
-    let (mut user_count, mut dedup_index) = (None, None);
+    let mut user_count = None;
+    let mut dedup_index = None;
     for head in &others {
-        let (at, payload) = (head.offset as u64, index.payload(head)?);
+        let at = head.offset as u64;
+        let payload = index.payload(head)?;
         let invalid = |source| StateLoadError::Decode { at, source };
         if head.kind != HEADER {
             loader.state(at)?;
@@ -63,7 +65,8 @@ pub(super) fn load(
         let usage = load_users(index, &users, state);
         (usage, dedup.join().unwrap_or_else(|panic| resume_unwind(panic)))
     });
-    let (mut usage, dedup) = (usage?, dedup?);
+    let mut usage = usage?;
+    let dedup = dedup?;
     usage.merge(&load_values(index, &values, state, end)?);
     if state.stats().users != user_count {
         return Err(inconsistent("the number of users differs from the user count"));
@@ -78,9 +81,11 @@ fn load_values(
     end: u64,
 ) -> Result<BodyFileUsage, StateLoadError> {
     let parts = map_parts(sections.len(), VALUES_SECTION_BYTES / 256, |part| {
-        let (mut records, mut usage) = (Vec::new(), BodyFileUsage::default());
+        let mut records = Vec::new();
+        let mut usage = BodyFileUsage::default();
         for head in &sections[part] {
-            let (at, payload) = (head.offset as u64, index.payload(head)?);
+            let at = head.offset as u64;
+            let payload = index.payload(head)?;
             decode_values(state, &mut records, at, payload, |len, location, _| {
                 usage.add_value(location, len);
                 Ok::<_, StateLoadError>(location)
@@ -126,7 +131,8 @@ fn load_sections(
     sections: &[SectionHead],
     state: &ReplicatedState,
 ) -> Result<BodyFileUsage, StateLoadError> {
-    let (mut usage, mut loader) = (BodyFileUsage::default(), state.bulk_load());
+    let mut usage = BodyFileUsage::default();
+    let mut loader = state.bulk_load();
     for head in sections {
         load_section(index, head, state, &mut loader, &mut usage)?;
     }

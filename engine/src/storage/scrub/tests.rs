@@ -54,7 +54,8 @@ fn scrub_all(disk: &SimFiles) -> ScrubReport {
 #[test]
 fn an_intact_directory_has_no_faults_and_is_not_changed() {
     let disk = sample_disk();
-    let (paths, operations) = (disk.paths(), disk.operations());
+    let paths = disk.paths();
+    let operations = disk.operations();
     let seen = AtomicU64::new(0);
     let progress = |bytes| {
         seen.fetch_add(bytes, Ordering::Relaxed);

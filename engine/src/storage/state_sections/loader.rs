@@ -83,7 +83,8 @@ impl StateLoader {
         if dedup.ids.last_seq() > header.last_position() {
             return Err(inconsistent("a message id is newer than the last applied entry"));
         }
-        let (revocations, meta) = (self.revocations, self.meta);
+        let revocations = self.revocations;
+        let meta = self.meta;
         let revocations = revocations.unwrap_or_default();
         state.restore_tables(Dedup::new(dedup), revocations, self.access, meta.unwrap_or_default());
         Ok(state)

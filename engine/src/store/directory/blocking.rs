@@ -259,7 +259,8 @@ fn new_waker() -> Waker {
 }
 
 fn wait<T>(call: impl Future<Output = T>) -> T {
-    let (mut call, waker) = (pin!(call), new_waker());
+    let mut call = pin!(call);
+    let waker = new_waker();
     loop {
         match call.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(result) => return result,
@@ -273,7 +274,8 @@ fn wait_at_most<T>(
     call: impl Future<Output = Result<T, DirectoryError>>,
     timeout: Duration,
 ) -> Result<T, DirectoryError> {
-    let (mut call, waker) = (pin!(call), new_waker());
+    let mut call = pin!(call);
+    let waker = new_waker();
     let started = Instant::now();
     loop {
         if let Poll::Ready(result) = call.as_mut().poll(&mut Context::from_waker(&waker)) {

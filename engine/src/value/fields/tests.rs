@@ -6,14 +6,16 @@ use crate::fs::sim::Random;
 #[test]
 fn fields_follow_a_sorted_map_through_changes_across_pages() {
     let mut random = Random::new(1);
-    let (mut fields, mut model) = (Fields::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
+    let mut fields = Fields::default();
+    let mut model = BTreeMap::<Vec<u8>, Vec<u8>>::new();
     for round in 0..600 {
         let mut build = |_| {
             let len = if random.below(300) == 0 { 20_000 } else { random.below(200) };
             (random.below(2_000).to_string().into_bytes(), vec![round as u8; len as usize])
         };
         let changes: BTreeMap<_, _> = (0..[1, 3, 60][round % 3]).map(&mut build).collect();
-        let (given, old) = (Fields::from_iter(&changes), fields.clone());
+        let given = Fields::from_iter(&changes);
+        let old = fields.clone();
         if round % 4 == 0 || round > 450 {
             fields = fields.merge(&given, |_, _| None);
             model.retain(|name, _| !changes.contains_key(name));

@@ -218,7 +218,8 @@ impl NodeUnderTest {
                 .map_err(|error| RunFailure::wrong_data(format!("group {id}, {index}: {error}")))?;
         }
         if *committed > 0 && shard.state_hash() != reference.state_hash() {
-            let (found, expected) = (shard.state_hash(), reference.state_hash());
+            let found = shard.state_hash();
+            let expected = reference.state_hash();
             let what = format!("the state of group {id} is {found:?} instead of {expected:?}");
             return Err(RunFailure::wrong_data(what));
         }
@@ -330,7 +331,8 @@ impl NodeUnderTest {
     fn elect(&mut self, id: GroupId) {
         let ShardGroup { term, committed, .. } = self.group(id);
         *term += 1;
-        let (term, committed) = (*term, *committed);
+        let term = *term;
+        let committed = *committed;
         let vote = Bytes::copy_from_slice(&term.to_le_bytes());
         self.append(vec![Record::Vote { group: id, bytes: vote }]);
         let last = self.appended.state(id).last.map_or(0, |last| last.index);

@@ -90,7 +90,8 @@ impl SystemUnderTest for StoreUnderTest {
         }
         self.in_flight_call = None;
         if store.state_hash() != self.reference.state_hash() {
-            let (found, expected) = (store.state_hash(), self.reference.state_hash());
+            let found = store.state_hash();
+            let expected = self.reference.state_hash();
             let what = format!("the state is {found:?}, expected {expected:?}");
             return Err(RunFailure::wrong_data(what));
         }
@@ -148,8 +149,8 @@ impl StoreUnderTest {
     /// Compares the sessions and messages of all devices with the reference.
     fn compare_all(&mut self) -> Result<(), RunFailure> {
         for device in all_devices() {
-            let (found, expected) =
-                (self.store().locate(&device.user), self.reference.shard.locate(&device.user));
+            let found = self.store().locate(&device.user);
+            let expected = self.reference.shard.locate(&device.user);
             if found != expected {
                 let what = format!("{device:?}: {found:?} instead of {expected:?}");
                 return Err(RunFailure::wrong_data(what));

@@ -53,7 +53,8 @@ fn callbacks_run_in_the_order_of_the_appends_of_each_thread() {
     let completed = Arc::new(parking_lot::Mutex::new(vec![Vec::new(); 4]));
     std::thread::scope(|scope| {
         for group in 0..4_u32 {
-            let (log, completed) = (&log, &completed);
+            let log = &log;
+            let completed = &completed;
             scope.spawn(move || {
                 for index in 0..500 {
                     let completed = completed.clone();

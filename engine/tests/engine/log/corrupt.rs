@@ -225,7 +225,8 @@ fn a_truncated_newest_segment_is_refused_unless_the_log_ends_before_the_cut() {
 #[test]
 fn a_truncated_segment_is_named_although_the_cut_has_taken_a_purge_away() {
     let disk = SimFiles::new(1);
-    let (log, mut next) = (open(&disk).unwrap(), 0);
+    let log = open(&disk).unwrap();
+    let mut next = 0;
     while log.stats().newest < 8 {
         log.append_wait(vec![entry(1, next, 3_000)]).unwrap();
         next += 1;

@@ -87,7 +87,8 @@ fn a_log_with_threads_continues_when_there_is_space_again() {
     disk.set_capacity(Some(3 * SEGMENT_BYTES + 1_000));
     let log = open_with(&disk, LogOptions { writer: WriterMode::Thread, ..options() }).unwrap();
     let (sender, receiver) = mpsc::channel();
-    let (mut next, mut refusals) = (0, 0);
+    let mut next = 0;
+    let mut refusals = 0;
     while refusals == 0 || log.group_state(1).last.is_none_or(|last| last.index < 100) {
         let sender = sender.clone();
         match log.append_wait(vec![entry(1, next, 3_000)]) {

@@ -120,7 +120,8 @@ impl GroupModel {
     }
 
     fn find_difference(&self, id: GroupId, log: &Log) -> Option<String> {
-        let (first, last) = (self.entries.keys().next()?, self.entries.keys().next_back()?);
+        let first = self.entries.keys().next()?;
+        let last = self.entries.keys().next_back()?;
         let expected: Vec<_> = self
             .entries
             .iter()

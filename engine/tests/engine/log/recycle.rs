@@ -119,7 +119,8 @@ fn readers_see_valid_entries_while_segments_are_sealed_and_reused() {
         for reader in 0..2_u64 {
             let log = log.clone();
             scope.spawn(move || {
-                let (mut random, mut last) = (reader, 0);
+                let mut random = reader;
+                let mut last = 0;
                 while last < ENTRIES - 1 {
                     let state = log.group_state(1);
                     last = state.last.map_or(0, |last| last.index);

@@ -92,7 +92,8 @@ fn report(number: u64) -> Command {
 }
 
 pub(crate) fn any_access_command(random: &mut Random) -> Command {
-    let (user, is_set) = (format!("user-{}", random.below(5)), random.below(3) == 0);
+    let user = format!("user-{}", random.below(5));
+    let is_set = random.below(3) == 0;
     match random.below(30) {
         0 => {
             let rules = Rules { mailbox_messages_max: 32, drop_oldest: is_set, ..Rules::default() };
@@ -115,7 +116,8 @@ pub(crate) fn any_access_command(random: &mut Random) -> Command {
 fn access_commands_are_decoded_as_they_were_encoded() {
     let mut random = Random::new(1);
     for _ in 0..500 {
-        let (command, mut entry) = (any_access_command(&mut random), EntryBuilder::new(0));
+        let command = any_access_command(&mut random);
+        let mut entry = EntryBuilder::new(0);
         let before = entry.bytes();
         entry.push(&command).unwrap();
         assert_eq!(entry.bytes() - before, command.encoded_len(), "{command:?}");

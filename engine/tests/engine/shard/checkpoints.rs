@@ -32,7 +32,8 @@ fn a_restart_replays_committed_entries() {
     let first = enqueue_reply(driver.propose_one(&[&replica], enqueue("bob", 0, 1, "one")));
     driver.propose_one(&[&replica], enqueue("bob", 0, 2, "two"));
     driver.propose_one(&[&replica], ack(&bob, epoch, first.stored[0].seq));
-    let (page, hash) = (replica.fetch(&bob), replica.shard.state_hash());
+    let page = replica.fetch(&bob);
+    let hash = replica.shard.state_hash();
     let replica = replica.reopen();
     assert_eq!(replica.shard.state_hash(), hash);
     assert_eq!(replica.fetch(&bob), page);
@@ -248,8 +249,8 @@ fn truncated_entries_do_not_return_after_an_import_and_a_power_cut() {
 
 #[test]
 fn an_import_from_before_the_last_entry_applied_is_refused() {
-    let (ahead, behind) =
-        (TestReplica::new(40, options_with_purge()), TestReplica::new(41, options_with_purge()));
+    let ahead = TestReplica::new(40, options_with_purge());
+    let behind = TestReplica::new(41, options_with_purge());
     let mut driver = LogDriver::initialize(&[&ahead, &behind], Rules::default());
     driver.propose_one(&[&ahead, &behind], enqueue("bob", 1, 1, "one"));
     let mut export = Vec::new();
@@ -443,7 +444,8 @@ fn files_of_the_previous_checkpoint_stay_until_the_next_one_is_durable() {
 #[test]
 fn a_checkpoint_is_never_durable_before_the_truncation_that_precedes_it() {
     let entry = |log_id| Record::Entry { group: GROUP, log_id, payload: EntryPayload::Blank };
-    let (outdated, replacement) = (LogId::new(1, 2), LogId::new(2, 2));
+    let outdated = LogId::new(1, 2);
+    let replacement = LogId::new(2, 2);
     for operations in 1.. {
         let replica = TestReplica::new(operations, ShardOptions::default());
         LogDriver::initialize(&[&replica], Rules::default());
@@ -455,7 +457,8 @@ fn a_checkpoint_is_never_durable_before_the_truncation_that_precedes_it() {
         replica.files.crash_at(replica.files.operations() + operations);
         let is_complete = replica.shard.checkpoint().is_ok();
         let replica = replica.reopen_after_power_cut();
-        let (applied, last) = (replica.shard.applied(), replica.log.group_state(GROUP).last);
+        let applied = replica.shard.applied();
+        let last = replica.log.group_state(GROUP).last;
         assert!(applied <= last, "crash at {operations}: {applied:?} is ahead of {last:?}");
         if is_complete {
             assert_eq!(applied, Some(replacement));

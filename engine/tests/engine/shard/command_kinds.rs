@@ -119,7 +119,8 @@ fn a_full_mailbox_refuses_messages_or_drops_the_oldest() {
     let replica = replica.reopen();
     assert_eq!(replica.shard.state_hash(), before);
     assert!(replica.shard.rules().drop_oldest);
-    let (replies, again) = (driver.propose_one(&[&replica], enqueue("bob", 1, 11, "x")), &[&other]);
+    let replies = driver.propose_one(&[&replica], enqueue("bob", 1, 11, "x"));
+    let again = &[&other];
     assert_eq!(other_driver.propose_one(again, enqueue("bob", 1, 11, "x")), replies);
     assert_eq!(
         (enqueue_reply(replies).dropped, replica.shard.state_hash()),
@@ -197,7 +198,9 @@ fn sweeps_remove_all_ended_sessions_and_no_others() {
         driver.propose(&[&replica], some);
     }
     driver.propose(&[&replica], &alive);
-    let (mut cursor, mut swept, mut rounds) = (Some(0), 0, 0);
+    let mut cursor = Some(0);
+    let mut swept = 0;
+    let mut rounds = 0;
     while let Some(from) = cursor {
         let sweep = Sweep { gateway_id: 1, up_to_incarnation: 1, cursor: from, sessions_max: 500 };
         let Reply::Swept(reply) = driver.propose_one(&[&replica], Command::Sweep(sweep)) else {

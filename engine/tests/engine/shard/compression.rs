@@ -154,7 +154,8 @@ fn a_second_file_begins_at_64_mib_of_plain_records() {
     mailbox.propose(Command::SetRules(Rules { mailbox_bytes_max: 1 << 30, ..Rules::default() }));
     mailbox.store((0..1_040).map(|n| vec![n as u8; 65_000].into()));
     assert_eq!(versions(&mailbox.replica), [2, 2]);
-    let (mut seq, mut bodies) = (0, mailbox.bodies.iter());
+    let mut seq = 0;
+    let mut bodies = mailbox.bodies.iter();
     while bodies.len() > 0 {
         let page = mailbox.replica.shard.fetch(&device("bob", 1), seq, 64, 4 << 20).unwrap();
         seq = page.messages.last().unwrap().seq;
@@ -172,7 +173,8 @@ fn a_flipped_bit_is_found_by_a_scrub_and_never_changes_a_message() {
     let copy = TestReplica::new(2, ShardOptions::default()).files;
     copy.paths().iter().for_each(|other| copy.remove(other).unwrap());
     for other in replica.files.paths().iter().filter(|it| it.parent() != Some(Path::new("/data"))) {
-        let (dir, name) = (other.parent().unwrap(), other.file_name().unwrap().to_str().unwrap());
+        let dir = other.parent().unwrap();
+        let name = other.file_name().unwrap().to_str().unwrap();
         copy.create_dir_all(dir).unwrap();
         let bytes = replica.files.content(other).unwrap();
         switchboard_engine::fs::write_atomic(&copy, dir, name, &bytes).unwrap();

@@ -73,7 +73,8 @@ fn debug_prints_no_body_value_or_secret() {
     assert_redacted(&builder);
     let entry = builder.finish();
     assert_redacted(&EntryReader::new(entry.clone()).unwrap());
-    let (kind, path) = (DiskOperationKind::Write, Path::new("segment"));
+    let kind = DiskOperationKind::Write;
+    let path = Path::new("segment");
     assert_redacted(&DiskOperation { kind, path, to: None, offset: 0, bytes: &entry });
     let payload = EntryPayload::Commands(entry);
     assert_redacted(&Record::Entry { group: GROUP, log_id: LogId::new(1, 1), payload });
@@ -81,7 +82,8 @@ fn debug_prints_no_body_value_or_secret() {
     // The state that they leave, and what is read from it.
     let replica = TestReplica::new(1, ShardOptions::default());
     assert_redacted(&LogDriver::new().propose(&[&replica], &commands));
-    let (shard, bob) = (&replica.shard, device("bob", 1));
+    let shard = &replica.shard;
+    let bob = device("bob", 1);
     assert_eq!(shard.push_token(&bob), Some(secret()));
     assert_redacted(shard);
     assert_redacted(&shard.begin_state_hash());
@@ -100,7 +102,8 @@ fn debug_prints_no_body_value_or_secret() {
         last_ticket: 0,
         data: secret(),
     });
-    let (sha256, name) = ([SECRET[0]; 32], String::new());
+    let sha256 = [SECRET[0]; 32];
+    let name = String::new();
     assert_redacted(&AddApiKey { sha256, scopes: 0, name: name.clone() });
     assert_redacted(&ApiKeyInfo { sha256, scopes: 0, created_at_ms: 0, name });
 }

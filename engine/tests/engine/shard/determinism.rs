@@ -45,7 +45,8 @@ fn checkpoints_and_restarts_do_not_change_lists_budgets_and_shares() {
 fn run_with_seed(seed: u64, pair: (TestReplica, TestReplica), command: fn(&mut Random) -> Command) {
     // The first replica takes checkpoints and restarts often, the second one seldom.
     let (mut often, mut seldom) = pair;
-    let (mut random, mut driver) = (Random::new(seed), LogDriver::new());
+    let mut random = Random::new(seed);
+    let mut driver = LogDriver::new();
     for step in 0..STEPS {
         driver.now_ms += match random.below(20) {
             0 => random.below(86_400_000),

@@ -10,12 +10,14 @@ use switchboard_engine::{
 use super::support::{LogDriver, TestReplica, claim, device, enqueue, enqueue_reply, id};
 
 fn publish_keys(number: u16, one_time_keys: u16, keys: &'static [u8]) -> Command {
-    let (device, keys) = (device("bob", number), Bytes::from_static(keys));
+    let device = device("bob", number);
+    let keys = Bytes::from_static(keys);
     Command::PublishKeys(PublishKeys { device, one_time_keys, keys })
 }
 
 fn set_device_list(previous_version: u64, version: u64, list: &'static [u8]) -> Command {
-    let (user, list) = ("bob".into(), Bytes::from_static(list));
+    let user = "bob".into();
+    let list = Bytes::from_static(list);
     Command::SetDeviceList(SetDeviceList { user, previous_version, version, list })
 }
 
@@ -100,7 +102,8 @@ fn a_list_of_devices_is_replaced_by_newer_ones_only() {
     assert_eq!(replica.shard.device_list(b"bob"), Some((7, Bytes::from_static(b"signed"))));
     assert_eq!(status(set_device_list(7, 8, b"newer")), CommandStatus::Ok);
     assert_eq!(replica.shard.device_list(b"bob"), Some((8, Bytes::from_static(b"newer"))));
-    let (user, list) = (Bytes::from_static(b"ann"), Bytes::new());
+    let user = Bytes::from_static(b"ann");
+    let list = Bytes::new();
     let without_keys = SetDeviceList { user, previous_version: 0, version: 1, list };
     assert_eq!(status(Command::SetDeviceList(without_keys)), CommandStatus::Invalid);
     let expected = PublishedKeyStatus { one_time_keys: 100, device_list_version: 8 };
@@ -237,7 +240,8 @@ fn only_the_first_device_gets_the_messages_from_before_its_login() {
     let format = Command::RaiseFormat(RaiseFormat { to: 4 });
     driver.propose(&[&replica], &[format, enqueue("bob", 0, 1, "welcome")]);
     replica.shard.checkpoint().expect("checkpoint");
-    let (first, second) = (device("bob", 7), device("bob", 8));
+    let first = device("bob", 7);
+    let second = device("bob", 8);
     driver.propose(&[&replica], &[claim(&first, 1)]);
     assert_eq!(replica.fetch(&first).messages[0].body, "welcome");
     driver.propose(&[&replica], &[super::support::ack(&first, 0, u64::MAX), claim(&second, 1)]);

@@ -71,7 +71,8 @@ pub(crate) fn sample_sorted_set_commands() -> Vec<Command> {
 /// Returns a replica that has imported the export of the restarted `replica`.
 fn restart_and_copy(replica: TestReplica) -> TestReplica {
     let replica = replica.reopen();
-    let (other, mut export) = (TestReplica::new(2, PURGING), Vec::new());
+    let other = TestReplica::new(2, PURGING);
+    let mut export = Vec::new();
     replica.shard.export(&mut export).unwrap();
     other.shard.import(&mut &export[..]).unwrap();
     assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
@@ -153,7 +154,8 @@ fn a_hash_grows_to_its_limit_and_survives_a_restart_and_an_import() {
 
 #[test]
 fn fields_that_do_not_fit_their_kind_are_refused() {
-    let (pair, long) = ([("a", "1"), ("b", "2")], [("a", vec![0; VALUE_BYTES_MAX])]);
+    let pair = [("a", "1"), ("b", "2")];
+    let long = [("a", vec![0; VALUE_BYTES_MAX])];
     for (kind, action, fields) in [
         (ValueKind::Hash, Set, Fields::default()),
         (ValueKind::Hash, Increment, Fields::from_iter(pair)),

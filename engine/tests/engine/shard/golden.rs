@@ -98,7 +98,8 @@ fn a_compressed_body_file_stays_readable() {
         driver.propose_one(&[&replica], enqueue("bob", 1, number, body.clone()));
     }
     replica.shard.checkpoint().expect("checkpoint");
-    let (dir, name) = (format!("/data/bodies/{GROUP}"), "0000000001.old");
+    let dir = format!("/data/bodies/{GROUP}");
+    let name = "0000000001.old";
     if std::env::var_os("SWITCHBOARD_GOLDEN_WRITE").is_some() {
         let written = replica.files.content(&Path::new(&dir).join(name)).expect("the file");
         return assert_golden("old-blocks-v3.hex", &written, "");
@@ -171,9 +172,11 @@ fn an_entry_that_requires_a_later_format_cannot_be_read() {
 fn the_bytes_of_an_export_with_public_keys_are_stable_and_can_be_imported() {
     let replica = TestReplica::new(1, ShardOptions::default());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
-    let (bob, keys) = (device("bob", 1), Bytes::from_static(b"keys"));
+    let bob = device("bob", 1);
+    let keys = Bytes::from_static(b"keys");
     let publish = PublishKeys { device: bob.clone(), one_time_keys: 2, keys };
-    let (user, list) = ("bob".into(), Bytes::from_static(b"signed"));
+    let user = "bob".into();
+    let list = Bytes::from_static(b"signed");
     let claim = ClaimKey { device: bob, claimer: device("ann", 1), request_id: [3; 16] };
     driver.propose_one(&[&replica], Command::PublishKeys(publish));
     driver.propose_one(
@@ -197,7 +200,8 @@ fn the_bytes_of_an_export_of_the_meta_group_are_stable() {
     driver.propose_one(&[&replica], Command::InitCluster(cluster));
     let node = SetNode { node_id: 1, address: "127.0.0.1:7400".into(), disk_id: [2; 16] };
     driver.propose_one(&[&replica], Command::SetNode(node));
-    let (name, address) = ("g1".into(), "127.0.0.1:7415".into());
+    let name = "g1".into();
+    let address = "127.0.0.1:7415".into();
     let gateway = RegisterGateway { name, address, kind: GatewayKind::Gateway };
     driver.propose_one(&[&replica], Command::RegisterGateway(gateway));
     let mut export = Vec::new();
@@ -210,7 +214,8 @@ fn the_bytes_of_an_export_of_the_meta_group_are_stable() {
 
 #[test]
 fn the_bytes_of_an_export_with_an_access_table_are_stable_and_can_be_imported() {
-    let (shard, mut export) = (super::access::BobsShard::sample().replica.shard, Vec::new());
+    let shard = super::access::BobsShard::sample().replica.shard;
+    let mut export = Vec::new();
     shard.export(&mut export).expect("export");
     assert_golden("export-access-v5.hex", &export, EXPORT_ACCESS);
     let other = TestReplica::new(2, ShardOptions::default());
@@ -227,7 +232,8 @@ fn encode_and_apply(commands: &[Command]) -> (bytes::Bytes, TestReplica, Vec<u8>
         entry.push(command).expect("room");
         assert_eq!(entry.bytes() - before, command.encoded_len());
     }
-    let (replica, mut export) = (TestReplica::new(1, ShardOptions::default()), Vec::new());
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut export = Vec::new();
     LogDriver::initialize(&[&replica], Rules::default()).propose(&[&replica], commands);
     replica.shard.export(&mut export).expect("export");
     (entry.finish(), replica, export)
@@ -266,7 +272,8 @@ fn the_bytes_of_a_batch_in_an_entry_are_stable() {
     let writes = commands[..2].iter().flat_map(Command::value_writes).cloned();
     let mut batch = switchboard_engine::ValueBatch::new(writes.collect());
     (batch.request, batch.writes[0].counts_compactly) = (Some(([9; 16], 300)), true);
-    let (batch, mut entry) = (Command::WriteBatch(batch), EntryBuilder::new(START_MS));
+    let batch = Command::WriteBatch(batch);
+    let mut entry = EntryBuilder::new(START_MS);
     let before = entry.bytes();
     entry.push(&batch).expect("room");
     assert_eq!(entry.bytes() - before, batch.encoded_len());
@@ -292,8 +299,8 @@ fn the_bytes_of_a_split_in_an_entry_and_in_exports_are_stable() {
     let commands = [of_shard.map(Command::HandOver), of_meta.map(Command::Split)].concat();
     let mut entry = EntryBuilder::new(START_MS);
     commands.iter().for_each(|command| entry.push(command).expect("room"));
-    let (mut bytes, shard) =
-        (entry.finish().to_vec(), TestReplica::new(1, ShardOptions::default()));
+    let mut bytes = entry.finish().to_vec();
+    let shard = TestReplica::new(1, ShardOptions::default());
     let driver = LogDriver::initialize(&[&shard], Rules::default());
     for (replica, mut driver) in [(shard, driver), super::splits::create_cluster()] {
         driver.propose(&[&replica], &commands);
@@ -305,7 +312,8 @@ fn the_bytes_of_a_split_in_an_entry_and_in_exports_are_stable() {
 #[test]
 fn the_bytes_of_a_removed_cell_are_stable_and_its_gateways_have_ended() {
     use switchboard_engine::{CellCommand, CellGateways, CellMap, CellPhase, codec::ByteReader};
-    let (mut map, mut gateways) = (Box::<CellMap>::default(), CellGateways::default());
+    let mut map = Box::<CellMap>::default();
+    let mut gateways = CellGateways::default();
     (map.cells, map.shards) = (vec![Default::default(); 2], vec![Default::default(); 2]);
     (gateways.version, gateways.live) = (9, [(1 << 24, (8, "g:1".into()))].into());
     let (meta, mut driver) = super::splits::create_cluster();
@@ -330,7 +338,8 @@ fn the_bytes_of_a_removed_cell_are_stable_and_its_gateways_have_ended() {
 fn the_bytes_of_cells_in_an_entry_and_in_exports_are_stable() {
     use switchboard_engine::{CellCommand, CellGateways, CellMap};
     let successor = ShardRange::new(0, 2).unwrap().group_at_version(1).unwrap();
-    let (mut map, mut gateways) = (Box::<CellMap>::default(), CellGateways::default());
+    let mut map = Box::<CellMap>::default();
+    let mut gateways = CellGateways::default();
     (map.cells, map.shards) = (vec![Default::default(); 2], vec![Default::default(); 2]);
     (map.cells[1].name, map.cells[1].addresses) = ("b".into(), vec!["b:1".into()]);
     (map.shards[0].group, map.shards[1].cell, map.shards[1].version) = (Some(1), 1, 3);
@@ -338,8 +347,8 @@ fn the_bytes_of_cells_in_an_entry_and_in_exports_are_stable() {
     (departure.successor, departure.partner, departure.sources) =
         (successor, 1, vec!["a:1".into()]);
     (gateways.version, gateways.live) = (9, [(1 << 24, (8, "g:1".into()))].into());
-    let (meta, shard) =
-        (super::splits::create_cluster(), TestReplica::new(1, ShardOptions::default()));
+    let meta = super::splits::create_cluster();
+    let shard = TestReplica::new(1, ShardOptions::default());
     let based_on = meta.0.shard.meta(|it| it.version());
     let commands = [
         Command::HandOver(HandOverCommand::BeginMove(successor)),
@@ -353,7 +362,8 @@ fn the_bytes_of_cells_in_an_entry_and_in_exports_are_stable() {
     let driver = LogDriver::initialize(&[&shard], Rules::default());
     for (replica, mut driver) in [(shard, driver), meta] {
         driver.propose(&[&replica], &commands);
-        let (start, copy) = (bytes.len(), TestReplica::of_group(2, replica.shard.group()));
+        let start = bytes.len();
+        let copy = TestReplica::of_group(2, replica.shard.group());
         replica.shard.export(&mut bytes).expect("export");
         copy.shard.import(&mut &bytes[start..]).expect("import");
         assert_eq!(copy.shard.state_hash(), replica.shard.state_hash());

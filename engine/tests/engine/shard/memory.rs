@@ -62,7 +62,8 @@ impl<F: FnMut(usize)> Read for ObservedReader<'_, F> {
 #[test]
 fn an_import_in_place_frees_the_old_values_before_it_reads_the_new_ones() {
     let (replica, leader, export) = replica_behind_its_leader();
-    let (shard, mut checks) = (&replica.shard, 0);
+    let shard = &replica.shard;
+    let mut checks = 0;
     let check = |bytes_left| {
         if bytes_left + 1_000 < export.len() {
             assert_eq!(shard.value_stats().memory_bytes, 0);
@@ -91,7 +92,8 @@ fn a_failed_import_in_place_leaves_the_files_whole() {
 #[test]
 fn an_older_export_frees_nothing() {
     let (replica, leader, _) = replica_behind_its_leader();
-    let (before, mut older) = (leader.shard.state_hash(), Vec::new());
+    let before = leader.shard.state_hash();
+    let mut older = Vec::new();
     replica.shard.export(&mut older).unwrap();
     let refused = leader.shard.import_in_place(&mut &older[..]);
     assert!(matches!(refused, Err(ImportError::Behind { .. })), "{refused:?}");
@@ -118,7 +120,8 @@ fn an_export_does_not_keep_replaced_values_until_its_end() {
     let [leader, copy] = [1, 2].map(|seed| TestReplica::new(seed, ShardOptions::default()));
     let mut driver = LogDriver::initialize(&[&leader], Rules::default());
     write_all(&mut driver, &[&leader], 0..5_000, &put(1, 100));
-    let (hash, mut has_replaced) = (leader.shard.state_hash(), false);
+    let hash = leader.shard.state_hash();
+    let mut has_replaced = false;
     let replace_last_values = |output: &[u8]| {
         if output.len() > 10_000 && !std::mem::replace(&mut has_replaced, true) {
             write_all(&mut driver, &[&leader], 4_500..5_000, &put(2, 100));

@@ -150,7 +150,8 @@ impl ShardModel {
         was_duplicate: bool,
     ) -> ExpectedEnqueue {
         if let Some((original, at_ms)) = self.ids.get(&c.message_id).copied() {
-            let (age_ms, horizon_ms) = (self.now_ms - at_ms, self.rules.dedup_horizon_ms);
+            let age_ms = self.now_ms - at_ms;
+            let horizon_ms = self.rules.dedup_horizon_ms;
             let may_be_forgotten = age_ms >= horizon_ms && age_ms < horizon_ms + horizon_ms / 8 + 1;
             if age_ms < horizon_ms || (may_be_forgotten && was_duplicate) {
                 return ExpectedEnqueue::Duplicate(self.find_in_mailboxes(c, original));
@@ -187,7 +188,9 @@ impl ShardModel {
     fn store_message(&mut self, c: &Enqueue, number: u16, seq: u64) -> DeviceEnqueueReply {
         let id = DeviceId { user: c.to_user.clone(), device: number };
         let ttl_ms = if c.ttl_ms == 0 { u64::MAX } else { c.ttl_ms }.min(self.rules.ttl_ms_max);
-        let (rules, format, now_ms) = (self.rules, self.format, self.now_ms);
+        let rules = self.rules;
+        let format = self.format;
+        let now_ms = self.now_ms;
         let device = self.devices.entry(id).or_default();
         let prev_seq = device.tail();
         device.make_room(c, &rules);
@@ -270,7 +273,8 @@ impl ShardModel {
             return None;
         }
         let Some(device) = self.devices.get_mut(id) else { return Some((0, 0)) };
-        let (before, tail) = (device.mailbox.len(), device.tail());
+        let before = device.mailbox.len();
+        let tail = device.tail();
         device.mailbox.retain(|w| w.seq > up_to_seq && !seqs.contains(&w.seq));
         let floor = device.mailbox.first().map_or(tail, |first| first.seq - 1);
         Some((before - device.mailbox.len(), floor))
@@ -319,7 +323,8 @@ impl ShardModel {
 
     /// Returns how many messages and devices were removed, not counting the primary device.
     fn erase(&mut self, user: &Bytes, position: u64) -> (u64, u32) {
-        let (mut messages, mut devices) = (0, 0);
+        let mut messages = 0;
+        let mut devices = 0;
         self.revoke(&DeviceId { user: user.clone(), device: ALL_DEVICES }, position);
         for (id, device) in self.devices.iter_mut().filter(|(id, _)| id.user == *user) {
             messages += std::mem::take(&mut device.mailbox).len() as u64;

@@ -20,7 +20,8 @@ const USERS: u64 = 5_000;
 
 fn give_one_of_everything(number: u64) -> [Command; 5] {
     let name = format!("a-user-with-a-long-name-{number}");
-    let (phone, keys) = (device(&name, 1), Bytes::from_static(b"keys"));
+    let phone = device(&name, 1);
+    let keys = Bytes::from_static(b"keys");
     [
         Command::Revoke(Revoke { device: device(&name, 2) }),
         claim(&phone, number),
@@ -64,13 +65,15 @@ fn after_a_hand_over_each_user_is_whole_in_exactly_one_group() {
             half.shard.checkpoint().unwrap();
             half = half.reopen_after_power_cut();
         }
-        let (range, stats) = (ShardRange::new(shard, 2).unwrap(), half.shard.stats());
+        let range = ShardRange::new(shard, 2).unwrap();
+        let stats = half.shard.stats();
         let others = [half.shard.revocation_count(), half.shard.report_count()].map(|it| it as u64);
         assert_eq!([stats.sessions, stats.messages, others[0], others[1]], [stats.users; 4]);
         total += stats.users;
         for number in USERS - 40..USERS {
             let name = format!("a-user-with-a-long-name-{number}");
-            let (phone, is_own) = (device(&name, 1), range.contains(name.as_bytes()));
+            let phone = device(&name, 1);
+            let is_own = range.contains(name.as_bytes());
             assert_eq!(half.shard.published_keys(&phone).unwrap().is_some(), is_own);
             assert_eq!(half.fetch(&phone).messages.len(), usize::from(is_own));
             let repeat = enqueue_reply(driver.propose_one(&[&half], enqueue(&name, 1, number, "")));
@@ -173,7 +176,8 @@ fn the_bytes_of_a_piece_of_a_trim_are_stable() {
 }
 
 fn copy_for(successor: u32, source: &TestReplica, generation: Option<u8>) -> Option<TestReplica> {
-    let (copy, mut export) = (TestReplica::of_group(2, successor), Vec::new());
+    let copy = TestReplica::of_group(2, successor);
+    let mut export = Vec::new();
     source.shard.export(&mut export).unwrap();
     copy.shard.import_predecessor(GROUP, generation, &mut &export[..]).ok().map(|()| copy)
 }
@@ -201,8 +205,8 @@ fn a_write_that_is_refused_in_the_sealing_entry_has_no_effect_in_the_successor()
 
 #[test]
 fn a_sealed_shard_is_copied_only_with_a_generation_for_its_positions() {
-    let (old, moved) =
-        (TestReplica::of_group(1, GROUP), ShardRange::ALL.group_at_version(1).unwrap());
+    let old = TestReplica::of_group(1, GROUP);
+    let moved = ShardRange::ALL.group_at_version(1).unwrap();
     let mut driver = LogDriver::initialize(&[&old], Rules::default());
     driver.propose_one(&[&old], Command::HandOver(HandOverCommand::BeginMove(moved)));
     let seal = HandOverCommand::Seal(old.shard.hand_over().unwrap().id);
@@ -217,7 +221,8 @@ fn a_sealed_shard_is_copied_only_with_a_generation_for_its_positions() {
 
 /// The meta group of one node with two shards.
 pub(crate) fn create_cluster() -> (TestReplica, LogDriver) {
-    let (meta, mut driver) = (TestReplica::of_group(1, META_GROUP), LogDriver::new());
+    let meta = TestReplica::of_group(1, META_GROUP);
+    let mut driver = LogDriver::new();
     let place = |shard| Command::SetPlacement(SetPlacement { shard, replicas: vec![1] });
     let init = Command::InitCluster(InitCluster { cluster_id: [1; 16], shards: 2, generation: 0 });
     let node = Command::SetNode(SetNode { node_id: 1, address: "a:1".into(), disk_id: [1; 16] });

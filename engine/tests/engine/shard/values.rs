@@ -51,8 +51,8 @@ fn write_at_random(
 ) {
     let name = (["", "ann", "anna"][random.below(3) as usize], random.below(12).to_string());
     let old = model.get(&name).cloned();
-    let (version, at_ms) =
-        (old.as_ref().map_or(0, |it| it.1), driver.now_ms + 1 + random.below(900));
+    let version = old.as_ref().map_or(0, |it| it.1);
+    let at_ms = driver.now_ms + 1 + random.below(900);
     let data = Bytes::from(vec![
         random.below(256) as u8;
         [0, 9, 4_096, 4_097, 30_000][random.below(5) as usize]
@@ -96,7 +96,8 @@ fn read_all(replica: &TestReplica) -> ValueModel {
 #[test]
 fn values_agree_with_a_model_through_checkpoints_restarts_and_imports() {
     for seed in 0..4 {
-        let (mut random, mut model) = (Random::new(seed), ValueModel::new());
+        let mut random = Random::new(seed);
+        let mut model = ValueModel::new();
         let [mut one, mut other] = [seed, seed + 100].map(|seed| TestReplica::new(seed, PURGING));
         let mut driver = LogDriver::initialize(&[&one, &other], Rules::default());
         let to = if seed % 2 == 0 { 1 } else { 5 };
@@ -228,7 +229,8 @@ impl<F: FnMut()> Write for InterruptedOutput<F> {
 
 #[test]
 fn an_export_has_the_values_of_its_first_moment() {
-    let (replica, mut random) = (TestReplica::new(1, PURGING), Random::new(1));
+    let replica = TestReplica::new(1, PURGING);
+    let mut random = Random::new(1);
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
     // Enough for several sections, so that writes also come between two buckets.
     for n in 0..700 {

@@ -141,7 +141,8 @@ fn a_segment_that_is_removed_or_shortened_under_an_open_store_stops_its_writes()
 
 #[test]
 fn a_shortened_mapped_tail_is_reported() {
-    let (dir, mut options) = (tempfile::tempdir().unwrap(), Options::default());
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = Options::default();
     (options.log.segment_bytes, options.log.writer) = (SEGMENT_BYTES, WriterMode::Stepped);
     let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
     store.put("key", [7; 1_000], None).unwrap();
@@ -236,7 +237,8 @@ fn a_store_stays_in_its_directory() {
 
 #[test]
 fn a_directory_opens_right_after_a_drop_while_other_threads_start_processes() {
-    let (dir, mut options) = (tempfile::tempdir().unwrap(), Options::default());
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = Options::default();
     (options.log.segment_bytes, options.log.writer) = (SEGMENT_BYTES, WriterMode::Stepped);
     std::thread::scope(|scope| {
         let opener = scope
@@ -324,7 +326,8 @@ fn a_lost_body_file_is_reported_until_its_data_is_deleted() {
 #[test]
 #[cfg(unix)]
 fn a_store_replaces_its_folders_its_lock_its_spare_segment_and_its_mapped_tail() {
-    let (dir, mut options) = (tempfile::tempdir().unwrap(), Options::default());
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = Options::default();
     (options.log.segment_bytes, options.log.writer) = (SEGMENT_BYTES, WriterMode::Stepped);
     let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
     store.put("before", "v", None).unwrap();

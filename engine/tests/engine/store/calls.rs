@@ -48,7 +48,8 @@ fn a_refused_batch_changes_nothing_and_tells_no_watcher() {
 #[test]
 fn the_largest_batch_fits_into_a_new_store() {
     let (store, _dir) = open_mapped();
-    let (mut batch, name) = (Batch::new(), [b'n'; 64]);
+    let mut batch = Batch::new();
+    let name = [b'n'; 64];
     (0..BATCH_WRITES_MAX).for_each(|n| _ = batch.put(format!("{n:768}"), "", Duration::MAX));
     let values = store.values().of_user(&name).in_namespace(&name);
     values.apply(&batch).unwrap();
@@ -73,7 +74,8 @@ fn a_batch_cannot_give_a_user_too_many_values() {
 
 #[test]
 fn a_reader_never_sees_half_of_a_batch() {
-    let ((store, _dir), is_done) = (open_mapped(), AtomicBool::new(false));
+    let (store, _dir) = open_mapped();
+    let is_done = AtomicBool::new(false);
     let read = |key: &str| store.get(key).unwrap().map_or(0, |it| parse_integer(&it).unwrap());
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -104,7 +106,8 @@ fn concurrent_updates_lose_none() {
 #[test]
 fn a_sliding_lifetime_starts_again_with_each_read_and_most_reads_write_nothing() {
     let (store, clock) = start();
-    let (ttl, values) = (100 * SECOND, store.values());
+    let ttl = 100 * SECOND;
+    let values = store.values();
     values.put("k", "v", ttl).unwrap();
     values.put("longer", "v", 9 * ttl).unwrap();
     for _ in 0..5 {
@@ -151,7 +154,8 @@ fn debug_prints_no_value_and_no_key() {
     let (store, _) = start();
     let mut batch = Batch::new();
     store.values().apply(batch.put("secret", "secret", None)).unwrap();
-    let (value, iterator) = (store.get("secret").unwrap().unwrap(), store.values().iter());
+    let value = store.get("secret").unwrap().unwrap();
+    let iterator = store.values().iter();
     let text = format!("{store:?} {batch:?} {value:?} {:?} {iterator:?}", value.info());
     assert!(!text.contains("secret") && !text.contains("115, 101") && text.len() < 200, "{text}");
 }

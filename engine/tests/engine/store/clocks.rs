@@ -36,7 +36,8 @@ fn open(files: &SimFiles, clock: &Arc<ManualClock>) -> Store {
 }
 
 fn start() -> (SimFiles, Arc<ManualClock>, Store) {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let store = open(&files, &clock);
     (files, clock, store)
 }
@@ -46,7 +47,8 @@ fn has(store: &Store, key: impl AsRef<[u8]>) -> bool {
 }
 
 fn assert_new_lifetimes_are_right(store: &Store, clock: &ManualClock) {
-    let (end_ms, bob) = (clock.unix_ms() + 60_000, DeviceId::new("bob", 1));
+    let end_ms = clock.unix_ms() + 60_000;
+    let bob = DeviceId::new("bob", 1);
     store.put("absolute", "v", Expiry::AtMs(end_ms)).unwrap();
     store.put("relative", "v", MINUTE).unwrap();
     let replies = store.enqueue(&[message(1, &bob, b"hello")]).unwrap();
@@ -78,8 +80,10 @@ fn a_clock_that_was_a_year_ahead_for_one_write_harms_no_lifetime() {
 fn a_test_clock_that_is_stepped_past_an_expiry_ends_values_and_messages() {
     // A step back before it changes nothing.
     for back_ms in [0, DAY_MS] {
-        let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
-        let (store, bob) = (super::open(&files, &clock), DeviceId::new("bob", 1));
+        let files = SimFiles::new(1);
+        let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
+        let store = super::open(&files, &clock);
+        let bob = DeviceId::new("bob", 1);
         store.put("k", "v", Duration::from_millis(30 * DAY_MS)).unwrap();
         store.enqueue(&[message(1, &bob, b"hello")]).unwrap();
         clock.set_unix_ms(START_MS - back_ms);
@@ -155,11 +159,13 @@ fn a_lifetime_lasts_through_a_step_back_and_its_end() {
 #[test]
 fn lifetimes_follow_the_passed_time_under_random_steps_of_the_clock() {
     for seed in 1..=10 {
-        let ((files, clock, mut store), mut random) = (start(), Random::new(seed));
+        let (files, clock, mut store) = start();
+        let mut random = Random::new(seed);
         let mut ends = [Duration::ZERO; 8];
         for step in 0..100 {
             clock.advance(Duration::from_millis(1 + random.below(20_000)));
-            let (key, ttl_ms) = (random.below(8) as usize, 1 + random.below(200_000));
+            let key = random.below(8) as usize;
+            let ttl_ms = 1 + random.below(200_000);
             if random.one_in(4) {
                 let true_ms = START_MS + clock.monotonic().as_millis() as u64;
                 clock.set_unix_ms(true_ms - 400 * DAY_MS + random.below(9) * 100 * DAY_MS);

@@ -17,7 +17,8 @@ use switchboard_engine::{
 use super::{START_MS, message, open, options};
 
 fn start() -> (SimFiles, Arc<ManualClock>, Store) {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let store = open(&files, &clock);
     (files, clock, store)
 }

@@ -21,7 +21,8 @@ pub(super) fn stepped_options(files: &SimFiles, clock: &Arc<ManualClock>) -> Opt
 }
 
 fn start() -> (Store, SimFiles, Arc<ManualClock>) {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     (Store::open("/store", stepped_options(&files, &clock)).unwrap(), files, clock)
 }
 
@@ -66,7 +67,8 @@ fn a_store_with_one_small_value_stays_small() {
 fn an_idle_store_gives_back_the_space_of_deleted_and_expired_data() {
     for (len, expires) in [(3_000, false), (9_000, false), (900, true), (9_000, true)] {
         let (store, files, clock) = start();
-        let (bob, count) = (DeviceId::new("bob", 1), 900_000 / len as u64);
+        let bob = DeviceId::new("bob", 1);
+        let count = 900_000 / len as u64;
         store.put("kept", [1; 9_000], None).unwrap();
         for n in 0..count {
             store.values().of_user("ann").put(n.to_le_bytes(), vec![7; len], HOUR).unwrap();
@@ -98,7 +100,8 @@ fn an_idle_store_gives_back_the_space_of_deleted_and_expired_data() {
 #[test]
 fn a_store_that_refuses_writes_accepts_them_again_after_some_deletes() {
     for len in [3_000, 9_000] {
-        let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+        let files = SimFiles::new(1);
+        let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
         let mut options = stepped_options(&files, &clock);
         options.log.reserve_bytes = 6 * SEGMENT_BYTES;
         files.set_capacity(Some(3 << 20));
@@ -167,7 +170,8 @@ fn a_call_to_compact_also_empties_spare_segments_and_the_mapped_tail() {
 
 #[test]
 fn the_thread_of_a_store_frees_expired_values() {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let store = Store::open("/store", options(&files, &clock)).unwrap();
     store.put("key", "value", HOUR).unwrap();
     clock.advance(HOUR);
@@ -190,7 +194,8 @@ fn a_compaction_loses_nothing_whichever_operation_fails() {
             store.checkpoint().unwrap();
             store.delete([1]).unwrap();
             store.checkpoint().unwrap();
-            let (hash, at) = (store.state_hash(), files.operations() + operation);
+            let hash = store.state_hash();
+            let at = files.operations() + operation;
             fault(&files, at);
             let _: Result<(), StoreError> = store.compact();
             assert!(operation < 59 || files.operations() < at, "each operation has failed once");
@@ -209,7 +214,8 @@ fn a_compaction_loses_nothing_whichever_operation_fails() {
 
 #[test]
 fn short_runs_that_never_finish_a_checkpoint_keep_a_bounded_log() {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     for run in 0..100_u8 {
         let store = Store::open("/store", stepped_options(&files, &clock)).unwrap();
         // The process ends as soon as its write has begun a checkpoint.
@@ -226,7 +232,8 @@ fn short_runs_that_never_finish_a_checkpoint_keep_a_bounded_log() {
 
 #[test]
 fn runs_that_write_nothing_or_clear_their_writes_leave_a_small_store() {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     for run in 0..200 {
         let store = Store::open("/store", stepped_options(&files, &clock)).unwrap();
         if run >= 150 {

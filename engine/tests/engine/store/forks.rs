@@ -56,7 +56,8 @@ fn expect_closed<T>(result: Result<T, StoreError>) {
 }
 
 fn try_all_calls(store: &Store) {
-    let (values, bob) = (store.values(), DeviceId::new("bob", 1));
+    let values = store.values();
+    let bob = DeviceId::new("bob", 1);
     expect_forked(store.get("bob"));
     expect_forked(store.put("bob", "v", None));
     expect_forked(store.delete("bob"));

@@ -54,7 +54,8 @@ fn a_page_that_a_power_cut_loses_takes_all_later_writes_with_it() {
 
 #[test]
 fn the_rest_of_an_entry_is_dropped_if_an_old_page_hides_its_start() {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 40)));
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::at_unix_ms(1 << 40));
     let mut options = Options { clock, ..Options::default() };
     options.log.writer = WriterMode::Stepped;
     let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
@@ -79,7 +80,8 @@ fn the_rest_of_an_entry_is_dropped_if_an_old_page_hides_its_start() {
 /// A replay frees the expired values of a whole entry first. It must not accept what was refused.
 #[test]
 fn a_write_that_was_refused_during_a_wave_of_expiries_stays_refused_after_a_kill() {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 40)));
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::at_unix_ms(1 << 40));
     let mut options = Options { clock: clock.clone(), ..Options::default() };
     options.log.writer = WriterMode::Stepped;
     let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
@@ -95,7 +97,8 @@ fn a_write_that_was_refused_during_a_wave_of_expiries_stays_refused_after_a_kill
 
 #[test]
 fn during_a_wave_of_expiries_a_put_frees_few_values_and_a_replay_frees_the_same() {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 40)));
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::at_unix_ms(1 << 40));
     let mut options = Options { clock: clock.clone(), ..Options::default() };
     options.log.writer = WriterMode::Stepped;
     let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();

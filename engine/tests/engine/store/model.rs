@@ -27,9 +27,12 @@ fn choose_batch(
     now_ms: u64,
     random: &mut Random,
 ) -> (Batch, Option<ValueModel>) {
-    let (mut batch, mut next, mut holds) = (Batch::new(), model.clone(), true);
+    let mut batch = Batch::new();
+    let mut next = model.clone();
+    let mut holds = true;
     for _ in 0..=random.below(4) {
-        let (key, ttl_ms) = (choose_key(random), 1 + random.below(300));
+        let key = choose_key(random);
+        let ttl_ms = 1 + random.below(300);
         match random.below(8) {
             0 => {
                 batch.require_absent(&key);
@@ -67,7 +70,8 @@ fn check_iterator(store: &Store, model: &ValueModel, random: &mut Random) {
         (1, key) => Bound::Excluded(key),
         _ => Bound::Unbounded,
     });
-    let (range, prefix) = ((start, end), random.one_in(3).then(|| choose_key(random)));
+    let range = (start, end);
+    let prefix = random.one_in(3).then(|| choose_key(random));
     let mut found = match &prefix {
         Some(prefix) => store.values().prefix(prefix),
         None => store.values().range(range.clone()),
@@ -89,7 +93,9 @@ fn check_iterator(store: &Store, model: &ValueModel, random: &mut Random) {
 }
 
 fn write_at_random(store: &Store, model: &mut ValueModel, now_ms: u64, random: &mut Random) {
-    let (key, value, ttl_ms) = (choose_key(random), choose_value(random), 1 + random.below(300));
+    let key = choose_key(random);
+    let value = choose_value(random);
+    let ttl_ms = 1 + random.below(300);
     match random.below(200) {
         0 => assert_eq!(store.values().clear().unwrap(), std::mem::take(model).len() as u64),
         1..50 => {
@@ -117,9 +123,10 @@ fn write_at_random(store: &Store, model: &mut ValueModel, now_ms: u64, random: &
 #[test]
 fn all_calls_agree_with_a_sorted_map_through_kills_in_both_durabilities() {
     for seed in 0..3 {
-        let (dir, clock) =
-            (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(START_MS)));
-        let (mut random, mut model) = (Random::new(seed), ValueModel::new());
+        let dir = tempfile::tempdir().unwrap();
+        let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
+        let mut random = Random::new(seed);
+        let mut model = ValueModel::new();
         let mut options = Options { clock: clock.clone(), ..Options::default() };
         // Dropping a store with a stepped log is like killing its process.
         (options.log.writer, options.log.segment_bytes) = (WriterMode::Stepped, 256 << 10);
@@ -150,12 +157,14 @@ fn all_calls_agree_with_a_sorted_map_through_kills_in_both_durabilities() {
 fn a_power_cut_at_any_operation_keeps_each_batch_whole() {
     let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     for crash_after in crate::sample_cases(1..) {
-        let (files, mut random) = (SimFiles::new(crash_after), Random::new(1));
+        let files = SimFiles::new(crash_after);
+        let mut random = Random::new(1);
         let mut options = Options { checkpoint_bytes: 15_000, ..options(&files, &clock) };
         options.log.writer = WriterMode::Stepped;
         let store = Store::open("/store", options.clone()).unwrap();
         files.crash_at(files.operations() + crash_after);
-        let (mut answered, mut unanswered) = (ValueModel::new(), None);
+        let mut answered = ValueModel::new();
+        let mut unanswered = None;
         for _ in 0..16 {
             let (batch, next) = choose_batch(&answered, START_MS, &mut random);
             if let Err(ValueError::Store(_)) = store.values().apply(&batch) {

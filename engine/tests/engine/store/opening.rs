@@ -27,13 +27,12 @@ pub(super) fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 
 #[test]
 fn a_read_only_store_has_all_writes_of_a_killed_one_and_changes_no_file() {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let mut options = Options { clock: clock.clone(), ..Options::default() };
     (options.log.writer, options.log.segment_bytes) = (WriterMode::Stepped, 64 << 10);
-    let (store, bob) = (
-        Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap(),
-        DeviceId::new("bob", 1),
-    );
+    let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
+    let bob = DeviceId::new("bob", 1);
     store.put("saved", [1; 9_000], None).unwrap();
     store.checkpoint().unwrap();
     store.put("only in the tail", [2; 9_000], None).unwrap();
@@ -113,7 +112,8 @@ fn a_directory_opens_again_at_once_although_a_watch_and_a_value_live_on() {
         for _ in 0..10 {
             let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
             store.put("large", [0; 9_000], None).unwrap();
-            let (watch, value) = (store.values().watch("").unwrap(), store.get("large").unwrap());
+            let watch = store.values().watch("").unwrap();
+            let value = store.get("large").unwrap();
             scope.spawn(move || {
                 while watch.wait(Duration::ZERO).is_ok() {}
                 assert_eq!(value.unwrap().len(), 9_000);

@@ -52,7 +52,8 @@ impl<F: FnOnce()> Write for StalledLink<F> {
 
 #[test]
 fn writes_and_checkpoints_go_on_beside_a_stalled_backup() {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let store = Arc::new(Store::open("/store", stepped_options(&files, &clock)).unwrap());
     let bob = DeviceId::new("bob", 1);
     store.put("in a file", "secret".repeat(1_000), None).unwrap();
@@ -130,7 +131,8 @@ impl Files for SlowDisk {
 
 #[test]
 fn a_clone_closes_and_reads_go_on_beside_a_stalled_read() {
-    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let files = SimFiles::new(1);
+    let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let options = stepped_options(&files, &clock);
     let disk = Arc::new(SlowDisk { files, is_armed: false.into(), gate: Barrier::new(2) });
     let store = Store::open("/store", Options { files: disk.clone(), ..options }).unwrap();

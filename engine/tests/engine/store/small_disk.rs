@@ -51,12 +51,14 @@ struct SmallDiskRun {
 
 impl SmallDiskRun {
     fn new(seed: u64) -> Self {
-        let (files, clock) = (SimFiles::new(seed), Arc::new(ManualClock::at_unix_ms(START_MS)));
+        let files = SimFiles::new(seed);
+        let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
         files.set_capacity(Some(CAPACITY));
         let mut options = stepped_options(&files, &clock);
         options.clock = Arc::new(MachineClock(clock.clone()));
         options.log.reserve_bytes = RESERVE;
-        let (random, expected) = (Random::new(seed), BTreeMap::new());
+        let random = Random::new(seed);
+        let expected = BTreeMap::new();
         Self {
             files,
             clock,

@@ -28,7 +28,8 @@ fn an_update_gets_its_turn_beside_increments_and_loses_none() {
             });
         }
         for _ in 0..10 {
-            let (mut calls, mut taken) = (0, 0);
+            let mut calls = 0;
+            let mut taken = 0;
             let reset = |old: Option<&[u8]>| {
                 calls += 1;
                 is_done.fetch_or(calls > 100, Ordering::Relaxed);

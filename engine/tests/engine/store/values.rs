@@ -123,7 +123,8 @@ fn a_crash_at_any_operation_keeps_the_answered_values() {
 #[test]
 fn a_gateway_and_a_user_are_removed_and_a_backup_brings_them_back() {
     let (store, clock) = start();
-    let (ann, bob) = (DeviceId::new("ann", 1), DeviceId::new("bob", 2));
+    let ann = DeviceId::new("ann", 1);
+    let bob = DeviceId::new("bob", 2);
     store.claim(&ann, 7, 1).unwrap();
     store.claim(&bob, 8, 1).unwrap();
     store.enqueue(&[message(1, &bob, b"hello")]).unwrap();
@@ -151,7 +152,8 @@ fn a_gateway_and_a_user_are_removed_and_a_backup_brings_them_back() {
 #[test]
 fn versions_rise_in_any_order_of_restored_backups() {
     let (mut store, clock) = start();
-    let (mut backups, mut highest) = (Vec::new(), 0);
+    let mut backups = Vec::new();
+    let mut highest = 0;
     // The log index begins again after a year, in a higher generation.
     let year = 365 * 86_400 * SECOND;
     let lives = [(0, SECOND), (1, SECOND), (0, SECOND), (2, year), (0, SECOND), (0, SECOND)];

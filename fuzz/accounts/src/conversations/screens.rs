@@ -111,7 +111,8 @@ impl ScreenLog {
         screen: &Screen,
         knows_time: bool,
     ) -> Result<(), String> {
-        let (log, now_ms) = (self.devices.entry(device).or_default(), world.server.now_ms);
+        let log = self.devices.entry(device).or_default();
+        let now_ms = world.server.now_ms;
         for (message, annotations) in screen {
             let Some(written) = model.messages.get(&message.key) else { continue };
             let appearance = log.messages.entry(message.key.clone()).or_default();

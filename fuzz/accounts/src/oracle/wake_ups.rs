@@ -36,7 +36,8 @@ impl Oracle {
         sender: DeviceIndex,
         devices: &[Device],
     ) {
-        let (has_ended_wait, sender) = (self.devices[sender].has_ended_wait, &devices[sender]);
+        let has_ended_wait = self.devices[sender].has_ended_wait;
+        let sender = &devices[sender];
         let woken = || devices.iter().enumerate().filter(|(_, it)| it.id() == wake_up.device);
         let Some((index, device)) = woken().next_back() else { return };
         *self.wake_ups.entry(index).or_default() += 1;
@@ -57,7 +58,8 @@ impl Oracle {
         };
         if !has_news {
             self.empty_wake_up.get_or_insert_with(|| {
-                let (user, written) = (sender.user, self.messages.len());
+                let user = sender.user;
+                let written = self.messages.len();
                 format!("{user} wakes device {index} with nothing to show, after {written} texts")
             });
         }

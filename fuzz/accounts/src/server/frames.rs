@@ -51,7 +51,8 @@ impl Server {
             push_token: Bytes::new(),
         };
         let Reply::Claimed(claimed) = self.apply(&Command::Claim(claim)) else { unreachable!() };
-        let (keys, stored) = (self.shard.key_status(&device), self.shard.mailbox_history(&device));
+        let keys = self.shard.key_status(&device);
+        let stored = self.shard.mailbox_history(&device);
         let history = v1::MailboxHistory {
             generation: self.generation.into(),
             losses: stored.unwrap_or_default().losses,
@@ -69,7 +70,8 @@ impl Server {
             mailbox_history: (self.planted != Some(PlantedBug::NoMailboxHistory))
                 .then_some(history),
         };
-        let (epoch, unacked) = (claimed.epoch, BTreeMap::new());
+        let epoch = claimed.epoch;
+        let unacked = BTreeMap::new();
         let connection = Connection {
             device,
             first_refused: BTreeMap::new(),
@@ -97,7 +99,8 @@ impl Server {
         let page = page.expect("the disk has no faults");
         let mut frames = Vec::new();
         for message in page.messages {
-            let (seq, is_own) = (message.seq, message.from.user == connection.device.user);
+            let seq = message.seq;
+            let is_own = message.from.user == connection.device.user;
             let original = own_copy::original(&message.message_id).filter(|_| is_own);
             connection.delivered_up_to = seq;
             connection.unacked.insert(seq, message.clone());
@@ -190,7 +193,8 @@ impl Server {
 
     fn send(&mut self, from: DeviceId, send: frames::Send) -> Frame {
         let frames::Send { message_id: id, to_user, to_device, body, .. } = send;
-        let (message_id, kind) = (id[..].try_into().expect("an id"), MessageKind::Content);
+        let message_id = id[..].try_into().expect("an id");
+        let kind = MessageKind::Content;
         let to_device = to_device as u16;
         if to_device == 0 {
             // The recipient is no stranger any more, and gets a larger share of the sender's mailbox.
@@ -227,7 +231,8 @@ impl Server {
             *seq <= ack.up_to_seq || ack.seqs.contains(seq) || ack.unreadable_seqs.contains(seq)
         };
         let seqs: Vec<u64> = connection.unacked.keys().copied().filter(is_acked).collect();
-        let (device, epoch) = (connection.device.clone(), connection.epoch);
+        let device = connection.device.clone();
+        let epoch = connection.epoch;
         for message in seqs.iter().filter_map(|seq| connection.unacked.remove(seq)) {
             let is_copy = message.from.user == device.user
                 && own_copy::original(&message.message_id).is_some();
@@ -250,8 +255,11 @@ impl Server {
         };
         let mut message_id: [u8; 16] = id.try_into().expect("an id");
         message_id[15] ^= 1 + state as u8;
-        let (kind, body) = (MessageKind::Receipt, receipt.encode_to_vec().into());
-        let (to_user, to_device, from) = (to.user.clone(), to.device, by.clone());
+        let kind = MessageKind::Receipt;
+        let body = receipt.encode_to_vec().into();
+        let to_user = to.user.clone();
+        let to_device = to.device;
+        let from = by.clone();
         self.enqueue(Enqueue { to_user, to_device, message_id, from, ttl_ms: 0, kind, body }, None);
     }
 
@@ -283,7 +291,8 @@ impl Server {
         Ok(match request {
             Request::Publish(v1::PublishKeysRequest { keys, device_list, .. }) => {
                 if let Some(keys) = keys {
-                    let (device, one_time_keys) = (from.clone(), keys.one_time_keys.len() as u16);
+                    let device = from.clone();
+                    let one_time_keys = keys.one_time_keys.len() as u16;
                     let keys = keys.encode_to_vec().into();
                     self.apply(&Command::PublishKeys(PublishKeys { device, one_time_keys, keys }));
                 }
@@ -294,8 +303,8 @@ impl Server {
                 })
             }
             Request::Remove(v1::RemoveDeviceRequest { device, device_list }) => {
-                let (number, list) =
-                    (device.unwrap_or_default().device, device_list.unwrap_or_default());
+                let number = device.unwrap_or_default().device;
+                let list = device_list.unwrap_or_default();
                 let status = self.replace_list(&from.user, list, ListRequest::Remove(number))?;
                 if status == ItemStatus::Ok {
                     self.remove_device(DeviceId::new(from.user.clone(), number as u16));

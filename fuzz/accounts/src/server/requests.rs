@@ -30,7 +30,8 @@ impl Server {
     ) -> FileResponse {
         assert!(request.data.len() <= SEALED_CHUNK_BYTES);
         let index = self.state.indexes.entry(user.clone()).or_default();
-        let (mut outcome, mut data) = (Outcome::Done, Bytes::new());
+        let mut outcome = Outcome::Done;
+        let mut data = Bytes::new();
         match request.operation() {
             Operation::Write => drop(self.parts.insert(request.id, request.data)),
             Operation::Read => match self.parts.get(&request.id) {
@@ -89,7 +90,8 @@ impl Server {
             muted: Some(marks.has(AccessMark::Muted)),
             ..<_>::default()
         });
-        let (entries, version) = (entries.collect(), self.access_version(user));
+        let entries = entries.collect();
+        let version = self.access_version(user);
         GetAccessResponse { entries, version, ..<_>::default() }
     }
 
@@ -103,7 +105,8 @@ impl Server {
         let is_unreachable = |user| is_cut_off(user) != is_cut_off(&connection.device.user);
         match frame {
             client_frame::Frame::Send(send) => {
-                let (user, id) = (&send.to_user, &send.message_id);
+                let user = &send.to_user;
+                let id = &send.message_id;
                 let first = connection.first_refused.entry(user.clone()).or_insert(id.clone());
                 if first != id || is_unreachable(user) {
                     return Some(Frame::Error(unavailable(id.clone())));

@@ -109,7 +109,8 @@ impl World {
         to: &'static str,
         caption: &str,
     ) -> ([u8; 16], ContentCall) {
-        let (id, mut file) = (self.new_message_id(), Attachment::default());
+        let id = self.new_message_id();
+        let mut file = Attachment::default();
         (file.name, file.media_type, file.bytes) = ("a.txt".into(), "text/plain".into(), 1);
         let mut digest = [0; 32];
         digest[..16].copy_from_slice(&id);

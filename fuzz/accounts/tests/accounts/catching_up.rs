@@ -54,7 +54,8 @@ fn a_request_for_last_messages_that_has_expired_is_repeated() {
 #[test]
 fn a_device_that_answers_before_it_has_caught_up_passes_on_what_it_learns() {
     let (mut world, _, phone) = quick_friends(1, 10_000);
-    let (carol, laptop) = (world.install("carol", None), world.link(phone));
+    let carol = world.install("carol", None);
+    let laptop = world.link(phone);
     world.disconnect(laptop);
     world.back_up_device(phone);
     world.send(carol, "bob", "from a stranger");
@@ -145,7 +146,8 @@ fn a_device_that_has_lost_the_end_of_a_block_requests_only_the_later_messages() 
 #[test]
 fn the_end_of_an_earlier_block_does_not_let_in_the_messages_of_a_later_one() {
     let (mut world, alice, phone) = quick_friends(1, 10_000);
-    let (laptop, tablet) = (world.link(phone), world.link(phone));
+    let laptop = world.link(phone);
+    let tablet = world.link(phone);
     let change = |world: &mut World, device, change: fn(Vec<u8>) -> AccessChange| {
         world.call(device, Call::ChangeAccess(change("alice".into())));
         world.wait(DAY_MS);

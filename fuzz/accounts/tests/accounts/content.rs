@@ -40,7 +40,8 @@ fn random_conversations_end_the_same_on_all_devices() {
 #[test]
 fn only_the_author_edits_or_deletes() {
     let (mut world, alice, bob) = quick_friends(1, 100);
-    let (carol, id) = (world.install("carol", None), world.send(bob, "alice", "mine"));
+    let carol = world.install("carol", None);
+    let id = world.send(bob, "alice", "mine");
     for kind in 1..=4 {
         let body = MessageBody::Data(amendment(kind, "bob", id, "forged"));
         body.check_for_sending().expect_err("only a faulty client sends it");
@@ -76,7 +77,8 @@ fn a_text_that_is_deleted_before_it_leaves_or_arrives_is_never_shown() {
 #[test]
 fn a_message_disappears_from_every_place() {
     let (mut world, alice, bob) = quick_friends(1, 100);
-    let (laptop, tablet) = (world.link(alice), world.link(bob));
+    let laptop = world.link(alice);
+    let tablet = world.link(bob);
     world.change(bob, ContentCall::SetTimer("alice".into(), 60));
     world.disconnect(tablet);
     world.send(tablet, "alice", "a rumour that is sent late");

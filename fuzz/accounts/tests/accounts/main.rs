@@ -46,7 +46,8 @@ fn quick_friends(seed: u64, mailbox_messages_max: u32) -> (World, DeviceIndex, D
 }
 
 fn make_friends(mut world: World) -> (World, DeviceIndex, DeviceIndex) {
-    let (alice, bob) = (world.install("alice", None), world.install("bob", None));
+    let alice = world.install("alice", None);
+    let bob = world.install("bob", None);
     world.send(alice, "bob", "hello");
     world.send(bob, "alice", "hi");
     (world, alice, bob)
@@ -72,7 +73,8 @@ fn random_histories_keep_the_promises() {
 #[test]
 fn a_message_that_is_repeated_for_a_new_device_reaches_the_older_ones_too() {
     let mut world = World::new(1, 10_000, None);
-    let (alice, phone) = (world.install("alice", None), world.install("bob", None));
+    let alice = world.install("alice", None);
+    let phone = world.install("bob", None);
     world.disconnect(phone);
     world.send(alice, "bob", "from a stranger");
     world.purge(phone);
@@ -84,7 +86,8 @@ fn a_message_that_is_repeated_for_a_new_device_reaches_the_older_ones_too() {
 #[test]
 fn lost_messages_of_a_stranger_arrive_when_the_two_next_write() {
     let mut world = World::new(1, 10_000, None);
-    let (alice, bob) = (world.install("alice", None), world.install("bob", None));
+    let alice = world.install("alice", None);
+    let bob = world.install("bob", None);
     world.back_up_device(bob);
     world.send(alice, "bob", "we have not met");
     world.lose(bob);
@@ -112,7 +115,8 @@ fn a_removed_device_does_not_return_by_being_the_first_at_a_restored_server() {
 /// Bob's phone is restored from an old backup, and the mailbox of his laptop is emptied.
 fn check_accidents(planted: Option<PlantedBug>) -> Result<Tally, String> {
     let mut world = World::new(1, 10_000, planted);
-    let (alice, phone) = (world.install("alice", None), world.install("bob", None));
+    let alice = world.install("alice", None);
+    let phone = world.install("bob", None);
     world.send(alice, "bob", "hello");
     world.back_up_device(phone);
     world.send(phone, "alice", "after the backup");
@@ -261,7 +265,8 @@ fn a_device_gets_nothing_that_is_written_after_its_removal_has_begun() {
 #[test]
 fn messages_arrive_after_thousands_were_lost() {
     let mut world = World::new(1, 10_000, None);
-    let (alice, bob) = (world.install("alice", None), world.install("bob", None));
+    let alice = world.install("alice", None);
+    let bob = world.install("bob", None);
     world.disconnect(bob);
     (0..2_010).for_each(|number| _ = world.send(alice, "bob", &number.to_string()));
     world.purge(bob);
@@ -341,7 +346,8 @@ fn keys_that_a_restored_phone_uses_again_lose_no_message() {
 #[test]
 fn a_second_device_repeats_nothing_for_a_false_key() {
     let mut world = World::new(1, 10_000, None);
-    let (phone, bob) = (world.install("alice", None), world.install("bob", Some(1)));
+    let phone = world.install("alice", None);
+    let bob = world.install("bob", Some(1));
     let laptop = world.link(phone);
     world.disconnect(bob);
     world.send(phone, "bob", "for the real Bob");

@@ -92,7 +92,8 @@ fn a_message_that_is_retried_stops_being_failed_on_the_second_device() {
 #[test]
 fn a_desktop_whose_mailbox_has_overflowed_gets_everything() {
     let (mut world, alice, phone) = quick_friends(1, 20);
-    let (carol, desktop) = (world.install("carol", None), world.link(phone));
+    let carol = world.install("carol", None);
+    let desktop = world.link(phone);
     world.disconnect(desktop);
     (0..30).for_each(|number| _ = world.send(phone, "alice", &number.to_string()));
     world.send(carol, "bob", "from a new contact");

@@ -16,7 +16,8 @@ fn failure(world: &World, device: DeviceIndex) -> Option<RecoveryError> {
 fn a_restored_device_has_the_history_the_keys_and_what_has_waited() {
     for (has_same_number, is_removed) in [(true, false), (false, false), (false, true)] {
         let (mut world, alice, bob) = quick_friends(1, 100);
-        let (key, safety_number) = (world.back_up(bob), world.state(bob).safety_number(b"alice"));
+        let key = world.back_up(bob);
+        let safety_number = world.state(bob).safety_number(b"alice");
         world.send(bob, "alice", "backed up by itself");
         world.wait(60_000);
         world.send(alice, "bob", "after the last backup");
@@ -44,7 +45,9 @@ fn a_restored_device_has_the_history_the_keys_and_what_has_waited() {
 #[test]
 fn a_key_that_is_wrong_replaced_or_deleted_links_nothing() {
     let (mut world, alice, bob) = quick_friends(1, 100);
-    let (laptop, foreign, old) = (world.link(bob), world.back_up(alice), world.back_up(bob));
+    let laptop = world.link(bob);
+    let foreign = world.back_up(alice);
+    let old = world.back_up(bob);
     let expect = |world: &mut World, key: &str, error| {
         let new = world.recover("bob", None, key);
         assert_eq!((failure(world, new), world.state(new).is_linked()), (Some(error), false));

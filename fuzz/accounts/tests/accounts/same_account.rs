@@ -39,7 +39,8 @@ fn messages_that_waited_for_a_lost_device_keep_their_order_whatever_the_clock_sa
 fn the_repeats_of_two_devices_are_merged_in_the_order_of_writing() {
     for is_delivered in [false, true] {
         let (mut world, alice, bob) = quick_friends(1, 100);
-        let (laptop, key) = (world.link(alice), world.back_up(bob));
+        let laptop = world.link(alice);
+        let key = world.back_up(bob);
         if !is_delivered {
             world.lose(bob);
         }
@@ -145,7 +146,8 @@ fn a_backup_with_an_unknown_key_is_replaced_only_on_request() {
     world.lose(bob);
     world.remove_by_back_end(bob);
 
-    let (parts, new) = (world.backup_parts().clone(), world.reset("bob", None));
+    let parts = world.backup_parts().clone();
+    let new = world.reset("bob", None);
     world.change(new, ContentCall::BackUp { new_key: false });
     world.wait(DAY_MS);
     let status = world.state(new).recovery_status();

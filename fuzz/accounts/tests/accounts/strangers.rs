@@ -41,7 +41,8 @@ fn the_junk_of_a_stranger_is_bounded_and_causes_no_work_at_the_next_start() {
     world.connect(bob);
     assert_eq!(world.count_rows(bob) - rows, 1 + STRANGER_UNREADABLE_COST_MAX - LARGE_COST);
 
-    let (requests, events) = (world.mailboxes("mallory"), world.events(bob).len());
+    let requests = world.mailboxes("mallory");
+    let events = world.events(bob).len();
     restart(&mut world, bob);
     assert_eq!(world.mailboxes("mallory"), requests);
     let is_notice = |it: &MessengerEvent| matches!(it, MessengerEvent::UpdateNeeded { .. });

@@ -47,7 +47,8 @@ fn a_sleep_counts_and_a_message_that_is_written_after_it_arrives() {
 #[test]
 fn an_edit_after_a_sleep_wins_against_one_from_the_night() {
     let (mut world, alice, bob) = quick_friends(1, 100);
-    let (laptop, id) = (world.link(alice), world.send(alice, "bob", "at seven"));
+    let laptop = world.link(alice);
+    let id = world.send(alice, "bob", "at seven");
     world.sleep(laptop, 4 * HOUR_MS);
     world.change(alice, ContentCall::Edit(id, "at eight".into()));
     world.sleep(laptop, 4 * HOUR_MS);
@@ -257,7 +258,8 @@ fn a_later_edit_of_a_blocked_message_is_not_shown_and_goes_with_its_deletion() {
     world.wait(MINUTE_MS);
     world.call(bob, Call::ChangeAccess(AccessChange::Unblock("alice".into())));
     world.wait(MINUTE_MS);
-    let (events, wake_ups) = (world.events(bob).len(), world.count_wake_ups(bob));
+    let events = world.events(bob).len();
+    let wake_ups = world.count_wake_ups(bob);
     world.change(alice, ContentCall::Edit(id, "a worse insult".into()));
     world.wait(DAY_MS);
     assert_eq!(world.texts(bob, "alice"), ["hello", "hi"]);

@@ -12,7 +12,8 @@ fn notices_receipts_and_changes_wake_no_device() {
     let (mut world, alice, bob) = quick_friends(1, 100);
     let id = world.send(alice, "bob", "at eight");
     let before = [alice, bob].map(|it| world.count_wake_ups(it));
-    let (laptop, tablet) = (world.link(alice), world.link(bob));
+    let laptop = world.link(alice);
+    let tablet = world.link(bob);
     world.read(tablet, "alice");
     world.disconnect(alice);
     for emoji in ["👍", ""] {
@@ -46,7 +47,8 @@ fn a_text_that_is_deleted_before_it_leaves_wakes_no_device() {
 #[test]
 fn a_conversation_that_is_muted_on_one_device_wakes_no_other() {
     let (mut world, alice, phone) = quick_friends(1, 100);
-    let (laptop, carol) = (world.link(phone), world.install("carol", None));
+    let laptop = world.link(phone);
+    let carol = world.install("carol", None);
     let before = world.count_wake_ups(phone);
     world.disconnect(phone);
     world.change(laptop, ContentCall::SetMuted("alice".into(), true));

@@ -41,7 +41,8 @@ pub(super) struct App {
 
 impl<'a> AccidentRun<'a> {
     pub(crate) fn new(client: &'a Client, logins: &'a DeviceLogins, name: &str) -> Self {
-        let (writer, reader) = (format!("writer-{name}"), format!("reader-{name}"));
+        let writer = format!("writer-{name}");
+        let reader = format!("reader-{name}");
         let key = DatabaseKey::create();
         Self {
             client,
@@ -77,7 +78,8 @@ impl<'a> AccidentRun<'a> {
         expected: &[&str],
     ) -> Result<()> {
         self.wait_for_texts(current, expected).await?;
-        let (reader, final_state) = (self.reader.clone(), self.final_state);
+        let reader = self.reader.clone();
+        let final_state = self.final_state;
         let are_delivered = || async {
             let messages = writer.page(&*reader, None, 10).await?.messages;
             Ok(messages.iter().all(|message| message.state == final_state))
@@ -105,7 +107,8 @@ impl<'a> AccidentRun<'a> {
 
     /// Erases the reader, and returns the first device of a new account with the same name.
     pub(super) async fn erase_and_return(&mut self, writer: &Messenger) -> Result<Messenger> {
-        let (client, user) = (self.client, first_device(&self.reader).user);
+        let client = self.client;
+        let user = first_device(&self.reader).user;
         let erase = || async {
             let results = client.erase(vec![user.clone()]).await.unwrap_or_default();
             Ok(results.iter().any(|it| it.status() == ItemStatus::Ok))
@@ -130,7 +133,8 @@ impl<'a> AccidentRun<'a> {
 
     /// Removes the reader's first device, until the second one has taken it out of the signed list.
     pub(super) async fn remove_first_by_back_end(&mut self, second: &Messenger) -> Result<()> {
-        let (client, device) = (self.client, first_device(&self.reader));
+        let client = self.client;
+        let device = first_device(&self.reader);
         let remove = || async {
             let item = unregister_request::Item { device: Some(device.clone()) };
             if client.revoke(vec![device.clone()]).await.is_ok()
@@ -200,7 +204,8 @@ impl<'a> AccidentRun<'a> {
     }
 
     pub(super) async fn purge_first(&mut self) -> Result<()> {
-        let (client, device) = (self.client, first_device(&self.reader));
+        let client = self.client;
+        let device = first_device(&self.reader);
         let purge = || async { Ok(client.purge(device.clone(), "accident").await.is_ok()) };
         self.wait("the mailbox is purged", purge).await
     }

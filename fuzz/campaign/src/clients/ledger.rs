@@ -68,7 +68,8 @@ impl MessageLedger {
             return;
         };
         message.accepted = Some(Instant::now());
-        let (from, written) = (message.expected.from, message.written);
+        let from = message.expected.from;
+        let written = message.written;
         if message.is_shown {
             self.open.remove(id);
         }
@@ -97,7 +98,8 @@ impl MessageLedger {
         };
         if let Some(message) = self.open.get_mut(id).filter(|message| !message.is_shown) {
             message.is_shown = true;
-            let (sender, written) = (message.expected.from, message.written);
+            let sender = message.expected.from;
+            let written = message.written;
             for (user, by, state) in std::mem::take(&mut message.early_receipts) {
                 self.checker.on_receipt(user, id, by, state, 0);
             }
@@ -152,7 +154,8 @@ impl MessageLedger {
                 self.checker.on_receipt(user, &id, by, state, 0);
             }
         }
-        let (counts, journal) = (self.checker.counts(), &self.journal);
+        let counts = self.checker.counts();
+        let journal = &self.journal;
         journal.count("messages written", counts.submitted);
         journal.count("messages sent", counts.accepted);
         journal.count("messages shown", counts.delivered);

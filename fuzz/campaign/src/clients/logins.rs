@@ -128,7 +128,8 @@ impl DeviceLogins {
         gateway: TestHost,
         token: &str,
     ) -> Result<SingleLogin> {
-        let (token, is_used) = (token.to_owned(), AtomicBool::new(false));
+        let token = token.to_owned();
+        let is_used = AtomicBool::new(false);
         // Without a second token, the device cannot log in again.
         let first_token = move || {
             let is_first = !is_used.swap(true, Ordering::Relaxed);

@@ -38,7 +38,8 @@ impl AccidentRun<'_> {
         self.write(writer, "after", MessageState::Delivered).await?;
         second.shutdown().await;
         // A purge would tell the device of a loss even if the full mailbox had not.
-        let (client, device) = (self.client, Some(first_device(&self.reader)));
+        let client = self.client;
+        let device = Some(first_device(&self.reader));
         let item = ack_request::Item { device, up_to_seq, ..Default::default() };
         let make_room = || async {
             let results = client.ack(vec![item.clone()]).await.unwrap_or_default();

@@ -22,7 +22,8 @@ pub(crate) async fn check_sessions(
     number: u64,
 ) -> Result<()> {
     let user = format!("twin-{number}");
-    let (token, minted_by_ms) = (logins.mint(&user)?, unix_ms());
+    let token = logins.mint(&user)?;
+    let minted_by_ms = unix_ms();
     // The two lowest bits of the number go through all pairs of gateways.
     let [one, other] = [number & 1, number >> 1 & 1].map(|it| TestHost::GATEWAYS[it as usize]);
     let mut first = logins.log_in_once(&user, one, &token).await?;
@@ -32,7 +33,8 @@ pub(crate) async fn check_sessions(
     let epochs: Vec<u64> = sessions.iter().map(|session| session.epoch).collect();
     let is_newest = epochs.len() <= 1 && epochs.iter().all(|epoch| *epoch >= second.epoch);
     journal.check(Guarantee::OneConnection, second.epoch > first.epoch && is_newest, || {
-        let (first, second) = (first.epoch, second.epoch);
+        let first = first.epoch;
+        let second = second.epoch;
         format!(
             "{user} logged in with the epochs {first} and {second}, and has sessions {epochs:?}"
         )

@@ -63,7 +63,8 @@ impl DeviceTraffic {
     /// Creates traffic without users.
     pub(crate) fn new(seed: u64, journal: Arc<SeedJournal>) -> Self {
         let ledger = MessageLedger::new(2 * USERS_PER_GROUP, journal.clone());
-        let (users, random) = (Vec::new(), StdRng::seed_from_u64(seed));
+        let users = Vec::new();
+        let random = StdRng::seed_from_u64(seed);
         Self(Arc::new(Mutex::new(TrafficState {
             users,
             ledger,
@@ -76,7 +77,8 @@ impl DeviceTraffic {
     pub(crate) async fn add_users(&self, logins: &DeviceLogins) -> Result<()> {
         let mut state = self.0.lock().await;
         for user in 0..2 * USERS_PER_GROUP {
-            let (name, encrypts) = (user_name(user), user >= USERS_PER_GROUP);
+            let name = user_name(user);
+            let encrypts = user >= USERS_PER_GROUP;
             let (device, mut events) = UserDevice::start(logins, &name, user, encrypts).await?;
             let next_change = state.choose_time(ONLINE_MS);
             state.users.push(TrafficUser {
@@ -176,7 +178,8 @@ impl TrafficState {
             let bytes =
                 self.random.random_range(if is_long { LONG_TEXT_BYTES } else { TEXT_BYTES });
             let text = Alphanumeric.sample_string(&mut self.random, bytes);
-            let (body_hash, is_marked_as_read) = (body_hash(text.as_bytes()), self.random.random());
+            let body_hash = body_hash(text.as_bytes());
+            let is_marked_as_read = self.random.random();
             let written = Instant::now();
             let id = self.users[from].device.write(&user_name(to), text).await?;
             let expected = ExpectedMessage { from, to, body_hash, is_marked_as_read };

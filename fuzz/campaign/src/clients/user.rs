@@ -69,7 +69,8 @@ impl UserDevice {
             let events = events.flat_map(|it| futures::stream::iter(from_device_event(it)));
             return Ok((Self::Plain(device), events.boxed()));
         }
-        let (database, key) = (format!("{name}.db"), DatabaseKey::create());
+        let database = format!("{name}.db");
+        let key = DatabaseKey::create();
         let opened = Messenger::open(name, 1, Path::new(&database), &key, (device, events));
         let (messenger, mut updates) = opened.await?;
         let updates = poll_fn(move |context| updates.poll_recv(context));
@@ -88,8 +89,9 @@ impl UserDevice {
     pub(super) async fn write(&self, to: &str, text: String) -> Result<[u8; 16]> {
         match self {
             Self::Plain(device) => {
-                let (message_id, to_user, body) =
-                    (new_message_id(), to.to_owned().into(), text.into());
+                let message_id = new_message_id();
+                let to_user = to.to_owned().into();
+                let body = text.into();
                 // The result arrives as an event too.
                 drop(device.send(Outgoing { message_id, to_user, to_device: 0, ttl_ms: 0, body }));
                 Ok(message_id)

@@ -79,7 +79,8 @@ pub(crate) async fn check_values(
 }
 
 pub(crate) async fn create_password(client: &Client, number: u64) -> Option<String> {
-    let (name, scopes) = (format!("histories-{number}"), vec!["values".to_owned()]);
+    let name = format!("histories-{number}");
+    let scopes = vec!["values".to_owned()];
     let request = CreateApiKeyRequest { name, scopes, ..Default::default() };
     client.create_api_key(request).await.ok().map(|it| it.secret)
 }

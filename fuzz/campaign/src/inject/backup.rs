@@ -134,7 +134,8 @@ impl ServerFaultInjector<'_> {
     /// Lets two users of the traffic write to each other. The backup has their old sessions.
     fn replay_conversation(&self, gateway: &str) -> Result<String> {
         let line = |n: usize| {
-            let (from, to) = (user_name(n % 2), user_name(1 - n % 2));
+            let from = user_name(n % 2);
+            let to = user_name(1 - n % 2);
             let text = format!("line {n}");
             json!({"conversation": "1", "n": n, "at": n, "from": from, "to": to, "text": text})
         };

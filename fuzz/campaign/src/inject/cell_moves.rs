@@ -73,14 +73,16 @@ impl ServerFaultInjector<'_> {
     /// Kills servers and the operator's command at a random moment, and then repeats the command.
     /// Adapts `usual` to the time that a move takes.
     fn move_with_kill(&mut self, shard: u32, to: TestCell, usual: &mut Duration) -> Result<()> {
-        let (arguments, victims) = (move_command(shard, to), self.choose_victims());
+        let arguments = move_command(shard, to);
+        let victims = self.choose_victims();
         let asked = self.servers.stores_of(choose(&TestCell::BOTH, self.random))[0].address();
         let mut command =
             self.servers.command(ServerRelease::New, &format!("{arguments} --store {asked}"));
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let mut log = self.servers.logs.open(COMMAND_LOG)?;
         writeln!(log, "{arguments}: beginning")?;
-        let (began, mut moving) = (Instant::now(), ChildProcess::spawn(command.stderr(log))?);
+        let began = Instant::now();
+        let mut moving = ChildProcess::spawn(command.stderr(log))?;
         let exit = moving.wait(usual.mul_f64(self.random.random()))?;
         let is_done = exit.is_some_and(|status| status.success());
         *usual = if is_done { began.elapsed() } else { usual.mul_f64(KILL_SPAN_GROWTH) };

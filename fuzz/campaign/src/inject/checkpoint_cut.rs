@@ -24,7 +24,8 @@ const MESSAGES_TO_CUT_MS: Range<u64> = 1_000..2_000;
 
 impl ServerFaultInjector<'_> {
     pub(super) fn cut_power_at_checkpoint(&mut self) -> Result<String> {
-        let (host, is_stalled) = (self.choose_store(), self.random.random::<bool>());
+        let host = self.choose_store();
+        let is_stalled = self.random.random::<bool>();
         let user = format!("checkpointed-{}", self.random.random::<u32>());
         let body = Bytes::from(vec![self.random.random::<u8>(); BODY_BYTES_MAX]);
         self.servers.ensure_running(host)?;
@@ -65,8 +66,8 @@ impl ServerFaultInjector<'_> {
     /// Makes the host the leader and reads the messages from it, because a store reads no body at
     /// its start.
     fn check_bodies(&mut self, host: TestHost, user: &str, body: &Bytes) -> Result<()> {
-        let (shard, node_id) =
-            (shard_of(user.as_bytes(), self.operator.shards()), self.servers.node_id(host));
+        let shard = shard_of(user.as_bytes(), self.operator.shards());
+        let node_id = self.servers.node_id(host);
         let device = Some(first_device(user));
         let request = FetchRequest { device, bytes_max: FETCH_BYTES_MAX, ..Default::default() };
         let loss = self.operator.repeat("read messages after a power cut", async |client| {

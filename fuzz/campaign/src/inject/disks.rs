@@ -86,7 +86,8 @@ impl ServerFaultInjector<'_> {
     }
 
     pub(super) fn slow_down_disk(&mut self) -> Result<String> {
-        let (host, delay_ms) = (self.choose_store(), choose(&[20, 200, 1_500], self.random));
+        let host = self.choose_store();
+        let delay_ms = choose(&[20, 200, 1_500], self.random);
         let mut delay = self.delay_writes(host, delay_ms)?;
         sleep_within(OUTAGE_MS, self.random);
         self.servers.ensure_running(host)?;
@@ -97,7 +98,8 @@ impl ServerFaultInjector<'_> {
 
     pub(super) fn fill_disk(&mut self) -> Result<String> {
         // 100 MiB are less than the reserve, at which a store refuses messages.
-        let (host, free_mib) = (self.choose_store(), choose(&[0, 100], self.random));
+        let host = self.choose_store();
+        let free_mib = choose(&[0, 100], self.random);
         StoreDisk(host).fill(free_mib << 20)?;
         sleep_within(OUTAGE_MS.end / 2..OUTAGE_MS.end, self.random);
         StoreDisk(host).free()?;

@@ -115,7 +115,8 @@ impl ServerFaultInjector<'_> {
 
     /// Chooses a byte of one of the frames, before its padding, which holds no data.
     fn choose_log_byte(&mut self, host: TestHost, frames: &[InspectedFrame]) -> Option<FileByte> {
-        let (dir, frame) = (StoreDisk(host).data_dir(), frames.choose(self.random)?);
+        let dir = StoreDisk(host).data_dir();
+        let frame = frames.choose(self.random)?;
         let end = frame.records.last().map(|last| last.offset + last.payload_bytes);
         let offset =
             self.random.random_range(frame.offset..end.unwrap_or(frame.offset + FRAME_HEAD_BYTES));
@@ -128,8 +129,8 @@ impl ServerFaultInjector<'_> {
         let mut checkpoints = Vec::new();
         for entry in std::fs::read_dir(&dir).into_iter().flatten() {
             let entry = entry?;
-            let (metadata, file_name) =
-                (entry.metadata()?, entry.file_name().display().to_string());
+            let metadata = entry.metadata()?;
+            let file_name = entry.file_name().display().to_string();
             if file_name.ends_with(".ckpt") {
                 checkpoints.push((metadata.modified()?, file_name, metadata.len()));
             }

@@ -35,7 +35,8 @@ pub(crate) fn inject_network_fault(
             partition.description
         }
         FaultKind::FlappingLinks => {
-            let (partition, times) = (choose_partition(stores, random), random.random_range(3..8));
+            let partition = choose_partition(stores, random);
+            let times = random.random_range(3..8);
             for _ in 0..times {
                 network.drop_packets(&partition.links, 100)?;
                 sleep_within(FLAP_MS, random);
@@ -50,7 +51,8 @@ pub(crate) fn inject_network_fault(
             format!("{host} loses {percent} % of its packets")
         }
         FaultKind::SlowLink => {
-            let (delay_ms, mbit) = (choose(&[20, 75, 200], random), choose(&[1, 10], random));
+            let delay_ms = choose(&[20, 75, 200], random);
+            let mbit = choose(&[1, 10], random);
             network.slow_down(host, delay_ms, mbit)?;
             format!("the link of {host} has {delay_ms} ms and {mbit} Mbit/s")
         }

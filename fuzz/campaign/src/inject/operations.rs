@@ -22,8 +22,10 @@ async fn is_member(client: &Client, node_id: u64) -> Result<bool> {
 impl ServerFaultInjector<'_> {
     /// Follows the manual. If the old node runs, any store may be killed while the replicas move.
     pub(super) fn replace_node(&mut self) -> Result<String> {
-        let (old, is_dead) = (self.choose_store(), self.random.random());
-        let (new, old_id) = (self.servers.free_store_host()?, self.servers.node_id(old));
+        let old = self.choose_store();
+        let is_dead = self.random.random();
+        let new = self.servers.free_store_host()?;
+        let old_id = self.servers.node_id(old);
         if is_dead {
             self.servers.kill(old)?;
         }

@@ -43,8 +43,11 @@ pub(super) fn all_hosts() -> Vec<TestHost> {
 pub(super) fn choose_partition(stores: &[TestHost], random: &mut StdRng) -> PartitionShape {
     let mut stores = stores.to_vec();
     stores.shuffle(random);
-    let (store, second, all) = (stores[0], stores[1], all_hosts());
-    let (chat, gateway) = (choose(&TestHost::CHATS, random), choose(&TestHost::GATEWAYS, random));
+    let store = stores[0];
+    let second = stores[1];
+    let all = all_hosts();
+    let chat = choose(&TestHost::CHATS, random);
+    let gateway = choose(&TestHost::GATEWAYS, random);
     let host = choose(&[store, store, chat, gateway], random);
     let (links, description) = match random.random_range(0..SHAPE_CHANCES) {
         0 => (links_between(&[host], &all), format!("{host} is isolated")),

@@ -32,7 +32,8 @@ impl ServerFaultInjector<'_> {
 
     /// Uses a fourth node, which leaves again at the end.
     pub(super) fn move_shard(&mut self) -> Result<String> {
-        let (source, drained) = (self.choose_store(), self.choose_store());
+        let source = self.choose_store();
+        let drained = self.choose_store();
         let shard = self.random.random_range(0..self.operator.shards());
         let spare = self.add_node()?;
         self.move_replica(shard, source, spare)?;
@@ -54,7 +55,8 @@ impl ServerFaultInjector<'_> {
         let begun = self
             .operator
             .repeat("begin a split", async |it| Ok(it.begin_split(request).await?))?;
-        let (mut left, mut kills) = (begun.hand_overs_left, 0);
+        let mut left = begun.hand_overs_left;
+        let mut kills = 0;
         while left > 0 {
             let victim = self.choose_store();
             sleep_within(SPLIT_KILL_PAUSE_MS, self.random);
@@ -92,7 +94,8 @@ impl ServerFaultInjector<'_> {
     }
 
     fn move_replica(&self, shard: u32, from: TestHost, to: TestHost) -> Result<()> {
-        let (from_id, to_id) = (self.servers.node_id(from), self.servers.node_id(to));
+        let from_id = self.servers.node_id(from);
+        let to_id = self.servers.node_id(to);
         self.run_command(&format!("shard move {shard} --from {from_id} --to {to_id}"))?;
         self.wait_for_shards(to, |shards| shards.contains(&shard))?;
         self.wait_for_shards(from, |shards| !shards.contains(&shard))

@@ -33,9 +33,12 @@ impl ServerFaultInjector<'_> {
     pub(super) fn restore_in_any_order(&mut self) -> Result<String> {
         std::fs::create_dir(RESTORES_DIR)?;
         let mut live = self.start_messenger("first", BACKUP_DAYS)?;
-        let (mut backups, mut order, mut highest) = (Vec::new(), Vec::new(), 0);
+        let mut backups = Vec::new();
+        let mut order = Vec::new();
+        let mut highest = 0;
         for number in (0..RESTORES).take_while(|_| !self.journal.has_violations()) {
-            let (user, file) = (format!("user-{number}"), format!("{RESTORES_DIR}/{number}.sbb"));
+            let user = format!("user-{number}");
+            let file = format!("{RESTORES_DIR}/{number}.sbb");
             self.send_file(&live, &user)?;
             self.operator.repeat("see the storage marked", async |_| {
                 ensure!(Path::new(STORAGE_DIR).join("owner").exists(), "it has no mark");
@@ -117,7 +120,8 @@ impl ServerFaultInjector<'_> {
 
     /// Lets a new user send a file to another new one.
     fn send_file(&self, messenger: &TestProcess, user: &str) -> Result<()> {
-        let (gateway, file) = (messenger.address("gateway-tcp")?, format!("{RESTORES_DIR}/file"));
+        let gateway = messenger.address("gateway-tcp")?;
+        let file = format!("{RESTORES_DIR}/file");
         std::fs::write(&file, user)?;
         let reader = format!("reader-of-{user}");
         for (user, words) in [(&*reader, "recv"), (user, &format!("send {reader} --file {file}"))] {

@@ -70,8 +70,8 @@ impl ServerFaultInjector<'_> {
         for (sickness, hits_leader) in
             Sickness::ALL.into_iter().flat_map(|it| [(it, true), (it, false)])
         {
-            let (began, case) =
-                (Instant::now(), SickCase { sickness, hits_leader, has_restart: false });
+            let began = Instant::now();
+            let case = SickCase { sickness, hits_leader, has_restart: false };
             let description = self.run_sick_case(case, network)?;
             self.journal.add_fault(FaultKind::SickNode, began, description);
             if let Some(service) = self.service {
@@ -87,7 +87,8 @@ impl ServerFaultInjector<'_> {
         };
         let mut stores = self.servers.stores();
         stores[1..].shuffle(self.random);
-        let (sick, leader) = (stores[0], stores[usize::from(!case.hits_leader)]);
+        let sick = stores[0];
+        let leader = stores[usize::from(!case.hits_leader)];
         let api_key = &self.operator.repeat("create an API key", async |client| {
             create_password(client, self.random.random()).await.context("no answer")
         })?;
@@ -101,7 +102,8 @@ impl ServerFaultInjector<'_> {
             self.journal.suspend_service();
         }
 
-        let (began, is_over) = (Instant::now(), &AtomicBool::new(false));
+        let began = Instant::now();
+        let is_over = &AtomicBool::new(false);
         let (alarm, results) = std::thread::scope(|scope| {
             let kept = &kept;
             let hosts = [TestHost::Clients].into_iter().chain(stores.clone());
@@ -132,7 +134,8 @@ impl ServerFaultInjector<'_> {
         if case.sickness == Sickness::FullDisk {
             StoreDisk(sick).free()?;
         }
-        let (alarm, results) = (alarm?, results?);
+        let alarm = alarm?;
+        let results = results?;
         self.operator.repeat("see all alarms end", async |client| {
             let nodes = client.list_nodes().await?;
             ensure!(!nodes.iter().any(shows_sickness), "{nodes:?}");
@@ -211,7 +214,8 @@ impl ServerFaultInjector<'_> {
                 file.write_all_at(&[byte[0] ^ 1], *kept_offset)?;
                 // A follower reads no value. Until its next scrub, it notices only if it gets the lead.
                 // Once it has noticed, a further transfer is refused.
-                let (client, node_id) = (&self.operator.client, self.servers.node_id(sick));
+                let client = &self.operator.client;
+                let node_id = self.servers.node_id(sick);
                 for shard in 0..self.operator.shards() {
                     drop(self.operator.runtime.block_on(client.transfer_leader(shard, node_id)));
                 }

@@ -94,7 +94,8 @@ impl<'a> SideSystem<'a> {
         {
             context.run_at(first, &format!("cell init --name {}", first.name))?;
             for other in others {
-                let (name, address) = (other.name, other.nodes[0].arg("--listen"));
+                let name = other.name;
+                let address = other.nodes[0].arg("--listen");
                 context.run_at(first, &format!("cell add --name {name} --cell-store {address}"))?;
             }
         }
@@ -134,8 +135,10 @@ impl<'a> SideSystem<'a> {
     }
 
     fn write_key(&mut self, at: usize, shard: usize) -> Result<()> {
-        let (cluster, key) = (&self.clusters[at], &mut self.keys[shard]);
-        let (content, highest) = (Bytes::from(format!("after {}", key.version)), key.version);
+        let cluster = &self.clusters[at];
+        let key = &mut self.keys[shard];
+        let content = Bytes::from(format!("after {}", key.version));
+        let highest = key.version;
         let write = ValueWrite::put(key_in(shard, "key"), content.clone());
         let version = self.context.write(cluster, &write)?;
         self.context.journal.check(Guarantee::Backups, version > highest, || {

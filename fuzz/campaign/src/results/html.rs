@@ -138,7 +138,8 @@ fn render_counts(records: &[SeedRecord]) -> String {
 
 fn render_seed(record: &SeedRecord, is_first: bool) -> String {
     let SeedRecord { seed, seconds, messages_per_second, .. } = record;
-    let (faults, violations) = (record.faults.len(), record.violations());
+    let faults = record.faults.len();
+    let violations = record.violations();
     let mut title = format!(
         "Seed {seed}: {seconds:.0} s, {messages_per_second} messages/s, faults: {faults}, \
          violations: {violations}"

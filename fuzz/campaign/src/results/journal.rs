@@ -94,7 +94,8 @@ impl SeedJournal {
         let is_first = record.findings.iter().all(|finding| finding.guarantee != guarantee);
         if is_first || record.findings.len() < FINDINGS_MAX {
             let description: String = description.chars().take(FINDING_CHARS_MAX).collect();
-            let (seed, title) = (record.name(), guarantee.title());
+            let seed = record.name();
+            let title = guarantee.title();
             eprintln!("{seed}, {second:.1} s: VIOLATION of \"{title}\": {description}");
             record.findings.push(GuaranteeViolation { guarantee, second, description });
         }

@@ -61,7 +61,8 @@ impl CampaignSummary {
         for record @ SeedRecord { findings, error, .. } in records {
             let seed = record.name();
             problems.extend(findings.iter().map(|finding| {
-                let (second, title) = (finding.second, finding.guarantee.title());
+                let second = finding.second;
+                let title = finding.guarantee.title();
                 format!("{seed}, {second:.1} s, \"{title}\": {}", finding.description)
             }));
             problems.extend(error.iter().map(|error| format!("{seed} ended early: {error}")));
@@ -115,7 +116,8 @@ mod tests {
 
     #[test]
     fn a_guarantee_is_kept_only_if_it_was_checked_under_a_fault_that_threatens_it() {
-        let (unchecked, safe) = (record(FaultKind::Blackout, 0, 0), record(FaultKind::Pause, 9, 0));
+        let unchecked = record(FaultKind::Blackout, 0, 0);
+        let safe = record(FaultKind::Pause, 9, 0);
         assert_eq!(verdict(&[]), GuaranteeVerdict::NotExercised);
         assert_eq!(verdict(&[unchecked, safe]), GuaranteeVerdict::NotExercised);
         assert_eq!(verdict(&[record(FaultKind::Blackout, 9, 0)]), GuaranteeVerdict::Kept);

@@ -65,7 +65,8 @@ impl HostNetwork {
     /// no error, and all links change at the same moment.
     pub(crate) fn drop_packets(&mut self, links: &[DirectedLink], percent: u32) -> Result<()> {
         let links = links.iter().map(|(from, to)| format!("{} . {}", from.ip(), to.ip()));
-        let (links, highest) = (links.collect::<Vec<_>>().join(", "), percent.saturating_sub(1));
+        let links = links.collect::<Vec<_>>().join(", ");
+        let highest = percent.saturating_sub(1);
         let rule = format!("ip saddr . ip daddr {{ {links} }} numgen random mod 100 <= {highest}");
         // Packets for the clients pass the first hook, and packets for other hosts the second.
         let chains = ["input", "postrouting"].map(|hook| {
@@ -81,7 +82,8 @@ impl HostNetwork {
 
     /// Connects a host through a wire with this delay and bandwidth in each direction.
     pub(crate) fn slow_down(&mut self, host: TestHost, delay_ms: u32, mbit: u32) -> Result<()> {
-        let (jitter_ms, bytes_per_second) = (delay_ms / 5, mbit * 125_000);
+        let jitter_ms = delay_ms / 5;
+        let bytes_per_second = mbit * 125_000;
         let filter = start_wire_tool(&format!(
             "wirefilter -v wire:tap://wire-lan -d {delay_ms}+{jitter_ms} -b {bytes_per_second} \
              -c {WIRE_BUFFER_BYTES}"

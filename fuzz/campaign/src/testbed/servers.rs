@@ -81,7 +81,8 @@ impl ServerSet {
             logs,
             has_old_format,
         };
-        let ([first, second], [.., third]) = (TestHost::GATEWAYS, TestHost::SECOND_CELL);
+        let [first, second] = TestHost::GATEWAYS;
+        let [.., third] = TestHost::SECOND_CELL;
         let gateways = [first, second, third].map(|host| host.ip().to_string()).join(",");
         set.run(ServerRelease::New, &format!("token key {LOGIN_KEY_FILE}"))?;
         std::fs::write(SECRET_FILE, Alphanumeric.sample_string(&mut rand::rng(), SECRET_CHARS))?;
@@ -138,7 +139,8 @@ impl ServerSet {
 
     /// Starts three stores, and makes a cluster of them.
     pub(crate) fn create_cluster(&mut self, cell: TestCell, shards: u32) -> Result<()> {
-        let (release, stores) = (self.operator_release(), cell.first_stores());
+        let release = self.operator_release();
+        let stores = cell.first_stores();
         stores.iter().try_for_each(|host| self.add(*host, release))?;
         let processes = stores.iter().filter_map(|host| self.servers[host].process.as_ref());
         let init = cluster_init_args(&processes.collect::<Vec<_>>(), shards).join(" ");
@@ -212,7 +214,8 @@ impl ServerSet {
         };
         let mut arguments = match host {
             TestHost::Store(_) => {
-                let (node_id, data) = (self.node_id(host), StoreDisk(host).data_dir());
+                let node_id = self.node_id(host);
+                let data = StoreDisk(host).data_dir();
                 format!("store --node-id {node_id} --data {data}")
             }
             TestHost::Chat(_) if self.release(host) == ServerRelease::Old => {
@@ -312,7 +315,8 @@ impl ServerSet {
     }
 
     fn explain_exit(&self, host: TestHost, what: &str, status: ExitStatus) -> RecoveryFailure {
-        let (release, log) = (self.release(host), self.logs.last_lines(host));
+        let release = self.release(host);
+        let log = self.logs.last_lines(host);
         RecoveryFailure(format!("{host} {what} ({status}, {release:?} binary):\n{log}"))
     }
 }

@@ -48,7 +48,9 @@ impl SideCluster {
 
     /// Restores a backup of this cluster as one node at a new address.
     pub(crate) fn restore(&self, backup: &str) -> Result<Self> {
-        let (binary, logs, restores) = (self.binary.clone(), self.logs.clone(), self.restores + 1);
+        let binary = self.binary.clone();
+        let logs = self.logs.clone();
+        let restores = self.restores + 1;
         let mut copy = Self { name: self.name, nodes: Vec::new(), size: 1, binary, restores, logs };
         copy.binary.run(["backup", "restore", backup, "--data", &copy.data_dir(0)])?;
         copy.start_at_new_addresses()?;

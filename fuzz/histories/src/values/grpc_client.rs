@@ -81,11 +81,13 @@ impl ValueRound {
     pub async fn run_appending_client(&self, id: u64, end: Instant) {
         use AppendMethod::{OnlyRead, Script, Transaction, WatchedTransaction};
         let mut random = StdRng::seed_from_u64(self.seed.wrapping_mul(2_000).wrapping_add(id));
-        let (mut nodes, key) = (Vec::from_iter(self.redis.clients()), self.key_of_appends());
+        let mut nodes = Vec::from_iter(self.redis.clients());
+        let key = self.key_of_appends();
         while Instant::now() < end {
             let method =
                 [Script, Transaction, WatchedTransaction, OnlyRead][random.random_range(0..4)];
-            let (node, call) = (random.random_range(0..nodes.len()), self.appends.lock().invoke());
+            let node = random.random_range(0..nodes.len());
+            let call = self.appends.lock().invoke();
             let outcome = timeout(ATTEMPT_TIMEOUT, nodes[node].append(method, &key, call)).await;
             self.appends
                 .lock()

@@ -74,7 +74,8 @@ fn only_one_of_two_concurrent_conditional_writes_may_succeed() {
 #[test]
 fn a_value_must_expire_on_time_and_stay_expired() {
     let expiry = Some(100);
-    let (hit, miss) = (|at_ms| (at_ms, Get, found(5, 1, expiry)), |at_ms| (at_ms, Get, NotFound));
+    let hit = |at_ms| (at_ms, Get, found(5, 1, expiry));
+    let miss = |at_ms| (at_ms, Get, NotFound);
     assert!(is_accepted(expiry, &[hit(109), miss(109)]));
     assert!(is_accepted(expiry, &[hit(89), miss(90)]));
     assert!(!is_accepted(expiry, &[hit(110)]));

@@ -95,7 +95,8 @@ fn read_append(
     reader: &mut ByteReader,
 ) -> Result<AppendEntriesRequest<TypeConfig>, RaftCodecError> {
     let vote = read_vote(reader)?;
-    let (prev_log_id, leader_commit) = (read_log_id(reader)?, read_log_id(reader)?);
+    let prev_log_id = read_log_id(reader)?;
+    let leader_commit = read_log_id(reader)?;
     let at = reader.offset();
     let count = reader.count(ENTRY_HEADER_BYTES)?;
     if count as u64 > APPEND_ENTRIES_MAX {
@@ -115,7 +116,8 @@ pub(crate) fn read_engine_entry(
 ) -> Result<(LogId, EntryPayload), DecodeError> {
     let log_id = LogId { term: reader.u64()?, index: reader.u64()? };
     let at = reader.offset();
-    let (kind, length) = (reader.u8()?, reader.u32()? as usize);
+    let kind = reader.u8()?;
+    let length = reader.u32()? as usize;
     let bytes = reader.bytes(length)?;
     let payload = match kind {
         0 if bytes.is_empty() => EntryPayload::Blank,

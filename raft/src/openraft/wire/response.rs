@@ -70,16 +70,19 @@ impl PeerResponse {
             3 => Self::Append(AppendResponse::Conflict),
             4 => Self::Append(AppendResponse::HigherVote(read_vote(&mut reader)?)),
             5 => {
-                let (vote, is_granted) = (read_vote(&mut reader)?, reader.bool("granted flag")?);
+                let vote = read_vote(&mut reader)?;
+                let is_granted = reader.bool("granted flag")?;
                 Self::Vote(VoteResponse::new(vote, read_log_id(&mut reader)?, is_granted))
             }
             6 => Self::TransferLeader(Ok(())),
             7 => {
-                let (expected, actual) = (read_vote(&mut reader)?, read_vote(&mut reader)?);
+                let expected = read_vote(&mut reader)?;
+                let actual = read_vote(&mut reader)?;
                 Self::TransferLeader(Err(TransferLeaderError::VoteChanged { expected, actual }))
             }
             8 => {
-                let (expected, actual) = (read_log_id(&mut reader)?, read_log_id(&mut reader)?);
+                let expected = read_log_id(&mut reader)?;
+                let actual = read_log_id(&mut reader)?;
                 Self::TransferLeader(Err(TransferLeaderError::LogNotFlushed { expected, actual }))
             }
             9 => Self::Clock { unix_ms: reader.u64()? },
@@ -101,7 +104,8 @@ mod tests {
     use crate::openraft::types::RaftVote;
 
     fn all_responses() -> Vec<PeerResponse> {
-        let (vote, at) = (RaftVote::new(9, 2), Some(to_raft(LogId { term: 1, index: 2 })));
+        let vote = RaftVote::new(9, 2);
+        let at = Some(to_raft(LogId { term: 1, index: 2 }));
         let vote_changed = TransferLeaderError::VoteChanged {
             expected: vote,
             actual: RaftVote::new_committed(10, 1),

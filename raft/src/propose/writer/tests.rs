@@ -168,7 +168,8 @@ fn new_proposer(bounds: QueueBounds) -> Arc<Proposer> {
 
 #[tokio::test]
 async fn proposals_made_while_an_entry_is_in_flight_share_the_next_one() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(0));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(0);
     let first = proposer.propose(vec![numbered_command(0)]).expect("room");
     let run = tokio::spawn(proposer.clone().run(sink.clone()));
     while sink.entries.lock().is_empty() {
@@ -204,7 +205,8 @@ async fn on_a_fast_disk_a_large_load_leaves_in_two_halves_between_proposals() {
 
 #[tokio::test]
 async fn the_order_of_calls_is_the_order_in_the_log() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10_000));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10_000);
     tokio::spawn(proposer.clone().run(sink.clone()));
     let mut answers = Vec::new();
     for n in 0..500u64 {
@@ -244,7 +246,8 @@ async fn a_full_queue_refuses_a_proposal_as_a_whole_and_says_when_to_retry() {
 #[tokio::test]
 async fn committed_entries_make_room_in_the_queue() {
     let bounds = QueueBounds { commands_max: 2, bytes_max: 1 << 20 };
-    let (proposer, sink) = (new_proposer(bounds), TestSink::new(10));
+    let proposer = new_proposer(bounds);
+    let sink = TestSink::new(10);
     let first = proposer.propose(vec![numbered_command(0), numbered_command(1)]).expect("room");
     proposer.propose(vec![numbered_command(2)]).expect_err("full");
     tokio::spawn(proposer.clone().run(sink));
@@ -255,7 +258,8 @@ async fn committed_entries_make_room_in_the_queue() {
 
 #[tokio::test]
 async fn an_entry_is_retried_until_the_lease_is_confirmed() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10);
     sink.lease_refusals.store(3, Ordering::SeqCst);
     tokio::spawn(proposer.clone().run(sink.clone()));
     let proposed = proposer.propose(vec![numbered_command(5)]).expect("room");
@@ -266,7 +270,8 @@ async fn an_entry_is_retried_until_the_lease_is_confirmed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_gets_no_lease_does_not_count_as_a_leader() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10);
     sink.lease_refusals.store(usize::MAX, Ordering::SeqCst);
     tokio::spawn(proposer.clone().run(sink));
     let proposed = proposer.propose(vec![numbered_command(5)]).expect("room");
@@ -291,7 +296,8 @@ async fn a_group_has_stalled_only_while_an_entry_waits_much_longer_than_the_last
 
 #[tokio::test]
 async fn a_proposal_that_spans_entries_gets_all_replies_at_once() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10);
     let mut commands: Vec<Command> = (0..40).map(|_| large_command(60_000)).collect();
     commands.extend((1..=3).map(numbered_command));
     let proposed = proposer.propose(commands).expect("room");
@@ -330,7 +336,8 @@ fn replies_are_in_order_although_entries_complete_out_of_order() {
 
 #[tokio::test]
 async fn no_part_of_a_proposal_is_submitted_after_a_failed_one() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10);
     sink.not_leader_after.store(1, Ordering::SeqCst);
     let proposed =
         proposer.propose((0..60).map(|_| large_command(60_000)).collect()).expect("room");
@@ -346,7 +353,8 @@ async fn no_part_of_a_proposal_is_submitted_after_a_failed_one() {
 
 #[tokio::test]
 async fn a_command_beyond_its_limits_fails_only_its_own_proposal() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10);
     let proposed =
         proposer.propose(vec![numbered_command(1), large_command(2 << 20)]).expect("answered");
     let behind = proposer.propose(vec![numbered_command(9)]).expect("room");
@@ -360,7 +368,8 @@ async fn a_command_beyond_its_limits_fails_only_its_own_proposal() {
 
 #[tokio::test]
 async fn closing_fails_queued_proposals() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10);
     let waiting = proposer.propose(vec![numbered_command(1)]).expect("room");
     proposer.close();
     proposer.clone().run(sink).await;
@@ -406,7 +415,8 @@ async fn after_a_night_of_downtime_no_entry_is_stamped_before_the_time_is_known(
 
 #[tokio::test(start_paused = true)]
 async fn proposals_fail_in_bounded_time_while_there_is_no_quorum() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(0));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(0);
     tokio::spawn(proposer.clone().run(sink.clone()));
     let submitted = proposer.propose(vec![numbered_command(1)]).unwrap();
     // Wait until the proposal is submitted, so that the next proposal goes into another entry.
@@ -438,7 +448,8 @@ const WAIT: Duration = Duration::from_millis(100);
 
 #[tokio::test(start_paused = true)]
 async fn a_command_that_may_wait_rides_on_the_next_entry_and_keeps_its_place() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10);
     tokio::spawn(proposer.clone().run(sink.clone()));
     let start = Instant::now();
     let waiting = proposer.propose_within(vec![numbered_command(1)], WAIT).expect("room");
@@ -450,7 +461,8 @@ async fn a_command_that_may_wait_rides_on_the_next_entry_and_keeps_its_place() {
 
 #[tokio::test(start_paused = true)]
 async fn waiting_commands_get_their_own_entry_when_the_first_is_due_or_they_are_many() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(10);
     tokio::spawn(proposer.clone().run(sink.clone()));
     let propose = |count| proposer.propose_within(vec![numbered_command(1); count], WAIT);
     let start = Instant::now();
@@ -467,7 +479,8 @@ async fn waiting_commands_get_their_own_entry_when_the_first_is_due_or_they_are_
 /// One of them may correct the date, and so change what the clock means.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_without_a_pace_applies_the_older_entries_before_it_stamps() {
-    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(1));
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink::new(1);
     sink.has_unapplied_entries.store(true, Ordering::SeqCst);
     let replies = proposer.propose(vec![numbered_command(1)]).expect("room");
     tokio::spawn(proposer.clone().run(sink.clone()));

@@ -141,7 +141,8 @@ impl FaultSchedule {
             14..=18 => SimFault::DegradeNetwork,
             19..=38 => SimFault::HealNetwork,
             39..=52 => {
-                let (power_cut, at_once) = (self.random.one_in(2), self.random.one_in(2));
+                let power_cut = self.random.one_in(2);
+                let at_once = self.random.one_in(2);
                 let restart_after_ms = if at_once { 0 } else { self.random.below(1_500) };
                 SimFault::Crash { node, prefer_leader, power_cut, restart_after_ms }
             }

@@ -304,7 +304,8 @@ impl SimNetwork {
 
     /// Takes the next message that has arrived by now.
     pub fn next_arrived(&self) -> Option<SimMessage> {
-        let (now_ms, mut state) = (self.time.now_ms(), self.state.lock());
+        let now_ms = self.time.now_ms();
+        let mut state = self.state.lock();
         while let Some((_, call)) = state.broken_calls.pop_front_if(|(due_ms, _)| *due_ms <= now_ms)
         {
             state.pending_calls.remove(&call);
@@ -404,7 +405,10 @@ impl SimNetworkState {
             *last_ms = arrives_ms;
         }
         if is_repeated && let SimMessage::PeerRequest { from, to, group, request, .. } = &message {
-            let (from, to, group, request) = (*from, *to, *group, request.clone());
+            let from = *from;
+            let to = *to;
+            let group = *group;
+            let request = request.clone();
             // No call has the number 0, so the second response is ignored.
             let copy = SimMessage::PeerRequest { from, to, group, request, call: 0 };
             let copy_arrives_ms = arrives_ms + self.random.below(delay_ms_max);
@@ -456,7 +460,8 @@ impl Transport for SimTransport {
         to: NodeId,
         content: Bytes,
     ) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
-        let (from, (answer, response)) = (self.from, oneshot::channel());
+        let from = self.from;
+        let (answer, response) = oneshot::channel();
         self.network.send(SimMessage::DiskReport { from, to, is_response: false, content, answer });
         Box::pin(wait_for_response(to, Duration::MAX, response))
     }

@@ -142,10 +142,12 @@ impl NodeProcess {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without threads or sockets");
         let opened = OpenResult::default();
-        let (random, sync_ms_max) =
-            (Random::new(self.seed ^ self.starts << 32), self.sync_ms_max.clone());
-        let (options, groups) = (self.options(), self.groups.clone());
-        let (result, is_hung) = (opened.clone(), self.is_disk_hung.clone());
+        let random = Random::new(self.seed ^ self.starts << 32);
+        let sync_ms_max = self.sync_ms_max.clone();
+        let options = self.options();
+        let groups = self.groups.clone();
+        let result = opened.clone();
+        let is_hung = self.is_disk_hung.clone();
         let delay_ms = self.sync_delay_ms.clone();
         runtime.spawn(async move {
             let node = Node::open(options).await.map_err(|error| format!("{error:?}"));

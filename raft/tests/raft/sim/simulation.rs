@@ -207,7 +207,8 @@ impl Simulation {
 
     fn inject_faults(&mut self) -> CheckResult {
         let SimConfig { fault_ms, fault_mix, .. } = self.config;
-        let (seed, start_ms) = (self.random.next(), self.now_ms() + 500);
+        let seed = self.random.next();
+        let start_ms = self.now_ms() + 500;
         let mut schedule = FaultSchedule::new(seed, self.node_count(), start_ms, fault_mix);
         if fault_mix == FaultMix::ManyBlackouts {
             // Slow syncs make crashes between a write and its sync more likely.

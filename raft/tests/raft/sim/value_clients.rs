@@ -99,8 +99,9 @@ impl ValueClient {
         let Some((process, group)) = nodes.into_iter().nth(chosen) else { return };
         let delay_ms_max = if self.random.one_in(8) { LATE_ATTEMPT_MS_MAX } else { 3 };
         let delay = Duration::from_millis(self.random.below(delay_ms_max));
-        let (is_lost, request_id, slot) =
-            (self.random.one_in(8), self.request_id, self.answer.clone());
+        let is_lost = self.random.one_in(8);
+        let request_id = self.request_id;
+        let slot = self.answer.clone();
         process.spawn(async move {
             tokio::time::sleep(delay).await;
             if let Some(answer) = serve(&group, started, request_id).await.filter(|_| !is_lost) {

@@ -60,7 +60,8 @@ async fn a_group_that_writes_much_is_checkpointed_and_survives_a_restart() {
     wait_until(&group, |status| status.purged > first.purged).await;
     wait_until(&group, |status| status.log_bytes < 1 << 20).await;
 
-    let (hash, mailbox) = (state_hash(&group), fetch_bodies(&group, "alice"));
+    let hash = state_hash(&group);
+    let mailbox = fetch_bodies(&group, "alice");
     node.shutdown().await;
     drop((node, group));
     let node = open_and_bootstrap(small_options(&disk, 512 << 10, 1 << 30), 1).await;

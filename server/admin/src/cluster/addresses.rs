@@ -33,7 +33,8 @@ pub(crate) async fn change_addresses<F: Future<Output = Result<u64, Status>>>(
     peers: &[v1::NodeInfo],
     record: impl Fn(Change) -> F,
 ) -> Result<v1::InitClusterResponse, Status> {
-    let (mut moved, mut unreachable_node_ids) = (Vec::<NodeInfo>::new(), Vec::new());
+    let mut moved = Vec::<NodeInfo>::new();
+    let mut unreachable_node_ids = Vec::new();
     for (at, v1::NodeInfo { node_id, address }) in peers.iter().enumerate() {
         if peers[..at].iter().any(|earlier| earlier.node_id == *node_id) {
             return Err(errors::invalid_members(members.identity().node_id));

@@ -142,7 +142,8 @@ fn check_urls(settings: &Settings) -> Result<Vec<String>, Status> {
     let Some(url) = settings.device_urls.iter().find(|url| !is_valid(url)) else {
         return Ok(settings.device_urls.clone());
     };
-    let (url, schemes) = (url.escape_debug().to_string(), URL_SCHEMES.join(", "));
+    let url = url.escape_debug().to_string();
+    let schemes = URL_SCHEMES.join(", ");
     Err(errors::placement_refused(
         "INVALID",
         format!("invalid device URL `{url:.300}`: must be an address after one of {schemes}"),

@@ -65,7 +65,8 @@ pub fn check_new_node(
 /// Names the peers that have not answered, if there are any.
 pub fn describe_silent(answers: &[PeerAnswer]) -> Option<String> {
     let describe = |(peer, answer): &PeerAnswer| {
-        let (node_id, message) = (peer.node_id, answer.as_ref().err()?.message());
+        let node_id = peer.node_id;
+        let message = answer.as_ref().err()?.message();
         let is_named = message.contains(&peer.address);
         Some(if is_named { message.to_owned() } else { format!("node {node_id}: {message}") })
     };

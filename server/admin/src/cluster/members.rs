@@ -171,7 +171,8 @@ impl Members {
         let unreachable = |_| errors::member_unreachable(node_id, address);
         let keep_alive =
             KeepAlive { interval: limits::PEER_PING_INTERVAL, timeout: limits::PEER_PING_TIMEOUT };
-        let (timeout, credentials) = (limits::PEER_CONNECT_TIMEOUT, self.peers.credentials());
+        let timeout = limits::PEER_CONNECT_TIMEOUT;
+        let credentials = self.peers.credentials();
         let endpoint = endpoint(address, timeout, keep_alive, credentials).map_err(unreachable)?;
         let endpoint = endpoint.call_timeout(limits::FORWARD_TIMEOUT);
         endpoint.connect().await.map_err(unreachable)

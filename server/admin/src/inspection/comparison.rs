@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn replicas_are_compared_only_at_the_same_index() {
-        let (one, two) = (replica(1, 7, "aa"), replica(2, 7, "aa"));
+        let one = replica(1, 7, "aa");
+        let two = replica(2, 7, "aa");
         assert_eq!(compare_hashes(&[&one, &replica(2, 7, "ab")]), Outcome::Different);
         assert_eq!(compare_hashes(&[&one, &replica(2, 8, "ab")]), Outcome::Unknown);
         assert_eq!(compare_hashes(&[&one, &two]), Outcome::Equal);

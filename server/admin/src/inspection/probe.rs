@@ -72,9 +72,11 @@ impl Probes {
         let mut peer = probe_response::Peer { node_id, ..Default::default() };
         let mut shortest = Duration::MAX;
         for _ in 0..limits::PROBE_CALLS {
-            let (started, before_ms) = (Instant::now(), self.replicas.clock().unix_ms());
+            let started = Instant::now();
+            let before_ms = self.replicas.clock().unix_ms();
             let Ok(clock) = self.peers.forward(node_id, v1::ClockRequest {}).await else { break };
-            let (round_trip, after_ms) = (started.elapsed(), self.replicas.clock().unix_ms());
+            let round_trip = started.elapsed();
+            let after_ms = self.replicas.clock().unix_ms();
             peer.round_trip_us.push(as_us(round_trip));
             // The shortest round trip gives the most accurate estimate of the clock offset.
             if round_trip < shortest {

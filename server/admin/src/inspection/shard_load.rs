@@ -13,7 +13,8 @@ use crate::limits::{LOAD_SAMPLE_INTERVAL, LOAD_SAMPLES, LOOP_BUSY_SHARE};
 pub(crate) async fn watch_shard_load(replicas: Arc<Replicas>, statuses: Arc<NodeStatuses>) {
     let mut samples = VecDeque::new();
     loop {
-        let (now, times) = (Instant::now(), event_loops::cpu_times().await);
+        let now = Instant::now();
+        let times = event_loops::cpu_times().await;
         let first = (samples.len() == LOAD_SAMPLES).then(|| samples.pop_front()).flatten();
         let advice = first.and_then(|(at, before): (Instant, Vec<Duration>)| {
             let share = |(after, before): (&Duration, Duration)| {

@@ -122,7 +122,8 @@ impl NodeStatuses {
     /// The status of this node and of its replicas.
     pub fn status(&self) -> v1::StatusResponse {
         let shards = self.replicas.local_shards().into_iter().map(|(shard, group)| {
-            let (raft, mut state) = (group.status(), group.shard().stats());
+            let raft = group.status();
+            let mut state = group.shard().stats();
             let mut values = group.shard().value_stats();
             let mut data_bytes = group.shard().live_bytes();
             let mut memory_bytes = estimate_memory(&group);

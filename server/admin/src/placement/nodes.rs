@@ -104,7 +104,8 @@ impl Placement {
             return Err(errors::placement_refused("NOT_LOST", message));
         }
         // The old disk stays recorded until `ReadmitNode` replaces it.
-        let (address, disk_id) = (member.address.clone(), known.disk_id);
+        let address = member.address.clone();
+        let disk_id = known.disk_id;
         self.replicas.change_meta(Command::SetNode(SetNode { node_id, address, disk_id })).await?;
         let readmit = ReadmitNode { node_id, disk_id: member.disk_id, is_forgotten: false };
         match self.replicas.propose_meta(Command::ReadmitNode(readmit)).await? {

@@ -22,7 +22,8 @@ impl Placement {
     }
 
     pub(super) async fn begin_split(&self, request: v1::BeginSplitRequest) -> Result<(), Status> {
-        let (to, shards) = (request.to, self.replicas.shard_count().unwrap_or(0));
+        let to = request.to;
+        let shards = self.replicas.shard_count().unwrap_or(0);
         if to < shards || ShardRange::new(0, to).is_none() {
             let message = format!(
                 "invalid shard count {to}: must be a power of two from {shards} to {SHARDS_MAX}"

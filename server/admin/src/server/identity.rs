@@ -22,7 +22,9 @@ const CLAIMED_FILE: &str = "claimed";
 /// Refuses a disk that is known to be an older copy, or to hold a second cluster. A start without
 /// `single` is the operator's word that the cluster on this disk is the right one.
 pub(super) fn check_disk(node: &Node, is_single: bool) -> Result<(), StoreStartError> {
-    let (node_id, files, dir) = (node.node_id(), &node.options().files, &node.options().data_dir);
+    let node_id = node.node_id();
+    let files = &node.options().files;
+    let dir = &node.options().data_dir;
     if node.has_old_disk() {
         return Err(old_disk_error(node));
     }
@@ -68,7 +70,8 @@ pub(super) async fn wait_for_conflict(
     tokio::select! {
         () = node.wait_for_old_disk() => old_disk_error(node),
         () = wait_for_claim(store), if yields_to_claims => {
-            let (files, data) = (node.options().files.clone(), node.options().data_dir.clone());
+            let files = node.options().files.clone();
+            let data = node.options().data_dir.clone();
             let dir = data.clone();
             let write = move || write_atomic(&*files, &dir, CLAIMED_FILE, &[]);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {

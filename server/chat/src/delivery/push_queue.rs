@@ -123,7 +123,8 @@ impl RequestQueue for PushQueue {
         if !self.has_request() {
             return None;
         }
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while count < self.waiting.len().min(DELIVER_PUSHES_MAX) && bytes < DELIVER_BYTES_MAX {
             bytes += body_bytes(&self.waiting[count]);
             count += 1;
@@ -155,7 +156,8 @@ fn take_first<T>(queue: &mut VecDeque<T>, count: usize) -> Vec<T> {
 /// Returns the device that must be woken up if this push is not delivered. `None` if the message wakes
 /// no device.
 pub(super) fn device_to_wake_up(push: &Push) -> Option<DeviceRef> {
-    let (device, message) = (push.device.as_ref()?, push.message.as_ref()?);
+    let device = push.device.as_ref()?;
+    let message = push.message.as_ref()?;
     wakes_device(message, &device.user).then(|| device.clone())
 }
 

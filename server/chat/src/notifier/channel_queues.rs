@@ -117,7 +117,8 @@ fn start_webhook_queue(
 ) -> WakeUpQueue<WakeUp> {
     let sender = Arc::new(sender);
     let send = move |wake_ups: Vec<WakeUp>| {
-        let (sender, handler) = (sender.clone(), handler.clone());
+        let sender = sender.clone();
+        let handler = handler.clone();
         async move {
             let outcome = sender.send(|id| webhook::encode_wake_ups(id, &wake_ups)).await;
             let answer = PushAnswer::of_webhook(outcome);
@@ -135,7 +136,8 @@ fn start_web_push_queue(
     tasks: &TaskTracker,
 ) -> WakeUpQueue<WebPushRequest> {
     let send = move |requests: Vec<WebPushRequest>| {
-        let (sender, handler) = (sender.clone(), handler.clone());
+        let sender = sender.clone();
+        let handler = handler.clone();
         async move {
             for request in requests {
                 let answer = PushAnswer::of_web_push(sender.send(&request).await);
@@ -153,7 +155,9 @@ fn start_native_queue(
 ) -> WakeUpQueue<WakeUp> {
     let throttle = Arc::new(LogThrottle::new(REQUEST_WARNING_INTERVAL));
     let send = move |wake_ups: Vec<WakeUp>| {
-        let (sender, handler, throttle) = (sender.clone(), handler.clone(), throttle.clone());
+        let sender = sender.clone();
+        let handler = handler.clone();
+        let throttle = throttle.clone();
         async move {
             for wake_up in wake_ups {
                 let answer = sender.send(&wake_up).await;

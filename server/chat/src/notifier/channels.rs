@@ -114,7 +114,8 @@ impl ChannelSenders {
                 backoff_min: config.backoff_min(),
                 backoff_max: config.backoff_max(),
             };
-            let (shutdown, retries) = (schedule.shutdown.clone(), metrics.retries.clone());
+            let shutdown = schedule.shutdown.clone();
+            let retries = metrics.retries.clone();
             HttpSender::new(
                 tls.clone(),
                 retry_options,

@@ -113,7 +113,8 @@ impl EventWebhook {
             return Ok(None);
         };
         describe_metrics();
-        let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let shutdown = CancellationToken::new();
+        let tasks = TaskTracker::new();
         let sender = open_sender(config, url, path, shutdown.clone())?;
         let (queue, events) = mpsc::channel(EVENTS_QUEUED_MAX);
         spawn_tracked(&tasks, send_events(events, sender, shutdown.clone()));
@@ -161,7 +162,8 @@ impl EventWebhook {
     ) {
         for (item, result) in stored.filter(|(_, result)| result.status() == ItemStatus::Ok) {
             for device in offline_devices(item, result) {
-                let (at_ms, message_id) = (result.enqueued_at_ms, item.message_id.clone());
+                let at_ms = result.enqueued_at_ms;
+                let message_id = item.message_id.clone();
                 self.push(BackEndEvent {
                     kind: "message_stored",
                     device,
@@ -207,8 +209,8 @@ fn open_sender(
         backoff_min: push.backoff_min(),
         backoff_max: push.backoff_max(),
     };
-    let (outcome_if_gone, credentials) =
-        (RequestOutcome::Unauthorized, "`events.webhook` and `events.webhook_secret_file`");
+    let outcome_if_gone = RequestOutcome::Unauthorized;
+    let credentials = "`events.webhook` and `events.webhook_secret_file`";
     let retries = counter!("switchboard_chat_event_retries_total");
     let tls = tls_config(read_certificates(push)?)?;
     let http = HttpSender::new(tls, retry_options, outcome_if_gone, credentials, shutdown, retries);
@@ -220,7 +222,8 @@ async fn send_events(
     sender: WebhookSender,
     shutdown: CancellationToken,
 ) {
-    let (sent, failed) = (outcome_counter("sent"), outcome_counter("failed"));
+    let sent = outcome_counter("sent");
+    let failed = outcome_counter("failed");
     let throttle = LogThrottle::new(REQUEST_WARNING_INTERVAL);
     let mut batch = Vec::new();
     loop {

@@ -64,13 +64,17 @@ mod tests {
 
     #[tokio::test]
     async fn the_queue_sends_batches_refuses_wake_ups_when_full_and_is_emptied_at_the_end() {
-        let (tasks, gate) = (TaskTracker::new(), Arc::new(Semaphore::new(0)));
-        let (batches, items) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-        let (gate_copy, batch_counter, item_counter) =
-            (gate.clone(), batches.clone(), items.clone());
+        let tasks = TaskTracker::new();
+        let gate = Arc::new(Semaphore::new(0));
+        let batches = Arc::new(AtomicUsize::new(0));
+        let items = Arc::new(AtomicUsize::new(0));
+        let gate_copy = gate.clone();
+        let batch_counter = batches.clone();
+        let item_counter = items.clone();
         let queue = WakeUpQueue::start(&tasks, IN_FLIGHT_MAX, 100, move |batch: Vec<usize>| {
             let gate = gate_copy.clone();
-            let (batch_counter, item_counter) = (batch_counter.clone(), item_counter.clone());
+            let batch_counter = batch_counter.clone();
+            let item_counter = item_counter.clone();
             async move {
                 batch_counter.fetch_add(1, Ordering::Relaxed);
                 item_counter.fetch_add(batch.len(), Ordering::Relaxed);

@@ -62,7 +62,8 @@ impl WebPushChannels {
         let store = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = store.local_addr().unwrap().to_string();
         let client = Client::connect(&[address], ClientOptions::default()).unwrap();
-        let (schedule, tasks) = (Arc::new(SharedSchedule::new(&config)), TaskTracker::new());
+        let schedule = Arc::new(SharedSchedule::new(&config));
+        let tasks = TaskTracker::new();
         let queues = open_channels(&config, &schedule, &client, &tasks).unwrap().unwrap();
         assert!(queues.webhook.is_none());
         let browser_key = PrivateKey::generate(&ECDH_P256).unwrap();

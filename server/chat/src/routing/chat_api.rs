@@ -95,7 +95,8 @@ impl ChatApi {
         }
         let open_stream = OpenStream::new(self)
             .ok_or_else(|| Status::resource_exhausted("too many Route streams"))?;
-        let (router, hold) = (self.router.clone(), self.shutdown.hold());
+        let router = self.router.clone();
+        let hold = self.shutdown.hold();
         Ok(Box::pin(async move {
             let _guards = (open_stream, inbound, hold);
             route_stream::run(router, requests, responses).await

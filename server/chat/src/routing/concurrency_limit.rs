@@ -77,7 +77,8 @@ impl MeasurementWindow {
 
 impl ConcurrencyLimit {
     pub(super) fn new(latency_target: Duration, now: Instant) -> Self {
-        let (limit, window) = (STORE_ITEMS_INITIAL as f64, MeasurementWindow::new(now));
+        let limit = STORE_ITEMS_INITIAL as f64;
+        let window = MeasurementWindow::new(now);
         Self { latency_target, limit, in_flight: 0, streams: 0, window, distance: None }
     }
 

@@ -52,7 +52,8 @@ impl ThroughputSimulation {
     /// Offers `items_per_ms` items in each of `ms` milliseconds. Returns how many items completed,
     /// and the longest time that a call spent at the store.
     fn offer(&mut self, ms: usize, items_per_ms: f64) -> (usize, Duration) {
-        let (mut completed_items, mut latency_max) = (0, Duration::ZERO);
+        let mut completed_items = 0;
+        let mut latency_max = Duration::ZERO;
         let mut items_to_offer = 0.0;
         for _ in 0..ms {
             self.now_ms += 1.0;
@@ -178,11 +179,13 @@ fn streams_that_keep_to_their_windows_get_equal_shares() {
 
 #[test]
 fn the_distance_of_a_cell_is_not_overload_but_a_queue_there_is() {
-    let (ms, mut now) = (Duration::from_millis, Instant::now());
+    let ms = Duration::from_millis;
+    let mut now = Instant::now();
     let mut limit = ConcurrencyLimit::new(ms(100), now);
     let mut run = |latency, calls| {
         for _ in 0..calls {
-            let (items, started_at) = (limit.limit(), now);
+            let items = limit.limit();
+            let started_at = now;
             limit.start(items);
             now += latency;
             limit.record_round_trip(started_at, now);

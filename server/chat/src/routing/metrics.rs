@@ -71,7 +71,10 @@ impl ItemCounters {
     }
 
     fn count(&self, outcomes: &[ItemOutcome]) {
-        let (mut stored, mut duplicate, mut retryable, mut refused) = (0, 0, 0, 0);
+        let mut stored = 0;
+        let mut duplicate = 0;
+        let mut retryable = 0;
+        let mut refused = 0;
         for outcome in outcomes {
             *match outcome.status {
                 ItemStatus::Ok => &mut stored,

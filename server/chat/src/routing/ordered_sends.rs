@@ -199,7 +199,8 @@ impl OrderedSends {
             if has_failed {
                 self.fail(send.id, send.key, status, &mut actions.answers);
             } else {
-                let (id, status) = (send.id, status.into());
+                let id = send.id;
+                let status = status.into();
                 actions.answers.push(SendAnswer { id, status, at_ms, retry_after_ms: 0 });
             }
             let Entry::Occupied(mut entry) = self.batches.entry(send.key) else { continue };
@@ -241,7 +242,8 @@ impl OrderedSends {
 
 impl BatchInFlight {
     fn start_next(&mut self, calls: &mut Vec<Vec<QueuedSend>>) {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < KEY_BATCH_ITEMS_MAX && bytes < KEY_BATCH_BYTES_MAX {
             let Some(next) = self.waiting.pop_front() else { break };
             bytes += next.item.body.len();

@@ -56,8 +56,9 @@ mod tests {
     fn a_shard_that_pauses_for_a_move_delays_no_item_for_a_second() {
         // The shortest waits grow fastest. The last failure then gets the longest wait of its step.
         let mut backoff = Backoff::new(RETRY_AFTER_BASE, RETRY_AFTER_MAX);
-        let (pause, mut elapsed, mut longest) =
-            (Duration::from_millis(400), Duration::ZERO, Duration::ZERO);
+        let pause = Duration::from_millis(400);
+        let mut elapsed = Duration::ZERO;
+        let mut longest = Duration::ZERO;
         while elapsed <= pause {
             longest = backoff.next_with_jitter(1.0) * SPREAD_MAX;
             elapsed += longest / 2;
@@ -77,7 +78,8 @@ mod tests {
     #[test]
     fn the_wait_grows_up_to_a_bound_while_failures_continue() {
         let mut retry_after = RetryAfter::new();
-        let (mut now, mut last) = (Instant::now(), Duration::ZERO);
+        let mut now = Instant::now();
+        let mut last = Duration::ZERO;
         for _ in 0..20 {
             last = retry_after.wait(now);
             now += last * SPREAD_MAX;

@@ -73,7 +73,8 @@ pub(super) async fn run(
         // Fails if the stream has ended. The loop below notices that.
         responses.send(response).await;
     }
-    let (mut is_reading, mut shutdown) = (true, pin!(router.shutdown.cancelled()));
+    let mut is_reading = true;
+    let mut shutdown = pin!(router.shutdown.cancelled());
     loop {
         let flush_at = stream.flush_at;
         tokio::select! {
@@ -266,7 +267,8 @@ impl RouteStream {
 
     fn store_sends(&self, call: Vec<QueuedSend>) {
         let items = call.iter().map(|send| send.item.clone()).collect();
-        let (router, completed) = (self.router.clone(), self.completed.clone());
+        let router = self.router.clone();
+        let completed = self.completed.clone();
         self.router.enqueue(items, move |results| {
             router.announce(call.iter().zip(&results).map(|(send, result)| StoredItem {
                 item: &send.item,
@@ -293,7 +295,8 @@ impl RouteStream {
 
     fn store_receipts(&self, call: Vec<MergedReceipt>) {
         let items = call.iter().map(|receipt| receipt.item.clone()).collect();
-        let (router, completed) = (self.router.clone(), self.completed.clone());
+        let router = self.router.clone();
+        let completed = self.completed.clone();
         self.router.enqueue(items, move |results| {
             let stored = call.iter().map(|receipt| &receipt.item).zip(&results);
             router.dispatcher.push_all(stored.map(StoredItem::from));

@@ -163,7 +163,8 @@ impl Router {
                 on_complete(call, outcomes);
                 continue;
             }
-            let (router, stored) = (self.clone(), copies.clone());
+            let router = self.clone();
+            let stored = copies.clone();
             self.enqueue(copies, move |results| {
                 // Copies are pushed, but wake up no device.
                 router.dispatcher.push_all(stored.iter().zip(&results).map(StoredItem::from));

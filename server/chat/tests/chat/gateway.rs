@@ -75,7 +75,8 @@ impl SimulatedGateway {
             .enable_all()
             .build()
             .unwrap();
-        let (address, service) = (self.address, TestDeliveryService(self.sender.clone()));
+        let address = self.address;
+        let service = TestDeliveryService(self.sender.clone());
         runtime.spawn(async move {
             let listener = loop {
                 match TcpListener::bind(address).await {
@@ -163,11 +164,13 @@ pub(crate) async fn send_in_order(
     window: usize,
 ) {
     let mut to_send: VecDeque<u64> = (0..count).collect();
-    let (mut next_id, mut stored) = (0, 0);
+    let mut next_id = 0;
+    let mut stored = 0;
     while stored < count {
         let mut route = RouteClient::open_with_retries(chat).await;
         let mut in_flight: BTreeMap<u64, u64> = BTreeMap::new();
-        let (mut failed, mut failures_seen) = (Vec::new(), 0);
+        let mut failed = Vec::new();
+        let mut failures_seen = 0;
         while stored < count {
             if in_flight.is_empty() {
                 prepend_failed(&mut to_send, &mut failed);

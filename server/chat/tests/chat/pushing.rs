@@ -446,8 +446,10 @@ async fn an_offline_device_gets_one_wake_up_and_then_its_messages() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_back_end_is_told_who_connects_and_for_whom_messages_wait() {
-    let (wake_ups, mut events) = (WebhookReceiver::start().await, WebhookReceiver::start().await);
-    let (push, url) = (PushConfig::default(), Some(events.url()));
+    let wake_ups = WebhookReceiver::start().await;
+    let mut events = WebhookReceiver::start().await;
+    let push = PushConfig::default();
+    let url = Some(events.url());
     let cluster = ClusterWithWebhook::start_with_events(wake_ups.url(), push, url).await;
     let (gateway, tcp) = cluster.start_gateway().await;
     let mut bob = DeviceWithToken::start("bob", tcp);
@@ -503,7 +505,8 @@ async fn apns_gets_its_tokens_and_only_an_unregistered_one_is_forgotten() {
             .as_bytes(),
     )
     .unwrap();
-    let (key_file, topic) = (Some(key.path().to_owned()), "org.example.chat".to_owned());
+    let key_file = Some(key.path().to_owned());
+    let topic = "org.example.chat".to_owned();
     let apns = ApnsConfig { key_file, topic, url, ..ApnsConfig::default() };
     let mut webhook = WebhookReceiver::start().await;
     let push = PushConfig { apns, ..PushConfig::default() };

@@ -71,10 +71,11 @@ async fn a_message_is_stored_answered_and_pushed_to_its_recipient() {
         .send(request_with_sends(vec![send(1, "alice", "bob", 1), send(2, "alice", "bob", 2)]))
         .await;
     assert_eq!(route.results().await, [(1, ItemStatus::Ok), (2, ItemStatus::Ok)]);
-    let (first, second) =
-        (gateway.pushes.recv().await.unwrap(), gateway.pushes.recv().await.unwrap());
+    let first = gateway.pushes.recv().await.unwrap();
+    let second = gateway.pushes.recv().await.unwrap();
     assert_eq!((first.device, first.connection_id, first.epoch), (device("bob"), 5, 6));
-    let (first, second) = (first.message.unwrap(), second.message.unwrap());
+    let first = first.message.unwrap();
+    let second = second.message.unwrap();
     assert_eq!((first.body.as_ref(), first.prev_seq), (&b"alice:1"[..], 0));
     assert_eq!((second.body.as_ref(), second.prev_seq), (&b"alice:2"[..], first.seq));
 
@@ -89,14 +90,16 @@ async fn a_message_is_stored_answered_and_pushed_to_its_recipient() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_node_does_not_delay_messages_for_another() {
-    let (store, (_silent, silent_address)) = (FakeStore::start().await, silent_node());
+    let store = FakeStore::start().await;
+    let (_silent, silent_address) = silent_node();
     *store.shared.other.lock() = Some(silent_address);
     let (_chat, address) = start_chat(&store).await;
     let recipient = |odd: u32| {
         let mut names = (0..).map(|n| format!("bob-{n}"));
         names.find(|name| shard_of(name.as_bytes(), 4) % 2 == odd).unwrap()
     };
-    let (answering, silent) = (recipient(0), recipient(1));
+    let answering = recipient(0);
+    let silent = recipient(1);
     let mut route = RouteClient::open(address).await.unwrap();
     // Until the chat process has the shard map, it sends both messages to one node.
     for n in 0.. {
@@ -270,9 +273,11 @@ async fn a_cell_that_hangs_uses_up_only_its_own_concurrency_limit() {
     let store = FakeStore::start().await;
     store.shared.cells.add_with_far_hanging();
     let (chat, address) = start_chat(&store).await;
-    let (mut stuck, far) = (RouteClient::open(address).await.unwrap(), user_in(FAR_SHARD, 0));
+    let mut stuck = RouteClient::open(address).await.unwrap();
+    let far = user_in(FAR_SHARD, 0);
     for request in 0..12 {
-        let (ids, from) = (request * 512..(request + 1) * 512, format!("sender-{request}"));
+        let ids = request * 512..(request + 1) * 512;
+        let from = format!("sender-{request}");
         stuck.send(request_with_sends(ids.map(|n| send(n, &from, &far, n)).collect())).await;
     }
     // The chat refuses this item itself, so its answer shows that the others were read.

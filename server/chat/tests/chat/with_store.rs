@@ -112,7 +112,8 @@ async fn no_message_is_lost_or_reordered_while_the_store_restarts() {
     let client = Client::connect(&[address.to_string()], ClientOptions::default()).unwrap();
     let senders: Vec<_> = (0..SENDERS)
         .map(|n| {
-            let (from, to) = (format!("sender-{n}"), format!("user-{}", n % 2));
+            let from = format!("sender-{n}");
+            let to = format!("user-{}", n % 2);
             tokio::spawn(send_in_order(chat_address, from, to, COUNT, 4))
         })
         .collect();

@@ -59,8 +59,11 @@ fn describe_groups(
 ) -> (Vec<impl Serialize + use<>>, Table) {
     let mut table = table(["group", "index", "generation", "users", "messages", "values"]);
     let describe = |VerifiedGroup { part, stats }: &VerifiedGroup| {
-        let (group, index, generation) = (part.group, part.at.index, part.generation);
-        let (users, messages) = (stats.users, stats.messages);
+        let group = part.group;
+        let index = part.at.index;
+        let generation = part.generation;
+        let users = stats.users;
+        let messages = stats.messages;
         let values = values.get(&group).copied().unwrap_or_default();
         table.add_row(row![format_group(group), index, generation, users, messages, values]);
         object! { group, index, generation, users, messages, values }

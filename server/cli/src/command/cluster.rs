@@ -107,7 +107,8 @@ impl ClusterInitArgs {
                  `switchboard node add {node} ADDRESS`"
             ));
         }
-        let (cluster_id, shards) = (created.cluster_id, created.shards);
+        let cluster_id = created.cluster_id;
+        let shards = created.shards;
         let created = CreatedCluster { cluster_id, shards, nodes };
         let row = row![created.cluster_id, created.nodes, created.shards];
         output.print_row(&created, ["cluster", "nodes", "shards"], row)
@@ -137,10 +138,12 @@ pub(crate) struct ClusterUpgradeArgs {
 impl ClusterUpgradeArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
-        let (to_format, dry_run) = (self.to.unwrap_or(0), self.dry_run);
+        let to_format = self.to.unwrap_or(0);
+        let dry_run = self.dry_run;
         let request = v1::UpgradeRequest { to_format, dry_run };
         let response = client.upgrade(request).await?;
-        let (before, active) = (response.format_before, response.format_active);
+        let before = response.format_before;
+        let active = response.format_active;
         let change = match (before == active, dry_run) {
             (true, _) => format!("format {active}, unchanged"),
             (false, true) => format!("format {before}, would become {active}"),
@@ -149,8 +152,9 @@ impl ClusterUpgradeArgs {
         let mut table = table(["node", "address", "version", "supports", "cluster"]);
         let node = |formats: v1::NodeFormats| {
             let v1::NodeInfo { node_id, address } = formats.node.unwrap_or_default();
-            let (version, oldest, newest) =
-                (formats.version, formats.format_oldest, formats.format_newest);
+            let version = formats.version;
+            let oldest = formats.format_oldest;
+            let newest = formats.format_newest;
             let supported = format!("{oldest} to {newest}");
             table.add_row(row![node_id, address, version, supported, change]);
             object! { node_id, address, version, format_oldest: oldest, format_newest: newest }

@@ -156,7 +156,8 @@ mod tests {
     #[tokio::test]
     async fn with_port_0_in_listen_only_a_default_address_that_is_in_use_is_replaced() {
         let other_process = TcpListener::bind(loopback(0)).unwrap();
-        let (taken, dir) = (other_process.local_addr().unwrap(), tempfile::tempdir().unwrap());
+        let taken = other_process.local_addr().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         // `taken` stands for the defaults, because no source sets these addresses.
         let mut config = GatewayConfig {
             store: vec![taken.to_string()],

@@ -95,7 +95,8 @@ async fn choose_device(client: &Client, name: &DeviceName) -> DeviceRef {
         let devices = located.results.iter().flat_map(|user| &user.devices);
         let others: Vec<String> = devices.filter(|it| **it != 1).map(u32::to_string).collect();
         if !others.is_empty() {
-            let (user, others) = (format_user(&name.user), others.join(", "));
+            let user = format_user(&name.user);
+            let others = others.join(", ");
             telemetry::print(&format!(
                 "this is only device 1; {user} also has {others}: name one as {user}/DEV"
             ));
@@ -165,9 +166,12 @@ impl MailboxPeekArgs {
         };
         let from = message.from.as_ref();
         let from = from.map_or_else(String::new, |from| format_device(&from.user, from.device));
-        let (seq, message_id) = (message.seq, format_id(&message.message_id));
-        let (enqueued_at_ms, expires_at_ms) = (message.enqueued_at_ms, message.expires_at_ms);
-        let (enqueued, expires) = (format_time(enqueued_at_ms), format_time(expires_at_ms));
+        let seq = message.seq;
+        let message_id = format_id(&message.message_id);
+        let enqueued_at_ms = message.enqueued_at_ms;
+        let expires_at_ms = message.expires_at_ms;
+        let enqueued = format_time(enqueued_at_ms);
+        let expires = format_time(expires_at_ms);
         let bytes = message.body.len();
         let body_base64 = self.bodies.then(|| encode_base64(&message.body));
         let mut row = row![seq, message_id, from, kind, bytes, enqueued, expires].to_vec();
@@ -183,7 +187,8 @@ impl MailboxPurgeArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let purged = client.purge(choose_device(&client, &self.device).await, self.reason).await?;
-        let (messages, bytes) = (purged.messages, purged.bytes);
+        let messages = purged.messages;
+        let bytes = purged.bytes;
         let purged = object! { messages, bytes };
         output.print_row(&purged, ["messages deleted", "bytes"], row![messages, bytes])
     }

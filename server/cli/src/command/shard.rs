@@ -73,7 +73,8 @@ impl ShardCommand {
 impl ShardTransferLeaderArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
-        let (shard, leader) = (self.shard, self.to);
+        let shard = self.shard;
+        let leader = self.to;
         client.transfer_leader(shard, leader).await?;
         name_containing_shards(&client, &[shard]).await;
         let transferred = serde_json::json!({ "shard": shard, "leader": leader });

@@ -68,7 +68,8 @@ pub(super) async fn start_store(
     environment: Environment,
     layout: ServerLayout,
 ) -> Result<switchboard_store::StoreServer, CommandError> {
-    let (data, node_id) = (config.data.display().to_string(), config.node_id);
+    let data = config.data.display().to_string();
+    let node_id = config.node_id;
     switchboard_store::start_with(config, environment).await.map_err(|error| {
         let command_error =
             start_error("store", format_with_causes(&error), error.is_configuration_error());

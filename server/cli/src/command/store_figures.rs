@@ -53,7 +53,9 @@ pub(super) fn format_rate(rate: Option<&f64>) -> String {
 /// Formats a duration in its two largest units, such as hours and minutes.
 pub(super) fn format_duration(ms: u64) -> String {
     let seconds = ms / 1_000;
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
+    let days = seconds / 86_400;
+    let hours = seconds / 3_600 % 24;
+    let minutes = seconds / 60 % 60;
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds} s"),
         (0, 0, _) => format!("{minutes} min {} s", seconds % 60),

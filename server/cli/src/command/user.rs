@@ -96,7 +96,8 @@ impl UserRevokeArgs {
         let revoked = DeviceRef { user: user.clone(), device: device.unwrap_or(0).into() };
         let result = client.revoke(vec![revoked]).await?.into_iter().next().unwrap_or_default();
         check_result(result.status(), result.revoked_at_ms > 0)?;
-        let (connections, revoked_at_ms) = (result.sessions, result.revoked_at_ms);
+        let connections = result.sessions;
+        let revoked_at_ms = result.revoked_at_ms;
         let revoked = object! { user: format_user(&user), device, connections, revoked_at_ms };
         let row = row![connections, format_time(revoked_at_ms)];
         output.print_row(&revoked, ["connections closed", "tokens refused up to"], row)
@@ -113,7 +114,8 @@ impl UserEraseArgs {
         }
         let result = client.erase(vec![user]).await?.into_iter().next().unwrap_or_default();
         check_result(result.status(), result.devices > 0)?;
-        let (devices, messages) = (result.devices, result.messages);
+        let devices = result.devices;
+        let messages = result.messages;
         let erased = object! { user: name, devices, messages };
         output.print_row(&erased, ["devices deleted", "messages deleted"], row![devices, messages])
     }

@@ -179,7 +179,8 @@ impl ValueCommand {
 }
 
 fn read_input() -> Result<Vec<u8>, CommandError> {
-    let (mut input, mut data) = (std::io::stdin().take(VALUE_BYTES_MAX as u64 + 1), Vec::new());
+    let mut input = std::io::stdin().take(VALUE_BYTES_MAX as u64 + 1);
+    let mut data = Vec::new();
     if input.read_to_end(&mut data).context("cannot read standard input")? > VALUE_BYTES_MAX {
         let message = format!("the value is too large: the limit is {VALUE_BYTES_MAX} bytes");
         return Err(CommandError::usage(message));
@@ -299,7 +300,8 @@ async fn list(
         None => scan_all(&source.scope.store.connect().await?, prefix).await?,
     };
     let rows = values.iter().map(|it| {
-        let (key, expires) = (format_user(&it.key), format_time(it.expires_at_ms));
+        let key = format_user(&it.key);
+        let expires = format_time(it.expires_at_ms);
         (describe_with_kind(&it.key, it), row![key, it.size, it.version, expires, kind_name(it)])
     });
     output.print_list(["key", "bytes", "version", "expires", "kind"], rows)

@@ -77,8 +77,8 @@ impl AttachmentsConfig {
     /// A bucket needs exactly one kind of credentials, with all settings of that kind.
     fn validate_credentials(&self, faults: &mut Faults) {
         let has_url = self.s3_url.is_some();
-        let (has_file, has_identity) =
-            (self.s3_credentials_file.is_some(), self.s3_web_identity_file.is_some());
+        let has_file = self.s3_credentials_file.is_some();
+        let has_identity = self.s3_web_identity_file.is_some();
         let has_key = [
             ("attachments.s3_access_key_id", !self.s3_access_key_id.is_empty()),
             ("attachments.s3_secret_file", self.s3_secret_file.is_some()),

@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn an_early_push_waits_for_its_predecessor_and_holds_up_no_other_event() {
-        let (mut pending, now) = (PendingEvents::default(), Instant::now());
+        let mut pending = PendingEvents::default();
+        let now = Instant::now();
         push(&mut pending, 10, 20);
         push(&mut pending, 30, 40);
         pending.events.push(ConnectionEvent::Revoked { epoch: 7 });
@@ -246,7 +247,8 @@ mod tests {
 
     #[test]
     fn later_pushes_do_not_prolong_the_wait_for_a_lost_one() {
-        let (mut pending, now) = (PendingEvents::default(), Instant::now());
+        let mut pending = PendingEvents::default();
+        let now = Instant::now();
         push(&mut pending, 20, 30);
         let mut early = pending.split_off_early_pushes(10, now).unwrap();
         push(&mut early, 30, 40);

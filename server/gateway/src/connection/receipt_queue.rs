@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn receipts_for_one_device_share_a_batch() {
-        let (mut queue, mut last_id) = (ReceiptQueue::new(3, 8), 0);
+        let mut queue = ReceiptQueue::new(3, 8);
+        let mut last_id = 0;
         for (seq, user) in [(10, "alice"), (20, "carol"), (30, "alice")] {
             let from = Some(DeviceRef { user: user.into(), device: 1 });
             let message = Message { seq, from, ..Message::default() };
@@ -204,7 +205,8 @@ mod tests {
     #[test]
     fn receipts_are_repeated_until_they_are_durable() {
         let now = Instant::now();
-        let (mut queue, mut last_id) = (ReceiptQueue::new(3, 8), 0);
+        let mut queue = ReceiptQueue::new(3, 8);
+        let mut last_id = 0;
         let to = DeviceRef { user: "alice".into(), device: 1 };
         let purpose = ReceiptPurpose::ConfirmRead;
         queue.push(ReceiptBatch::new(&to, State::Read, vec![[1; 16]], 5, purpose));

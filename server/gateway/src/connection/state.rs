@@ -153,7 +153,8 @@ mod tests {
         run(&mut state, None);
         let mut last_id = 0;
         for _ in 0..2 {
-            let (message_id, to_user) = (vec![2; 16].into(), "alice".into());
+            let message_id = vec![2; 16].into();
+            let to_user = "alice".into();
             let send = Send { message_id, to_user, ..Send::default() };
             let sent = receive(&mut state, client_frame::Frame::Send(send));
             let [ConversationAction::RouteSends(sends)] = &sent[..] else { panic!("{sent:?}") };

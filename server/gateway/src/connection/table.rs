@@ -166,7 +166,8 @@ pub(crate) async fn close_overdue_connections(table: Arc<ConnectionTable>, keepa
     let timeout = keepalive * IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE / 10;
     loop {
         sleep(keepalive / 10).await;
-        let (now, unix_ms) = (table.coarse_now(), unix_ms());
+        let now = table.coarse_now();
+        let unix_ms = unix_ms();
         table.for_each(|connection| {
             if connection.idle_time(now) >= timeout {
                 connection.send_event(ConnectionEvent::close(CloseReason::DeviceGone));

@@ -51,7 +51,8 @@ impl ConnectionTask {
                 return handle.send_input(build_response_input(id, Response::Error(error)));
             }
         };
-        let (gateway, may_reset) = (self.gateway().clone(), self.registration.may_reset);
+        let gateway = self.gateway().clone();
+        let may_reset = self.registration.may_reset;
         let is_backlog =
             handle.is_busy() && lane == Lane::HOME && !matches!(request, Request::File(_));
         spawn(async move {
@@ -80,9 +81,12 @@ impl ConnectionTask {
         request: &Request,
         lane: Lane,
     ) -> Result<OwnedSemaphorePermit, Duration> {
-        let (store, limits) = (&self.gateway().store, &self.gateway().user_limits);
-        let (device @ (user, _), now) = (self.handle().user_and_device(), now());
-        let (files, is_file) = (&self.gateway().files, matches!(request, Request::File(_)));
+        let store = &self.gateway().store;
+        let limits = &self.gateway().user_limits;
+        let device @ (user, _) = self.handle().user_and_device();
+        let now = now();
+        let files = &self.gateway().files;
+        let is_file = matches!(request, Request::File(_));
         let (permit, is_busy) = match is_file {
             true => (files.acquire_permit(lane), files.is_busy(lane)),
             false => {

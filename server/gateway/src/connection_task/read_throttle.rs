@@ -118,7 +118,8 @@ impl ReadThrottle {
             self.bytes_read = bytes_read;
         }
         if self.is_due() {
-            let (units, now) = (std::mem::take(&mut self.work_bytes) / WORK_UNIT_BYTES, now());
+            let units = std::mem::take(&mut self.work_bytes) / WORK_UNIT_BYTES;
+            let now = now();
             self.paused_until = limits.count_work(user, units, now).map(|it| Box::new(now + it));
         }
         self.paused_until.take_if(|until| **until <= now());
@@ -154,7 +155,8 @@ mod tests {
 
     #[test]
     fn an_upload_of_20_mb_does_not_hold_back_the_texts_of_its_user() {
-        let (limits, mut throttle) = (UserLimits::new(&<_>::default()), ReadThrottle::default());
+        let limits = UserLimits::new(&<_>::default());
+        let mut throttle = ReadThrottle::default();
         let chunk = FileRequest {
             operation: Operation::Write.into(),
             data: vec![0; 100_000].into(),

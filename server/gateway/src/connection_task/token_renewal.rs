@@ -33,7 +33,8 @@ impl ConnectionTask {
             return self.answer_renewal(Some(error));
         }
         self.is_renewing_token = true;
-        let (gateway, handle) = (self.gateway().clone(), self.handle().clone());
+        let gateway = self.gateway().clone();
+        let handle = self.handle().clone();
         spawn(async move {
             let DeviceRef { user, device } = handle.device_ref();
             let hello = Hello { user, device, token, ..Hello::default() };

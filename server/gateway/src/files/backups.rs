@@ -67,7 +67,8 @@ impl FileService {
         if version != request.version {
             return Err(Outcome::Conflict.into());
         }
-        let (added, mut missing) = (new.parts_not_in(&old, user), Vec::new());
+        let added = new.parts_not_in(&old, user);
+        let mut missing = Vec::new();
         for batch in added.chunks(FILE_RECORDS_PER_CALL_MAX) {
             let sizes = self.records.sizes(batch).await?;
             missing

@@ -65,7 +65,8 @@ impl HeldPacks {
         count: u32,
         data: &[u8],
     ) -> Result<HoldOutcome, FileRequestError> {
-        let (mut packs, head) = (self.packs.lock(), head_of(index));
+        let mut packs = self.packs.lock();
+        let head = head_of(index);
         let position = packs.iter().position(|it| it.head == head && it.name == *name);
         if position.is_none() && !has_room(&packs, name) {
             packs.retain(|it| !it.is_left_behind(name, head));
@@ -77,7 +78,9 @@ impl HeldPacks {
                     packs.iter().any(|it| it.is_complete && it.name.owner == name.owner);
                 return Ok(if is_writing { HoldOutcome::Wait } else { HoldOutcome::NoRoom });
             }
-            let (name, chunks, changed_at) = (name.clone(), BTreeMap::new(), Instant::now());
+            let name = name.clone();
+            let chunks = BTreeMap::new();
+            let changed_at = Instant::now();
             packs.push(HeldPack { name, head, chunks, is_complete: false, changed_at });
         }
         let pack = &mut packs[position];
@@ -197,8 +200,8 @@ mod tests {
 
     #[test]
     fn the_chunks_of_a_joined_pack_take_no_memory_of_their_own() {
-        let (held, name) =
-            (HeldPacks::default(), FileName::new("alice".into(), &[1; 16], false).unwrap());
+        let held = HeldPacks::default();
+        let name = FileName::new("alice".into(), &[1; 16], false).unwrap();
         held.hold(&name, 17, 18, b"last").unwrap();
         let Ok(HoldOutcome::Complete(before)) = held.hold(&name, 16, 18, b"first") else {
             panic!("the pack is not complete");

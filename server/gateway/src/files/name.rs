@@ -30,7 +30,8 @@ impl FileName {
 
     /// `GROUP/KIND-OWNER-ID`. The 256 groups keep each listing short.
     pub(super) fn folder(&self) -> String {
-        let (owner, id) = (format_hex(&self.owner), format_hex(&self.id));
+        let owner = format_hex(&self.owner);
+        let id = format_hex(&self.id);
         format!("{}/{}-{owner}-{id}", &id[..2], self.kind())
     }
 

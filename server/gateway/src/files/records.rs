@@ -60,7 +60,8 @@ impl FileRecords {
         self.client.write_value(reservation.with_ttl(FILE_RESERVATION_LIFE)).await?;
         let prefix = Some(ValueRef { key: Bytes::new(), ..name.record() });
         let limit = FILE_RECORDS_PER_CALL_MAX as u32;
-        let (mut request, mut used) = (ScanValuesRequest { prefix, limit, ..<_>::default() }, 0);
+        let mut request = ScanValuesRequest { prefix, limit, ..<_>::default() };
+        let mut used = 0;
         loop {
             let page = self.client.scan_values(request.clone()).await?;
             used = page.values.iter().map(quota_of).fold(used, u64::saturating_add);

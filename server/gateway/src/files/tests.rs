@@ -55,7 +55,8 @@ impl TestCluster {
             match message.content.unwrap() {
                 Content::Manifest(_) => {}
                 Content::Part(it) => {
-                    let (at, generation) = (LogId::new(it.term, it.index), it.generation as u8);
+                    let at = LogId::new(it.term, it.index);
+                    let generation = it.generation as u8;
                     backup.begin_part(&Part { group: it.group, at, generation }).unwrap();
                 }
                 Content::Chunk(chunk) => backup.write_part(&chunk).unwrap(),
@@ -88,7 +89,8 @@ impl TestCluster {
     }
 
     async fn delete(&self, name: &FileName) {
-        let (operation, id) = (Operation::Delete.into(), name.id.to_vec().into());
+        let operation = Operation::Delete.into();
+        let id = name.id.to_vec().into();
         let request = FileRequest { operation, id, ..<_>::default() };
         self.files.answer(name.owner.clone(), request).await.unwrap();
     }
@@ -145,7 +147,8 @@ async fn a_restored_copy_deletes_nothing_until_it_claims_the_storage() {
     for is_marked in [false, true] {
         let root = tempfile::tempdir().unwrap();
         let live = TestCluster::start(root.path(), "live").await;
-        let (old, part) = (live.upload(1).await, live.replace_part(2).await);
+        let old = live.upload(1).await;
+        let part = live.replace_part(2).await;
         if is_marked {
             live.files.sweep().await.unwrap();
         }
@@ -173,7 +176,8 @@ async fn a_restored_copy_deletes_nothing_until_it_claims_the_storage() {
 async fn chunks_stay_until_the_last_backup_that_refers_to_them_is_old() {
     let root = tempfile::tempdir().unwrap();
     let cluster = TestCluster::start(root.path(), "store").await;
-    let (deleted, erased) = (cluster.upload(1).await, cluster.upload(2).await);
+    let deleted = cluster.upload(1).await;
+    let erased = cluster.upload(2).await;
     let part = cluster.replace_part(3).await;
     cluster.write(note_backup()).await;
     cluster.delete(&deleted).await;

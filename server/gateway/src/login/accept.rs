@@ -275,7 +275,8 @@ async fn handle_websocket_connection(
     mut client: ClientAddress,
     hello_deadline: Instant,
 ) {
-    let (config, peer) = (&login.gateway.config, client.ip);
+    let config = &login.gateway.config;
+    let peer = client.ip;
     let mut address = peer;
     let upgrading = async {
         let (reader, writer) = split(&mut stream);

@@ -81,7 +81,8 @@ impl LoginQueue {
 
     /// Admits the logins whose turn has come. Those that have stopped waiting take no turn.
     pub(super) fn release(&mut self, budget_per_s: u32, now: Instant) {
-        let (limiter, interval) = (&mut self.limiter, login_interval(budget_per_s));
+        let limiter = &mut self.limiter;
+        let interval = login_interval(budget_per_s);
         while let Some(turn) = self.waiting.pop_front_if(|turn| {
             turn.is_closed() || limiter.check(interval, LOGIN_BURST, now).is_ok()
         }) {
@@ -104,7 +105,9 @@ mod tests {
         let start = Instant::now();
         let mut queue = LoginQueue::new(start);
         let mut arrivals = VecDeque::from(vec![Duration::ZERO; devices]);
-        let (mut waiting, mut logins, mut refusals) = (VecDeque::new(), Vec::new(), 0);
+        let mut waiting = VecDeque::new();
+        let mut logins = Vec::new();
+        let mut refusals = 0;
         for time in (0..).map(|step| LOGIN_RELEASE_INTERVAL * step) {
             while arrivals.pop_front_if(|at| *at <= time).is_some() {
                 match queue.admit(budget_at(time), start + time, 0.5) {

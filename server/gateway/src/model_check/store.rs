@@ -39,7 +39,8 @@ impl ModelStore {
             let options = ShardOptions::default();
             Shard::open(log.clone(), files.clone(), dir, group, options).expect("an open shard")
         };
-        let (shard, meta) = (open(SHARD_GROUP), open(META_GROUP));
+        let shard = open(SHARD_GROUP);
+        let meta = open(META_GROUP);
         let mut store = Self { log, shard, meta, last_index: [0, 0], log_time_ms: 1_000_000 };
         let cluster = InitCluster { cluster_id: [1; 16], shards: 1, generation: 0 };
         store.commit_to_meta(&Command::InitCluster(cluster));

@@ -373,7 +373,8 @@ impl RequestQueue for RouteQueue {
         if !self.direct_receipts.is_empty() || !self.answers.is_empty() {
             return Some(request);
         }
-        let (mut items, mut bytes) = (0, 0);
+        let mut items = 0;
+        let mut bytes = 0;
         while let Some(is_backlog) = self.is_backlog_next()
             && let list = if is_backlog { &mut self.backlog } else { &mut self.waiting }
             && let Some(next) = list.pop_front_if(|next| {

@@ -174,7 +174,8 @@ pub(crate) fn handle_request(
     }
     for replaced in request.replaced {
         if let Some(connection) = connections.get(replaced.connection_id) {
-            let (epoch, is_successor_gone) = (replaced.epoch, replaced.gone);
+            let epoch = replaced.epoch;
+            let is_successor_gone = replaced.gone;
             connection.send_event(ConnectionEvent::Replaced { epoch, is_successor_gone });
         }
     }

@@ -57,7 +57,8 @@ impl DrainServer {
             ));
         }
         let (progress, responses) = mpsc::channel(1);
-        let (connections, state) = (self.connections.clone(), self.state.clone());
+        let connections = self.connections.clone();
+        let state = self.state.clone();
         spawn(async move { drain(&connections, &state, rate_per_s, &progress).await });
         Ok(ReceiverStream::new(responses))
     }

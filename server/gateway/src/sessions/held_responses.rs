@@ -62,7 +62,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn successes_wait_for_a_bounded_time_and_keep_their_order() {
-        let (mut held, start) = (HeldResponses::default(), Instant::now());
+        let mut held = HeldResponses::default();
+        let start = Instant::now();
         assert!(held.push(response(1, ItemStatus::Ok)));
         tokio::time::sleep(DELIVER_RESPONSE_DELAY_MAX / 2).await;
         assert!(held.push(response(2, ItemStatus::Ok)));

@@ -18,7 +18,8 @@ pub(crate) fn find_redirect(client: &Client, user: &[u8]) -> Option<CloseReason>
 
 /// Redirects connected devices after each change of the other cells.
 pub(crate) async fn run(client: Client, connections: Arc<ConnectionTable>) {
-    let (mut maps, mut cells) = (client.watch_shard_map(), Vec::new());
+    let mut maps = client.watch_shard_map();
+    let mut cells = Vec::new();
     loop {
         match maps.wait_for(|map| map.as_ref().is_some_and(|it| it.other_cells != cells)).await {
             Ok(map) => cells = map.iter().flat_map(|it| it.other_cells.clone()).collect(),

@@ -113,7 +113,8 @@ impl Reconciler {
         let shards = (0..).zip(self.cursors.iter_mut().map(std::mem::take)).map(shard).collect();
         let request = SessionChangesRequest { gateway_id, incarnation, shard_count, shards };
         // For each shard with missing changes, the log index at which they end.
-        let (mut gaps, mut changes) = (vec![Some(0); self.cursors.len()], 0);
+        let mut gaps = vec![Some(0); self.cursors.len()];
+        let mut changes = 0;
         for shard in client.session_changes(request).await.shards {
             let Some(cursor) = self.cursors.get_mut(shard.shard as usize) else { continue };
             *cursor = shard.cursor;
@@ -144,7 +145,8 @@ impl Reconciler {
         let open = doubts.keys().filter_map(|id| self.connections.get(*id));
         let mut lanes = self.tails.client.by_lane(open, |connection| connection.user());
         let home = lanes.remove(&Lane::HOME).unwrap_or_default();
-        let (mut mailboxes, mut unanswered) = (home.len(), 0);
+        let mut mailboxes = home.len();
+        let mut unanswered = 0;
         self.other_cells.retain(|_, task| !task.is_finished());
         // Shards of other cells have no cursor, so the next run puts these connections in doubt
         // again.
@@ -164,8 +166,8 @@ impl Reconciler {
             for connection in batch {
                 let result = results.next().filter(|it| it.status() == ItemStatus::Ok);
                 let is_answered = result.is_some();
-                let (result, log_index) =
-                    (result.unwrap_or_default(), doubts[&connection.connection_id]);
+                let result = result.unwrap_or_default();
+                let log_index = doubts[&connection.connection_id];
                 let has_session = result.epoch != 0 && result.epoch == connection.epoch();
                 let is_stale = has_session && result.log_index < log_index;
                 // An index of 0 means that the shard's leader has not answered.

@@ -74,7 +74,8 @@ pub(crate) struct ChatReports {
 
 impl ChatReports {
     pub(crate) fn start(chats: Arc<ChatStreams>, stop: &CancellationToken) -> Arc<Self> {
-        let (missing, connecting) = (chats.clone(), chats.clone());
+        let missing = chats.clone();
+        let connecting = chats.clone();
         Arc::new(Self {
             chats,
             reported_waits: Mutex::default(),
@@ -102,7 +103,8 @@ impl ChatReports {
         if !self.chats.wants_connection_reports() {
             return;
         }
-        let (at_ms, mut reported) = (unix_ms(), self.reported_waits.lock());
+        let at_ms = unix_ms();
+        let mut reported = self.reported_waits.lock();
         if reported.len() >= REPORTS_QUEUED_MAX {
             reported.clear();
         }

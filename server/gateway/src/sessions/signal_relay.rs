@@ -60,7 +60,8 @@ impl SignalRelay {
         metrics: Arc<GatewayMetrics>,
         stop: CancellationToken,
     ) -> Self {
-        let (locating, counting) = (client.clone(), metrics.clone());
+        let locating = client.clone();
+        let counting = metrics.clone();
         let queues = PerLane::new(move |_| {
             let (queue, signals) = mpsc::channel(SIGNALS_QUEUED_MAX);
             let router = SignalRouter {
@@ -188,7 +189,8 @@ async fn forward_signals(
 ) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, SIGNALS_BATCH_MAX).await > 0 {
-        let (count, signals) = (batch.len(), std::mem::take(&mut batch));
+        let count = batch.len();
+        let signals = std::mem::take(&mut batch);
         let request = DeliverRequest { id: 1, signals, ..DeliverRequest::default() };
         if let Err(status) = peer.send(request).await {
             metrics.signals_dropped.increment(count as u64);

@@ -67,7 +67,8 @@ impl AuthService {
     pub(super) fn new(url: Uri, user_claim: Option<String>, http: Arc<HttpClient>) -> Self {
         let in_flight = Semaphore::new(AUTH_REQUESTS_IN_FLIGHT_MAX);
         let throttle = LogThrottle::new(AUTH_WARNING_INTERVAL);
-        let (failure, answers) = (Mutex::default(), GrantCache::new());
+        let failure = Mutex::default();
+        let answers = GrantCache::new();
         Self { url, http, user_claim, failure, in_flight, answers, throttle }
     }
 

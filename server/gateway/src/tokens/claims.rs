@@ -170,7 +170,8 @@ impl Claims {
     fn check_times(&self, unix_ms: u64) -> Result<TokenGrant, TokenRefusal> {
         let time_ms = |name| self.number(name).map(|seconds| seconds.map(to_ms));
         let expires_at_ms = time_ms("exp")?.ok_or(TokenRefusal::NoExpiry)?;
-        let (issued_at_ms, latest_ms) = (time_ms("iat")?, unix_ms + skew_ms());
+        let issued_at_ms = time_ms("iat")?;
+        let latest_ms = unix_ms + skew_ms();
         // The store forgets an erased user after `TOKEN_LIFE_MAX_MS`, so no token may live longer.
         let life_ms =
             expires_at_ms.saturating_sub(issued_at_ms.unwrap_or(latest_ms).min(latest_ms));

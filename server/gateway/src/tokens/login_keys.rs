@@ -100,7 +100,8 @@ impl KeySource {
     fn read_at_start(&self) -> Result<Vec<VerificationKey>, LoginKeyError> {
         match (self, self.read()?) {
             (Self::File(path), keys) if keys.is_empty() => {
-                let (path, source) = (path.clone(), LoginKeyFault::Unsupported);
+                let path = path.clone();
+                let source = LoginKeyFault::Unsupported;
                 Err(LoginKeyError::Keys { key: "auth_keys", path, source })
             }
             (_, keys) => Ok(keys),
@@ -211,7 +212,9 @@ impl LoginKeys {
         if let Some(checked) = ring.check_cached(hello, unix_ms()) {
             return checked;
         }
-        let (ring, hello, expected) = (ring.clone(), hello.clone(), self.expected.clone());
+        let ring = ring.clone();
+        let hello = hello.clone();
+        let expected = self.expected.clone();
         self.signature_threads.run(move || ring.check_uncached(&hello, &expected, unix_ms())).await
     }
 

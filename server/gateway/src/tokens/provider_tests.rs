@@ -93,7 +93,8 @@ impl Provider {
 
     /// Publishes the keys of the issuer at `path`, and returns its name.
     fn publish(&self, path: &str, keys: &[Value]) -> String {
-        let (issuer, base) = (format!("{}{path}", self.url), path.trim_end_matches('/'));
+        let issuer = format!("{}{path}", self.url);
+        let base = path.trim_end_matches('/');
         let discovery = json!({ "issuer": issuer, "jwks_uri": format!("{}{base}/k", self.url) });
         self.documents.lock().extend([
             (format!("{base}/.well-known/openid-configuration"), discovery),
@@ -145,7 +146,8 @@ async fn all_curves_and_hashes_are_accepted() {
         let key = EcdsaKeyPair::generate(parameters).unwrap();
         let coordinates = &key.public_key().as_ref()[1..];
         let (x, y) = coordinates.split_at(coordinates.len() / 2);
-        let (x, y) = (URL_SAFE_NO_PAD.encode([&[0], x].concat()), URL_SAFE_NO_PAD.encode(y));
+        let x = URL_SAFE_NO_PAD.encode([&[0], x].concat());
+        let y = URL_SAFE_NO_PAD.encode(y);
         let jwk = json!({ "kty": "EC", "crv": curve, "x": x, "y": y }).to_string();
         let der = AsDer::<PublicKeyX509Der<'_>>::as_der(key.public_key()).unwrap();
         let sign = |text: &[u8]| key.sign(&SystemRandom::new(), text).unwrap().as_ref().to_vec();
@@ -273,7 +275,8 @@ async fn a_new_token_with_whole_seconds_may_be_replaced_after_a_revocation() {
 
 #[tokio::test]
 async fn a_discovered_key_signs_only_for_its_own_issuer() {
-    let (provider, keys) = (Provider::start().await, [RsaKey::new(), RsaKey::new()]);
+    let provider = Provider::start().await;
+    let keys = [RsaKey::new(), RsaKey::new()];
     let one = provider.publish("/one", &[keys[0].jwk(&json!({}))]);
     let two = provider.publish("/two/", &[keys[1].jwk(&json!({}))]);
     let checker = checker_with_settings(&format!("auth_issuer = ['{one}/', '{two}']"));
@@ -286,7 +289,8 @@ async fn a_discovered_key_signs_only_for_its_own_issuer() {
 
 #[tokio::test]
 async fn a_key_set_without_a_usable_key_removes_the_last_one() {
-    let (provider, key) = (Provider::start().await, RsaKey::new());
+    let provider = Provider::start().await;
+    let key = RsaKey::new();
     for rest in [vec![], vec![key.jwk(&json!({ "use": "enc", "alg": "RSA-OAEP" }))]] {
         let issuer = provider.publish("", &[key.jwk(&json!({}))]);
         let checker = checker_with_settings(&format!("auth_issuer = '{issuer}'"));
@@ -303,8 +307,10 @@ async fn a_key_set_without_a_usable_key_removes_the_last_one() {
 
 #[tokio::test]
 async fn a_permanent_problem_with_keys_is_an_alarm_until_it_is_corrected() {
-    let (provider, key) = (Provider::start().await, RsaKey::new());
-    let (issuer, path) = (&provider.url, "/.well-known/openid-configuration");
+    let provider = Provider::start().await;
+    let key = RsaKey::new();
+    let issuer = &provider.url;
+    let path = "/.well-known/openid-configuration";
     let token = key.token("RS256", &json!({ "iss": issuer }));
     for (document, cause) in [
         (None, "answers 404"),
@@ -333,7 +339,9 @@ async fn the_recipes_of_the_manual_work() {
     let between = |text: &str, start: &str, end: &str| {
         Some(text.split_once(start)?.1.split_once(end)?.0.to_owned())
     };
-    let (provider, key, mut names) = (Provider::start().await, RsaKey::new(), Vec::new());
+    let provider = Provider::start().await;
+    let key = RsaKey::new();
+    let mut names = Vec::new();
     for recipe in page.split("\n### ").skip(1) {
         // Each host becomes a path of the provider on this machine.
         let recipe = recipe.replace("https://", &format!("{}/", provider.url));

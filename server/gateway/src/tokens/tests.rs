@@ -261,7 +261,8 @@ impl KeyServer {
     async fn start(keys: Value) -> Self {
         let served = Arc::new(Mutex::new(Some(keys)));
         let requests = Arc::new(AtomicUsize::new(0));
-        let (current, counted) = (served.clone(), requests.clone());
+        let current = served.clone();
+        let counted = requests.clone();
         let url = serve(Router::new().fallback(move || {
             counted.fetch_add(1, Ordering::Relaxed);
             let keys = current.lock().clone();

@@ -49,7 +49,8 @@ pub(super) enum KeyMaterial {
 
 impl KeyMaterial {
     pub(super) fn rsa(modulus: &[u8], exponent: &[u8]) -> Option<Self> {
-        let (modulus, exponent) = (trim_zeros(modulus).to_vec(), trim_zeros(exponent).to_vec());
+        let modulus = trim_zeros(modulus).to_vec();
+        let exponent = trim_zeros(exponent).to_vec();
         RSA_BYTES.contains(&modulus.len()).then_some(Self::Rsa { modulus, exponent })
     }
 

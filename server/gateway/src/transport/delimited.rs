@@ -148,7 +148,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
     /// Ends the stream, and discards what the device still sends.
     pub(super) async fn shutdown(&mut self) -> Result<(), SocketError> {
         self.stream.shutdown().await?;
-        let (mut read, mut discarded) = (BytesMut::new(), 0);
+        let mut read = BytesMut::new();
+        let mut discarded = 0;
         while discarded < CLOSE_DISCARDED_BYTES_MAX {
             read.clear();
             match poll_fn(|cx| poll_read_into(&mut self.stream, &mut read, cx)).await? {

@@ -52,7 +52,8 @@ pub(crate) async fn read_proxy_header(stream: &mut TcpStream) -> io::Result<Opti
     let mut read = Vec::new();
     let mut chunk = [0; CHUNK_BYTES];
     loop {
-        let (start, received) = (read.len(), stream.peek(&mut chunk).await?);
+        let start = read.len();
+        let received = stream.peek(&mut chunk).await?;
         read.extend_from_slice(&chunk[..received]);
         let (header, length) = match ConnectionStart::parse(&read) {
             ConnectionStart::Header { header, length } => (Some(header), length),

@@ -118,7 +118,8 @@ mod tests {
     fn reset_key_of(name: &str, private_key: &str) -> StatelessResetKey {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, private_key).unwrap();
-        let (name, tls_key) = (Some(name.to_owned()), Some(file.path().to_owned()));
+        let name = Some(name.to_owned());
+        let tls_key = Some(file.path().to_owned());
         StatelessResetKey::of_gateway(&GatewayConfig { name, tls_key, ..Default::default() })
             .unwrap()
     }
@@ -139,7 +140,8 @@ mod tests {
             let keepalive = Duration::from_secs(30);
             bind(gateway_config.clone(), reset_key_of("a", "key"), loopback, keepalive).unwrap()
         };
-        let (crashed, restarted) = (start(), start());
+        let crashed = start();
+        let restarted = start();
         // The port outlives the crash: it is passed from one endpoint to the other.
         let port = UdpSocket::bind(loopback).unwrap();
         crashed.rebind(port.try_clone().unwrap()).unwrap();

@@ -122,7 +122,8 @@ impl UserAccount {
         let recent = &self.recent_recipients;
         let recipient = demand.recipient.as_ref().map(|it| (recent.hasher().hash_one(it), it));
         let recipient = recipient.filter(|(hash, _)| !recent.contains(hash));
-        let (mut amounts, mut paid_at) = (demand.amounts, self.paid_at);
+        let mut amounts = demand.amounts;
+        let mut paid_at = self.paid_at;
         amounts[NEW_RECIPIENTS] = recipient.is_some().into();
         for (budget, amount) in amounts.into_iter().enumerate().filter(|(_, it)| *it > 0) {
             // A demand that exceeds the whole budget is admitted once the budget is full.

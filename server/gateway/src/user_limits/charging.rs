@@ -77,7 +77,8 @@ async fn send_in_lane(limits: &UserLimits, client: &Client, mut items: Vec<Item>
         // A store before format 5 rejects the call. Each gateway then limits users by itself.
         let mut results = client.charge(batch.clone()).await.unwrap_or_default().into_iter();
         for Item { user, recipients, .. } in batch {
-            let (result, now) = (results.next(), now());
+            let result = results.next();
+            let now = now();
             limits.with_account(&user, now, |account| match result {
                 Some(budgets) if budgets.status() == ItemStatus::Ok => {
                     account.end_charge(Vec::new());
@@ -115,7 +116,8 @@ impl UserLimits {
         items_min: usize,
         now: Instant,
     ) -> (Vec<Item>, u32) {
-        let (mut items, first) = (Vec::new(), round.next_stripe);
+        let mut items = Vec::new();
+        let first = round.next_stripe;
         while items.len() < items_min
             && let Some(stripe) = self.stripes.get(round.next_stripe)
         {

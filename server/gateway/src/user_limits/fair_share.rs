@@ -106,7 +106,8 @@ mod tests {
 
     /// Returns the units per second of one of `users` heavy users.
     fn heavy_rate(users: u32, is_contended: bool) -> f64 {
-        let (share, start) = (FairShare::new(1, 2), Instant::now());
+        let share = FairShare::new(1, 2);
+        let start = Instant::now();
         let mut load = Workload::new(start);
         share.count(&mut load, WORK_BURST, 1, start);
         assert_eq!(load.pause(start), None, "a burst is free");

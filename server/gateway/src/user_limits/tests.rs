@@ -16,7 +16,8 @@ fn limits_with(change: impl FnOnce(&mut GatewayConfig)) -> (UserLimits, Instant)
 }
 
 fn message(to: &str, bytes: usize) -> Demand {
-    let (to_user, body) = (to.to_owned().into(), vec![0; bytes].into());
+    let to_user = to.to_owned().into();
+    let body = vec![0; bytes].into();
     Demand::of_frame(ChargedFrame::Send(&Send { to_user, body, ..Send::default() }))
 }
 

@@ -40,7 +40,8 @@ async fn log_in(gateway: &TestGateway, user: &str) -> RawDevice {
 }
 
 async fn send(device: &mut RawDevice, n: u8, to: &str) {
-    let (message_id, body) = (vec![n; 16].into(), vec![n].into());
+    let message_id = vec![n; 16].into();
+    let body = vec![n].into();
     let send = Send { message_id, to_user: to.to_owned().into(), body, ..Send::default() };
     device.write_frame(client_frame::Frame::Send(send)).await;
 }
@@ -128,7 +129,8 @@ async fn pushed_and_unpushed_messages_arrive_after_the_gateway_has_got_another_i
     let alice = TestDevice::start("alice", vec![gateway.tcp_address()]);
     alice.send_text("bob", "pushed");
     assert_eq!(bob.next_message().await.body, "pushed");
-    let (message_id, body) = (vec![1; 16].into(), "found".into());
+    let message_id = vec![1; 16].into();
+    let body = "found".into();
     store.shared.enqueue(vec![enqueue_request::Item {
         from: to.clone(),
         to,

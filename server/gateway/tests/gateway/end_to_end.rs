@@ -133,7 +133,8 @@ async fn no_message_is_lost_repeated_or_reordered_when_connections_break() {
     let mut bob = TestDevice::start("bob", gateways);
     let ids: Vec<[u8; 16]> =
         (0..MESSAGES).map(|n| alice.send_text("bob", &n.to_string())).collect();
-    let (mut seen, mut delivered) = (Vec::new(), HashSet::new());
+    let mut seen = Vec::new();
+    let mut delivered = HashSet::new();
     with_timeout("all messages and receipts", async {
         while seen.len() < MESSAGES || delivered.len() < MESSAGES {
             tokio::select! {

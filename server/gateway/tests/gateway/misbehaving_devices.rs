@@ -136,7 +136,8 @@ async fn connections_from_one_address_are_limited() {
     config.limit_loopback = true;
     let second = crate::support::start_gateway(config).await;
     let address = second.listener_address("gateway-tcp");
-    let (mut open, mut refused) = (Vec::new(), 0);
+    let mut open = Vec::new();
+    let mut refused = 0;
     for n in 0..2_000_u32 {
         let mut raw =
             RawDevice::from_stream(tokio::net::TcpStream::connect(address).await.unwrap());

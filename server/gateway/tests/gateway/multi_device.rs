@@ -32,9 +32,10 @@ async fn receive_messages_until(device: &mut TestDevice, text: &str) -> Vec<Inco
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_reaches_every_device_of_both_users_and_each_recipient_sends_a_receipt() {
     let cluster = TestCluster::start().await;
-    let (mut alice1, mut alice2) =
-        (start_device("alice", 1, &cluster), start_device("alice", 2, &cluster));
-    let (mut bob1, mut bob2) = (start_device("bob", 1, &cluster), start_device("bob", 7, &cluster));
+    let mut alice1 = start_device("alice", 1, &cluster);
+    let mut alice2 = start_device("alice", 2, &cluster);
+    let mut bob1 = start_device("bob", 1, &cluster);
+    let mut bob2 = start_device("bob", 7, &cluster);
     wait_until_all_online(&mut [&mut alice1, &mut alice2, &mut bob1, &mut bob2]).await;
 
     let ids = [new_message_id(), new_message_id()];
@@ -81,8 +82,8 @@ async fn a_message_reaches_every_device_of_both_users_and_each_recipient_sends_a
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_wait_for_an_offline_device_and_never_reach_the_sending_one() {
     let cluster = TestCluster::start().await;
-    let (mut alice1, mut alice2) =
-        (start_device("alice", 1, &cluster), start_device("alice", 2, &cluster));
+    let mut alice1 = start_device("alice", 1, &cluster);
+    let mut alice2 = start_device("alice", 2, &cluster);
     wait_until_all_online(&mut [&mut alice1, &mut alice2]).await;
     alice2.device.go_offline(switchboard_device::Offline::Goodbye).await;
     for n in 0..100 {
@@ -132,7 +133,8 @@ async fn a_device_with_a_full_mailbox_does_not_block_the_others() {
     })
     .await;
     let mut alice = start_device("alice", 1, &cluster);
-    let (mut bob1, mut bob2) = (start_device("bob", 1, &cluster), start_device("bob", 2, &cluster));
+    let mut bob1 = start_device("bob", 1, &cluster);
+    let mut bob2 = start_device("bob", 2, &cluster);
     wait_until_all_online(&mut [&mut alice, &mut bob1, &mut bob2]).await;
     bob2.device.go_offline(switchboard_device::Offline::Drop).await;
     for n in 0..3 * MESSAGES_MAX {

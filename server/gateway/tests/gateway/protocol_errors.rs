@@ -358,7 +358,8 @@ async fn sends_beyond_the_rate_limit_are_refused_and_keep_their_order() {
     for n in 0..20_u8 {
         flood.write_frame(send(&[n; 16], "bob", 1)).await;
     }
-    let (mut accepted, mut limited) = (Vec::new(), Vec::new());
+    let mut accepted = Vec::new();
+    let mut limited = Vec::new();
     while accepted.len() + limited.len() < 20 {
         match flood.next_frame().await {
             Some(Frame::Accepted(answer)) => accepted.push(answer.message_id[0]),

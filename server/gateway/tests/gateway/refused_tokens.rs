@@ -34,7 +34,8 @@ async fn each_refused_token_is_explained_to_the_device_and_counted() {
     };
     let with_header = |header| format!("{header}.{}", sign(&valid).split_once('.').unwrap().1);
     // {"alg":"none"} and {"alg":"RS256"}
-    let (none, rs256) = ("eyJhbGciOiJub25lIn0", "eyJhbGciOiJSUzI1NiJ9");
+    let none = "eyJhbGciOiJub25lIn0";
+    let rs256 = "eyJhbGciOiJSUzI1NiJ9";
     for (token, code, reason, explanation) in [
         (with_header(none), Code::Unauthenticated, "unsigned", "`none`"),
         (with_header(rs256), Code::Unauthenticated, "algorithm", "no key for the token's `alg`"),

@@ -107,7 +107,8 @@ async fn open_messenger(
 ) -> (Messenger, mpsc::Receiver<Update>) {
     let options = DeviceOptions::new(user, 1, vec![gateway.tcp_address()]);
     let device = Device::start(DeviceOptions { manual_ack: true, ..options });
-    let (path, key) = (data.path().join(user), DatabaseKey::create());
+    let path = data.path().join(user);
+    let key = DatabaseKey::create();
     let (messenger, mut updates) = Messenger::open(user, 1, &path, &key, device).await.unwrap();
     wait_for(&mut updates, |event| *event == MessengerEvent::Linked).await;
     (messenger, updates)
@@ -127,7 +128,8 @@ async fn wait_for(
 
 #[tokio::test]
 async fn messengers_on_two_gateways_see_typing_and_presence() {
-    let (cluster, data) = (TestCluster::start().await, tempfile::tempdir().unwrap());
+    let cluster = TestCluster::start().await;
+    let data = tempfile::tempdir().unwrap();
     let second = start_gateway_named(cluster.store_address, "gateway-2").await;
     let (alice, mut alice_updates) = open_messenger(&cluster.gateway, "alice", &data).await;
     let (bob, mut bob_updates) = open_messenger(&second, "bob", &data).await;

@@ -191,7 +191,8 @@ async fn a_new_certificate_needs_no_restart_and_closes_no_connection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn devices_reject_a_gateway_with_an_untrusted_certificate() {
-    let (certificates, others) = (Certificates::new(), Certificates::new());
+    let certificates = Certificates::new();
+    let others = Certificates::new();
     let cluster = TestCluster::start_with(|config| certificates.configure(config)).await;
     for scheme in ["tls", "wss", "quic"] {
         let address = cluster.gateway.secure_address(scheme);

@@ -85,8 +85,8 @@ impl AbuseActivity {
         let victim = || users.victim(seed as usize);
         let ask = |request| Frame::KeyRequest(KeyRequest { id: number, request: Some(request) });
         let send = |to_user, to_device| {
-            let (body, ttl_ms) =
-                (filler(self.amount(Budget::MessageBytes)), users.ttl.as_millis() as u64);
+            let body = filler(self.amount(Budget::MessageBytes));
+            let ttl_ms = users.ttl.as_millis() as u64;
             Frame::Send(Send {
                 message_id: id(0),
                 to_user,

@@ -93,8 +93,8 @@ impl Friends {
         let interval = Duration::from_secs(1) / rate;
         let schedule = CallSchedule::open_loop(Instant::now(), end, interval);
         while let Some(call) = schedule.next().await.filter(|call| call.due + interval <= end) {
-            let (round, pair) =
-                (call.number as usize / users.victims, call.number as usize % users.victims);
+            let round = call.number as usize / users.victims;
+            let pair = call.number as usize % users.victims;
             let (sender, to_user) = match &self.pairs[pair] {
                 (_, Some(victim)) if round % 2 == 1 => (victim, users.friend(pair)),
                 (friend, _) => (friend, users.victim(pair)),
@@ -106,7 +106,8 @@ impl Friends {
                 delivered_us: None,
                 refusal: None,
             });
-            let (id, ttl_ms) = (join_id(call.number, users.run_id), users.ttl.as_millis() as u64);
+            let id = join_id(call.number, users.run_id);
+            let ttl_ms = users.ttl.as_millis() as u64;
             if sender.send(id, to_user, ttl_ms, filler(FRIEND_BODY_BYTES)).is_err() {
                 self.log.update(&id, |message| message.refusal = Some("connection ended"));
             }
@@ -123,7 +124,8 @@ impl Friends {
             sleep(Duration::from_millis(100)).await;
         }
         let lost = self.log.count_missing();
-        let (messages, mut refused) = (self.log.messages.lock(), BTreeMap::new());
+        let messages = self.log.messages.lock();
+        let mut refused = BTreeMap::new();
         for code in messages.iter().filter_map(|message| message.refusal) {
             *refused.entry(code).or_default() += 1;
         }

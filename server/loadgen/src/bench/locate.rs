@@ -33,7 +33,8 @@ pub fn bench_locate<'a>(
         let users = UserPool::new(options.users);
         let registration = claim_sessions(client, options.users, plan).await?;
         let connections = connections.into_iter().map(|connection| {
-            let (users, batch) = (users.clone(), options.batch);
+            let users = users.clone();
+            let batch = options.batch;
             Arc::new(LocateConnection { connection, users, batch, read, has_sessions: true })
         });
         let result = run_load(connections.collect(), options.batch, plan).await;

@@ -83,7 +83,8 @@ async fn connect_devices(
         let events = Arc::new(DeviceEvents { device: number, tracker: tracker.clone() });
         let tracker = tracker.clone();
         async move {
-            let (token, window) = (token?, DELIVERY_WINDOW);
+            let token = token?;
+            let window = DELIVERY_WINDOW;
             let hello = Hello {
                 user,
                 device: 1,

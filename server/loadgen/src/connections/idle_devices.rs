@@ -62,13 +62,15 @@ impl IdleDevices {
         let first_device = login.first_device;
         let mut logins = JoinSet::new();
         for number in first_device..first_device + login.options.devices {
-            let (login, permits) = (login.clone(), permits.clone());
+            let login = login.clone();
+            let permits = permits.clone();
             logins.spawn(async move {
                 let _permit = permits.acquire_owned().await;
                 login.log_in_with_retries(number).await.map(|connected| (number, connected))
             });
         }
-        let (open, mut connections) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
+        let open = Arc::new(AtomicUsize::new(0));
+        let mut connections = JoinSet::new();
         let mut failures = Vec::new();
         let (recipients, receiver) = watch::channel(Recipients::default());
         let messages: Arc<MessageStats> = Arc::default();

@@ -87,7 +87,9 @@ impl RingReport {
     pub(super) fn new(devices: usize, accepted: usize, mut delivered_us: Vec<u64>) -> RingReport {
         delivered_us.sort_unstable();
         let at = |quantile: f64| crate::quantile(&delivered_us, quantile) as f64 / 1e3;
-        let (p50_ms, p99_ms, max_ms) = (at(0.5), at(0.99), at(1.0));
+        let p50_ms = at(0.5);
+        let p99_ms = at(0.99);
+        let max_ms = at(1.0);
         RingReport { devices, accepted, arrived: delivered_us.len(), p50_ms, p99_ms, max_ms }
     }
 }

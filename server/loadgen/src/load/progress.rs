@@ -21,9 +21,10 @@ pub(crate) struct LoadProgress {
 
 impl LoadProgress {
     pub(crate) fn new(run_length: Duration, quiet: bool) -> LoadProgress {
-        let (seconds, template) = (run_length.as_secs().max(1), "{elapsed_precise} {bar:24} {msg}");
-        let (progress, now) =
-            (Progress::new(quiet, seconds, template, LINE_INTERVAL), Instant::now());
+        let seconds = run_length.as_secs().max(1);
+        let template = "{elapsed_precise} {bar:24} {msg}";
+        let progress = Progress::new(quiet, seconds, template, LINE_INTERVAL);
+        let now = Instant::now();
         LoadProgress { progress, started: now, last_update: (now, 0) }
     }
 

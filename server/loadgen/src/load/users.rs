@@ -51,7 +51,8 @@ impl UserPool {
 
     /// The names of all users, in batches of at most `batch_max`.
     pub(crate) fn batches(&self, batch_max: usize) -> impl Iterator<Item = Vec<Bytes>> + use<> {
-        let (prefix, users) = (self.prefix.clone(), self.users);
+        let prefix = self.prefix.clone();
+        let users = self.users;
         (0..users).step_by(batch_max.max(1)).map(move |first| {
             user_names(prefix.clone(), first..users.min(first + batch_max as u64)).collect()
         })

@@ -49,7 +49,8 @@ impl SwitchboardProcess {
             // would block the process.
             let _ = sender.send(line);
         });
-        let (lines, addresses) = (Mutex::new(lines), BTreeMap::new());
+        let lines = Mutex::new(lines);
+        let addresses = BTreeMap::new();
         Ok(SwitchboardProcess { process, lines, addresses, is_ready: false })
     }
 

@@ -220,7 +220,8 @@ mod tests {
             encoder.finish().unwrap()
         };
         // With this limit, 101 bytes are read, so the read ends in the middle of a UTF-8 character.
-        let (limit, text) = (100, "é".repeat(100));
+        let limit = 100;
+        let text = "é".repeat(100);
         let packed = gzip(&text, Compression::default());
         let stored = gzip(&text, Compression::none());
         assert!(packed.len() < limit && stored.len() > limit);
@@ -255,7 +256,8 @@ mod tests {
     #[test]
     fn conversations_are_read_as_windows_saves_them() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, text) = (dir.path().join("x"), format!("\u{feff}{LINES}").replace('\n', "\r\n"));
+        let path = dir.path().join("x");
+        let text = format!("\u{feff}{LINES}").replace('\n', "\r\n");
         let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for content in [utf16, text.into_bytes()] {
             std::fs::write(&path, content).unwrap();

@@ -207,7 +207,10 @@ mod tests {
 
     #[test]
     fn users_are_offline_for_the_requested_share_of_the_time() {
-        let (mut online, mut offline, mut goodbyes, mut start_offline) = (0.0, 0.0, 0, 0);
+        let mut online = 0.0;
+        let mut offline = 0.0;
+        let mut goodbyes = 0;
+        let mut start_offline = 0;
         let users = 400;
         for user in 0..users {
             for (n, period) in

@@ -78,7 +78,8 @@ impl ReplayRecord {
 
     /// Records that the device of `user` has connected.
     pub(super) fn on_connected(&mut self, user: usize, now_us: u64) {
-        let (from_us, to_us) = (self.measured_from_us, self.measured_to_us);
+        let from_us = self.measured_from_us;
+        let to_us = self.measured_to_us;
         let Some(connection) = self.connections.get_mut(user) else { return };
         connection.connects += 1;
         if let Some(since_us) = connection.offline_since_us.take() {
@@ -195,7 +196,8 @@ impl ReplayRecord {
     }
 
     fn offline_fraction(&self, now_us: u64) -> f64 {
-        let (from_us, to_us) = (self.measured_from_us, self.measured_to_us.unwrap_or(now_us));
+        let from_us = self.measured_from_us;
+        let to_us = self.measured_to_us.unwrap_or(now_us);
         let offline_us = |connection: &ConnectionHistory| {
             let current_us = connection
                 .offline_since_us

@@ -89,7 +89,8 @@ impl Bystanders {
         let mut devices = Vec::new();
         for number in 0..BYSTANDERS {
             let user = prefixed_user(&user_prefix, number);
-            let (token, window) = (tokens.token(&user)?, DELIVERY_WINDOW);
+            let token = tokens.token(&user)?;
+            let window = DELIVERY_WINDOW;
             let hello = Hello { user, device: 1, token, window, ..Hello::default() };
             let connected = LoadDevice::connect(gateway, hello, pending.clone()).await;
             let (device, welcome) = connected.map_err(|source| LoadError::Login {
@@ -100,7 +101,8 @@ impl Bystanders {
             tokens.ensure_token_was_checked(&welcome)?;
             devices.push(device);
         }
-        let (id_prefix, accepted_messages_to_crowd) = (random_id_prefix(), Mutex::default());
+        let id_prefix = random_id_prefix();
+        let accepted_messages_to_crowd = Mutex::default();
         Ok(Bystanders {
             store,
             devices,
@@ -124,7 +126,9 @@ impl Bystanders {
         let ended: Arc<Mutex<Vec<TimedCall>>> = Arc::default();
         let mut workers = JoinSet::new();
         for _ in 0..IN_FLIGHT_MAX {
-            let (bystanders, schedule, ended) = (self.clone(), schedule.clone(), ended.clone());
+            let bystanders = self.clone();
+            let schedule = schedule.clone();
+            let ended = ended.clone();
             workers.spawn(async move {
                 while let Some(call) = schedule.next().await {
                     let has_succeeded = bystanders.make_call(kind, call.number).await;

@@ -187,7 +187,9 @@ async fn record_events(
     permit: OwnedSemaphorePermit,
     state: Arc<CrowdCounters>,
 ) {
-    let (mut login_permit, mut is_online, mut has_reconnected) = (Some(permit), false, false);
+    let mut login_permit = Some(permit);
+    let mut is_online = false;
+    let mut has_reconnected = false;
     while let Some(event) = events.recv().await {
         let is_kill_announced = state.has_kill_been_announced();
         match event {

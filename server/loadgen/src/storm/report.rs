@@ -122,14 +122,18 @@ impl TimeSummary {
     fn new(mut times_ms: Vec<f64>, failed: usize) -> TimeSummary {
         times_ms.sort_by(f64::total_cmp);
         let at = |quantile: f64| crate::quantile(&times_ms, quantile);
-        let (p50, p90, p99, max) = (at(0.5), at(0.9), at(0.99), at(1.0));
+        let p50 = at(0.5);
+        let p90 = at(0.9);
+        let p99 = at(0.99);
+        let max = at(1.0);
         TimeSummary { count: times_ms.len(), failed, p50, p90, p99, max }
     }
 
     /// Summarizes the latencies of `calls`. Failed calls count with their time to failure: leaving
     /// them out would make a failing server look fast.
     fn of_calls<'a>(calls: impl Iterator<Item = &'a TimedCall>) -> TimeSummary {
-        let (mut times_ms, mut failed) = (Vec::new(), 0);
+        let mut times_ms = Vec::new();
+        let mut failed = 0;
         for call in calls {
             times_ms.push(call.latency_us as f64 / 1e3);
             failed += usize::from(!call.has_succeeded);
@@ -181,7 +185,8 @@ pub(super) fn compute_latency_steps(
         }
         steps
     };
-    let (mut lookups, mut messages) = (by_step(lookups), by_step(messages));
+    let mut lookups = by_step(lookups);
+    let mut messages = by_step(messages);
     let steps: BTreeSet<i64> = lookups.keys().chain(messages.keys()).copied().collect();
     let p99 = |times: &mut BTreeMap<i64, Vec<f64>>, step| {
         times.remove(&step).map(|times_ms| TimeSummary::new(times_ms, 0).p99)
@@ -259,7 +264,8 @@ impl RunReport for StormReport {
     fn rows(&self) -> ReportRows {
         let mut rows = Vec::new();
         let mut row = |label: &str, value: String| rows.push((label.to_owned(), value));
-        let (devices, gateways) = (self.devices, self.gateways);
+        let devices = self.devices;
+        let gateways = self.gateways;
         row("affected devices", format!("{devices}, on {gateways} killed gateways"));
         row("logins per second before the kill", format!("{:.0}", self.logins_per_s));
         row("reconnected after, ms", self.back_ms.to_string());

@@ -112,7 +112,8 @@ impl KeyDirectory {
     /// user. A shard holds a limited number of revocations, and some are reserved for operators.
     fn choose_revocation(&self, user: Bytes, device: u32) -> Result<DeviceRef, Status> {
         let shard = self.replicas.replica_for_user(&user)?.shard().clone();
-        let (own, all) = (shard.revocation_count_of(&user), shard.revocation_count());
+        let own = shard.revocation_count_of(&user);
+        let all = shard.revocation_count();
         match own {
             0 if all >= limits::REVOCATIONS_BY_USERS_MAX => Err(errors::no_room_for_revocation()),
             // A revocation for all devices replaces the user's others, so it needs no room.

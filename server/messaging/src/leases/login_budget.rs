@@ -84,8 +84,8 @@ fn follow_queue_delay(budget_max: u32, seconds: &ActivityResponse, share: f64) -
     let delay_max_us = limits::LOGIN_QUEUE_DELAY_MAX.as_micros() as f64;
     let mut budget = f64::from(budget_max);
     for (commit_us, logins) in seconds.commit_p50_us.iter().zip(&seconds.logins) {
-        let (delay_us, logins) =
-            (f64::from(commit_us.saturating_sub(fastest_us)), f64::from(*logins) / share);
+        let delay_us = f64::from(commit_us.saturating_sub(fastest_us));
+        let logins = f64::from(*logins) / share;
         // A few logins are not the cause of a delay.
         budget = if delay_us > delay_max_us && logins > f64::from(limits::LOGINS_MIN_PER_S) {
             budget.min(logins * (delay_max_us / delay_us).clamp(SHRINK_FACTORS.0, SHRINK_FACTORS.1))

@@ -212,7 +212,8 @@ impl SessionWatcher {
                 known.gateway_id == session.gateway_id && known.incarnation <= session.incarnation
             };
             let ended = self.sessions.extract_if(.., has_ended);
-            let (version, change) = (event.version, event.change);
+            let version = event.version;
+            let change = event.change;
             let expired = |(_, session)| WatchResponse { version, change, session: Some(session) };
             let events: Vec<_> = ended.map(expired).collect();
             if !events.is_empty() {

@@ -60,8 +60,8 @@ impl GatewayEvents {
         if table.len() != request.shard_count as usize {
             return SessionChangesResponse::default();
         }
-        let (gateway, mut room) =
-            ((request.gateway_id, request.incarnation), CHANGED_CONNECTIONS_MAX);
+        let gateway = (request.gateway_id, request.incarnation);
+        let mut room = CHANGED_CONNECTIONS_MAX;
         let shards = request.shards.iter().filter_map(|asked| {
             let replica = table.get(asked.shard as usize)?.as_ref()?;
             let range = ShardRange::new(asked.shard, request.shard_count)?;
@@ -94,7 +94,8 @@ impl GatewayEvents {
         let mut applied = replica.watch_applied();
         let journal = Arc::new(Mutex::new(ChangeJournal::new(replica)));
         journals.insert(shard, Arc::downgrade(&journal));
-        let (owned, stop) = (journal.clone(), self.shutdown.token());
+        let owned = journal.clone();
+        let stop = self.shutdown.token();
         let follow = async move {
             loop {
                 let read_until_removed = async {

@@ -161,7 +161,8 @@ impl MemoryWatch {
     /// The name and the text of an alarm, if the memory of this node is short.
     pub(crate) fn alarm(&self) -> Option<(&'static str, String)> {
         let KnownMemory { own, largest_shard_bytes, .. } = *self.known.lock();
-        let (used, total) = (own.resident_bytes >> 20, own.machine_bytes? >> 20);
+        let used = own.resident_bytes >> 20;
+        let total = own.machine_bytes? >> 20;
         let usage = format!("this node uses {used} of its {total} MiB of memory");
         if own.is_almost_full() {
             let effect = if own.is_exhausted() { ", so values cannot grow" } else { "" };

@@ -187,7 +187,8 @@ impl PeerNodes {
         if self.membership().is_some_and(|current| current.as_of > membership.as_of) {
             return Ok(());
         }
-        let (files, dir) = (node.options().files.clone(), node.options().data_dir.clone());
+        let files = node.options().files.clone();
+        let dir = node.options().data_dir.clone();
         let saved = membership.clone();
         tokio::task::spawn_blocking(move || saved.save(&*files, &dir))
             .await

@@ -349,7 +349,8 @@ impl Replicas {
         }
         let map = self.raft.cell_map().ok()?;
         (0..).zip(&map.shards).find_map(|(shard, owner): (u32, _)| {
-            let (cell, is_own) = (map.cell(owner.cell), owner.cell == map.own);
+            let cell = map.cell(owner.cell);
+            let is_own = owner.cell == map.own;
             let command = match cell.is_removed {
                 true => "remove",
                 false => (is_own && owner.group.is_none()).then_some("resume")?,

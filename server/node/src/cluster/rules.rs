@@ -43,7 +43,8 @@ pub(crate) async fn keep_up_to_date(replicas: Arc<Replicas>) {
 /// Proposes the configured limits and the format of the cluster if the shard's current values
 /// differ.
 pub async fn set_rules(node: &Node, group: &Group) -> Result<(), SetRulesError> {
-    let (mut rules, meta) = (node.options().rules, node.meta().shard());
+    let mut rules = node.options().rules;
+    let meta = node.meta().shard();
     let format = meta.meta(MetaState::format);
     // With the default number of shards, a cluster remembers as many ids as 16 shards would.
     if let Some(shards @ 1..SHARDS_DEFAULT) =

@@ -93,7 +93,8 @@ impl ShardMap {
         let mut outage = std::pin::pin!(outage);
         let token = self.shutdown.token();
         let mut changes = self.latest.subscribe();
-        let (mut map, mut sent) = (self.current_shard_map(), None);
+        let mut map = self.current_shard_map();
+        let mut sent = None;
         loop {
             // The first map may be published after it was sent.
             if sent.as_ref() != Some(&map) {

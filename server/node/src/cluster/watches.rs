@@ -110,16 +110,18 @@ impl Watches {
     ) -> Result<ResponseStream<W::Event>, Status> {
         let mut replica_changes = self.replica_changes.subscribe();
         let table = self.replicas.shard_table();
-        let (count, shards) = (table.len() as u32, list_shards()?);
+        let count = table.len() as u32;
+        let shards = list_shards()?;
         let named = std::mem::take(request.shards_mut());
-        let (mut sources, mut replicas) =
-            (SelectAll::<EventSource<W::Event>>::new(), BTreeMap::new());
+        let mut sources = SelectAll::<EventSource<W::Event>>::new();
+        let mut replicas = BTreeMap::new();
         let mut remote = BTreeMap::<NodeId, W>::new();
         let end = || stream::once(async { None });
         for shard in shards.filter(|shard| named.is_empty() || named.contains(shard)) {
             let replica = table.get(shard as usize).cloned().flatten();
             if let Some(replica) = replica.as_ref().filter(|it| self.replicas.is_up_to_date(it)) {
-                let (imports, own) = (replica.shard().import_count(), replica.shard().range());
+                let imports = replica.shard().import_count();
+                let own = replica.shard().range();
                 if !ShardRange::new(shard, count).is_some_and(|range| own.covers(range)) {
                     return Err(errors::shard_was_split());
                 }

@@ -44,7 +44,8 @@ impl NodeValues {
 }
 
 fn find_key_of_each_shard(shards: u32) -> Vec<Bytes> {
-    let (mut keys, mut number) = (BTreeMap::new(), 0_u64);
+    let mut keys = BTreeMap::new();
+    let mut number = 0_u64;
     while keys.len() < shards as usize {
         let key = number.to_le_bytes();
         keys.entry(shard_of(&key, shards)).or_insert_with(|| Bytes::copy_from_slice(&key));

@@ -149,7 +149,9 @@ impl NodeValues {
     ) -> PendingSteps {
         let routing_key = routing.of_key(steps.first_key());
         let group = self.replicas.shard_for(routing_key);
-        let (values, sent, sent_at) = (self.clone(), steps.clone(), Instant::now());
+        let values = self.clone();
+        let sent = steps.clone();
+        let sent_at = Instant::now();
         let count = move |answer: Option<(StepAnswer, StepCounts)>| {
             answer.inspect(|(answer, counts)| values.count_steps(&*sent, answer, *counts, sent_at))
         };

@@ -15,7 +15,8 @@ pub(super) fn find_unknown_keys(
     valid_keys: &Dict,
     on_unknown: &mut dyn FnMut(&str, Option<&str>),
 ) {
-    let (keys, sections) = (keys(valid_keys), sections(valid_keys));
+    let keys = keys(valid_keys);
+    let sections = sections(valid_keys);
     visit_unknown(values, valid_keys, "", &mut |key, value| {
         let candidates = if matches!(value, Value::Dict(..)) { &sections } else { &keys };
         on_unknown(key, find_nearest(key, candidates));

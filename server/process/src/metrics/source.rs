@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_series_disappears_with_its_subject_and_with_its_server() {
-        let (readiness, alarms) = (Readiness::new(), Arc::new(Mutex::new(vec!["clock"])));
+        let readiness = Readiness::new();
+        let alarms = Arc::new(Mutex::new(vec!["clock"]));
         let names = alarms.clone();
         let mut server =
             Box::pin(report_health("a", readiness.clone(), move || names.lock().clone()));

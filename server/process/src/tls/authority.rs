@@ -168,7 +168,8 @@ impl CertificateAuthority {
     /// # Errors
     /// See [`CertificateError`]. Existing files are not replaced.
     pub fn create(dir: &Path, name: &str, days: u32) -> Result<Self, CertificateError> {
-        let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
+        let certificate = dir.join("ca.pem");
+        let key = dir.join("ca.key");
         refuse_existing(&[&certificate, &key])?;
         let pair = KeyPair::generate_for(KEY_ALGORITHM)?;
         let mut params = CertificateParams::default();
@@ -189,7 +190,8 @@ impl CertificateAuthority {
     /// # Errors
     /// See [`CertificateError`].
     pub fn open(dir: &Path) -> Result<Self, CertificateError> {
-        let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
+        let certificate = dir.join("ca.pem");
+        let key = dir.join("ca.key");
         if !certificate.exists() || !key.exists() {
             return Err(CertificateError::NoAuthority { dir: dir.to_owned() });
         }

@@ -112,7 +112,8 @@ impl SpanCollector {
             let send_at = Instant::now() + EXPORT_DELAY;
             let time_left = || send_at.saturating_duration_since(Instant::now());
             let further = std::iter::from_fn(|| commands.recv_timeout(time_left()).ok());
-            let (mut spans, mut flush) = (Vec::new(), None);
+            let mut spans = Vec::new();
+            let mut flush = None;
             for command in std::iter::once(first).chain(further).take(EXPORT_SPANS_MAX) {
                 match command {
                     ExportCommand::Export(span) => spans.push(span),

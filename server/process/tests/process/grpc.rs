@@ -64,7 +64,8 @@ impl TestAuthority {
 
     fn issue(&self, name: &str, role: CertificateRole, host: &str) -> Credentials {
         let hosts = vec![host.to_owned()];
-        let (name_owned, roles) = (name.to_owned(), vec![role]);
+        let name_owned = name.to_owned();
+        let roles = vec![role];
         let request = CertificateRequest { name: name_owned, roles, hosts, days: 1 };
         let issued = CertificateAuthority::open(self.0.path()).unwrap().issue(&request).unwrap();
         issued.save(self.0.path(), name).unwrap();
@@ -93,7 +94,8 @@ impl TestAuthority {
 
 fn load(dir: &Path, name: &str) -> Credentials {
     let file = |name: String| dir.join(name);
-    let (certificate, key) = (file(format!("{name}.pem")), file(format!("{name}.key")));
+    let certificate = file(format!("{name}.pem"));
+    let key = file(format!("{name}.key"));
     Credentials::load(&file("ca.pem".to_owned()), &certificate, &key).unwrap()
 }
 
@@ -164,7 +166,8 @@ async fn wait_for_refusal(reason: &str) {
 #[tokio::test]
 async fn only_processes_with_a_certificate_of_the_authority_are_served() {
     metrics::recorder();
-    let (authority, other) = (TestAuthority::new(), TestAuthority::new());
+    let authority = TestAuthority::new();
+    let other = TestAuthority::new();
     let address = start(authority.issue_for_loopback("store-1", CertificateRole::Node)).await;
     let chat = authority.issue_for_loopback("chat-1", CertificateRole::Chat);
     call(address, &chat).await.unwrap();
@@ -184,7 +187,8 @@ async fn only_processes_with_a_certificate_of_the_authority_are_served() {
         .unwrap()
         .with_root_certificates(authorities)
         .with_no_client_auth();
-    let (host, tcp) = ("127.0.0.1".try_into().unwrap(), TcpStream::connect(address).await.unwrap());
+    let host = "127.0.0.1".try_into().unwrap();
+    let tcp = TcpStream::connect(address).await.unwrap();
     let mut client = TlsConnector::from(Arc::new(config)).connect(host, tcp).await.unwrap();
     assert!(client.read(&mut [0; 99]).await.is_err());
     wait_for_refusal("certificate").await;
@@ -251,7 +255,8 @@ async fn a_malformed_call_does_not_reach_its_handler() {
 
 #[tokio::test]
 async fn new_connections_use_replaced_certificates_and_authorities() {
-    let (old, new) = (TestAuthority::new(), TestAuthority::new());
+    let old = TestAuthority::new();
+    let new = TestAuthority::new();
     let server = old.issue_for_loopback("store-1", CertificateRole::Node);
     let chat = old.issue_for_loopback("chat-1", CertificateRole::Chat);
     let address = start(server).await;
@@ -367,7 +372,8 @@ async fn others_are_served_while_clients_stall_in_their_handshakes() {
 
 #[tokio::test]
 async fn a_watcher_of_health_gets_each_status_once() {
-    let (readiness, shutdown) = (Readiness::new(), Shutdown::new());
+    let readiness = Readiness::new();
+    let shutdown = Shutdown::new();
     let accepted = AcceptedCallers::default();
     let server =
         with_reflection(GrpcServer::new(Vec::new(), OPTIONS, &readiness, accepted)).unwrap();

@@ -101,7 +101,8 @@ async fn a_full_port_answers_probes_and_closes_only_idle_connections_to_make_roo
 async fn the_client_also_reaches_servers_without_tls_1_3() {
     let dir = tempfile::tempdir().unwrap();
     let authority = CertificateAuthority::create(dir.path(), "CA", 1).unwrap();
-    let (name, hosts) = ("web".to_owned(), vec!["127.0.0.1".to_owned()]);
+    let name = "web".to_owned();
+    let hosts = vec!["127.0.0.1".to_owned()];
     let request = CertificateRequest { name, roles: Vec::new(), hosts, days: 1 };
     let (certificate, key) = authority.issue(&request).unwrap().save(dir.path(), "web").unwrap();
     let certificate = CertificateDer::from_pem_file(certificate).unwrap();

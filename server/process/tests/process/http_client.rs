@@ -33,7 +33,8 @@ async fn listen() -> (TcpListener, SocketAddr) {
 /// path describes the request.
 async fn serve() -> SocketAddr {
     let answer = async |request: Request| {
-        let (path, query) = (&request.uri().path()[1..], request.uri().query().unwrap_or("/302"));
+        let path = &request.uri().path()[1..];
+        let query = request.uri().query().unwrap_or("/302");
         if let Ok(status) = path.parse::<StatusCode>() {
             return (status, [(header::LOCATION, query.to_owned())]).into_response();
         }
@@ -79,7 +80,8 @@ async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> String {
 
 #[tokio::test]
 async fn a_request_names_its_program_and_sends_credentials_to_their_origin_only() {
-    let (one, other) = (serve().await, serve().await);
+    let one = serve().await;
+    let other = serve().await;
     let request = fetch(Method::GET, &format!("http://a:p%40ss@{one}/302?/end")).await;
     assert!(request.contains("\"user-agent\": \"Switchboard/"), "{request}");
     assert!(request.contains("Basic YTpwQHNz") && !request.contains("p%40ss"), "{request}");
@@ -89,7 +91,8 @@ async fn a_request_names_its_program_and_sends_credentials_to_their_origin_only(
 
 #[tokio::test]
 async fn only_safe_redirects_are_followed() {
-    let (one, other) = (serve().await, serve().await);
+    let one = serve().await;
+    let other = serve().await;
     for (method, path, start) in [
         (Method::GET, "301?/end".to_owned(), "GET"),
         (Method::GET, "302".to_owned(), "302 Found, a redirect to /302"),

@@ -35,7 +35,8 @@ async fn shake_hands(
 async fn only_the_redis_port_accepts_tls_1_2() {
     let dir = tempfile::tempdir().unwrap();
     let authority = CertificateAuthority::create(dir.path(), "CA", 1).unwrap();
-    let (name, hosts) = ("node".to_owned(), vec!["localhost".to_owned()]);
+    let name = "node".to_owned();
+    let hosts = vec!["localhost".to_owned()];
     let request = CertificateRequest { name, roles: vec![CertificateRole::Node], hosts, days: 1 };
     let (certificate, key) = authority.issue(&request).unwrap().save(dir.path(), "node").unwrap();
     let mut roots = RootCertStore::empty();

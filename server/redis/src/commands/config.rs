@@ -15,7 +15,8 @@ pub(super) fn configure(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResu
     match (&quote(&arguments[0]).to_ascii_lowercase()[..], &arguments[1..]) {
         ("get", patterns @ [_, ..]) => get(plan, patterns),
         ("set", [name, letters]) if name.eq_ignore_ascii_case(key_events::SETTING.as_bytes()) => {
-            let (store, write) = (plan.server.store.clone(), key_events::write_setting(letters)?);
+            let store = plan.server.store.clone();
+            let write = key_events::write_setting(letters)?;
             plan.run(Box::pin(async move {
                 check_write(store.values.write_value(write).await)?;
                 Ok(RespReply::OK)

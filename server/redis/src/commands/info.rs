@@ -47,7 +47,8 @@ pub(super) fn count_copies(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespR
 }
 
 pub(super) fn describe_server(plan: &mut CommandPlan, wanted: &[Bytes]) -> RespResult<()> {
-    let (server, wanted) = (plan.server.clone(), wanted.to_vec());
+    let server = plan.server.clone();
+    let wanted = wanted.to_vec();
     plan.run(Box::pin(async move {
         let is_named =
             |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
@@ -78,12 +79,13 @@ pub(super) fn describe_server(plan: &mut CommandPlan, wanted: &[Bytes]) -> RespR
 fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
     let RespServer { store, totals, channels, port, port_limit, run_id, .. } = server;
     let connections_max = port_limit.connections_max();
-    let (version, uptime) = (env!("CARGO_PKG_VERSION"), store.started_at.elapsed().as_secs());
+    let version = env!("CARGO_PKG_VERSION");
+    let uptime = store.started_at.elapsed().as_secs();
     let replicas = store.replicas.shard_replicas();
     let used: u64 = replicas.iter().map(|it| it.shard().value_stats().memory_bytes).sum();
     let expired: u64 = replicas.iter().map(|it| it.shard().count_expired_values()).sum();
-    let (max, in_mib) =
-        (store.values.memory_bytes_max(), |bytes| bytes as f64 / f64::from(1 << 20));
+    let max = store.values.memory_bytes_max();
+    let in_mib = |bytes| bytes as f64 / f64::from(1 << 20);
     let about = format!(
         "redis_version:{REDIS_VERSION} switchboard_version:{version} redis_mode:standalone \
          process_id:{} run_id:{run_id} tcp_port:{port} uptime_in_seconds:{uptime} uptime_in_days:{}",
@@ -141,9 +143,12 @@ async fn describe_keyspace(store: &StoreNode) -> ValueResult<String> {
         let namespaces = namespaces.clone();
         store.values.scan_shard(ShardScan { namespaces, ..ShardScan::new(shard, all.clone()) })
     }));
-    let (shards, mut fields) = (shards.await?, String::new());
+    let shards = shards.await?;
+    let mut fields = String::new();
     for database in 0..namespaces.len() {
-        let (mut keys, mut expires, mut ttl_sum_ms) = (0, 0, 0);
+        let mut keys = 0;
+        let mut expires = 0;
+        let mut ttl_sum_ms = 0;
         for totals in shards.iter().filter_map(|shard| shard.namespaces.get(database)) {
             (keys, expires) = (keys + totals.values, expires + totals.expiring);
             ttl_sum_ms += u128::from(totals.expiring) * u128::from(totals.mean_ttl_ms);

@@ -51,7 +51,8 @@ pub(super) fn dump(keyspace: &mut Keyspace<'_>, key: &[u8]) -> RespResult {
 }
 
 fn encode_dump(value: ValueView) -> RespResult<Bytes> {
-    let (kind, copy) = (value.kind, Bytes::copy_from_slice);
+    let kind = value.kind;
+    let copy = Bytes::copy_from_slice;
     if kind == ValueKind::String {
         return Ok(DumpedValue::String(value.data).encode());
     }
@@ -71,7 +72,9 @@ fn encode_dump(value: ValueView) -> RespResult<Bytes> {
 
 pub(super) fn restore(keyspace: &mut Keyspace<'_>, arguments: &[Bytes]) -> RespResult {
     let [key, time, payload, options @ ..] = arguments else { return Err(RespError::SYNTAX) };
-    let (mut if_version, mut is_date, mut options) = (Some(0), false, options.iter());
+    let mut if_version = Some(0);
+    let mut is_date = false;
+    let mut options = options.iter();
     while let Some(option) = options.next() {
         match &option.to_ascii_lowercase()[..] {
             b"replace" => if_version = None,

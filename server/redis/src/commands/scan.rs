@@ -49,7 +49,8 @@ impl ScanOptions {
     fn parse(cursor: &[u8], words: &[Bytes]) -> RespResult<Self> {
         let cursor = str::from_utf8(cursor).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or(RespError::new("ERR invalid cursor"))?;
-        let (pattern, mut words) = (Bytes::from_static(b"*"), words.iter());
+        let pattern = Bytes::from_static(b"*");
+        let mut words = words.iter();
         let mut options = Self {
             cursor,
             count: 10,
@@ -81,7 +82,8 @@ pub(super) fn scan(plan: &mut CommandPlan, cursor: &[u8], options: &[Bytes]) -> 
     if options.omits_values || options.omits_scores {
         return Err(RespError::SYNTAX);
     }
-    let (store, pattern) = (plan.server.store.clone(), plan.key(&options.pattern)?);
+    let store = plan.server.store.clone();
+    let pattern = plan.key(&options.pattern)?;
     plan.run_on_database(Box::pin(async move {
         store.replicas.read_shards(|| list_page(&store, &pattern, &options)).await
     }))
@@ -93,18 +95,22 @@ fn find_prefix(pattern: &ValueKey) -> RespResult<ValueKey> {
 }
 
 async fn keep_matching(pattern: &ValueKey, values: Vec<ListedValue>) -> RespResult<Vec<Bytes>> {
-    let (pattern, keys) = (pattern.clone(), values.into_iter().map(|value| value.key));
+    let pattern = pattern.clone();
+    let keys = values.into_iter().map(|value| value.key);
     // A long pattern can take many milliseconds for a long key.
     let matching = move || keys.filter(|key| glob::matches(pattern.key(), key)).collect();
     tokio::task::spawn_blocking(matching).await.map_err(|it| RespError::new(format!("ERR {it}")))
 }
 
 async fn list_page(store: &StoreNode, pattern: &ValueKey, options: &ScanOptions) -> RespResult {
-    let (prefix, mut cursor) = (find_prefix(pattern)?, options.cursor);
+    let prefix = find_prefix(pattern)?;
+    let mut cursor = options.cursor;
     let end = u64::from(store.values.shards_of_prefix(&prefix)?.end) * BUCKETS;
-    let (mut values, mut after) = (Vec::new(), None);
+    let mut values = Vec::new();
+    let mut after = None;
     while cursor < end && (values.len() < options.count || after.is_some()) {
-        let (shard, bucket) = ((cursor / BUCKETS) as u32, Some((cursor % BUCKETS) as u32));
+        let shard = (cursor / BUCKETS) as u32;
+        let bucket = Some((cursor % BUCKETS) as u32);
         let limit = options.count.saturating_sub(values.len()).max(1) as u32;
         let request = ShardScan { after, limit, bucket, ..ShardScan::new(shard, prefix.clone()) };
         let part = store.values.scan_shard(request).await?;
@@ -161,7 +167,8 @@ async fn list_shards(server: &RespServer, pattern: &ValueKey) -> RespResult {
 }
 
 pub(super) fn count_keys(plan: &mut CommandPlan) -> RespResult<()> {
-    let (store, all) = (plan.server.store.clone(), plan.key(&Bytes::new())?);
+    let store = plan.server.store.clone();
+    let all = plan.key(&Bytes::new())?;
     plan.run_on_database(Box::pin(async move {
         store.replicas.read_shards(|| add_counts(&store, &all)).await
     }))

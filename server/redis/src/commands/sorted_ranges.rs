@@ -69,7 +69,8 @@ impl<'a> RangeBorder<'a> {
 
 /// Finds by bisection the first rank whose name is not before the border.
 fn count_leading(members: &SortedSet, is_before: impl Fn(&[u8]) -> bool) -> usize {
-    let (mut start, mut end) = (0, members.len());
+    let mut start = 0;
+    let mut end = members.len();
     while start < end {
         let middle = start.midpoint(end);
         if members.range(middle..middle + 1).all(|(name, _)| is_before(name)) {

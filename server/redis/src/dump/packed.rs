@@ -13,7 +13,8 @@ const UNKNOWN_COUNT: usize = 0xffff;
 /// A set of numbers that all have the same width.
 pub(super) fn read_intset(bytes: &[u8], elements: &mut DumpElements) -> Result<(), RespError> {
     let mut reader = DumpReader::new(bytes);
-    let (width, count) = (reader.little_endian(4)?, reader.little_endian(4)?);
+    let width = reader.little_endian(4)?;
+    let count = reader.little_endian(4)?;
     check(matches!(width, 2 | 4 | 8))?;
     for _ in 0..count {
         elements.push_number(reader.signed(width)?)?;
@@ -25,7 +26,8 @@ pub(super) fn read_intset(bytes: &[u8], elements: &mut DumpElements) -> Result<(
 pub(super) fn read_ziplist(bytes: &[u8], elements: &mut DumpElements) -> Result<(), RespError> {
     let mut reader = DumpReader::new(bytes);
     check(reader.little_endian(4)? == bytes.len())?;
-    let (_last_offset, count) = (reader.take(4)?, reader.little_endian(2)?);
+    let _last_offset = reader.take(4)?;
+    let count = reader.little_endian(2)?;
     let mut previous_size = 0;
     loop {
         let left_before = reader.bytes_left();

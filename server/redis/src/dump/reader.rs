@@ -80,7 +80,8 @@ impl<'a> DumpReader<'a> {
         let string = match self.byte()? {
             first @ 0xc0..=0xc2 => self.signed(1 << (first & 3))?.to_string().into_bytes().into(),
             0xc3 => {
-                let (compressed_length, length) = (self.length()?, self.length()?);
+                let compressed_length = self.length()?;
+                let length = self.length()?;
                 let compressed = self.take(compressed_length)?;
                 if length > bytes_max {
                     return Err(TOO_LARGE);
@@ -102,7 +103,8 @@ pub(super) fn parse_score(text: &[u8]) -> Result<f64, RespError> {
 
 /// Stops within one instruction, which writes up to 264 bytes, when the output exceeds `length`.
 fn decompress_lzf(compressed: &[u8], length: usize) -> Result<Vec<u8>, RespError> {
-    let (mut reader, mut output) = (DumpReader::new(compressed), Vec::new());
+    let mut reader = DumpReader::new(compressed);
+    let mut output = Vec::new();
     while reader.bytes_left() > 0 && output.len() <= length {
         let control = reader.byte()?;
         let count = match usize::from(control >> 5) {

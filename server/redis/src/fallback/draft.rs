@@ -179,7 +179,8 @@ impl KeyDraft {
         else {
             return vec![on_fields(FieldAction::Put, fields.into_owned())];
         };
-        let (mut changed, removed) = (fields.changed_since(&old), old.missing_in(&fields));
+        let mut changed = fields.changed_since(&old);
+        let removed = old.missing_in(&fields);
         if changed.is_empty() && removed.is_empty() {
             changed = Fields::from_iter(fields.iter().min_by_key(|(_, value)| value.len()));
         }

@@ -40,7 +40,8 @@ pub(super) fn format_number(number: f64) -> String {
 
 /// Converts the reply of a command, in the protocol that the script chose.
 pub(super) fn reply_to_lua(call: &NativeCall<'_>, reply: &RespReply) -> Result<Value> {
-    let (lua, is_resp3) = (call.lua, call.run.settings.borrow().is_resp3);
+    let lua = call.lua;
+    let is_resp3 = call.run.settings.borrow().is_resp3;
     call.run.budget.charge(1)?;
     match reply {
         RespReply::Status(word) => wrap_text(lua, "ok", word.as_bytes()),

@@ -119,7 +119,8 @@ impl Channels {
         let patterns = (kind == NameKind::Channel).then(|| &tables[NameKind::Pattern as usize]);
         let matching = patterns.into_iter().flatten().filter(|(it, _)| glob::matches(it, channel));
         let by_pattern = matching.map(|found| (NameKind::Pattern, found));
-        let (mut copies, mut count) = (None, 0);
+        let mut copies = None;
+        let mut count = 0;
         for (kind, (name, inboxes)) in by_name.into_iter().chain(by_pattern) {
             // A copy does not keep the whole buffer of the publisher alive.
             let copies =

@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn after_some_wrong_guesses_each_answer_waits_longer_and_then_there_is_none() {
-        let (mut history, now) = (GuessHistory::default(), Instant::now());
+        let mut history = GuessHistory::default();
+        let now = Instant::now();
         let waits = Vec::from_iter((0..40).map(|n| history.admit(ADDRESS, [n; 32], false, now)));
         assert_eq!(waits[..10], [Some(Duration::ZERO); 10]);
         assert_eq!((waits[10], waits[29]), (Some(GUESS_INTERVAL), Some(GUESS_WAIT_MAX)));
@@ -105,7 +106,8 @@ mod tests {
 
     #[test]
     fn an_application_that_repeats_an_old_password_holds_up_nobody() {
-        let (mut history, now) = (GuessHistory::default(), Instant::now());
+        let mut history = GuessHistory::default();
+        let now = Instant::now();
         for _ in 0..1_000 {
             assert_eq!(history.admit(ADDRESS, [1; 32], false, now), Some(Duration::ZERO));
         }
@@ -114,7 +116,8 @@ mod tests {
 
     #[test]
     fn addresses_beyond_the_table_share_one_allowance() {
-        let (mut history, now) = (GuessHistory::default(), Instant::now());
+        let mut history = GuessHistory::default();
+        let now = Instant::now();
         let guess = |n: u32| history.admit(n.to_be_bytes().into(), [n as u8; 32], false, now);
         let answered = (0..GUESSING_ADDRESSES_MAX as u32 + 100).filter_map(guess).count();
         assert_eq!(answered, GUESSING_ADDRESSES_MAX + 30);

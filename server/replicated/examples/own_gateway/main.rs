@@ -66,7 +66,8 @@ async fn serve(
 ) -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(listen).await?;
     let gateway = directory.gateway(name).await?;
-    let (shared, login_key) = (gateway.clone(), login_key.clone());
+    let shared = gateway.clone();
+    let login_key = login_key.clone();
     let accept = async move |request: WebSocketUpgrade| {
         let request = request.max_message_size(FRAME_BYTES_MAX);
         request.on_upgrade(|socket| gateway::serve(socket, shared, login_key))

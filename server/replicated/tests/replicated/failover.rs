@@ -17,7 +17,8 @@ struct KillableCopy {
 
 impl KillableCopy {
     async fn start(options: ClusterOptions) -> Self {
-        let ((kill, killed), (report, started)) = (oneshot::channel(), oneshot::channel());
+        let (kill, killed) = oneshot::channel();
+        let (report, started) = oneshot::channel();
         let thread = tokio::task::spawn_blocking(move || {
             let runtime = Builder::new_current_thread().enable_all().build().unwrap();
             let _store = runtime.block_on(ReplicatedStore::start(options)).unwrap();
@@ -41,7 +42,8 @@ async fn check_batches_during(store: &AsyncValues, accident: impl Future<Output 
     let mut transfer = Batch::new();
     transfer.increment("from", -1, None).increment("to", 1, None);
     let keep_writing = async |user: u8| {
-        let (account, mut count) = (store.of_user([user]), 0);
+        let account = store.of_user([user]);
+        let mut count = 0;
         let mut is_last = false;
         while !is_last {
             is_last = is_over.get();
@@ -62,7 +64,8 @@ async fn a_batch_takes_effect_once_while_its_leaders_die() {
     let copies = Copies::new(3);
     let start = |id| KillableCopy::start(copies.options(id));
     let (one, two, [three]) = tokio::join!(start(1), start(2), copies.start([3]));
-    let (operator, mut restarted) = (copies.operator(3), Vec::new());
+    let operator = copies.operator(3);
+    let mut restarted = Vec::new();
     check_batches_during(&three, async {
         for (id, copy) in [(1, one), (2, two)] {
             for shard in 0..2 {

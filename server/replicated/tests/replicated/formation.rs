@@ -53,14 +53,16 @@ async fn the_first_start_needs_all_copies_and_a_later_one_a_majority() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_founder_that_was_interrupted_finishes_its_work() {
     let copies = Copies::new(3);
-    let (mut servers, mut members) = (Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut members = Vec::new();
     for (node_id, listen) in copies.peers.clone() {
         let options = ServerOptions::new(&copies.dir(node_id), node_id, listen);
         let server = start_node(options, bind("listen", listen).unwrap()).await.unwrap();
         members.push(server.node().replicas.raft().node_info());
         servers.push(server);
     }
-    let (founder, cluster_id) = (servers[0].node().clone(), [7; 16]);
+    let founder = servers[0].node().clone();
+    let cluster_id = [7; 16];
     let membership = Membership { cluster_id, as_of: 0, members: members.clone() };
     founder.peers.set_membership(membership, founder.replicas.raft()).await.unwrap();
     founder.replicas.raft().bootstrap_cluster(cluster_id, 2, &members).await.unwrap();
@@ -93,7 +95,8 @@ async fn copies_with_certificates_form_a_cluster_and_refuse_plain_text() {
     let dir = copies.root.path().join("certs");
     let authority = CertificateAuthority::create(&dir, "test", 1).unwrap();
     let stores = start_all([1, 2, 3].map(|id| {
-        let (name, roles) = (format!("node-{id}"), vec![CertificateRole::Node]);
+        let name = format!("node-{id}");
+        let roles = vec![CertificateRole::Node];
         let request = CertificateRequest { name, roles, hosts: vec!["127.0.0.1".into()], days: 1 };
         let (cert, key) = authority.issue(&request).unwrap().save(&dir, &request.name).unwrap();
         copies.options(id).certificates(authority.certificate(), cert, key)
@@ -129,7 +132,8 @@ async fn bad_options_are_refused_before_anything_is_opened() {
     let dir = root.path().join("data");
     let with = |peers: &[(u64, &str)]| ClusterOptions::new(1, &dir, peers.to_vec());
     let free: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
-    let (own, other) = ((1, &*free[0]), &*free[1]);
+    let own = (1, &*free[0]);
+    let other = &*free[1];
     for options in [
         with(&[]),
         with(&[(2, other)]),

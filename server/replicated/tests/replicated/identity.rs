@@ -36,7 +36,8 @@ async fn a_copy_that_has_run_alone_neither_serves_alone_nor_joins_by_itself() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_another_node_or_cluster_is_refused() {
-    let (copies, others) = (Copies::new(3), Copies::new(3));
+    let copies = Copies::new(3);
+    let others = Copies::new(3);
     let ([one, two, three], strangers) =
         tokio::join!(copies.start([1, 2, 3]), others.start([1, 2, 3]));
     close_all(strangers).await;
@@ -61,7 +62,8 @@ async fn a_founder_that_lost_its_disk_founds_nothing_and_is_readmitted() {
     assert!(matches!(error, ClusterError::LostDisk { .. }), "{error}");
     assert!(error.to_string().contains(&format!("node add 1 {address} --lost-disk")), "{error}");
 
-    let (operator, node) = (copies.operator(2), NodeInfo { node_id: 1, address });
+    let operator = copies.operator(2);
+    let node = NodeInfo { node_id: 1, address };
     let add = async || operator.add_node(node.clone(), "", true).await.is_ok();
     let ([one], ()) =
         tokio::join!(start_all([copies.options(1).join(true)]), wait_until("it is added", add));
@@ -83,7 +85,8 @@ async fn a_founder_that_lost_its_disk_founds_nothing_and_is_readmitted() {
 async fn a_copy_on_an_older_copy_of_its_directory_stops() {
     let copies = Copies::new(3);
     let [one, two, three] = copies.start([1, 2, 3]).await;
-    let (dir, saved) = (copies.dir(3), copies.root.path().join("saved"));
+    let dir = copies.dir(3);
+    let saved = copies.root.path().join("saved");
     three.close().await.unwrap();
     copy_dir(&dir, &saved);
     let [three] = copies.start([3]).await;
@@ -101,7 +104,8 @@ async fn a_copy_on_an_older_copy_of_its_directory_stops() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copied_directory_at_another_address_does_not_displace_its_original() {
-    let (copies, elsewhere) = (Copies::new(3), Copies::new(1));
+    let copies = Copies::new(3);
+    let elsewhere = Copies::new(1);
     let [one, two, three] = copies.start([1, 2, 3]).await;
     three.close().await.unwrap();
     copy_dir(&copies.dir(3), &elsewhere.dir(3));

@@ -80,7 +80,8 @@ pub fn spawn_yielding_connection(
         return drop(tokio::spawn(task));
     };
     let schedule = move |runnable| {
-        let (is_busy, mut ready) = (is_busy(), ready.lock());
+        let is_busy = is_busy();
+        let mut ready = ready.lock();
         ready.push(runnable, is_busy);
         let runner = ready.runner.take();
         drop(ready);
@@ -100,7 +101,8 @@ pub(super) async fn run_until<T>(stopped: impl Future<Output = T>) -> T {
     READY.with(|cell| drop(cell.set(ready.clone())));
     // A `LocalSet` renews Tokio's budget of operations at each poll, and needs no turn of the runtime
     // for that. The budget stops a connection whose socket is never empty.
-    let (set, tasks) = (LocalSet::new(), ready.clone());
+    let set = LocalSet::new();
+    let tasks = ready.clone();
     set.spawn_local(poll_fn(move |context| run_one(&tasks, context)));
     let mut batch = pin!(set.run_until(stopped));
     poll_fn(|context| {

@@ -98,7 +98,8 @@ fn accept_with_timeout(
         Some(((socket, event_loop.id()), listener))
     })
     .map(move |((tcp, address, admission), event_loop)| {
-        let (accepted, throttle) = (accepted.clone(), throttle.clone());
+        let accepted = accepted.clone();
+        let throttle = throttle.clone();
         async move {
             let opened = tokio::select! {
                 biased;

@@ -60,7 +60,8 @@ pub(super) async fn execute(admin: Arc<Admin>, request: ApiRequest) -> ApiResult
     if plan.id() != plan_id {
         return Err(ProblemDetails::outdated_plan());
     }
-    let (acting, summary) = (admin.clone(), plan.summary.clone());
+    let acting = admin.clone();
+    let summary = plan.summary.clone();
     let carried_out = async move { carry_out(&acting, action, &plan).await };
     let ((), record) = run_audited(&admin, request.caller, summary, carried_out).await?;
     Ok(audit_json(&record))

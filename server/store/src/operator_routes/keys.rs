@@ -58,7 +58,8 @@ pub(super) async fn find(admin: Arc<Admin>, request: ApiRequest) -> ApiResult {
 pub(super) async fn show(admin: Arc<Admin>, request: ApiRequest) -> ApiResult {
     let key = read_key(&request)?;
     let summary = format!("Show the value of {}", name_for_audit(&key));
-    let (values, wanted) = (admin.values.clone(), key.clone());
+    let values = admin.values.clone();
+    let wanted = key.clone();
     let read = async move { values.get_value(&wanted).await.map_err(Status::from) };
     let (view, _) = run_audited(&admin, request.caller, summary, read).await?;
     let view = view.ok_or_else(ProblemDetails::no_value)?;

@@ -26,7 +26,8 @@ async fn search(admin: &Admin) -> Value {
         let answer_here = |it| admin.mailbox_search.find_deepest_mailboxes(it);
         admin.forwarder.ask_node(node, v1::DeepestMailboxesRequest { shards }, answer_here)
     };
-    let (mut deepest, mut searched) = (Vec::new(), 0);
+    let mut deepest = Vec::new();
+    let mut searched = 0;
     for response in join_all(shards_by_node.into_iter().map(ask)).await.into_iter().flatten() {
         merge_deepest(&mut deepest, response.mailboxes);
         searched += response.shards_searched as usize;

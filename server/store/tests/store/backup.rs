@@ -77,7 +77,8 @@ async fn a_backup_under_load_restores_every_message() {
     // Other users get messages during the backup.
     let stop = Arc::new(AtomicBool::new(false));
     let loading = {
-        let (mut mailboxes, stop) = (store.mailboxes.clone(), stop.clone());
+        let mut mailboxes = store.mailboxes.clone();
+        let stop = stop.clone();
         tokio::spawn(async move {
             for n in 1_000_000.. {
                 if stop.load(Ordering::Relaxed) {
@@ -135,7 +136,9 @@ async fn a_backup_under_load_restores_every_message() {
 async fn positions_rise_and_devices_notice_each_restore_in_any_order_of_backups() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(&dir.path().join("first")).await;
-    let (mut backups, mut highest, mut generations) = (Vec::new(), 0, Vec::new());
+    let mut backups = Vec::new();
+    let mut highest = 0;
+    let mut generations = Vec::new();
     for (life, next_backup) in [0, 1, 0, 2, 0].into_iter().enumerate() {
         let gateway = store.register("gateway-1", Kind::Gateway).await;
         let claimed = store.claim(gateway, device("bob", 1), 1).await;

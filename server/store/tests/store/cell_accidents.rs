@@ -56,7 +56,8 @@ async fn stop(stores: impl IntoIterator<Item = TestStore>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_cell_leaves_and_frees_its_name_also_if_it_is_the_first() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, mut b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    let mut a = start(dir.path(), "a").await;
+    let mut b = start(dir.path(), "b").await;
     send(&mut a, &user_in(1), 0).await;
     join(&a, &b).await;
     for force in [false, true] {
@@ -88,8 +89,10 @@ async fn an_empty_cell_leaves_and_frees_its_name_also_if_it_is_the_first() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shards_of_a_cell_that_is_lost_without_a_backup_start_empty_on_three_nodes() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, mut lost) = (TestStores::start().await, start(dir.path(), "lost").await);
-    let (early_backup, user) = (back_up(&mut lost).await, user_in(3));
+    let mut a = TestStores::start().await;
+    let mut lost = start(dir.path(), "lost").await;
+    let early_backup = back_up(&mut lost).await;
+    let user = user_in(3);
     join(&a.stores[0], &lost).await;
     move_shard(&a.stores[0], 3, "b").await;
     send(&mut lost, &user, 0).await;
@@ -126,7 +129,8 @@ async fn the_shards_of_a_cell_that_is_lost_without_a_backup_start_empty_on_three
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_cell_removes_two_lost_ones_together_also_after_its_own_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let (a, b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    let a = start(dir.path(), "a").await;
+    let b = start(dir.path(), "b").await;
     let c = start(dir.path(), "c").await;
     join(&a, &b).await;
     change(&b, add("c", &c)).await.unwrap();
@@ -144,7 +148,8 @@ async fn the_last_cell_removes_two_lost_ones_together_also_after_its_own_restart
 #[tokio::test(flavor = "multi_thread")]
 async fn both_cells_are_restored_at_new_addresses_and_an_old_one_that_returns_serves_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, mut b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    let mut a = start(dir.path(), "a").await;
+    let mut b = start(dir.path(), "b").await;
     join(&a, &b).await;
     for shard in 0..4 {
         send(&mut a, &user_in(shard), 0).await;
@@ -153,8 +158,8 @@ async fn both_cells_are_restored_at_new_addresses_and_an_old_one_that_returns_se
     restore_into(&back_up(&mut b).await, &dir.path().join("new-b")).unwrap();
     move_shard(&a, 2, "b").await;
     restore_into(&back_up(&mut a).await, &dir.path().join("new-a")).unwrap();
-    let (mut new_a, mut new_b) =
-        (start(dir.path(), "new-a").await, start(dir.path(), "new-b").await);
+    let mut new_a = start(dir.path(), "new-a").await;
+    let mut new_b = start(dir.path(), "new-b").await;
     let dead = address_of(&b);
     stop([a, b]).await;
 
@@ -179,7 +184,8 @@ async fn both_cells_are_restored_at_new_addresses_and_an_old_one_that_returns_se
 #[tokio::test(flavor = "multi_thread")]
 async fn seqs_never_repeat_when_all_cells_are_restored_again_in_another_order() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, mut b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    let mut a = start(dir.path(), "a").await;
+    let mut b = start(dir.path(), "b").await;
     join(&a, &b).await;
     move_shard(&a, 1, "b").await;
     let backup_of_b = back_up(&mut b).await;
@@ -219,7 +225,8 @@ async fn seqs_never_repeat_when_all_cells_are_restored_again_in_another_order() 
 async fn a_lost_cell_with_more_shards_than_one_step_takes_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     let large = StoreConfig { shards: 32, ..config(&dir.path().join("a")) };
-    let (a, mut b) = (start_configured(large).await.unwrap(), start(dir.path(), "b").await);
+    let a = start_configured(large).await.unwrap();
+    let mut b = start(dir.path(), "b").await;
     join(&a, &b).await;
     a.server.shutdown().await;
     assert_eq!(change_with_losses(&b, remove(&["a"], true)).await, Ok((0..32).collect()));
@@ -230,7 +237,8 @@ async fn a_lost_cell_with_more_shards_than_one_step_takes_is_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cells_that_all_have_new_addresses_are_ready_after_one_is_told_where_the_other_is() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, b) = (TestStores::start().await, start(dir.path(), "b").await);
+    let mut a = TestStores::start().await;
+    let b = start(dir.path(), "b").await;
     join(&a.stores[0], &b).await;
     move_shard(&b, 1, "b").await;
     send(&mut a.stores[0], &user_in(0), 0).await;
@@ -239,7 +247,8 @@ async fn cells_that_all_have_new_addresses_are_ready_after_one_is_told_where_the
     // The old ports stay taken, so the nodes get other ones.
     let _taken: Vec<_> = old.iter().map(std::net::TcpListener::bind).collect();
 
-    let (mut b, mut peers) = (start(dir.path(), "b").await, Vec::new());
+    let mut b = start(dir.path(), "b").await;
+    let mut peers = Vec::new();
     for (node_id, dir) in (1..).zip(&a.dirs) {
         let store = start_configured(member_config(dir.path(), node_id)).await.unwrap();
         peers.push(v1::NodeInfo { node_id, address: address_of(&store) });
@@ -290,7 +299,8 @@ async fn a_backup_in_the_format_of_the_last_release_resumes_after_a_removal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cell_that_starts_while_another_is_down_serves_when_the_operator_says_so() {
     let dir = tempfile::tempdir().unwrap();
-    let (a, b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    let a = start(dir.path(), "a").await;
+    let b = start(dir.path(), "b").await;
     join(&a, &b).await;
     stop([a, b]).await;
     let mut a = start(dir.path(), "a").await;
@@ -306,7 +316,8 @@ async fn a_cell_that_starts_while_another_is_down_serves_when_the_operator_says_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_resume_overrules_no_decision_that_a_silent_cell_knows() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, mut b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    let mut a = start(dir.path(), "a").await;
+    let mut b = start(dir.path(), "b").await;
     let c = start(dir.path(), "c").await;
     join(&a, &b).await;
     change(&a, add("c", &c)).await.unwrap();

@@ -131,15 +131,14 @@ pub(crate) async fn is_unavailable(store: &mut TestStore, user: &str) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_takes_messages_ids_values_and_sessions_to_another_cell_and_back() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, mut b, user) =
-        (start(dir.path(), "a").await, TestStores::start().await, user_in(1));
+    let mut a = start(dir.path(), "a").await;
+    let mut b = TestStores::start().await;
+    let user = user_in(1);
     let gateway = a.register("gateway", Kind::Gateway).await;
     a.claim(gateway, device(&user, 1), 1).await;
     // The snapshot has several chunks.
-    let (large, key) = (vec![7; 500_000], |n| ValueRef {
-        user: user.clone().into(),
-        ..ValueRef::new(format!("{n}"))
-    });
+    let large = vec![7; 500_000];
+    let key = |n| ValueRef { user: user.clone().into(), ..ValueRef::new(format!("{n}")) };
     for n in 0..10 {
         write_at(&a, ValueWrite::put(key(n), large.clone())).await;
     }
@@ -185,7 +184,8 @@ async fn a_shard_takes_messages_ids_values_and_sessions_to_another_cell_and_back
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cell_serves_only_what_it_owns_today() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, mut lost) = (start(dir.path(), "a").await, start(dir.path(), "lost").await);
+    let mut a = start(dir.path(), "a").await;
+    let mut lost = start(dir.path(), "lost").await;
     let [stays, leaves, arrives] = [1, 2, 3].map(user_in);
     join(&a, &lost).await;
     for user in [&stays, &leaves, &arrives] {
@@ -228,7 +228,8 @@ async fn a_restored_cell_serves_only_what_it_owns_today() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_names_a_full_disk_and_allows_backups_and_an_abort() {
-    let (dir, files) = (tempfile::tempdir().unwrap(), GatedFiles::default());
+    let dir = tempfile::tempdir().unwrap();
+    let files = GatedFiles::default();
     let mut a = start(dir.path(), "a").await;
     let mut b = start_on(Arc::new(files.clone()), config(&dir.path().join("b"))).await.unwrap();
     join(&a, &b).await;
@@ -257,7 +258,8 @@ async fn a_move_names_a_full_disk_and_allows_backups_and_an_abort() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mistakes_of_operators_are_named_and_lose_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (a, used) = (start(dir.path(), "a").await, start(dir.path(), "used").await);
+    let a = start(dir.path(), "a").await;
+    let used = start(dir.path(), "used").await;
     let entries =
         vec![v1::AccessEntry { user: "eve".into(), blocked: Some(true), ..Default::default() }];
     let block =
@@ -297,7 +299,8 @@ async fn mistakes_of_operators_are_named_and_lose_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_from_before_the_second_cell_needs_its_address_and_never_repeats_a_generation() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    let mut a = start(dir.path(), "a").await;
+    let b = start(dir.path(), "b").await;
     change(&a, Change::Init(settings("a"))).await.unwrap();
     let backup = back_up(&mut a).await;
     join(&a, &b).await;
@@ -328,7 +331,8 @@ async fn a_backup_from_before_the_second_cell_needs_its_address_and_never_repeat
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_goes_on_when_the_old_owner_returns_at_another_address() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut a, mut b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    let mut a = start(dir.path(), "a").await;
+    let mut b = start(dir.path(), "b").await;
     send(&mut a, &user_in(2), 0).await;
     join(&a, &b).await;
     change(&a, begin_move(2, "b")).await.unwrap();

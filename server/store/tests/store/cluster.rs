@@ -338,11 +338,14 @@ async fn a_bootstrap_cannot_be_completed_on_another_node() {
     let mut members = Vec::new();
     for (peer, NodeInfo { node_id, address }) in &mut peers {
         let found = peer.identify(v1::IdentifyRequest {}).await.unwrap().into_inner();
-        let (node_id, address, disk_id) = (*node_id, address.clone(), found.disk_id);
+        let node_id = *node_id;
+        let address = address.clone();
+        let disk_id = found.disk_id;
         members.push(v1::Member { node_id, address, disk_id });
     }
     for (peer, _) in &mut peers[..2] {
-        let (cluster_id, members) = (vec![7; 16].into(), members.clone());
+        let cluster_id = vec![7; 16].into();
+        let members = members.clone();
         peer.join(v1::JoinRequest { protocol: 1, cluster_id, members, ..Default::default() })
             .await
             .expect("the node joins");
@@ -515,7 +518,8 @@ pub(crate) async fn restart(
     let stopped = nodes.stores.remove(at);
     let listen = address(&stopped.server, "store-grpc");
     stopped.server.shutdown().await;
-    let (dir, node_id) = (nodes.dirs[at].path(), at as u64 + 1);
+    let dir = nodes.dirs[at].path();
+    let node_id = at as u64 + 1;
     let mut again = StoreConfig { listen, ..member_config(dir, node_id) };
     change(&mut again);
     nodes.stores.insert(at, start_configured(again).await.expect("the store starts"));

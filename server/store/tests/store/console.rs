@@ -32,7 +32,8 @@ async fn request(store: &TestStore, route: (&str, &str), headers: &str) -> ApiRe
 }
 
 async fn post(store: &TestStore, route: &str, body: &Value) -> ApiResponse {
-    let (http, path) = (address(&store.server, "store-http"), format!("/local/v1/cluster/{route}"));
+    let http = address(&store.server, "store-http");
+    let path = format!("/local/v1/cluster/{route}");
     send_request(http, ("POST", &path), LOCAL, &body.to_string()).await
 }
 
@@ -187,7 +188,8 @@ async fn impossible_actions_are_refused_with_a_reason() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_action_does_what_its_plan_showed_and_is_audited() {
     let nodes = start_with_spare_node().await;
-    let (first, second) = (&nodes.stores[0], &nodes.stores[1]);
+    let first = &nodes.stores[0];
+    let second = &nodes.stores[1];
     wait_for_overview(first, |overview| has_problem(overview, "Node 4 has no replicas")).await;
     let action = json!({ "type": "move", "shard": 2, "from": 3, "to": 4 });
     let other_plan = wait_for_plan(first, &json!({ "type": "rebalance" })).await;
@@ -389,7 +391,8 @@ async fn one_rebalance_of_the_console_makes_all_missing_copies() {
     for (node_id, dir) in (2..).zip(&dirs[1..]) {
         stores.push(start_configured(member_config(dir.path(), node_id)).await.unwrap());
         let address = address(&stores[stores.len() - 1].server, "store-grpc").to_string();
-        let (client, node) = (connect(&stores[0]), NodeInfo { node_id, address });
+        let client = connect(&stores[0]);
+        let node = NodeInfo { node_id, address };
         wait_until("the node is added", async || {
             client.add_node(node.clone(), "", false).await.is_ok()
         })

@@ -144,7 +144,8 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
         })
         .collect();
     // At most one batch is in flight and one waits. The others are refused at once.
-    let (mut refused, mut unknown) = (Vec::new(), 0);
+    let mut refused = Vec::new();
+    let mut unknown = 0;
     while refused.len() + unknown < BATCHES as usize - 2 {
         let (n, answer) = calls.next().await.unwrap();
         let error = answer.expect_err("no message is durable while syncs are blocked");
@@ -192,7 +193,8 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_not_ready_yet_stops_when_its_disk_fails() {
-    let (disk, data) = (SimFiles::new(1), Path::new("/data"));
+    let disk = SimFiles::new(1);
+    let data = Path::new("/data");
     let store = start_on(Arc::new(disk.clone()), member_config(data, 1)).await.unwrap();
     disk.remove(&data.join("0000000000000001.log")).unwrap();
     let waited = tokio::time::timeout(DEADLINE, store.server.ready_or_refused()).await;

@@ -159,7 +159,8 @@ async fn leases_survive_a_night_in_which_the_machine_slept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_of_many_processes_gets_only_the_one_that_has_changed() {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 41)));
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::at_unix_ms(1 << 41));
     let mut store = start_at(dir.path(), clock).await;
     for n in 0..100 {
         store.register(&format!("gateway-{n}"), Kind::Gateway).await;

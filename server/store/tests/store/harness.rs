@@ -246,7 +246,8 @@ pub(crate) async fn push_token(store: &mut TestStore) -> String {
 
 /// Forgets a push token of bob's device.
 pub(crate) async fn forget_push_token(store: &mut TestStore, token: &str) -> ItemStatus {
-    let (device, push_token) = (Some(device("bob", 1)), token.to_owned());
+    let device = Some(device("bob", 1));
+    let push_token = token.to_owned();
     let item = v1::forget_push_token_request::Item { device, push_token };
     let request = v1::ForgetPushTokenRequest { items: vec![item] };
     single(store.sessions.forget_push_token(request).await.unwrap().into_inner().results).status()

@@ -81,13 +81,17 @@ async fn a_malformed_or_unauthorized_request_changes_no_list_and_no_report() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
     let (shop, _) = create_back_end(&store, &[]).await;
-    let (id, reporter, reported_user) = (vec![0; 16].into(), "ann".into(), vec![0xff].into());
+    let id = vec![0; 16].into();
+    let reporter = "ann".into();
+    let reported_user = vec![0xff].into();
     let report = Some(v1::Report { id, reporter, reported_user, ..Default::default() });
     let mut reports = ReportServiceClient::new(store.channel.clone());
     reports.submit(v1::SubmitReportRequest { report }).await.unwrap();
-    let (before, valid) = (read(&shop, "ann", "").await, pair("ann", "block", "bob"));
+    let before = read(&shop, "ann", "").await;
+    let valid = pair("ann", "block", "bob");
     let with = |second: Value| json!({ "pairs": [valid, second] });
-    let (pairs, settings) = ("/v1/access", "/v1/users/ann/access");
+    let pairs = "/v1/access";
+    let settings = "/v1/users/ann/access";
     for (method, path, body, named) in [
         ("POST", pairs, with(pair("ann", "ban", "bob")), "pairs[1]: action"),
         ("POST", pairs, with(json!({ "user": "ann", "action": "block" })), "`other`"),

@@ -48,7 +48,8 @@ fn read_run_ids(dir: &Path) -> Vec<Vec<u8>> {
 /// Starts a new node with `single`, which must found no cluster, neither by itself nor when it is
 /// told to. Returns its refusal, which is also its alarm.
 async fn refusal_to_found(config: StoreConfig) -> String {
-    let (mut environment, listen) = (Environment::default(), config.listen);
+    let mut environment = Environment::default();
+    let listen = config.listen;
     environment.founding_wait = Some(DEADLINE);
     let server = switchboard_store::start_with(config, environment).await.unwrap();
     let url = format!("http://{listen}");
@@ -95,7 +96,8 @@ async fn a_second_cluster_stops_when_the_first_one_calls() {
 
 /// Cell `a`, which runs, and the configuration of the lost cell `b`, with `single` and an empty disk.
 async fn lose_cell(dir: &Path) -> (TestStore, StoreConfig) {
-    let (a, b) = (cells::start(dir, "a").await, cells::start(dir, "b").await);
+    let a = cells::start(dir, "a").await;
+    let b = cells::start(dir, "b").await;
     cells::join(&a, &b).await;
     let listen = address(&b.server, "store-grpc");
     b.server.shutdown().await;
@@ -129,7 +131,8 @@ async fn a_second_cluster_stops_when_another_cell_calls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_on_an_older_copy_of_its_disk_is_refused() {
     let mut nodes = TestStores::start().await;
-    let (config, copy) = (stop(&mut nodes, 2).await, tempfile::tempdir().unwrap());
+    let config = stop(&mut nodes, 2).await;
+    let copy = tempfile::tempdir().unwrap();
     copy_dir(&config.data, copy.path());
     nodes.stores.push(start_configured(config).await.unwrap());
     restart(&mut nodes, 2, |_| {}).await;
@@ -199,7 +202,8 @@ async fn a_cluster_is_told_new_addresses_while_one_node_is_down() {
 
 /// Gives the last node an empty disk, and waits until it is ready again.
 async fn replace_last_disk(nodes: &mut TestStores) {
-    let (stopped, empty) = (stop(nodes, 2).await, tempfile::tempdir().unwrap());
+    let stopped = stop(nodes, 2).await;
+    let empty = tempfile::tempdir().unwrap();
     let node = Some(v1::NodeInfo { node_id: 3, address: stopped.listen.to_string() });
     let config = StoreConfig { data: empty.path().into(), ..stopped };
     nodes.stores.push(start_configured(config).await.unwrap());
@@ -250,7 +254,8 @@ async fn nodes_of_an_older_release_are_not_told_new_addresses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alarm_of_a_refusal_ends_when_the_node_is_accepted() {
     let mut nodes = TestStores::start().await;
-    let (dir, empty) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let empty = tempfile::tempdir().unwrap();
     let mut new = start_configured(member_config(dir.path(), 4)).await.unwrap();
     let address = address(&new.server, "store-grpc").to_string();
     let node = Some(v1::NodeInfo { node_id: 4, address });

@@ -17,7 +17,8 @@ async fn messages_pass_in_memory_and_are_answered_on_the_runtime_of_their_call()
     let dir = tempfile::tempdir().unwrap();
     // gRPC would get no answer at this address.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (mut config, environment) = (config(dir.path()), Environment::default());
+    let mut config = config(dir.path());
+    let environment = Environment::default();
     config.advertise = silent.local_addr().unwrap().to_string();
     let options = ClientOptions::default().with_in_process_network(environment.local.clone());
     let client =
@@ -25,7 +26,8 @@ async fn messages_pass_in_memory_and_are_answered_on_the_runtime_of_their_call()
     let server = switchboard_store::start_with(config, environment).await.unwrap();
     let other = Runtime::new().unwrap();
     for (number, runtime) in (0..).zip([Handle::current(), other.handle().clone()]) {
-        let ((sender, answer), client) = (oneshot::channel(), client.clone());
+        let (sender, answer) = oneshot::channel();
+        let client = client.clone();
         runtime.spawn(async move {
             client.enqueue_then(vec![message("alice", "bob", number, b"hi")], |results| {
                 sender.send((single(results).status(), Handle::current().id())).unwrap();

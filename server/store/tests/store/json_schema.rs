@@ -17,7 +17,8 @@ fn check(description: &Value, schema: &Value, value: &Value, at: &str, faults: &
     let matches = |schema: &Value| find_faults(description, schema, value).is_empty();
     let mut broken = Vec::new();
     for (keyword, rule) in schema.as_object().expect("a schema is an object") {
-        let (object, array) = (value.as_object(), value.as_array());
+        let object = value.as_object();
+        let array = value.as_array();
         let holds = match keyword.as_str() {
             "$ref" => {
                 let pointer = rule.as_str().unwrap().trim_start_matches('#');

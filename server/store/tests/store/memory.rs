@@ -33,7 +33,8 @@ impl Container {
 
     /// A node never sees half of a file.
     fn write(&self, path: &str, text: &str) {
-        let (new, path) = (self.0.path().join("new"), self.0.path().join(path));
+        let new = self.0.path().join("new");
+        let path = self.0.path().join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&new, text).unwrap();
         fs::rename(new, path).unwrap();
@@ -85,7 +86,8 @@ async fn wait_for_alarm(store: &TestStore, name: &str, part: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_container_refuses_writes_and_a_smaller_one_still_opens_the_data() {
-    let (dir, container) = (tempfile::tempdir().unwrap(), Container::with_mib(10));
+    let dir = tempfile::tempdir().unwrap();
+    let container = Container::with_mib(10);
     let config = one_shard(dir.path());
     let store = container.start(config.clone()).await;
     let stored = fill(&mut RespClient::connect(&store).await, 1_300).await;
@@ -105,7 +107,8 @@ async fn a_small_container_refuses_writes_and_a_smaller_one_still_opens_the_data
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resident_memory_warns_while_a_split_fits_and_then_stops_values_from_growing() {
-    let (dir, container) = (tempfile::tempdir().unwrap(), Container::with_mib(10));
+    let dir = tempfile::tempdir().unwrap();
+    let container = Container::with_mib(10);
     let mut config = one_shard(dir.path());
     config.limits.value_memory_bytes_max = 1 << 30;
     let store = container.start(config).await;

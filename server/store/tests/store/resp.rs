@@ -118,8 +118,8 @@ async fn a_client_logs_in_over_tls_and_loses_access_with_its_key() {
     let dir = tempfile::tempdir().unwrap();
     let authority = CertificateAuthority::create(dir.path(), "CA", 1).unwrap();
     let credentials = issue(&authority, CertificateRole::Node);
-    let (tls_resp_cert, tls_resp_key) =
-        (credentials.cluster_cert.clone(), credentials.cluster_key.clone());
+    let tls_resp_cert = credentials.cluster_cert.clone();
+    let tls_resp_key = credentials.cluster_key.clone();
     let config = StoreConfig {
         credentials,
         tls_resp_cert,

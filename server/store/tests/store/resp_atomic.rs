@@ -42,7 +42,8 @@ async fn scripts_and_transactions_of_all_nodes_lose_no_update() {
     let add = "EVAL \"local n = (redis.call('hget', KEYS[1], 'a') or 0) + 1 \
                redis.call('hset', KEYS[1], 'a', n, 'b', n) return n\" 1 h";
     let clients = (0..6).map(async |number| {
-        let (mut client, mut added) = (RespClient::connect(&nodes.stores[number % 3]).await, 0);
+        let mut client = RespClient::connect(&nodes.stores[number % 3]).await;
+        let mut added = 0;
         for _ in 0..10 {
             let reply = if number < 3 {
                 client.call(add).await
@@ -106,8 +107,8 @@ async fn a_transaction_commits_what_its_commands_leave_of_a_key() {
 async fn a_watched_key_that_changes_stops_its_transaction() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
-    let (mut client, mut other) =
-        (RespClient::connect(&store).await, RespClient::connect(&store).await);
+    let mut client = RespClient::connect(&store).await;
+    let mut other = RespClient::connect(&store).await;
     for (change, reply) in
         [("GET k", "[OK]"), ("SET k 1", "nil"), ("EXPIRE k 9000", "nil"), ("FLUSHDB", "nil")]
     {

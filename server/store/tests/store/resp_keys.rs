@@ -14,7 +14,8 @@ use crate::{
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_of_any_kind_and_size_is_renamed_dumped_and_restored_at_every_node() {
     let mut nodes = TestStores::start().await;
-    let (mut clients, data) = (Vec::new(), vec![b'x'; 1 << 20]);
+    let mut clients = Vec::new();
+    let data = vec![b'x'; 1 << 20];
     for store in &nodes.stores {
         clients.push(RespClient::connect(store).await);
     }
@@ -50,8 +51,8 @@ async fn a_session_of_any_kind_and_size_is_renamed_dumped_and_restored_at_every_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flush_and_hashes_hold_while_the_shards_split() {
     let mut nodes = TestStores::start().await;
-    let (mut client, operator) =
-        (RespClient::connect(&nodes.stores[1]).await, connect(&nodes.stores[0]));
+    let mut client = RespClient::connect(&nodes.stores[1]).await;
+    let operator = connect(&nodes.stores[0]);
     let pairs: String = (0..64).map(|n| format!(" {n} v")).collect();
     client.expect("SELECT 1 => OK").await;
     retry_unavailable(async || {
@@ -124,8 +125,8 @@ async fn before_format_6_the_commands_of_release_0_3_0_work_and_new_ones_say_why
 async fn clients_that_rename_one_key_at_once_never_lose_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
-    let (mut one, mut other) =
-        (RespClient::connect(&store).await, RespClient::connect(&store).await);
+    let mut one = RespClient::connect(&store).await;
+    let mut other = RespClient::connect(&store).await;
     for target in ["a", "b"].repeat(10) {
         one.expect("FLUSHDB => OK\nSET old v => OK").await;
         let command = format!("RENAME old {target}");

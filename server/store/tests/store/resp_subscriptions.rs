@@ -82,8 +82,8 @@ async fn the_subscribers_of_all_nodes_are_counted_and_sharded_channels_stay_apar
 async fn a_subscriber_that_does_not_read_is_dropped_and_delays_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
-    let (mut writer, mut reader) =
-        (RespClient::connect(&store).await, RespClient::connect(&store).await);
+    let mut writer = RespClient::connect(&store).await;
+    let mut reader = RespClient::connect(&store).await;
     reader.expect("SUBSCRIBE news => [subscribe news 1]").await;
     let message = vec![b'x'; 1 << 20];
     wait_until("the subscriber is gone", async || {

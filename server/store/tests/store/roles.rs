@@ -16,7 +16,8 @@ use crate::harness::{TestStore, address, assert_status, config, device, message,
 use crate::retries::{DEADLINE, retry_unavailable};
 
 pub(crate) fn issue(authority: &CertificateAuthority, role: CertificateRole) -> CredentialFiles {
-    let (name, hosts) = (role.as_str().to_owned(), vec!["127.0.0.1".to_owned()]);
+    let name = role.as_str().to_owned();
+    let hosts = vec!["127.0.0.1".to_owned()];
     let request = CertificateRequest { name, roles: vec![role], hosts, days: 1 };
     let dir = authority.certificate().parent().unwrap();
     let (certificate, key) = authority.issue(&request).unwrap().save(dir, &request.name).unwrap();

@@ -158,8 +158,9 @@ impl SendLoad {
         let stop = Arc::new(AtomicBool::new(false));
         let clients: Vec<_> = stores.into_iter().map(|store| store.mailboxes.clone()).collect();
         let sender = |(at, user): (usize, &&'static str)| {
-            let (mut client, user, stop) =
-                (clients[at % clients.len()].clone(), *user, stop.clone());
+            let mut client = clients[at % clients.len()].clone();
+            let user = *user;
+            let stop = stop.clone();
             tokio::spawn(async move {
                 let mut sent = 0;
                 while !stop.load(Ordering::Relaxed) {
@@ -251,7 +252,9 @@ async fn a_node_that_gets_a_replica_continues_to_forward_to_the_leader() {
         let before = query_leader_and_term(&mut nodes, 0).await;
         let from = (1..=3).find(|node| *node != before.0).expect("a follower");
         let mut client = nodes.stores[3].mailboxes.clone();
-        let (stop, user, term) = (Arc::new(AtomicBool::new(false)), user.clone(), before.1);
+        let stop = Arc::new(AtomicBool::new(false));
+        let user = user.clone();
+        let term = before.1;
         let stopped = stop.clone();
         let sender = tokio::spawn(async move {
             let mut refused = Vec::new();

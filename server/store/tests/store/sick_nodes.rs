@@ -38,10 +38,11 @@ struct SickCluster {
 impl SickCluster {
     async fn start() -> Self {
         let nodes = TestStores { dirs: Vec::new(), stores: Vec::new() };
-        let (mut cluster, mut peers) =
-            (Self { nodes, disks: Vec::new(), relays: Vec::new() }, Vec::new());
+        let mut cluster = Self { nodes, disks: Vec::new(), relays: Vec::new() };
+        let mut peers = Vec::new();
         for node_id in 1..=3 {
-            let (dir, disk) = (tempfile::tempdir().unwrap(), GatedFiles::default());
+            let dir = tempfile::tempdir().unwrap();
+            let disk = GatedFiles::default();
             let store =
                 start_on(Arc::new(disk.clone()), member_config(dir.path(), node_id)).await.unwrap();
             let relay = NodeRelay::start(address(&store.server, "store-grpc")).await;
@@ -253,7 +254,8 @@ async fn a_member_with_an_empty_disk_lets_go_of_its_clients_until_it_is_readmitt
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_a_full_disk_refuses_fails_alone() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), GatedFiles::default());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = GatedFiles::default();
     let one_shard = switchboard_store::StoreConfig { shards: 1, ..config(dir.path()) };
     let store = start_on(Arc::new(disk.clone()), one_shard).await.unwrap();
     let write = |key: &str, operation| {

@@ -96,7 +96,8 @@ async fn scans_and_batches_meet_each_key_once_while_a_split_outlasts_a_restart()
     begin_split(&connect(&store), 16).await;
     store.server.shutdown().await;
     store = start(dir.path()).await;
-    let (client, mut values) = (connect(&store), ValueServiceClient::new(store.channel.clone()));
+    let client = connect(&store);
+    let mut values = ValueServiceClient::new(store.channel.clone());
     let mut round = 0;
     wait_until("the split has ended", async || {
         round += 1;
@@ -166,7 +167,8 @@ async fn a_stale_look_up_waits_while_its_user_is_handed_over() {
 async fn a_split_ends_a_watch_without_false_deletions_and_epochs_keep_rising() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;
-    let (client, mut epochs) = (connect(&store), Vec::new());
+    let client = connect(&store);
+    let mut epochs = Vec::new();
     for user in users() {
         write_at(&store, ValueWrite::put(ValueRef::new(user.clone()), "v")).await;
         let gateway = store.register("gateway", Kind::Gateway).await;
@@ -188,7 +190,8 @@ async fn a_split_ends_a_watch_without_false_deletions_and_epochs_keep_rising() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_split_names_a_full_disk_and_can_be_aborted_or_wait_for_room() {
-    let (dir, files) = (tempfile::tempdir().unwrap(), GatedFiles::default());
+    let dir = tempfile::tempdir().unwrap();
+    let files = GatedFiles::default();
     let mut store = start_on(Arc::new(files.clone()), config(dir.path())).await.unwrap();
     let client = connect(&store);
     files.set_free_bytes(Some(switchboard_engine::log::limits::RESERVE_BYTES - 1));

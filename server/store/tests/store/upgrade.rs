@@ -45,7 +45,8 @@ async fn the_format_is_raised_only_when_every_node_reads_it() {
     }
     // The old release could not read a long push token, nor the command that forgets one.
     let gateway = nodes.stores[0].register("one", register_request::Kind::Gateway).await;
-    let (short, long) = ("s".repeat(512), "l".repeat(600));
+    let short = "s".repeat(512);
+    let long = "l".repeat(600);
     assert_eq!(claim_with_token(&mut nodes.stores[0], gateway, &short).await, "");
     let refused = claim_with_token(&mut nodes.stores[0], gateway, &long).await;
     assert!(refused.contains("cluster upgrade"), "{refused}");

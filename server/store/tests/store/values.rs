@@ -81,8 +81,8 @@ async fn a_scan_merges_the_shards_in_order_whatever_ends_a_page() {
         write_at(&store, ValueWrite::put(ValueRef::new(key.clone()), data)).await;
     }
     let mut values = ValueServiceClient::new(store.channel.clone());
-    let (mut request, mut listed) =
-        (v1::ScanValuesRequest { limit: 7, ..Default::default() }, Vec::new());
+    let mut request = v1::ScanValuesRequest { limit: 7, ..Default::default() };
+    let mut listed = Vec::new();
     while listed.is_empty() || request.after.is_some() {
         let page =
             retry_unavailable(async || values.scan(request.clone()).await).await.into_inner();
@@ -155,9 +155,12 @@ async fn a_default_client_steps_over_a_hash_above_its_limit_and_the_sdk_gets_it_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_that_was_seen_expired_stays_gone_when_the_clock_goes_back() {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 41)));
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::at_unix_ms(1 << 41));
     let store = start_at(dir.path(), clock.clone()).await;
-    let (client, key, ttl) = (connect(&store), ValueRef::new("k"), Duration::from_secs(1));
+    let client = connect(&store);
+    let key = ValueRef::new("k");
+    let ttl = Duration::from_secs(1);
     let mut watch = client.watch_values(key.clone());
     assert_eq!(watch.next().await.unwrap().change(), Change::Started);
     client.write_value(ValueWrite::put(key.clone(), "v").with_ttl(ttl)).await.unwrap();
@@ -174,8 +177,10 @@ async fn a_value_that_was_seen_expired_stays_gone_when_the_clock_goes_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_that_a_scan_has_left_out_stays_gone_after_a_restart_with_an_earlier_clock() {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 41)));
-    let (store, ttl) = (start_at(dir.path(), clock.clone()).await, Duration::from_secs(60));
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::at_unix_ms(1 << 41));
+    let store = start_at(dir.path(), clock.clone()).await;
+    let ttl = Duration::from_secs(60);
     write_at(&store, ValueWrite::put(ValueRef::new("k"), "v").with_ttl(ttl)).await;
     let count = async |store: &TestStore| {
         let mut values = ValueServiceClient::new(store.channel.clone());
@@ -196,7 +201,8 @@ async fn a_back_end_keeps_logins_and_logs_a_user_out_everywhere() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
     let (shop, _) = create_back_end(&store, &["values"]).await;
-    let (all, one) = ("/v1/values?user=ann+b", "/v1/values/a%2F%FF?user=ann%20b");
+    let all = "/v1/values?user=ann+b";
+    let one = "/v1/values/a%2F%FF?user=ann%20b";
     let create = r#"{"text": "x", "if_version": "0", "ttl_ms": 3600000, "id": "1"}"#;
     let created = shop.request("PUT", one, create).await.json;
     assert_valid("WrittenValue", &created);

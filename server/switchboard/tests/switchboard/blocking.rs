@@ -29,10 +29,8 @@ impl LinkedDevices {
             device,
             vec![self.dev.address("gateway-tcp").parse().unwrap()],
         );
-        let (path, key) = (
-            self.data.path().join(format!("{user}-{device}.db")),
-            DatabaseKey::from_bytes([1; 32]),
-        );
+        let path = self.data.path().join(format!("{user}-{device}.db"));
+        let key = DatabaseKey::from_bytes([1; 32]);
         let (messenger, updates) = Messenger::start(options, path, &key).await.unwrap();
         Person { messenger, updates }
     }
@@ -60,7 +58,8 @@ impl LinkedDevices {
 
     /// The reports that the store has verified.
     async fn reports(&self) -> Vec<Report> {
-        let (store, mut reports) = (self.store(), Vec::new());
+        let store = self.store();
+        let mut reports = Vec::new();
         for shard in 0.. {
             let request = ListReportsRequest { shard, ..<_>::default() };
             let Ok(page) = store.list_reports(request).await else { break };
@@ -178,7 +177,8 @@ async fn the_command_line_reports_blocks_and_unblocks() {
 #[tokio::test]
 async fn a_device_that_was_away_shows_and_answers_nothing_of_a_blocked_user() {
     let devices = LinkedDevices::start();
-    let (mut bob, mut mallory) = (devices.register("bob").await, devices.register("mallory").await);
+    let mut bob = devices.register("bob").await;
+    let mut mallory = devices.register("mallory").await;
     let shown = mallory.send("bob", "shown").await;
     mallory.wait_for_state(shown, MessageState::Delivered).await;
     bob.go_offline().await;
@@ -209,8 +209,8 @@ async fn a_device_that_was_away_shows_and_answers_nothing_of_a_blocked_user() {
 #[tokio::test]
 async fn the_messages_of_a_block_reach_no_device_afterwards_and_leave_no_gap() {
     let devices = LinkedDevices::start();
-    let (mut phone, mut mallory) =
-        (devices.register("bob").await, devices.register("mallory").await);
+    let mut phone = devices.register("bob").await;
+    let mut mallory = devices.register("mallory").await;
     let mut laptop = devices.link("bob", 2, &phone).await;
     mallory.send("bob", "before").await;
     for device in [&mut phone, &mut laptop] {
@@ -246,7 +246,8 @@ async fn the_messages_of_a_block_reach_no_device_afterwards_and_leave_no_gap() {
 #[tokio::test]
 async fn a_user_who_is_not_allowed_is_told_so_and_can_retry() {
     let devices = LinkedDevices::start();
-    let (mut alice, mut bob) = (devices.register("alice").await, devices.register("bob").await);
+    let mut alice = devices.register("alice").await;
+    let mut bob = devices.register("bob").await;
     bob.change(AccessChange::Policy(AccessPolicy::AllowedOnly)).await;
     // The first message needs keys, and the second one has a session.
     for texts in [&["one"][..], &["one", "two"]] {
@@ -267,7 +268,8 @@ async fn a_user_who_is_not_allowed_is_told_so_and_can_retry() {
 #[tokio::test]
 async fn a_large_report_and_a_block_outlive_a_restart() {
     let devices = LinkedDevices::start();
-    let (mut bob, mut mallory) = (devices.register("bob").await, devices.register("mallory").await);
+    let mut bob = devices.register("bob").await;
+    let mut mallory = devices.register("mallory").await;
     // The first message is lost, so its repeat carries the proof.
     bob.go_offline().await;
     let mut ids = vec![mallory.send("bob", "lost").await];
@@ -302,9 +304,11 @@ async fn a_large_report_and_a_block_outlive_a_restart() {
 #[tokio::test]
 async fn a_receipt_of_a_third_user_changes_no_message() {
     let devices = LinkedDevices::start();
-    let (mut alice, mallory) = (devices.register("alice").await, devices.register("mallory").await);
+    let mut alice = devices.register("alice").await;
+    let mallory = devices.register("mallory").await;
     devices.register("bob").await.go_offline().await;
-    let (to_bob, to_mallory) = (alice.send("bob", "hi").await, alice.send("mallory", "hi").await);
+    let to_bob = alice.send("bob", "hi").await;
+    let to_mallory = alice.send("mallory", "hi").await;
     mallory.messenger.connection().read(&"alice".into(), vec![to_bob, [9; 16], to_mallory]);
     alice.wait_for_state(to_mallory, MessageState::Read).await;
     assert_eq!(alice.state(to_bob).await, MessageState::Sent);
@@ -314,13 +318,15 @@ async fn a_receipt_of_a_third_user_changes_no_message() {
 #[tokio::test]
 async fn a_reused_id_hides_no_message_receipt_or_proof() {
     let devices = LinkedDevices::start();
-    let (mut bob, message_id) = (devices.register("bob").await, new_message_id());
-    let (mut alice, mut mallory) =
-        (devices.register("alice").await, devices.register("mallory").await);
+    let mut bob = devices.register("bob").await;
+    let message_id = new_message_id();
+    let mut alice = devices.register("alice").await;
+    let mut mallory = devices.register("mallory").await;
     for (from, to, text) in
         [(&mut bob, "mallory", "own"), (&mut mallory, "bob", "abuse"), (&mut alice, "bob", "hi")]
     {
-        let (to_user, body) = (to.into(), MessageBody::Text(text.into()));
+        let to_user = to.into();
+        let body = MessageBody::Text(text.into());
         from.messenger.call_with_output(Call::Send { message_id, to_user, body }).await.unwrap();
         from.wait_for_state(message_id, MessageState::Delivered).await;
     }

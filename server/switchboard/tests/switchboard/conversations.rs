@@ -116,7 +116,8 @@ fn a_conversation_is_changed_and_then_restored_from_the_key() {
 #[test]
 fn files_arrive_whole_replace_nothing_and_go_with_their_user() {
     let devices = LinkedDevices::with_attachments("reserve_bytes = 0\nsweep_ms = 200");
-    let (name, saved) = ("n".repeat(251) + ".txt", devices.path("saved"));
+    let name = "n".repeat(251) + ".txt";
+    let saved = devices.path("saved");
     let contents = [vec![], vec![b'x'; CHUNK_BYTES], vec![b'x'; CHUNK_BYTES + 1]];
     contents.iter().for_each(|content| drop(devices.send_file(&name, content)));
     devices.run("alice", &["backup"]);
@@ -149,7 +150,8 @@ fn files_arrive_whole_replace_nothing_and_go_with_their_user() {
 fn a_bad_chunk_saves_nothing_and_the_conversation_goes_on() {
     let devices = LinkedDevices::with_attachments("reserve_bytes = 0");
     devices.send_file("photo.png", &vec![7; 2 * CHUNK_BYTES]);
-    let (head, saved) = (devices.chunks().remove(0), devices.path("saved"));
+    let head = devices.chunks().remove(0);
+    let saved = devices.path("saved");
     let mut first = fs::read(&head).unwrap();
     let last = first.split_off(SEALED_CHUNK_BYTES);
     // Each chunk becomes an object of its own, as release 0.3 stores them.
@@ -174,7 +176,8 @@ fn a_bad_chunk_saves_nothing_and_the_conversation_goes_on() {
 #[test]
 fn a_full_quota_or_disk_refuses_only_the_file() {
     let devices = LinkedDevices::with_attachments("reserve_bytes = 0\nquota_bytes = 300000");
-    let (id, path) = (devices.send_file("one", b"1"), devices.path("one"));
+    let id = devices.send_file("one", b"1");
+    let path = devices.path("one");
     devices.expect_error("alice", &["send", "bob", "--file", &path], "quota");
     devices.run("alice", &["delete", "bob", &id, "--everyone"]);
     wait_until("the chunk is deleted", || devices.chunks().is_empty());
@@ -196,7 +199,8 @@ async fn a_device_writes_only_the_chunks_that_it_has_reserved() {
             vec![devices.dev.address("gateway-tcp").parse().unwrap()],
         ))
     };
-    let ((owner, _events), (other, _other_events)) = (start("../owner"), start("other"));
+    let (owner, _events) = start("../owner");
+    let (other, _other_events) = start("other");
     let ask = async |device: &Device, operation: Operation, index, length| {
         let request = FileRequest {
             operation: operation.into(),

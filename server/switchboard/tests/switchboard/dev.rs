@@ -113,7 +113,8 @@ fn a_message_for_one_device_reaches_no_other_through_a_gateway() {
 
 #[test]
 fn dev_runs_in_a_shell_with_the_certificate_of_an_operator() {
-    let (data, certs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let certs = tempfile::tempdir().unwrap();
     let path = |file: &str| certs.path().join(file).display().to_string();
     run_successfully(["cert", "init", "--dir", &path("")]);
     run_successfully(["cert", "issue", "admin", "--role", "operator", "--dir", &path("")]);
@@ -187,7 +188,8 @@ fn even_the_most_detailed_log_has_no_tokens_and_no_messages() {
         assert!(received.contains("body-e07b"), "{received}");
     }
     let api_key = std::fs::read_to_string(data.path().join("api-key")).unwrap();
-    let (api, api_key) = (addresses["store-http"].to_string(), api_key.trim());
+    let api = addresses["store-http"].to_string();
+    let api_key = api_key.trim();
     let message = r#"{"to": "bob", "text": "body-e07b"}"#;
     read_api_response(&request_api(&api, api_key, "POST /v1/messages", message));
     assert!(process.terminate().unwrap().success());
@@ -433,7 +435,8 @@ fn back_ends_in_other_languages_log_their_users_in_and_write_to_them() {
 #[test]
 fn the_printed_commands_log_in_where_tokens_are_checked() {
     let dir = tempfile::tempdir().unwrap();
-    let (key, data) = (dir.path().join("login-key"), dir.path().join("it's data"));
+    let key = dir.path().join("login-key");
+    let data = dir.path().join("it's data");
     run_successfully(["token", "key", key.to_str().unwrap()]);
     let public_key = format!("{}.pub", key.display());
     let flags = ["--auth-keys", &public_key, "--auth-issuer", "my app"];

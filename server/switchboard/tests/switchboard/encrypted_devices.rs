@@ -18,7 +18,8 @@ impl LinkedDevices {
     }
 
     pub(crate) fn start_with(flags: &[&str]) -> Self {
-        let (server_data, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let server_data = tempfile::tempdir().unwrap();
+        let data = tempfile::tempdir().unwrap();
         Self { dev: DevServer::start_with(server_data.path(), flags), server_data, data }
     }
 

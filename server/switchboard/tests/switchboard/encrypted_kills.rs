@@ -108,7 +108,8 @@ impl KilledDevices {
         // A text names its sender and its number, so the text serves as the id.
         let message = |text: &String| {
             let from = DEVICES.iter().position(|sender| text.starts_with(&text_prefix(sender)));
-            let (from, body) = (from.expect("a device wrote it"), text.clone().into_bytes());
+            let from = from.expect("a device wrote it");
+            let body = text.clone().into_bytes();
             InboxMessage { id: body_hash(&body), from, body }
         };
         let texts_of = |sender| (0..total / DEVICES.len()).map(move |it| numbered_text(sender, it));

@@ -24,9 +24,11 @@ fn start_recorder(gateway: String, streams: RecordedStreams) -> String {
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
         for device in listener.incoming() {
-            let (device, gateway) = (device.unwrap(), TcpStream::connect(&gateway).unwrap());
+            let device = device.unwrap();
+            let gateway = TcpStream::connect(&gateway).unwrap();
             for (from, to) in [(&device, &gateway), (&gateway, &device)] {
-                let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                let from = from.try_clone().unwrap();
+                let to = to.try_clone().unwrap();
                 let streams = streams.clone();
                 std::thread::spawn(move || record(from, to, &streams));
             }
@@ -67,7 +69,8 @@ fn contains(places: &[Vec<u8>], text: &str) -> bool {
 
 #[test]
 fn an_encrypted_text_is_in_no_file_log_or_connection() {
-    let (data, devices) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let devices = tempfile::tempdir().unwrap();
     let mut dev = command(dev_args(data.path()));
     dev.env("SWITCHBOARD_LOG__FILTER", "info,switchboard=trace");
     let mut dev = spawn(dev);
@@ -84,7 +87,8 @@ fn an_encrypted_text_is_in_no_file_log_or_connection() {
     run("carol", &["send", "dave", PLAIN]);
 
     let logs = vec![dev.stderr().into_bytes()];
-    let (files, traffic) = (read_files(data.path()), streams.lock().clone());
+    let files = read_files(data.path());
+    let traffic = streams.lock().clone();
     assert!(contains(&files, PLAIN) && contains(&traffic, PLAIN), "the search finds plain texts");
     assert!(contains(&logs, "INFO"), "the log filter is in effect");
     assert!(!contains(&files, SECRET), "in the files of the server");

@@ -17,7 +17,8 @@ use crate::support::{env_or, start_cluster};
 fn print_failover_times(failover_seconds: &[f64]) {
     let mut sorted = failover_seconds.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let (median, worst) = (sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
+    let median = sorted[sorted.len() / 2];
+    let worst = sorted[sorted.len() - 1];
     eprintln!("{} kills: median {median:.3} s, worst {worst:.3} s", failover_seconds.len());
     if let Some(path) = std::env::var_os("SWITCHBOARD_TEST_JSON") {
         let ms = |seconds: &f64| (seconds * 1e6).round() / 1e3;

@@ -106,7 +106,8 @@ async fn a_large_file_has_few_objects_and_is_saved_only_with_the_digest_of_its_m
     let devices = LinkedDevices::with_attachments("reserve_bytes = 0");
     let carol = start_carol(&devices).await;
     let content: Vec<_> = (0..33 * CHUNK_BYTES).map(|at| (at % 251) as u8).collect();
-    let (path, saved) = (devices.path("film"), devices.path("saved"));
+    let path = devices.path("film");
+    let saved = devices.path("saved");
     fs::write(&path, &content).unwrap();
     let mut options = FileOptions::default();
     (options.name, options.thumbnail) = (Some("報".repeat(100) + ".mp4"), PHOTO.into());
@@ -132,8 +133,8 @@ async fn a_large_file_has_few_objects_and_is_saved_only_with_the_digest_of_its_m
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_in_another_region_is_an_alarm_and_an_error_for_the_sender() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, secret) =
-        (listener.local_addr().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let address = listener.local_addr().unwrap();
+    let secret = tempfile::NamedTempFile::new().unwrap();
     let redirect = async || (StatusCode::MOVED_PERMANENTLY, [("x-amz-bucket-region", "eu-west-1")]);
     tokio::spawn(async move { axum::serve(listener, Router::new().fallback(redirect)).await });
     fs::write(&secret, "secret").unwrap();

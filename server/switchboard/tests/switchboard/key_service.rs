@@ -61,7 +61,8 @@ impl KeysOfBob {
     }
 
     fn remove(&self, device: u32, previous_version: u64) -> Result<ItemStatus, Error> {
-        let (version, signed) = (previous_version + 1, "without it".into());
+        let version = previous_version + 1;
+        let signed = "without it".into();
         let request = RemoveDeviceRequest {
             device: Some(DeviceRef { user: "bob".into(), device }),
             device_list: Some(DeviceList { version, signed, previous_version }),
@@ -94,7 +95,8 @@ fn a_one_time_key_has_one_claimer_also_after_the_store_was_killed() {
 
 #[test]
 fn a_connected_device_refills_its_keys_and_they_are_removed_with_it() {
-    let (data, devices) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let devices = tempfile::tempdir().unwrap();
     let dev = DevServer::start(data.path());
     let args = |device: &str, args: &[&str]| {
         let data = devices.path().join(device.replace('/', "-")).display().to_string();
@@ -123,9 +125,10 @@ fn a_connected_device_refills_its_keys_and_they_are_removed_with_it() {
 
 #[test]
 fn a_token_can_forbid_a_reset() {
-    let (data, devices) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (secret, secret_file) =
-        ("a secret that is long enough for HS256", devices.path().join("secret"));
+    let data = tempfile::tempdir().unwrap();
+    let devices = tempfile::tempdir().unwrap();
+    let secret = "a secret that is long enough for HS256";
+    let secret_file = devices.path().join("secret");
     std::fs::write(&secret_file, secret).unwrap();
     let dev =
         DevServer::start_with(data.path(), &["--auth-secret-file", secret_file.to_str().unwrap()]);

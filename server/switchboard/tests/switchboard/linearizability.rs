@@ -60,7 +60,8 @@ fn start_cluster(dir: &Path) -> (Vec<TestProcess>, Vec<Namespace>) {
     if std::env::var_os("SWITCHBOARD_TEST_NETNS").is_none() {
         return (start_cluster_with_settings(SETTINGS, dir, SHARDS), Vec::new());
     }
-    let (network, config) = (TestNetwork::create(NODES), write_store_config(SETTINGS, dir));
+    let network = TestNetwork::create(NODES);
+    let config = write_store_config(SETTINGS, dir);
     let namespaces: Vec<_> =
         (1..=NODES).map(|node| Namespace::new(network.clone(), node)).collect();
     let mut stores: Vec<_> = namespaces.iter().map(|it| it.start_store(&config, dir)).collect();
@@ -140,7 +141,9 @@ async fn histories_are_linearizable_while_nodes_fail() {
     let rounds: u64 = env_or("SWITCHBOARD_TEST_ROUNDS", 1);
     let is_bug_planted = std::env::var_os("PLANTED_BUG").is_some();
     let (_dir, mut system) = TestSystem::start().await;
-    let (mut operations, mut unknown, mut undecided) = (0, 0, 0);
+    let mut operations = 0;
+    let mut unknown = 0;
+    let mut undecided = 0;
     for number in 1..=rounds {
         let faults =
             FaultInjector::new(system.seed.wrapping_add(number), system.namespaces.clone());

@@ -34,7 +34,8 @@ fn resident_bytes(process: &TestProcess) -> u64 {
 
 /// A metric of the only shard; 0 if the node does not report it yet.
 fn read_metric(store: &TestProcess, name: &str) -> u64 {
-    let (metrics, name) = (store.metrics(), format!("switchboard_store_{name}{{"));
+    let metrics = store.metrics();
+    let name = format!("switchboard_store_{name}{{");
     let line = metrics.lines().find(|it| it.starts_with(&name) && it.contains("shard=\"0\""));
     line.map_or(0, |it| it.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64)
 }
@@ -63,7 +64,8 @@ fn write_values(store: &TestProcess, keys: impl Iterator<Item = u64>, len: u64) 
 fn peak_of_restart(store: &mut TestProcess, index: u64) -> u64 {
     store.respawn().unwrap();
     store.wait_listening(3).unwrap();
-    let (deadline, mut peak) = (Instant::now() + 5 * TIMEOUT, 0);
+    let deadline = Instant::now() + 5 * TIMEOUT;
+    let mut peak = 0;
     loop {
         let has_caught_up = read_metric(store, "applied_index") >= index;
         peak = peak.max(resident_bytes(store));

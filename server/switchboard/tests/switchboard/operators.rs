@@ -135,7 +135,8 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
         let addresses = process.wait_ready().unwrap();
         (process, addresses)
     };
-    let (key, public_key) = (format!("{certs}/login-key"), format!("{certs}/login-key.pub"));
+    let key = format!("{certs}/login-key");
+    let public_key = format!("{certs}/login-key.pub");
     run_successfully(["token", "key", &key]);
     let devices =
         ["--listen-tcp", "127.0.0.1:0", "--listen-ws", "127.0.0.1:0", "--auth-keys", &public_key];
@@ -145,7 +146,9 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     let [first_address, second_address] =
         [first_addresses, second_addresses].map(|addresses| addresses["gateway-tcp"].to_string());
 
-    let (user, sender, body) = ("user-7d1f", "sender-99e3", "body-e07b");
+    let user = "user-7d1f";
+    let sender = "sender-99e3";
+    let body = "body-e07b";
     let [user_token, sender_token] = [user, sender].map(|user| {
         run_successfully(["token", "mint", "--user", user, "--key", &key]).trim().to_owned()
     });
@@ -172,7 +175,8 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     let store = ["--store", &all];
     let create = ["key", "create", "shop", "--output", "json"];
     let created = parse_json(&run_successfully([&create, &store[..], &admin].concat()));
-    let (api, api_key) = (stores[0].arg("--http"), created["secret"].as_str().unwrap());
+    let api = stores[0].arg("--http");
+    let api_key = created["secret"].as_str().unwrap();
     let message = format!(r#"{{"to": "{user}", "from": "{sender}", "text": "body-3"}}"#);
     for (request, body) in [
         ("POST /v1/messages".to_owned(), message.as_str()),
@@ -200,7 +204,8 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     let errors = run_failing(&[&["node", "list"], &store[..]].concat());
     assert!(errors.contains("--cluster-ca"), "{errors}");
 
-    let (mut others, mut log) = ([chat, first, second], String::new());
+    let mut others = [chat, first, second];
+    let mut log = String::new();
     for process in others.iter_mut().chain(&mut stores) {
         assert!(process.terminate().unwrap().success());
         log += &process.stderr();
@@ -225,15 +230,16 @@ fn benchmarks_log_in_where_tokens_and_certificates_are_checked() {
     let certificates: Vec<&str> = certificates.iter().map(String::as_str).collect();
     let admin = certificate_flags(&path(""), "admin");
     let admin: Vec<&str> = admin.iter().map(String::as_str).collect();
-    let (data, auth_keys) = (path("data"), path("login-key.pub"));
+    let data = path("data");
+    let auth_keys = path("login-key.pub");
     let dev = ["dev", "--free-ports", "--data", &data, "--auth-issuer", "app"];
     let dev = [&dev[..], &["--auth-keys", &auth_keys]].concat();
     let refused = run([&dev[..], &admin].concat());
     assert!(text(&refused.stderr).contains("lacks the role node"), "{refused:?}");
     let mut dev = start_process([&dev[..], &certificates].concat());
     let addresses = dev.wait_ready().unwrap();
-    let (store, gateway) =
-        (addresses["store-grpc"].to_string(), addresses["gateway-tcp"].to_string());
+    let store = addresses["store-grpc"].to_string();
+    let gateway = addresses["gateway-tcp"].to_string();
 
     let conversations = dir.path().join("conversations.jsonl");
     write_conversations(&conversations, 2, 2, 2);
@@ -493,7 +499,8 @@ fn commands_work_while_the_first_node_is_down_or_has_an_empty_disk() {
             output.status.success() && text(&output.stdout).contains(expected)
         });
     };
-    let (first, second) = (dir.path().join("first.sbb"), dir.path().join("second.sbb"));
+    let first = dir.path().join("first.sbb");
+    let second = dir.path().join("second.sbb");
     stores[0].kill().unwrap();
     succeeds(&["backup", "create", first.to_str().unwrap()], "first.sbb");
     std::fs::remove_dir_all(dir.path().join("store-1")).unwrap();

@@ -99,7 +99,8 @@ fn the_wake_up_of_push_test_expires_like_a_real_one() {
 #[test]
 fn push_test_explains_the_answer() {
     let dir = tempfile::tempdir().unwrap();
-    let (key, config) = (dir.path().join("key.p8"), dir.path().join("chat.toml"));
+    let key = dir.path().join("key.p8");
+    let config = dir.path().join("chat.toml");
     fs::write(
         &key,
         rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem(),

@@ -27,7 +27,8 @@ impl ChangingCluster {
 
     /// Starts another store and adds it to the cluster.
     fn add_node(&mut self, dir: &Path, node: u64) {
-        let (data, id) = (dir.join(format!("store-{node}")), node.to_string());
+        let data = dir.join(format!("store-{node}"));
+        let id = node.to_string();
         let fixed = ["--node-id", &id, "--data", &data.display().to_string()];
         let store = start_server("store", &fixed, &["--listen", "--http", "--listen-resp"]);
         self.stores.push(store);
@@ -294,7 +295,8 @@ fn the_other_zones_serve_when_the_zone_with_most_nodes_and_a_whole_shard_is_lost
     let key_in = |shard| {
         (0..).map(|n: u32| n.to_string()).find(|key| shard_of(key.as_bytes(), SHARDS) == shard)
     };
-    let (served, lost) = (key_in(0).unwrap(), key_in(1).unwrap());
+    let served = key_in(0).unwrap();
+    let lost = key_in(1).unwrap();
     let socket = TcpStream::connect(others[0].wait_ready().unwrap()["store-resp"]).unwrap();
     let mut replies = BufReader::new(&socket).lines().map(Result::unwrap);
     let send = |commands: String| (&socket).write_all(commands.as_bytes()).unwrap();

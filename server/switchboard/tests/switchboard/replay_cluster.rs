@@ -71,7 +71,8 @@ fn replay_and_check(conversation_length: usize, kills_wanted: usize) -> usize {
     replay.args(extra_args.split_whitespace());
     let mut replay = spawn(replay);
 
-    let (started, mut kills) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut kills = 0;
     while replay.is_running() {
         let due = Duration::from_millis(every_ms).mul_f64(random.random_range(0.5..1.5));
         let next_kill = Instant::now() + due;

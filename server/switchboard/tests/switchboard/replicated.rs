@@ -11,7 +11,8 @@ use crate::support::{run, run_successfully};
 
 #[test]
 fn commands_grow_a_program_from_one_copy_to_three_and_restore_its_backup() {
-    let (dir, runtime) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = Runtime::new().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let peers: Vec<(u64, SocketAddr)> = (1..).zip(free_addresses(3).unwrap()).collect();
     let start = |options: ClusterOptions| {

@@ -27,7 +27,8 @@ fn operate(dev: &DevServer, line: &str) -> String {
 impl SharedStorage {
     fn start(settings: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (config, files) = (path_in(dir.path(), "dev.toml"), path_in(dir.path(), "files"));
+        let config = path_in(dir.path(), "dev.toml");
+        let files = path_in(dir.path(), "files");
         let shared = format!("directory = '{files}'\nreserve_bytes = 0\nsweep_ms = 100");
         fs::write(&config, format!("[attachments]\n{shared}\n{settings}")).unwrap();
         let devices = LinkedDevices::start_with(&["--config", &config]);

@@ -46,7 +46,8 @@ fn files_with_a_byte_order_mark_or_in_utf_16_are_read() {
         let gateway = format!("tls://{}", dev.address("gateway-tls"));
         let api_key = fs::read_to_string(path("data/api-key")).unwrap();
         for (user, key) in [("alice", "login-key"), ("bob", "secret"), ("carol", "plain-secret")] {
-            let (api, message) = (dev.address("store-http"), "POST /v1/messages");
+            let api = dev.address("store-http");
+            let message = "POST /v1/messages";
             let body = format!("\u{feff}{{\"to\": \"{user}\", \"text\": \"welcome\"}}");
             read_api_response(&request_api(&api, api_key.trim(), message, &body));
             let mint = ["token", "mint", "--user", user, "--key", &path(key)];

@@ -38,7 +38,8 @@ pub(crate) fn server_binary(name: &str) -> TestBinary {
         return binary_for(name);
     };
     std::fs::create_dir_all(&dir).expect("the directory can be created");
-    let (run, number) = (std::process::id(), SERVERS.fetch_add(1, Ordering::Relaxed));
+    let run = std::process::id();
+    let number = SERVERS.fetch_add(1, Ordering::Relaxed);
     binary_for(name).with_errors(ErrorOutput::File(dir.join(format!("{run}-{number}-{name}.log"))))
 }
 
@@ -108,7 +109,8 @@ pub(crate) fn run(args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Output {
 /// Runs the binary and returns its standard output. Panics if it fails.
 pub(crate) fn run_successfully(args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> String {
     let output = run(args);
-    let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+    let stdout = text(&output.stdout);
+    let stderr = text(&output.stderr);
     assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
     stdout
 }

@@ -88,7 +88,8 @@ fn connect_device(user: &str, gateway: &str) -> TestProcess {
 
 #[test]
 fn one_trace_id_follows_a_message_and_its_receipt_through_all_processes() {
-    let (dir, collector) = (tempfile::tempdir().unwrap(), TestCollector::start());
+    let dir = tempfile::tempdir().unwrap();
+    let collector = TestCollector::start();
     let settings = format!("[traces]\none_in = {}\notlp_url = \"{}\"\n", u32::MAX, collector.url);
     let config = dir.path().join("traces.toml");
     std::fs::write(&config, &settings).unwrap();

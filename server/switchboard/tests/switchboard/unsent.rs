@@ -22,7 +22,8 @@ impl LinkedDevices {
     /// The arguments of a command whose gateway closes each connection at once.
     fn offline_args(&self, device: &str, args: &[&str]) -> Vec<String> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (gateway, closed) = (self.dev.address("gateway-tcp"), listener.local_addr().unwrap());
+        let gateway = self.dev.address("gateway-tcp");
+        let closed = listener.local_addr().unwrap();
         std::thread::spawn(move || listener.incoming().for_each(drop));
         let replace = |it: String| if it == gateway { closed.to_string() } else { it };
         self.args(device, args).into_iter().map(replace).collect()
@@ -143,7 +144,8 @@ fn what_a_command_has_shown_and_removed_does_not_appear_on_another_device() {
 #[test]
 fn a_file_that_was_sent_offline_leaves_once_with_its_caption() {
     let devices = LinkedDevices::introduced();
-    let (small, large) = (devices.path("small.txt"), devices.path("large.bin"));
+    let small = devices.path("small.txt");
+    let large = devices.path("large.bin");
     fs::write(&small, "QzXjWvKp").unwrap();
     fs::File::create(&large).unwrap().set_len((32 << 20) + 1).unwrap();
     for (path, caption) in [(&small, "please sign"), (&small, "please sign"), (&large, "a film")] {

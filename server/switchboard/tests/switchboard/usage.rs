@@ -26,9 +26,12 @@ fn invalid_arguments_exit_with_2_and_an_error() {
 fn a_server_exits_with_1_if_a_key_file_is_missing_and_with_2_if_its_content_is_wrong() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let (missing, wrong, data) = (path("missing"), path("wrong"), path("data"));
+    let missing = path("missing");
+    let wrong = path("wrong");
+    let data = path("data");
     std::fs::write(&wrong, "not a key").unwrap();
-    let (data, any) = (data.as_str(), "127.0.0.1:0");
+    let data = data.as_str();
+    let any = "127.0.0.1:0";
     for (file, exit_code) in [(missing.as_str(), 1), (wrong.as_str(), 2)] {
         let certificate = vec!["--cluster-ca", file, "--cluster-cert", file, "--cluster-key", file];
         let gateway = vec!["gateway", "--listen-tcp", any, "--listen-ws", any];
@@ -85,9 +88,12 @@ fn the_error_for_an_address_in_use_names_the_flag_that_changes_it() {
     let path = |name: &str| dir.path().join(name).display().to_string();
     run_successfully(["cert", "init", "--dir", &path("")]);
     run_successfully(["cert", "issue", "gateway-1", "--dir", &path("")]);
-    let (tcp, udp) = (TcpListener::bind("127.0.0.1:0"), UdpSocket::bind("127.0.0.1:0"));
-    let (tcp, udp) = (tcp.unwrap(), udp.unwrap());
-    let (tcp_address, udp_address) = (tcp.local_addr().unwrap(), udp.local_addr().unwrap());
+    let tcp = TcpListener::bind("127.0.0.1:0");
+    let udp = UdpSocket::bind("127.0.0.1:0");
+    let tcp = tcp.unwrap();
+    let udp = udp.unwrap();
+    let tcp_address = tcp.local_addr().unwrap();
+    let udp_address = udp.local_addr().unwrap();
     let gateway =
         format!("gateway --store {tcp_address} --tls-cert gateway-1.pem --tls-key gateway-1.key");
     let devices = "listen-tcp listen-ws listen-tls listen-quic";
@@ -110,7 +116,8 @@ fn the_error_for_an_address_in_use_names_the_flag_that_changes_it() {
             }));
             server.current_dir(&dir);
             let mut server = spawn(server);
-            let (status, errors) = (server.wait().unwrap(), server.stderr());
+            let status = server.wait().unwrap();
+            let errors = server.stderr();
             let key = format!("(`{}`)", taken.replace('-', "_"));
             let advice =
                 format!("set --{taken} {}", if taken == "chat-port" { "to" } else { &key });

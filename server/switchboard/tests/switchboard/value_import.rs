@@ -128,7 +128,8 @@ fn start_empty_server(known_command: &'static str, reply: String) -> String {
 
 #[test]
 fn every_kind_is_copied_with_its_lifetime_and_shown() {
-    let (mut source, mut target) = (RedisServer::start(), RedisServer::start());
+    let mut source = RedisServer::start();
+    let mut target = RedisServer::start();
     let field = "x".repeat(600_000);
     for line in ["SET text hello EX 5000", "HSET hash b 2 a 1", "EXPIRE hash 7000", "SADD set y x"]
     {
@@ -171,7 +172,8 @@ fn every_kind_is_copied_with_its_lifetime_and_shown() {
 
 #[test]
 fn a_further_import_follows_redis_but_never_undoes_the_application() {
-    let (mut source, mut target) = (RedisServer::start(), RedisServer::start());
+    let mut source = RedisServer::start();
+    let mut target = RedisServer::start();
     for key in ["changed", "active", "written", "logout", "shortened", "own", "gone"] {
         source.call(&format!("SET {key} old EX 5000"));
     }

@@ -63,7 +63,8 @@ fn a_gateway_serves_the_web_chat_only_if_asked_and_names_no_devices() {
     let dev = DevServer::start(data.path());
     let key = data.path().join("login-key").display().to_string();
     run_successfully(["token", "key", &key]);
-    let (store, public_key) = (dev.address("store-grpc"), format!("{key}.pub"));
+    let store = dev.address("store-grpc");
+    let public_key = format!("{key}.pub");
     for (flags, status) in [(&["--web-chat"][..], " 200 "), (&[], " 404 ")] {
         let args = [&["--store", &store, "--auth-keys", &public_key], flags].concat();
         let listeners = ["--listen", "--http", "--listen-tcp", "--listen-ws"];

@@ -45,7 +45,8 @@ fn with_port_0_in_listen_the_chat_of_each_gateway_gets_a_free_port() {
     let address = store.arg("--listen");
     let mut args = vec!["gateway", "--with-chat", "--store", &address];
     args.extend(GATEWAY_ADDRESS_FLAGS.iter().flat_map(|flag| [*flag, "127.0.0.1:0"]));
-    let (mut first, mut second) = (start_process(&args), start_process(&args));
+    let mut first = start_process(&args);
+    let mut second = start_process(&args);
     assert_ne!(first.wait_ready().unwrap()["chat-grpc"], second.wait_ready().unwrap()["chat-grpc"]);
 }
 

@@ -32,7 +32,9 @@ impl TestDevice {
     }
 
     async fn send(&self, to: &str, text: &'static str) {
-        let (message_id, to_user, body) = (new_message_id(), to.to_owned().into(), text.into());
+        let message_id = new_message_id();
+        let to_user = to.to_owned().into();
+        let body = text.into();
         let message = Outgoing { message_id, to_user, to_device: 0, ttl_ms: 0, body };
         self.device.send(message).await.unwrap();
     }
@@ -65,7 +67,8 @@ fn start_stores_in_zones(dir: &Path) -> Vec<TestProcess> {
         stores.push(start_server("store", &args, &["--listen", "--http"]));
     }
     for (index, store) in stores.iter().enumerate() {
-        let (id, zone) = ((index + 1).to_string(), ZONE_OF_NODE[index].to_string());
+        let id = (index + 1).to_string();
+        let zone = ZONE_OF_NODE[index].to_string();
         let add = ["node", "add", &id, &store.arg("--listen"), "--zone", &zone];
         wait_until("the node has its zone", || operate(&add).status.success());
     }
@@ -88,7 +91,8 @@ fn start_stores_in_zones(dir: &Path) -> Vec<TestProcess> {
 }
 
 fn start_gateway(zone: usize, stores: &[TestProcess]) -> TestProcess {
-    let (stores, name) = (store_addresses(stores), format!("gateway-{zone}"));
+    let stores = store_addresses(stores);
+    let name = format!("gateway-{zone}");
     let args = ["--store", &stores, "--name", &name, "--with-chat", "--chat-port", "0"];
     let addresses = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
     let mut gateway = start_server("gateway", &args, &addresses);
@@ -102,7 +106,8 @@ fn finish<T>(runtime: &Runtime, step: impl Future<Output = T>) -> T {
 
 #[test]
 fn the_loss_of_any_zone_loses_no_message_and_closes_no_connection_elsewhere() {
-    let (dir, runtime) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = Runtime::new().unwrap();
     let mut stores = start_stores_in_zones(dir.path());
     let mut gateways: Vec<_> = (0..ZONES).map(|zone| start_gateway(zone, &stores)).collect();
     for lost in 0..ZONES {

@@ -23,8 +23,8 @@ impl Platform {
     }
 
     fn redirect(&mut self, urls: &[&str]) {
-        let (reason, home_urls) =
-            (Reason::Home.into(), urls.iter().map(|it| it.to_string()).collect());
+        let reason = Reason::Home.into();
+        let home_urls = urls.iter().map(|it| it.to_string()).collect();
         self.receive(server_frame::Frame::Redirect(Redirect {
             reason,
             home_urls,

@@ -13,7 +13,8 @@ use crate::limits::HEIF_DEPTH_MAX;
 const EMPTY_EXIF: &[u8] = b"\0\0\0\0MM\0*\0\0\0\x08";
 
 pub(super) fn clean(file: &[u8]) -> Option<Vec<u8>> {
-    let (boxes, mut cleaned) = (list_boxes(file, 0..file.len())?, file.to_vec());
+    let boxes = list_boxes(file, 0..file.len())?;
+    let mut cleaned = file.to_vec();
     // Otherwise the picture itself is in a box that would count as metadata.
     boxes.iter().find(|it| matches!(it.kind, b"meta" | b"moov"))?;
     clean_boxes(file, &boxes, 0, &mut cleaned)?;
@@ -62,7 +63,8 @@ fn list_metadata_items<'a>(file: &'a [u8], info: &MediaBox<'_>) -> Option<Vec<(u
             3 => 4,
             _ => return None,
         };
-        let (id, kind) = (reader.number(id_bytes)?, &reader.take(6)?[2..]);
+        let id = reader.number(id_bytes)?;
+        let kind = &reader.take(6)?[2..];
         if matches!(kind, b"Exif" | b"mime" | b"uri ") {
             items.insert(items.partition_point(|it: &(usize, _)| it.0 < id), (id, kind));
         }
@@ -76,7 +78,8 @@ fn clean_items(file: &[u8], boxes: &[MediaBox<'_>], cleaned: &mut [u8]) -> Optio
     let Some(info) = find(b"iinf") else { return Some(()) };
     let items = list_metadata_items(file, info)?;
     let mut reader = PictureReader(&file[find(b"iloc")?.content.clone()]);
-    let (version, sizes) = (reader.take(4)?[0], reader.number(2)?);
+    let version = reader.take(4)?[0];
+    let sizes = reader.number(2)?;
     let [offset_bytes, length_bytes, base_bytes, index_bytes] =
         [12, 8, 4, 0].map(|shift| sizes >> shift & 15);
     let id_bytes = if version < 2 { 2 } else { 4 };

@@ -14,7 +14,8 @@ pub(super) fn clean_jpeg(file: &[u8]) -> Option<Vec<u8>> {
     const END_OF_IMAGE: usize = 0xd9;
     let mut reader = PictureReader(file);
     let mut cleaned = reader.take(2)?.to_vec();
-    let (mut is_in_scan, mut has_scan) = (false, false);
+    let mut is_in_scan = false;
+    let mut has_scan = false;
     loop {
         // A scan has 0xFF only before a zero, a restart marker or another 0xFF.
         let is_marker = |it: &[u8]| it[0] == 0xff && !matches!(it[1], 0 | 0xd0..=0xd7 | 0xff);
@@ -64,7 +65,8 @@ pub(super) fn clean_png(file: &[u8]) -> Option<Vec<u8>> {
     let mut cleaned = reader.take(8)?.to_vec();
     loop {
         let start = reader.0;
-        let (length, kind) = (reader.number(4)?, reader.take(4)?);
+        let length = reader.number(4)?;
+        let kind = reader.take(4)?;
         let data = reader.take(length)?;
         reader.take(4)?;
         if kind[0].is_ascii_uppercase() || PNG_KEPT_CHUNKS.chunks(4).any(|it| it == kind) {
@@ -98,7 +100,8 @@ pub(super) fn clean_webp(file: &[u8]) -> Option<Vec<u8>> {
     let mut flags_at = None;
     while !reader.0.is_empty() {
         let start = reader.0;
-        let (kind, length) = (reader.take(4)?, to_length(reader.take(4)?)?);
+        let kind = reader.take(4)?;
+        let length = to_length(reader.take(4)?)?;
         let data = reader.take(length)?;
         // Some writers leave out the padding of the last chunk.
         reader.take(length % 2);

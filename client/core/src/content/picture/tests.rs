@@ -28,7 +28,8 @@ fn segment(marker: u8, parts: &[&[u8]]) -> Vec<u8> {
 
 /// `metadata` stands before the first scan, between the scans, and after the end.
 fn jpeg(exif: &[u8], metadata: &[u8]) -> Vec<u8> {
-    let (exif, profile) = (segment(0xe1, &[b"Exif\0\0", exif]), segment(0xe2, &[b"ICC_PROFILE\0"]));
+    let exif = segment(0xe1, &[b"Exif\0\0", exif]);
+    let profile = segment(0xe2, &[b"ICC_PROFILE\0"]);
     let scan = [&segment(0xda, &[]), PIXELS, b"\xff\0\xff\xd1."].concat();
     [b"\xff\xd8", &exif[..], &profile, metadata, &scan, metadata, &scan, b"\xff\xd9", metadata]
         .concat()
@@ -40,7 +41,8 @@ fn png(exif: &[u8], metadata: &[&[u8; 4]]) -> Vec<u8> {
     };
     let metadata: Vec<_> = metadata.iter().flat_map(|kind| chunk(*kind, SECRET, 0)).collect();
     let kept = [chunk(b"IHDR", b"", 1), chunk(b"tRNS", b"", 2), chunk(b"IDAT", PIXELS, 3)].concat();
-    let (exif, end) = (chunk(b"eXIf", exif, 0xd667_4b69), chunk(b"IEND", b"", 4));
+    let exif = chunk(b"eXIf", exif, 0xd667_4b69);
+    let end = chunk(b"IEND", b"", 4);
     [b"\x89PNG\r\n\x1a\n", &exif[..], &kept, &metadata, &end, &metadata].concat()
 }
 

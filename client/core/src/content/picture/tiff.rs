@@ -30,7 +30,8 @@ impl TiffReader<'_> {
     }
 
     fn entry(&self, at: usize) -> Option<TiffEntry> {
-        let (tag, kind) = (self.number(at, 2)?, self.number(at + 2, 2)?);
+        let tag = self.number(at, 2)?;
+        let kind = self.number(at + 2, 2)?;
         let item_bytes = [0, 1, 1, 2, 4, 8, 1, 1, 2, 4, 8, 4, 8, 4].get(kind).unwrap_or(&1);
         let length = self.number(at + 4, 4)?.checked_mul(*item_bytes)?;
         let start = if length <= 4 { at + 8 } else { self.number(at + 8, 4)? };
@@ -50,7 +51,8 @@ pub(super) fn keep_rotation(exif: &[u8]) -> Option<Vec<u8>> {
 
 /// `None` for a damaged picture.
 pub(super) fn clean(file: &[u8]) -> Option<Vec<u8>> {
-    let (reader, mut cleaned) = (TiffReader(file), file.to_vec());
+    let reader = TiffReader(file);
+    let mut cleaned = file.to_vec();
     // Offsets may form a loop, or name the same bytes many times.
     let mut bytes_left = 2 * file.len();
     // With each directory: whether all of it is metadata.

@@ -26,7 +26,8 @@ pub(super) fn deflate(text: &[u8]) -> Option<Vec<u8>> {
 }
 
 pub(super) fn inflate(compressed: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
-    let (mut output, start) = (DICTIONARY.to_vec(), DICTIONARY.len());
+    let mut output = DICTIONARY.to_vec();
+    let start = DICTIONARY.len();
     output.resize(start + bytes_max, 0);
     let flags = inflate_flags::TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF;
     let (status, _, written) =

@@ -70,7 +70,8 @@ impl Account {
         if let Some(known) = newer.and_then(|own| own.to_known(self.user())) {
             return self.publish_keys(Some(SignedDeviceList::from_bytes(known.device_list)), io);
         }
-        let (identity, mut devices) = (self.keyring.identity(), contacts.own_devices().to_vec());
+        let identity = self.keyring.identity();
+        let mut devices = contacts.own_devices().to_vec();
         devices.retain(|device| device.device != identity.device);
         devices.push(identity);
         let list = self.sign_next_list(devices, contacts, io);
@@ -96,7 +97,8 @@ impl Account {
         if self.is_changing_list || !is_possible {
             return;
         }
-        let (removed, current) = (self.stored.next_removal(), contacts.own_devices());
+        let removed = self.stored.next_removal();
+        let current = contacts.own_devices();
         // The store drops the list of a user who has no device with keys. So a removal must not
         // overtake the keys of this device.
         if removed.is_some() && self.is_publishing {
@@ -115,7 +117,8 @@ impl Account {
         let device_list = Some(self.to_list_message(&list));
         let request = match removed {
             Some(device) => {
-                let (user, device) = (self.user().to_vec().into(), device.into());
+                let user = self.user().to_vec().into();
+                let device = device.into();
                 let device = Some(DeviceRef { user, device });
                 Request::Remove(v1::RemoveDeviceRequest { device, device_list })
             }

@@ -128,7 +128,9 @@ pub(super) fn encode_state(
     device: u16,
     cipher: &Cipher,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (mut parts, mut contacts, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut contacts = Vec::new();
+    let mut bytes = 0;
     let count = all.iter().len();
     for (position, (user, contact)) in all.iter().enumerate() {
         if let Some(known) = contact.to_known(user) {

@@ -35,7 +35,8 @@ impl Contacts {
     /// Returns whether the user's allowance has room for further repairs. Strangers share one
     /// allowance, because accounts are cheap.
     pub(crate) fn charge_repair(&mut self, user: &[u8], cost: u32, io: &MessengerIo) -> bool {
-        let (contact, now_ms) = (self.by_user.get_mut(user), io.now_ms());
+        let contact = self.by_user.get_mut(user);
+        let now_ms = io.now_ms();
         match contact.filter(|_| self.recipients.contains(user)) {
             _ if user == io.user() => true,
             Some(contact) => contact.repair_cost.add(cost, now_ms) < CONTACT_REPAIR_COST_MAX,

@@ -144,7 +144,8 @@ impl Expiries {
     }
 
     pub(crate) fn take_due(&mut self, io: &mut MessengerIo) -> Vec<MessageKey> {
-        let (now_ms, mut keys) = (self.clock.now_ms(), Vec::new());
+        let now_ms = self.clock.now_ms();
+        let mut keys = Vec::new();
         let due = self.expiries.iter().take_while(|it| it.at_ms <= now_ms).count();
         for expiry in self.expiries.drain(..due) {
             io.delete_record(expiry.to_record().name);
@@ -178,7 +179,8 @@ mod tests {
     fn a_timer_of_release_0_3_ends_at_its_time_and_leaves_no_record() {
         let value = [&9_000_u64.to_be_bytes()[..], &[7; 16], b"bob"].concat();
         let name = format!("expiry-{}", hex(&value));
-        let (mut expiries, mut io) = (Expiries::default(), MessengerIo::default());
+        let mut expiries = Expiries::default();
+        let mut io = MessengerIo::default();
         expiries.add_record(&StoredRecord { name: name.clone(), value }).unwrap();
         expiries.set_time(8_600);
         assert_eq!(expiries.due_after_ms(8_600), Some(400));

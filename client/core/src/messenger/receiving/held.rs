@@ -71,7 +71,8 @@ impl HeldMessages {
         access: &AccessState,
         io: &mut MessengerIo,
     ) {
-        let (user, last_request) = (&message.from_user, io.last_request());
+        let user = &message.from_user;
+        let last_request = io.last_request();
         let is_behind_others = !self.messages.is_empty();
         if io.is_online()
             && access.may_answer(user, io)

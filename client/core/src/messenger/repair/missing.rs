@@ -147,7 +147,8 @@ impl MissingMessages {
     }
 
     fn insert_unsupported(&mut self, message: &LocalMessage) {
-        let (body_bytes, stored_at_ms) = (message.body.as_bytes().len(), message.written_at_ms);
+        let body_bytes = message.body.as_bytes().len();
+        let stored_at_ms = message.written_at_ms;
         let unsupported = UnsupportedMessage { body_bytes, stored_at_ms };
         self.unsupported.insert(message.key.clone(), unsupported);
     }
@@ -242,7 +243,8 @@ impl MissingMessages {
         if !io.is_online() || !account.is_linked(contacts) {
             return;
         }
-        let (now_ms, awaits_history) = (io.server_time_ms(), account.awaits_history(contacts));
+        let now_ms = io.server_time_ms();
+        let awaits_history = account.awaits_history(contacts);
         // The keys are in the order of their senders.
         let mut due = Vec::<(Vec<u8>, Vec<DueRequest>)>::new();
         for (key, missing) in &mut self.missing {

@@ -216,7 +216,8 @@ impl ResendRequests {
     ) {
         let Some(request) = self.get(&request_id) else { return };
         let &ResendRequest { message_id, ref for_user, for_device, .. } = request;
-        let (is_own, is_refused) = (for_user == io.user(), message.state == MessageState::Refused);
+        let is_own = for_user == io.user();
+        let is_refused = message.state == MessageState::Refused;
         // Only the recipient and the user's own devices may have a message.
         let is_reader = message.is_encrypted && (is_own || message.conversation == *for_user);
         let is_used_up =

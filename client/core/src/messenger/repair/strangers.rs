@@ -25,7 +25,8 @@ pub(super) fn cost_of(body_bytes: usize) -> usize {
 
 /// The cost that further messages of one stranger may have. Abandoned messages take no room.
 pub(super) fn room(rows: &[UnreadableRow<'_>], conversation: &[u8]) -> usize {
-    let (mut own, mut all) = (0, 0);
+    let mut own = 0;
+    let mut all = 0;
     for row in rows.iter().filter(|row| !row.is_abandoned) {
         all += cost_of(row.body_bytes);
         own += if row.conversation == conversation { cost_of(row.body_bytes) } else { 0 };

@@ -222,7 +222,8 @@ impl Outbox {
         io: &MessengerIo,
     ) {
         if let Some(content) = content_to_send(message) {
-            let (to_user, id) = (&message.conversation, message.key.message_id);
+            let to_user = &message.conversation;
+            let id = message.key.message_id;
             let extension = Extension { stamp: undelivered.stamp(to_user, id), notice: None };
             self.queue(to_user, id, content, None, extension, io);
         }

@@ -94,7 +94,8 @@ impl ReadNotices {
         let mut all_ids = self.take_waiting(for_device, starts_timers, from_user, io);
         all_ids.extend(message_ids);
         for ids in all_ids.chunks(READ_IDS_MAX) {
-            let (from_user, message_ids) = (from_user.to_vec(), ids.to_vec());
+            let from_user = from_user.to_vec();
+            let message_ids = ids.to_vec();
             let notice =
                 ReadNotice { for_device, from_user, message_ids, starts_timers, is_queued: false };
             let id = silent_message::id(uuid::Uuid::new_v4().into_bytes());

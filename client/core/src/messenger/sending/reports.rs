@@ -74,11 +74,13 @@ impl UnsentReports {
         messages: &[([u8; 16], Option<StampedMessage>)],
         io: &mut MessengerIo,
     ) -> Result<ReportSummary, ValidationError> {
-        let (reporter, reported_user) = (io.user().to_vec().into(), user.into());
+        let reporter = io.user().to_vec().into();
+        let reported_user = user.into();
         let mut part =
             Report { id: id.to_vec().into(), reporter, reported_user, reason, ..<_>::default() };
         validate::report(&part)?;
-        let (mut summary, mut part_id) = (ReportSummary::default(), u128::from_be_bytes(id));
+        let mut summary = ReportSummary::default();
+        let mut part_id = u128::from_be_bytes(id);
         for (message_id, stored) in messages {
             let proven = stored.as_ref().and_then(|(message, stamp)| {
                 message.content()?.to_reported(*message_id, stamp.as_ref()?)

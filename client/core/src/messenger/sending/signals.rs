@@ -193,7 +193,8 @@ impl SignalState {
     /// Sends the presence requests that are due, and reports changes. Runs at the end of every
     /// call.
     pub(crate) fn update(&mut self, channel: &mut SignalChannel<'_>) {
-        let (now_ms, mut watched) = (channel.io.now_ms(), std::mem::take(&mut self.watched));
+        let now_ms = channel.io.now_ms();
+        let mut watched = std::mem::take(&mut self.watched);
         let SignalChannel { contacts, access, .. } = *channel;
         for (user, asked_at_ms) in &mut watched {
             if !self.shares_presence_with(user, contacts) {
@@ -259,7 +260,8 @@ impl SignalState {
         content: SignalContent,
         channel: &mut SignalChannel<'_>,
     ) {
-        let (SignalContent { kind, sent_at_ms }, now_ms) = (content, channel.io.now_ms());
+        let SignalContent { kind, sent_at_ms } = content;
+        let now_ms = channel.io.now_ms();
         if !is_recent(sent_at_ms, now_ms) {
             return;
         }

@@ -119,7 +119,8 @@ impl UndeliveredMessages {
         io: &mut MessengerIo,
     ) {
         io.store_stamp(io.own_key(id), stamp.clone());
-        let (message_id, to) = (id.to_vec(), to_user.to_vec());
+        let message_id = id.to_vec();
+        let to = to_user.to_vec();
         let message =
             UndeliveredMessage { message_id, to_user: to.clone(), stamp, ..<_>::default() };
         message.store(io);
@@ -245,7 +246,8 @@ impl UndeliveredMessages {
         mut room: usize,
         io: &mut MessengerIo,
     ) -> DeliveryReview {
-        let (now_ms, devices) = (io.server_time_ms(), contact.devices());
+        let now_ms = io.server_time_ms();
+        let devices = contact.devices();
         let mut review = DeliveryReview::default();
         let to_user = (user.to_vec(), [0; 16])..=(user.to_vec(), [u8::MAX; 16]);
         for ((_, id), message) in

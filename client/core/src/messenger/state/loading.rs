@@ -134,8 +134,10 @@ impl MessengerState {
     fn load_records(
         records: Vec<StoredRecord>,
     ) -> Result<(Self, Vec<StoredRecord>), StoredStateError> {
-        let (mut account, mut keys, mut requests, mut others) =
-            (None, Vec::new(), Vec::new(), Vec::new());
+        let mut account = None;
+        let mut keys = Vec::new();
+        let mut requests = Vec::new();
+        let mut others = Vec::new();
         for record in records {
             if StoredAccount::matches_record(&record) {
                 account =

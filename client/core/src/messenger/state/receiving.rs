@@ -89,7 +89,8 @@ impl MessengerState {
         while self.account.owns_mailbox(&self.contacts)
             && let Some(mut held) = self.held.take(passed)
         {
-            let (user, seq) = (held.message.from_user.clone(), held.message.seq);
+            let user = held.message.from_user.clone();
+            let seq = held.message.seq;
             if self.access.delays_message(&user, held.last_request, &mut self.io) {
                 return self.held.put_back(passed, held);
             }
@@ -139,7 +140,8 @@ impl MessengerState {
             return Some(held);
         }
         let is_list_current = contact.is_some_and(|it| it.has_list_after(held.last_request));
-        let (seq, stored_at_ms) = (held.message.seq, held.message.stored_at_ms);
+        let seq = held.message.seq;
+        let stored_at_ms = held.message.stored_at_ms;
         let waiting = self.open(held.message, held.tag, is_list_current);
         if waiting.is_none() {
             self.catch_up.record_handled(seq, stored_at_ms, &mut self.io);
@@ -157,7 +159,8 @@ impl MessengerState {
         is_list_current: bool,
     ) -> Option<ReceivedMessage> {
         let Self { io, access, contacts, account, catch_up, missing, .. } = self;
-        let (user, device) = (&message.from_user, message.from_device);
+        let user = &message.from_user;
+        let device = message.from_device;
         if access.is_blocked(user) {
             message.acknowledge_unreadable(io);
             return None;
@@ -250,8 +253,8 @@ impl MessengerState {
             // If the message is authentic, the user's other devices can send it again.
             ContentKind::Text(_) | ContentKind::Data(_) => {
                 message.acknowledge_unreadable(&mut self.io);
-                let (message_id, body) =
-                    (content.repeats.unwrap_or(message.message_id), Vec::new());
+                let message_id = content.repeats.unwrap_or(message.message_id);
+                let body = Vec::new();
                 self.store_and_request_again(ReceivedMessage {
                     message_id,
                     seq: 0,
@@ -277,7 +280,8 @@ impl MessengerState {
         message.acknowledge(io);
         let stored_at_ms = message.stored_at_ms;
         let Content { to_user, written_at_ms, repeats, kind } = content;
-        let (user, device) = (&message.from_user, message.from_device);
+        let user = &message.from_user;
+        let device = message.from_device;
         let is_own = user == io.user();
         let body = match kind {
             ContentKind::Text(text) => MessageBody::Text(text),

@@ -24,7 +24,8 @@ impl MessengerState {
         stored_at_ms: u64,
     ) {
         let Self { io, access, contacts, .. } = self;
-        let (asker, is_own) = ((user.to_vec(), sender.device), user == io.user());
+        let asker = (user.to_vec(), sender.device);
+        let is_own = user == io.user();
         match extension.notice {
             Some(Notice::AskEarlier(id)) => {
                 let Ok(message_id) = id.try_into() else { return };
@@ -262,7 +263,8 @@ impl MessengerState {
         else {
             return;
         };
-        let (has_all_receipts, room) = (self.has_received_all(), self.resends.room(user));
+        let has_all_receipts = self.has_received_all();
+        let room = self.resends.room(user);
         let review = self.undelivered.review(user, contact, has_all_receipts, room, &mut self.io);
         for (id, reason) in review.failures {
             self.give_up(user, id, reason.to_owned());

@@ -239,7 +239,8 @@ impl MessengerState {
 
     fn fail_as_not_allowed(&mut self, message: UnsentMessage) {
         if message.to_device.is_none() {
-            let (conversation, message_id) = (message.content.to_user.clone(), message.message_id);
+            let conversation = message.content.to_user.clone();
+            let message_id = message.message_id;
             self.io.emit(MessengerEvent::NotAllowed { conversation, message_id });
         }
         self.outbox.fail(message, NOT_ALLOWED.to_owned());
@@ -264,7 +265,8 @@ impl MessengerState {
                 Setback::AwaitsConfirmedKey(id) => self.resends.postpone(id),
                 Setback::Failed { message, reason, completes_request } => {
                     self.end_requests(&message, completes_request);
-                    let (id, to_user) = (message.message_id, &message.content.to_user);
+                    let id = message.message_id;
+                    let to_user = &message.content.to_user;
                     match message.to_device {
                         _ if self.read_notices.end(id, &mut self.io) => {}
                         Some(device) if to_user == self.user() => self.setups.repeat_step(device),

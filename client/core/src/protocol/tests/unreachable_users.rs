@@ -73,7 +73,8 @@ fn send(protocol: &mut DeviceProtocol, user: u8, number: u128) {
 
 #[test]
 fn a_day_of_waiting_messages_delays_no_other_and_keeps_its_order() {
-    let (mut protocol, mut gateway) = (connected_protocol(false), Gateway::default());
+    let mut protocol = connected_protocol(false);
+    let mut gateway = Gateway::default();
     (0..20).for_each(|number| (1..=40).for_each(|user| send(&mut protocol, user, number)));
     for hour in 0..24 {
         send(&mut protocol, 1, 20 + hour);
@@ -96,7 +97,8 @@ fn a_day_of_waiting_messages_delays_no_other_and_keeps_its_order() {
 #[test]
 fn a_returning_backlog_leaves_the_window_to_new_messages_and_keeps_its_order_through_another_outage()
  {
-    let (mut protocol, mut gateway) = (connected_protocol(false), Gateway::default());
+    let mut protocol = connected_protocol(false);
+    let mut gateway = Gateway::default();
     (0..500).for_each(|number| send(&mut protocol, 1, number));
     gateway.serve(&mut protocol, 0);
     (gateway.is_healed, gateway.now) = (true, Duration::from_secs(60));
@@ -120,7 +122,8 @@ fn a_returning_backlog_leaves_the_window_to_new_messages_and_keeps_its_order_thr
 
 #[test]
 fn unanswered_probes_are_bounded_and_repeated_and_leave_the_window_free() {
-    let (mut protocol, mut gateway) = (connected_protocol(false), Gateway::default());
+    let mut protocol = connected_protocol(false);
+    let mut gateway = Gateway::default();
     (1..=200).for_each(|user| send(&mut protocol, user, 0));
     gateway.serve(&mut protocol, 0);
     for now in [ANSWER_TIMEOUT, 2 * ANSWER_TIMEOUT] {
@@ -132,7 +135,8 @@ fn unanswered_probes_are_bounded_and_repeated_and_leave_the_window_free() {
 
 #[test]
 fn a_shutdown_fails_the_waiting_messages() {
-    let (mut protocol, (results, result)) = (connected_protocol(false), mpsc::channel());
+    let mut protocol = connected_protocol(false);
+    let (results, result) = mpsc::channel();
     let on_result = Callback::new(move |it| results.send(it).unwrap());
     protocol.send(outgoing_message(1), SendOptions::default(), on_result);
     Gateway::default().serve(&mut protocol, 10);
@@ -143,7 +147,8 @@ fn a_shutdown_fails_the_waiting_messages() {
 
 #[test]
 fn read_receipts_pass_those_for_unreachable_users() {
-    let (mut protocol, mut gateway) = (connected_protocol(false), Gateway::default());
+    let mut protocol = connected_protocol(false);
+    let mut gateway = Gateway::default();
     for user in (0..=30).rev() {
         protocol.read(&vec![user].into(), (0..300).map(|number| id(user, number)).collect());
     }
@@ -157,7 +162,8 @@ fn read_receipts_pass_those_for_unreachable_users() {
 
 #[test]
 fn a_request_for_unreachable_keys_slows_down_and_never_fails() {
-    let (mut protocol, mut now) = (connected_protocol(false), Duration::ZERO);
+    let mut protocol = connected_protocol(false);
+    let mut now = Duration::ZERO;
     let request = key_request::Request::Devices(DevicesRequest { user: "bob".into() });
     protocol.send_key_request(request, Callback::new(|it| panic!("{it:?}")));
     let error = Error { code: Code::Unavailable.into(), retry_after_ms: 1_000, ..<_>::default() };

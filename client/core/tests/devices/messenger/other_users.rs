@@ -104,7 +104,9 @@ fn all_strangers_share_one_allowance_for_requests() {
     // A request costs 1, and the key for its new session 4.
     let in_an_hour = STRANGERS_REPAIR_COST_MAX as usize / 5;
     for (id, (user, from_device)) in (0_u128..).zip([BOB, CAROL].repeat(in_an_hour)) {
-        let (message_id, from_user, body) = (id.to_be_bytes(), user.into(), b"\xffSBE\x01".into());
+        let message_id = id.to_be_bytes();
+        let from_user = user.into();
+        let body = b"\xffSBE\x01".into();
         let stored_at_ms = cluster.now_ms;
         let unreadable =
             ReceivedMessage { message_id, from_user, from_device, seq: 0, stored_at_ms, body };

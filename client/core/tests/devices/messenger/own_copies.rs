@@ -53,7 +53,8 @@ fn a_delivered_message_is_sent_again_until_its_copy_is_stored() {
     cluster.send(BOB, "alice", "first");
     cluster.run();
     let message_id = cluster.send(BOB, "alice", "second");
-    let (state, now_ms) = (MessageState::Delivered, cluster.now_ms);
+    let state = MessageState::Delivered;
+    let now_ms = cluster.now_ms;
     let receipt = ReceivedReceipt { message_id, by_user: "alice".into(), state, seq: u64::MAX };
     let output = cluster.device(BOB).messenger.receipt(receipt.clone(), now_ms);
     cluster.device(BOB).store(output);

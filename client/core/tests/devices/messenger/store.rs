@@ -296,7 +296,8 @@ impl TestCluster {
             one_time_keys: self.keys.get(&name).map_or(0, |it| it.one_time_keys.len() as u32),
             device_list_version: self.lists.get(name.0).map_or(0, |(version, _)| *version),
         };
-        let (server_time_ms, now_ms) = (self.now_ms, self.time_of(name));
+        let server_time_ms = self.now_ms;
+        let now_ms = self.time_of(name);
         let device = self.device(name);
         device.is_drained = false;
         let output = device.messenger.compare_clocks(server_time_ms, now_ms);
@@ -418,7 +419,8 @@ impl TestCluster {
         let now_ms = self.time_of(name);
         let output = match action {
             Action::Send(message) => {
-                let (id, result) = (message.message_id, self.accept(name, &message));
+                let id = message.message_id;
+                let result = self.accept(name, &message);
                 let messenger = &mut self.device(name).messenger;
                 match result {
                     Ok(()) => messenger.accepted(id, now_ms),

@@ -154,7 +154,8 @@ impl Messenger {
         on_progress: OnProgress<'_>,
     ) -> Result<(), ConversationError> {
         let first = target.metadata().await?.len().min(file.bytes) / CHUNK_BYTES as u64;
-        let (mut done, mut digest) = (first * CHUNK_BYTES as u64, Sha256::new());
+        let mut done = first * CHUNK_BYTES as u64;
+        let mut digest = Sha256::new();
         target.set_len(done).await?;
         let mut earlier = vec![0; CHUNK_BYTES];
         for _ in 0..first {

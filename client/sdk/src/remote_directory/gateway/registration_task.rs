@@ -96,7 +96,8 @@ async fn open_events(
     (gateway_id, incarnation): Incarnation,
 ) -> Streaming<GatewayEvent> {
     let core = gateway.store.client.core();
-    let (mut backoff, mut failures) = (core.backoff(), 0);
+    let mut backoff = core.backoff();
+    let mut failures = 0;
     loop {
         let node = core.routes().any_member(failures).clone();
         let request = WatchGatewayEventsRequest { gateway_id, incarnation, shards: Vec::new() };

@@ -225,7 +225,8 @@ impl GatewayService for StoreState {
 
     async fn register(&self, request: Request<RegisterRequest>) -> RpcResult<RegisterResponse> {
         let request = request.into_inner();
-        let (mut gateway_id, mut incarnation) = (0, 0);
+        let mut gateway_id = 0;
+        let mut incarnation = 0;
         self.change_gateways(|stored| {
             incarnation = stored.next_position();
             gateway_id = stored
@@ -291,7 +292,8 @@ impl GatewayService for StoreState {
     }
 
     async fn watch(&self, request: Request<WatchGatewaysRequest>) -> RpcResult<Self::WatchStream> {
-        let (shared, kind) = (upgrade_reference(self), request.into_inner().kind);
+        let shared = upgrade_reference(self);
+        let kind = request.into_inner().kind;
         let mut versions = self.gateways_version.subscribe();
         versions.mark_changed();
         let changes = stream::unfold(versions, move |mut versions| {

@@ -30,7 +30,8 @@ impl EncryptedConversation {
         command: ContentCommand,
         argument: &str,
     ) -> Result<(), CommandError> {
-        let (messenger, with) = (self.messenger().clone(), self.with.clone());
+        let messenger = self.messenger().clone();
+        let with = self.with.clone();
         let theirs = |it: LocalMessage| (it.key.from_user == with).then_some(it.key);
         let own =
             |it: LocalMessage| (it.key.from_user == messenger.user()).then_some(it.key.message_id);

@@ -49,7 +49,8 @@ impl EncryptedConversation {
     pub(super) async fn format_safety_number(&mut self) -> Result<Vec<String>, CommandError> {
         // A chat connects while it waits for events, and a script types its lines before that.
         self.device.turn.check(&self.device.messenger).await;
-        let (messenger, user) = (self.messenger(), format_user(&self.with));
+        let messenger = self.messenger();
+        let user = format_user(&self.with);
         let Some(number) = messenger.safety_number(&self.with[..]).await? else {
             return Ok(vec![format!("  no safety number: this device has no key of {user}")]);
         };
@@ -93,7 +94,8 @@ impl EncryptedConversation {
         let has_arrived =
             |it: &LocalMessage| matches!(it.state, MessageState::Delivered | MessageState::Read);
         if !page.messages.iter().any(has_arrived) {
-            let (user, similar) = (format_user(&self.with), format_user(similar));
+            let user = format_user(&self.with);
+            let similar = format_user(similar);
             self.device
                 .notify(format!("{user} is not your contact {similar}: letter case matters"));
         }

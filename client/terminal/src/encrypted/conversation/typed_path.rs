@@ -21,7 +21,9 @@ fn expand_home(path: &str, home: Option<PathBuf>) -> PathBuf {
 /// Removes quotes and backslashes as a shell does, but spaces need neither. `None` if a quote does
 /// not end: then it is an apostrophe.
 fn unquote(typed: &str) -> Option<String> {
-    let (mut path, mut quote, mut characters) = (String::new(), None, typed.chars().peekable());
+    let mut path = String::new();
+    let mut quote = None;
+    let mut characters = typed.chars().peekable();
     while let Some(character) = characters.next() {
         match (quote, character) {
             (None, '\'' | '"') => quote = Some(character),

@@ -39,7 +39,8 @@ impl EncryptedConversation {
     /// Fails if anything waits, or if a file of this chat has failed. Names what has no line with a
     /// mark.
     pub(super) async fn check_all_sent(&self) -> Result<(), CommandError> {
-        let (mut files, messages) = (self.queued_files().await?, self.unsent_messages().await?);
+        let mut files = self.queued_files().await?;
+        let messages = self.unsent_messages().await?;
         files.retain(|it| it.failure.is_none() || self.own_files.contains(&it.message_id));
         for file in &files {
             telemetry::print(&format!("  {}", describe_unsent(file)));

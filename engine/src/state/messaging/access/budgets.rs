@@ -14,7 +14,8 @@ impl RecipientSet {
     /// Returns whether the recipient is new.
     fn insert(&mut self, hash: u32, has_written: bool) -> bool {
         let found = self.0.binary_search_by_key(&hash, |entry| entry & !1);
-        let (entry, len) = (hash | u32::from(has_written), self.0.len());
+        let entry = hash | u32::from(has_written);
+        let len = self.0.len();
         match found {
             Ok(index) => self.0[index] |= entry,
             // Other users can cause automatic messages, so these never displace a recipient.
@@ -48,7 +49,8 @@ impl AccessTable {
         let mut costs_ns = charge.costs_ns;
         let cost_ns = &mut costs_ns[NEW_RECIPIENTS_BUDGET];
         *cost_ns = cost_ns.saturating_mul(new_recipients);
-        let (now_ns, latest_ns) = (to_ns(now_ms), to_ns(now_ms.saturating_add(DEBT_MS_MAX)));
+        let now_ns = to_ns(now_ms);
+        let latest_ns = to_ns(now_ms.saturating_add(DEBT_MS_MAX));
         let paid_at_ns = bucket.paid_at_ns.entry(user.into()).or_default();
         for (at_ns, cost_ns) in paid_at_ns.iter_mut().zip(costs_ns).filter(|(_, cost)| *cost > 0) {
             *at_ns = now_ns.max(*at_ns).saturating_add(cost_ns / u64::from(factor)).min(latest_ns);

@@ -64,8 +64,11 @@ impl AccessTable {
     pub(crate) fn decode(&mut self, part: Bytes, last_position: u64) -> Result<(), DecodeError> {
         let reader = &mut ByteReader::new(part);
         while reader.remaining() > 0 {
-            let (at, kind, user) = (reader.offset(), reader.u8()?, reader.bytes_with_u8_len()?);
-            let (bucket, name) = (self.bucket_mut(&user), user[..].into());
+            let at = reader.offset();
+            let kind = reader.u8()?;
+            let user = reader.bytes_with_u8_len()?;
+            let bucket = self.bucket_mut(&user);
+            let name = user[..].into();
             let is_valid = match kind {
                 LIST => bucket.lists.insert(name, Arc::new(decode_list(reader)?)).is_none(),
                 RECIPIENTS => {
@@ -75,16 +78,20 @@ impl AccessTable {
                 }
                 DEBTS => bucket.paid_at_ns.insert(name, reader.varints()?).is_none(),
                 LEDGER => {
-                    let (mailbox, ledger) = ((reader.u16()?, reader.u8()?), decode_ledger(reader)?);
+                    let mailbox = (reader.u16()?, reader.u8()?);
+                    let ledger = decode_ledger(reader)?;
                     ledger.entries.iter().map(|it| it.seq).chain([last_position]).is_sorted()
                         && bucket.ledgers.entry(name).or_default().insert(mailbox, ledger).is_none()
                 }
                 REPORT => {
-                    let (id, at_ms, len) = (reader.array()?, reader.u64()?, reader.count(1)?);
+                    let id = reader.array()?;
+                    let at_ms = reader.u64()?;
+                    let len = reader.count(1)?;
                     self.add_report(&user, id, &reader.bytes(len)?, at_ms) == CommandStatus::Ok
                 }
                 DISCARD => {
-                    let (seq, at_ms) = (reader.u64()?, reader.u64()?);
+                    let seq = reader.u64()?;
+                    let at_ms = reader.u64()?;
                     Arc::make_mut(&mut self.discard_times).push_back((seq, at_ms));
                     seq <= last_position
                 }
@@ -156,7 +163,9 @@ fn decode_list(reader: &mut ByteReader) -> Result<AccessList, DecodeError> {
 fn decode_ledger(reader: &mut ByteReader) -> Result<SenderLedger, DecodeError> {
     let mut ledger = SenderLedger::default();
     for _ in 0..reader.count(8 + 4 + 4)? {
-        let (seq, sender, body_bytes) = (reader.u64()?, reader.u32()?, reader.u32()?);
+        let seq = reader.u64()?;
+        let sender = reader.u32()?;
+        let body_bytes = reader.u32()?;
         ledger.push(LedgerEntry { seq, sender, body_bytes });
     }
     Ok(ledger)

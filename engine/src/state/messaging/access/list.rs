@@ -79,7 +79,8 @@ impl AccessList {
     }
 
     fn apply(&mut self, change: &AccessChange, position: u64) -> CommandStatus {
-        let (counts_before, mut undo) = (self.counts, Vec::new());
+        let counts_before = self.counts;
+        let mut undo = Vec::new();
         for (user, mark, is_set) in &change.marks {
             let old = self.marks(user);
             if old.has(*mark) != *is_set {

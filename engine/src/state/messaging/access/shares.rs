@@ -98,7 +98,8 @@ impl SenderLedger {
     fn has_room(&self, entry: LedgerEntry, used: MailboxUsage, limit: MailboxUsage) -> bool {
         let held = self.by_sender.get(&entry.sender).copied().unwrap_or_default();
         let fits = |of: fn(MailboxUsage) -> u64| {
-            let (limit, size) = (of(limit), of(entry.usage()));
+            let limit = of(limit);
+            let size = of(entry.usage());
             let reserved = limit.div_ceil(16) * (1 + u64::from(entry.is_from_stranger()));
             let free = limit.saturating_sub(reserved).saturating_sub(of(used));
             let free_for_strangers = (limit / 2 - limit / 16).saturating_sub(of(self.strangers));
@@ -122,7 +123,8 @@ impl ReplicatedState {
     ) -> (bool, u32) {
         let rules = &context.rules;
         let kind = command.kind;
-        let (user, sender) = (&command.to_user[..], &command.from.user[..]);
+        let user = &command.to_user[..];
+        let sender = &command.from.user[..];
         let messages = rules.mailbox_messages_max.into();
         let limit = MailboxUsage { messages, bytes: rules.mailbox_bytes_max };
         let body_bytes = u32::try_from(command.body.len()).unwrap_or(u32::MAX);

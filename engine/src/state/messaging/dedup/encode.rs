@@ -36,7 +36,8 @@ pub(crate) fn decode_dedup(bytes: Bytes) -> Result<DedupWindow, DecodeError> {
     let mut window = DedupWindow { last_evicted_ms: reader.u64()?, ..DedupWindow::default() };
     let mut last = 0;
     while reader.remaining() > 0 {
-        let (opened_ms, last_ms) = (reader.u64()?, reader.u64()?);
+        let opened_ms = reader.u64()?;
+        let last_ms = reader.u64()?;
         let count = reader.count(24)?;
         for _ in 0..count {
             count_record();
@@ -85,7 +86,9 @@ pub(crate) fn decode_dedup_index(bytes: Bytes) -> Result<DedupIndex, DecodeError
     index.window.first_ordinal = reader.u64()?;
     let mut end = Some(index.window.first_ordinal);
     for _ in 0..reader.count(24)? {
-        let (opened_ms, last_ms, ids) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let opened_ms = reader.u64()?;
+        let last_ms = reader.u64()?;
+        let ids = reader.u64()?;
         end = end.and_then(|end| end.checked_add(ids));
         index.window.slices.push_back(TimeSlice { opened_ms, last_ms, ids });
     }

@@ -50,7 +50,8 @@ impl IdQueue {
 
     pub(crate) fn get(&self, ordinal: u64) -> Option<&DedupEntry> {
         let index = usize::try_from(ordinal.checked_sub(self.first_ordinal)?).ok()?;
-        let (block, index) = (index / DEDUP_BLOCK_IDS, index % DEDUP_BLOCK_IDS);
+        let block = index / DEDUP_BLOCK_IDS;
+        let index = index % DEDUP_BLOCK_IDS;
         match self.blocks.get(block) {
             Some(block) => block.get(index),
             None if block == self.blocks.len() => self.newest.get(index),

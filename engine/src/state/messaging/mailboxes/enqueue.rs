@@ -142,7 +142,8 @@ fn enqueue_to_user(
     let build_message = |prev_seq, shortening_ms: u64| {
         let ttl_ms = u32::try_from(ttl_ms.saturating_sub(shortening_ms)).unwrap_or(u32::MAX);
         let expires_at_ms = expires_at_ms.saturating_sub(shortening_ms);
-        let (kind, len) = (command.kind, command.body.len());
+        let kind = command.kind;
+        let len = command.body.len();
         QueuedMessage::in_log(context.position, prev_seq, expires_at_ms, ttl_ms, kind, record, len)
     };
     if numbers.is_empty() {
@@ -151,7 +152,8 @@ fn enqueue_to_user(
     let mut reply = EnqueueReply::refused(CommandStatus::MailboxFull);
     if access == SenderAccess::Blocked {
         state.access.write().record_discard(context);
-        let (status, enqueued_at_ms) = (CommandStatus::Ok, context.now_ms);
+        let status = CommandStatus::Ok;
+        let enqueued_at_ms = context.now_ms;
         return EnqueueReply { status, enqueued_at_ms, expires_at_ms, ..reply };
     }
     let has_shares = checks.default_policy.is_some();

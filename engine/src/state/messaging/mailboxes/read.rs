@@ -111,7 +111,8 @@ impl ReplicatedState {
     }
 
     pub(crate) fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {
-        let (now_ms, calendar) = (self.log_time_ms(), self.calendar());
+        let now_ms = self.log_time_ms();
+        let calendar = self.calendar();
         self.users.read(&device.user, |user| {
             let mailbox = user.mailbox(device.device);
             let content = mailbox.iter().filter(|m| m.kind() == MessageKind::Content);

@@ -96,7 +96,8 @@ fn build_keys([a, b]: [u64; 2]) -> DeviceKeys {
     let history = &mut keys.history;
     (history.losses, history.acknowledged_epoch, history.acknowledged_seq) = (!b as u32, a, b);
     for request in 0..a as u8 % 17 {
-        let (device, claimer) = (DeviceId::new("ann", 1), DeviceId::new("bob", 1));
+        let device = DeviceId::new("ann", 1);
+        let claimer = DeviceId::new("bob", 1);
         let claim = ClaimKey { device, claimer, request_id: [request; 16] };
         keys.claim(KeyClaim::new(&[1; 16], &claim), false);
     }
@@ -438,7 +439,8 @@ fn readers_never_see_a_mix_of_two_sessions() {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for thread in 0..2 {
-            let (map, is_done) = (&map, &is_done);
+            let map = &map;
+            let is_done = &is_done;
             scope.spawn(move || {
                 let mut n = thread;
                 while !is_done.load(Relaxed) {

@@ -326,8 +326,10 @@ mod tests {
 
     #[test]
     fn prev_seq_of_an_earlier_generation_is_too_high_rather_than_too_low() {
-        let (first, later) = (Position::new(0, 5, 0), Position::new(2, 7, 1));
-        let (first, later) = (first.expect("in range"), later.expect("in range"));
+        let first = Position::new(0, 5, 0);
+        let later = Position::new(2, 7, 1);
+        let first = first.expect("in range");
+        let later = later.expect("in range");
         let record = RecordRef { offset: 0, len: 20, crc: 0 };
         let message =
             QueuedMessage::in_log(later, first.get(), 1, 1, MessageKind::Content, record, 0);

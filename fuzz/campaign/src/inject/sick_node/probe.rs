@@ -27,7 +27,8 @@ pub(super) fn probe(
     kept: &str,
     is_over: &AtomicBool,
 ) -> Result<ProbeResult> {
-    let (mut client, mut result) = (RedisCli::start(host, api_key)?, ProbeResult::default());
+    let mut client = RedisCli::start(host, api_key)?;
+    let mut result = ProbeResult::default();
     let writes =
         (0..PROBE_KEYS).map(|key| (format!("SET probe-{key} {}", "p".repeat(kept.len())), "OK"));
     let requests = Vec::from_iter(writes.chain([(format!("GET {KEPT_KEY}"), kept)]));

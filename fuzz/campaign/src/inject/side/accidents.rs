@@ -48,7 +48,8 @@ pub(crate) fn damage_one_node(context: SideContext<'_>, random: &mut StdRng) -> 
 
 /// One cell has three nodes, and the others have one.
 pub(crate) fn damage_three_cells(context: SideContext<'_>, random: &mut StdRng) -> Result<String> {
-    let (large, mut sizes) = (random.random_range(0..3), [1; 3]);
+    let large = random.random_range(0..3);
+    let mut sizes = [1; 3];
     sizes[large] = 3;
     let mut accidents = Vec::from(DISK_ACCIDENTS.map(|it| (it, random.random_range(0..3))));
     for accident in IDENTITY_ACCIDENTS {
@@ -64,7 +65,8 @@ fn suffer_all(
     random: &mut StdRng,
 ) -> Result<String> {
     accidents.shuffle(random);
-    let (journal, mut names) = (system.context.journal, Vec::new());
+    let journal = system.context.journal;
+    let mut names = Vec::new();
     system.check_keys(0)?;
     for (accident, hit) in accidents.into_iter().take_while(|_| !journal.has_violations()) {
         let SideCluster { name, nodes, .. } = &system.clusters[hit];
@@ -132,7 +134,8 @@ impl SideAccidentRun<'_, '_> {
 
     /// Starts the node, which has to exit with an error that contains `reason`.
     fn check_refused_start(&mut self, guarantee: Guarantee, reason: &str) -> Result<()> {
-        let (journal, process) = (self.system.context.journal, self.process());
+        let journal = self.system.context.journal;
+        let process = self.process();
         process.respawn()?;
         let has_started = process.wait_ready().is_ok();
         let errors = process.stderr();
@@ -144,7 +147,8 @@ impl SideAccidentRun<'_, '_> {
 
     fn fill_disk(&mut self) -> Result<()> {
         // 100 MiB are less than the reserve, at which a store refuses values.
-        let (client, free_mib) = (self.connect()?, choose(&[0, 100], self.random));
+        let client = self.connect()?;
+        let free_mib = choose(&[0, 100], self.random);
         SIDE_DISK.fill(free_mib << 20)?;
         let is_refused = (0..LARGE_VALUES).any(|_| {
             sleep(POLL_INTERVAL);
@@ -190,7 +194,8 @@ impl SideAccidentRun<'_, '_> {
 
     /// A single node needs no command, and other cells learn the addresses from this one.
     fn change_addresses(&mut self) -> Result<()> {
-        let (context, cluster) = (self.system.context, self.cluster());
+        let context = self.system.context;
+        let cluster = self.cluster();
         cluster.start_at_new_addresses()?;
         if cluster.nodes.len() > 1 {
             let peer = |it: &TestProcess| format!("{}={}", it.arg("--node-id"), it.arg("--listen"));
@@ -239,7 +244,8 @@ impl SideAccidentRun<'_, '_> {
     }
 
     fn lose_only_disk(&mut self) -> Result<()> {
-        let (backup, earlier) = (self.system.back_up(self.hit)?, self.system.keys.clone());
+        let backup = self.system.back_up(self.hit)?;
+        let earlier = self.system.keys.clone();
         self.system.check_keys(self.hit)?;
         self.start_empty()?;
         self.system.roll_back(self.hit, earlier);
@@ -250,7 +256,8 @@ impl SideAccidentRun<'_, '_> {
     /// `single`. If they call it too late, it may found a cluster, but then has to exit.
     fn start_empty(&mut self) -> Result<()> {
         let flags: &[_] = if self.system.has_cells() { &["--single"] } else { &[] };
-        let (context, key) = (self.system.context, key_in(self.shard, "stray"));
+        let context = self.system.context;
+        let key = key_in(self.shard, "stray");
         self.system.clusters[self.hit].start_on_empty_disk(self.node, flags)?;
         let process = self.process();
         let client = context.connect(&process.arg("--listen"))?;
@@ -264,7 +271,9 @@ impl SideAccidentRun<'_, '_> {
     }
 
     fn readmit(&mut self) -> Result<()> {
-        let (context, node, client) = (self.system.context, self.node, self.connect()?);
+        let context = self.system.context;
+        let node = self.node;
+        let client = self.connect()?;
         let cluster = self.cluster();
         cluster.start_on_empty_disk(node, &[])?;
         let add =

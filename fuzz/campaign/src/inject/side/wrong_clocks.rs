@@ -33,8 +33,10 @@ struct TimedValue {
 }
 
 pub(crate) fn set_clocks_wrong(context: SideContext<'_>, random: &mut StdRng) -> Result<String> {
-    let (step_s, cell_error_s) = (choose(&STEPS_S, random), choose(&CELL_ERRORS_S, random));
-    let (servers, clocks) = (context.servers, &context.servers.clocks);
+    let step_s = choose(&STEPS_S, random);
+    let cell_error_s = choose(&CELL_ERRORS_S, random);
+    let servers = context.servers;
+    let clocks = &context.servers.clocks;
     clocks.set_offset(CLUSTER_CLOCK, 0)?;
     clocks.set_offset(CELL_CLOCK, cell_error_s)?;
     let create = |name, size| SideCluster::create(servers, name, size, Some(CLUSTER_CLOCK));

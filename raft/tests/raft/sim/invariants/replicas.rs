@@ -20,7 +20,9 @@ impl ElectionSafety {
         if !replica.is_leader() {
             return Ok(());
         }
-        let (group, node, term) = (replica.group, replica.node_id, replica.status.term);
+        let group = replica.group;
+        let node = replica.node_id;
+        let term = replica.status.term;
         let leader = *self.leaders.entry((group, term)).or_insert(node);
         if leader == node {
             return Ok(());
@@ -47,7 +49,8 @@ impl LogMatching {
         for (at, fingerprint) in &replica.new_entries {
             let known = *self.fingerprints.entry((replica.group, *at)).or_insert(*fingerprint);
             if known != *fingerprint {
-                let (group, node) = (replica.group, replica.node_id);
+                let group = replica.group;
+                let node = replica.node_id;
                 let details = format!("group {group}, entry {at}: node {node} has other content");
                 return violation("log matching", details);
             }
@@ -112,7 +115,8 @@ impl LeaderCompleteness {
         replica: &ReplicaView<'_>,
         applied: &StateMachineSafety,
     ) -> CheckResult {
-        let (group, term) = (replica.group, replica.status.term);
+        let group = replica.group;
+        let term = replica.status.term;
         if !replica.is_leader() || !self.checked.insert((group, term)) {
             return Ok(());
         }
@@ -139,7 +143,8 @@ impl ReplicasAgree {
     pub fn check(&mut self, replica: &ReplicaView<'_>) -> CheckResult {
         let Some(group) = replica.node.group(replica.group) else { return Ok(()) };
         let (at, hash) = group.shard().state_hash();
-        let (group, node) = (replica.group, replica.node_id);
+        let group = replica.group;
+        let node = replica.node_id;
         let (first_node, first_hash) = *self.hashes.entry((group, at)).or_insert((node, hash));
         if first_hash == hash {
             return Ok(());
@@ -189,7 +194,9 @@ impl VoteDurability {
     }
 
     pub fn check(&self, replica: &ReplicaView<'_>) -> CheckResult {
-        let (node, group, term) = (replica.node_id, replica.group, replica.status.term);
+        let node = replica.node_id;
+        let group = replica.group;
+        let term = replica.status.term;
         let Some(last) = self.last_votes.get(&(node, group)) else { return Ok(()) };
         // Only a restart can lose a vote. The metrics show term 0 until openraft has started, and
         // may lag behind later.
@@ -211,6 +218,8 @@ pub fn check_log_time(replica: &ReplicaView<'_>, median_clock_ms: u64) -> CheckR
     if log_time_ms <= median_clock_ms + LOG_TIME_AHEAD_MS_MAX {
         return Ok(());
     }
-    let (group, node, ahead_ms) = (replica.group, replica.node_id, log_time_ms - median_clock_ms);
+    let group = replica.group;
+    let node = replica.node_id;
+    let ahead_ms = log_time_ms - median_clock_ms;
     violation("log time", format!("group {group}, node {node}: {ahead_ms} ms ahead of the clocks"))
 }

@@ -93,7 +93,8 @@ impl Simulation {
 
     /// Returns how many groups have served a shard.
     fn move_under_faults(&mut self) -> Result<usize, Violation> {
-        let (seed, start_ms) = (self.random.next(), self.now_ms());
+        let seed = self.random.next();
+        let start_ms = self.now_ms();
         let mut schedule =
             FaultSchedule::new(seed, self.node_count(), start_ms + 500, self.config.fault_mix);
         let mut seen = BTreeSet::new();
@@ -242,8 +243,8 @@ fn short_run(seed: u64) -> SimConfig {
 
 #[test]
 fn cells_keep_every_invariant_under_faults() {
-    let (fault_ms, fault_mix) =
-        (number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS / 2), fault_mix_from_env());
+    let fault_ms = number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS / 2);
+    let fault_mix = fault_mix_from_env();
     let groups = seeds_from_env().map(|seed| {
         let config = SimConfig { seed, fault_ms, fault_mix };
         run_with_cells(config, Simulation::move_under_faults)

@@ -67,7 +67,9 @@ impl Simulation {
 
     /// Runs under the faults that change leaders, except in the last three seconds.
     fn run_with_elections(&mut self, length_ms: u64, has_crashes: bool) -> CheckResult {
-        let (seed, nodes, start_ms) = (self.random.next(), self.node_count(), self.now_ms());
+        let seed = self.random.next();
+        let nodes = self.node_count();
+        let start_ms = self.now_ms();
         let mut faults = FaultSchedule::new(seed, nodes, start_ms, FaultMix::Even);
         while self.now_ms() + 3_000 < start_ms + length_ms {
             match faults.next_due(self.now_ms()) {
@@ -151,7 +153,8 @@ impl Simulation {
         call: impl Fn(Arc<Group>) -> F,
     ) -> Result<T, Violation> {
         let (sender, results) = std::sync::mpsc::channel();
-        let (mut result, mut next_ms) = (None, 0);
+        let mut result = None;
+        let mut next_ms = 0;
         self.run_until("a leader answers", |it| {
             result = results.try_recv().ok();
             if result.is_none()
@@ -159,7 +162,8 @@ impl Simulation {
                 && let Some(index) = it.leader_index(group)
                 && let Some(leader) = it.replica(index, group)
             {
-                let (attempt, sender) = (call(leader), sender.clone());
+                let attempt = call(leader);
+                let sender = sender.clone();
                 it.processes[index]
                     .spawn(async move { drop(attempt.await.map(|it| sender.send(it))) });
                 next_ms = it.now_ms() + 200;

@@ -84,7 +84,8 @@ impl Simulation {
 
     /// Hits one node or all. Half of the shortages overlap with the usual faults.
     fn run_with_shortage(&mut self, shortage: Shortage) -> CheckResult {
-        let (nodes, start_ms) = (self.node_count(), self.now_ms());
+        let nodes = self.node_count();
+        let start_ms = self.now_ms();
         let only = self.random.one_in(2).then(|| self.random.below(nodes) as usize);
         self.begin_shortage(shortage, only.map_or(0..nodes as usize, |node| node..node + 1));
         let faults_from_ms = start_ms + self.random.below(2) * SHORTAGE_MS;
@@ -119,7 +120,8 @@ impl Simulation {
         self.processes[index].crash(NodeCrash::Kill, u64::MAX);
         let disk = self.processes[index].disk.clone();
         let segment = |sequence: u64| PathBuf::from(format!("/data/{sequence:016}.log"));
-        let (newest, next) = (segment(position >> 32), segment((position >> 32) + 1));
+        let newest = segment(position >> 32);
+        let next = segment((position >> 32) + 1);
         let paths = disk.paths();
         let checkpoint = paths.iter().rfind(|path| {
             let name = path.file_name().unwrap().to_str().unwrap().strip_suffix(".ckpt");

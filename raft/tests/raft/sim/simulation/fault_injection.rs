@@ -97,7 +97,8 @@ impl Simulation {
         let inside: Vec<usize> = iter::once(node).chain(neighbour).collect();
         for outside in (0..self.processes.len()).filter(|index| !inside.contains(index)) {
             for inside in &inside {
-                let (outside, inside) = (outside as NodeId + 1, *inside as NodeId + 1);
+                let outside = outside as NodeId + 1;
+                let inside = *inside as NodeId + 1;
                 self.network.cut_link(outside, inside);
                 if both_ways {
                     self.network.cut_link(inside, outside);
@@ -139,7 +140,8 @@ impl Simulation {
         let mut indexes = (first..first + count).map(|index| index % count);
         let Some(index) = indexes.find(has_left) else { return };
         let Some(node) = self.processes[index].node() else { return };
-        let (recreated, vote_events) = (self.recreated_replicas.clone(), self.vote_events.clone());
+        let recreated = self.recreated_replicas.clone();
+        let vote_events = self.vote_events.clone();
         self.processes[index].spawn(async move {
             if operator::recreate_replica(&node, id).await {
                 recreated.fetch_add(1, Ordering::Relaxed);

@@ -26,7 +26,8 @@ impl Simulation {
                     self.counters.urgent_requests += 1;
                 }
                 let process = &self.processes[to as usize - 1];
-                let (vote_events, process_start) = (self.vote_events.clone(), process.starts);
+                let vote_events = self.vote_events.clone();
+                let process_start = process.starts;
                 let requested_vote = requested_vote(&request);
                 process.spawn(async move {
                     let by = (to, group.id());
@@ -121,7 +122,8 @@ impl Simulation {
             }
             SimMessage::ClientRequest { to, request } => {
                 let process = &self.processes[to as usize - 1];
-                let (client, number) = (request.client, request.number);
+                let client = request.client;
+                let number = request.number;
                 let respond = move |result| {
                     let response = ClientResponse { client, number, result };
                     network.send(SimMessage::ClientResponse { from: to, response });
@@ -134,7 +136,8 @@ impl Simulation {
                 }
             }
             SimMessage::ClientResponse { response, .. } => {
-                let (now_ms, nodes) = (self.now_ms(), self.node_count());
+                let now_ms = self.now_ms();
+                let nodes = self.node_count();
                 let client = &mut self.clients[response.client as usize - 1];
                 client.receive(response, now_ms, &mut self.history, nodes);
             }

@@ -40,7 +40,8 @@ impl Simulation {
     }
 
     fn swap_disk_at_worst_moment(&mut self, node: usize, disk: SimFiles) -> CheckResult {
-        let (lagging, current) = ((node + 1) % NODES, (node + 2) % NODES);
+        let lagging = (node + 1) % NODES;
+        let current = (node + 2) % NODES;
         self.run_clients(PHASE_MS)?;
         self.inject(SimFault::Isolate { node: lagging, prefer_leader: false, neighbour: None });
         self.run_clients(PHASE_MS)?;
@@ -52,7 +53,8 @@ impl Simulation {
 
     /// No crash, partition or torn write may look like an older copy.
     fn survive_crashes_without_old_disks(&mut self) -> CheckResult {
-        let (seed, start_ms) = (self.random.next(), self.now_ms());
+        let seed = self.random.next();
+        let start_ms = self.now_ms();
         let mut schedule = FaultSchedule::new(seed, NODES as u64, start_ms, self.config.fault_mix);
         while self.now_ms() < start_ms + self.config.fault_ms {
             match schedule.next_due(self.now_ms()) {
@@ -70,7 +72,8 @@ impl Simulation {
 
     /// Restarts a node on another disk, and returns the one that it had.
     pub(super) fn swap_disk(&mut self, index: usize, disk: SimFiles) -> SimFiles {
-        let (process, now_ms) = (&mut self.processes[index], self.time.now_ms());
+        let process = &mut self.processes[index];
+        let now_ms = self.time.now_ms();
         process.crash(NodeCrash::PowerCut, now_ms);
         let lose = |&group| VoteEvent::ReplicaLost { node: process.id, group };
         self.vote_events.lock().extend(self.groups.iter().map(lose));
@@ -90,7 +93,8 @@ impl Simulation {
 pub(super) fn copy_disk(disk: &SimFiles, seed: u64) -> SimFiles {
     let copy = SimFiles::new(seed);
     for path in disk.paths() {
-        let (dir, name) = (path.parent().unwrap(), path.file_name().unwrap().to_str().unwrap());
+        let dir = path.parent().unwrap();
+        let name = path.file_name().unwrap().to_str().unwrap();
         copy.create_dir_all(dir).unwrap();
         write_atomic(&copy, dir, name, &disk.content(&path).unwrap()).unwrap();
     }

@@ -129,7 +129,9 @@ impl Simulation {
                 asked = Some((leader, process.starts));
                 *shared_outcome.lock() = None;
                 let Some(node) = process.node() else { return false };
-                let (client, number, action) = (0, 0, ClientAction::Fetch);
+                let client = 0;
+                let number = 0;
+                let action = ClientAction::Fetch;
                 let request = ClientRequest { client, number, user, action };
                 let outcome = shared_outcome.clone();
                 process.spawn(async move {
@@ -173,9 +175,13 @@ impl Simulation {
             for &id in &self.groups {
                 let Some(group) = self.replica(index, id) else { continue };
                 let status = group.status();
-                let (role, term, leader) = (status.role, status.term, status.leader);
-                let (last, committed) = (status.last_index, status.committed);
-                let (applied, purged) = (status.applied, status.purged);
+                let role = status.role;
+                let term = status.term;
+                let leader = status.leader;
+                let last = status.last_index;
+                let committed = status.committed;
+                let applied = status.applied;
+                let purged = status.purged;
                 // Writing to a string cannot fail.
                 let _ = write!(
                     text,

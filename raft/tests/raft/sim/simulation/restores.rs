@@ -138,7 +138,8 @@ impl Drop for RunningCluster {
 /// Returns the number of epochs that were checked.
 fn run_with_restores(config: SimConfig) -> Result<usize, Violation> {
     let _guard = enter(config.seed);
-    let (mut random, mut assigned) = (Random::new(config.seed), AssignedEpochs::default());
+    let mut random = Random::new(config.seed);
+    let mut assigned = AssignedEpochs::default();
     let create = |seed| {
         let mut simulation = Simulation::new(SimConfig { seed, ..config });
         simulation.processes.truncate(if config.seed.is_multiple_of(2) { 1 } else { 3 });
@@ -146,7 +147,8 @@ fn run_with_restores(config: SimConfig) -> Result<usize, Violation> {
     };
     let mut live = RunningCluster { simulation: create(config.seed), floors: EpochFloors::new() };
     live.simulation.create_cluster()?;
-    let (mut backups, mut now_ms) = (Vec::new(), 0);
+    let mut backups = Vec::new();
+    let mut now_ms = 0;
     for _ in 0..RESTORES {
         backups.push(live.simulation.back_up()?);
         live.simulation.serve(&mut assigned, &live.floors)?;

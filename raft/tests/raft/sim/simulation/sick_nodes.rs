@@ -82,7 +82,8 @@ impl SickRun {
     }
 
     fn config(self) -> SimConfig {
-        let (seed, fault_mix) = (self.seed, FaultMix::Even);
+        let seed = self.seed;
+        let fault_mix = FaultMix::Even;
         SimConfig { seed, fault_ms: 0, fault_mix }
     }
 
@@ -205,7 +206,8 @@ impl Simulation {
 
     /// Ends when all ready nodes have served after the time for a hand-over.
     fn serve_while_sick(&mut self, run: SickRun, sick: usize) -> CheckResult {
-        let (probes, mut since_ms) = (ServiceProbes::default(), self.now_ms());
+        let probes = ServiceProbes::default();
+        let mut since_ms = self.now_ms();
         let restart_ms = run.has_restart.then(|| since_ms + 1_000 + self.random.below(3_000));
         while self.probe_service(&probes, since_ms)? < since_ms + HAND_OVER_MS_MAX {
             if Some(self.now_ms()) == restart_ms {

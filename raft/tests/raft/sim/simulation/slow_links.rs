@@ -92,7 +92,8 @@ fn message(number: u64) -> Command {
 /// then more than the links can carry. Returns the commits per second for group 1 (led by node 2)
 /// and group 2 (led by node 3).
 fn measure_commit_rates(slow_nodes: &[NodeId]) -> BTreeMap<GroupId, u64> {
-    let (seed, fault_mix) = (1, FaultMix::Even);
+    let seed = 1;
+    let fault_mix = FaultMix::Even;
     let config = SimConfig { seed, fault_ms: 0, fault_mix };
     let _guard = switchboard_raft::simulation::enter(seed);
     let mut simulation = Simulation::new(config);

@@ -66,7 +66,8 @@ impl Simulation {
     }
 
     fn split_under_faults(&mut self) -> CheckResult {
-        let (seed, start_ms) = (self.random.next(), self.now_ms());
+        let seed = self.random.next();
+        let start_ms = self.now_ms();
         let mut schedule =
             FaultSchedule::new(seed, NODES as u64, start_ms + 500, self.config.fault_mix);
         while self.now_ms() < start_ms + self.config.fault_ms {
@@ -76,10 +77,8 @@ impl Simulation {
                 SplitCommand::Begin(SHARDS)
             };
             self.repeat_in_meta_group(|| vec![Command::Split(step)]);
-            let (node, group) = (
-                self.random.below(NODES as u64) as usize,
-                1 + self.random.below(SHARDS.into()) as u32,
-            );
+            let node = self.random.below(NODES as u64) as usize;
+            let group = 1 + self.random.below(SHARDS.into()) as u32;
             match schedule.next_due(self.now_ms()) {
                 // No replica moves during a split.
                 Some(
@@ -134,8 +133,8 @@ fn run_with_splits(config: SimConfig) -> CheckResult {
 
 #[test]
 fn splits_keep_every_invariant_under_faults() {
-    let (fault_ms, fault_mix) =
-        (number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS / 2), fault_mix_from_env());
+    let fault_ms = number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS / 2);
+    let fault_mix = fault_mix_from_env();
     for seed in seeds_from_env() {
         let config = SimConfig { seed, fault_ms, fault_mix };
         if let Err(violation) = run_with_splits(config) {

@@ -60,7 +60,10 @@ fn finds_violation(seed: u64, has_request_ids: bool) -> bool {
 fn values_are_linearizable_under_faults() {
     let fault_ms = number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS);
     let fault_mix = fault_mix_from_env();
-    let (mut found, mut missing, mut applied, mut conflicts) = (0, 0, 0, 0);
+    let mut found = 0;
+    let mut missing = 0;
+    let mut applied = 0;
+    let mut conflicts = 0;
     for seed in seeds_from_env() {
         let config = SimConfig { seed, fault_ms, fault_mix };
         let history = run_with_values(config, true).unwrap_or_else(|violation| {

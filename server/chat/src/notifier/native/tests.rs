@@ -74,10 +74,8 @@ async fn start_service(accepted: &str) -> (Arc<Mutex<Service>>, String) {
 
 impl Channel {
     async fn apns(background: bool) -> Self {
-        let ((service, url), key) = (
-            start_service("").await,
-            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
-        );
+        let (service, url) = start_service("").await;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let apns = ApnsConfig {
             key_id: "ABC123DEFG".to_owned(),
             team_id: "DEF123GHIJ".to_owned(),
@@ -106,8 +104,8 @@ impl Channel {
             "token_uri": format!("{url}/token"),
         });
         let fcm = FcmConfig { url: Some(url.clone()), ..FcmConfig::default() };
-        let (config, file) =
-            (PushConfig { fcm, ..PushConfig::default() }, format!("\u{feff}{account}"));
+        let config = PushConfig { fcm, ..PushConfig::default() };
+        let file = format!("\u{feff}{account}");
         let sender = FcmSender::new(&config, file.as_bytes(), tls_config([]).unwrap());
         let public_key = DecodingKey::from_rsa_der(key.public_key().as_ref());
         Self { sender: NativeSender::Fcm(sender.unwrap().into()), service, public_key, url }
@@ -322,7 +320,8 @@ async fn the_access_token_is_renewed_before_it_expires_and_when_it_is_refused() 
 
 #[test]
 fn a_file_of_another_kind_is_refused_at_the_start() {
-    let (config, tls) = (PushConfig::default(), tls_config([]).unwrap());
+    let config = PushConfig::default();
+    let tls = tls_config([]).unwrap();
     let p384 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
     assert!(ApnsSender::new(&config, p384.serialize_pem().as_bytes(), tls.clone()).is_err());
     let error = FcmSender::new(&config, br#"{"project_info":{}}"#, tls).err().unwrap();

@@ -137,7 +137,8 @@ pub(crate) mod tests {
         let key: [u8; KEY_BYTES] = expand_key(&prk, &[b"Content-Encoding: aes128gcm\0"]).unwrap();
         let nonce = expand_key(&prk, &[b"Content-Encoding: nonce\0"]).unwrap();
         let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &key).unwrap());
-        let (nonce, mut record) = (Nonce::assume_unique_for_key(nonce), record.to_vec());
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let mut record = record.to_vec();
         let plain = key.open_in_place(nonce, Aad::empty(), &mut record).unwrap();
         let (last, plain) = plain.split_last().unwrap();
         assert_eq!(*last, LAST_RECORD_DELIMITER);
@@ -171,7 +172,8 @@ pub(crate) mod tests {
         let private = PrivateKey::generate(&ECDH_P256).unwrap();
         let public_key = private.compute_public_key().unwrap().as_ref().try_into().unwrap();
         let keys = SubscriptionKeys { public_key, auth_secret: [7; AUTH_SECRET_BYTES] };
-        let (one, two) = (encrypt(&keys, b"wake").unwrap(), encrypt(&keys, b"wake").unwrap());
+        let one = encrypt(&keys, b"wake").unwrap();
+        let two = encrypt(&keys, b"wake").unwrap();
         assert_ne!(one, two);
         assert_eq!(decrypt(&private, keys.auth_secret, &one), b"wake");
         assert_eq!(decrypt(&private, keys.auth_secret, &two), b"wake");

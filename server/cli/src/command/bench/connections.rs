@@ -56,7 +56,8 @@ impl BenchConnectionsArgs {
         }
         let store = if self.locate { Some(self.store.connect().await?) } else { None };
         let arguments = |share| self.worker_share_arguments(share);
-        let (options, measurement) = (&self.options, &self.measurement);
+        let options = &self.options;
+        let measurement = &self.measurement;
         let report = measure_connections(options, measurement, &tokens, arguments, store.as_ref());
         let report = report.await.map_err(load_error)?;
         write_and_print_report(output, self.json.as_deref(), "connections", &report)

@@ -99,7 +99,8 @@ impl ClusterPrepareArgs {
         let ca =
             std::fs::read_to_string(authority.certificate()).context("cannot read the new CA")?;
         let new_key = || generate_api_key().context("cannot create a password");
-        let (password, check_password) = (new_key()?, new_key()?);
+        let password = new_key()?;
+        let check_password = new_key()?;
 
         let keys = [("redis", password.as_str()), ("haproxy", check_password.as_str())];
         let founding = texts::founding_settings(&self.node, &keys);
@@ -126,7 +127,8 @@ impl ClusterPrepareArgs {
             let config = path(&format!("{}/store.toml", node.name()));
             lines.push(format!("  switchboard store --config {config}    # on {}", node.host()));
         }
-        let (host, port) = (&self.balancer.host, self.balancer.redis_port());
+        let host = &self.balancer.host;
+        let port = self.balancer.redis_port();
         lines.extend([
             format!(
                 "  haproxy -W -p haproxy.pid -f {}    # on {host}",

@@ -266,7 +266,8 @@ mod tests {
             ("EVENTS__WEBHOOK_SECRET_FILE", "secret"),
         ])
         .unwrap();
-        let (chat, store) = (config.chat(), config.store("data".as_ref()));
+        let chat = config.chat();
+        let store = config.store("data".as_ref());
         assert_eq!((config.gateway().sends_burst, chat.receipt_merge_ms), (7, 8));
         assert_eq!(store.limits.devices_max, 9);
         assert_eq!(chat.events.webhook.as_deref(), Some("http://localhost/"));

@@ -26,7 +26,8 @@ pub(super) fn print_instructions(
     let quic =
         address_of(listeners, "gateway-quic").map_or_else(String::new, |quic| quic.to_string());
     let token = |user| token_key.map_or_else(String::new, |key| token_flag(config, user, key));
-    let (alice, bob) = (token("alice"), token("bob"));
+    let alice = token("alice");
+    let bob = token("bob");
     let pages = reachable(address_of(listeners, "store-http").unwrap_or(config.http_store));
     let store = store_flags(config, listeners);
     let ca = match config.servers.gateway.tls_cert {

@@ -30,7 +30,8 @@ pub(super) fn prepare_token_key(
     if !gateway.checks_tokens() || gateway.auth_secret_file.is_some() {
         return Ok(gateway.auth_secret_file.clone());
     }
-    let (key, public_key) = (data.join("token-key"), data.join("token-key.pub"));
+    let key = data.join("token-key");
+    let public_key = data.join("token-key.pub");
     if !key.exists() || !public_key.exists() {
         // An interrupted start leaves one of the two files. But so does a user who has moved the
         // other one, so the file is kept.

@@ -50,7 +50,9 @@ impl LogInspectArgs {
                 for problem in &segment.problems {
                     let state =
                         if problem.was_durable { "was durable" } else { "was never synced" };
-                    let (file, offset, what) = (&segment.file, problem.offset, &problem.what);
+                    let file = &segment.file;
+                    let offset = problem.offset;
+                    let what = &problem.what;
                     eprintln!("{file} at offset {offset}: {what} ({state})");
                 }
             }

@@ -96,7 +96,8 @@ impl MoveProgress {
         outcome: &'static str,
     ) -> Result<(), CommandError> {
         self.ended += 1;
-        let (ended, total) = (self.ended, self.total.max(self.ended));
+        let ended = self.ended;
+        let total = self.total.max(self.ended);
         match &mut self.display {
             ProgressDisplay::Bars { total, moves, .. } => {
                 if let Some(bar) = moves.remove(&planned) {
@@ -110,7 +111,8 @@ impl MoveProgress {
             }
             ProgressDisplay::Json { last } => {
                 last.remove(&planned);
-                let (event, replica) = ("ended", planned);
+                let event = "ended";
+                let replica = planned;
                 print_json_line(&MoveEndEvent { event, replica, outcome, ended, total })?;
             }
         }

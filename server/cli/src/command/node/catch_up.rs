@@ -22,7 +22,8 @@ impl ReplicaCatchUp {
     pub(crate) fn new(status: &CatchUpStatus) -> Self {
         let CatchUpStatus { node_id, shard, snapshot_bytes, sent_bytes, entries_behind, .. } =
             *status;
-        let (size, sent) = (snapshot_bytes.div_ceil(1 << 20), sent_bytes >> 20);
+        let size = snapshot_bytes.div_ceil(1 << 20);
+        let sent = sent_bytes >> 20;
         let activity = match status.phase() {
             Phase::Export => format!("its leader writes a snapshot, {size} MiB so far"),
             Phase::Transfer => format!("{sent} of {size} MiB of a snapshot are sent"),

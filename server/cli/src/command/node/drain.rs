@@ -45,7 +45,8 @@ impl NodeDrainArgs {
         let request = DrainNodeRequest { node_id: self.id, undo: self.undo, force: self.force };
         let placement_version = client.drain_node_with(request).await?;
         let mut state = if self.undo { "active" } else { "draining" };
-        let (mut moved, mut seconds) = (None, None);
+        let mut moved = None;
+        let mut seconds = None;
         if self.wait {
             let mut progress = MoveProgress::new(&client, output, replicas).await;
             PlacementGoal::Drain(self.id).follow(&client, &mut progress).await?;

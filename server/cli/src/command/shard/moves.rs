@@ -77,7 +77,8 @@ impl ShardAbortArgs {
                 moves.iter().map(|info| PlannedMove::from(info).shard).collect()
             }
         };
-        let (mut moves, mut continuing) = (Vec::new(), 0);
+        let mut moves = Vec::new();
+        let mut continuing = 0;
         for shard in shards {
             // Why the abort was rejected; empty if it was accepted.
             let why = match client.abort_move(shard).await {

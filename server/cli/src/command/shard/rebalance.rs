@@ -187,7 +187,8 @@ fn print_end(
     output: OutputFormat,
 ) -> Result<(), CommandError> {
     let summary = StoreSummary::new(&state.nodes, &state.placement);
-    let (seconds, nodes_may_fail) = (elapsed.as_secs_f64(), summary.nodes_may_fail);
+    let seconds = elapsed.as_secs_f64();
+    let nodes_may_fail = summary.nodes_may_fail;
     match output {
         OutputFormat::Json => {
             print_json_line(&object! { event: "end", moved, seconds, nodes_may_fail })

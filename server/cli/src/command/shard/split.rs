@@ -111,7 +111,8 @@ async fn print_plan(client: &Client, to: u32, output: OutputFormat) -> Result<()
     let parts = (to / client.shard_map().await?.shards.max(1)).max(1);
     let rows = shards.into_iter().map(|it| {
         let v1::list_shards_response::Shard { shard, values, sessions, messages, .. } = it;
-        let (first, last) = (shard * parts, (shard + 1) * parts - 1);
+        let first = shard * parts;
+        let last = (shard + 1) * parts - 1;
         let nodes: Vec<_> = it.replicas.iter().map(|replica| replica.node_id).collect();
         let names: Vec<_> = nodes.iter().map(u64::to_string).collect();
         let row =
@@ -123,7 +124,8 @@ async fn print_plan(client: &Client, to: u32, output: OutputFormat) -> Result<()
 
 /// Reports each change on standard error, and returns the final number of shards.
 async fn wait_for_end(client: &Client, mut progress: SplitProgress) -> Result<u32, CommandError> {
-    let (mut shown, mut answered_at) = (String::new(), Instant::now());
+    let mut shown = String::new();
+    let mut answered_at = Instant::now();
     while progress.hand_overs_left > 0 {
         let ready = progress.to.saturating_sub(progress.hand_overs_left);
         let count = format!("{ready} of {} shards are ready", progress.to);

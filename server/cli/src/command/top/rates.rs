@@ -94,7 +94,8 @@ mod tests {
                 TestNode::new(id).applied(applied).led_by(leader, term)
             })
         };
-        let (before, after) = (sample(1, &nodes(1, 3, 100)), sample(2, &nodes(2, 4, 100)));
+        let before = sample(1, &nodes(1, 3, 100));
+        let after = sample(2, &nodes(2, 4, 100));
         let rates = compute_apply_rates(&before, &after);
         assert!(rates.shards.is_empty(), "{rates:?}");
         assert!(rates.nodes.values().all(|rate| *rate >= 0.0), "{rates:?}");

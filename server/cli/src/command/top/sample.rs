@@ -166,7 +166,8 @@ impl ClusterSample {
                 *shard = ShardSample { replicas, leader: 0, replicas_reachable: 0, ..last.clone() };
             }
         }
-        let (gateways, moves) = (self.gateways.clone(), self.moves.clone());
+        let gateways = self.gateways.clone();
+        let moves = self.moves.clone();
         let problems =
             find_problems(&view).into_iter().filter(|it| it.severity != Severity::Notice);
         let problems = problems.map(|problem| problem.line).collect();

@@ -142,7 +142,8 @@ impl View {
             .layout::<{ Pane::ALL.len() }>(&Layout::vertical(heights.map(Constraint::Length)));
         let is_stale = self.sample.faults.store.is_some();
         for (index, (content, area)) in contents.into_iter().zip(areas).enumerate() {
-            let (scroll, is_selected) = (&mut self.scroll[index], index == self.selected_pane);
+            let scroll = &mut self.scroll[index];
+            let is_selected = index == self.selected_pane;
             scroll.visible_rows = usize::from(area.height.saturating_sub(PANE_HEADER_LINES));
             let last_first_row = content.rows.len().saturating_sub(scroll.visible_rows);
             scroll.first_row = scroll.first_row.min(last_first_row);

@@ -84,7 +84,8 @@ impl UserAccessArgs {
         let Self { user, policy, budget_factor, store } = self;
         let client = store.connect_with_timeout(REVOCATION_TIMEOUT).await?;
         if policy.is_some() || budget_factor.is_some() {
-            let (user, policy) = (user.clone(), policy.map(|policy| policy as i32));
+            let user = user.clone();
+            let policy = policy.map(|policy| policy as i32);
             change(&client, vec![Item { user, policy, budget_factor, ..Item::default() }]).await?;
         }
         let read =
@@ -108,7 +109,9 @@ fn print_access(output: OutputFormat, access: &GetAccessResponse) -> Result<(), 
     });
     let entries = access.entries.iter().filter(|it| it.blocked() || it.allowed() || it.forbidden());
     let entries = entries.map(|it| {
-        let (blocked, allowed, forbidden) = (it.blocked(), it.allowed(), it.forbidden());
+        let blocked = it.blocked();
+        let allowed = it.allowed();
+        let forbidden = it.forbidden();
         object! { user: format_user(&it.user), blocked, allowed, forbidden }
     });
     let shown = object! {

@@ -63,12 +63,15 @@ impl UserReportsArgs {
 /// cannot pass for a proven message.
 fn describe(report: Report) -> (impl Serialize, String) {
     let Report { id, reporter, reported_user, reason, messages: proven, received_at_ms } = report;
-    let (reporter, reported_user) = (format_user(&reporter), format_user(&reported_user));
-    let (id, time) = (format_id(&id), format_time(received_at_ms));
+    let reporter = format_user(&reporter);
+    let reported_user = format_user(&reported_user);
+    let id = format_id(&id);
+    let time = format_time(received_at_ms);
     let mut lines = format!("{id}  {time}  {reporter:?} reports {reported_user:?}: {reason:?}\n");
     let mut messages = Vec::new();
     for message in proven {
-        let (content, sent_at_ms) = (message.content.unwrap_or_default(), message.enqueued_at_ms);
+        let content = message.content.unwrap_or_default();
+        let sent_at_ms = message.enqueued_at_ms;
         let text = String::from_utf8(content.body.to_vec()).ok().filter(|_| content.is_text);
         let body_base64 = text.is_none().then(|| encode_base64(&content.body));
         let shown = String::from_utf8_lossy(&content.body);
@@ -89,7 +92,8 @@ fn describe(report: Report) -> (impl Serialize, String) {
 
 impl UserRemoveReportArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let (reporter, id) = (format_user(&self.reporter), self.id.to_string());
+        let reporter = format_user(&self.reporter);
+        let id = self.id.to_string();
         let request =
             RemoveReportRequest { reporter: self.reporter, id: self.id.as_bytes().to_vec().into() };
         check_status(self.store.connect().await?.remove_report(request).await?.status())?;

@@ -47,12 +47,13 @@ fn message_id(n: u64) -> Bytes {
 
 impl TestConnection {
     fn new(parks_sends: bool) -> Self {
-        let (bob, cells) =
-            (DeviceRef { user: "bob".into(), device: 1 }, Arc::<TestCells>::default());
+        let bob = DeviceRef { user: "bob".into(), device: 1 };
+        let cells = Arc::<TestCells>::default();
         let mut conversation =
             DeviceConversation::new(&bob, ClaimedSession { epoch: 1, tail: 0 }, 8, 1);
         conversation.use_cells(&cells, parks_sends);
-        let (now, ack_delay) = (Instant::now(), Duration::ZERO);
+        let now = Instant::now();
+        let ack_delay = Duration::ZERO;
         let context = ConversationContext { now, unix_ms: 1, queued_bytes: 0, ack_delay };
         conversation.poll(context, &mut Vec::new());
         Self { conversation, cells, context, charged_frames: 0 }
@@ -201,7 +202,8 @@ fn a_mailbox_full_of_messages_without_receipts_stops_no_delivery_and_loses_no_re
 
     bob.cells.is_far_cut_off.store(false, Relaxed);
     actions.extend(bob.wake());
-    let (mut stored, status) = (Vec::new(), ItemStatus::Ok);
+    let mut stored = Vec::new();
+    let status = ItemStatus::Ok;
     while let Some(action) = actions.pop() {
         actions.extend(match action {
             RouteReceipts { id, batch } => {

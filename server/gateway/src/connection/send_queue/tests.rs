@@ -33,7 +33,9 @@ fn error_codes(replies: &[SendReply]) -> Vec<Code> {
 #[test]
 fn each_recipient_has_one_batch_in_flight_and_failed_sends_go_first() {
     let now = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    let mut queue = SendQueue::new(1);
+    let mut last_id = 0;
+    let mut replies = SendReplies::new();
     for n in [1, 2] {
         queue.push(new_send(n, 1), |_| None, now, &mut replies);
     }
@@ -55,7 +57,8 @@ fn each_recipient_has_one_batch_in_flight_and_failed_sends_go_first() {
 #[test]
 fn later_sends_are_refused_until_the_refused_one_is_repeated() {
     let now = Instant::now();
-    let (mut queue, mut replies) = (SendQueue::new(1), SendReplies::new());
+    let mut queue = SendQueue::new(1);
+    let mut replies = SendReplies::new();
     let pause = Duration::from_millis(10);
     queue.push(new_send(1, 1), |_| Some(pause), now, &mut replies);
     queue.push(new_send(2, 1), |_| None, now, &mut replies);
@@ -72,7 +75,9 @@ fn later_sends_are_refused_until_the_refused_one_is_repeated() {
 #[test]
 fn a_repeat_of_a_pending_or_just_accepted_send_blocks_no_later_send() {
     let now = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    let mut queue = SendQueue::new(1);
+    let mut last_id = 0;
+    let mut replies = SendReplies::new();
     let limited = |_: &Send| Some(Duration::from_millis(10));
     queue.push(new_send(1, 1), limited, now, &mut replies);
     queue.push(new_send(1, 1), |_| None, now, &mut replies);
@@ -100,7 +105,9 @@ fn a_repeat_of_a_pending_or_just_accepted_send_blocks_no_later_send() {
 #[test]
 fn a_repeat_of_a_send_that_was_pending_for_long_blocks_no_later_send() {
     let start = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    let mut queue = SendQueue::new(1);
+    let mut last_id = 0;
+    let mut replies = SendReplies::new();
     queue.push(new_send(1, 1), |_| Some(Duration::from_millis(10)), start, &mut replies);
     queue.push(new_send(2, 2), |_| None, start, &mut replies);
     let late = start + 2 * REPEAT_GRACE;
@@ -114,7 +121,8 @@ fn a_repeat_of_a_send_that_was_pending_for_long_blocks_no_later_send() {
 #[test]
 fn a_device_that_never_repeats_a_refused_send_has_to_reconnect() {
     let now = Instant::now();
-    let (mut queue, mut replies) = (SendQueue::new(1), SendReplies::new());
+    let mut queue = SendQueue::new(1);
+    let mut replies = SendReplies::new();
     queue.push(new_send(1, 1), |_| Some(Duration::ZERO), now, &mut replies);
     queue.push(new_send(2, 1), |_| None, now + REPEAT_GRACE, &mut replies);
     assert_eq!(error_codes(&replies), [Code::RateLimited]);
@@ -124,7 +132,8 @@ fn a_device_that_never_repeats_a_refused_send_has_to_reconnect() {
 #[test]
 fn pending_sends_are_bounded() {
     let now = Instant::now();
-    let (mut queue, mut replies) = (SendQueue::new(1), SendReplies::new());
+    let mut queue = SendQueue::new(1);
+    let mut replies = SendReplies::new();
     for n in 0..=u32::try_from(SENDS_PENDING_MAX).unwrap() {
         queue.push(new_send(n, 1), |_| None, now, &mut replies);
     }
@@ -134,7 +143,9 @@ fn pending_sends_are_bounded() {
 #[test]
 fn after_long_failure_the_device_is_asked_to_retry() {
     let start = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    let mut queue = SendQueue::new(1);
+    let mut last_id = 0;
+    let mut replies = SendReplies::new();
     queue.push(new_send(1, 1), |_| None, start, &mut replies);
     queue.push(new_send(2, 1), |_| None, start, &mut replies);
     let mut now = start;
@@ -157,7 +168,9 @@ fn after_long_failure_the_device_is_asked_to_retry() {
 #[test]
 fn overloaded_chats_are_offered_one_send_at_a_time() {
     let start = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    let mut queue = SendQueue::new(1);
+    let mut last_id = 0;
+    let mut replies = SendReplies::new();
     for n in 0..40 {
         queue.push(new_send(n, n as u8), |_| None, start, &mut replies);
     }
@@ -201,7 +214,9 @@ fn overloaded_chats_are_offered_one_send_at_a_time() {
 #[test]
 fn the_retry_time_grows_with_the_duration_of_the_overload() {
     let start = Instant::now();
-    let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, SendReplies::new());
+    let mut queue = SendQueue::new(1);
+    let mut last_id = 0;
+    let mut replies = SendReplies::new();
     for n in 0..SENDS_PENDING_MAX as u32 {
         queue.push(new_send(1_000 + n, (n % 20) as u8), |_| None, start, &mut replies);
     }

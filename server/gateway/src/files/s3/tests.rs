@@ -31,7 +31,8 @@ async fn serve(
     (method, uri, headers): (Method, Uri, HeaderMap),
     body: Bytes,
 ) -> Response {
-    let (mut s3, query) = (s3.lock(), uri.query().unwrap_or_default().replace("%2F", "/"));
+    let mut s3 = s3.lock();
+    let query = uri.query().unwrap_or_default().replace("%2F", "/");
     let query: HashMap<_, _> = query.split('&').filter_map(|it| it.split_once('=')).collect();
     let header = |name: &str| headers.get(name).map_or("", |it| it.to_str().unwrap());
     let answer =
@@ -101,7 +102,8 @@ impl TestBucket {
         credentials: &str,
         choose: fn(&mut AttachmentsConfig, std::path::PathBuf, String),
     ) -> Self {
-        let (s3, file) = (Arc::new(Mutex::new(s3)), tempfile::NamedTempFile::new().unwrap());
+        let s3 = Arc::new(Mutex::new(s3));
+        let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, credentials).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

@@ -42,7 +42,8 @@ impl HttpConnector for S3Transport {
 impl HttpService for S3Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
-        let (action, range) = (name_action(&head), head.headers.get(header::RANGE).cloned());
+        let action = name_action(&head);
+        let range = head.headers.get(header::RANGE).cloned();
         let request = hyper::Request::from_parts(head, Full::new(body.collect().await?.to_bytes()));
         let response = self.0.send(request, S3_TIMEOUT, S3_RESPONSE_BYTES_MAX).await;
         let (mut head, body) =
@@ -69,7 +70,8 @@ impl HttpService for S3Transport {
 /// A server may answer a range with the whole object. `object_store` would take that for an error.
 fn cut_range(head: &mut Parts, object: &Bytes, range: &str) -> Bytes {
     let mut bounds = range.split(['=', '-']).filter_map(|it| it.parse::<usize>().ok());
-    let (first, last) = (bounds.next().unwrap_or(0), bounds.next().unwrap_or(0));
+    let first = bounds.next().unwrap_or(0);
+    let last = bounds.next().unwrap_or(0);
     let end = object.len().min(last + 1);
     if first >= end {
         head.status = StatusCode::RANGE_NOT_SATISFIABLE;

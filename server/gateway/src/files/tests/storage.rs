@@ -110,7 +110,8 @@ async fn an_upload_goes_on_at_another_gateway_and_without_room_in_memory() {
 
 #[tokio::test]
 async fn a_gateway_with_another_storage_or_a_broken_one_has_an_alarm() {
-    let (root, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let root = tempfile::tempdir().unwrap();
+    let elsewhere = tempfile::tempdir().unwrap();
     let cluster = TestCluster::start(root.path(), "store").await;
     let client = &cluster.files.records.client;
     let [same, other] = [&root, &elsewhere].map(|it| start_service(it.path(), client.clone()));

@@ -47,7 +47,8 @@ impl ClusterModel<'_> {
         let up_to_seq = self.connections[index].last_seq;
         if up_to_seq > 0 {
             let ack = client_frame::Frame::Ack(Ack { up_to_seq, ..<_>::default() });
-            let (context, mut actions) = (self.context(), Vec::new());
+            let context = self.context();
+            let mut actions = Vec::new();
             if let Some(conversation) = &mut self.connections[index].conversation {
                 conversation.handle_frame(ack, |_| None, context, &mut actions);
             }
@@ -128,7 +129,9 @@ impl ClusterModel<'_> {
                 }
                 ConversationAction::Ack { id, item, .. } => {
                     let device = self.bob.clone();
-                    let (epoch, up_to_seq, seqs) = (item.epoch, item.up_to_seq, item.seqs);
+                    let epoch = item.epoch;
+                    let up_to_seq = item.up_to_seq;
+                    let seqs = item.seqs;
                     let ack = engine::Ack { device, epoch, up_to_seq, seqs };
                     self.in_flight.push(InFlightMessage::Ack { connection, id, ack });
                 }
@@ -138,8 +141,8 @@ impl ClusterModel<'_> {
                 ConversationAction::SendDirectReceipt(receipt) => {
                     let ModelConnection { gateway, incarnation, ref handle, .. } =
                         self.connections[connection];
-                    let (gateway_id, connection_id) =
-                        (self.gateways[gateway].id, handle.connection_id);
+                    let gateway_id = self.gateways[gateway].id;
+                    let connection_id = handle.connection_id;
                     let answer_to = ConnectionRef { gateway_id, incarnation, connection_id };
                     let item = receipt.to_item(answer_to, Bytes::copy_from_slice);
                     self.in_flight.push(InFlightMessage::Relayed(item));

@@ -148,7 +148,9 @@ impl ClusterModel<'_> {
             ..FetchRequest::default()
         };
         let response = self.store.fetch(&self.bob, &fetch_request);
-        let (messages, more, tail) = (response.messages, response.more, response.tail);
+        let messages = response.messages;
+        let more = response.more;
+        let tail = response.tail;
         let page = FetchedPage { messages, more, tail };
         self.in_flight.push(InFlightMessage::Page { connection, id: request.id, page });
     }

@@ -95,7 +95,8 @@ impl ClusterModel<'_> {
         self.in_flight.extend(refusal.map(|it| InFlightMessage::Relayed(it.to_item())));
         let handle = connections.get(connection.connection_id).expect("a connection");
         for input in handle.take_events().drain_inputs(0) {
-            let (context, mut actions) = (self.context(), Vec::new());
+            let context = self.context();
+            let mut actions = Vec::new();
             self.sender.conversation.handle(input.expect("an input"), context, &mut actions);
             self.execute_at_sender(actions);
         }
@@ -103,7 +104,8 @@ impl ClusterModel<'_> {
 
     fn ack_at_sender(&mut self, seqs: Vec<u64>) {
         let ack = client_frame::Frame::Ack(Ack { up_to_seq: 0, seqs, ..<_>::default() });
-        let (context, mut actions) = (self.context(), Vec::new());
+        let context = self.context();
+        let mut actions = Vec::new();
         self.sender.conversation.handle_frame(ack, |_| None, context, &mut actions);
         self.execute_at_sender(actions);
     }

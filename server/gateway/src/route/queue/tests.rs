@@ -105,7 +105,8 @@ fn the_answer_to_a_receipt_leaves_with_the_next_request_or_when_it_is_released()
 
 #[test]
 fn sends_wait_for_the_window_of_the_chat_and_direct_receipts_pass_them() {
-    let (connection, mut queue) = (connection(), open_queue());
+    let connection = connection();
+    let mut queue = open_queue();
     queue.complete(&RouteResponse { in_flight_max: 2, ..RouteResponse::default() }).send();
     (0..5).for_each(|id| queue.push(batch(&connection, id..id + 1, 0)).unwrap());
     let next =
@@ -129,7 +130,9 @@ fn a_burst_on_a_new_stream_waits_for_the_first_window_of_the_chat() {
 
 #[test]
 fn a_fresh_message_passes_a_backlog_and_the_backlog_keeps_a_share() {
-    let (busy, calm, mut queue) = (connection(), connection(), open_queue());
+    let busy = connection();
+    let calm = connection();
+    let mut queue = open_queue();
     busy.set_busy(true);
     queue.complete(&RouteResponse::default()).send();
     let count_sends = |queue: &mut RouteQueue| {
@@ -153,7 +156,9 @@ fn a_fresh_message_passes_a_backlog_and_the_backlog_keeps_a_share() {
 
 #[test]
 fn a_backlog_of_large_messages_has_about_a_mebibyte_in_flight() {
-    let (busy, calm, mut queue) = (connection(), connection(), open_queue());
+    let busy = connection();
+    let calm = connection();
+    let mut queue = open_queue();
     busy.set_busy(true);
     queue.push(batch(&calm, 0..1, 0)).unwrap();
     (0..100).for_each(|id| queue.push(batch(&busy, id..id + 1, 63 * 1024)).unwrap());

@@ -57,8 +57,8 @@ impl TestGateway {
 
     async fn enqueue_without_push(&mut self, connection: usize) {
         self.messages += 1;
-        let (to, message_id) =
-            (Some(self.handles[connection].device_ref()), vec![self.messages; 16].into());
+        let to = Some(self.handles[connection].device_ref());
+        let message_id = vec![self.messages; 16].into();
         let item = enqueue_request::Item { from: to.clone(), to, message_id, ..<_>::default() };
         assert_eq!(self.client.enqueue(vec![item]).await.unwrap()[0].stored.len(), 1);
     }

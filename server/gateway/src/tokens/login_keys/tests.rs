@@ -21,7 +21,8 @@ fn create_login_keys(dir: &TempDir) -> (LoginKeys, SigningKey) {
 }
 
 fn hello(key: &SigningKey, user: String) -> Hello {
-    let (user, life) = (Bytes::from(user), Duration::from_secs(3_600));
+    let user = Bytes::from(user);
+    let life = Duration::from_secs(3_600);
     let request =
         TokenRequest { user: user.clone(), device: None, life, issuer: None, audience: None };
     Hello { user, device: 1, token: key.mint(&request).unwrap(), ..Hello::default() }
@@ -32,7 +33,8 @@ async fn new_tokens_wait_for_a_thread_and_known_ones_do_not() {
     let dir = tempfile::tempdir().unwrap();
     let (mut keys, key) = create_login_keys(&dir);
     keys.signature_threads = SignatureThreads::start(1).unwrap();
-    let (known, new) = (hello(&key, "alice".to_owned()), hello(&key, "bob".to_owned()));
+    let known = hello(&key, "alice".to_owned());
+    let new = hello(&key, "bob".to_owned());
     keys.check(&known).await.unwrap();
 
     let (release, released) = std::sync::mpsc::channel();

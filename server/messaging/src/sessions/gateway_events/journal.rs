@@ -92,7 +92,8 @@ impl ChangeJournal {
         // Random, so that no cursor of another node or of an earlier journal is valid here.
         let cursor = rand::random_range(1..=u64::MAX);
         if self.gateways.len() < JOURNAL_GATEWAYS_MAX {
-            let (asked_at, connections) = (Instant::now(), HashMap::new());
+            let asked_at = Instant::now();
+            let connections = HashMap::new();
             self.gateways.insert(gateway, GatewayChanges { cursor, asked_at, connections });
         }
         (cursor, known.map(|changes| changes.connections.into_values().collect()))

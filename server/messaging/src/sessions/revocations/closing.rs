@@ -37,7 +37,8 @@ impl Revocations {
         let mut settled = HashMap::new();
         // One task for each gateway, so that a gateway that does not answer does not delay the
         // others.
-        let (mut closing, mut busy) = (FuturesUnordered::new(), HashSet::new());
+        let mut closing = FuturesUnordered::new();
+        let mut busy = HashSet::new();
         loop {
             for (gateway, sessions) in self.find_revoked_sessions(&mut settled) {
                 if busy.insert(gateway) {
@@ -135,7 +136,8 @@ impl Revocations {
 }
 
 fn build_notice((sessions, id): (&[Session], u64)) -> DeliverRequest {
-    let (mut revoked, mut replaced) = (Vec::new(), Vec::new());
+    let mut revoked = Vec::new();
+    let mut replaced = Vec::new();
     for Session { device, connection_id, epoch, .. } in sessions {
         let device = Some(encode_device(device.clone()));
         let connection_id = *connection_id;

@@ -105,14 +105,17 @@ impl PeerNodes {
     }
 
     fn link_to(&self, cell: &CellInfo, first: usize) -> Arc<CellLinks> {
-        let (stop, count) = (self.stop.child_token(), cell.addresses.len());
+        let stop = self.stop.child_token();
+        let count = cell.addresses.len();
         let first = first % count.max(1);
         let addresses =
             cell.addresses.iter().cycle().skip(first).take(count.min(limits::CELL_LINKS));
         let links = addresses
             .map(|it| PeerLink::start(self.cell_target(it, cell.cluster_id), stop.clone()))
             .collect();
-        let (cell, current, started_at) = (cell.clone(), AtomicUsize::new(0), Instant::now());
+        let cell = cell.clone();
+        let current = AtomicUsize::new(0);
+        let started_at = Instant::now();
         Arc::new(CellLinks { cell, links, current, first, started_at, _stop: stop.drop_guard() })
     }
 

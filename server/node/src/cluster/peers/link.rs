@@ -77,7 +77,9 @@ impl PeerLink {
     pub(super) fn start(target: PeerTarget, stop: CancellationToken) -> Self {
         let source = RequestSource::new(PeerCallQueue::default());
         let refusal = RefusalReason::default();
-        let (connecting, calls, refused) = (target.clone(), source.clone(), refusal.clone());
+        let connecting = target.clone();
+        let calls = source.clone();
+        let refused = refusal.clone();
         event_loops::pick().spawn(async move {
             let _ = stop.run_until_cancelled(keep_connected(&connecting, &calls, &refused)).await;
             fail_all(&calls);
@@ -165,7 +167,8 @@ async fn keep_connected(
             if is_refused && is_unannounced(target, &end) { early_refusals + 1 } else { 0 };
         if is_refused && !(1..=limits::UNANNOUNCED_REFUSALS_MAX).contains(&early_refusals) {
             // A refusal lasts until an operator acts, so it is logged once and not at every attempt.
-            let (address, reason) = (&target.address, end.message());
+            let address = &target.address;
+            let reason = end.message();
             if refusal.lock().replace(reason.to_owned()).as_deref() != Some(reason) {
                 tracing::error!(address, reason, "another node refuses this one");
             }
@@ -292,7 +295,8 @@ mod tests {
     async fn callers_of_a_stopped_link_are_notified_at_once() {
         // Accepts connections and never answers.
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let (address, stop) = (silent.local_addr().expect("bound"), CancellationToken::new());
+        let address = silent.local_addr().expect("bound");
+        let stop = CancellationToken::new();
         let target = PeerTarget {
             address: address.to_string(),
             hello: PeerHello::default(),

@@ -137,7 +137,8 @@ impl Membership {
             disk_id: hex(&member.disk_id),
         };
         let members = self.members.iter().map(member).collect();
-        let (cluster_id, as_of) = (hex(&self.cluster_id), self.as_of);
+        let cluster_id = hex(&self.cluster_id);
+        let as_of = self.as_of;
         let file = MembershipFile { version: VERSION, cluster_id, as_of, members };
         Ok(serde_json::to_vec_pretty(&file)?)
     }

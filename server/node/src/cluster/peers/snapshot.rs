@@ -117,7 +117,8 @@ async fn send_chunks(
     }
     let (chunks, mut read_chunks) = mpsc::channel::<io::Result<Bytes>>(1);
     tokio::task::spawn_blocking(move || read_file(&snapshot, offset, &chunks));
-    let (started, mut sent) = (Instant::now(), 0_u64);
+    let started = Instant::now();
+    let mut sent = 0_u64;
     while let Some(chunk) = read_chunks.recv().await {
         let chunk = match chunk {
             Ok(chunk) => chunk,
@@ -172,7 +173,8 @@ pub(crate) async fn receive(
         size,
         ..
     } = header;
-    let (group, id) = (node.group(group_id), (sender_run, number));
+    let group = node.group(group_id);
+    let id = (sender_run, number);
     let group = group.ok_or_else(errors::not_initialized)?;
     let vote = decode_vote(&header.vote).map_err(|error| errors::invalid_peer_message(&error))?;
     // Installing needs the space of the file once more.

@@ -39,7 +39,8 @@ struct RecentSeconds {
 
 impl ActivityHistory {
     pub(crate) fn new(started_at: Instant) -> Self {
-        let (ended, current) = (VecDeque::new(), SecondTotals::default());
+        let ended = VecDeque::new();
+        let current = SecondTotals::default();
         let seconds =
             RecentSeconds { ended, number: 0, current, latencies: LatencyCounts::default() };
         Self { started_at, seconds: Mutex::new(seconds) }
@@ -56,7 +57,9 @@ impl ActivityHistory {
         if replies.peek().is_none() {
             return;
         }
-        let (mut stored, mut acknowledged, mut logins) = (0, 0, 0);
+        let mut stored = 0;
+        let mut acknowledged = 0;
+        let mut logins = 0;
         for reply in replies {
             match reply {
                 Reply::Enqueued(enqueued) => {

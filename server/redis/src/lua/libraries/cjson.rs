@@ -123,7 +123,9 @@ impl JsonWriter<'_> {
 
     /// 0 if the table is empty, or has a key that is not a positive integer.
     fn array_length(&self, table: &Table) -> Result<i64> {
-        let (mut length, mut count, mut is_array) = (0, 0, true);
+        let mut length = 0;
+        let mut count = 0;
+        let mut is_array = true;
         for_each_entry(table, &mut |key, _| {
             match key {
                 Value::Integer(index @ 1..) => (length, count) = (length.max(index), count + 1),

@@ -52,7 +52,8 @@ fn write_value(budget: &Budget, output: &mut ByteBuf, value: &Value, depth: usiz
 
 /// A table is an array if its keys are 1 to n.
 fn write_table(budget: &Budget, output: &mut ByteBuf, table: &Table, depth: usize) -> Result<()> {
-    let (mut count, mut last_index) = (0, 0);
+    let mut count = 0;
+    let mut last_index = 0;
     for_each_entry(table, &mut |key, _| {
         count += 1;
         last_index = last_index.max(key.as_i64().filter(|index| *index > 0).unwrap_or(i64::MAX));
@@ -84,7 +85,8 @@ fn unpack(call: &NativeCall<'_>, limit: i64, offset: i64) -> Result<MultiValue> 
         Error::runtime(format!("Start offset {offset} greater than input length {length}."))
     })?;
     let reads_all = limit == 0 && offset == 0;
-    let (mut reader, mut results) = (PackReader { call, rest }, MultiValue::new());
+    let mut reader = PackReader { call, rest };
+    let mut results = MultiValue::new();
     while !reader.rest.is_empty() && (reads_all || (results.len() as i64) < limit) {
         push_result(&mut results, reader.value(0)?)?;
     }

@@ -24,7 +24,8 @@ fn number(offset: usize) -> Value {
 
 /// The third argument counts from 1, or from the end if it is negative.
 fn start_offset(call: &NativeCall<'_>, length: usize) -> Result<usize> {
-    let (position, length) = (call.integer_or(3, 1)?, length as i64);
+    let position = call.integer_or(3, 1)?;
+    let length = length as i64;
     Ok(if position < 0 { length + position } else { position - 1 }.clamp(0, length) as usize)
 }
 
@@ -58,8 +59,10 @@ fn captures_or_whole(matcher: &Matcher<'_>, found: Range<usize>) -> Vec<Capture>
 }
 
 fn find(call: &NativeCall<'_>) -> Result<MultiValue> {
-    let (subject, pattern) = (call.bytes(1)?, call.bytes(2)?);
-    let (offset, budget) = (start_offset(call, subject.len())?, &call.run.budget);
+    let subject = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
+    let offset = start_offset(call, subject.len())?;
+    let budget = &call.run.budget;
     let mut matcher = Matcher::new(&subject, &pattern, true, budget);
     let is_special = |byte| SPECIAL_CHARACTERS.contains(byte);
     budget.charge(pattern.len())?;
@@ -76,7 +79,8 @@ fn find(call: &NativeCall<'_>) -> Result<MultiValue> {
 }
 
 fn first_match(call: &NativeCall<'_>) -> Result<MultiValue> {
-    let (subject, pattern) = (call.bytes(1)?, call.bytes(2)?);
+    let subject = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
     let mut matcher = Matcher::new(&subject, &pattern, true, &call.run.budget);
     let Some(found) = matcher.find(start_offset(call, subject.len())?)? else {
         return single(Value::Nil);
@@ -86,7 +90,8 @@ fn first_match(call: &NativeCall<'_>) -> Result<MultiValue> {
 
 /// Takes a string, a pattern and an offset. Returns the offsets of the match, and its captures.
 fn next_match(call: &NativeCall<'_>, may_anchor: bool) -> Result<MultiValue> {
-    let (subject, pattern) = (call.bytes(1)?, call.bytes(2)?);
+    let subject = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
     let mut matcher = Matcher::new(&subject, &pattern, may_anchor, &call.run.budget);
     let Some(found) = matcher.find_next(call.integer(3)? as usize)? else {
         return single(Value::Nil);
@@ -97,13 +102,19 @@ fn next_match(call: &NativeCall<'_>, may_anchor: bool) -> Result<MultiValue> {
 
 /// `string.gsub` with a string as the replacement.
 fn replace(call: &NativeCall<'_>) -> Result<MultiValue> {
-    let (subject, pattern, budget) = (call.bytes(1)?, call.bytes(2)?, &call.run.budget);
+    let subject = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
+    let budget = &call.run.budget;
     if !matches!(call.value(3), Value::String(_) | Value::Integer(_) | Value::Number(_)) {
         return Err(call.bad_argument(3, "string/function/table expected"));
     }
-    let (template, max_count) = (call.bytes(3)?, call.integer_or(4, i64::MAX)?);
+    let template = call.bytes(3)?;
+    let max_count = call.integer_or(4, i64::MAX)?;
     let mut matcher = Matcher::new(&subject, &pattern, true, budget);
-    let (mut output, mut count, mut copied, mut offset) = (Vec::new(), 0, 0, 0);
+    let mut output = Vec::new();
+    let mut count = 0;
+    let mut copied = 0;
+    let mut offset = 0;
     while count < max_count
         && let Some(found) = matcher.find_next(offset)?
     {
@@ -124,7 +135,8 @@ fn expand(
     found: Range<usize>,
     captures: &[Capture],
 ) -> Result<()> {
-    let (budget, whole) = (&call.run.budget, &subject[found]);
+    let budget = &call.run.budget;
+    let whole = &subject[found];
     while let Some(escape) = memchr::memchr(b'%', template) {
         budget.append(output, &template[..escape])?;
         // Lua 5.1 reads the zero byte that ends its strings.

@@ -132,8 +132,11 @@ impl<'a> Format<'a> {
 }
 
 fn pack(call: &NativeCall<'_>) -> Result<MultiValue> {
-    let (text, budget) = (call.bytes(1)?, &call.run.budget);
-    let (mut format, mut output, mut position) = (Format::new(call, &text), Vec::new(), 1);
+    let text = call.bytes(1)?;
+    let budget = &call.run.budget;
+    let mut format = Format::new(call, &text);
+    let mut output = Vec::new();
+    let mut position = 1;
     while let Some(Field { kind, size, gap }) = format.next_field(output.len())? {
         output.resize(output.len() + gap, 0);
         position += usize::from(kind != FieldKind::Padding);
@@ -159,13 +162,15 @@ fn pack(call: &NativeCall<'_>) -> Result<MultiValue> {
 
 /// Returns the values, and then the position after them.
 fn unpack(call: &NativeCall<'_>) -> Result<MultiValue> {
-    let (text, data) = (call.bytes(1)?, call.bytes(2)?);
+    let text = call.bytes(1)?;
+    let data = call.bytes(2)?;
     let too_short = || call.bad_argument(2, "data string too short");
     let mut offset = match call.integer_or(3, 1)? {
         ..1 => return Err(call.bad_argument(3, "offset must be 1 or greater")),
         position => position as usize - 1,
     };
-    let (mut format, mut results) = (Format::new(call, &text), MultiValue::new());
+    let mut format = Format::new(call, &text);
+    let mut results = MultiValue::new();
     while let Some(Field { kind, size, gap }) = format.next_field(offset)? {
         let rest = data.get(offset + gap..).ok_or_else(too_short)?;
         let size = match kind {
@@ -202,7 +207,8 @@ fn unpack(call: &NativeCall<'_>) -> Result<MultiValue> {
 
 fn size(call: &NativeCall<'_>) -> Result<MultiValue> {
     let text = call.bytes(1)?;
-    let (mut format, mut total) = (Format::new(call, &text), 0);
+    let mut format = Format::new(call, &text);
+    let mut total = 0;
     while let Some(Field { kind, size, gap }) = format.next_field(total)? {
         match (kind, size) {
             (FieldKind::Terminated, _) => {

@@ -81,7 +81,8 @@ fn a_table_that_shares_its_parts_cannot_expand_beyond_the_limit() {
 
 #[test]
 fn nesting_is_bounded() {
-    let (mut reply, mut depth) = (run("local t = {} t[1] = t return t"), 0);
+    let mut reply = run("local t = {} t[1] = t return t");
+    let mut depth = 0;
     while let RespReply::Array(mut items) = reply {
         (reply, depth) = (items.remove(0), depth + 1);
     }

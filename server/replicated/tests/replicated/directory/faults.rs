@@ -21,7 +21,8 @@ async fn a_conversation_keeps_its_order_and_its_connections_while_each_node_rest
     let mut stores = copies.start([1, 2, 3]).await.map(Some);
     let directory = copies.operator(1).directory();
     let gateway = directory.gateway("edge").await.unwrap();
-    let (alice, bob) = (connect(&gateway, "alice").await, connect(&gateway, "bob").await);
+    let alice = connect(&gateway, "alice").await;
+    let bob = connect(&gateway, "bob").await;
     let mut watch = directory.watch(["carol"]).await.unwrap();
     assert!(next_presence(&mut watch).await.1.is_empty());
 
@@ -126,7 +127,8 @@ async fn a_gateway_that_has_lost_its_lease_ends_its_connections_and_serves_again
 async fn a_claim_that_arrives_late_leaves_no_device_online() {
     let copies = Copies::new(1);
     let [store] = copies.start([1]).await;
-    let (operator, directory) = (copies.operator(1), store.directory());
+    let operator = copies.operator(1);
+    let directory = store.directory();
     let gateway = directory.gateway("edge").await.unwrap();
     let bob = connect(&gateway, "bob").await;
     let mut located = operator.locate(vec!["bob".into()], Read::Lease).await.unwrap();
@@ -206,7 +208,8 @@ async fn closing_a_copy_takes_its_devices_offline_and_fails_its_calls() {
 
 #[test]
 fn the_end_of_a_clients_runtime_ends_its_connections_and_fails_its_calls() {
-    let (lasting, brief) = (Runtime::new().unwrap(), Runtime::new().unwrap());
+    let lasting = Runtime::new().unwrap();
+    let brief = Runtime::new().unwrap();
     let copies = Copies::new(1);
     let [store] = lasting.block_on(copies.start([1]));
     let client = brief.block_on(async { copies.operator(1) });

@@ -18,7 +18,8 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, DirectoryError>, text: &
 }
 
 pub(super) async fn check_bad_input(setup: &Setup) {
-    let (directory, now) = (setup.back_end(), SystemTime::now());
+    let directory = setup.back_end();
+    let now = SystemTime::now();
     let long = "x".repeat(65);
     let bob = connect(&setup.east, "bad-bob").await;
     for (user, text) in [("", "of 0 bytes"), (&long, "of 65 bytes"), (SYSTEM_USER, "reserved")] {

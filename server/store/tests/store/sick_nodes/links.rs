@@ -25,7 +25,8 @@ pub(super) struct NodeRelay {
 impl NodeRelay {
     pub(super) async fn start(node: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, (cut_from, cut)) = (listener.local_addr().unwrap(), watch::channel(NO_NODE));
+        let address = listener.local_addr().unwrap();
+        let (cut_from, cut) = watch::channel(NO_NODE);
         tokio::spawn(async move {
             while let Ok((caller, _)) = listener.accept().await {
                 tokio::spawn(relay(caller, node, cut.clone()));
@@ -42,9 +43,10 @@ async fn relay(
 ) -> Option<()> {
     let mut node = TcpStream::connect(node).await.ok()?;
     [&caller, &node].iter().try_for_each(|socket| socket.set_nodelay(true)).ok()?;
-    let ((mut from_caller, mut to_caller), (mut from_node, mut to_node)) =
-        (caller.split(), node.split());
-    let (caller_id, refused) = (Arc::new(Mutex::new(None)), cut.clone());
+    let (mut from_caller, mut to_caller) = caller.split();
+    let (mut from_node, mut to_node) = node.split();
+    let caller_id = Arc::new(Mutex::new(None));
+    let refused = cut.clone();
     let forward = async {
         let mut is_first_data = true;
         let mut frame = vec![0; b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len()];

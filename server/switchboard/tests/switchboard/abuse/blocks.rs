@@ -117,7 +117,8 @@ fn a_blocked_sender_causes_no_wake_up_and_no_event() {
         let send = message(user, "wake up");
         (0..2).for_each(|_| drop(mallory.send(&send).unwrap()));
     }
-    let (mut woken, mut stored_for) = (Vec::new(), Vec::new());
+    let mut woken = Vec::new();
+    let mut stored_for = Vec::new();
     while woken.is_empty() || stored_for.is_empty() {
         let body = crate::dev::parse_json(&requests.recv_timeout(TIMEOUT).unwrap().1);
         let list = |name: &str| body[name].as_array().cloned().unwrap_or_default().into_iter();

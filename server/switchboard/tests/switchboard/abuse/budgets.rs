@@ -16,7 +16,8 @@ fn start_with_gateway(gateway: &str) -> TestSystem {
 #[test]
 fn the_rate_of_a_device_outlives_its_connection() {
     let system = start_with_gateway("sends_per_second = 1\nsends_burst = 10");
-    let (started, mut accepted) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut accepted = 0;
     for _ in 0..6 {
         let mut mallory = system.log_in("mallory");
         accepted += (0..10).take_while(|_| mallory.greet("bob").is_ok()).count() as u64;

@@ -219,7 +219,8 @@ impl FrameDevice {
     }
 
     pub(super) fn claim_key(&mut self, user: &str) -> Result<Bytes, Code> {
-        let (request_id, user) = (new_id(), bytes(user));
+        let request_id = new_id();
+        let user = bytes(user);
         let request = v1::ClaimKeysRequest { claimer: None, request_id, user, devices: vec![1] };
         match self.ask(&Request::Claim(request))? {
             Response::Claim(mut claimed) => Ok(claimed.results.remove(0).key),

@@ -35,7 +35,8 @@ fn receive_proof(bob: &mut FrameDevice, content: ReportableContent) -> ReportedM
 }
 
 fn build_report(messages: Vec<ReportedMessage>) -> Report {
-    let (reported_user, reason) = ("mallory".into(), "threats".to_owned());
+    let reported_user = "mallory".into();
+    let reason = "threats".to_owned();
     Report { id: new_id(), reported_user, reason, messages, ..Report::default() }
 }
 
@@ -136,7 +137,8 @@ fn pages_have_each_report_of_all_shards_once_while_some_are_removed() {
         futures::future::try_join_all((0..80).map(submit)).await.unwrap();
     });
     assert_eq!(system.operate("user reports").as_array().unwrap().len(), 80);
-    let (mut seen, mut next_query) = (BTreeSet::new(), Some(String::new()));
+    let mut seen = BTreeSet::new();
+    let mut next_query = Some(String::new());
     while let Some(query) = next_query {
         let page = system.call(&format!("GET /v1/reports{query}"), "");
         for report in page["reports"].as_array().unwrap() {

@@ -31,7 +31,8 @@ impl TestSystem {
 
     pub(super) fn start_with_shards(shards: u32, settings: SystemSettings<'_>) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (config, data) = (dir.path().join("store.toml"), dir.path().join("data"));
+        let config = dir.path().join("store.toml");
+        let data = dir.path().join("data");
         let single =
             format!("single = true\nshards = {shards}\ndata = {data:?}\nsegment_bytes = 4194304");
         std::fs::write(&config, format!("{single}\n{}", settings.store)).unwrap();

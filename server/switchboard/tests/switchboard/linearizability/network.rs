@@ -55,7 +55,8 @@ impl TestNetwork {
         run_ip(&format!("addr add {}/24 dev {bridge}", network.host_address(254)));
         run_ip(&format!("link set {bridge} up"));
         for node in 1..=nodes {
-            let (name, veth) = (network.namespace_name(node), network.veth_name(node));
+            let name = network.namespace_name(node);
+            let veth = network.veth_name(node);
             run_ip(&format!("netns add {name}"));
             run_ip(&format!("link add {veth} type veth peer name eth0 netns {name}"));
             run_ip(&format!("link set {veth} master {bridge} up"));
@@ -102,7 +103,8 @@ impl Namespace {
 
     /// Starts the node's store in this namespace, and waits until it listens.
     pub(crate) fn start_store(&self, config: &str, dir: &Path) -> TestProcess {
-        let (id, name) = (self.node.to_string(), format!("store-{}", self.node));
+        let id = self.node.to_string();
+        let name = format!("store-{}", self.node);
         let data = dir.join(&name).display().to_string();
         let listen = format!("{}:{PORT}", self.network.host_address(self.node));
         let store = ["store", "--config", config, "--node-id", &id, "--data", &data];

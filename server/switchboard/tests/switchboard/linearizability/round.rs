@@ -35,7 +35,8 @@ impl TestRound {
         match faults {
             None => tokio::time::sleep(self.length).await,
             Some(faults) => {
-                let (mut taken, end) = (std::mem::take(stores), Instant::now() + self.length);
+                let mut taken = std::mem::take(stores);
+                let end = Instant::now() + self.length;
                 let injecting = tokio::task::spawn_blocking(move || {
                     faults.run(&mut taken, end);
                     taken

@@ -37,7 +37,8 @@ fn is_described(after_name: &str) -> bool {
 #[test]
 fn every_metric_has_a_description() {
     let code = read_server_code();
-    let (mut described, mut undescribed) = (BTreeSet::new(), BTreeSet::new());
+    let mut described = BTreeSet::new();
+    let mut undescribed = BTreeSet::new();
     for (name, after_name) in code.iter().flat_map(|code| metric_names(code)) {
         let names = if is_described(after_name) { &mut described } else { &mut undescribed };
         names.insert(name);

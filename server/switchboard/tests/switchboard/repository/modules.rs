@@ -183,7 +183,8 @@ fn read(
         if is_skipped || name == "deprecated" {
             continue;
         }
-        let (flat, nested) = (folder.join(format!("{name}.rs")), folder.join(&name).join("mod.rs"));
+        let flat = folder.join(format!("{name}.rs"));
+        let nested = folder.join(&name).join("mod.rs");
         let file = if flat.exists() { flat } else { nested };
         let path = module.iter().cloned().chain([name.clone()]).collect();
         read(&file, path, &folder.join(&name), modules);

@@ -168,7 +168,8 @@ pub(crate) fn accept_heads(
     contacts: &mut Contacts,
     io: &mut MessengerIo,
 ) {
-    let (is_own, mut missing) = (sender.0 == io.user(), Vec::new());
+    let is_own = sender.0 == io.user();
+    let mut missing = Vec::new();
     for head in heads.into_iter().take(IDS_PER_NOTICE_MAX) {
         let Ok(message_id) = head.message_id.try_into() else { continue };
         let key = MessageKey { from_user: head.from_user, message_id };
@@ -194,8 +195,8 @@ mod tests {
 
     #[test]
     fn invented_heads_open_few_gaps() {
-        let (mut contacts, mut io) =
-            (Contacts::new("alice".into()), MessengerIo::new("alice".into()));
+        let mut contacts = Contacts::new("alice".into());
+        let mut io = MessengerIo::new("alice".into());
         contacts.request_devices(b"mallory", &mut io);
         io.take_row_work();
         let head = Head { from_user: "alice".into(), message_id: vec![1; 16], ..Head::default() };

@@ -119,8 +119,8 @@ impl SendPass<'_> {
     fn send_to_single_devices(&mut self, readers: &[DeviceIdentity]) {
         let user = self.user;
         for message in std::mem::take(&mut self.outbox.entry(user).to_single_devices) {
-            let (device, stamp) =
-                (message.to_device.unwrap_or(0), message.extension.stamp.as_ref());
+            let device = message.to_device.unwrap_or(0);
+            let stamp = message.extension.stamp.as_ref();
             let has_session = readers.iter().any(|reader| reader.device == device);
             if self.contacts.awaits_confirmed_key(user, &message.content, stamp, self.io) {
                 self.outbox.setbacks.push(Setback::AwaitsConfirmedKey(message.message_id));
@@ -152,7 +152,8 @@ impl SendPass<'_> {
             return true;
         }
         let Outbox { queues, abandoned_copies, .. } = &*self.outbox;
-        let (mut in_flight, mut abandoned) = (0, 0);
+        let mut in_flight = 0;
+        let mut abandoned = 0;
         for queue in queues.values() {
             for message in queue.in_flight.iter().filter(|it| !it.is_postponed) {
                 in_flight += 1;
@@ -168,7 +169,8 @@ impl SendPass<'_> {
     /// one that is held back, because a program may never confirm a key.
     fn take_next_permitted(&mut self) -> Option<UnsentMessage> {
         let user = self.user;
-        let (contact, queue) = (self.contacts.get(user)?, self.outbox.queues.get_mut(user)?);
+        let contact = self.contacts.get(user)?;
+        let queue = self.outbox.queues.get_mut(user)?;
         let is_permitted =
             |it: &UnsentMessage| user == self.io.user() || it.is_readable_by(contact);
         let position = queue.waiting.iter().position(is_permitted);
@@ -185,7 +187,9 @@ impl SendPass<'_> {
         recipients: &[DeviceIdentity],
         own: &[DeviceIdentity],
     ) {
-        let (user, message_id, to_device) = (self.user, message.sending_id(), message.to_device);
+        let user = self.user;
+        let message_id = message.sending_id();
+        let to_device = message.to_device;
         let is_tombstone = message_id != message.message_id;
         if is_tombstone {
             self.undelivered.record_repeat(user, message.message_id, message_id, self.io);
@@ -246,7 +250,8 @@ impl SendPass<'_> {
         message: &mut UnsentMessage,
         [recipients, own]: [&[DeviceIdentity]; 2],
     ) -> Extension {
-        let (user, mut extension) = (self.user, message.extension.clone());
+        let user = self.user;
+        let mut extension = message.extension.clone();
         let Some(stamp) = &mut extension.stamp else { return extension };
         let is_to_self = user == self.io.user();
         if !recipients.is_empty()

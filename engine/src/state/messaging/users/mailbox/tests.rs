@@ -74,7 +74,8 @@ proptest! {
         steps in proptest::collection::vec(any_step(), 0..200),
         backlog in prop_oneof![Just(0), 0_u64..400],
     ) {
-        let (mut mailbox, mut model) = (Mailbox::default(), VecDeque::new());
+        let mut mailbox = Mailbox::default();
+        let mut model = VecDeque::new();
         let pushes = (0..backlog).map(|n| MailboxStep::Push(1, n * 37 % 500));
         for (at, step) in pushes.chain(steps).enumerate() {
             apply_step(&mut mailbox, &mut model, at as u64 + 1, step);

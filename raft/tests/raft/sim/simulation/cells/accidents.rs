@@ -160,7 +160,8 @@ impl AccidentRun {
         let mut losses = Vec::new();
         for &cell in cells {
             let chosen = self.sim.random.below(self.backups[cell].len() as u64) as usize;
-            let (backup, maps) = (&self.backups[cell][chosen], self.list_maps());
+            let backup = &self.backups[cell][chosen];
+            let maps = self.list_maps();
             let has_stayed = |user| {
                 let version = |map: &CellMap| map.owner(range_of(map, user)).version;
                 maps.iter().all(|it| version(it) <= version(&backup.map) && !is_moving(it, user))
@@ -172,7 +173,8 @@ impl AccidentRun {
         for (&cell, (chosen, ..)) in cells.iter().zip(&losses) {
             // The id of a simulated cluster comes from the time of its restore.
             self.sim.step(false)?;
-            let (backup, spare) = (&self.backups[cell][*chosen], self.next_spare);
+            let backup = &self.backups[cell][*chosen];
+            let spare = self.next_spare;
             let process = &mut self.sim.processes[spare];
             process.disk.kill();
             restore_node(&backup.bytes, &process.options()).expect("a whole backup");
@@ -196,7 +198,8 @@ impl AccidentRun {
     fn resume(&mut self, cell: usize, force: bool) -> CheckResult {
         let others = self.list_cells().into_iter().filter(|it| *it != cell);
         let nodes = others.map(|it| format!("node-{}", self.clusters[it][0] + 1));
-        let (name, address) = (CELLS[cell].into(), nodes.collect::<Vec<_>>().join(","));
+        let name = CELLS[cell].into();
+        let address = nodes.collect::<Vec<_>>().join(",");
         self.command(cell, &CellChange::Resume { name, address, force })
     }
 
@@ -249,7 +252,8 @@ impl AccidentRun {
         let Some(map) = state.cells().filter(is_ready).cloned() else { return };
         let served = state.shard_groups().filter(|it| state.serves(it.0));
         let is_whole = |it: &Arc<Group>| {
-            let (range, is_empty) = (it.shard().range(), it.shard().applied().is_none());
+            let range = it.shard().range();
+            let is_empty = it.shard().applied().is_none();
             !is_empty && range != ShardRange::NONE && range.shards() <= state.shards()
         };
         let groups: Option<Vec<_>> = served.map(|(_, id)| newest(id).filter(is_whole)).collect();
@@ -277,14 +281,17 @@ impl AccidentRun {
     ) -> CheckResult {
         let nodes = &self.clusters[cell];
         let index = nodes[self.sim.random.below(nodes.len() as u64) as usize];
-        let (done, mut start) = (Arc::new(OnceLock::new()), None);
+        let done = Arc::new(OnceLock::new());
+        let mut start = None;
         let error = Arc::new(parking_lot::Mutex::new(None));
         let result = self.wait_until("a command succeeds", |it| {
             let process = &it.sim.processes[index];
             if let Some(node) = process.node().filter(|_| start != Some(process.starts)) {
                 start = Some(process.starts);
-                let (first, change, done, error) =
-                    (first.to_vec(), change.clone(), done.clone(), error.clone());
+                let first = first.to_vec();
+                let change = change.clone();
+                let done = done.clone();
+                let error = error.clone();
                 process.spawn(async move {
                     while let Err(failure) = node.change_cells(change.clone()).await {
                         *error.lock() = Some(failure);
@@ -385,7 +392,8 @@ impl AccidentRun {
 
     /// Also demands that each shard has one group, and that no group is left over.
     fn do_cells_agree(&self) -> bool {
-        let (nodes, maps) = (self.clusters.concat(), self.list_maps());
+        let nodes = self.clusters.concat();
+        let maps = self.list_maps();
         let groups = nodes.iter().filter_map(|it| self.sim.processes[*it].node());
         let groups: BTreeSet<_> = groups.flat_map(|it| it.groups()).map(|it| it.id()).collect();
         let owners = |map: &CellMap| map.shards.iter().map(|it| it.cell).collect::<Vec<_>>();

@@ -43,10 +43,12 @@ impl Probes {
     pub(super) fn write(&mut self, process: &NodeProcess, user: usize, now_ms: u64) {
         let Some(group) = find_led_shard(process, user) else { return };
         let key = ValueKey::new(&user_name(user), b"", &self.all.len().to_le_bytes());
-        let (key, version) = (key.expect("a short key"), Arc::<OnceLock<u64>>::default());
+        let key = key.expect("a short key");
+        let version = Arc::<OnceLock<u64>>::default();
         let write = WriteValue::new(key.clone(), ValueOperation::Increment(1), Expiry::Never);
-        let (result, acknowledged, index) =
-            (version.clone(), self.acknowledged.clone(), self.all.len());
+        let result = version.clone();
+        let acknowledged = self.acknowledged.clone();
+        let index = self.all.len();
         process.spawn(async move {
             let Ok(replies) = group.propose(vec![Command::WriteValue(write)]) else { return };
             if let Ok([Reply::Value(reply)]) = replies.await.as_deref()
@@ -56,7 +58,8 @@ impl Probes {
                 acknowledged.lock().push(index);
             }
         });
-        let (node, begun_ms) = (process.id as usize - 1, now_ms);
+        let node = process.id as usize - 1;
+        let begun_ms = now_ms;
         let probe =
             Probe { user, key, is_excused: false, node, begun_ms, version, acknowledged_ms: None };
         self.all.push(probe);
@@ -68,7 +71,8 @@ impl Probes {
         for index in acknowledged {
             let probe = &self.all[index];
             let version = *probe.version.get().expect("it is acknowledged");
-            let (user, node) = (probe.user, probe.node + 1);
+            let user = probe.user;
+            let node = probe.node + 1;
             if retired.contains(&probe.node) {
                 return violation("one owner", format!("retired node {node} serves user {user}"));
             }

@@ -71,7 +71,8 @@ impl Simulation {
         };
         let is_linked = !self.network.is_cut(node as NodeId + 1, leader as NodeId + 1);
         let group = self.replica(leader, shard).filter(|_| is_linked)?;
-        let (probes, sent_ms) = (probes.clone(), self.now_ms());
+        let probes = probes.clone();
+        let sent_ms = self.now_ms();
         self.processes[leader].spawn(async move {
             if is_served(&group).await {
                 probes.0.lock().insert((node, shard), sent_ms);

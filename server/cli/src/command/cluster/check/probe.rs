@@ -62,7 +62,8 @@ pub(super) async fn probe_nodes(client: &Client) -> Result<Vec<ProbedNode>, Comm
     let nodes = client.list_nodes().await?;
     let mut probed = Vec::new();
     for info in nodes.into_iter().filter_map(|node| node.node) {
-        let (node_id, address) = (info.node_id, info.address);
+        let node_id = info.node_id;
+        let address = info.address;
         probed.push(match probe(&address, client.credentials()).await {
             Ok(response) => ProbedNode::new(address, response),
             Err(fault) => ProbedNode { node_id, address, fault, ..ProbedNode::default() },

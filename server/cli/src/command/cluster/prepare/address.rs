@@ -149,7 +149,8 @@ pub(super) fn check_distinct(
     nodes: &[PreparedNode],
     has_one_data_dir: bool,
 ) -> Result<(), CommandError> {
-    let (mut ids, mut sockets) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut sockets = BTreeSet::new();
     for node in nodes {
         if !ids.insert(node.id) {
             return Err(CommandError::usage(format!("two nodes have the id {}", node.id)));

@@ -31,10 +31,11 @@ first_api_keys = {hashes}
 
 /// `founding` is empty for a node that joins a cluster.
 pub(super) fn store_config(node: &PreparedNode, data: Option<&str>, founding: &str) -> String {
-    let (id, name) = (node.id, node.name());
+    let id = node.id;
+    let name = node.name();
     let [grpc, http, redis] = node.ports();
-    let (listen, listen_resp) =
-        (node.address.listen_address(grpc), node.address.listen_address(redis));
+    let listen = node.address.listen_address(grpc);
+    let listen_resp = node.address.listen_address(redis);
     // Nodes on several loopback addresses of one machine need an HTTP address each.
     let http_host = if listen.ip().is_loopback() { listen.ip() } else { [127, 0, 0, 1].into() };
     let http = std::net::SocketAddr::new(http_host, http);
