@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/monitoring.md explains how to install them.
+# Alert rules for Prometheus. docs/operations/monitor.md explains how to install them.
 #
 # `rate(…[5m]) > 0` with `for: 10m` ignores a single burst, such as that of a restart.
 groups:
@@ -10,7 +10,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Store node {{ $labels.instance }} does not answer"
-          runbook_url: docs/operations/store-failures.md#a-node-has-died
+          runbook_url: docs/operations/repair.md#a-node-has-died
 
       - alert: SwitchboardProcessDown
         expr: up{job=~"switchboard|switchboard-disks",role!="store"} == 0
@@ -18,7 +18,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.role }} process at {{ $labels.instance }} does not answer"
-          runbook_url: docs/monitoring.md#a-process-does-not-answer
+          runbook_url: docs/operations/monitor.md#a-process-does-not-answer
 
       - alert: SwitchboardNotReady
         expr: switchboard_ready == 0
@@ -26,7 +26,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.server }} process at {{ $labels.instance }} is not ready"
-          runbook_url: docs/monitoring.md#a-process-is-not-ready
+          runbook_url: docs/operations/monitor.md#a-process-is-not-ready
 
       - alert: SwitchboardNoneReady
         expr: max by (server) (switchboard_ready) == 0
@@ -34,7 +34,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No {{ $labels.server }} process is ready"
-          runbook_url: docs/monitoring.md#a-process-is-not-ready
+          runbook_url: docs/operations/monitor.md#a-process-is-not-ready
 
       - alert: SwitchboardAlarmRaised
         expr: switchboard_alarm{alarm!="backup"} == 1
@@ -42,7 +42,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has the alarm `{{ $labels.alarm }}`"
-          runbook_url: docs/operations/inspect.md#alarms
+          runbook_url: docs/operations/monitor.md#alarms
 
       - alert: SwitchboardOpenFilesNearLimit
         expr: process_open_fds{job="switchboard"} / process_max_fds > 0.8
@@ -50,14 +50,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses over 80 % of its limit of open files"
-          runbook_url: docs/operations/configure.md#configure-a-process
+          runbook_url: docs/operations/install.md#configure-a-process
 
       - alert: SwitchboardCertificateExpires
         expr: switchboard_certificate_expires_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
           summary: "The certificate of {{ $labels.instance }} has less than 14 days left"
-          runbook_url: docs/operations/certificates.md#certificates-between-processes
+          runbook_url: docs/operations/install.md#certificates-between-processes
 
       - alert: SwitchboardCallersRefused
         expr: |
@@ -67,7 +67,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses the certificates or the roles of its callers"
-          runbook_url: docs/operations/certificates.md#certificates-between-processes
+          runbook_url: docs/operations/install.md#certificates-between-processes
 
       - alert: SwitchboardSpansNotExported
         expr: rate(switchboard_spans_dropped_total{reason=~"queue|collector"}[5m]) > 0
@@ -75,7 +75,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot export its traces"
-          runbook_url: docs/monitoring.md#spans-are-dropped
+          runbook_url: docs/operations/monitor.md#spans-are-dropped
 
   - name: switchboard-store
     rules:
@@ -88,7 +88,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Shard {{ $labels.shard }} has no leader"
-          runbook_url: docs/operations/store-failures.md#two-of-three-nodes-are-down
+          runbook_url: docs/operations/repair.md#two-of-three-nodes-are-down
 
       # Restarting all replicas of a shard one by one takes up to six elections.
       - alert: SwitchboardElectionsFrequent
@@ -98,7 +98,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Shard {{ $labels.shard }} has had over 10 elections in 15 minutes"
-          runbook_url: docs/operations/store-failures.md#a-disk-is-slow
+          runbook_url: docs/operations/repair.md#a-disk-is-slow
 
       - alert: SwitchboardReplicasMissing
         expr: |
@@ -134,7 +134,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Less than a third of {{ $labels.mountpoint }} is free on {{ $labels.instance }}"
-          runbook_url: docs/operations/store-failures.md#the-disk-is-full
+          runbook_url: docs/operations/repair.md#the-disk-is-full
 
       - alert: SwitchboardDiskAlmostFull
         expr: node_filesystem_avail_bytes{job="switchboard-disks"} < 2 ^ 30
@@ -142,14 +142,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Less than 1 GiB of {{ $labels.mountpoint }} is free on {{ $labels.instance }}"
-          runbook_url: docs/operations/store-failures.md#the-disk-is-full
+          runbook_url: docs/operations/repair.md#the-disk-is-full
 
       - alert: SwitchboardDiskReserveReached
         expr: switchboard_store_disk_almost_full == 1
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} refuses messages because its disk is full"
-          runbook_url: docs/operations/store-failures.md#the-disk-is-full
+          runbook_url: docs/operations/repair.md#the-disk-is-full
 
       - alert: SwitchboardCommitsSlow
         expr: histogram_quantile(0.99, rate(switchboard_store_commit_seconds_bucket[5m])) > 0.1
@@ -157,7 +157,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Commits of {{ $labels.instance }} take over 100 ms at p99"
-          runbook_url: docs/operations/store-failures.md#a-disk-is-slow
+          runbook_url: docs/operations/repair.md#a-disk-is-slow
 
       # A node that applies nothing at all raises the next alert instead.
       - alert: SwitchboardReplicaLags
@@ -169,7 +169,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Shard {{ $labels.shard }} on {{ $labels.instance }} is over a minute behind"
-          runbook_url: docs/operations/store-failures.md#a-link-between-nodes-is-slow
+          runbook_url: docs/operations/repair.md#a-link-between-nodes-is-slow
 
       - alert: SwitchboardNodeCutOff
         expr: |
@@ -182,7 +182,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} applies no entries, although other nodes do"
-          runbook_url: docs/monitoring.md#a-node-applies-no-entries
+          runbook_url: docs/operations/monitor.md#a-node-applies-no-entries
 
       # The counter appears with its first increment, which `increase` does not see.
       - alert: SwitchboardDataDamaged
@@ -193,7 +193,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has found damaged data"
-          runbook_url: docs/operations/store-failures.md#a-file-is-damaged
+          runbook_url: docs/operations/repair.md#a-file-is-damaged
 
       # The counter appears with its first increment, which `increase` does not see.
       - alert: SwitchboardMessagesDropped
@@ -204,7 +204,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has dropped messages from full mailboxes"
-          runbook_url: docs/operations/configure.md#change-the-limits
+          runbook_url: docs/operations/install.md#change-the-limits
 
       # This gauge counts since the start of the process, like a counter.
       - alert: SwitchboardClockJumped
@@ -212,7 +212,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The clock of {{ $labels.instance }} has jumped or differs from the others"
-          runbook_url: docs/operations/clocks.md#correct-a-clock
+          runbook_url: docs/operations/repair.md#a-clock-is-wrong
 
       - alert: SwitchboardRevokedSessionsOpen
         expr: switchboard_store_revoked_sessions > 0
@@ -220,7 +220,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Gateways do not close the sessions that {{ $labels.instance }} has revoked"
-          runbook_url: docs/operations/logins.md#revoke-logins-and-delete-accounts
+          runbook_url: docs/logins.md#revoke-logins-and-delete-accounts
 
   - name: switchboard-chat
     rules:
@@ -230,7 +230,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} cannot store some messages"
-          runbook_url: docs/monitoring.md#messages-are-not-stored
+          runbook_url: docs/operations/monitor.md#messages-are-not-stored
 
       - alert: SwitchboardStoreOverloaded
         expr: rate(switchboard_chat_held_back_total[5m]) > 0
@@ -238,7 +238,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} holds messages back because the store is slow"
-          runbook_url: docs/operations/store-failures.md#the-store-is-slower-than-its-senders
+          runbook_url: docs/operations/repair.md#the-store-is-slower-than-its-senders
 
       - alert: SwitchboardChatUnreachable
         expr: switchboard_chat_route_streams == 0
@@ -246,7 +246,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "No gateway is connected to the chat process {{ $labels.instance }}"
-          runbook_url: docs/operations/inspect.md#alarms
+          runbook_url: docs/operations/monitor.md#alarms
 
       - alert: SwitchboardPushesDropped
         expr: rate(switchboard_chat_pushes_total{outcome="dropped"}[5m]) > 0
@@ -254,7 +254,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot push messages to a gateway"
-          runbook_url: docs/operations/inspect.md#alarms
+          runbook_url: docs/operations/monitor.md#alarms
 
       - alert: SwitchboardWakeUpsUnauthorized
         expr: rate(switchboard_chat_wake_ups_unauthorized_total[5m]) > 0
@@ -262,7 +262,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.channel }} receiver refuses wake-ups of {{ $labels.instance }}"
-          runbook_url: docs/operations/delivery-problems.md#phones-and-browsers-are-not-woken-up
+          runbook_url: docs/push.md#phones-and-browsers-are-not-woken-up
 
       - alert: SwitchboardWakeUpsFail
         expr: rate(switchboard_chat_wake_ups_total{outcome="failed"}[5m]) > 0
@@ -270,7 +270,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Wake-ups by {{ $labels.channel }} fail on {{ $labels.instance }}"
-          runbook_url: docs/operations/delivery-problems.md#phones-and-browsers-are-not-woken-up
+          runbook_url: docs/push.md#phones-and-browsers-are-not-woken-up
 
       - alert: SwitchboardPushTokensUnusable
         expr: rate(switchboard_chat_wake_ups_skipped_total{reason="bad_token"}[5m]) > 0
@@ -278,7 +278,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} skips wake-ups because of their push tokens"
-          runbook_url: docs/operations/delivery-problems.md#phones-and-browsers-are-not-woken-up
+          runbook_url: docs/push.md#phones-and-browsers-are-not-woken-up
 
   - name: switchboard-gateway
     rules:
@@ -287,7 +287,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The certificate for devices on {{ $labels.instance }} has under 14 days left"
-          runbook_url: docs/operations/certificates.md#tls-and-quic-for-devices
+          runbook_url: docs/operations/install.md#tls-and-quic-for-devices
 
       # The gateway finds new messages only by asking the store.
       - alert: SwitchboardGatewayUnreachable
@@ -298,7 +298,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The gateway {{ $labels.instance }} gets no pushes from chat processes"
-          runbook_url: docs/operations/inspect.md#alarms
+          runbook_url: docs/operations/monitor.md#alarms
 
       - alert: SwitchboardPushTokensRefused
         expr: rate(switchboard_gateway_push_tokens_refused_total[5m]) > 0
@@ -306,7 +306,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not store some push tokens"
-          runbook_url: docs/operations/delivery-problems.md#phones-and-browsers-are-not-woken-up
+          runbook_url: docs/push.md#phones-and-browsers-are-not-woken-up
 
       - alert: SwitchboardLoginsHeldBack
         expr: rate(switchboard_gateway_claims_total{outcome="held_back"}[5m]) > 0
@@ -322,7 +322,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Logins on {{ $labels.instance }} fail at the store"
-          runbook_url: docs/monitoring.md#messages-are-not-stored
+          runbook_url: docs/operations/monitor.md#messages-are-not-stored
 
       # Some refusals are normal: the limit is one for every ten logins.
       - alert: SwitchboardLoginTokensRefused
@@ -334,7 +334,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses many login tokens: {{ $labels.reason }}"
-          runbook_url: docs/operations/logins.md#check-login-tokens
+          runbook_url: docs/logins.md#check-login-tokens
 
       # The range is longer than the 10 minutes between two requests for keys.
       - alert: SwitchboardLoginServiceFails
@@ -343,7 +343,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} gets no answer about {{ $labels.about }}"
-          runbook_url: docs/operations/logins.md#check-login-tokens
+          runbook_url: docs/logins.md#check-login-tokens
 
       - alert: SwitchboardConnectionsRefused
         expr: |
@@ -353,7 +353,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses devices with {{ $labels.code }}"
-          runbook_url: docs/operations/load-balancers.md#load-balancers-and-proxies
+          runbook_url: docs/operations/install.md#load-balancers-and-proxies
 
       - alert: SwitchboardSignalsDropped
         expr: rate(switchboard_gateway_signals_total{outcome="dropped"}[5m]) > 0
@@ -361,7 +361,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} drops signals for typing and presence"
-          runbook_url: docs/operations/delivery-problems.md#typing-or-presence-is-not-shown
+          runbook_url: docs/operations/monitor.md#typing-or-presence-is-not-shown
 
       # A back end that handles reports empties each shard now and then.
       - alert: SwitchboardReportsWait
@@ -370,4 +370,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Shard {{ $labels.shard }} has had unhandled reports of users for a day"
-          runbook_url: docs/monitoring.md#reports-wait
+          runbook_url: docs/operations/monitor.md#reports-wait
