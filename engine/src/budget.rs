@@ -22,7 +22,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 pub use job::{JobGuard, exclude_wait, pause_if_due};
-pub(crate) use job::{count_record, disk_piece_bytes, is_job_urgent, is_job_yielding};
+pub(crate) use job::{count_record, disk_piece_bytes, hurry_job, is_job_urgent, is_job_yielding};
 pub use watcher_lag::WatcherLag;
 
 use self::load::{ClientLoad, LoadMeter};

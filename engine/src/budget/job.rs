@@ -105,6 +105,15 @@ pub fn exclude_wait<T>(wait: impl FnOnce() -> T) -> T {
     result
 }
 
+/// The job of this thread makes no further pause.
+pub(crate) fn hurry_job() {
+    JOB.with_borrow_mut(|job| {
+        if let Some(job) = job {
+            job.urgency = Urgency::High;
+        }
+    });
+}
+
 pub(crate) fn is_job_urgent() -> bool {
     JOB.with_borrow(|job| job.as_ref().is_some_and(|job| job.current_urgency() == Urgency::High))
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::{ScanDirection, ValueState, cells::RecordId};
 use crate::{
-    budget::count_record,
-    limits::{REPLACED_VALUES_DIVISOR, VALUE_PAGE_MAX},
+    budget::{count_record, hurry_job},
+    limits::{HOLE_BYTES_MIN, REPLACED_VALUES_DIVISOR, VALUE_PAGE_MAX},
     value::{NameRange, RecordBlock, ValueRecord},
 };
 
@@ -72,7 +72,12 @@ impl ValueSnapshot {
     fn take_replaced(&self, bytes_min: impl FnOnce(u64) -> u64) -> Vec<ValueRecord> {
         let mut table = self.state.table.lock();
         let bytes_min = bytes_min(table.size.memory);
+        let usual_bytes = table.size.memory / REPLACED_VALUES_DIVISOR;
         let progress = &mut table.snapshots[self.number];
+        // If writes replace records faster than they leave, the values will soon be in memory twice.
+        if progress.replaced_bytes > HOLE_BYTES_MIN + usual_bytes + usual_bytes / 4 {
+            hurry_job();
+        }
         if progress.replaced_bytes < bytes_min {
             return Vec::new();
         }

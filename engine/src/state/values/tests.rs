@@ -115,6 +115,28 @@ fn the_table_agrees_with_a_sorted_map_through_snapshots_and_reloads() {
 }
 
 #[test]
+#[cfg(not(miri))]
+fn a_snapshot_stops_pausing_when_writes_outrun_it() {
+    use crate::budget::{BackgroundBudget, Urgency, is_job_urgent};
+
+    let state = Arc::new(ValueState::new(0, 0));
+    let write = |count: u64, version: u64| {
+        for number in 0..count {
+            let record = ValueRecord::new(&key(number), version, NEVER, &[7; 4_000], None);
+            state.table.lock().insert(record);
+        }
+    };
+    write(2_000, 1);
+    for (replaced, is_outrun) in [(200, false), (2_000, true)] {
+        let _job = Arc::new(BackgroundBudget::new(true)).begin_job(Urgency::Normal, u64::MAX);
+        let snapshot = ValueSnapshot::begin(&state);
+        write(replaced, replaced);
+        assert_eq!(snapshot.take_records().count(), 2_000);
+        assert_eq!(is_job_urgent(), is_outrun);
+    }
+}
+
+#[test]
 fn scans_agree_with_a_sorted_map_during_and_after_a_replay() {
     let mut random = Random::new(2);
     let mut model = SortedRecords::new();
