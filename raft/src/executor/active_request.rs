@@ -22,7 +22,7 @@ use super::{
     slow::{SharedKeys, SlowLane, SlowStep, StepOutput, run_step},
     stored_replies::{RoundNumber, StoredReply},
 };
-use crate::{limits, planted_bugs, tasks};
+use crate::{large_values::load_large_value, limits, planted_bugs};
 
 /// What a request may use while it runs.
 pub(super) struct ExecutorTurn<'a, 'b> {
@@ -226,7 +226,7 @@ impl ActiveRequest {
                 }
                 Some(StepHalt::NeedsFile(info)) => {
                     let shard = turn.rounds.leader.shard.clone();
-                    let read = tasks::run_or_panic(move || shard.load_value(info).ok().flatten());
+                    let read = async { load_large_value(shard, info).await.ok().flatten() };
                     self.detour = Some(StepDetour::File(Box::pin(read)));
                 }
                 Some(StepHalt::NeedsThread) => self.detour = Some(self.move_to_thread(output)),

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use futures::future::join_all;
 use switchboard_engine::{ShardRange, Value, ValueInfo, ValueKey, ValueKind, planted::PlantedBug};
-use switchboard_raft::{Consistency, Group, NodeId, shard_of};
+use switchboard_raft::{Consistency, Group, NodeId, load_large_value, shard_of};
 use switchboard_service::{budget::reserve_reply, grpc::Patience};
 
 use super::{
@@ -305,9 +305,7 @@ pub(super) async fn load(group: &Group, info: ValueInfo) -> ValueResult<Option<V
         Ok(value) => return Ok(Some(value)),
         Err(info) => info,
     };
-    let shard = group.shard().clone();
-    let read = tokio::task::spawn_blocking(move || shard.load_value(info)).await;
-    let read = read.map_err(|error| errors::internal(error.to_string()))?;
+    let read = load_large_value(group.shard().clone(), info).await;
     read.map_err(|error| {
         tracing::error!(%error, "cannot read a value from the disk");
         match group.may_get_stand_in() {
