@@ -206,6 +206,25 @@ impl Command {
         }
     }
 
+    /// Adds `by_ms` to each lifetime that the command states, of values and of messages.
+    #[doc(hidden)]
+    pub fn extend_lifetimes(&mut self, by_ms: u64) {
+        for write in self.value_writes_mut() {
+            if let Expiry::AfterMs(ttl_ms @ 1..) = &mut write.expiry {
+                *ttl_ms = ttl_ms.saturating_add(by_ms);
+            }
+        }
+        let message = match self {
+            Self::Enqueue(message) => message,
+            Self::EnqueueForDevices(command) => &mut command.enqueue,
+            Self::EnqueueFromUser(command) => &mut command.enqueue,
+            _ => return,
+        };
+        if message.ttl_ms > 0 {
+            message.ttl_ms = message.ttl_ms.saturating_add(by_ms);
+        }
+    }
+
     /// Adds an offset to each absolute expiry, which turns a date into log time.
     pub fn shift_expiry_dates(&mut self, offset_ms: i64) {
         for write in self.value_writes_mut() {

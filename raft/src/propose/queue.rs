@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchboard_engine::{Command, EntryBuilder, Expiry, PushError, Reply};
+use switchboard_engine::{Command, EntryBuilder, PushError, Reply};
 use tokio::time::Instant;
 
 use super::replies::ReplySlot;
@@ -202,11 +202,7 @@ impl QueuedProposal {
 
     pub(super) fn extend_lifetimes(&mut self, by_ms: u64) {
         let commands = self.next.iter_mut().chain(self.commands.as_mut_slice());
-        for write in commands.flat_map(Command::value_writes_mut) {
-            if let Expiry::AfterMs(ttl_ms @ 1..) = &mut write.expiry {
-                *ttl_ms = ttl_ms.saturating_add(by_ms);
-            }
-        }
+        commands.for_each(|command| command.extend_lifetimes(by_ms));
     }
 
     /// Ends a proposal whose remaining commands will not be submitted.

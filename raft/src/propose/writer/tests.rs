@@ -525,3 +525,13 @@ async fn a_leader_that_is_cut_off_fails_its_entry_in_flight_and_its_queue_at_onc
     proposer.propose(vec![numbered_command(3)]).expect("room").await.expect("applied");
     assert_eq!(*sink.entries.lock(), [[1], [3]]);
 }
+
+#[test]
+fn a_stamp_that_lags_does_not_shorten_the_life_of_a_message() {
+    for (ttl_ms, extended_ms) in [(5_000, 8_000), (0, 0)] {
+        let message = large_command(1).message().unwrap().clone();
+        let mut command = Command::Enqueue(Enqueue { ttl_ms, ..message });
+        command.extend_lifetimes(3_000);
+        assert_eq!(command.message().unwrap().ttl_ms, extended_ms);
+    }
+}
