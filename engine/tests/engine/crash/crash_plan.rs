@@ -175,8 +175,10 @@ impl<'a> CrashPlan<'a> {
         if self.crash_count < RANDOM_CRASHES {
             return Some(self.plan_random_process(random));
         }
-        let target =
-            self.target.filter(|_| !self.has_hit_target && self.crash_count < CRASHES_MAX)?;
+        let target = self.target?;
+        if self.has_hit_target || self.crash_count >= CRASHES_MAX {
+            return None;
+        }
         Some(self.plan_process_to_target(target, random))
     }
 
@@ -239,9 +241,10 @@ impl<'a> CrashPlan<'a> {
             setup.filter(|setup| crashed_at.is_some_and(|at| setup.crash_before_at.contains(&at)));
         self.is_set_up = completed.is_some();
         let random_kind = if random.one_in(3) { CrashKind::Kill } else { CrashKind::PowerCut };
-        completed
-            .filter(|_| self.crash_count > RANDOM_CRASHES)
-            .map_or(random_kind, |setup| setup.crash_kind)
+        match completed {
+            Some(setup) if self.crash_count > RANDOM_CRASHES => setup.crash_kind,
+            _ => random_kind,
+        }
     }
 }
 

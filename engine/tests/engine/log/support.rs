@@ -54,7 +54,8 @@ pub(crate) fn segment_path(sequence: u64) -> PathBuf {
 /// Reads all entries of a group, checks their payloads, and returns their indexes.
 pub(crate) fn read_indexes(log: &Log, group: GroupId) -> Vec<u64> {
     let state = log.group_state(group);
-    let (Some(first), Some(last)) = (state.first, state.last) else { return Vec::new() };
+    let Some(first) = state.first else { return Vec::new() };
+    let Some(last) = state.last else { return Vec::new() };
     let mut indexes = Vec::new();
     for index in first..=last.index {
         let read = log.read(group, index..index + 1, usize::MAX).unwrap();

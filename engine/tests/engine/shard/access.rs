@@ -101,7 +101,7 @@ pub(crate) fn any_access_command(random: &mut Random) -> Command {
         }
         1 => mark(&user, AccessMark::Blocked, is_set),
         2 => mark(&user, AccessMark::Allowed, is_set),
-        3 => change(|it| it.policy = Some(AccessPolicy::Everybody).filter(|_| is_set)),
+        3 => change(|it| it.policy = is_set.then_some(AccessPolicy::Everybody)),
         4 => wrote_to(&user, is_set),
         5 => report(random.below(4)),
         6 => Command::Access("bob".into(), AccessCommand::RemoveReport(id(random.below(4)))),

@@ -22,7 +22,8 @@ fn set_device_list(previous_version: u64, version: u64, list: &'static [u8]) -> 
 }
 
 fn claim_key(number: u16, claimer: &str, request: u64) -> Command {
-    let (device, claimer) = (device("bob", number), device(claimer, 1));
+    let claimer = device(claimer, 1);
+    let device = device("bob", number);
     Command::ClaimKey(ClaimKey { device, claimer, request_id: id(request) })
 }
 

@@ -117,8 +117,8 @@ impl NodeProcess {
     /// Returns the error from opening the node. Errors are ignored if the simulated disk has
     /// crashed.
     pub fn open_error(&self) -> Option<String> {
-        let error = self.running.as_ref()?.opened.lock().as_ref()?.as_ref().err().cloned();
-        error.filter(|_| !self.disk.is_down())
+        let error = self.running.as_ref()?.opened.lock().as_ref()?.as_ref().err().cloned()?;
+        if self.disk.is_down() { None } else { Some(error) }
     }
 
     pub fn options(&self) -> NodeOptions {

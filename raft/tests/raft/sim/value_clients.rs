@@ -104,7 +104,9 @@ impl ValueClient {
         let slot = self.answer.clone();
         process.spawn(async move {
             tokio::time::sleep(delay).await;
-            if let Some(answer) = serve(&group, started, request_id).await.filter(|_| !is_lost) {
+            if let Some(answer) = serve(&group, started, request_id).await
+                && !is_lost
+            {
                 slot.get_or_init(|| answer);
             }
         });
@@ -127,7 +129,8 @@ fn applied_log_time_ms(processes: &[NodeProcess], key: usize) -> u64 {
 async fn serve(group: &Group, started: StartedCall, id: Option<[u8; 16]>) -> Option<ValueAnswer> {
     let key = ValueKey::new(b"", b"", &[started.key as u8]).expect("a short key");
     let ValueCall::Write { edit, if_version, expires_at_ms } = started.call else {
-        return serve_read(group, &key).await.filter(|_| group.owns(&[started.key as u8]));
+        let answer = serve_read(group, &key).await?;
+        return group.owns(&[started.key as u8]).then_some(answer);
     };
     let operation = match edit {
         ValueEdit::Put(number) => ValueOperation::Put(encode_number(started.key, number).into()),

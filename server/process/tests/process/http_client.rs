@@ -181,8 +181,8 @@ async fn a_dead_http_2_connection_is_replaced() {
             }
         }
     });
-    let (client, url) =
-        (HttpClient::http2_only(tls_config([]).unwrap()), format!("http://{address}"));
+    let client = HttpClient::http2_only(tls_config([]).unwrap());
+    let url = format!("http://{address}");
     send(&client, Method::GET, &url).await.unwrap();
     forget.send(()).await.unwrap();
     let error = send(&client, Method::GET, &url).await.unwrap_err();

@@ -216,7 +216,8 @@ async fn an_action_does_what_its_plan_showed_and_is_audited() {
         let overview = wait_for_overview(first, |_| true).await;
         let has_begun = !list(&overview["moves"]).is_empty()
             || overview["shards"][2]["replicas"][2]["node"] == 4;
-        list(&overview["audit"]).first().filter(|_| has_begun).cloned()
+        let first_entry = list(&overview["audit"]).first().cloned();
+        if has_begun { first_entry } else { None }
     })
     .await;
     assert_eq!(audited["summary"], "Move shard 2 from node 3 to node 4");

@@ -24,7 +24,7 @@ async fn a_session_of_any_kind_and_size_is_renamed_dumped_and_restored_at_every_
         ("SADD", "SCARD new => 1"),
         ("HSET", "HSTRLEN new f => 1048576"),
     ] {
-        let field = [&b"f"[..]].into_iter().filter(|_| create == "HSET");
+        let field = (create == "HSET").then_some(&b"f"[..]);
         let words = [create.as_bytes(), b"old"].into_iter().chain(field).chain([&data[..]]);
         clients[0].call_with(&Vec::from_iter(words)).await;
         let rename = "PEXPIREAT old 99999999999999 => 1\nRENAME old new => OK\nRENAME old new => -ERR no such key";

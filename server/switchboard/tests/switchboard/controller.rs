@@ -106,8 +106,11 @@ impl MortalCluster {
     /// The nodes of each shard. A moving shard has none.
     fn placement(&self) -> Vec<Vec<u64>> {
         let nodes_of = |shard: &Value| {
-            let replicas = shard["replicas"].as_array().filter(|_| shard["move"].is_null());
-            replicas.into_iter().flatten().map(|it| it["node_id"].as_u64().unwrap()).collect()
+            if !shard["move"].is_null() {
+                return Vec::new();
+            }
+            let replicas = shard["replicas"].as_array().into_iter().flatten();
+            replicas.map(|it| it["node_id"].as_u64().unwrap()).collect()
         };
         self.list("shard").iter().map(nodes_of).collect()
     }

@@ -15,8 +15,8 @@ use crate::support::{command, run, run_successfully, spawn, start_process, text}
 pub(crate) fn serve(status: StatusCode, body: &'static str) -> (String, Receiver<(Parts, String)>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
-    let (url, (sender, requests)) =
-        (format!("http://{}", listener.local_addr().unwrap()), channel());
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, requests) = channel();
     let answer = async move |head: Parts, request: String| {
         let _ = sender.send((head, request));
         (status, body)

@@ -270,7 +270,8 @@ impl TestCluster {
     }
 
     pub(crate) fn send(&mut self, from: DeviceName, to: &str, text: &str) -> [u8; 16] {
-        let (id, now_ms): ([u8; 16], u64) = (self.rng.random(), self.time_of(from));
+        let id: [u8; 16] = self.rng.random();
+        let now_ms = self.time_of(from);
         let device = self.device(from);
         let body = MessageBody::Text(text.to_owned());
         let output = device.messenger.send(id, to.as_bytes(), body, now_ms).unwrap();

@@ -55,9 +55,8 @@ impl StoreData {
     }
 
     pub(crate) fn enqueue(&mut self, item: enqueue_request::Item) -> enqueue_response::Result {
-        let (Some(to), Some(from)) = (item.to.clone(), item.from.clone()) else {
-            return result(ItemStatus::Invalid);
-        };
+        let Some(to) = item.to.clone() else { return result(ItemStatus::Invalid) };
+        let Some(from) = item.from.clone() else { return result(ItemStatus::Invalid) };
         let key = (from.user.clone(), item.message_id.clone());
         let sessions = self.sessions.get(&to.user).cloned().into_iter().collect();
         if let Some(seq) = self.seen.get(&key).copied() {

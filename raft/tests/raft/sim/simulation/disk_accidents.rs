@@ -177,8 +177,10 @@ impl Simulation {
                 }
                 (0..it.processes.len()).all(|node| is_stored(it, node) == is_put)
             })?;
-            for node in (0..self.processes.len()).filter(|_| is_put) {
-                self.inject(SimFault::Checkpoint { node, group: SHARD });
+            if is_put {
+                for node in 0..self.processes.len() {
+                    self.inject(SimFault::Checkpoint { node, group: SHARD });
+                }
             }
             (0..100).try_for_each(|_| self.step(false))?;
         }

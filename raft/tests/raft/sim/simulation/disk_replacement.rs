@@ -76,7 +76,9 @@ impl Simulation {
             return;
         }
         let Some(DiskReplacement { node: index, voter_in }) = &self.lost_disk else { return };
-        let (index, node, voter_in) = (*index, *index as NodeId + 1, voter_in.clone());
+        let index = *index;
+        let node = index as NodeId + 1;
+        let voter_in = voter_in.clone();
         for id in GROUPS {
             let leader = self.leader_index(id).filter(|leader| *leader != index);
             let Some(leader) = leader else { continue };

@@ -161,8 +161,10 @@ impl Simulation {
 
     /// Adds, removes or replaces a voter at random, unless members are changing already.
     fn change_voters(&mut self, id: GroupId) {
-        let is_busy = self.membership_change.is_some() || self.lost_disk.is_some();
-        let Some(leader) = self.leader_index(id).filter(|_| !is_busy) else { return };
+        let Some(leader) = self.leader_index(id) else { return };
+        if self.membership_change.is_some() || self.lost_disk.is_some() {
+            return;
+        }
         let Some(group) = self.replica(leader, id) else { return };
         let voters: BTreeSet<NodeId> = group.status().voters.into_iter().collect();
         let others: Vec<NodeId> =
@@ -175,7 +177,9 @@ impl Simulation {
         }
         // A group of two voters only gains a voter. A group in which all nodes vote only loses a
         // voter.
-        if let Some(removed) = removed.filter(|_| next_voters.len() > 3 || added.is_none()) {
+        if let Some(removed) = removed
+            && (next_voters.len() > 3 || added.is_none())
+        {
             next_voters.remove(&removed);
         }
         if next_voters == voters || next_voters.len() < 2 {
@@ -187,8 +191,10 @@ impl Simulation {
                 Some(added) => operator::add_learner(&group, added).await,
                 None => true,
             };
-            *promotion.lock() =
-                added.filter(|_| is_added).map(|added| (leader, added as usize - 1));
+            *promotion.lock() = match added {
+                Some(added) if is_added => Some((leader, added as usize - 1)),
+                _ => None,
+            };
             is_added && operator::change_voters(&group, next_voters).await
         });
     }

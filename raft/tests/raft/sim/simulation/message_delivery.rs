@@ -33,12 +33,18 @@ impl Simulation {
                     let by = (to, group.id());
                     match group.receive(request).await {
                         Ok(response) => {
-                            if let Some(vote) = requested_vote.filter(|_| is_granted(&response)) {
+                            if let Some(vote) = requested_vote
+                                && is_granted(&response)
+                            {
                                 let event = VoteEvent::Granted { by, vote, process_start };
                                 vote_events.lock().push(event);
                             }
-                            let (from, to) = (to, from);
-                            network.send(SimMessage::PeerResponse { from, to, response, call });
+                            network.send(SimMessage::PeerResponse {
+                                from: to,
+                                to: from,
+                                response,
+                                call,
+                            });
                         }
                         Err(_) => network.fail_call(call),
                     }
@@ -60,8 +66,12 @@ impl Simulation {
                 self.processes[to as usize - 1].spawn(async move {
                     match group.receive_snapshot(vote, file).await {
                         Ok(vote) => {
-                            let (from, to) = (to, from);
-                            network.send(SimMessage::SnapshotInstalled { from, to, vote, call });
+                            network.send(SimMessage::SnapshotInstalled {
+                                from: to,
+                                to: from,
+                                vote,
+                                call,
+                            });
                         }
                         Err(_) => network.fail_call(call),
                     }
@@ -102,8 +112,13 @@ impl Simulation {
                 let Some(node) = process.node() else { return };
                 process.spawn(async move {
                     let Some(content) = node.answer_disk_report(content).await else { return };
-                    let (from, to, is_response) = (to, from, true);
-                    network.send(SimMessage::DiskReport { from, to, is_response, content, answer });
+                    network.send(SimMessage::DiskReport {
+                        from: to,
+                        to: from,
+                        is_response: true,
+                        content,
+                        answer,
+                    });
                 });
             }
             SimMessage::Health { report: report @ Some(_), answer, .. } => {

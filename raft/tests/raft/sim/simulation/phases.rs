@@ -46,7 +46,9 @@ impl Simulation {
         let commands = [Command::InitCluster(init), Command::RaiseFormat(RaiseFormat { to })];
         self.run_until("the format is raised", |it| {
             let leader = it.leader_index(0).and_then(|leader| it.replica(leader, 0));
-            if let Some(meta) = leader.filter(|_| it.now_ms().is_multiple_of(200)) {
+            if let Some(meta) = leader
+                && it.now_ms().is_multiple_of(200)
+            {
                 drop(meta.propose(commands.to_vec()));
             }
             let format = |node| it.replica(node, 0).map(|it| it.shard().meta(MetaState::format));

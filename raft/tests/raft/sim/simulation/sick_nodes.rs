@@ -90,8 +90,10 @@ impl SickRun {
     fn run(self) -> CheckResult {
         run_on_three_nodes(self.config(), |simulation| {
             // A comparison of hashes would hide it if the history were not noticed.
-            for process in simulation.processes.iter_mut().filter(|_| self.sickness == OwnHistory) {
-                process.check_interval = Duration::from_secs(1 << 30);
+            if self.sickness == OwnHistory {
+                for process in &mut simulation.processes {
+                    process.check_interval = Duration::from_secs(1 << 30);
+                }
             }
             simulation.run_sick_phases(self)
         })
@@ -237,7 +239,9 @@ impl Simulation {
             }
             // Hashes are compared only while entries are applied.
             let leader = self.leader_index(SHARD).and_then(|leader| self.replica(leader, SHARD));
-            if let Some(leader) = leader.filter(|_| self.now_ms() % 500 == 1) {
+            if let Some(leader) = leader
+                && self.now_ms() % 500 == 1
+            {
                 drop(leader.propose(vec![Command::Tick]));
             }
             self.step(false)?;

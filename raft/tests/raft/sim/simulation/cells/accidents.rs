@@ -286,7 +286,9 @@ impl AccidentRun {
         let error = Arc::new(parking_lot::Mutex::new(None));
         let result = self.wait_until("a command succeeds", |it| {
             let process = &it.sim.processes[index];
-            if let Some(node) = process.node().filter(|_| start != Some(process.starts)) {
+            if let Some(node) = process.node()
+                && start != Some(process.starts)
+            {
                 start = Some(process.starts);
                 let first = first.to_vec();
                 let change = change.clone();

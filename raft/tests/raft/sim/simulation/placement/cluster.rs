@@ -95,9 +95,10 @@ impl<'a> ControlledCluster<'a> {
     fn start_controllers(&mut self) {
         for process in &self.sim.processes {
             let (running, lock) = self.controllers.entry(process.id).or_default();
-            let Some(node) = process.node().filter(|_| running.strong_count() == 0) else {
+            let Some(node) = process.node() else { continue };
+            if running.strong_count() > 0 {
                 continue;
-            };
+            }
             let host = Arc::new(SimHost {
                 node: node.clone(),
                 network: self.sim.network.clone(),

@@ -53,7 +53,7 @@ impl SimHost {
 
 impl ControllerHost for SimHost {
     fn poll_node(&self, id: NodeId) -> BoxFuture<'_, Option<NodeReport>> {
-        let unfitness = self.unfitness.filter(|_| id == UNFIT_NODE);
+        let unfitness = if id == UNFIT_NODE { self.unfitness } else { None };
         let replicas_max = self.small_disks.lock().get(&id).copied();
         Box::pin(self.call(id, move |node| async move {
             let mut report = NodeReport::default();

@@ -69,8 +69,10 @@ impl Simulation {
             true => self.leader_index(shard)?,
             false => own.leader()? as usize - 1,
         };
-        let is_linked = !self.network.is_cut(node as NodeId + 1, leader as NodeId + 1);
-        let group = self.replica(leader, shard).filter(|_| is_linked)?;
+        if self.network.is_cut(node as NodeId + 1, leader as NodeId + 1) {
+            return None;
+        }
+        let group = self.replica(leader, shard)?;
         let probes = probes.clone();
         let sent_ms = self.now_ms();
         self.processes[leader].spawn(async move {
