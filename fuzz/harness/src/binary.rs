@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::process::{ErrorOutput, TIMEOUT, TestProcess, describe};
+use crate::process::{ErrorOutput, TestProcess, describe};
+use crate::wait::TIMEOUT;
 
 /// A Switchboard binary, and the environment in which it runs.
 #[derive(Clone, Debug)]

@@ -1,14 +1,17 @@
 //! Servers on loopback, and clusters of stores.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Result;
 use parking_lot::Mutex;
 use switchboard_loadgen::process::StartupError;
 
-use crate::{TestBinary, TestProcess};
+use crate::{Operator, TestBinary, TestProcess};
+
+/// A loopback address at which the system chooses the port.
+pub const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Maximum number of attempts to start a server. An attempt fails if another process takes one of
 /// its ports first.
@@ -44,6 +47,38 @@ pub fn free_address() -> SocketAddr {
     free_addresses(1).expect("a port is free")[0]
 }
 
+/// The address of the listener `name`, such as `store-grpc`, among those of a server. Panics if the
+/// server has no such listener.
+#[track_caller]
+pub fn address_of(addresses: &[(&str, SocketAddr)], name: &str) -> SocketAddr {
+    match addresses.iter().find(|(listener, _)| *listener == name) {
+        Some((_, address)) => *address,
+        None => panic!("no listener {name} in {addresses:?}"),
+    }
+}
+
+/// Store nodes as real processes, and their operator.
+#[derive(Debug)]
+pub struct ProcessCluster {
+    /// The nodes by ascending id, from node 1 on.
+    pub stores: Vec<TestProcess>,
+    /// Knows the nodes that the cluster started with, until a test changes its addresses.
+    pub operator: Operator,
+}
+
+impl ProcessCluster {
+    /// A cluster of running stores, whose operator runs `binary`.
+    pub fn new(binary: TestBinary, stores: Vec<TestProcess>) -> Self {
+        let operator = Operator::new(binary, store_addresses(&stores));
+        Self { stores, operator }
+    }
+
+    /// The gRPC address of a node.
+    pub fn node_address(&self, node_id: u64) -> String {
+        self.stores[node_id as usize - 1].arg("--listen")
+    }
+}
+
 impl TestBinary {
     /// Starts a server with a free address for each flag in `address_flags`, and waits until it
     /// listens. The server keeps these addresses when it is restarted.
@@ -70,6 +105,26 @@ impl TestBinary {
         let data = data.display().to_string();
         let store = ["store", "--node-id", &node_id, "--data", &data];
         self.start_server(&[&store, flags].concat(), &["--listen", "--http"])
+    }
+
+    /// Starts a store that is a cluster of its own, and waits until it listens.
+    pub fn start_single_store(&self, data: &Path, flags: &[&str]) -> Result<TestProcess> {
+        let data = data.display().to_string();
+        let store = ["store", "--single", "--data", &data];
+        self.start_server(&[&store, flags].concat(), &["--listen", "--http"])
+    }
+
+    /// Starts a chat for the stores at `store`, and waits until it listens.
+    pub fn start_chat(&self, store: &str, flags: &[&str]) -> Result<TestProcess> {
+        let chat = ["chat", "--store", store];
+        self.start_server(&[&chat, flags].concat(), &["--listen", "--http"])
+    }
+
+    /// Starts a gateway with TCP and WebSocket for the stores at `store`, and waits until it listens.
+    pub fn start_gateway(&self, store: &str, flags: &[&str]) -> Result<TestProcess> {
+        let gateway = ["gateway", "--store", store];
+        let address_flags = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
+        self.start_server(&[&gateway, flags].concat(), &address_flags)
     }
 
     /// Runs `cluster init` with `flags` as further arguments, and waits until the stores are ready.

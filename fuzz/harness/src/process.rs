@@ -8,17 +8,15 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use switchboard_loadgen::process::{ChildProcess, Signal, SwitchboardProcess};
 
-/// The longest wait for a condition. If a wait takes longer, something hangs.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval at which [`wait_until`] checks its condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+use crate::wait::wait_until;
+
 /// Lines from the end of a process's standard error that are shown after a failure.
 const FAILURE_LINES: usize = 40;
 
@@ -138,7 +136,7 @@ impl TestProcess {
     }
 
     /// Sends SIGSTOP. On Linux, also waits until all threads have stopped, because they run on
-    /// until one of them handles the signal. Panics after [`TIMEOUT`].
+    /// until one of them handles the signal. Panics after [`crate::TIMEOUT`].
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)?;
         if cfg!(target_os = "linux") {
@@ -269,16 +267,6 @@ pub(crate) fn describe(command: &Command) -> String {
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
-/// Waits until a condition is met. Panics after [`TIMEOUT`], with `condition` as its description.
-#[track_caller]
-pub fn wait_until(condition: &str, mut is_met: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_met() {
-        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {condition}");
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
 /// Returns the head, in lower case, and the body of the response to a GET request. Panics if the
 /// server does not answer.
 #[track_caller]
@@ -295,6 +283,7 @@ pub fn http_get(address: impl ToSocketAddrs, path: &str) -> (String, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wait::TIMEOUT;
 
     #[test]
     fn a_restarted_process_has_its_own_readiness_and_error_output() {

@@ -1,6 +1,6 @@
 //! The events `connected` and `disconnected`, from the store's log to the back end.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use switchboard_api::{
     NO_ADDRESS,
@@ -16,6 +16,7 @@ use tempfile::TempDir;
 
 use crate::{
     gateway::device,
+    in_process::{chat_config, node_config, start_chat, start_store},
     receiver::{WebhookAnswer, WebhookReceiver},
 };
 
@@ -29,10 +30,6 @@ struct EventCluster {
     data: TempDir,
 }
 
-fn any_port() -> SocketAddr {
-    ([127, 0, 0, 1], 0).into()
-}
-
 impl EventCluster {
     async fn start(nodes: u64) -> Self {
         let data = tempfile::tempdir().unwrap();
@@ -41,17 +38,10 @@ impl EventCluster {
         let mut stores = Vec::new();
         let mut peers = Vec::new();
         for node_id in 1..=nodes {
-            let config = StoreConfig {
-                node_id,
-                data: data.path().join(format!("node-{node_id}")),
-                lease_ms: 3_600_000,
-                segment_bytes: 4 << 20,
-                listen: any_port(),
-                http: any_port(),
-                ..StoreConfig::default()
-            };
-            let store = switchboard_store::start(config).await.unwrap();
-            peers.push(v1::NodeInfo { node_id, address: store.addresses()[0].1.to_string() });
+            let dir = data.path().join(format!("node-{node_id}"));
+            let config = StoreConfig { node_id, lease_ms: 3_600_000, ..node_config(&dir) };
+            let (store, address) = start_store(config).await;
+            peers.push(v1::NodeInfo { node_id, address: address.to_string() });
             stores.push(store);
         }
         let addresses = Vec::from_iter(peers.iter().map(|peer| peer.address.clone()));
@@ -85,16 +75,9 @@ impl EventCluster {
             webhook: Some(webhook.url()),
             webhook_secret_file: Some(self.data.path().join("secret")),
         };
-        let config = ChatConfig {
-            store: self.addresses.clone(),
-            name: Some(name.into()),
-            listen: any_port(),
-            http: any_port(),
-            events,
-            ..ChatConfig::default()
-        };
-        let chat = switchboard_chat::start(config).await.unwrap();
-        chat.ready().await;
+        let config = chat_config(self.addresses[0].parse().unwrap(), name);
+        let (chat, _) =
+            start_chat(ChatConfig { store: self.addresses.clone(), events, ..config }).await;
         chat
     }
 

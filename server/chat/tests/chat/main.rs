@@ -4,7 +4,11 @@ mod connection_events;
 #[path = "../../../../client/sdk/tests/sdk/fake_store/mod.rs"]
 mod fake_store;
 mod gateway;
+#[path = "../../../../fuzz/harness/shared/in_process.rs"]
+mod in_process;
 mod pushing;
 mod receiver;
 mod routing;
+#[path = "../../../../fuzz/harness/shared/test_device.rs"]
+mod test_device;
 mod with_store;

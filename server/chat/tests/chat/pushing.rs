@@ -1,29 +1,29 @@
 //! Tests wake-ups with a store and a webhook.
 
-use std::{io::Write as _, net::SocketAddr, path::Path, time::Duration};
+use std::{io::Write as _, net::SocketAddr, time::Duration};
 
 use aws_lc_rs::agreement::{ECDH_P256, PrivateKey};
 use axum::http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bytes::Bytes;
 use switchboard_api::v1::{
     AccessEntry, ItemStatus, Read, RouteRequest, change_access_request, claim_request,
     register_request::Kind, release_request, stat_request,
 };
 use switchboard_chat::{ApnsConfig, ChatConfig, EventsConfig, PushConfig};
-use switchboard_device::{
-    Device, DeviceOptions, Event, GatewayAddress, Incoming, Offline, Outgoing,
-};
-use switchboard_gateway::{GatewayConfig, GatewayServer};
+use switchboard_device::{DeviceOptions, Offline, Outgoing};
+use switchboard_gateway::GatewayConfig;
+use switchboard_harness::ANY_PORT;
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
-use switchboard_store::StoreConfig;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use crate::gateway::{RouteClient, device, item_from_user, send};
+use crate::in_process::{
+    TestGateway, chat_config, gateway_config, single_store_config, start_chat, start_store,
+};
 use crate::receiver::{WebhookAnswer, WebhookReceiver, WebhookRequest, push_service::PushService};
+use crate::test_device::{TestDevice, outgoing};
 
-const ANY: &str = "127.0.0.1:0";
 const SECRET: &str = "a secret of more than thirty-two bytes";
 
 struct ClusterWithWebhook {
@@ -32,21 +32,6 @@ struct ClusterWithWebhook {
     client: Client,
     store_address: SocketAddr,
     _data: TempDir,
-}
-
-async fn start_store(data: &Path) -> (switchboard_store::StoreServer, SocketAddr) {
-    let config = StoreConfig {
-        data: data.to_owned(),
-        single: true,
-        shards: 1,
-        segment_bytes: 4 << 20,
-        listen: ANY.parse().unwrap(),
-        http: ANY.parse().unwrap(),
-        ..StoreConfig::default()
-    };
-    let store = switchboard_store::start(config).await.unwrap();
-    let grpc = store.addresses().iter().find(|(name, _)| *name == "store-grpc").unwrap().1;
-    (store, grpc)
 }
 
 impl ClusterWithWebhook {
@@ -65,12 +50,9 @@ impl ClusterWithWebhook {
         let data = tempfile::tempdir().unwrap();
         let secret = data.path().join("secret");
         std::fs::write(&secret, SECRET).unwrap();
-        let (store, store_address) = start_store(&data.path().join("store")).await;
+        let (store, store_address) =
+            start_store(single_store_config(&data.path().join("store"), 1)).await;
         let config = ChatConfig {
-            store: vec![store_address.to_string()],
-            name: Some("chat-1".into()),
-            listen: ANY.parse().unwrap(),
-            http: ANY.parse().unwrap(),
             push: PushConfig {
                 webhook: Some(webhook),
                 webhook_secret_file: Some(secret.clone()),
@@ -83,10 +65,9 @@ impl ClusterWithWebhook {
                 webhook_secret_file: events.is_some().then_some(secret),
                 webhook: events,
             },
-            ..ChatConfig::default()
+            ..chat_config(store_address, "chat-1")
         };
-        let chat = switchboard_chat::start(config).await.unwrap();
-        chat.ready().await;
+        let (chat, _) = start_chat(config).await;
         let client =
             Client::connect(&[store_address.to_string()], ClientOptions::default()).unwrap();
         Self { store, chat, client, store_address, _data: data }
@@ -107,7 +88,7 @@ impl ClusterWithWebhook {
         let registration = Registration::start(
             self.client.clone(),
             "gateway-1",
-            ANY,
+            &ANY_PORT.to_string(),
             Kind::Gateway,
             Load::default,
         )
@@ -136,21 +117,15 @@ impl ClusterWithWebhook {
         self.client.stat(vec![item]).await.unwrap().remove(0).push_token
     }
 
-    async fn start_gateway(&self) -> (GatewayServer, SocketAddr) {
+    async fn start_gateway(&self) -> TestGateway {
         let config = GatewayConfig {
-            store: vec![self.store_address.to_string()],
-            name: Some("gateway-1".into()),
-            listen: ANY.parse().unwrap(),
-            listen_tcp: Some(ANY.parse().unwrap()),
             listen_ws: None,
-            http: ANY.parse().unwrap(),
-            ..GatewayConfig::default()
+            reconcile_ms: GatewayConfig::default().reconcile_ms,
+            ..gateway_config(self.store_address, "gateway-1")
         };
-        let gateway = switchboard_gateway::start(config).await.unwrap();
-        gateway.ready().await;
-        let addresses = gateway.addresses();
-        let tcp = addresses.iter().find(|(name, _)| *name == "gateway-tcp").unwrap().1;
-        (gateway, tcp)
+        let server = switchboard_gateway::start(config).await.unwrap();
+        server.ready().await;
+        TestGateway { server }
     }
 
     async fn shut_down(self) {
@@ -257,51 +232,16 @@ async fn a_refusal_is_final_and_a_shutdown_sends_pending_wake_ups() {
 }
 
 fn message_to_bob(n: u32) -> Outgoing {
-    Outgoing {
-        message_id: switchboard_device::new_message_id(),
-        to_user: Bytes::from_static(b"bob"),
-        to_device: 0,
-        ttl_ms: 0,
-        body: Bytes::from(n.to_string()),
-    }
+    outgoing(switchboard_device::new_message_id(), "bob", &n.to_string())
 }
 
-struct DeviceWithToken {
-    device: Device,
-    events: mpsc::Receiver<Event>,
-}
-
-impl DeviceWithToken {
-    fn start(user: &str, gateway: SocketAddr) -> Self {
-        let gateways = vec![GatewayAddress::Tcp(gateway.to_string())];
-        let options = DeviceOptions {
-            push_token: format!("apns:{user}"),
-            manual_ack: true,
-            ..DeviceOptions::new(Bytes::copy_from_slice(user.as_bytes()), 1, gateways)
-        };
-        let (device, events) = Device::start(options);
-        Self { device, events }
-    }
-
-    async fn wait_for_event<T>(&mut self, mut pick: impl FnMut(Event) -> Option<T>) -> T {
-        let found = async {
-            loop {
-                if let Some(found) = pick(self.events.recv().await.expect("the device has stopped"))
-                {
-                    return found;
-                }
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), found)
-            .await
-            .expect("no such event within 60 s")
-    }
-
-    async fn next_message(&mut self) -> Incoming {
-        let message =
-            |event| if let Event::Message(message) = event { Some(message) } else { None };
-        self.wait_for_event(message).await
-    }
+/// Starts a device that has a push token, and acknowledges no message by itself.
+fn start_device(user: &str, gateway: &TestGateway) -> TestDevice {
+    TestDevice::from_options(DeviceOptions {
+        push_token: format!("apns:{user}"),
+        manual_ack: true,
+        ..DeviceOptions::new(user.to_owned(), 1, vec![gateway.tcp_address()])
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -309,10 +249,10 @@ async fn a_message_that_a_lost_connection_did_not_deliver_wakes_the_device_up() 
     let mut receiver = WebhookReceiver::start().await;
     let push = PushConfig { interval_ms: 100, ..PushConfig::default() };
     let cluster = ClusterWithWebhook::start_with(receiver.url(), push).await;
-    let (gateway, tcp) = cluster.start_gateway().await;
-    let alice = DeviceWithToken::start("alice", tcp);
-    let mut bob = DeviceWithToken::start("bob", tcp);
-    bob.wait_for_event(|event| matches!(event, Event::Online { .. }).then_some(())).await;
+    let gateway = cluster.start_gateway().await;
+    let alice = start_device("alice", &gateway);
+    let mut bob = start_device("bob", &gateway);
+    bob.wait_until_online().await;
     alice.device.send(message_to_bob(1)).await.unwrap();
     bob.next_message().await;
     assert!(receiver.is_quiet(), "the connection is alive");
@@ -323,13 +263,13 @@ async fn a_message_that_a_lost_connection_did_not_deliver_wakes_the_device_up() 
     // The user signs out. From now on, waiting messages do not wake up the device.
     bob.device.set_push_token("").await;
     bob.device.go_online();
-    bob.wait_for_event(|event| matches!(event, Event::Online { .. }).then_some(())).await;
+    bob.wait_until_online().await;
     bob.device.go_offline(Offline::Goodbye).await;
     assert_eq!(cluster.query_push_token("bob").await, "");
     while receiver.requests.try_recv().is_ok() {}
     alice.device.send(message_to_bob(2)).await.unwrap();
     alice.device.shutdown().await;
-    gateway.shutdown().await;
+    gateway.server.shutdown().await;
     cluster.shut_down().await;
     assert!(receiver.is_quiet(), "a device was woken up after it had removed its push token");
 }
@@ -352,13 +292,13 @@ async fn a_muted_sender_wakes_no_device_that_is_away_or_loses_its_connection() {
     let woken = receiver.next().await.json()["wake_ups"].clone();
     assert_eq!((woken.as_array().unwrap().len(), &woken[0]["user"]), (1, &"carol".into()));
 
-    let (gateway, tcp) = cluster.start_gateway().await;
-    let mut bob = DeviceWithToken::start("bob", tcp);
+    let gateway = cluster.start_gateway().await;
+    let mut bob = start_device("bob", &gateway);
     bob.next_message().await;
     send_messages(&mut route, "bob", 3..4).await;
     bob.next_message().await;
     bob.device.go_offline(Offline::Drop).await;
-    gateway.shutdown().await;
+    gateway.server.shutdown().await;
     // A shutdown sends all wake-ups that are scheduled.
     cluster.shut_down().await;
     assert!(receiver.is_quiet());
@@ -408,10 +348,10 @@ async fn a_busy_push_service_gets_a_wake_up_again_and_an_unknown_subscription_is
 async fn an_offline_device_gets_one_wake_up_and_then_its_messages() {
     let mut receiver = WebhookReceiver::start().await;
     let cluster = ClusterWithWebhook::start(receiver.url()).await;
-    let (gateway, tcp) = cluster.start_gateway().await;
-    let mut bob = DeviceWithToken::start("bob", tcp);
-    bob.wait_for_event(|event| matches!(event, Event::Online { .. }).then_some(())).await;
-    let alice = DeviceWithToken::start("alice", tcp);
+    let gateway = cluster.start_gateway().await;
+    let mut bob = start_device("bob", &gateway);
+    bob.wait_until_online().await;
+    let alice = start_device("alice", &gateway);
     // The device is connected, so it gets no wake-up.
     alice.device.send(message_to_bob(0)).await.unwrap();
     let message = bob.next_message().await;
@@ -439,7 +379,7 @@ async fn an_offline_device_gets_one_wake_up_and_then_its_messages() {
     }
     bob.device.shutdown().await;
     alice.device.shutdown().await;
-    gateway.shutdown().await;
+    gateway.server.shutdown().await;
     cluster.shut_down().await;
     assert!(receiver.is_quiet(), "more than one wake-up for twenty messages");
 }
@@ -451,9 +391,9 @@ async fn the_back_end_is_told_who_connects_and_for_whom_messages_wait() {
     let push = PushConfig::default();
     let url = Some(events.url());
     let cluster = ClusterWithWebhook::start_with_events(wake_ups.url(), push, url).await;
-    let (gateway, tcp) = cluster.start_gateway().await;
-    let mut bob = DeviceWithToken::start("bob", tcp);
-    bob.wait_for_event(|event| matches!(event, Event::Online { .. }).then_some(())).await;
+    let gateway = cluster.start_gateway().await;
+    let mut bob = start_device("bob", &gateway);
+    bob.wait_until_online().await;
     bob.device.go_offline(Offline::Goodbye).await;
     let first = events.next().await;
     assert!(!first.header("webhook-signature").is_empty());
@@ -466,7 +406,7 @@ async fn the_back_end_is_told_who_connects_and_for_whom_messages_wait() {
     while last["type"] != "disconnected" {
         last = add(events.next().await);
     }
-    let alice = DeviceWithToken::start("alice", tcp);
+    let alice = start_device("alice", &gateway);
     alice.device.send(message_to_bob(1)).await.unwrap();
     while last["type"] != "message_stored" {
         last = add(events.next().await);
@@ -480,7 +420,7 @@ async fn the_back_end_is_told_who_connects_and_for_whom_messages_wait() {
     }
     alice.device.shutdown().await;
     bob.device.shutdown().await;
-    gateway.shutdown().await;
+    gateway.server.shutdown().await;
     cluster.shut_down().await;
 }
 
@@ -494,7 +434,7 @@ async fn apns_gets_its_tokens_and_only_an_unregistered_one_is_forgotten() {
             _ => (StatusCode::GONE, r#"{"reason":"Unregistered","timestamp":1}"#),
         }
     };
-    let listener = tokio::net::TcpListener::bind(ANY).await.unwrap();
+    let listener = tokio::net::TcpListener::bind(ANY_PORT).await.unwrap();
     let url = Some(format!("http://{}", listener.local_addr().unwrap()));
     tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(answer)).await });
     let mut key = tempfile::NamedTempFile::new().unwrap();

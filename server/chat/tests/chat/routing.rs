@@ -10,7 +10,6 @@ use switchboard_api::{
         GatewayInfo, ItemStatus, RouteRequest, SessionInfo, message::Kind, route_request::Receipts,
     },
 };
-use switchboard_chat::{ChatConfig, ChatServer};
 
 use crate::fake_store::{
     FakeStore,
@@ -18,20 +17,7 @@ use crate::fake_store::{
     silent_node,
 };
 use crate::gateway::{RouteClient, SimulatedGateway, device, send, send_in_order};
-
-async fn start_chat(store: &FakeStore) -> (ChatServer, std::net::SocketAddr) {
-    let config = ChatConfig {
-        store: store.addresses(),
-        name: Some("chat-1".into()),
-        listen: "127.0.0.1:0".parse().unwrap(),
-        http: "127.0.0.1:0".parse().unwrap(),
-        ..ChatConfig::default()
-    };
-    let running = switchboard_chat::start(config).await.unwrap();
-    running.ready().await;
-    let address = running.addresses()[0].1;
-    (running, address)
-}
+use crate::in_process::{chat_config, start_chat};
 
 /// Registers a gateway at the store, with a session of `user`.
 fn register_gateway(store: &FakeStore, gateway: &SimulatedGateway, user: &str) {
@@ -63,7 +49,7 @@ fn request_with_sends(sends: Vec<switchboard_api::v1::route_request::Send>) -> R
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_is_stored_answered_and_pushed_to_its_recipient() {
     let store = FakeStore::start().await;
-    let (chat, address) = start_chat(&store).await;
+    let (chat, address) = start_chat(chat_config(store.shared.address, "chat-1")).await;
     let mut gateway = SimulatedGateway::start().await;
     register_gateway(&store, &gateway, "bob");
     let mut route = RouteClient::open(address).await.unwrap();
@@ -93,7 +79,7 @@ async fn a_silent_node_does_not_delay_messages_for_another() {
     let store = FakeStore::start().await;
     let (_silent, silent_address) = silent_node();
     *store.shared.other.lock() = Some(silent_address);
-    let (_chat, address) = start_chat(&store).await;
+    let (_chat, address) = start_chat(chat_config(store.shared.address, "chat-1")).await;
     let recipient = |odd: u32| {
         let mut names = (0..).map(|n| format!("bob-{n}"));
         names.find(|name| shard_of(name.as_bytes(), 4) % 2 == odd).unwrap()
@@ -116,7 +102,7 @@ async fn a_silent_node_does_not_delay_messages_for_another() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn receipts_are_merged_and_answered_when_they_are_durable() {
     let store = FakeStore::start().await;
-    let (_chat, address) = start_chat(&store).await;
+    let (_chat, address) = start_chat(chat_config(store.shared.address, "chat-1")).await;
     let mut route = RouteClient::open(address).await.unwrap();
     let receipts = |id, state: State, messages: std::ops::Range<u8>| Receipts {
         id,
@@ -157,7 +143,7 @@ async fn receipts_are_merged_and_answered_when_they_are_durable() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_items_are_refused_one_by_one() {
     let store = FakeStore::start().await;
-    let (_chat, address) = start_chat(&store).await;
+    let (_chat, address) = start_chat(chat_config(store.shared.address, "chat-1")).await;
     let mut route = RouteClient::open(address).await.unwrap();
     let mut short_id = send(1, "alice", "bob", 1);
     short_id.message_id.truncate(15);
@@ -189,7 +175,7 @@ async fn no_message_is_lost_or_reordered_when_the_store_is_killed() {
     const SENDERS: usize = 6;
     const COUNT: u64 = 300;
     let mut store = FakeStore::start().await;
-    let (chat, address) = start_chat(&store).await;
+    let (chat, address) = start_chat(chat_config(store.shared.address, "chat-1")).await;
     let senders: Vec<_> = (0..SENDERS)
         .map(|n| {
             tokio::spawn(send_in_order(address, format!("sender-{n}"), "bob".into(), COUNT, 8 + n))
@@ -222,7 +208,7 @@ async fn no_message_is_lost_or_reordered_when_the_store_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_gateway_delays_no_answers_and_gets_pushes_after_its_restart() {
     let store = FakeStore::start().await;
-    let (_chat, address) = start_chat(&store).await;
+    let (_chat, address) = start_chat(chat_config(store.shared.address, "chat-1")).await;
     let mut gateway = SimulatedGateway::start().await;
     register_gateway(&store, &gateway, "bob");
     let mut route = RouteClient::open(address).await.unwrap();
@@ -251,7 +237,7 @@ async fn a_stopped_gateway_delays_no_answers_and_gets_pushes_after_its_restart()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shutdown_answers_requests_in_flight() {
     let store = FakeStore::start().await;
-    let (chat, address) = start_chat(&store).await;
+    let (chat, address) = start_chat(chat_config(store.shared.address, "chat-1")).await;
     let mut route = RouteClient::open(address).await.unwrap();
     for n in 0..20 {
         route.send(request_with_sends(vec![send(n, "alice", "bob", n)])).await;
@@ -272,7 +258,7 @@ async fn a_shutdown_answers_requests_in_flight() {
 async fn a_cell_that_hangs_uses_up_only_its_own_concurrency_limit() {
     let store = FakeStore::start().await;
     store.shared.cells.add_with_far_hanging();
-    let (chat, address) = start_chat(&store).await;
+    let (chat, address) = start_chat(chat_config(store.shared.address, "chat-1")).await;
     let mut stuck = RouteClient::open(address).await.unwrap();
     let far = user_in(FAR_SHARD, 0);
     for request in 0..12 {

@@ -1,56 +1,21 @@
 //! Tests the chat process with a store, also while the store restarts.
 
-use std::{net::SocketAddr, path::Path};
-
 use bytes::Bytes;
 use switchboard_api::v1::{
     FetchRequest, ItemStatus, Message, RouteRequest, claim_request, register_request::Kind,
 };
-use switchboard_chat::ChatConfig;
+use switchboard_harness::free_address;
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 use switchboard_store::StoreConfig;
 
 use crate::gateway::{RouteClient, SimulatedGateway, device, item_from_user, send, send_in_order};
-
-const ANY: &str = "127.0.0.1:0";
-
-async fn start_store(
-    data: &Path,
-    listen: SocketAddr,
-) -> (switchboard_store::StoreServer, SocketAddr) {
-    let config = StoreConfig {
-        data: data.to_owned(),
-        single: true,
-        shards: 4,
-        segment_bytes: 4 << 20,
-        listen,
-        http: ANY.parse().unwrap(),
-        ..StoreConfig::default()
-    };
-    let store = switchboard_store::start(config).await.unwrap();
-    let grpc = store.addresses().iter().find(|(name, _)| *name == "store-grpc").unwrap().1;
-    (store, grpc)
-}
-
-async fn start_chat(store: SocketAddr) -> (switchboard_chat::ChatServer, SocketAddr) {
-    let config = ChatConfig {
-        store: vec![store.to_string()],
-        name: Some("chat-1".into()),
-        listen: ANY.parse().unwrap(),
-        http: ANY.parse().unwrap(),
-        ..ChatConfig::default()
-    };
-    let chat = switchboard_chat::start(config).await.unwrap();
-    chat.ready().await;
-    let address = chat.addresses()[0].1;
-    (chat, address)
-}
+use crate::in_process::{chat_config, single_store_config, start_chat, start_store};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_is_pushed_to_the_gateway_of_its_recipient() {
     let data = tempfile::tempdir().unwrap();
-    let (store, store_address) = start_store(data.path(), ANY.parse().unwrap()).await;
-    let (chat, chat_address) = start_chat(store_address).await;
+    let (store, store_address) = start_store(single_store_config(data.path(), 4)).await;
+    let (chat, chat_address) = start_chat(chat_config(store_address, "chat-1")).await;
     let client = Client::connect(&[store_address.to_string()], ClientOptions::default()).unwrap();
     let mut gateway = SimulatedGateway::start().await;
     let address = gateway.address.to_string();
@@ -106,9 +71,9 @@ async fn no_message_is_lost_or_reordered_while_the_store_restarts() {
     const SENDERS: usize = 4;
     const COUNT: u64 = 400;
     let data = tempfile::tempdir().unwrap();
-    let (mut running, address) =
-        start_store(data.path(), switchboard_harness::free_address()).await;
-    let (chat, chat_address) = start_chat(address).await;
+    let config = StoreConfig { listen: free_address(), ..single_store_config(data.path(), 4) };
+    let (mut running, address) = start_store(config.clone()).await;
+    let (chat, chat_address) = start_chat(chat_config(address, "chat-1")).await;
     let client = Client::connect(&[address.to_string()], ClientOptions::default()).unwrap();
     let senders: Vec<_> = (0..SENDERS)
         .map(|n| {
@@ -121,7 +86,7 @@ async fn no_message_is_lost_or_reordered_while_the_store_restarts() {
         // Restarts the store while messages are in flight.
         while fetch_mailbox(&client, "user-0").await.len() < restart * 100 {}
         running.shutdown().await;
-        (running, _) = start_store(data.path(), address).await;
+        (running, _) = start_store(config.clone()).await;
     }
     for sender in senders {
         sender.await.unwrap();

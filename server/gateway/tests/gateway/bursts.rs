@@ -8,13 +8,10 @@ use switchboard_api::{
     },
     frame,
 };
-use tokio::{io::AsyncWriteExt as _, net::TcpStream};
+use tokio::io::AsyncWriteExt as _;
 
-use crate::support::{
-    TestCluster,
-    raw_device::{RawDevice, hello},
-    start_gateway_named,
-};
+use crate::in_process::{TestCluster, start_gateway_named};
+use crate::support::raw_device::{RawDevice, hello};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logins_beyond_the_budget_wait_and_are_not_refused() {
@@ -59,8 +56,7 @@ async fn a_login_that_has_waited_replaces_an_older_one_but_no_newer_one() {
     let cluster = TestCluster::start_with_store(|config| config.logins_per_second = 500).await;
     let other = start_gateway_named(cluster.store_address, "gateway-2").await;
     let log_in_elsewhere = async |user| {
-        let stream = TcpStream::connect(other.listener_address("gateway-tcp")).await.unwrap();
-        let mut device = RawDevice::from_stream(stream);
+        let mut device = RawDevice::connect_to(&other).await;
         device.log_in(user).await;
         device
     };

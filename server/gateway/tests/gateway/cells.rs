@@ -7,25 +7,22 @@ use switchboard_api::{
     },
     v1::{DevicesRequest, enqueue_request},
 };
-use tokio::net::TcpStream;
+use switchboard_harness::with_timeout;
 
 use crate::{
     fake_store::{
         FakeStore,
         cells::{FAR_SHARD, HOME_SHARD, THIRD_SHARD, user_in},
     },
-    support::{
-        TestDevice, TestGateway,
-        raw_device::{RawDevice, hello},
-        start_chat, start_gateway_named, with_timeout,
-    },
+    in_process::{TestGateway, start_chat_named, start_gateway_named},
+    support::raw_device::{RawDevice, hello},
+    test_device::TestDevice,
 };
 
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
 async fn say_hello(gateway: &TestGateway, user: &str) -> RawDevice {
-    let stream = TcpStream::connect(gateway.listener_address("gateway-tcp")).await.unwrap();
-    let mut device = RawDevice::from_stream(stream);
+    let mut device = RawDevice::connect_to(gateway).await;
     device
         .write_frame(client_frame::Frame::Hello(Hello { parks_sends: true, ..hello(user) }))
         .await;
@@ -51,7 +48,7 @@ async fn a_cell_that_hangs_and_is_then_lost_holds_up_no_other_traffic() {
     let store = FakeStore::start().await;
     let cells = &store.shared.cells;
     cells.add_with_far_hanging();
-    let chat = start_chat(store.shared.address, "chat").await;
+    let chat = start_chat_named(store.shared.address, "chat").await;
     let gateway = start_gateway_named(store.shared.address, "gateway").await;
     let far = user_in(FAR_SHARD, 0);
     // As many batches of claims as may be in flight.
@@ -112,7 +109,7 @@ async fn a_cell_that_hangs_and_is_then_lost_holds_up_no_other_traffic() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pushed_and_unpushed_messages_arrive_after_the_gateway_has_got_another_id() {
     let store = FakeStore::with_lease(6_000).await;
-    let chat = start_chat(store.shared.address, "chat").await;
+    let chat = start_chat_named(store.shared.address, "chat").await;
     let gateway = start_gateway_named(store.shared.address, "gateway").await;
     let mut bob = TestDevice::start("bob", vec![gateway.tcp_address()]);
     bob.wait_until_online().await;

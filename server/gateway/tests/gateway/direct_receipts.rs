@@ -12,14 +12,13 @@ use switchboard_api::{
     v1::{DeviceRef, stat_request},
 };
 use switchboard_device::new_message_id;
+use switchboard_harness::with_timeout;
 use switchboard_sdk::{Client, ClientOptions};
-use tokio::{net::TcpStream, time::sleep};
+use tokio::time::sleep;
 
-use crate::support::{
-    TestCluster, TestDevice, TestGateway,
-    raw_device::{RawDevice, hello},
-    start_gateway_named, with_timeout,
-};
+use crate::in_process::{TestCluster, TestGateway, start_gateway_named};
+use crate::support::raw_device::{RawDevice, hello};
+use crate::test_device::TestDevice;
 
 /// A sender whose message the recipient has acknowledged.
 struct Exchange {
@@ -30,8 +29,7 @@ struct Exchange {
 }
 
 async fn log_in(gateway: &TestGateway, user: &str, accepts_direct_receipts: bool) -> RawDevice {
-    let stream = TcpStream::connect(gateway.listener_address("gateway-tcp")).await.unwrap();
-    let mut device = RawDevice::from_stream(stream);
+    let mut device = RawDevice::connect_to(gateway).await;
     let hello = Hello { accepts_direct_receipts, ..hello(user) };
     device.write_frame(client_frame::Frame::Hello(hello)).await;
     device

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use crate::support::{TestCluster, TestDevice, start_gateway_named, with_timeout};
+use crate::in_process::{TestCluster, start_gateway_named};
+use crate::test_device::TestDevice;
 use switchboard_api::v1::{DrainRequest, DrainResponse, drain_service_client::DrainServiceClient};
+use switchboard_harness::with_timeout;
 use tonic::{Code, Streaming};
 
 async fn drain(cluster: &TestCluster, rate_per_s: u32) -> Streaming<DrainResponse> {

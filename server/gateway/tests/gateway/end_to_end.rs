@@ -8,14 +8,13 @@ use std::{
     },
 };
 
-use crate::support::{
-    TestCluster, TestDevice,
-    login_tokens::{token, write_secret_file},
-    outgoing, with_timeout,
-};
+use crate::in_process::{TestCluster, gateway_config, start_gateway};
+use crate::support::login_tokens::{token, write_secret_file};
+use crate::test_device::{TestDevice, outgoing};
 use switchboard_device::{
     Code, Device, DeviceOptions, Event, Offline, ReceiptState, new_message_id,
 };
+use switchboard_harness::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_is_delivered_and_its_receipts_return() {
@@ -102,11 +101,7 @@ async fn the_backlog_is_delivered_first_and_in_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_connection_replaces_the_old_one() {
     let cluster = TestCluster::start().await;
-    let other = crate::support::start_gateway(crate::support::gateway_config(
-        cluster.store_address,
-        "gateway-2",
-    ))
-    .await;
+    let other = start_gateway(gateway_config(cluster.store_address, "gateway-2")).await;
     let mut first = TestDevice::start("bob", vec![cluster.gateway.tcp_address()]);
     let (first_epoch, _) = first.wait_until_online().await;
     for gateway in [&other, &cluster.gateway, &cluster.gateway] {

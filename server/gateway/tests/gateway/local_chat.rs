@@ -5,25 +5,23 @@ use std::net::TcpListener;
 use switchboard_chat::ChatConfig;
 use switchboard_device::Event;
 use switchboard_gateway::GatewayConfig;
+use switchboard_harness::{ANY_PORT, with_timeout};
 use switchboard_transport::InProcessNetwork;
 
-use crate::support::{
-    TestDevice, TestGateway, address_of, free_loopback_address, gateway_config, start_store_with,
-    with_timeout,
-};
+use crate::in_process::{TestGateway, gateway_config, start_ready_store};
+use crate::test_device::TestDevice;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_and_receipts_pass_although_neither_server_answers_at_its_address() {
     let data = tempfile::tempdir().unwrap();
-    let store = start_store_with(data.path(), free_loopback_address(), |_| {}).await;
-    let store_address = address_of(store.addresses(), "store-grpc");
-    let silent = [(); 2].map(|()| TcpListener::bind(free_loopback_address()).unwrap());
+    let (store, store_address) = start_ready_store(data.path(), |_| {}).await;
+    let silent = [(); 2].map(|()| TcpListener::bind(ANY_PORT).unwrap());
     let advertise = |index: usize| Some(silent[index].local_addr().unwrap().to_string());
     let local = InProcessNetwork::default();
     let config = ChatConfig {
         store: vec![store_address.to_string()],
-        listen: free_loopback_address(),
-        http: free_loopback_address(),
+        listen: ANY_PORT,
+        http: ANY_PORT,
         advertise: advertise(0),
         ..ChatConfig::default()
     };

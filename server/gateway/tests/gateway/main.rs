@@ -10,6 +10,8 @@ mod drain;
 mod end_to_end;
 #[path = "../../../../client/sdk/tests/sdk/fake_store/mod.rs"]
 mod fake_store;
+#[path = "../../../../fuzz/harness/shared/in_process.rs"]
+mod in_process;
 mod local_chat;
 mod misbehaving_devices;
 mod multi_device;
@@ -18,4 +20,6 @@ mod refused_tokens;
 mod signals;
 mod stale_sessions;
 mod support;
+#[path = "../../../../fuzz/harness/shared/test_device.rs"]
+mod test_device;
 mod transports;

@@ -3,15 +3,15 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::support::{
-    TEST_TIMEOUT, TestCluster, TestDevice, certificates::Certificates, raw_device::RawDevice,
-    with_timeout,
-};
+use crate::in_process::{TestCluster, gateway_config, start_gateway};
+use crate::support::{certificates::Certificates, raw_device::RawDevice};
+use crate::test_device::TestDevice;
 use bytes::Bytes;
 use switchboard_api::device::v1::{
     Ack, ClientFrame, Send, client_frame, error::Code, server_frame::Frame,
 };
 use switchboard_device::{Connection, Trust};
+use switchboard_harness::{TIMEOUT, with_timeout};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
     net::{TcpListener, TcpStream},
@@ -81,7 +81,7 @@ async fn a_device_that_reads_too_slowly_is_disconnected() {
     let mut byte = [0];
     let mut read = 0_u64;
     loop {
-        assert!(started.elapsed() < TEST_TIMEOUT, "the device was not disconnected");
+        assert!(started.elapsed() < TIMEOUT, "the device was not disconnected");
         tokio::time::sleep(Duration::from_millis(50)).await;
         pair.exchange_messages().await;
         match with_timeout("a byte or the end", slow.stream.read(&mut byte)).await {
@@ -131,16 +131,14 @@ async fn connections_from_one_address_are_limited() {
     const LIMIT: u32 = 200;
     let cluster = TestCluster::start().await;
     let mut pair = DevicePair::connect(&cluster).await;
-    let mut config = crate::support::gateway_config(cluster.store_address, "gateway-2");
+    let mut config = gateway_config(cluster.store_address, "gateway-2");
     config.connections_per_address_max = LIMIT;
     config.limit_loopback = true;
-    let second = crate::support::start_gateway(config).await;
-    let address = second.listener_address("gateway-tcp");
+    let second = start_gateway(config).await;
     let mut open = Vec::new();
     let mut refused = 0;
     for n in 0..2_000_u32 {
-        let mut raw =
-            RawDevice::from_stream(tokio::net::TcpStream::connect(address).await.unwrap());
+        let mut raw = RawDevice::connect_to(&second).await;
         if n < LIMIT {
             raw.log_in(&format!("many-{n}")).await;
             open.push(raw);
@@ -160,8 +158,7 @@ async fn connections_from_one_address_are_limited() {
     drop(open);
     with_timeout("a free place", async {
         loop {
-            let mut raw =
-                RawDevice::from_stream(tokio::net::TcpStream::connect(address).await.unwrap());
+            let mut raw = RawDevice::connect_to(&second).await;
             raw.write_frame(client_frame::Frame::Hello(crate::support::raw_device::hello("late")))
                 .await;
             if matches!(raw.next_frame().await, Some(Frame::Welcome(_))) {
@@ -191,7 +188,7 @@ async fn start_proxy(gateway: SocketAddr, header: String) -> SocketAddr {
 /// Logs in. Returns the connection, or the code of the refusal.
 async fn log_in(gateway: &str, trust: &Trust, user: &str) -> Result<Connection, Code> {
     let gateway = gateway.parse().unwrap();
-    let connecting = Connection::connect_with(&gateway, Some(trust), TEST_TIMEOUT);
+    let connecting = Connection::connect_with(&gateway, Some(trust), TIMEOUT);
     let mut connection = connecting.await.unwrap();
     let hello = client_frame::Frame::Hello(crate::support::raw_device::hello(user));
     connection.send(&ClientFrame { frame: Some(hello) }).await.unwrap();

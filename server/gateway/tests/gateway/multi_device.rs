@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::{TestCluster, TestDevice, outgoing, with_timeout};
+use crate::in_process::TestCluster;
+use crate::test_device::{TestDevice, outgoing};
 use switchboard_api::device::v1::error::Code;
 use switchboard_device::{Event, Incoming, ReceiptState, SendError, new_message_id};
+use switchboard_harness::with_timeout;
 
 fn start_device(user: &str, device: u16, cluster: &TestCluster) -> TestDevice {
     TestDevice::start_with(user, vec![cluster.gateway.tcp_address()], |options| {

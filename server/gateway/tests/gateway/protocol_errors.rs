@@ -1,12 +1,13 @@
 //! Invalid data from devices, over real sockets: each kind gets its error code, and other devices
 //! are not affected.
 
+use crate::in_process::{TestCluster, gateway_config, start_gateway_with};
 use crate::support::{
-    TestCluster, TestDevice,
     login_tokens::{now_s, sign, token, write_secret_file},
     raw_device::{RawDevice, hello},
-    retry_until_some, with_timeout,
+    retry_until_some,
 };
+use crate::test_device::TestDevice;
 use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
 use prost::Message as _;
@@ -17,6 +18,7 @@ use switchboard_api::{
     v1::{DeviceRef, ItemStatus},
 };
 use switchboard_gateway::{TokenError, TokenVerifier};
+use switchboard_harness::with_timeout;
 use switchboard_sdk::{Client, ClientOptions};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -236,16 +238,15 @@ async fn a_refused_token_gets_its_error_code() {
         "old" => Err(TokenError::Expired),
         _ => Err(TokenError::Invalid),
     });
-    let config = crate::support::gateway_config(cluster.store_address, "gateway-2");
-    let strict = crate::support::start_gateway_with(config, verifier).await;
+    let config = gateway_config(cluster.store_address, "gateway-2");
+    let strict = start_gateway_with(config, verifier).await;
     for (token, code) in [
         ("good", None),
         ("old", Some(Code::ExpiredToken)),
         ("", Some(Code::Unauthenticated)),
         ("guessed", Some(Code::Unauthenticated)),
     ] {
-        let stream = TcpStream::connect(strict.listener_address("gateway-tcp")).await.unwrap();
-        let mut raw = RawDevice::from_stream(stream);
+        let mut raw = RawDevice::connect_to(&strict).await;
         let hello = Hello { token: token.to_owned(), ..hello("alice") };
         raw.write_frame(client_frame::Frame::Hello(hello)).await;
         match code {

@@ -4,8 +4,8 @@ use serde_json::json;
 use switchboard_api::device::v1::{Hello, client_frame, error::Code};
 use switchboard_process::metrics;
 
+use crate::in_process::TestCluster;
 use crate::support::{
-    TestCluster,
     login_tokens::{now_s, sign, write_secret_file},
     raw_device::{RawDevice, hello},
 };

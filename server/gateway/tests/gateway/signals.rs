@@ -2,15 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{
-    TestCluster, TestDevice, TestGateway, raw_device::RawDevice, start_gateway_named, with_timeout,
-};
+use crate::in_process::{TestCluster, TestGateway, start_gateway_named};
+use crate::support::raw_device::RawDevice;
+use crate::test_device::TestDevice;
 use bytes::Bytes;
 use switchboard_api::{
     device::v1::{Send, SendSignal, client_frame, error::Code, server_frame::Frame},
     limits::{SIGNAL_BYTES_MAX, SIGNALS_BURST, SIGNALS_PER_SECOND},
 };
 use switchboard_device::{Device, DeviceOptions, Event, new_message_id};
+use switchboard_harness::with_timeout;
 use switchboard_messenger::{DatabaseKey, Messenger, MessengerEvent, Update};
 use tempfile::TempDir;
 use tokio::{sync::mpsc, time::sleep};

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use crate::support::{TestCluster, TestDevice, raw_device::RawDevice, with_timeout};
+use crate::in_process::TestCluster;
+use crate::support::raw_device::RawDevice;
+use crate::test_device::TestDevice;
 use switchboard_api::{
     device::v1::{error::Code, redirect::Reason, server_frame::Frame},
     v1::{
@@ -11,6 +13,7 @@ use switchboard_api::{
         deliver_request::Replaced, delivery_service_client::DeliveryServiceClient,
     },
 };
+use switchboard_harness::with_timeout;
 use switchboard_sdk::{Client, ClientOptions};
 use tokio::time::sleep;
 

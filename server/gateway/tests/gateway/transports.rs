@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use crate::bad_requests::{oversized_handshake, tls12_handshake};
-use crate::support::{
-    TestCluster, TestDevice, certificates::Certificates, gateway_config, retry_until_some,
-    with_timeout,
-};
+use crate::in_process::{TestCluster, gateway_config, start_gateway};
+use crate::support::{certificates::Certificates, retry_until_some};
+use crate::test_device::TestDevice;
 use bytes::BytesMut;
 use prost::Message as _;
 use switchboard_api::{
@@ -18,6 +17,7 @@ use switchboard_api::{
     frame,
 };
 use switchboard_device::{ConnectError, Connection, GatewayAddress};
+use switchboard_harness::with_timeout;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -245,7 +245,7 @@ async fn invalid_silent_and_replayed_tls_connections_are_closed() {
     // default timeout, because her login may take long on a slow machine.
     let mut config = gateway_config(cluster.store_address, "gateway-2");
     certificates.configure(&mut config);
-    let second = crate::support::start_gateway(config).await;
+    let second = start_gateway(config).await;
     let address = second.listener_address("gateway-tls");
     let (recorded, recorder) = start_recording_relay(address).await;
     let through = GatewayAddress::Tls(recorded);
@@ -324,7 +324,7 @@ async fn a_gateway_can_listen_on_quic_only() {
     let mut config = gateway_config(cluster.store_address, "gateway-2");
     certificates.configure(&mut config);
     (config.listen_tcp, config.listen_ws, config.listen_tls) = (None, None, None);
-    let second = crate::support::start_gateway(config).await;
+    let second = start_gateway(config).await;
     let (mut alice, _) = log_in(&second.secure_address("quic"), &certificates, "alice").await;
     check_gateway_answers(&mut alice).await;
     with_timeout("the shutdown", second.server.shutdown()).await;

@@ -5,6 +5,7 @@ use futures::future::join_all;
 use serde_json::json;
 use switchboard_api::rpc::{AnyMessage, WireCodec};
 use switchboard_api::v1::{self, ValueRef, ValueWrite, value_service_client::ValueServiceClient};
+use switchboard_harness::RespClient;
 use switchboard_process::budget::{BudgetShare, Charge, ClientAccount};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
@@ -15,7 +16,6 @@ use crate::{
     harness::{TestStore, address, assert_error, config, member_config, single},
     http_api::create_back_end,
     memory::Container,
-    resp_client::RespClient,
     retries::{retry_unavailable, wait_until},
     values::write_at,
 };

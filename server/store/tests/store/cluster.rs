@@ -21,6 +21,7 @@ use crate::{
 };
 
 /// The nodes of a cluster, by ascending id, and their data directories.
+#[derive(Default)]
 pub(crate) struct TestStores {
     pub(crate) dirs: Vec<TempDir>,
     pub(crate) stores: Vec<TestStore>,
@@ -29,19 +30,25 @@ pub(crate) struct TestStores {
 impl TestStores {
     /// Starts three nodes that do not belong to a cluster yet.
     pub(crate) async fn start_unjoined() -> Self {
-        Self::start_unjoined_with_formats([Formats::OF_THIS_BUILD; 3]).await
+        Self::start_unjoined_with(|config| config.formats = Formats::OF_THIS_BUILD).await
     }
 
-    /// Starts three nodes that read these formats and do not belong to a cluster yet.
-    async fn start_unjoined_with_formats(formats: [Formats; 3]) -> Self {
-        let mut nodes = Self { dirs: Vec::new(), stores: Vec::new() };
-        for (node_id, formats) in (1..).zip(formats) {
+    /// Starts three nodes that do not belong to a cluster yet. `change` adjusts each configuration.
+    async fn start_unjoined_with(change: impl Fn(&mut StoreConfig)) -> Self {
+        let mut nodes = Self::default();
+        for node_id in 1..=3 {
             let dir = tempfile::tempdir().unwrap();
-            let config = StoreConfig { formats, ..member_config(dir.path(), node_id) };
-            nodes.stores.push(start_configured(config).await.expect("the store starts"));
-            nodes.dirs.push(dir);
+            let mut config = member_config(dir.path(), node_id);
+            change(&mut config);
+            nodes.push(start_configured(config).await.expect("the store starts"), dir);
         }
         nodes
+    }
+
+    /// Takes a running node with the next id, and its data directory.
+    pub(crate) fn push(&mut self, store: TestStore, dir: TempDir) {
+        self.stores.push(store);
+        self.dirs.push(dir);
     }
 
     pub(crate) fn init_request(&self) -> v1::InitClusterRequest {
@@ -59,7 +66,9 @@ impl TestStores {
 
     /// Starts a cluster of three nodes that read these formats.
     pub(crate) async fn start_with_formats(formats: [Formats; 3]) -> Self {
-        Self::start_unjoined_with_formats(formats).await.form_cluster().await
+        let change =
+            |config: &mut StoreConfig| config.formats = formats[config.node_id as usize - 1];
+        Self::start_unjoined_with(change).await.form_cluster().await
     }
 
     /// Starts a cluster of three nodes whose leaders stay: the first balancing is over, and a pause
@@ -67,14 +76,11 @@ impl TestStores {
     pub(crate) async fn start_with_steady_leaders(formats: Formats) -> Self {
         /// The leader that the balancing gives to each shard.
         const BALANCED_LEADERS: [u64; 4] = [2, 3, 1, 2];
-        let mut nodes = Self { dirs: Vec::new(), stores: Vec::new() };
-        for node_id in 1..=3 {
-            let dir = tempfile::tempdir().unwrap();
-            let member = member_config(dir.path(), node_id);
-            let config = StoreConfig { formats, election_timeout_ms: 2_000, ..member };
-            nodes.stores.push(start_configured(config).await.expect("the store starts"));
-            nodes.dirs.push(dir);
-        }
+        let nodes = Self::start_unjoined_with(|config| {
+            config.formats = formats;
+            config.election_timeout_ms = 2_000;
+        })
+        .await;
         let mut nodes = nodes.form_cluster().await;
         for store in &mut nodes.stores {
             wait_until("the leaders are balanced", async || {

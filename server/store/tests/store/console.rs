@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 use switchboard_api::v1::{NodeInfo, register_request::Kind};
+use switchboard_harness::RespClient;
 
 use crate::{
     cluster::{TestStores, send},
     harness::{TestStore, address, config, device, member_config, start, start_configured},
     http_api::{ApiResponse, BackEnd, assert_valid, create_back_end, send_request},
-    resp_client::RespClient,
     retries::{wait_for, wait_until},
     shard_moves::start_with_spare_node,
     values::connect,

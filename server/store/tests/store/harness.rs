@@ -10,7 +10,7 @@ use switchboard_api::v1::{
     register_request::Kind, session_service_client::SessionServiceClient,
 };
 use switchboard_engine::{ManualClock, fs::Files};
-use switchboard_harness::free_address;
+use switchboard_harness::{ANY_PORT, RedisPort, address_of, free_address};
 use switchboard_store::{Environment, StoreConfig, StoreServer, StoreStartError};
 use tonic::{Code, Status, transport::Channel};
 use tonic_types::StatusExt as _;
@@ -39,14 +39,13 @@ const LONG_LEASE_MS: u64 = 3_600_000;
 pub(crate) fn config(data: &Path) -> StoreConfig {
     // The tests of this process together need more than the 256 open files that macOS starts with.
     switchboard_process::open_files::raise_limit();
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let mut config = StoreConfig {
         data: data.to_owned(),
         single: true,
         shards: 4,
         listen: free_address(),
-        http: any,
-        listen_resp: Some(any),
+        http: ANY_PORT,
+        listen_resp: Some(ANY_PORT),
         ..StoreConfig::default()
     };
     config.segment_bytes = SEGMENT_BYTES;
@@ -102,8 +101,13 @@ async fn connect(server: StoreServer) -> TestStore {
 
 /// Returns the address of the store's listener `name`.
 pub(crate) fn address(server: &StoreServer, name: &str) -> SocketAddr {
-    let address = server.addresses().iter().find(|(known, _)| *known == name);
-    address.expect("the store has this address").1
+    address_of(server.addresses(), name)
+}
+
+impl RedisPort for TestStore {
+    fn redis_address(&self) -> SocketAddr {
+        address(&self.server, "store-resp")
+    }
 }
 
 impl TestStore {

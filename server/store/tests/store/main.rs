@@ -25,7 +25,6 @@ mod probe;
 mod repeated_calls;
 mod resp;
 mod resp_atomic;
-mod resp_client;
 mod resp_keys;
 mod resp_limiters;
 mod resp_passwords;

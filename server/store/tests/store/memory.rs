@@ -3,13 +3,13 @@
 use std::{fs, path::Path};
 
 use switchboard_api::v1::{BeginSplitRequest, split_service_client::SplitServiceClient};
+use switchboard_harness::RespClient;
 use switchboard_store::{Environment, StoreConfig};
 use tempfile::TempDir;
 
 use crate::{
     cluster::TestStores,
     harness::{TestStore, config, member_config, start_in},
-    resp_client::RespClient,
     retries::{retry_unavailable, wait_until},
 };
 
@@ -130,13 +130,12 @@ async fn resident_memory_warns_while_a_split_fits_and_then_stops_values_from_gro
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_follow_the_smallest_one_also_while_it_is_down() {
     let containers = [1_000, 2_000, 10].map(Container::with_mib);
-    let mut nodes = TestStores { dirs: Vec::new(), stores: Vec::new() };
+    let mut nodes = TestStores::default();
     let mut configs = Vec::new();
     for (node_id, container) in (1..).zip(&containers) {
         let dir = tempfile::tempdir().unwrap();
         let config = member_config(dir.path(), node_id);
-        nodes.stores.push(container.start(config.clone()).await);
-        nodes.dirs.push(dir);
+        nodes.push(container.start(config.clone()).await, dir);
         configs.push(config);
     }
     let init = nodes.init_request();

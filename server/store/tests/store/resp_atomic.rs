@@ -3,8 +3,9 @@
 use futures::future::join_all;
 
 use switchboard_engine::{FORMAT_OLDEST, Formats};
+use switchboard_harness::RespClient;
 
-use crate::{cluster::TestStores, harness::start, resp_client::RespClient, resp_steps::start_with};
+use crate::{cluster::TestStores, harness::start, resp_steps::start_with};
 
 const UNLOCK: &str = "EVAL \"if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0\"";
 

@@ -2,11 +2,11 @@
 
 use switchboard_api::{limits::VALUE_BYTES_MAX, v1};
 use switchboard_engine::Formats;
+use switchboard_harness::RespClient;
 
 use crate::{
     cluster::TestStores,
     harness::start,
-    resp_client::RespClient,
     retries::{retry_unavailable, wait_until},
     values::connect,
 };

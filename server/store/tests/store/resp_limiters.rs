@@ -5,12 +5,12 @@ use switchboard_api::{
     limits::{RESPONSE_BYTES_MAX, VALUE_KEY_BYTES_MAX},
     v1::{self, ValueKind, ValueRef, ValueWrite},
 };
+use switchboard_harness::RespClient;
 use switchboard_store::StoreConfig;
 
 use crate::{
     cluster::TestStores,
     harness::{config, start_configured},
-    resp_client::RespClient,
     resp_steps::{BEFORE_STEPS, split, start_with},
     values::connect,
 };

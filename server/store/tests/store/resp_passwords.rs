@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use switchboard_harness::RespClient;
 use switchboard_store::StoreConfig;
 
-use crate::{
-    harness::config, resp_client::RespClient, resp_steps::start_with, retries::wait_until,
-};
+use crate::{harness::config, resp_steps::start_with, retries::wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_is_rotated_without_a_restart_and_guessing_takes_time() {

@@ -2,13 +2,13 @@
 
 use futures::future::join_all;
 use switchboard_api::v1::tell_clients_request::{News, Publication};
+use switchboard_harness::RespClient;
 use tokio::io::AsyncWriteExt;
 
 use crate::{
     cells,
     cluster::TestStores,
     harness::TestStore,
-    resp_client::RespClient,
     resp_steps::{BEFORE_STEPS, count_commits, start_with},
     retries::{wait_for, wait_until},
 };
@@ -26,7 +26,7 @@ pub(crate) async fn subscribe(store: &TestStore) -> RespClient {
 async fn read_messages(mut subscriber: RespClient, count: usize) -> Option<Vec<String>> {
     let mut messages = Vec::new();
     while messages.len() < count {
-        tokio::io::AsyncBufReadExt::fill_buf(&mut subscriber.0).await.ok()?.first()?;
+        tokio::io::AsyncBufReadExt::fill_buf(&mut subscriber.stream).await.ok()?.first()?;
         messages.push(subscriber.read().await);
     }
     Some(messages)
@@ -112,7 +112,7 @@ async fn without_an_executor_a_publication_neither_divides_nor_precedes_its_tran
     let mut reader = RespClient::connect(&store).await;
     let mut writer = RespClient::connect(&store).await;
     let commands = format!("MULTI\r\n{}EXEC\r\n", "PUBLISH news x\r\nINCR count\r\n".repeat(20));
-    writer.0.write_all(commands.as_bytes()).await.unwrap();
+    writer.stream.write_all(commands.as_bytes()).await.unwrap();
     assert_eq!(subscriber.read().await, "[message news x]");
     reader.expect("GET count => 20").await;
     store.server.shutdown().await;
@@ -135,7 +135,7 @@ async fn the_complete_commands_of_a_client_that_has_left_still_run() {
     // `DBSIZE` makes each script wait for the one before it.
     let commands =
         format!("{COUNT_AND_PUBLISH}\r\nDBSIZE\r\n").repeat(20) + "MULTI\r\nDEL count\r\n";
-    job.0.write_all(commands.as_bytes()).await.unwrap();
+    job.stream.write_all(commands.as_bytes()).await.unwrap();
     job.read().await;
     drop(job);
     for n in 1..=20 {

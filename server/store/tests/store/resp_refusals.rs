@@ -1,8 +1,9 @@
 //! The server shows what it has refused.
 
+use switchboard_harness::RespClient;
 use switchboard_store::offers_command;
 
-use crate::{resp_client::RespClient, resp_steps::start_with};
+use crate::resp_steps::start_with;
 
 async fn read_info(client: &mut RespClient, section: &str) -> Vec<String> {
     let text = client.call(&format!("INFO {section}")).await;

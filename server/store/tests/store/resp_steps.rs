@@ -8,6 +8,7 @@ use std::{
 use futures::future::join_all;
 use switchboard_api::v1::{self, ValueRef, ValueWrite};
 use switchboard_engine::{FORMAT_STEPS, Formats};
+use switchboard_harness::RespClient;
 use switchboard_sdk::Client;
 use switchboard_store::{RespOrder, StoreConfig};
 use tempfile::TempDir;
@@ -15,7 +16,6 @@ use tempfile::TempDir;
 use crate::{
     cluster::TestStores,
     harness::{TestStore, config, start_configured},
-    resp_client::RespClient,
     retries::wait_until,
     values::connect,
 };

@@ -1,9 +1,10 @@
 //! Publications and the events of keys.
 
 use switchboard_engine::Formats;
+use switchboard_harness::RespClient;
 use tokio::io::AsyncReadExt as _;
 
-use crate::{cluster::TestStores, harness::start, resp_client::RespClient, retries::wait_until};
+use crate::{cluster::TestStores, harness::start, retries::wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publications_and_removals_reach_the_subscribers_of_another_node() {
@@ -91,7 +92,7 @@ async fn a_subscriber_that_does_not_read_is_dropped_and_delays_nobody() {
     })
     .await;
     // The connection ends, whether or not the system still delivers what it had taken.
-    let _ = reader.0.read_to_end(&mut Vec::new()).await;
+    let _ = reader.stream.read_to_end(&mut Vec::new()).await;
     store.server.shutdown().await;
 }
 

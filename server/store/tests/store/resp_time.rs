@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use switchboard_engine::ManualClock;
+use switchboard_harness::RespClient;
 use switchboard_store::{Environment, StoreConfig};
 
 use crate::{
     cluster::TestStores,
     harness::{TestStore, config, member_config, start_at, start_in},
-    resp_client::RespClient,
     resp_steps::{BEFORE_STEPS, split},
     retries::wait_until,
     values::connect,
@@ -89,11 +89,10 @@ async fn the_times_of_quick_and_slow_steps_rise_through_a_flush_and_a_restart() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_times_of_steps_rise_through_elections_and_a_split_although_the_clocks_differ() {
-    let mut nodes = TestStores { dirs: Vec::new(), stores: Vec::new() };
+    let mut nodes = TestStores::default();
     for (node_id, clock_ms) in (1..).zip([NOW_MS + 200, NOW_MS, NOW_MS - 200]) {
         let dir = tempfile::tempdir().unwrap();
-        nodes.stores.push(start_stopped_at(clock_ms, member_config(dir.path(), node_id)).await);
-        nodes.dirs.push(dir);
+        nodes.push(start_stopped_at(clock_ms, member_config(dir.path(), node_id)).await, dir);
     }
     let mut nodes = nodes.form_cluster().await;
     let operator = connect(&nodes.stores[0]);

@@ -3,11 +3,9 @@
 use std::cell::Cell;
 
 use futures::future::join_all;
+use switchboard_harness::RespClient;
 
-use crate::{
-    resp_client::RespClient,
-    resp_steps::{count_commits, start_with},
-};
+use crate::resp_steps::{count_commits, start_with};
 
 const SLOW_READ: &str = "EVAL \"for i = 1, 400000 do end return redis.call('exists', KEYS[1])\" 1";
 

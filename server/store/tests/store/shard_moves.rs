@@ -43,8 +43,7 @@ async fn start_unjoined_node(
     let store =
         start_on(files, member_config(dir.path(), node_id)).await.expect("the store starts");
     let address = address(&store.server, "store-grpc").to_string();
-    nodes.stores.push(store);
-    nodes.dirs.push(dir);
+    nodes.push(store, dir);
     NodeInfo { node_id, address }
 }
 

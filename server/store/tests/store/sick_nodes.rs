@@ -12,6 +12,7 @@ use switchboard_api::v1::{
     value_service_client::ValueServiceClient,
 };
 use switchboard_engine::{Expiry, ValueKey, ValueOperation, WriteValue};
+use switchboard_harness::RespClient;
 use switchboard_raft::Node;
 use switchboard_store::StoreConfig;
 use tokio::io::AsyncReadExt as _;
@@ -22,7 +23,6 @@ use crate::{
     disk_failures::GatedFiles,
     harness::{TestStore, address, config, member_config, start_configured, start_on},
     http_api::create_back_end,
-    resp_client::RespClient,
     retries::{DEADLINE, retry_unavailable, wait_for, wait_until},
 };
 
@@ -37,7 +37,7 @@ struct SickCluster {
 
 impl SickCluster {
     async fn start() -> Self {
-        let nodes = TestStores { dirs: Vec::new(), stores: Vec::new() };
+        let nodes = TestStores::default();
         let mut cluster = Self { nodes, disks: Vec::new(), relays: Vec::new() };
         let mut peers = Vec::new();
         for node_id in 1..=3 {
@@ -47,8 +47,7 @@ impl SickCluster {
                 start_on(Arc::new(disk.clone()), member_config(dir.path(), node_id)).await.unwrap();
             let relay = NodeRelay::start(address(&store.server, "store-grpc")).await;
             peers.push(v1::NodeInfo { node_id, address: relay.address.to_string() });
-            cluster.nodes.dirs.push(dir);
-            cluster.nodes.stores.push(store);
+            cluster.nodes.push(store, dir);
             cluster.disks.push(disk);
             cluster.relays.push(relay);
         }
@@ -100,7 +99,7 @@ impl SickCluster {
 
 async fn wait_until_closed(mut client: RespClient) {
     let mut rest = Vec::new();
-    drop(tokio::time::timeout(DEADLINE, client.0.read_to_end(&mut rest)).await.unwrap());
+    drop(tokio::time::timeout(DEADLINE, client.stream.read_to_end(&mut rest)).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]

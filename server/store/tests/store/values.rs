@@ -12,13 +12,13 @@ use switchboard_api::{
     },
 };
 use switchboard_engine::ManualClock;
+use switchboard_harness::RespClient;
 use switchboard_sdk::{Client, ClientOptions};
 
 use crate::{
     cluster::TestStores,
     harness::{TestStore, address, single, start, start_at},
     http_api::{assert_valid, create_back_end},
-    resp_client::RespClient,
     resp_steps::start_with,
     retries::{DEADLINE, expect_refusal, retry_unavailable, wait_for},
 };

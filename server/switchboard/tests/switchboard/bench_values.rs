@@ -1,6 +1,7 @@
 //! `switchboard bench values`
 
-use crate::dev::parse_json;
+use switchboard_harness::parse_json;
+
 use crate::support::{command, text};
 use crate::value_import::RedisServer;
 

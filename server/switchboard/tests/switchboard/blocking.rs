@@ -3,6 +3,7 @@
 use switchboard_api::v1::{AccessEntry, ListReportsRequest, Report, change_access_request::Item};
 use switchboard_core::runtime::Call;
 use switchboard_device::{Offline, Outgoing, new_message_id};
+use switchboard_harness::parse_json;
 use switchboard_messenger::{
     AccessChange, AccessPolicy, DatabaseKey, DeviceOptions, MESSAGE_BYTES_MAX, MessageBody,
     MessageDetails, MessageKey, MessageState, Messenger, MessengerEvent as Event, Update,
@@ -13,7 +14,6 @@ use tokio::{
     time::{Duration, timeout},
 };
 
-use crate::dev::parse_json;
 use crate::encrypted_devices::LinkedDevices;
 use crate::support::{run, run_successfully, start_process, text};
 

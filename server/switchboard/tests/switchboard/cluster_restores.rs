@@ -6,20 +6,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use serde_json::Value;
-use switchboard_harness::{TestProcess, free_addresses, wait_until};
+use switchboard_harness::{TestProcess, free_addresses, parse_json, wait_until};
 
-use crate::dev::parse_json;
-use crate::last_copies::{operate, read_files, salvage};
+use crate::last_copies::{read_files, salvage};
 use crate::released::released_folder;
-use crate::support::{command, run_successfully, spawn, start_server, text};
+use crate::support::{
+    command, operator_at, run_successfully, server_binary, spawn, start_single_store, text,
+};
 
 const KEYS: [&str; 8] = ["ann", "bob", "carol", "dave", "eve", "frank", "grace", "heidi"];
 
 /// Repeats a command until it succeeds, and returns its output.
 fn ask(node: &TestProcess, line: &str) -> String {
-    let mut last = None;
-    wait_until(line, || last.insert(operate(node, line)).status.success());
-    text(&last.unwrap().stdout)
+    text(&operator_at(node).retry(line).stdout)
 }
 
 fn ask_json(node: &TestProcess, line: &str) -> Value {
@@ -32,9 +31,7 @@ fn list_field(list: &Value, field: &str) -> Vec<Value> {
 
 /// Backs up a node in the zone `a` that has [`KEYS`].
 fn make_backup(dir: &Path, shards: u32) -> PathBuf {
-    let data = format!("--data={}", dir.join("original").display());
-    let flags = ["--single", "--shards", &shards.to_string(), &data];
-    let mut node = start_server("store", &flags, &["--listen", "--http"]);
+    let mut node = start_single_store(&dir.join("original"), &["--shards", &shards.to_string()]);
     node.wait_ready().unwrap();
     ask(&node, &format!("node add 1 {} --zone a", node.arg("--listen")));
     for key in KEYS {
@@ -119,8 +116,7 @@ fn restored_nodes_start_as_a_whole_cluster_that_outlasts_a_zone() {
     // A restored node also starts a second time, and a restored cluster takes new members.
     nodes[0].respawn().unwrap();
     nodes[1].respawn().unwrap();
-    let data = format!("--data={}", dir.path().join("added").display());
-    let added = start_server("store", &["--node-id", "5", &data], &["--listen", "--http"]);
+    let added = server_binary("store").start_store(5, &dir.path().join("added"), &[]).unwrap();
     ask(&nodes[2], &format!("node add 5 {} --zone b", added.arg("--listen")));
     ask(&nodes[2], "node drain 3 --wait");
     ask(&added, "shard compare");
@@ -234,8 +230,7 @@ fn the_backups_of_every_release_restore_onto_one_node_and_as_a_cluster() {
         let data = cluster.out.join("single");
         assert!(restore(&file, &format!("--data {}", data.display())).status.success());
         assert_has_contents(&file, std::slice::from_ref(&data));
-        let flags = ["--single", "--data", data.to_str().unwrap()];
-        let node = start_server("store", &flags, &["--listen", "--http"]);
+        let node = start_single_store(&data, &[]);
         assert_serves_in_format(&node, format);
         drop(node);
         fs::remove_dir_all(&cluster.out).unwrap();

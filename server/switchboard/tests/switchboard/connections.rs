@@ -6,10 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use switchboard_api::v1::{GetValuesRequest, ValueRef, value_service_client::ValueServiceClient};
-use switchboard_harness::{TestBinary, TestProcess, dev_args, http_get, wait_until};
+use switchboard_harness::{TestBinary, TestProcess, ask_redis, dev_args, http_get, wait_until};
 
-use crate::events::{ask_redis, single_store_args, start_ready, store_flag};
-use crate::support::{binary, run, run_successfully, text};
+use crate::support::{
+    binary, run, run_successfully, single_store_args, start_ready, store_flag, text,
+};
 
 fn limit_files(files: usize) -> TestBinary {
     binary().with_wrapper(["sh", "-c", &format!("ulimit -n {files} && exec \"$@\""), "sh"])

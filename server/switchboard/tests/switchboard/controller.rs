@@ -1,18 +1,16 @@
 //! The controller keeps the replicas where they belong, with real processes of which some die for good.
 
 use std::collections::BTreeMap;
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
-use switchboard_harness::{TestProcess, wait_until};
+use switchboard_harness::{Operator, TestProcess, ask_redis, parse_json, wait_until};
 use tempfile::TempDir;
 
-use crate::dev::parse_json;
-use crate::events::ask_redis;
 use crate::support::{
-    command, run, server_binary, start_cluster_with_settings, text, write_store_config,
+    command, operator_at, run, server_binary, start_cluster_with_settings, text, write_store_config,
 };
 
 const KEYS: [&str; 4] = ["ann", "bob", "carol", "dave"];
@@ -71,20 +69,14 @@ impl MortalCluster {
         self.nodes.insert(id, node);
     }
 
-    fn args(&self, line: &str) -> Vec<String> {
-        let first = self.nodes.values().next().unwrap().arg("--listen");
-        line.split_whitespace().chain(["--store", &first]).map(str::to_owned).collect()
+    /// Knows only the first running node.
+    fn operator(&self) -> Operator {
+        operator_at(self.nodes.values().next().unwrap())
     }
 
-    /// Repeats a command until it succeeds, because a busy node may seem to be down.
-    fn succeed(&self, line: &str) -> Output {
-        let mut last = None;
-        wait_until(line, || last.insert(run(self.args(line))).status.success());
-        last.unwrap()
-    }
-
+    /// Repeats a command until it succeeds, and returns its standard output.
     fn must(&self, line: &str) -> String {
-        text(&self.succeed(line).stdout)
+        text(&self.operator().retry(line).stdout)
     }
 
     fn list(&self, noun: &str) -> Vec<Value> {
@@ -92,12 +84,12 @@ impl MortalCluster {
     }
 
     fn wait_for_output(&self, line: &str, part: &str) {
-        wait_until(part, || text(&run(self.args(line)).stdout).contains(part));
+        wait_until(part, || text(&self.operator().run(line).stdout).contains(part));
     }
 
     fn expect_refusal(&self, line: &str, part: &str) {
         wait_until(part, || {
-            let output = run(self.args(line));
+            let output = self.operator().run(line);
             assert!(!output.status.success(), "{output:?}");
             text(&output.stderr).contains(part)
         });
@@ -119,7 +111,8 @@ impl MortalCluster {
     fn interrupt_at_first_move(&self, line: &str) {
         let before = self.placement();
         let start = || {
-            command(self.args(line)).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+            let mut command = command(self.operator().args(line));
+            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
         };
         let mut running = start();
         wait_until("a move has begun", || {
@@ -217,7 +210,7 @@ fn a_sound_shard_is_mended_beside_one_that_has_lost_two_disks() {
     cluster.add(5, "", "--lost-disk");
     let report = format!("node add 5 {} --lost-disk", cluster.nodes[&5].arg("--listen"));
     wait_until("the command names the lost shard", || {
-        text(&cluster.succeed(&report).stderr).contains("shard 1 from node 5: no majority")
+        text(&cluster.operator().retry(&report).stderr).contains("shard 1 from node 5: no majority")
     });
     wait_until("shard 0 has three copies", || cluster.placement()[0] == [1, 2, 3]);
 }

@@ -16,10 +16,9 @@ use switchboard_api::{
 };
 use switchboard_core::text_ids::parse_message_id;
 use switchboard_device::{Device, DeviceOptions};
-use switchboard_harness::wait_until;
+use switchboard_harness::{parse_json, wait_until};
 
 use crate::{
-    dev::parse_json,
     encrypted_devices::LinkedDevices,
     support::{run, run_successfully, start_process, text},
 };

@@ -8,45 +8,12 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use switchboard_harness::{TestProcess, dev_args, http_get, wait_until};
+use switchboard_harness::{dev_args, http_get, parse_json, wait_until};
 
 use crate::support::{
-    binary, command, run, run_successfully, spawn, start_process, text, write_conversations,
+    DevServer, binary, command, run, run_successfully, spawn, start_process, text,
+    write_conversations,
 };
-
-pub(crate) struct DevServer {
-    pub(crate) process: TestProcess,
-    addresses: BTreeMap<String, SocketAddr>,
-}
-
-impl DevServer {
-    pub(crate) fn start(data: &Path) -> DevServer {
-        DevServer::start_with(data, &[])
-    }
-
-    pub(crate) fn start_with(data: &Path, flags: &[&str]) -> DevServer {
-        let flags = flags.iter().map(|flag| (*flag).to_owned());
-        let mut process = start_process(dev_args(data).into_iter().chain(flags));
-        let addresses = process.wait_ready().unwrap();
-        DevServer { process, addresses }
-    }
-
-    pub(crate) fn address(&self, name: &str) -> String {
-        self.addresses[name].to_string()
-    }
-
-    /// The arguments of a `device` command of a user.
-    pub(crate) fn device_args(&self, user: &str, args: &[&str]) -> Vec<String> {
-        let gateway = self.address("gateway-tcp");
-        let mut all = vec!["device", "--as", user, "--gateway", &gateway];
-        all.extend(args);
-        all.into_iter().map(str::to_owned).collect()
-    }
-}
-
-pub(crate) fn parse_json(line: &str) -> serde_json::Value {
-    serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))
-}
 
 #[test]
 fn a_printed_command_quotes_a_data_directory_with_a_space() {

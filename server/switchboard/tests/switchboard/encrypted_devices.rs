@@ -1,9 +1,9 @@
 //! Devices with `--data`: they encrypt their messages and keep them.
 
-use switchboard_harness::Signal;
+use switchboard_harness::{Signal, parse_json};
 
-use crate::dev::{DevServer, call_api, parse_json};
-use crate::support::{run, run_successfully, start_process, text};
+use crate::dev::call_api;
+use crate::support::{DevServer, run, run_successfully, start_process, text};
 
 /// A server, and a directory for the databases of devices.
 pub(crate) struct LinkedDevices {

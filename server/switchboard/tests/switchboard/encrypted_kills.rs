@@ -14,9 +14,8 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use switchboard_harness::checker::body_hash;
-use switchboard_harness::{InboxMessage, TestProcess, check_inbox};
+use switchboard_harness::{InboxMessage, TestProcess, check_inbox, parse_json};
 
-use crate::dev::parse_json;
 use crate::support::{env_or, run_successfully, start_process, start_server};
 
 const DEVICES: [&str; 6] = ["alice", "alice/2", "alice/3", "bob", "bob/2", "bob/3"];

@@ -6,9 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchboard_harness::dev_args;
+use switchboard_harness::{dev_args, parse_json};
 
-use crate::dev::parse_json;
 use crate::support::{command, run_successfully, spawn};
 
 /// Compression does not shorten these texts, so only encryption can hide them.

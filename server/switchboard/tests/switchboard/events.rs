@@ -1,51 +1,19 @@
 //! The events of a cluster, the exit code of its status, and its backups.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::TcpStream;
 use std::os::unix::{fs::PermissionsExt as _, net::UnixDatagram};
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path};
 
 use serde_json::Value;
 use switchboard_api::v1::{
     ValueRef, ValueWrite, WriteValuesRequest, register_request::Kind,
     value_service_client::ValueServiceClient, value_write::Operation,
 };
-use switchboard_harness::{TestProcess, http_get, wait_until};
+use switchboard_harness::{TestProcess, ask_redis, http_get, parse_json, wait_until};
 use switchboard_sdk::{Client, ClientOptions, Load, Registration};
 
-use crate::dev::parse_json;
-use crate::support::{command, run, run_successfully, spawn, start_cluster, text};
-
-pub(crate) fn single_store_args(data: &Path) -> Vec<String> {
-    let flags = "store --single --listen 127.0.0.1:0 --http 127.0.0.1:0 --listen-resp 127.0.0.1:0";
-    let data = format!("--data={}", data.display());
-    flags.split(' ').map(str::to_owned).chain([data]).collect()
-}
-
-pub(crate) fn start_ready(command: Command) -> TestProcess {
-    let mut node = spawn(command);
-    node.wait_ready().unwrap();
-    node
-}
-
-/// Sends one command on a new connection, and returns all replies.
-pub(crate) fn ask_redis(node: &TestProcess, words: &[&str]) -> String {
-    try_redis(node, words).unwrap()
-}
-
-pub(crate) fn try_redis(node: &TestProcess, words: &[&str]) -> io::Result<String> {
-    let mut socket = TcpStream::connect(node.address("store-resp").unwrap())?;
-    let mut request = format!("*{}\r\n", words.len());
-    words.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
-    socket.write_all(format!("{request}QUIT\r\n").as_bytes())?;
-    let mut replies = String::new();
-    socket.read_to_string(&mut replies)?;
-    Ok(replies)
-}
-
-pub(crate) fn store_flag(node: &TestProcess) -> String {
-    format!("--store={}", node.address("store-grpc").unwrap())
-}
+use crate::support::{
+    command, run, run_successfully, single_store_args, start_cluster, start_ready, store_flag, text,
+};
 
 fn list_events(node: &TestProcess) -> Vec<Value> {
     let output = run(["cluster", "events", "--output=json", &store_flag(node)]);

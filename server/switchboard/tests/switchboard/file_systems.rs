@@ -6,10 +6,9 @@ use std::{
     process::Command,
 };
 
-use switchboard_harness::{TestProcess, wait_until};
+use switchboard_harness::{TestProcess, ask_redis, wait_until};
 
-use crate::events::{ask_redis, single_store_args, start_ready};
-use crate::support::{binary, command, write_store_config};
+use crate::support::{binary, command, single_store_args, start_ready, write_store_config};
 
 /// Replaces `pwrite64`. The macro `REFUSAL` gives the error of a write, or 0.
 const LIBRARY: &str = r#"

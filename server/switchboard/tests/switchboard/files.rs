@@ -6,13 +6,12 @@ use axum::{Router, http::StatusCode};
 use serde_json::json;
 use switchboard_api::files::CHUNK_BYTES;
 use switchboard_core::text_ids::format_hex;
-use switchboard_harness::wait_until;
+use switchboard_harness::{parse_json, wait_until};
 use switchboard_messenger::{
     ConversationError, DatabaseKey, DeviceOptions, FileError, FileOptions, Messenger,
 };
 
 use crate::{
-    dev::parse_json,
     encrypted_devices::LinkedDevices,
     support::{run, run_successfully, text},
 };

@@ -1,20 +1,11 @@
 //! Devices that know only the gateway of one cell find the cell of their user.
 
-use std::path::Path;
-
 use switchboard_harness::{TestProcess, wait_until};
 
-use crate::support::{run, start_process, start_server};
+use crate::support::{operator_at, start_gateway, start_process, start_single_store};
 
-fn start_store(data: &Path) -> TestProcess {
-    let args = ["--single", "--shards", "1", "--data", data.to_str().unwrap()];
-    start_server("store", &args, &["--listen", "--http"])
-}
-
-fn start_gateway(store: &TestProcess) -> TestProcess {
-    let args = ["--store", &store.arg("--listen"), "--with-chat", "--chat-port", "0"];
-    let addresses = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
-    let mut gateway = start_server("gateway", &args, &addresses);
+fn start_ready_gateway(store: &TestProcess) -> TestProcess {
+    let mut gateway = start_gateway(&store.arg("--listen"), &["--with-chat", "--chat-port", "0"]);
     gateway.wait_ready().unwrap();
     gateway
 }
@@ -22,14 +13,12 @@ fn start_gateway(store: &TestProcess) -> TestProcess {
 #[test]
 fn devices_follow_their_shard_and_are_served_away_while_its_gateway_is_down() {
     let dir = tempfile::tempdir().unwrap();
-    let stores = ["a", "b"].map(|name| start_store(&dir.path().join(name)));
-    let operate = |command: &str| {
-        let line = format!("cell {command} --store {}", stores[0].arg("--listen"));
-        wait_until(&line, || run(line.split(' ')).status.success());
-    };
+    let stores =
+        ["a", "b"].map(|name| start_single_store(&dir.path().join(name), &["--shards", "1"]));
+    let operate = |command: &str| operator_at(&stores[0]).retry(&format!("cell {command}"));
     operate("init --name a");
     operate(&format!("add --name b --cell-store {}", stores[1].arg("--listen")));
-    let [away, mut home] = stores.each_ref().map(start_gateway);
+    let [away, mut home] = stores.each_ref().map(start_ready_gateway);
     operate(&format!("set --name b --device-url ws://{}", home.arg("--listen-ws")));
     let start_chat = |user, partner| {
         start_process([

@@ -14,8 +14,7 @@ use switchboard_harness::{TIMEOUT, wait_until};
 use switchboard_sdk::{Client, ClientOptions, Error};
 use tokio::runtime::Runtime;
 
-use crate::dev::DevServer;
-use crate::support::{run, run_successfully, start_process, text};
+use crate::support::{DevServer, run, run_successfully, start_process, text};
 
 /// Calls `KeyService` for the devices of Bob.
 struct KeysOfBob {

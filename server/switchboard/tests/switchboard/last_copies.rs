@@ -7,30 +7,17 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use switchboard_engine::{Clock as _, SystemClock};
-use switchboard_harness::{Signal, TestProcess, http_get, wait_until};
+use switchboard_harness::{
+    Signal, TestProcess, ask_redis, http_get, parse_json, try_redis, wait_until,
+};
 
-use crate::dev::parse_json;
-use crate::events::{ask_redis, single_store_args, start_ready, try_redis};
-use crate::support::{binary, command, run, run_successfully, start_server, text};
-
-pub(crate) fn start_node(dir: &Path, id: usize) -> TestProcess {
-    let data = dir.join(format!("store-{id}"));
-    let args = ["--node-id", &id.to_string(), "--data", data.to_str().unwrap()];
-    start_server("store", &args, &["--listen", "--http", "--listen-resp"])
-}
-
-pub(crate) fn start_nodes(dir: &Path, shards: u32) -> [TestProcess; 3] {
-    let mut nodes = [1, 2, 3].map(|id| start_node(dir, id));
-    binary().init_cluster(&mut nodes, shards, &[]).unwrap();
-    nodes
-}
+use crate::support::{
+    command, operate, run, run_successfully, single_store_args, start_node, start_nodes,
+    start_ready, text,
+};
 
 pub(crate) fn data_of(node: &TestProcess) -> PathBuf {
     node.arg("--data").into()
-}
-
-pub(crate) fn operate(node: &TestProcess, line: &str) -> Output {
-    run(line.split(' ').chain(["--store", &node.arg("--listen")]))
 }
 
 fn give_lead_to(node: &TestProcess) {

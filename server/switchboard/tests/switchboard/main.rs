@@ -44,6 +44,8 @@ mod store_files;
 mod subscribers;
 mod support;
 mod terminal_chat;
+#[path = "../../../../fuzz/harness/shared/test_device.rs"]
+mod test_device;
 mod tls_provider;
 mod tls_proxy;
 mod top;

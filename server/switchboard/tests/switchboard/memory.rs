@@ -2,12 +2,10 @@
 
 #![cfg(target_os = "linux")]
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use switchboard_harness::{TIMEOUT, TestProcess, wait_until};
+use switchboard_harness::{BlockingRespClient, TIMEOUT, TestProcess, wait_until};
 
 use crate::support::{binary, server_binary, write_store_config};
 
@@ -42,8 +40,7 @@ fn read_metric(store: &TestProcess, name: &str) -> u64 {
 
 /// Sets the keys to values of `len` bytes. Repeats what fails, for example in an election.
 fn write_values(store: &TestProcess, keys: impl Iterator<Item = u64>, len: u64) {
-    let socket = TcpStream::connect(store.address("store-resp").unwrap()).unwrap();
-    let mut replies = BufReader::new(&socket).lines().map(Result::unwrap);
+    let mut redis = BlockingRespClient::connect(store);
     let value = "x".repeat(len as usize);
     let encode_mset = |keys: &[u64]| {
         let pairs = keys.iter().map(|key| format!("$8\r\n{key:08}\r\n${len}\r\n{value}\r\n"));
@@ -54,8 +51,8 @@ fn write_values(store: &TestProcess, keys: impl Iterator<Item = u64>, len: u64) 
     for keys in Vec::from_iter(keys).chunks((MIB / 4 / len) as usize) {
         let commands = Vec::from_iter(keys.chunks(keys_per_command).map(encode_mset));
         wait_until("the values are written", || {
-            (&socket).write_all(commands.concat().as_bytes()).unwrap();
-            replies.by_ref().take(commands.len()).filter(|it| it == "+OK").count() == commands.len()
+            redis.send(commands.concat());
+            redis.lines().take(commands.len()).filter(|it| it == "+OK").count() == commands.len()
         });
     }
 }
@@ -143,7 +140,7 @@ fn an_idle_node_gives_back_the_memory_that_it_has_freed() {
     store.wait_ready().unwrap();
     write_values(&store, 0..FILLED_BYTES / 3_900, 3_900);
     let filled = resident_bytes(&store);
-    let mut socket = TcpStream::connect(store.address("store-resp").unwrap()).unwrap();
-    socket.write_all(b"FLUSHALL\r\n").unwrap();
+    let mut redis = BlockingRespClient::connect(&store);
+    redis.send("FLUSHALL\r\n");
     wait_until("the memory is returned", || resident_bytes(&store) < filled - FILLED_BYTES / 2);
 }

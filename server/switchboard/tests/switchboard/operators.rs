@@ -9,15 +9,15 @@ use serde_json::Value;
 use switchboard_api::device::v1::error::Code;
 use switchboard_device::{Device, DeviceOptions, Event};
 use switchboard_harness::{
-    Signal, TIMEOUT, TestProcess, dev_args, free_address, store_addresses, wait_until,
+    Signal, TestProcess, dev_args, free_address, parse_json, store_addresses, wait_until,
 };
-use tokio::sync::mpsc;
 
-use crate::dev::{parse_json, read_api_response, request_api};
+use crate::dev::{read_api_response, request_api};
 use crate::support::{
-    binary, command, run, run_successfully, start_cluster, start_process, start_server,
-    start_stores, text, write_conversations,
+    binary, command, run, run_successfully, start_chat, start_cluster, start_gateway,
+    start_process, start_server, start_single_store, start_stores, text, write_conversations,
 };
+use crate::test_device::TestDevice;
 
 /// Runs a command that must fail, and returns its standard error.
 fn run_failing(args: &[&str]) -> String {
@@ -288,58 +288,42 @@ fn a_benchmark_with_a_key_fails_where_tokens_are_not_checked() {
     }
 }
 
-/// A device of alice, and its events.
-struct TestDevice {
-    device: Device,
-    events: mpsc::Receiver<Event>,
+/// Starts a device of alice that logs in with the current value of `token`.
+async fn log_in(number: u16, gateway: &TestProcess, token: &Arc<Mutex<String>>) -> TestDevice {
+    let address = gateway.arg("--listen-tcp").parse().unwrap();
+    let options = DeviceOptions::new("alice", number, vec![address]);
+    let token = token.clone();
+    let (device, events) = Device::start_with_tokens(options, move || {
+        let token = token.lock().unwrap().clone();
+        async move { Ok::<_, String>(token) }
+    });
+    let mut device = TestDevice { device, events, user: "alice".into() };
+    retry_until_online(&mut device).await;
+    device
 }
 
-impl TestDevice {
-    /// Starts a device that logs in with the current value of `token`.
-    async fn log_in(number: u16, gateway: &TestProcess, token: &Arc<Mutex<String>>) -> TestDevice {
-        let address = gateway.arg("--listen-tcp").parse().unwrap();
-        let options = DeviceOptions::new("alice", number, vec![address]);
-        let token = token.clone();
-        let (device, events) = Device::start_with_tokens(options, move || {
-            let token = token.lock().unwrap().clone();
-            async move { Ok::<_, String>(token) }
-        });
-        let mut device = TestDevice { device, events };
-        device.wait_until_online().await;
-        device
-    }
+/// Waits for a login, however many attempts fail before it.
+async fn retry_until_online(device: &mut TestDevice) {
+    while !matches!(device.next_event().await, Event::Online { .. }) {}
+}
 
-    /// Checks that the gateway disconnects the device, and refuses its token from then on.
-    async fn expect_revoked(&mut self) {
-        assert_eq!(self.wait_for_disconnect().await, Some(Code::Unauthenticated));
-        self.device.go_online();
-        loop {
-            match self.next_event().await {
-                Event::Online { .. } => panic!("the device is back with a revoked token"),
-                Event::Offline { code, fatal: true, .. } => {
-                    return assert_eq!(code, Some(Code::Unauthenticated));
-                }
-                _ => {}
-            }
+/// Checks that the gateway disconnects the device, and refuses its token from then on.
+async fn expect_revoked(device: &mut TestDevice) {
+    loop {
+        if let Event::Offline { code, .. } = device.next_event().await {
+            assert_eq!(code, Some(Code::Unauthenticated));
+            break;
         }
     }
-
-    async fn wait_until_online(&mut self) {
-        while !matches!(self.next_event().await, Event::Online { .. }) {}
-    }
-
-    /// Waits until the device is disconnected, and returns the error code from the gateway.
-    async fn wait_for_disconnect(&mut self) -> Option<Code> {
-        loop {
-            if let Event::Offline { code, .. } = self.next_event().await {
-                return code;
+    device.device.go_online();
+    loop {
+        match device.next_event().await {
+            Event::Online { .. } => panic!("the device is back with a revoked token"),
+            Event::Offline { code, fatal: true, .. } => {
+                return assert_eq!(code, Some(Code::Unauthenticated));
             }
+            _ => {}
         }
-    }
-
-    async fn next_event(&mut self) -> Event {
-        let event = tokio::time::timeout(TIMEOUT, self.events.recv()).await;
-        event.expect("an event in time").expect("the device runs")
     }
 }
 
@@ -381,19 +365,17 @@ async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
         let token = run_successfully(["token", "mint", "--user", "alice", "--key", &key]);
         token.trim().to_owned()
     };
-    let listen = ["--listen", "--http", "--listen-tcp", "--listen-ws"];
-    let start_gateway = |number| {
+    let start = |number| {
         let name = format!("gateway-{number}");
-        let args = ["--store", &all, "--name", &name, "--auth-keys", &public_key];
-        let mut gateway = start_server("gateway", &args, &listen);
+        let mut gateway = start_gateway(&all, &["--name", &name, "--auth-keys", &public_key]);
         gateway.wait_ready().unwrap();
         gateway
     };
-    let gateways: Vec<TestProcess> = (1..=3).map(start_gateway).collect();
+    let gateways: Vec<TestProcess> = (1..=3).map(start).collect();
     let token = Arc::new(Mutex::new(mint()));
     let mut devices = Vec::new();
     for (number, gateway) in (1..=5).zip(gateways.iter().cycle()) {
-        devices.push(TestDevice::log_in(number, gateway, &token).await);
+        devices.push(log_in(number, gateway, &token).await);
     }
     let revoke = ["user", "revoke", "alice", "--store", &all, "--output", "json"];
     let started = Instant::now();
@@ -401,12 +383,12 @@ async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
     assert_eq!(revoked["connections"], 5, "{revoked}");
     eprintln!("five connections closed after {:?}", started.elapsed());
     for device in &mut devices {
-        device.expect_revoked().await;
+        expect_revoked(device).await;
     }
     *token.lock().unwrap() = mint();
     for device in &mut devices {
         device.device.go_online();
-        device.wait_until_online().await;
+        retry_until_online(device).await;
     }
 
     // The gateways are paused. They continue only after the revocation is in the log, and the
@@ -426,7 +408,7 @@ async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
     gateways.iter().for_each(|gateway| gateway.signal(Signal::CONT).unwrap());
     let started = Instant::now();
     for device in &mut devices {
-        device.expect_revoked().await;
+        expect_revoked(device).await;
     }
     eprintln!("five connections closed {:?} after the death of the leader", started.elapsed());
 }
@@ -435,8 +417,7 @@ async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
 fn a_chat_process_warns_that_events_are_lost() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let fixed = ["--single", "--data", &path("data")];
-    let mut store = start_server("store", &fixed, &["--listen", "--http"]);
+    let mut store = start_single_store(&dir.path().join("data"), &[]);
     store.wait_ready().unwrap();
     // No process listens at this address.
     let webhook = free_address();
@@ -448,8 +429,7 @@ fn a_chat_process_warns_that_events_are_lost() {
     );
     std::fs::write(path("chat.toml"), settings).unwrap();
     let address = store.arg("--listen");
-    let fixed = ["--config", &path("chat.toml"), "--name", "chat-1", "--store", &address];
-    let mut chat = start_server("chat", &fixed, &["--listen", "--http"]);
+    let mut chat = start_chat(&address, &["--config", &path("chat.toml"), "--name", "chat-1"]);
     chat.wait_ready().unwrap();
     let created =
         run_successfully(["key", "create", "shop", "--store", &address, "--output", "json"]);

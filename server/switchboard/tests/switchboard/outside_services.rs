@@ -6,10 +6,10 @@ use std::sync::mpsc::{Receiver, channel};
 
 use axum::Router;
 use axum::http::{StatusCode, request::Parts};
-use switchboard_harness::{TIMEOUT, dev_args, http_get, wait_until};
+use switchboard_harness::{TIMEOUT, dev_args, http_get, parse_json, wait_until};
 
-use crate::dev::{DevServer, parse_json, read_api_response, request_api};
-use crate::support::{command, run, run_successfully, spawn, start_process, text};
+use crate::dev::{read_api_response, request_api};
+use crate::support::{DevServer, command, run, run_successfully, spawn, start_process, text};
 
 /// Starts a server that gives one answer to all requests. Returns its URL and the requests.
 pub(crate) fn serve(status: StatusCode, body: &'static str) -> (String, Receiver<(Parts, String)>) {

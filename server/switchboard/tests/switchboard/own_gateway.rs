@@ -14,7 +14,10 @@ use switchboard_sdk::{
 };
 use tokio::{net::TcpListener, sync::mpsc, time::timeout};
 
-use crate::{dev::DevServer, directory_process::DirectoryChild, support::run_successfully};
+use crate::{
+    directory_process::DirectoryChild,
+    support::{DevServer, run_successfully},
+};
 
 async fn in_time<T>(call: impl Future<Output = T>) -> T {
     timeout(TIMEOUT, call).await.expect("no result in time")

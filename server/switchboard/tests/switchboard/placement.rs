@@ -1,178 +1,141 @@
 //! Operator commands that add and remove nodes and move replicas. Commands that would reduce the
 //! number of copies are refused.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
 use std::path::Path;
 
 use serde_json::Value;
 use switchboard_api::shard_of;
-use switchboard_harness::{Signal, TestProcess, store_addresses, wait_until};
+use switchboard_harness::{
+    BlockingRespClient, ProcessCluster, Signal, TestProcess, store_addresses, wait_until,
+};
 
-use crate::support::{run, run_successfully, start_cluster, start_process, start_server, text};
+use crate::support::{
+    binary, operator_at, run, run_successfully, start_cluster, start_node, start_process,
+    start_single_store, text,
+};
 
 const SHARDS: u32 = 2;
 
-struct ChangingCluster {
-    stores: Vec<TestProcess>,
-    /// The value of `--store`.
-    addresses: String,
+fn start_three_nodes(dir: &Path) -> ProcessCluster {
+    ProcessCluster::new(binary(), start_cluster(dir, SHARDS))
 }
 
-impl ChangingCluster {
-    fn start(dir: &Path) -> ChangingCluster {
-        let stores = start_cluster(dir, SHARDS);
-        ChangingCluster { addresses: store_addresses(&stores), stores }
+/// Starts another store and adds it to the cluster. The operator does not learn its address.
+fn add_node(cluster: &mut ProcessCluster, dir: &Path, node: u64) {
+    cluster.stores.push(start_node(dir, node as usize));
+    let id = node.to_string();
+    let address = cluster.node_address(node);
+    for (zone, state) in [("rack-a", "added"), ("rack-b", "updated")] {
+        let changed = cluster.operator.json(&["node", "add", &id, &address, "--zone", zone]);
+        assert_eq!(changed["state"], state, "{changed}");
     }
+    cluster.stores.last_mut().expect("pushed").wait_ready().unwrap();
+}
 
-    /// Starts another store and adds it to the cluster.
-    fn add_node(&mut self, dir: &Path, node: u64) {
-        let data = dir.join(format!("store-{node}"));
-        let id = node.to_string();
-        let fixed = ["--node-id", &id, "--data", &data.display().to_string()];
-        let store = start_server("store", &fixed, &["--listen", "--http", "--listen-resp"]);
-        self.stores.push(store);
-        let address = self.node_address(node);
-        for (zone, state) in [("rack-a", "added"), ("rack-b", "updated")] {
-            let changed = self.run_json(&["node", "add", &id, &address, "--zone", zone]);
-            assert_eq!(changed["state"], state, "{changed}");
-        }
-        self.stores.last_mut().expect("pushed").wait_ready().unwrap();
-    }
+/// Waits until `shard list` shows these replicas. The list may lag behind a move.
+fn wait_for_replicas(cluster: &ProcessCluster, shard: usize, expected: [u64; 3]) {
+    wait_until("the shard list shows the replicas", || {
+        let mut replicas = list_replicas(cluster, shard);
+        replicas.sort_unstable();
+        replicas == expected
+    });
+}
 
-    fn node_address(&self, node: u64) -> String {
-        self.stores[node as usize - 1].arg("--listen")
-    }
-
-    /// Runs a command and returns its JSON.
-    fn run_json(&self, args: &[&str]) -> Value {
-        let out =
-            run_successfully([args, &["--store", &self.addresses, "--output", "json"]].concat());
-        serde_json::from_str(&out).unwrap_or_else(|error| panic!("{args:?}: {error}: {out}"))
-    }
-
-    /// Runs a command that prints one JSON object per line.
-    fn run_json_lines(&self, args: &[&str]) -> Vec<Value> {
-        let out =
-            run_successfully([args, &["--store", &self.addresses, "--output", "json"]].concat());
-        out.lines().map(|line| serde_json::from_str(line).expect("a JSON object")).collect()
-    }
-
-    /// Waits until `shard list` shows these replicas. The list may lag behind a move.
-    fn wait_for_replicas(&self, shard: usize, expected: [u64; 3]) {
-        wait_until("the shard list shows the replicas", || {
-            let mut replicas = self.replicas(shard);
-            replicas.sort_unstable();
-            replicas == expected
-        });
-    }
-
-    /// Runs a command that must fail with an error that contains all `parts`.
-    fn expect_refusal(&self, args: &[&str], parts: &[&str]) {
-        let output = run([args, &["--store", &self.addresses]].concat());
-        let errors = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{args:?}: {errors}");
-        for part in parts {
-            assert!(errors.contains(part), "{args:?}: `{part}` is missing: {errors}");
-        }
-    }
-
-    /// The nodes that have a replica of a shard.
-    fn replicas(&self, shard: usize) -> Vec<u64> {
-        let shards = self.run_json(&["shard", "list"]);
-        let replicas = shards[shard]["replicas"].as_array().expect("a list");
-        replicas.iter().map(|replica| replica["node_id"].as_u64().expect("an id")).collect()
-    }
+/// The nodes that have a replica of a shard.
+fn list_replicas(cluster: &ProcessCluster, shard: usize) -> Vec<u64> {
+    let shards = cluster.operator.json("shard list");
+    let replicas = shards[shard]["replicas"].as_array().expect("a list");
+    replicas.iter().map(|replica| replica["node_id"].as_u64().expect("an id")).collect()
 }
 
 #[test]
 fn a_cluster_grows_by_a_plan_and_shrinks_by_a_drain() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = ChangingCluster::start(dir.path());
-    let balanced = cluster.run_json(&["shard", "plan"]);
+    let mut cluster = start_three_nodes(dir.path());
+    let balanced = cluster.operator.json("shard plan");
     assert_eq!(balanced["moves"].as_array().map(Vec::len), Some(0));
-    cluster.expect_refusal(&["node", "drain", "2"], &["NOWHERE_TO_GO", "node add"]);
-    cluster.expect_refusal(&["node", "remove", "2"], &["HAS_REPLICAS", "node drain"]);
-    cluster.expect_refusal(&["shard", "move", "0", "--from", "1", "--to", "2"], &["HAS_REPLICA"]);
-    cluster.expect_refusal(&["shard", "abort", "0"], &["could not be undone"]);
+    cluster.operator.expect_refusal("node drain 2", &["NOWHERE_TO_GO", "node add"]);
+    cluster.operator.expect_refusal("node remove 2", &["HAS_REPLICAS", "node drain"]);
+    cluster.operator.expect_refusal("shard move 0 --from 1 --to 2", &["HAS_REPLICA"]);
+    cluster.operator.expect_refusal("shard abort 0", &["could not be undone"]);
 
-    cluster.add_node(dir.path(), 4);
+    add_node(&mut cluster, dir.path(), 4);
     let plan = dir.path().join("plan.json");
     let plan = plan.to_str().unwrap();
-    let planned = cluster.run_json(&["shard", "plan", "--output-file", plan]);
+    let planned = cluster.operator.json(&["shard", "plan", "--output-file", plan]);
     let moves = planned["moves"].as_array().map_or(0, Vec::len);
     assert!(moves > 0, "{planned}");
-    let events = cluster.run_json_lines(&["shard", "apply", plan]);
+    let events = cluster.operator.json_lines(&["shard", "apply", plan]);
     let end = events.last().expect("an end");
     assert_eq!((&end["event"], &end["done"]), (&"end".into(), &moves.into()), "{events:?}");
     assert_eq!(events.iter().filter(|event| event["event"] == "ended").count(), moves);
-    cluster.expect_refusal(&["shard", "apply", plan], &["PLACEMENT_MOVED_ON", "shard plan"]);
+    cluster
+        .operator
+        .expect_refusal(&["shard", "apply", plan], &["PLACEMENT_MOVED_ON", "shard plan"]);
 
     // Node 4 lacks a replica of at least one shard, so the backup also reads from other nodes.
     let file = dir.path().join("backup.sbb");
     let file = file.to_str().unwrap();
-    let lacks_replica = (0..SHARDS as usize).any(|shard| !cluster.replicas(shard).contains(&4));
+    let lacks_replica =
+        (0..SHARDS as usize).any(|shard| !list_replicas(&cluster, shard).contains(&4));
     assert!(lacks_replica, "every shard has a replica on node 4");
     run_successfully(["backup", "create", file, "--store", &cluster.node_address(4)]);
     let verified = run_successfully(["backup", "verify", file, "--output", "json"]);
     let verified: Value = serde_json::from_str(&verified).unwrap();
     assert_eq!(verified["groups"].as_array().map(Vec::len), Some(SHARDS as usize + 1));
 
-    let events = cluster.run_json_lines(&["node", "drain", "1", "--wait"]);
+    let events = cluster.operator.json_lines("node drain 1 --wait");
     assert_eq!(events.last().map(|end| &end["state"]), Some(&"empty".into()), "{events:?}");
     for shard in 0..SHARDS as usize {
-        cluster.wait_for_replicas(shard, [2, 3, 4]);
+        wait_for_replicas(&cluster, shard, [2, 3, 4]);
     }
     assert!(cluster.stores[1].metrics().contains("switchboard_store_applied_index{"));
     wait_until("replicas that have moved away have no metrics", || {
         !cluster.stores[0].metrics().contains("switchboard_store_applied_index{")
     });
-    cluster.run_json(&["node", "remove", "1"]);
+    cluster.operator.json("node remove 1");
     assert!(cluster.stores[0].terminate().unwrap().success(), "it stops cleanly");
-    cluster.addresses = store_addresses(&cluster.stores[1..]);
-    let nodes = cluster.run_json(&["node", "list"]);
+    cluster.operator.addresses = store_addresses(&cluster.stores[1..]);
+    let nodes = cluster.operator.json("node list");
     let ids: Vec<_> = nodes.as_array().unwrap().iter().map(|node| &node["node_id"]).collect();
     assert_eq!(ids, [2, 3, 4], "{nodes}");
     assert_eq!(nodes[2]["zone"], "rack-b");
-    cluster.expect_refusal(&["node", "remove", "9"], &["UNKNOWN_NODE"]);
+    cluster.operator.expect_refusal("node remove 9", &["UNKNOWN_NODE"]);
     // A shard whose leader was on the removed node may still be electing a new leader.
-    for check in [["cluster", "status"], ["shard", "compare"]] {
-        let args = [&check[..], &["--store", &cluster.addresses]].concat();
-        wait_until("the cluster is healthy", || run(&args).status.success());
-    }
+    cluster.operator.retry("cluster status");
+    cluster.operator.retry("shard compare");
 }
 
 #[test]
 fn shards_split_without_one_node_and_can_then_move_and_be_restored() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = ChangingCluster::start(dir.path());
-    let retry = |args: &[&str], store: &str| {
-        wait_until(args[1], || run([args, &["--store", store]].concat()).status.success());
-    };
+    let mut cluster = start_three_nodes(dir.path());
     let keys: Vec<_> = (0..12).map(|n| format!("key-{n}")).collect();
-    keys.iter().for_each(|key| retry(&["value", "put", key, key], &cluster.addresses));
+    for key in &keys {
+        cluster.operator.retry(&["value", "put", key, key]);
+    }
     for count in ["1", "6", "8192"] {
         cluster
+            .operator
             .expect_refusal(&["shard", "split", "--to", count], &["SHARD_COUNT", "from 2 to 4096"]);
     }
-    let plan = cluster.run_json(&["shard", "split", "--to", "8", "--dry-run"]);
+    let plan = cluster.operator.json("shard split --to 8 --dry-run");
     assert_eq!((&plan[1]["first"], &plan[1]["last"]), (&4.into(), &7.into()), "{plan}");
 
     cluster.stores[2].kill().unwrap();
-    retry(&["shard", "split", "--to", "4"], &cluster.addresses);
+    cluster.operator.retry("shard split --to 4");
     cluster.stores[2].restart().unwrap();
-    retry(&["shard", "compare"], &cluster.addresses);
-    cluster.add_node(dir.path(), 4);
-    cluster.run_json_lines(&["shard", "move", "1", "--from", "1", "--to", "4"]);
-    cluster.wait_for_replicas(1, [2, 3, 4]);
-    cluster.wait_for_replicas(2, [1, 2, 3]);
+    cluster.operator.retry("shard compare");
+    add_node(&mut cluster, dir.path(), 4);
+    cluster.operator.json_lines("shard move 1 --from 1 --to 4");
+    wait_for_replicas(&cluster, 1, [2, 3, 4]);
+    wait_for_replicas(&cluster, 2, [1, 2, 3]);
 
     let [file, data] =
         ["backup.sbb", "restored"].map(|it| dir.path().join(it).display().to_string());
-    retry(&["backup", "create", &file], &cluster.node_address(4));
+    operator_at(&cluster.stores[3]).retry(&["backup", "create", &file]);
     run_successfully(["backup", "restore", &file, "--data", &data]);
-    let mut restored =
-        start_server("store", &["--single", "--data", &data], &["--listen", "--http"]);
+    let mut restored = start_single_store(data.as_ref(), &[]);
     restored.wait_ready().unwrap();
     let store = restored.arg("--listen");
     run_successfully(["shard", "split", "--to", "8", "--store", &store]);
@@ -184,33 +147,32 @@ fn shards_split_without_one_node_and_can_then_move_and_be_restored() {
 #[test]
 fn two_plans_turn_one_node_into_three_replicas() {
     let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("store-1").display().to_string();
-    let args = ["--single", "--shards", "1", "--data", &data];
-    let mut store = start_server("store", &args, &["--listen", "--http"]);
+    let mut store = start_single_store(&dir.path().join("store-1"), &["--shards", "1"]);
     store.wait_ready().unwrap();
-    let mut cluster = ChangingCluster { addresses: store.arg("--listen"), stores: vec![store] };
-    cluster.add_node(dir.path(), 2);
-    cluster.add_node(dir.path(), 3);
+    let mut cluster = ProcessCluster::new(binary(), vec![store]);
+    add_node(&mut cluster, dir.path(), 2);
+    add_node(&mut cluster, dir.path(), 3);
     let plan = dir.path().join("plan.json");
     let plan = plan.to_str().unwrap();
     for _ in 0..2 {
         // A node that is slow to answer gets no replica.
         wait_until("a plan adds a replica", || {
-            cluster.run_json(&["shard", "plan", "--output-file", plan])["moves"][0]["from"] == 0
+            let planned = cluster.operator.json(&["shard", "plan", "--output-file", plan]);
+            planned["moves"][0]["from"] == 0
         });
-        cluster.run_json_lines(&["shard", "apply", plan]);
+        cluster.operator.json_lines(&["shard", "apply", plan]);
     }
-    cluster.wait_for_replicas(0, [1, 2, 3]);
+    wait_for_replicas(&cluster, 0, [1, 2, 3]);
 }
 
 #[test]
 fn a_move_survives_its_command_and_can_be_aborted() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = ChangingCluster::start(dir.path());
-    cluster.add_node(dir.path(), 4);
+    let mut cluster = start_three_nodes(dir.path());
+    add_node(&mut cluster, dir.path(), 4);
     cluster.stores[3].kill().unwrap();
-    let args = ["shard", "move", "0", "--from", "1", "--to", "4", "--output", "json", "--store"];
-    let mut move_command = start_process([&args[..], &[&cluster.addresses]].concat());
+    let args = cluster.operator.args("shard move 0 --from 1 --to 4 --output json");
+    let mut move_command = start_process(args);
     move_command.wait_for_line("\"event\":\"move\"");
     move_command.signal(Signal::INT).unwrap();
     assert_eq!(move_command.wait().unwrap().code(), Some(1));
@@ -218,19 +180,18 @@ fn a_move_survives_its_command_and_can_be_aborted() {
     for part in ["the moves continue", "shard list", "shard abort"] {
         assert!(errors.contains(part), "`{part}` is missing: {errors}");
     }
-    assert_eq!(cluster.run_json(&["shard", "list"])[0]["move"]["to"], 4);
-    cluster.expect_refusal(
-        &["shard", "move", "0", "--from", "2", "--to", "4"],
-        &["MOVE_UNDER_WAY", "shard list"],
-    );
+    assert_eq!(cluster.operator.json("shard list")[0]["move"]["to"], 4);
+    cluster
+        .operator
+        .expect_refusal("shard move 0 --from 2 --to 4", &["MOVE_UNDER_WAY", "shard list"]);
     wait_until("a metric shows the stalled move", || {
         let is_stalled = |store: &TestProcess| store.metrics().contains("store_moves_stalled 1\n");
         cluster.stores[..3].iter().any(is_stalled)
     });
-    let aborted = cluster.run_json(&["shard", "abort"]);
+    let aborted = cluster.operator.json("shard abort");
     assert_eq!(aborted[0]["aborted"], true, "{aborted}");
-    wait_until("the move is undone", || cluster.run_json(&["shard", "list"])[0]["move"].is_null());
-    cluster.wait_for_replicas(0, [1, 2, 3]);
+    wait_until("the move is undone", || cluster.operator.json("shard list")[0]["move"].is_null());
+    wait_for_replicas(&cluster, 0, [1, 2, 3]);
 }
 
 #[test]
@@ -260,21 +221,21 @@ fn a_node_without_a_majority_is_not_ready_and_leads_no_shard() {
 #[test]
 fn the_other_zones_serve_when_the_zone_with_most_nodes_and_a_whole_shard_is_lost() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = ChangingCluster::start(dir.path());
-    cluster.add_node(dir.path(), 4);
-    cluster.add_node(dir.path(), 5);
+    let mut cluster = start_three_nodes(dir.path());
+    add_node(&mut cluster, dir.path(), 4);
+    add_node(&mut cluster, dir.path(), 5);
     let wait_for_metric = |stores: &[TestProcess], line: &str| {
         wait_until(line, || stores.iter().all(|store| store.metrics().contains(line)));
     };
     wait_for_metric(&cluster.stores, "switchboard_store_voters{shard=\"meta\"} 5\n");
     for (node, zone) in [(5, "c"), (1, "a"), (2, "a"), (3, "a")] {
         let address = cluster.node_address(node);
-        cluster.run_json(&["node", "add", &node.to_string(), &address, "--zone", zone]);
+        cluster.operator.json(&["node", "add", &node.to_string(), &address, "--zone", zone]);
     }
     wait_for_metric(&cluster.stores, "switchboard_store_voters{shard=\"meta\"} 3\n");
     for (from, to, replicas) in [("1", "4", [2, 3, 4]), ("2", "5", [3, 4, 5])] {
-        cluster.run_json_lines(&["shard", "move", "0", "--from", from, "--to", to]);
-        cluster.wait_for_replicas(0, replicas);
+        cluster.operator.json_lines(&["shard", "move", "0", "--from", from, "--to", to]);
+        wait_for_replicas(&cluster, 0, replicas);
     }
     wait_for_metric(&cluster.stores[3..], "switchboard_store_voters{shard=\"0\"} 3\n");
 
@@ -297,14 +258,13 @@ fn the_other_zones_serve_when_the_zone_with_most_nodes_and_a_whole_shard_is_lost
     };
     let served = key_in(0).unwrap();
     let lost = key_in(1).unwrap();
-    let socket = TcpStream::connect(others[0].wait_ready().unwrap()["store-resp"]).unwrap();
-    let mut replies = BufReader::new(&socket).lines().map(Result::unwrap);
-    let send = |commands: String| (&socket).write_all(commands.as_bytes()).unwrap();
-    send(format!("GET {lost}\n"));
-    assert!(replies.next().unwrap().starts_with("-TRYAGAIN"));
-    send(format!("GET {lost}\nINCR {served}\n"));
-    assert!(replies.next().unwrap().starts_with("-TRYAGAIN"));
-    assert_eq!(replies.next().unwrap(), ":1");
+    others[0].wait_ready().unwrap();
+    let mut redis = BlockingRespClient::connect(&others[0]);
+    redis.send(format!("GET {lost}\n"));
+    assert!(redis.read_line().starts_with("-TRYAGAIN"));
+    redis.send(format!("GET {lost}\nINCR {served}\n"));
+    assert!(redis.read_line().starts_with("-TRYAGAIN"));
+    assert_eq!(redis.read_line(), ":1");
 }
 
 #[test]

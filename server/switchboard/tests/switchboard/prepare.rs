@@ -6,12 +6,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use switchboard_harness::{TestProcess, free_address, wait_until};
+use switchboard_harness::{TestProcess, free_address, parse_json, wait_until};
 use switchboard_process::tls::{CertificateRequest, CertificateRole, Identity};
 
-use crate::dev::parse_json;
-use crate::events::{single_store_args, start_ready};
-use crate::support::{binary, command, run, run_successfully, start_process, text};
+use crate::support::{
+    binary, command, run, run_successfully, single_store_args, start_process, start_ready, text,
+};
 
 /// Returns the addresses of the nodes.
 fn prepare(out: &Path, count: usize) -> Vec<String> {

@@ -1,16 +1,9 @@
 //! Runs the examples of the main README and of the replicated store's README. Those of the engine are
 //! doc tests, and `client/web/tests` runs that of the web client.
 
-use std::{
-    error::Error,
-    io::{BufRead as _, BufReader, Write as _},
-    net::{SocketAddr, TcpStream},
-    path::Path,
-    process::Command,
-    time::Duration,
-};
+use std::{error::Error, net::SocketAddr, path::Path, process::Command, time::Duration};
 
-use switchboard_harness::{Signal, free_address, free_addresses};
+use switchboard_harness::{BlockingRespClient, Signal, free_address, free_addresses};
 use switchboard_replicated::{ClusterOptions, ReplicatedStore};
 
 use crate::support::{binary, spawn};
@@ -182,14 +175,14 @@ fn the_commands_of_the_main_readme_store_and_read_a_value() {
     assert_eq!(client.run(get).unwrap().trim(), "hello");
     drop(dev);
 
-    let redis_port = free_address().to_string();
+    let redis_port = free_address();
     let ports = [("SWITCHBOARD_LISTEN", "127.0.0.1:0"), ("SWITCHBOARD_HTTP", "127.0.0.1:0")];
-    let store = store.iter().map(|word| word.replace("127.0.0.1:6379", &redis_port));
+    let store = store.iter().map(|word| word.replace("127.0.0.1:6379", &redis_port.to_string()));
     let mut command = binary().with_variables(ports).command(store);
     command.current_dir(&dir);
     let mut store = spawn(command);
     store.wait_ready().unwrap();
-    let mut redis = TcpStream::connect(redis_port).unwrap();
-    write!(redis, "{}\r\n", set.join(" ")).unwrap();
-    assert_eq!(BufReader::new(redis).lines().next().unwrap().unwrap(), "+OK");
+    let mut redis = BlockingRespClient::connect(&redis_port);
+    redis.send(format!("{}\r\n", set.join(" ")));
+    assert_eq!(redis.read_line(), "+OK");
 }

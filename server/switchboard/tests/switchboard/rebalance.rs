@@ -3,121 +3,106 @@
 use std::path::Path;
 
 use serde_json::Value;
-use switchboard_harness::{TestProcess, store_addresses, wait_until};
+use switchboard_harness::{ProcessCluster, store_addresses, wait_until};
 
-use crate::dev::parse_json;
-use crate::support::{run, run_successfully, server_binary, start_process, text};
+use crate::support::{binary, run, server_binary, start_process, text};
 
 /// Larger than what a node keeps in memory.
 const VALUE_BYTES: usize = 100_000;
 
 /// Node 1 has all data, and the others are members without replicas.
-struct GrownStore {
-    nodes: Vec<TestProcess>,
+fn start_grown_store(dir: &Path, flags: &[&str], node_count: u64) -> ProcessCluster {
+    let start = |id: u64, flags: &[&str]| {
+        server_binary("store").start_store(id, &dir.join(id.to_string()), flags).unwrap()
+    };
+    let mut first = start(1, &[&["--single"], flags].concat());
+    first.wait_ready().unwrap();
+    let mut cluster = ProcessCluster::new(binary(), vec![first]);
+    cluster.operator.must(&format!("value put large {}", "v".repeat(VALUE_BYTES)));
+    for id in 2..=node_count {
+        cluster.stores.push(start(id, &[]));
+        cluster.operator.must(&format!("node add {id} {}", cluster.node_address(id)));
+        cluster.operator.addresses = store_addresses(&cluster.stores);
+    }
+    cluster
 }
 
-impl GrownStore {
-    fn start(dir: &Path, flags: &[&str], node_count: u64) -> Self {
-        let start = |id: u64, flags: &[&str]| {
-            server_binary("store").start_store(id, &dir.join(id.to_string()), flags).unwrap()
-        };
-        let mut store = Self { nodes: vec![start(1, &[&["--single"], flags].concat())] };
-        store.nodes[0].wait_ready().unwrap();
-        store.must(&format!("value put large {}", "v".repeat(VALUE_BYTES)));
-        for id in 2..=node_count {
-            let node = start(id, &[]);
-            store.must(&format!("node add {id} {}", node.arg("--listen")));
-            store.nodes.push(node);
-        }
-        store
-    }
+/// The output of `cluster status`, which fails while a node is unreachable.
+fn read_status(cluster: &ProcessCluster) -> String {
+    text(&cluster.operator.run("cluster status").stdout)
+}
 
-    fn args(&self, line: &str) -> Vec<String> {
-        let line = format!("{line} --store {}", store_addresses(&self.nodes));
-        line.split(' ').map(str::to_owned).collect()
-    }
-
-    fn must(&self, line: &str) -> String {
-        run_successfully(self.args(line))
-    }
-
-    /// The output of `cluster status`, which fails while a node is unreachable.
-    fn status(&self) -> String {
-        text(&run(self.args("cluster status")).stdout)
-    }
-
-    fn count_shards(&self) -> usize {
-        parse_json(&self.must("shard list --output json")).as_array().unwrap().len()
-    }
+fn count_shards(cluster: &ProcessCluster) -> usize {
+    cluster.operator.json("shard list").as_array().unwrap().len()
 }
 
 #[test]
 fn missing_copies_are_an_alarm_and_never_called_balanced() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = GrownStore::start(dir.path(), &[], 3);
-    wait_until("the alarm is raised", || store.status().contains("only 1 of the 3 copies"));
-    let status = store.status();
+    let mut cluster = start_grown_store(dir.path(), &[], 3);
+    wait_until("the alarm is raised", || read_status(&cluster).contains("only 1 of the 3 copies"));
+    let status = read_status(&cluster);
     assert!(
         status.starts_with("No node may fail.\nkeys 1 ") && !status.contains("messages"),
         "{status}"
     );
 
-    store.nodes[1].kill().unwrap();
-    store.nodes[2].kill().unwrap();
-    let plan = text(&run(store.args("shard plan")).stdout);
+    cluster.stores[1].kill().unwrap();
+    cluster.stores[2].kill().unwrap();
+    let plan = text(&cluster.operator.run("shard plan").stdout);
     assert!(!plan.contains("balanced"), "{plan}");
 }
 
 #[test]
 fn the_alarm_of_missing_copies_advises_no_rebalance_while_a_copy_is_being_made() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = GrownStore::start(dir.path(), &["--shards", "1"], 3);
-    wait_until("node 2 has a copy", || run(store.args("shard move 0 --to 2")).status.success());
-    wait_until("a rebalance is advised", || store.status().contains("rebalance` makes"));
+    let mut cluster = start_grown_store(dir.path(), &["--shards", "1"], 3);
+    cluster.operator.retry("shard move 0 --to 2");
+    wait_until("a rebalance is advised", || read_status(&cluster).contains("rebalance` makes"));
 
     // A move to a dead node stays in progress. The store accepts the move, because nodes 1 and 2
     // are a majority.
-    store.nodes[2].kill().unwrap();
-    let _move_command = start_process(store.args("shard move 0 --to 3"));
-    wait_until("the move is named", || store.status().contains("replicas are being added"));
+    cluster.stores[2].kill().unwrap();
+    let _move_command = start_process(cluster.operator.args("shard move 0 --to 3"));
+    wait_until("the move is named", || read_status(&cluster).contains("replicas are being added"));
 }
 
 #[test]
 fn one_rebalance_makes_all_copies_so_that_the_first_node_may_be_lost() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = GrownStore::start(dir.path(), &["--shards", "2"], 3);
+    let mut cluster = start_grown_store(dir.path(), &["--shards", "2"], 3);
     let mut plan = Value::Null;
     wait_until("all nodes can take replicas", || {
-        plan = parse_json(&store.must("shard rebalance --dry-run --output json"));
+        plan = cluster.operator.json("shard rebalance --dry-run");
         plan["moves"].as_array().unwrap().len() == 4
     });
     assert!(plan["bytes"].as_u64() >= Some(2 * VALUE_BYTES as u64), "{plan}");
-    let unconfirmed = run(store.args("shard rebalance"));
+    let unconfirmed = cluster.operator.run("shard rebalance");
     assert_eq!(unconfirmed.status.code(), Some(2), "{}", text(&unconfirmed.stderr));
     assert!(text(&unconfirmed.stdout).contains("4 moves copy about"), "{unconfirmed:?}");
 
     // On a busy machine, a node may seem to be down for a moment. The command then asks for a repeat.
-    wait_until("the cluster is even", || run(store.args("shard rebalance --yes")).status.success());
-    wait_until("the status says so", || store.status().starts_with("1 node may fail."));
-    assert!(!store.status().contains("copies"));
-    let repeated = parse_json(&store.must("shard rebalance --dry-run --output json"));
+    cluster.operator.retry("shard rebalance --yes");
+    wait_until("the status says so", || read_status(&cluster).starts_with("1 node may fail."));
+    assert!(!read_status(&cluster).contains("copies"));
+    let repeated = cluster.operator.json("shard rebalance --dry-run");
     assert_eq!(repeated["moves"], Value::Array(Vec::new()));
 
-    store.nodes[0].kill().unwrap();
+    cluster.stores[0].kill().unwrap();
     wait_until("the value is read", || {
-        run(store.args("value get large")).stdout.len() == VALUE_BYTES
+        cluster.operator.run("value get large").stdout.len() == VALUE_BYTES
     });
-    wait_until("the status says so", || store.status().starts_with("No node may fail."));
+    wait_until("the status says so", || read_status(&cluster).starts_with("No node may fail."));
 }
 
 #[test]
 fn a_rebalance_fails_and_names_a_dead_node_that_has_replicas() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = GrownStore::start(dir.path(), &[], 3);
-    wait_until("the cluster is even", || run(store.args("shard rebalance --yes")).status.success());
-    store.nodes[2].kill().unwrap();
+    let mut cluster = start_grown_store(dir.path(), &[], 3);
+    cluster.operator.retry("shard rebalance --yes");
+    cluster.stores[2].kill().unwrap();
     wait_until("the node is named", || {
-        let refused = run(store.args("shard rebalance --yes"));
+        let refused = cluster.operator.run("shard rebalance --yes");
         assert!(!refused.status.success(), "{refused:?}");
         text(&refused.stderr).contains("node 3 (unreachable)")
     });
@@ -126,66 +111,66 @@ fn a_rebalance_fails_and_names_a_dead_node_that_has_replicas() {
 #[test]
 fn adding_a_node_names_the_next_step_for_growth_and_for_a_replacement() {
     let dir = tempfile::tempdir().unwrap();
-    let store = GrownStore::start(dir.path(), &[], 1);
+    let cluster = start_grown_store(dir.path(), &[], 1);
     let second = server_binary("store").start_store(2, &dir.path().join("2"), &[]).unwrap();
-    let added = store.must(&format!("node add 2 {}", second.arg("--listen")));
+    let added = cluster.operator.must(&format!("node add 2 {}", second.arg("--listen")));
     assert!(added.contains("shard rebalance") && added.contains("node drain"), "{added}");
 }
 
 #[test]
 fn the_status_comes_from_the_majority_if_a_replaced_node_returns() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = GrownStore::start(dir.path(), &[], 4);
-    wait_until("the cluster is even", || run(store.args("shard rebalance --yes")).status.success());
-    store.nodes[0].kill().unwrap();
+    let mut cluster = start_grown_store(dir.path(), &[], 4);
+    cluster.operator.retry("shard rebalance --yes");
+    cluster.stores[0].kill().unwrap();
     for line in ["node drain 1 --wait", "node remove 1"] {
-        wait_until(line, || run(store.args(line)).status.success());
+        cluster.operator.retry(line);
     }
 
-    store.nodes[0].respawn().unwrap();
-    let removed = store.nodes[0].arg("--listen");
+    cluster.stores[0].respawn().unwrap();
+    let removed = cluster.stores[0].arg("--listen");
     wait_until("the removed node is cut off", || {
         text(&run(["cluster", "status", "--store", &removed]).stdout).contains("cut off")
     });
-    wait_until("the others answer", || store.status().starts_with("1 node may fail."));
+    wait_until("the others answer", || read_status(&cluster).starts_with("1 node may fail."));
 }
 
 #[test]
 fn a_rebalance_names_the_split_that_would_use_all_nodes_and_does_not_make_it() {
     let dir = tempfile::tempdir().unwrap();
-    let store = GrownStore::start(dir.path(), &[], 4);
+    let cluster = start_grown_store(dir.path(), &[], 4);
     wait_until("the split is advised", || {
-        let plan = store.must("shard rebalance --dry-run");
+        let plan = cluster.operator.must("shard rebalance --dry-run");
         plan.contains("shard split --to 4") && plan.contains("{tag}")
     });
-    assert_eq!(store.count_shards(), 1);
+    assert_eq!(count_shards(&cluster), 1);
 }
 
 #[test]
 fn a_look_or_a_refused_command_splits_nothing_and_a_move_says_so_first() {
     let dir = tempfile::tempdir().unwrap();
-    let store = GrownStore::start(dir.path(), &[], 1);
+    let cluster = start_grown_store(dir.path(), &[], 1);
     for (line, succeeds) in [
         ("shard compare 15", true),
         ("shard transfer-leader 15 --to 1", true),
         ("shard move 15 --from 1 --to 4", false),
         ("cell move 15 --to west", false),
     ] {
-        let output = run(store.args(line));
+        let output = cluster.operator.run(line);
         let errors = text(&output.stderr);
         assert_eq!(output.status.success(), succeeds, "{line}: {errors}");
         assert_eq!(errors.contains("shard 15 is a part of shard 0"), succeeds, "{line}: {errors}");
-        assert_eq!(store.count_shards(), 1, "{line}");
+        assert_eq!(count_shards(&cluster), 1, "{line}");
     }
 
     let second = server_binary("store").start_store(2, &dir.path().join("2"), &[]).unwrap();
-    store.must(&format!("node add 2 {}", second.arg("--listen")));
+    cluster.operator.must(&format!("node add 2 {}", second.arg("--listen")));
     let mut errors = String::new();
     wait_until("the replica is added", || {
-        let moved = run(store.args("shard move 15 --to 2"));
+        let moved = cluster.operator.run("shard move 15 --to 2");
         errors += &text(&moved.stderr);
         moved.status.success()
     });
     assert!(errors.contains("first splits the cluster into 16 shards"), "{errors}");
-    assert_eq!(store.count_shards(), 16);
+    assert_eq!(count_shards(&cluster), 16);
 }

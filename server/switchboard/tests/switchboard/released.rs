@@ -100,7 +100,8 @@ fn commands_and_flags() {
 fn configuration_keys() {
     let mut offered = Items::new();
     for command in [&["store", "--data", "data"][..], &["chat"], &["gateway"], &["dev"]] {
-        let (process, mut section) = (command[0], String::new());
+        let process = command[0];
+        let mut section = String::new();
         for line in run_successfully([command, &["--print-config"]].concat()).lines() {
             let line = line.trim_start_matches("# ");
             if let Some(name) = line.strip_prefix('[') {

@@ -19,7 +19,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use switchboard_harness::{is_full_run, store_addresses};
 
-use crate::support::{self, env_or, spawn, start_cluster, start_server, text, write_conversations};
+use crate::support::{
+    self, env_or, spawn, start_chat, start_cluster, start_gateway, text, write_conversations,
+};
 
 fn prepare_corpus_file(dir: &Path, length: usize) -> PathBuf {
     if let Some(path) = std::env::var_os("SWITCHBOARD_TEST_REPLAY_FILE") {
@@ -53,11 +55,8 @@ fn replay_and_check(conversation_length: usize, kills_wanted: usize) -> usize {
     let dir = tempfile::tempdir().unwrap();
     let mut stores = start_cluster(dir.path(), 4);
     let store = store_addresses(&stores);
-    let chat = ["--store", &store, "--name", "chat-1"];
-    let mut chat = start_server("chat", &chat, &["--listen", "--http"]);
-    let gateway = ["--store", &store, "--name", "gateway-1"];
-    let listen = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
-    let mut gateway = start_server("gateway", &gateway, &listen);
+    let mut chat = start_chat(&store, &["--name", "chat-1"]);
+    let mut gateway = start_gateway(&store, &["--name", "gateway-1"]);
     chat.wait_ready().unwrap();
     gateway.wait_ready().unwrap();
 

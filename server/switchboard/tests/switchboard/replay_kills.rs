@@ -17,7 +17,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use switchboard_harness::{TestProcess, is_full_run};
 
-use crate::support::{self, env_or, spawn, start_server, text, write_conversations};
+use crate::support::{
+    self, env_or, spawn, start_chat, start_gateway, start_single_store, text, write_conversations,
+};
 
 fn prepare_corpus_file(dir: &Path, length: usize) -> PathBuf {
     if let Some(path) = std::env::var_os("SWITCHBOARD_TEST_REPLAY_FILE") {
@@ -29,23 +31,10 @@ fn prepare_corpus_file(dir: &Path, length: usize) -> PathBuf {
 }
 
 fn start_servers(data: &Path) -> [TestProcess; 3] {
-    let data = data.join("store").display().to_string();
-    let store = start_server(
-        "store",
-        &["--single", "--shards", "4", "--data", &data],
-        &["--listen", "--http"],
-    );
+    let store = start_single_store(&data.join("store"), &["--shards", "4"]);
     let store_address = store.arg("--listen");
-    let chat = start_server(
-        "chat",
-        &["--store", &store_address, "--name", "chat-1"],
-        &["--listen", "--http"],
-    );
-    let gateway = start_server(
-        "gateway",
-        &["--store", &store_address, "--name", "gateway-1"],
-        &["--listen", "--listen-tcp", "--listen-ws", "--http"],
-    );
+    let chat = start_chat(&store_address, &["--name", "chat-1"]);
+    let gateway = start_gateway(&store_address, &["--name", "gateway-1"]);
     let mut servers = [store, chat, gateway];
     servers.iter_mut().for_each(|server| drop(server.wait_ready().unwrap()));
     servers

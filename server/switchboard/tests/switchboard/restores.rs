@@ -2,12 +2,11 @@
 
 use std::{fs, path::Path};
 
-use switchboard_harness::wait_until;
+use switchboard_harness::{parse_json, wait_until};
 
 use crate::{
-    dev::{DevServer, parse_json},
     encrypted_devices::LinkedDevices,
-    support::{run_successfully, start_server, text},
+    support::{DevServer, operator_at, run_successfully, start_single_store, text},
 };
 
 /// Servers that share one storage for files, and devices that use the first of them.
@@ -104,16 +103,9 @@ fn a_recovery_key_brings_back_what_the_backup_of_the_store_knew() {
 #[test]
 fn backup_verify_and_shard_list_count_values() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = start_server(
-        "store",
-        &["--single", "--shards", "2", "--data", &path_in(dir.path(), "data")],
-        &["--listen", "--http"],
-    );
+    let mut store = start_single_store(&dir.path().join("data"), &["--shards", "2"]);
     store.wait_ready().unwrap();
-    let operate = |line: &str| {
-        let flags = ["--store", &store.arg("--listen"), "--output", "json"];
-        parse_json(&run_successfully(line.split(' ').chain(flags)))
-    };
+    let operate = |line: &str| operator_at(&store).json(line);
     for name in ["a 1", "b 1 --namespace other", "c 1 --user ann"] {
         operate(&format!("value put {name}"));
     }

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::dev::{DevServer, read_api_response, request_api};
-use crate::support::{run, run_successfully, text};
+use crate::dev::{read_api_response, request_api};
+use crate::support::{DevServer, run, run_successfully, text};
 
 fn to_utf8_with_mark(text: &str) -> Vec<u8> {
     format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes()

@@ -1,18 +1,14 @@
 //! Subscribers of the Redis port, when a process is killed between a commit and its publications.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
-
-use switchboard_harness::{TIMEOUT, TestProcess, wait_until};
+use switchboard_harness::{BlockingRespClient, TIMEOUT, TestProcess, wait_until};
 
 use crate::support::{binary, server_binary};
 
 /// Returns the lines of the reply, until the connection ends.
 fn send(store: &TestProcess, commands: &str) -> impl Iterator<Item = String> + use<> {
-    let mut socket = TcpStream::connect(store.address("store-resp").unwrap()).unwrap();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    socket.write_all(commands.as_bytes()).unwrap();
-    BufReader::new(socket).lines().map(|line| line.expect("a line, or the end of the connection"))
+    let mut redis = BlockingRespClient::connect(store).with_timeout(TIMEOUT);
+    redis.send(commands);
+    redis.into_lines()
 }
 
 #[test]

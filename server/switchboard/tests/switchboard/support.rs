@@ -1,11 +1,15 @@
 //! Runs the binary under test through `switchboard-harness`. The functions here panic if they fail.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use switchboard_harness::{ErrorOutput, TIMEOUT, TestBinary, TestProcess, is_full_run};
+use switchboard_harness::{
+    ErrorOutput, Operator, TIMEOUT, TestBinary, TestProcess, dev_args, is_full_run,
+};
 
 /// Nodes of a test cluster.
 pub(crate) const NODES: u32 = 3;
@@ -68,6 +72,56 @@ pub(crate) fn start_server(kind: &str, args: &[&str], address_flags: &[&str]) ->
     server_binary(kind).start_server(&[&[kind], args].concat(), address_flags).unwrap()
 }
 
+/// Starts a store that is a cluster of its own, and waits until it listens.
+#[track_caller]
+pub(crate) fn start_single_store(data: &Path, flags: &[&str]) -> TestProcess {
+    server_binary("store").start_single_store(data, flags).unwrap()
+}
+
+/// Starts a chat for the stores at `store`, and waits until it listens.
+#[track_caller]
+pub(crate) fn start_chat(store: &str, flags: &[&str]) -> TestProcess {
+    server_binary("chat").start_chat(store, flags).unwrap()
+}
+
+/// Starts a gateway for the stores at `store`, and waits until it listens.
+#[track_caller]
+pub(crate) fn start_gateway(store: &str, flags: &[&str]) -> TestProcess {
+    server_binary("gateway").start_gateway(store, flags).unwrap()
+}
+
+/// The arguments of a store of one node with a Redis port, on ports that the system chooses.
+pub(crate) fn single_store_args(data: &Path) -> Vec<String> {
+    let flags = "store --single --listen 127.0.0.1:0 --http 127.0.0.1:0 --listen-resp 127.0.0.1:0";
+    let data = format!("--data={}", data.display());
+    flags.split(' ').map(str::to_owned).chain([data]).collect()
+}
+
+/// Starts any server, and waits until it is ready.
+pub(crate) fn start_ready(command: Command) -> TestProcess {
+    let mut node = spawn(command);
+    node.wait_ready().unwrap();
+    node
+}
+
+pub(crate) fn store_flag(node: &TestProcess) -> String {
+    format!("--store={}", node.address("store-grpc").unwrap())
+}
+
+/// Starts a store with a Redis port. The store does not belong to a cluster yet.
+pub(crate) fn start_node(dir: &Path, id: usize) -> TestProcess {
+    let data = dir.join(format!("store-{id}"));
+    let args = ["--node-id", &id.to_string(), "--data", data.to_str().unwrap()];
+    start_server("store", &args, &["--listen", "--http", "--listen-resp"])
+}
+
+/// Starts a cluster of three stores with Redis ports.
+pub(crate) fn start_nodes(dir: &Path, shards: u32) -> [TestProcess; 3] {
+    let mut nodes = [1, 2, 3].map(|id| start_node(dir, id));
+    binary().init_cluster(&mut nodes, shards, &[]).unwrap();
+    nodes
+}
+
 /// Starts a cluster of three stores.
 pub(crate) fn start_cluster(data: &Path, shards: u32) -> Vec<TestProcess> {
     start_cluster_with_settings("", data, shards)
@@ -99,6 +153,47 @@ pub(crate) fn write_store_config(settings: &str, dir: &Path) -> String {
     let config = dir.join("store.toml");
     std::fs::write(&config, settings).expect("the configuration can be written");
     config.display().to_string()
+}
+
+/// A running `switchboard dev`.
+pub(crate) struct DevServer {
+    pub(crate) process: TestProcess,
+    pub(crate) addresses: BTreeMap<String, SocketAddr>,
+}
+
+impl DevServer {
+    pub(crate) fn start(data: &Path) -> DevServer {
+        DevServer::start_with(data, &[])
+    }
+
+    pub(crate) fn start_with(data: &Path, flags: &[&str]) -> DevServer {
+        let flags = flags.iter().map(|flag| (*flag).to_owned());
+        let mut process = start_process(dev_args(data).into_iter().chain(flags));
+        let addresses = process.wait_ready().unwrap();
+        DevServer { process, addresses }
+    }
+
+    pub(crate) fn address(&self, name: &str) -> String {
+        self.addresses[name].to_string()
+    }
+
+    /// The arguments of a `device` command of a user.
+    pub(crate) fn device_args(&self, user: &str, args: &[&str]) -> Vec<String> {
+        let gateway = self.address("gateway-tcp");
+        let mut all = vec!["device", "--as", user, "--gateway", &gateway];
+        all.extend(args);
+        all.into_iter().map(str::to_owned).collect()
+    }
+}
+
+/// An operator who knows only this node.
+pub(crate) fn operator_at(node: &TestProcess) -> Operator {
+    Operator::new(binary(), node.arg("--listen"))
+}
+
+/// Runs an operator's command once through a node. The command may fail.
+pub(crate) fn operate(node: &TestProcess, line: &str) -> Output {
+    operator_at(node).run(line)
 }
 
 /// Runs the binary and waits for it to exit.

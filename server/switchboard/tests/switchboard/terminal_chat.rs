@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::{dev::parse_json, encrypted_devices::LinkedDevices, support::start_process};
+use switchboard_harness::parse_json;
+
+use crate::{encrypted_devices::LinkedDevices, support::start_process};
 
 /// Alice has written to Bob. Returns the id of her message.
 fn start_conversation() -> (LinkedDevices, String) {

@@ -23,7 +23,7 @@ use switchboard_sdk::{Client, ClientOptions, Credentials};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::{dev::DevServer, support::run_successfully};
+use crate::support::{DevServer, run_successfully};
 
 const HOST: &str = "127.0.0.1";
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, crypto::aws_lc_rs, version::TLS12};
+use switchboard_harness::parse_json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use crate::dev::{DevServer, parse_json};
-use crate::support::{run, run_successfully, text};
+use crate::support::{DevServer, run, run_successfully, text};
 
 /// Starts a proxy to `gateway` that speaks only TLS 1.2, and writes its certificate to `ca`.
 /// Returns its address.

@@ -9,7 +9,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use switchboard_harness::{Signal, TestProcess, store_addresses, wait_until};
 
-use crate::support::{run_successfully, start_cluster_with_settings, start_process, start_server};
+use crate::support::{
+    run_successfully, start_chat, start_cluster_with_settings, start_gateway, start_process,
+};
 
 const SENDER: &str = "private-sender";
 const RECIPIENT: &str = "private-recipient";
@@ -69,10 +71,9 @@ impl TestCollector {
 }
 
 fn start_traced_server(kind: &str, name: &str, store: &str, config: &Path) -> TestProcess {
-    let args = ["--store", store, "--name", name, "--config", config.to_str().unwrap()];
-    let listeners = ["--listen", "--http", "--listen-tcp", "--listen-ws"];
-    let listeners = if kind == "gateway" { &listeners[..] } else { &listeners[..2] };
-    let mut server = start_server(kind, &args, listeners);
+    let flags = ["--name", name, "--config", config.to_str().unwrap()];
+    let mut server =
+        if kind == "gateway" { start_gateway(store, &flags) } else { start_chat(store, &flags) };
     server.wait_ready().unwrap();
     server
 }

@@ -4,14 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use switchboard_harness::{TestProcess, wait_until};
+use switchboard_harness::{TestProcess, parse_json, wait_until};
 
-use crate::dev::parse_json;
-use crate::events::{single_store_args, start_ready};
-use crate::last_copies::{
-    data_of, expect_reply, has_alarm, operate, restore, salvage, start_node, start_nodes,
+use crate::last_copies::{data_of, expect_reply, has_alarm, restore, salvage};
+use crate::support::{
+    command, operate, run, single_store_args, start_node, start_nodes, start_ready, text,
 };
-use crate::support::{command, run, text};
 
 /// A cluster whose first node was restored from its own directory, while the others were down.
 struct RestoredBesideOld {

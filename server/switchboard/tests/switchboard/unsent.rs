@@ -2,12 +2,11 @@
 
 use std::{fs, net::TcpListener, path::Path, process::Command};
 
-use switchboard_harness::{Signal, wait_until};
+use switchboard_harness::{Signal, parse_json, wait_until};
 
 use crate::{
-    dev::{DevServer, parse_json},
     encrypted_devices::LinkedDevices,
-    support::{run, run_successfully, start_process, text},
+    support::{DevServer, run, run_successfully, start_process, text},
 };
 
 impl LinkedDevices {

@@ -2,21 +2,21 @@
 //! with fixed replies.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::process::Output;
 
 use serde_json::{Value, json};
+use switchboard_harness::{BlockingRespClient, parse_json};
 use tempfile::TempDir;
 
-use crate::dev::{DevServer, parse_json};
-use crate::support::{command, run_successfully, text};
+use crate::support::{DevServer, command, run_successfully, text};
 
 const GET_EVENTS: &str = "CONFIG GET notify-keyspace-events";
 
 /// A server, and a connection to its Redis port.
 pub(crate) struct RedisServer {
     dev: DevServer,
-    connection: BufReader<TcpStream>,
+    redis: BlockingRespClient,
     _data: TempDir,
 }
 
@@ -24,39 +24,20 @@ impl RedisServer {
     pub(crate) fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
         let dev = DevServer::start_with(data.path(), &["--listen-resp", "127.0.0.1:0"]);
-        let connection = BufReader::new(TcpStream::connect(dev.address("store-resp")).unwrap());
-        Self { dev, connection, _data: data }
+        let redis = BlockingRespClient::connect(&dev.process);
+        Self { dev, redis, _data: data }
     }
 
     pub(crate) fn url(&self) -> String {
         format!("redis://{}", self.dev.address("store-resp"))
     }
 
-    /// Returns a status, a number or a string of one line. A null is `-1`.
-    fn call(&mut self, line: &str) -> String {
-        let words: Vec<String> =
-            line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-        let request = format!("*{}\r\n{}", words.len(), words.concat());
-        self.connection.get_mut().write_all(request.as_bytes()).unwrap();
-        let mut lines = (&mut self.connection).lines().map(Result::unwrap);
-        let first = lines.next().unwrap();
-        assert!(!first.starts_with('-'), "{first}");
-        let has_second_line = first.starts_with('$') && first != "$-1";
-        if has_second_line { lines.next().unwrap() } else { first[1..].to_owned() }
-    }
-
     pub(crate) fn keys(&mut self) -> Vec<String> {
-        self.call_for_array("KEYS *")
-    }
-
-    fn call_for_array(&mut self, line: &str) -> Vec<String> {
-        let count: usize = self.call(line).parse().unwrap();
-        let mut lines = (&mut self.connection).lines().map(Result::unwrap);
-        (0..count).map(|_| lines.nth(1).unwrap()).collect()
+        self.redis.call_for_array("KEYS *")
     }
 
     pub(crate) fn ttl(&mut self, key: &str) -> i64 {
-        self.call(&format!("TTL {key}")).parse().unwrap()
+        self.redis.call(&format!("TTL {key}")).parse().unwrap()
     }
 
     fn value_args(&self, line: &str) -> Vec<String> {
@@ -133,24 +114,24 @@ fn every_kind_is_copied_with_its_lifetime_and_shown() {
     let field = "x".repeat(600_000);
     for line in ["SET text hello EX 5000", "HSET hash b 2 a 1", "EXPIRE hash 7000", "SADD set y x"]
     {
-        source.call(line);
+        source.redis.call(line);
     }
     for name in ["a", "b", "c", "d"] {
-        source.call(&format!("HSET large {name} {field}"));
+        source.redis.call(&format!("HSET large {name} {field}"));
     }
     let pairs: Vec<String> = (0..600).map(|number| format!("key-{number} {number}")).collect();
-    source.call(&format!("MSET {}", pairs.join(" ")));
-    source.call("ZADD scores 2.5 a -inf b");
-    source.call("SELECT 3");
-    source.call("SET other 3");
+    source.redis.call(&format!("MSET {}", pairs.join(" ")));
+    source.redis.call("ZADD scores 2.5 a -inf b");
+    source.redis.call("SELECT 3");
+    source.redis.call("SET other 3");
 
     assert_eq!(target.import(&source.url()), [605, 0, 0, 0, 0]);
-    assert_eq!([target.call("GET text"), target.call("GET key-599")], ["hello", "599"]);
+    assert_eq!([target.redis.call("GET text"), target.redis.call("GET key-599")], ["hello", "599"]);
     assert!((4000..=5000).contains(&target.ttl("text")));
     assert!((6000..=7000).contains(&target.ttl("hash")));
     assert_eq!([target.ttl("set"), target.ttl("other")], [-1, -2]);
-    assert_eq!(target.call("HLEN large"), "4");
-    assert!(target.call("HGET large d") == field);
+    assert_eq!(target.redis.call("HLEN large"), "4");
+    assert!(target.redis.call("HGET large d") == field);
     assert_eq!(target.import(&source.url()), [0, 0, 0, 605, 0]);
 
     let fields = json!([{ "name": "a", "text": "1" }, { "name": "b", "text": "2" }]);
@@ -175,27 +156,27 @@ fn a_further_import_follows_redis_but_never_undoes_the_application() {
     let mut source = RedisServer::start();
     let mut target = RedisServer::start();
     for key in ["changed", "active", "written", "logout", "shortened", "own", "gone"] {
-        source.call(&format!("SET {key} old EX 5000"));
+        source.redis.call(&format!("SET {key} old EX 5000"));
     }
-    source.call("HSET cart a 1 b 2");
-    target.call("SET own mine");
+    source.redis.call("HSET cart a 1 b 2");
+    target.redis.call("SET own mine");
     assert_eq!(target.import(&source.url()), [7, 0, 0, 0, 1]);
 
     for key in ["changed", "written", "logout", "late"] {
-        source.call(&format!("SET {key} new EX 5000"));
+        source.redis.call(&format!("SET {key} new EX 5000"));
     }
     for line in ["EXPIRE active 9000", "HDEL cart a", "DEL gone"] {
-        source.call(line);
+        source.redis.call(line);
     }
     for line in ["SET written mine", "DEL logout", "DEL own", "EXPIRE shortened 2000"] {
-        target.call(line);
+        target.redis.call(line);
     }
     assert_eq!(target.import(&source.url()), [1, 2, 1, 1, 3]);
     assert_eq!(target.import(&source.url()), [0, 0, 0, 5, 3]);
     let values = ["changed", "late", "written", "logout", "own", "gone"]
-        .map(|key| target.call(&format!("GET {key}")));
+        .map(|key| target.redis.call(&format!("GET {key}")));
     assert_eq!(values, ["new", "new", "mine", "-1", "-1", "-1"]);
-    assert_eq!(target.call("HLEN cart"), "1");
+    assert_eq!(target.redis.call("HLEN cart"), "1");
     assert!(target.ttl("active") > 5000 && target.ttl("shortened") <= 2000);
 }
 
@@ -203,22 +184,22 @@ fn a_further_import_follows_redis_but_never_undoes_the_application() {
 fn a_further_import_removes_what_redis_has_lost_unless_the_application_uses_it() {
     let [mut source, mut other_source, mut target] = [(); 3].map(|()| RedisServer::start());
     for key in ["lock", "written", "renewed"] {
-        source.call(&format!("SET {key} old EX 5000"));
+        source.redis.call(&format!("SET {key} old EX 5000"));
     }
     // Together, these keys exceed a request and a page.
     let long_keys = Vec::from_iter((0..520).map(|number| format!("{number:08192}")));
-    source.call(&format!("MSET {} 1", long_keys.join(" 1 ")));
-    other_source.call("SET merged 1");
+    source.redis.call(&format!("MSET {} 1", long_keys.join(" 1 ")));
+    other_source.redis.call("SET merged 1");
     assert_eq!(target.import(&source.url()), [523, 0, 0, 0, 0]);
     assert_eq!(target.import(&other_source.url()), [1, 0, 0, 0, 0]);
 
-    source.call("FLUSHDB");
+    source.redis.call("FLUSHDB");
     for line in ["SET written mine", "EXPIRE renewed 9000", "SET own mine"] {
-        target.call(line);
+        target.redis.call(line);
     }
     assert_eq!(target.json(&format!("import --from {}", source.url()))["removed"], 521);
     assert_eq!(target.keys(), ["merged", "own", "renewed", "written"]);
-    source.call("SET lock again EX 5000");
+    source.redis.call("SET lock again EX 5000");
     assert_eq!(target.import(&source.url()), [1, 0, 0, 0, 0]);
 }
 
@@ -291,7 +272,7 @@ fn what_cannot_be_copied_is_named_and_no_password_is_printed() {
         assert!(errors.contains(expected), "{errors}");
     }
     assert_eq!(parse_json(&text(&output.stdout))["failed"], 3);
-    assert_eq!(target.call("GET good"), "hi");
+    assert_eq!(target.redis.call("GET good"), "hi");
 
     let echo = start_fixed_server(|command| format!("-ERR unknown command {command}"));
     let locked = start_fixed_server(|_| "-NOAUTH Authentication required.".to_owned());
@@ -328,15 +309,15 @@ fn a_dry_run_warns_of_a_source_that_evicts() {
 fn an_import_adds_the_key_events_of_redis_to_those_of_the_store() {
     let mut source = RedisServer::start();
     let mut target = RedisServer::start();
-    source.call("CONFIG SET notify-keyspace-events Ex");
+    source.redis.call("CONFIG SET notify-keyspace-events Ex");
     let errors = expect_exit(&try_dry_run(&source.url()), 0);
     assert!(errors.contains("adds `xE` to the store's notify-keyspace-events"), "{errors}");
 
     for (letters, merged) in [("Ex", "xE"), ("Kg", "gxKE"), ("lzetd", "glzxetdKE"), ("A", "AKE")] {
-        source.call(&format!("CONFIG SET notify-keyspace-events {letters}"));
+        source.redis.call(&format!("CONFIG SET notify-keyspace-events {letters}"));
         let errors = expect_exit(&target.try_import(&source.url()), 0);
         assert!(errors.contains(&format!("which is now `{merged}`")), "{errors}");
-        assert_eq!(target.call_for_array(GET_EVENTS)[1], merged);
+        assert_eq!(target.redis.call_for_array(GET_EVENTS)[1], merged);
     }
     let errors = expect_exit(&target.try_import(&source.url()), 0);
     assert!(!errors.contains("added"), "{errors}");
@@ -353,7 +334,7 @@ fn an_import_warns_of_key_events_that_it_cannot_copy() {
         let source = start_empty_server(GET_EVENTS, reply.to_owned());
         let errors = expect_exit(&target.try_import(&source), 0);
         assert!(errors.contains(warning), "{errors}");
-        assert_eq!(target.call_for_array(GET_EVENTS)[1], "xE");
+        assert_eq!(target.redis.call_for_array(GET_EVENTS)[1], "xE");
     }
 }
 
@@ -381,11 +362,11 @@ fn a_hash_whose_fields_expire_fails_the_import_unless_the_loss_is_accepted() {
         let errors = expect_exit(&output, 1);
         assert!(errors.contains("`logins`: it has fields that expire (1)"), "{errors}");
     }
-    assert_eq!(target.call("HLEN logins"), "0");
+    assert_eq!(target.redis.call("HLEN logins"), "0");
 
     expect_exit(&try_dry_run(&format!("{} --drop-field-lifetimes", start_source())), 0);
     target.import(&format!("{} --drop-field-lifetimes", start_source()));
-    assert_eq!(target.call("HLEN logins"), "2");
+    assert_eq!(target.redis.call("HLEN logins"), "2");
 }
 
 #[test]
@@ -395,7 +376,7 @@ fn a_field_that_expires_while_it_is_read_is_not_copied() {
         assert_eq!(target.import(&start_server_with_hash("subexpiry=1", ttls)), [0; 5]);
     }
     target.import(&start_server_with_hash("subexpiry=1", "*2\r\n:-2\r\n:-1"));
-    assert_eq!(target.call_for_array("HGETALL logins"), ["b", "2"]);
+    assert_eq!(target.redis.call_for_array("HGETALL logins"), ["b", "2"]);
 }
 
 #[test]

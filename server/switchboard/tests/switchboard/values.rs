@@ -1,7 +1,8 @@
 //! `switchboard value`, and the settings of the Redis protocol.
 
-use crate::dev::{DevServer, parse_json};
-use crate::support::{run, run_successfully, start_process, text};
+use switchboard_harness::parse_json;
+
+use crate::support::{DevServer, run, run_successfully, start_process, text};
 
 #[test]
 fn values_are_watched_listed_and_erased_with_their_user() {

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use switchboard_harness::http_get;
+use switchboard_harness::{http_get, parse_json};
 
-use crate::dev::{DevServer, parse_json};
-use crate::support::{run_successfully, start_server};
+use crate::support::{DevServer, run_successfully, start_gateway};
 
 /// Sends a GET request and returns the response's head and body.
 fn get(dev: &DevServer, path: &str) -> (String, String) {
@@ -66,9 +65,7 @@ fn a_gateway_serves_the_web_chat_only_if_asked_and_names_no_devices() {
     let store = dev.address("store-grpc");
     let public_key = format!("{key}.pub");
     for (flags, status) in [(&["--web-chat"][..], " 200 "), (&[], " 404 ")] {
-        let args = [&["--store", &store, "--auth-keys", &public_key], flags].concat();
-        let listeners = ["--listen", "--http", "--listen-tcp", "--listen-ws"];
-        let gateway = start_server("gateway", &args, &listeners);
+        let gateway = start_gateway(&store, &[&["--auth-keys", &public_key], flags].concat());
         let get = |path| http_get(gateway.arg("--http"), path).0;
         for path in ["/chat/", "/chat/config.json", "/chat/client/switchboard_web_bg.wasm"] {
             assert!(get(path).contains(status), "{path}: {}", get(path));

@@ -2,7 +2,7 @@
 
 use switchboard_harness::TestProcess;
 
-use crate::support::{run, start_process, start_server, text};
+use crate::support::{run, start_gateway, start_process, start_single_store, text};
 
 const GATEWAY_ADDRESS_FLAGS: [&str; 4] = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
 
@@ -14,12 +14,9 @@ fn start_chat_command(gateway: &TestProcess, user: &str, partner: &str) -> TestP
 #[test]
 fn devices_of_two_gateways_talk_without_a_separate_chat_process() {
     let data = tempfile::tempdir().unwrap();
-    let store_args = ["--single", "--shards", "2", "--data", data.path().to_str().unwrap()];
-    let store = start_server("store", &store_args, &["--listen", "--http"]);
+    let store = start_single_store(data.path(), &["--shards", "2"]);
     let [mut first, mut second] = ["gateway-1", "gateway-2"].map(|name| {
-        let address = store.arg("--listen");
-        let args = ["--store", &address, "--name", name, "--with-chat", "--chat-port", "0"];
-        start_server("gateway", &args, &GATEWAY_ADDRESS_FLAGS)
+        start_gateway(&store.arg("--listen"), &["--name", name, "--with-chat", "--chat-port", "0"])
     });
     assert!(first.wait_ready().unwrap().contains_key("chat-grpc"));
     second.wait_ready().unwrap();
@@ -40,8 +37,7 @@ fn devices_of_two_gateways_talk_without_a_separate_chat_process() {
 #[test]
 fn with_port_0_in_listen_the_chat_of_each_gateway_gets_a_free_port() {
     let data = tempfile::tempdir().unwrap();
-    let store_args = ["--single", "--shards", "2", "--data", data.path().to_str().unwrap()];
-    let store = start_server("store", &store_args, &["--listen", "--http"]);
+    let store = start_single_store(data.path(), &["--shards", "2"]);
     let address = store.arg("--listen");
     let mut args = vec!["gateway", "--with-chat", "--store", &address];
     args.extend(GATEWAY_ADDRESS_FLAGS.iter().flat_map(|flag| [*flag, "127.0.0.1:0"]));

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use serde_json::Value;
-use switchboard_device::{Device, DeviceOptions, Event, Outgoing, new_message_id};
-use switchboard_harness::{TIMEOUT, TestProcess, store_addresses, wait_until};
+use switchboard_device::{DeviceOptions, Event};
+use switchboard_harness::{Operator, TIMEOUT, TestProcess, store_addresses, wait_until};
 use tokio::runtime::Runtime;
-use tokio::sync::mpsc::Receiver;
 
-use crate::support::{run, start_cluster_with_settings, start_server};
+use crate::support::{binary, start_cluster_with_settings, start_gateway, start_server};
+use crate::test_device::TestDevice;
 
 /// The zones of nodes 1 to 5. The first has most nodes, and at first all replicas.
 const ZONE_OF_NODE: [usize; 5] = [0, 0, 0, 1, 2];
@@ -17,35 +17,19 @@ const SHARDS: u32 = 2;
 /// No lease ends only because the machine is slow.
 const SETTINGS: &str = "lease_ms = 600000";
 
-struct TestDevice {
-    user: String,
-    device: Device,
-    events: Receiver<Event>,
+async fn connect(user: String, gateway: &TestProcess) -> TestDevice {
+    let gateways = vec![gateway.arg("--listen-tcp").parse().unwrap()];
+    let mut device = TestDevice::from_options(DeviceOptions::new(user, 1, gateways));
+    device.wait_until_online().await;
+    device
 }
 
-impl TestDevice {
-    async fn connect(user: String, gateway: &TestProcess) -> Self {
-        let gateways = vec![gateway.arg("--listen-tcp").parse().unwrap()];
-        let (device, mut events) = Device::start(DeviceOptions::new(user.clone(), 1, gateways));
-        while !matches!(events.recv().await.unwrap(), Event::Online { .. }) {}
-        Self { user, device, events }
-    }
-
-    async fn send(&self, to: &str, text: &'static str) {
-        let message_id = new_message_id();
-        let to_user = to.to_owned().into();
-        let body = text.into();
-        let message = Outgoing { message_id, to_user, to_device: 0, ttl_ms: 0, body };
-        self.device.send(message).await.unwrap();
-    }
-
-    async fn expect_on_first_connection(&mut self, text: &str) {
-        loop {
-            match self.events.recv().await.unwrap() {
-                Event::Message(message) => return assert_eq!(message.body, text),
-                closed @ Event::Offline { .. } => panic!("{}: {closed:?}", self.user),
-                _ => {}
-            }
+async fn expect_on_first_connection(device: &mut TestDevice, text: &str) {
+    loop {
+        match device.next_event().await {
+            Event::Message(message) => return assert_eq!(message.body, text),
+            closed @ Event::Offline { .. } => panic!("{:?}: {closed:?}", device.user),
+            _ => {}
         }
     }
 }
@@ -59,9 +43,8 @@ fn user_in_shard(prefix: &str, shard: u32) -> String {
 fn start_stores_in_zones(dir: &Path) -> Vec<TestProcess> {
     let path = |name: &str| dir.join(name).display().to_string();
     let mut stores = start_cluster_with_settings(SETTINGS, dir, SHARDS);
-    let addresses = store_addresses(&stores);
-    let operate =
-        |args: &[&str]| run([args, &["--store", &addresses, "--output", "json"]].concat());
+    let operator = Operator::new(binary(), store_addresses(&stores));
+    let operate = |args: &[&str]| operator.run([args, &["--output", "json"]].concat().as_slice());
     for id in ["4", "5"] {
         let args = ["--config", &path("store.toml"), "--node-id", id, "--data", &path(id)];
         stores.push(start_server("store", &args, &["--listen", "--http"]));
@@ -90,12 +73,10 @@ fn start_stores_in_zones(dir: &Path) -> Vec<TestProcess> {
     stores
 }
 
-fn start_gateway(zone: usize, stores: &[TestProcess]) -> TestProcess {
-    let stores = store_addresses(stores);
+fn start_gateway_in_zone(zone: usize, stores: &[TestProcess]) -> TestProcess {
     let name = format!("gateway-{zone}");
-    let args = ["--store", &stores, "--name", &name, "--with-chat", "--chat-port", "0"];
-    let addresses = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
-    let mut gateway = start_server("gateway", &args, &addresses);
+    let flags = ["--name", &name, "--with-chat", "--chat-port", "0"];
+    let mut gateway = start_gateway(&store_addresses(stores), &flags);
     gateway.wait_ready().unwrap();
     gateway
 }
@@ -109,33 +90,37 @@ fn the_loss_of_any_zone_loses_no_message_and_closes_no_connection_elsewhere() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = Runtime::new().unwrap();
     let mut stores = start_stores_in_zones(dir.path());
-    let mut gateways: Vec<_> = (0..ZONES).map(|zone| start_gateway(zone, &stores)).collect();
+    let mut gateways: Vec<_> =
+        (0..ZONES).map(|zone| start_gateway_in_zone(zone, &stores)).collect();
     for lost in 0..ZONES {
         let [mut alice, mut bob] = [0, 1].map(|shard| {
             let user = user_in_shard(&format!("online-{lost}"), shard);
             let gateway = &gateways[(lost + 1 + shard as usize) % ZONES];
-            finish(&runtime, TestDevice::connect(user, gateway))
+            finish(&runtime, connect(user, gateway))
         });
         let absent = [0, 1].map(|shard| user_in_shard(&format!("absent-{lost}"), shard));
-        absent.iter().for_each(|user| finish(&runtime, alice.send(user, "before")));
+        absent.iter().for_each(|user| finish(&runtime, alice.send_and_wait(user, "before")));
 
         let nodes = || (0..ZONE_OF_NODE.len()).filter(|node| ZONE_OF_NODE[*node] == lost);
         nodes().for_each(|node| stores[node].kill().unwrap());
         gateways[lost].kill().unwrap();
-        absent.iter().for_each(|user| finish(&runtime, alice.send(user, "after")));
+        absent.iter().for_each(|user| finish(&runtime, alice.send_and_wait(user, "after")));
         // A replacement gets a lease only from a working meta group, which also renews the others.
-        gateways[lost] = start_gateway(lost, &stores);
+        gateways[lost] = start_gateway_in_zone(lost, &stores);
         for user in absent {
             finish(&runtime, async {
-                let mut returned = TestDevice::connect(user, &gateways[lost]).await;
-                returned.expect_on_first_connection("before").await;
-                returned.expect_on_first_connection("after").await;
+                let mut returned = connect(user, &gateways[lost]).await;
+                expect_on_first_connection(&mut returned, "before").await;
+                expect_on_first_connection(&mut returned, "after").await;
             });
         }
         finish(&runtime, async {
-            tokio::join!(alice.send(&bob.user, "to bob"), bob.send(&alice.user, "to alice"));
-            bob.expect_on_first_connection("to bob").await;
-            alice.expect_on_first_connection("to alice").await;
+            tokio::join!(
+                alice.send_and_wait(&bob.user, "to bob"),
+                bob.send_and_wait(&alice.user, "to alice")
+            );
+            expect_on_first_connection(&mut bob, "to bob").await;
+            expect_on_first_connection(&mut alice, "to alice").await;
         });
         nodes().for_each(|node| stores[node].restart().unwrap());
     }

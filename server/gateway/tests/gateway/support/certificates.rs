@@ -2,6 +2,7 @@
 
 use switchboard_device::Trust;
 use switchboard_gateway::GatewayConfig;
+use switchboard_harness::ANY_PORT;
 use switchboard_process::tls::{CertificateAuthority, CertificateRequest, CertificateRole};
 use tempfile::TempDir;
 
@@ -22,8 +23,8 @@ impl Certificates {
 
     /// Enables TLS and QUIC with this certificate.
     pub(crate) fn configure(&self, config: &mut GatewayConfig) {
-        config.listen_tls = Some(super::free_loopback_address());
-        config.listen_quic = Some(super::free_loopback_address());
+        config.listen_tls = Some(ANY_PORT);
+        config.listen_quic = Some(ANY_PORT);
         config.tls_cert = Some(self.dir.path().join("gateway.pem"));
         config.tls_key = Some(self.dir.path().join("gateway.key"));
         config.tls_reload_ms = 100;

@@ -8,12 +8,13 @@ use switchboard_api::{
     },
     frame::{self, Decoder},
 };
+use switchboard_harness::with_timeout;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpSocket, TcpStream},
 };
 
-use super::{TestCluster, with_timeout};
+use crate::in_process::{TestCluster, TestGateway};
 
 pub(crate) struct RawDevice {
     pub(crate) stream: TcpStream,
@@ -22,9 +23,12 @@ pub(crate) struct RawDevice {
 
 impl RawDevice {
     pub(crate) async fn connect(cluster: &TestCluster) -> Self {
-        let address = cluster.gateway.listener_address("gateway-tcp");
-        let stream = TcpStream::connect(address).await.unwrap();
-        Self::from_stream(stream)
+        Self::connect_to(&cluster.gateway).await
+    }
+
+    pub(crate) async fn connect_to(gateway: &TestGateway) -> Self {
+        let address = gateway.listener_address("gateway-tcp");
+        Self::from_stream(TcpStream::connect(address).await.unwrap())
     }
 
     pub(crate) fn from_stream(stream: TcpStream) -> Self {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use switchboard_harness::RespClient;
+
 use super::{SickCluster, links::NO_NODE, wait_until_closed};
 use crate::{
-    resp_client::RespClient,
     resp_publications::subscribe,
     retries::{retry_unavailable, wait_until},
 };

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use switchboard_api::device::v1::{Send, error::Code, server_frame::Frame};
 use switchboard_api::v1::AccessEntry;
-use switchboard_harness::{TIMEOUT, wait_until};
+use switchboard_harness::{TIMEOUT, parse_json, wait_until};
 
 use super::frame_device::{FrameDevice, entry, message};
 use super::system::{FREQUENT_CHECKPOINTS, SystemSettings, TestSystem};
@@ -120,7 +120,7 @@ fn a_blocked_sender_causes_no_wake_up_and_no_event() {
     let mut woken = Vec::new();
     let mut stored_for = Vec::new();
     while woken.is_empty() || stored_for.is_empty() {
-        let body = crate::dev::parse_json(&requests.recv_timeout(TIMEOUT).unwrap().1);
+        let body = parse_json(&requests.recv_timeout(TIMEOUT).unwrap().1);
         let list = |name: &str| body[name].as_array().cloned().unwrap_or_default().into_iter();
         woken.extend(list("wake_ups"));
         stored_for.extend(list("events").filter(|event| event["type"] == "message_stored"));

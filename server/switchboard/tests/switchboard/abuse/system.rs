@@ -1,12 +1,14 @@
 //! Stores, gateways with a chat each, and a back end.
 
 use serde_json::{Value, json};
-use switchboard_harness::{TIMEOUT, TestProcess, store_addresses, wait_until};
+use switchboard_harness::{
+    Operator, TIMEOUT, TestProcess, parse_json, store_addresses, wait_until,
+};
 use tempfile::TempDir;
 
 use super::frame_device::FrameDevice;
-use crate::dev::{parse_json, request_api};
-use crate::support::{run_successfully, start_cluster_with_settings, start_server};
+use crate::dev::request_api;
+use crate::support::{binary, start_cluster_with_settings, start_gateway, start_server};
 
 /// The configuration files, in TOML.
 #[derive(Clone, Copy, Default)]
@@ -60,10 +62,10 @@ impl TestSystem {
 
     pub(super) fn add_gateway(&mut self) {
         let path = |name| self.dir.path().join(name).display().to_string();
-        let own = ["--store", &store_addresses(&self.stores), "--config", &path("gateway.toml")];
+        let own = ["--config", &path("gateway.toml")];
         let chat = ["--with-chat", "--chat-port", "0", "--chat-config", &path("chat.toml")];
-        let listeners = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
-        let mut gateway = start_server("gateway", &[&own[..], &chat].concat(), &listeners);
+        let mut gateway =
+            start_gateway(&store_addresses(&self.stores), &[&own[..], &chat].concat());
         gateway.wait_ready().unwrap();
         self.gateways.push(gateway);
     }
@@ -82,8 +84,7 @@ impl TestSystem {
 
     /// Runs an operator's command, and returns its JSON.
     pub(super) fn operate(&self, command: &str) -> Value {
-        let flags = ["--store", &store_addresses(&self.stores), "--output", "json"];
-        parse_json(&run_successfully(command.split(' ').chain(flags)))
+        Operator::new(binary(), store_addresses(&self.stores)).json(command)
     }
 
     /// Calls the HTTP API of the first store, again after a 503. Returns the status and the body.
