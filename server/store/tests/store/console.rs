@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 use switchboard_api::v1::{NodeInfo, register_request::Kind};
+use switchboard_harness::RespClient;
 
 use crate::{
     cluster::{TestStores, send},
     harness::{TestStore, address, config, device, member_config, start, start_configured},
     http_api::{ApiResponse, BackEnd, assert_valid, create_back_end, send_request},
-    resp_client::RespClient,
     retries::{wait_for, wait_until},
     shard_moves::start_with_spare_node,
     values::connect,
@@ -216,7 +216,8 @@ async fn an_action_does_what_its_plan_showed_and_is_audited() {
         let overview = wait_for_overview(first, |_| true).await;
         let has_begun = !list(&overview["moves"]).is_empty()
             || overview["shards"][2]["replicas"][2]["node"] == 4;
-        list(&overview["audit"]).first().filter(|_| has_begun).cloned()
+        let first_entry = list(&overview["audit"]).first().cloned();
+        if has_begun { first_entry } else { None }
     })
     .await;
     assert_eq!(audited["summary"], "Move shard 2 from node 3 to node 4");

@@ -6,17 +6,17 @@ use std::sync::mpsc::{Receiver, channel};
 
 use axum::Router;
 use axum::http::{StatusCode, request::Parts};
-use switchboard_harness::{TIMEOUT, dev_args, http_get, wait_until};
+use switchboard_harness::{TIMEOUT, dev_args, http_get, parse_json, wait_until};
 
-use crate::dev::{DevServer, parse_json, read_api_response, request_api};
-use crate::support::{command, run, run_successfully, spawn, start_process, text};
+use crate::dev::{read_api_response, request_api};
+use crate::support::{DevServer, command, run, run_successfully, spawn, start_process, text};
 
 /// Starts a server that gives one answer to all requests. Returns its URL and the requests.
 pub(crate) fn serve(status: StatusCode, body: &'static str) -> (String, Receiver<(Parts, String)>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
-    let (url, (sender, requests)) =
-        (format!("http://{}", listener.local_addr().unwrap()), channel());
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, requests) = channel();
     let answer = async move |head: Parts, request: String| {
         let _ = sender.send((head, request));
         (status, body)
