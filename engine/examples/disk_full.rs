@@ -26,7 +26,8 @@ const ROUNDS: u64 = 5;
 fn main() -> Result<(), Box<dyn Error>> {
     let dir =
         std::env::args().nth(1).ok_or("usage: disk_full DIR, with DIR on a small file system")?;
-    let (dir, ballast) = (Path::new(&dir).join("store"), Path::new(&dir).join("ballast"));
+    let ballast = Path::new(&dir).join("ballast");
+    let dir = Path::new(&dir).join("store");
     if std::env::args().any(|argument| argument == "--mapped") {
         return fill_under_mapped_store(&dir, &ballast);
     }

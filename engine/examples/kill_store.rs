@@ -199,10 +199,11 @@ fn record_line(expected: &mut [ExpectedUser], line: &str) -> Option<()> {
         }
         "send?" => user.sending = Some(number()?),
         "send!" => {
-            let (number, seq) = (number()?, number()?);
+            let sent = number()?;
+            let seq = number()?;
             user.sending = None;
             if seq > 0 {
-                user.messages.insert(seq, number);
+                user.messages.insert(seq, sent);
             }
         }
         _ => return None,
@@ -233,7 +234,9 @@ fn check_user(store: &Store, thread: u64, expected: &mut ExpectedUser) -> Result
     let acked = expected.acking.take();
     let sent = expected.sending.take();
     let unknown_calls = [acked.is_some(), sent.is_some(), expected.is_claiming];
-    if let Some(seq) = acked.filter(|_| found != expected.messages) {
+    if let Some(seq) = acked
+        && found != expected.messages
+    {
         expected.messages.retain(|waiting, _| *waiting > seq);
     }
     if let Some((seq, number)) = found.last_key_value().filter(|(_, number)| Some(**number) == sent)

@@ -427,7 +427,7 @@ impl Drop for LogHandle {
         self.shared.segment_pool.stop();
         let _ = threads.segment_pool.join();
         let has_failed = matches!(self.shared.queue.lock().closed, Some(AppendError::Poisoned(_)));
-        if let Some(writer) = self.writer.try_lock().filter(|_| !has_failed) {
+        if !has_failed && let Some(writer) = self.writer.try_lock() {
             let _ = self.shared.segment_pool.mark.update(writer.closing_mark());
         }
     }

@@ -189,11 +189,15 @@ impl Timekeeper {
             return TimeReading { has_leapt, correction, ..TimeReading::regular(self.last_ms) };
         }
         let is_due = clock.is_certain && (clock.is_steady || calendar.is_foreign);
-        let correction = offset_ms
-            .filter(|_| is_due && !planted::UNCORRECTED_DATE.is_planted())
-            .map(|offset_ms| CorrectDate { offset_ms });
+        let correction = match offset_ms {
+            Some(offset_ms) if is_due && !planted::UNCORRECTED_DATE.is_planted() => {
+                Some(CorrectDate { offset_ms })
+            }
+            _ => None,
+        };
         // A new offset refers to this reading, which may be ahead of the old pace.
-        let pace = correction.map_or(pace, |_| ObservedLogTime { ms: paced_ms, at: now });
+        let pace =
+            if correction.is_some() { ObservedLogTime { ms: paced_ms, at: now } } else { pace };
         (self.last_ms, self.confirmed) = (paced_ms, Some(pace));
         TimeReading { is_doubtful: true, correction, ..TimeReading::regular(paced_ms) }
     }

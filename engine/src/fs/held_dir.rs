@@ -53,7 +53,10 @@ impl HeldDir {
 
 impl Files for HeldDir {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let Some(parent) = dir.parent().filter(|_| dir != self.path) else { return Ok(()) };
+        if dir == self.path {
+            return Ok(());
+        }
+        let Some(parent) = dir.parent() else { return Ok(()) };
         self.create_dir_all(parent)?;
         match rustix::fs::mkdirat(&self.dir, self.relative(dir), Mode::from_raw_mode(0o700)) {
             Ok(()) => self.sync_dir(parent),

@@ -99,7 +99,8 @@ impl Files for RealFiles {
 
     fn create_marked_dir(&self, dir: &Path, name: &str) -> io::Result<()> {
         let dir = std::path::absolute(Path::new(".").join(dir))?;
-        let (Some(parent), Some(dir_name)) = (dir.parent(), dir.file_name()) else { return Ok(()) };
+        let Some(parent) = dir.parent() else { return Ok(()) };
+        let Some(dir_name) = dir.file_name() else { return Ok(()) };
         if dir.symlink_metadata().is_ok() {
             return Ok(());
         }

@@ -104,7 +104,7 @@ impl DurableGroup {
 
     /// Removes the ranges whose entries were truncated or purged.
     fn trim_ranges(&mut self) {
-        let (Some(first), Some(last)) = (self.state.first, self.state.last) else {
+        let Some((first, last)) = self.state.first.zip(self.state.last) else {
             self.entry_ranges.clear();
             return;
         };

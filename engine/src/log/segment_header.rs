@@ -115,7 +115,8 @@ fn push_record(
 
 fn encode_group_state(out: &mut BytesMut, state: &GroupState) {
     let GroupState { life: _, vote, committed, purged, checkpoint, first, last } = state;
-    let vote = vote.as_ref().filter(|_| !planted::VOTE_LEFT_BEHIND.is_planted());
+    let vote =
+        if vote.is_some() && planted::VOTE_LEFT_BEHIND.is_planted() { None } else { vote.as_ref() };
     let ids = [committed, purged, checkpoint, last];
     let mut fields = u8::from(vote.is_some()) | u8::from(first.is_some()) << 5;
     for (bit, id) in (1..).zip(ids) {

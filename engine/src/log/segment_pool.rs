@@ -307,7 +307,7 @@ impl SegmentPool {
         let requested = {
             let mut state = self.state.lock();
             (state.has_new_retired, state.is_running) = (false, true);
-            state.requested.filter(|_| state.error.is_none())
+            if state.error.is_none() { state.requested } else { None }
         };
         if let Some(sequence) = requested {
             // The writer asks for a segment when the one before it has its header.

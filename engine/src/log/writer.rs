@@ -201,7 +201,8 @@ impl FrameWriter {
     fn apply_to_durable_groups(&mut self, records: &[(&QueuedRecord, u32)]) {
         let segment = self.sequence();
         for run in records.chunk_by(|(before, _), (after, _)| before.is_followed_by(after)) {
-            let (Some((first, _)), Some((last, _))) = (run.first(), run.last()) else { continue };
+            let Some((first, _)) = run.first() else { continue };
+            let Some((last, _)) = run.last() else { continue };
             let group = first.group;
             let life = first.life;
             let applied = match (&first.change, &last.change) {

@@ -159,7 +159,7 @@ impl Shard {
     pub(super) fn note_failed_read(&self, error: &FetchError) {
         let file = match error {
             // A rebuild mends the shard, but no log opens while it has the damaged segment.
-            FetchError::Log(error) => error.damaged_file().filter(|_| self.log.note_damage(error)),
+            FetchError::Log(error) if self.log.note_damage(error) => error.damaged_file(),
             FetchError::Bodies(BodyError::Damaged { path, .. }) => Some(path.as_path()),
             FetchError::Bodies(BodyError::Io { doing, path, source }) => {
                 let is_lost = *doing == "read" || source.kind() == io::ErrorKind::NotFound;

@@ -83,7 +83,10 @@ impl Shard {
     }
 
     fn close_entry(&self, writer: &mut MappedWriter) {
-        let Some(open) = writer.open.take().filter(|_| !writer.builder.is_empty()) else { return };
+        let Some(open) = writer.open.take() else { return };
+        if writer.builder.is_empty() {
+            return;
+        }
         let payload = Bytes::copy_from_slice(writer.builder.encoded());
         // Only a closed log refuses the entry. It stays in the tail, and later calls get the error.
         let _ =

@@ -135,8 +135,10 @@ impl GroupHeader {
         out.put_slice(membership);
         if has_range {
             // An empty range follows from the seal of a move.
-            let moved = self.hand_over.filter(|_| self.range == ShardRange::NONE);
-            moved.map_or(self.range, |it| it.range).encode(out);
+            match self.hand_over {
+                Some(hand_over) if self.range == ShardRange::NONE => hand_over.range.encode(out),
+                _ => self.range.encode(out),
+            }
             encode_hand_over(out, self.hand_over);
         }
         if has_calendar {
@@ -156,11 +158,11 @@ impl GroupHeader {
         let mut header = Self::new(reader.u32()?);
         header.applied = applied;
         header.log_time_ms = reader.u64()?;
-        let format = reader.u8()?;
-        header.key_routing = KeyRouting::from_flag(format & HAS_HASH_TAGS);
-        let format = format & !HAS_HASH_TAGS;
-        let (format, has_calendar) = (format & !HAS_CALENDAR, format & HAS_CALENDAR != 0);
-        let (format, has_range) = (format & !HAS_RANGE, format & HAS_RANGE != 0);
+        let format_and_flags = reader.u8()?;
+        header.key_routing = KeyRouting::from_flag(format_and_flags & HAS_HASH_TAGS);
+        let has_calendar = format_and_flags & HAS_CALENDAR != 0;
+        let has_range = format_and_flags & HAS_RANGE != 0;
+        let format = format_and_flags & !(HAS_HASH_TAGS | HAS_CALENDAR | HAS_RANGE);
         header.is_initialized = format != 0;
         header.format = format.max(FORMAT_FIRST);
         header.generation = reader.u8()?;

@@ -70,7 +70,8 @@ impl StateSnapshot {
         let mut copies = None;
         self.state.users.read_bucket(bucket, |users| {
             copies = self.copies.take_bucket(bucket);
-            let (Some(copies), Some(users)) = (&copies, users) else { return };
+            let Some(copies) = &copies else { return };
+            let Some(users) = users else { return };
             let mut record = UserRecord::default();
             users.for_each(|name, user| {
                 if !copies.contains_key(name) {

@@ -220,7 +220,10 @@ pub(crate) fn verify_stream(
     let mut input = BufReader::with_capacity(FILE_WRITE_BYTES, FileCursor::new(handle.clone()));
     let fault = find_damage(&mut input).map_err(|e| FileError::new("read", path, e))?;
     // A running store shortens a checkpoint that it has removed.
-    Ok(fault.filter(|_| !handle.is_removed()))
+    if fault.is_some() && handle.is_removed() {
+        return Ok(None);
+    }
+    Ok(fault)
 }
 
 pub(crate) fn find_section_damage(

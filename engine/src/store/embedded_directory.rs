@@ -90,9 +90,8 @@ impl EmbeddedDirectory {
             let (count, result) = queued?;
             let mut replies = result.recv().await.unwrap_or(Err(StoreError::Closed))?;
             // Replies are missing if the disk became full between two entries.
-            let is_whole = replies.len() == count;
-            let overloaded = StoreError::Refused { status: CommandStatus::Overloaded };
-            Ok(replies.pop().filter(|_| is_whole).ok_or(overloaded)?)
+            let last = if replies.len() == count { replies.pop() } else { None };
+            Ok(last.ok_or(StoreError::Refused { status: CommandStatus::Overloaded })?)
         })
     }
 

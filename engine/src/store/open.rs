@@ -246,7 +246,10 @@ pub(super) fn load_shard(
     let shard_options = ShardOptions { purge_after_checkpoint: true };
     let shard = Shard::open(log.clone(), Arc::clone(files), dir, GROUP, shard_options)?;
     // After a restore, the log has to begin behind the restored state.
-    if let Some(upto) = shard.applied().filter(|_| writes && state.last.is_none()) {
+    if writes
+        && state.last.is_none()
+        && let Some(upto) = shard.applied()
+    {
         log.append_wait(vec![Record::Purge { group: GROUP, upto }])?;
     }
     Ok(Arc::new(shard))

@@ -32,7 +32,9 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
         let byte = *rest.split_off_first()?;
         len |= usize::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return rest.split_off(..len).filter(|_| byte != 0 || shift == 0);
+            let bytes = rest.split_off(..len)?;
+            let is_shortest_form = byte != 0 || shift == 0;
+            return is_shortest_form.then_some(bytes);
         }
     }
     None
@@ -180,7 +182,9 @@ impl Fields {
             let end = self.pages.get(at + 1).map(|next| first_name(next));
             let is_in_page = |change: &Field<'_>| end.is_none_or(|end| change.0 < end);
             let page = self.pages.get(at);
-            if let Some(page) = page.filter(|_| !changes.peek().is_some_and(is_in_page)) {
+            if let Some(page) = page
+                && !changes.peek().is_some_and(is_in_page)
+            {
                 writer.share(page);
                 continue;
             }

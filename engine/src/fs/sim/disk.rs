@@ -200,7 +200,10 @@ impl SimDisk {
     /// Checks that the disk has room for a file to grow by `growth` bytes. `locked` is the file's
     /// inode, whose mutex the caller holds.
     pub(super) fn check_space(&self, growth: u64, locked: &SimInode) -> io::Result<()> {
-        let Some(capacity) = self.capacity.filter(|_| growth > 0) else { return Ok(()) };
+        if growth == 0 {
+            return Ok(());
+        }
+        let Some(capacity) = self.capacity else { return Ok(()) };
         let others = self.names.values().filter_map(|inode| inode.try_lock());
         let used: u64 = others.map(|inode| inode.cached.len() as u64).sum();
         if used + locked.cached.len() as u64 + growth > capacity {

@@ -90,7 +90,7 @@ pub(super) fn check_end_is_whole(
     let has_unused_block = !end.is_torn && end.offset.saturating_add(BLOCK_BYTES) <= *bytes;
     let closed_at = mark.filter(|mark| mark.sequence == *sequence).and_then(|mark| mark.closed_at);
     let is_end_known = has_unused_block || closed_at == Some(end.offset);
-    if let Some(whole) = newest.original_bytes().filter(|_| !is_end_known) {
+    if !is_end_known && let Some(whole) = newest.original_bytes() {
         let what = format!("the file was truncated, its header says {whole} bytes");
         return Err(directory.corrupt_error(path, *bytes, what));
     }

@@ -174,7 +174,10 @@ impl Dedup {
         // 2^32, so the upper bits can be recovered from the lowest ordinal, `removed_below`.
         let ordinal_of =
             |low: u32| self.removed_below + u64::from(low.wrapping_sub(self.removed_below as u32));
-        let entry = |low| ids.get(ordinal_of(low)).filter(|_| ordinal_of(low) >= *first_ordinal);
+        let entry = |low| {
+            let ordinal = ordinal_of(low);
+            if ordinal >= *first_ordinal { ids.get(ordinal) } else { None }
+        };
         let found = self.table.find(id.0, |low| entry(low).is_some_and(|(other, _)| other == id));
         found.and_then(entry).map(|(_, seq)| *seq)
     }

@@ -106,7 +106,9 @@ fn second_read_of_a_thread_is_never_older_than_the_first() {
         };
         let before = table.read();
         let after = table.read();
-        if let (Some((before, _)), Some((after, _))) = (before, after) {
+        if let Some((before, _)) = before
+            && let Some((after, _)) = after
+        {
             assert!(before <= after);
         }
         writer.join().expect("the writer");

@@ -50,12 +50,13 @@ impl ValueTable {
         for record in records.iter().filter(|record| record.version() < version) {
             self.remove(record.name(), ValueChange::Dropped);
         }
-        match records.last().filter(|_| records.len() == max) {
-            Some(last) => self.insert(build_mark(&mark, version, last.name())),
-            None => {
-                self.remove(mark.name(), ValueChange::Deleted);
-                self.set_mark(scope, None);
-            }
+        if records.len() == max
+            && let Some(last) = records.last()
+        {
+            self.insert(build_mark(&mark, version, last.name()));
+        } else {
+            self.remove(mark.name(), ValueChange::Deleted);
+            self.set_mark(scope, None);
         }
     }
 

@@ -261,7 +261,7 @@ impl NameOrder {
             };
             let count_below = |it: &ValueKey| records.partition_point(|r| r.1.name() < it.name());
             let first = if *found.key() < rest.start { count_below(&rest.start) } else { 0 };
-            let end = rest.end.as_ref().filter(|_| rest.ends_by(upper.as_ref()));
+            let end = if rest.ends_by(upper.as_ref()) { rest.end.as_ref() } else { None };
             if !visit(&records[first..end.map_or(records.len(), count_below)]) {
                 return;
             }

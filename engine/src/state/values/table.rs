@@ -189,7 +189,10 @@ impl ValueTable {
             let rank = self.expiries.earliest();
             let guard = &EpochGuard::pin();
             let id = self.expiries.find_earliest(read_ranks(&self.index, guard));
-            let Some(id) = id.filter(|_| removed < max || rank == last) else { return false };
+            let Some(id) = id else { return false };
+            if removed >= max && rank != last {
+                return false;
+            }
             self.remove_id(id, ValueChange::Expired, guard);
             (removed, last) = (removed + 1, rank);
         }

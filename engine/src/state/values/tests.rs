@@ -67,7 +67,8 @@ fn expire_some(state: &ValueState, model: &mut SortedRecords, now_ms: u64, max: 
 fn check_reads(state: &ValueState, model: &SortedRecords, random: &mut Random) {
     let [one, other] = [(); 2].map(|()| key(random.below(KEYS)));
     assert_eq!(state.index.get(&one).as_ref(), model.get(&one));
-    let range = NameRange { start: one.clone(), end: Some(other).filter(|_| !random.one_in(4)) };
+    let end = if random.one_in(4) { None } else { Some(other) };
+    let range = NameRange { start: one.clone(), end };
     let expected = || model.values().filter(|it| range.contains(it.name())).cloned();
     let max = 1 + random.below(KEYS / 4) as usize;
     let list = |direction| state.index.list(&range, direction, max);

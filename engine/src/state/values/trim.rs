@@ -29,12 +29,14 @@ impl ValueTable {
         // Reserved names come last.
         records.retain(|record| !ValueKey::is_reserved(record.name()));
         self.remove_foreign(&records, own, routing);
-        let Some(last) = records.last().filter(|_| records.len() == max) else {
-            self.remove(mark.name(), ValueChange::Deleted);
-            return true;
-        };
-        self.insert(build_mark(&mark, version, last.name()));
-        false
+        if records.len() == max
+            && let Some(last) = records.last()
+        {
+            self.insert(build_mark(&mark, version, last.name()));
+            return false;
+        }
+        self.remove(mark.name(), ValueChange::Deleted);
+        true
     }
 
     /// Trims a whole bucket, as formats before 8 do. Returns how many records it had.

@@ -171,8 +171,10 @@ pub(crate) fn decide(
     let existing = old.ok_or(ValueOutcome::NotFound);
     let mut number = 0;
     // Only a put gives existing fields a new expiry.
-    let expiry_after =
-        |action| old_expiry_ms.filter(|_| action != FieldAction::Put).unwrap_or(expiry_ms);
+    let expiry_after = |action| match action {
+        FieldAction::Put => expiry_ms,
+        _ => old_expiry_ms.unwrap_or(expiry_ms),
+    };
     let new = match &write.operation {
         ValueOperation::Delete
         | ValueOperation::DeleteAll

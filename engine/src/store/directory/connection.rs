@@ -62,7 +62,9 @@ impl Drop for TableEntry {
         self.gateway.open.table.remove(self.signal.id());
         self.gateway.backend.note_disconnect(&self.user);
         let is_replaced = self.signal.end_reason() == Some(ConnectionEnd::Replaced);
-        if let Some(session) = self.signal.session().filter(|_| self.needs_release && !is_replaced)
+        if self.needs_release
+            && !is_replaced
+            && let Some(session) = self.signal.session()
         {
             drop(self.gateway.backend.release(session));
         }

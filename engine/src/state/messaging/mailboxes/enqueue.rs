@@ -36,7 +36,8 @@ impl ReplicatedState {
         record: RecordRef,
     ) -> Reply {
         // No policy applies to receipts, because a user may write to somebody who cannot answer.
-        let policy = checks.default_policy.filter(|_| command.kind == MessageKind::Content);
+        let policy =
+            if command.kind == MessageKind::Content { checks.default_policy } else { None };
         let access = self.access.read().sender_access(&command.to_user, &command.from.user, policy);
         let key = || self.header.read().dedup_key;
         let hash = |format| MessageIdHash::of(&key(), command, format);

@@ -355,7 +355,7 @@ fn decode_message(
         },
     };
     let is_valid_seq = fields.seq > after_seq && fields.seq <= context.last_position;
-    let message = QueuedMessage::from_fields(fields).filter(|_| is_valid_seq);
+    let message = if is_valid_seq { QueuedMessage::from_fields(fields) } else { None };
     message.ok_or(DecodeError::Range { what: "message", at: reader.offset() })
 }
 

@@ -118,7 +118,10 @@ impl QueuedMessage {
             && seq & IS_FOR_PRIMARY_ALONE == 0
             && fields.expires_at_ms <= EXPIRY_MS_MAX
             && (prev_seq == 0 || prev_seq < seq && seq - prev_seq <= DISTANCE_MAX);
-        let location = pack_location(fields.location).filter(|_| is_valid)?;
+        if !is_valid {
+            return None;
+        }
+        let location = pack_location(fields.location)?;
         Some(Self::pack(&fields, location))
     }
 
