@@ -233,7 +233,7 @@ impl Shard {
     /// and releases the sessions.
     #[must_use]
     pub fn revoked_sessions(&self, after: u64) -> RevokedSessions {
-        self.state().revoked_sessions(after)
+        self.state().logins().revoked_sessions(after)
     }
 
     /// Number of revocations of the last 30 days.
@@ -256,25 +256,30 @@ impl Shard {
             index.devices(index.key(user), &mut devices).ok()?;
             Some(devices)
         });
-        found.flatten().map_or_else(|| self.state().locate(user), |it| UserPresence::new(user, &it))
+        found
+            .flatten()
+            .map_or_else(|| self.state().sessions().locate(user), |it| UserPresence::new(user, &it))
     }
 
     /// The sessions and devices of several users, in the same order. Faster than one call per user.
     #[must_use]
     pub fn locate_batch(&self, users: &[&[u8]]) -> Vec<UserPresence> {
-        self.state().locate_batch(users)
+        self.state().sessions().locate_batch(users)
     }
 
     /// Like [`Self::locate_batch`], but calls `on_located` for each user instead of returning a
     /// vector.
     pub fn locate_each(&self, users: &[&[u8]], on_located: impl FnMut(CompactUserPresence)) {
-        self.state().locate_each(users, on_located);
+        self.state().sessions().locate_each(users, on_located);
     }
 
     /// Like [`Self::locate_each`], but allocates nothing for users with up to two devices.
     pub fn locate_devices(&self, users: &[&[u8]], mut on_located: impl FnMut(DeviceSessions)) {
         self.budget.note_reads(users.len());
-        self.state.load().locate_devices(users, |_, devices| on_located(std::mem::take(devices)));
+        self.state
+            .load()
+            .sessions()
+            .locate_devices(users, |_, devices| on_located(std::mem::take(devices)));
     }
 
     /// Like [`Self::locate_devices`], but lends one buffer for all users, with any number of devices.
@@ -284,7 +289,7 @@ impl Shard {
         mut on_located: impl FnMut(&mut DeviceSessions),
     ) {
         self.budget.note_reads(users.len());
-        self.state.load().locate_devices(users, |_, devices| on_located(devices));
+        self.state.load().sessions().locate_devices(users, |_, devices| on_located(devices));
     }
 
     /// The session of a device, even if the incarnation of its gateway has ended.
@@ -293,40 +298,41 @@ impl Shard {
     pub fn session(&self, user: &[u8], device: u16) -> Option<SessionRecord> {
         match self.session_index.read(|index| index.session(index.key(user), device)) {
             Some(Ok(session)) => session,
-            _ => self.state().session_locked(user, device),
+            _ => self.state().sessions().session_locked(user, device),
         }
     }
 
     /// Appends the session of each user's primary device to `out`, in the order of `users`.
     /// Includes sessions of ended incarnations. Faster than one call per user.
     pub fn sessions_batch(&self, users: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
-        self.state().sessions_batch(users, out);
+        self.state().sessions().sessions_batch(users, out);
     }
 
     /// The push token of a device. `None` if the device has not registered a token or does not want
     /// to be woken up.
     #[must_use]
     pub fn push_token(&self, device: &DeviceId) -> Option<Bytes> {
-        self.state().push_token(device)
+        self.state().sessions().push_token(device)
     }
 
     /// The version and content of a user's signed device list; `None` if there is none.
     #[must_use]
     pub fn device_list(&self, user: &[u8]) -> Option<(u64, Bytes)> {
-        self.state().device_list(user)
+        self.state().device_keys().device_list(user)
     }
 
     /// The devices that [`SetListedDevices`](crate::SetListedDevices) has named for the user's
     /// current list.
     #[must_use]
     pub fn listed_devices(&self, user: &[u8]) -> Option<Vec<u16>> {
-        self.state().listed_devices(user)
+        self.state().device_keys().listed_devices(user)
     }
 
     /// The listed devices that were revoked and unregistered after the list was signed.
     #[must_use]
     pub fn removed_devices(&self, user: &[u8]) -> Vec<u16> {
-        self.state().removed_devices(user)
+        let state = self.state();
+        state.device_keys().removed_devices(user, &state.logins())
     }
 
     /// `None` if the device has published no keys.
@@ -343,13 +349,13 @@ impl Shard {
 
     /// Loads users into the processor's cache, so that the misses of the following reads overlap.
     pub fn prefetch_users(&self, users: &[&[u8]]) {
-        self.state.load().prefetch_names(users);
+        self.state.load().sessions().prefetch_names(users);
     }
 
     /// [`Self::key_status`] and [`Self::mailbox_history`] in one look-up.
     #[must_use]
     pub fn login_status(&self, device: &DeviceId) -> crate::LoginStatus {
-        self.state.load().login_status(device)
+        self.state.load().device_keys().login_status(device)
     }
 
     /// The number and size of the messages in a device's mailbox.
@@ -362,19 +368,19 @@ impl Shard {
     #[doc(hidden)]
     #[must_use]
     pub fn stat_at(&self, device: &DeviceId, now_ms: u64) -> MailboxStat {
-        self.state().mailbox_stat(device, now_ms)
+        self.state().mailboxes().stat(device, now_ms)
     }
 
     /// True if a message of `device` expires after the last entry, and not after `now_ms`.
     pub(crate) fn has_newly_expired_message(&self, device: &DeviceId, now_ms: u64) -> bool {
-        self.state.load().has_newly_expired_message(device, now_ms)
+        self.state.load().mailboxes().has_newly_expired_message(device, now_ms)
     }
 
     /// Up to `count` mailboxes with the most messages, the deepest first. May read every user, so
     /// call it on a thread that may block. It locks one bucket of users at a time.
     #[must_use]
     pub fn deepest_mailboxes(&self, count: usize) -> Vec<(DeviceId, MailboxStat)> {
-        self.state().deepest_mailboxes(count)
+        self.state().mailboxes().deepest_mailboxes(count)
     }
 
     /// The time at which the device was last connected or disconnected, Unix milliseconds. 0 if the
@@ -382,14 +388,14 @@ impl Shard {
     /// it has a session, a push token, messages or public keys.
     #[must_use]
     pub fn last_seen_ms(&self, device: &DeviceId) -> u64 {
-        self.state().last_seen_ms(device)
+        self.state().sessions().last_seen_ms(device)
     }
 
     /// The time by which all content messages in a device's mailbox have expired, in Unix
     /// milliseconds; 0 if the mailbox has no content message.
     #[must_use]
     pub fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {
-        self.state().content_expires_at_ms(device)
+        self.state().mailboxes().content_expires_at_ms(device)
     }
 
     /// Reads the meta state, which is empty in all groups except the meta group.

@@ -46,9 +46,10 @@ pub(crate) use messaging::dedup::{
     encode_dedup, encode_dedup_index, encode_ids,
 };
 pub use messaging::device_keys::{LoginStatus, PublishedKeyStatus};
+pub use messaging::logins::RevokedSessions;
 pub use messaging::mailboxes::MailboxStat;
 pub(crate) use messaging::revocations::{Revocations, decode_revocations, encode_revocations};
-pub use messaging::sessions::{CompactUserPresence, RevokedSessions, UserPresence};
+pub use messaging::sessions::{CompactUserPresence, UserPresence};
 pub use messaging::user_map::DeviceSessions;
 pub(crate) use messaging::user_map::{BulkLoader, SessionIndex};
 pub(crate) use messaging::users::{
@@ -80,7 +81,11 @@ use parking_lot::{Mutex, RwLock};
 use self::{
     messaging::{
         dedup::MessageIdHash,
+        device_keys::ShardDeviceKeys,
         history,
+        logins::ShardLogins,
+        mailboxes::ShardMailboxes,
+        sessions::ShardSessions,
         user_map::{DeviceWriter, UserHashes, UserMap},
     },
     values::ValueState,
@@ -104,6 +109,8 @@ struct ApplyContext {
     position: Position,
     rules: Rules,
     format: u8,
+    /// The secret key for the hashes of message ids and of other users.
+    dedup_key: [u8; 16],
     group: GroupId,
     is_initialized: bool,
     generation: u8,
@@ -127,13 +134,33 @@ impl ApplyContext {
     }
 }
 
+/// Totals of one group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShardStats {
+    /// Number of users who have a record.
+    pub users: u64,
+    /// Number of sessions. Sessions of ended gateway incarnations are included until a sweep
+    /// removes them.
+    pub sessions: u64,
+    /// Number of queued messages. Expired messages are included until they are dropped.
+    pub messages: u64,
+    /// Total body bytes of the queued messages.
+    pub message_bytes: u64,
+    /// Number of message ids in the dedup window.
+    pub dedup_ids: u64,
+    /// How long an id currently stays in the dedup window, in milliseconds of log time.
+    pub dedup_horizon_ms: u64,
+    /// Log time: the highest timestamp of an applied entry, Unix milliseconds.
+    pub log_time_ms: u64,
+}
+
 /// The replicated state of one group.
 #[derive(Debug)]
 pub(crate) struct ReplicatedState {
     /// One lock guards the whole header, because readers need several fields as of the same log
     /// entry.
     header: RwLock<GroupHeader>,
-    /// A copy of the header's, which readers get without a lock.
+    /// A copy of the header's range, for readers that take no lock.
     range: AtomicU32,
     users: UserMap,
     pub(crate) values: Arc<ValueState>,
@@ -168,6 +195,37 @@ impl ReplicatedState {
         }
     }
 
+    pub(crate) fn sessions(&self) -> ShardSessions<'_> {
+        ShardSessions { users: &self.users }
+    }
+
+    pub(crate) fn logins(&self) -> ShardLogins<'_> {
+        ShardLogins {
+            header: &self.header,
+            users: &self.users,
+            revocations: &self.revocations,
+            access: &self.access,
+        }
+    }
+
+    pub(crate) fn mailboxes(&self) -> ShardMailboxes<'_> {
+        ShardMailboxes {
+            header: &self.header,
+            users: &self.users,
+            dedup: &self.dedup,
+            access: &self.access,
+            expired_messages: &self.expired_messages,
+        }
+    }
+
+    pub(crate) fn device_keys(&self) -> ShardDeviceKeys<'_> {
+        ShardDeviceKeys { users: &self.users, access: &self.access }
+    }
+
+    pub(crate) fn read_access<R>(&self, read: impl FnOnce(&AccessTable) -> R) -> R {
+        read(&self.access.read())
+    }
+
     /// The index for session look-ups without a lock.
     pub(crate) fn session_index(&self) -> &Arc<SessionIndex> {
         self.users.session_index()
@@ -189,6 +247,14 @@ impl ReplicatedState {
         self.header.read().calendar.clone()
     }
 
+    pub(crate) fn format(&self) -> u32 {
+        self.header.read().format.into()
+    }
+
+    pub(crate) fn key_routing(&self) -> KeyRouting {
+        self.header.read().key_routing
+    }
+
     pub(crate) fn rules(&self) -> Rules {
         self.header.read().rules
     }
@@ -205,29 +271,7 @@ impl ReplicatedState {
     pub(crate) fn meta(&self) -> Arc<MetaState> {
         Arc::clone(&self.meta.read())
     }
-}
 
-/// Totals of one group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShardStats {
-    /// Number of users who have a record.
-    pub users: u64,
-    /// Number of sessions. Sessions of ended gateway incarnations are included until a sweep
-    /// removes them.
-    pub sessions: u64,
-    /// Number of queued messages. Expired messages are included until they are dropped.
-    pub messages: u64,
-    /// Total body bytes of the queued messages.
-    pub message_bytes: u64,
-    /// Number of message ids in the dedup window.
-    pub dedup_ids: u64,
-    /// How long an id currently stays in the dedup window, in milliseconds of log time.
-    pub dedup_horizon_ms: u64,
-    /// Log time: the highest timestamp of an applied entry, Unix milliseconds.
-    pub log_time_ms: u64,
-}
-
-impl ReplicatedState {
     pub(crate) fn stats(&self) -> ShardStats {
         let totals = self.users.totals();
         let header = self.header();
@@ -249,6 +293,14 @@ impl ReplicatedState {
         let records =
             (totals.users + totals.mailboxes.messages) * crate::limits::STORED_RECORD_BYTES;
         records + totals.mailboxes.bytes + self.values.table.lock().size.stored
+    }
+
+    /// No message or value expires before the returned time; `None` if nothing expires.
+    pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
+        let values = self.values.table.lock();
+        let value_ms = if values.is_flushing() { Some(0) } else { values.next_expiry_ms() };
+        drop(values);
+        self.users.next_expiries_ms().chain(value_ms).min().filter(|at_ms| *at_ms != u64::MAX)
     }
 
     pub(crate) fn expired_messages(&self) -> u64 {

@@ -119,7 +119,14 @@ impl Shard {
         let (slice, calendar) = loop {
             let state = self.state.load();
             let pin = |message: &QueuedMessage| self.pin_body(message);
-            match state.read_mailbox_page(device, after_seq, messages_max, bytes_max, now_ms, pin) {
+            match state.mailboxes().read_mailbox_page(
+                device,
+                after_seq,
+                messages_max,
+                bytes_max,
+                now_ms,
+                pin,
+            ) {
                 Ok(slice) => break (slice, state.calendar()),
                 // An import has replaced the state meanwhile and may have removed the files of the
                 // old state. The loop repeats only after another import, and imports are rare.
@@ -155,7 +162,7 @@ impl Shard {
     pub fn published_keys(&self, device: &DeviceId) -> Result<Option<PublishedKeys>, FetchError> {
         let found = loop {
             let state = self.state();
-            match state.published_keys(device, |record| self.pin_body(record)) {
+            match state.device_keys().published_keys(device, |record| self.pin_body(record)) {
                 Ok(found) => break found,
                 // An import has replaced the state, as in `fetch`.
                 Err(_) if !Arc::ptr_eq(&state, &self.state()) => {}

@@ -11,21 +11,22 @@ impl Shard {
     #[doc(hidden)]
     #[must_use]
     pub fn answer_repeated_claim(&self, claim: &Claim) -> Option<ClaimReply> {
-        self.state().answer_repeated_claim(claim)
+        let state = self.state();
+        state.logins().answer_repeated_claim(claim, &state.mailboxes())
     }
 
     /// When the last message of a mailbox was stored, in Unix milliseconds; 0 if it is empty.
     #[doc(hidden)]
     #[must_use]
     pub fn newest_message_at_ms(&self, device: &DeviceId) -> u64 {
-        self.state().newest_message_at_ms(device)
+        self.state().mailboxes().newest_message_at_ms(device)
     }
 
     /// The gateway id and the incarnation of all sessions. The time does not grow with their number.
     #[doc(hidden)]
     #[must_use]
     pub fn session_gateways(&self) -> BTreeSet<(u32, u64)> {
-        self.state().session_gateways()
+        self.state().sessions().session_gateways()
     }
 
     /// Visits the users from `cursor` on, until it has found `count_min` sessions of `gateways`.
@@ -38,6 +39,6 @@ impl Shard {
         cursor: usize,
         count_min: usize,
     ) -> (Vec<Session>, Option<usize>) {
-        self.state().find_sessions(gateways, cursor, count_min)
+        self.state().sessions().find_sessions(gateways, cursor, count_min)
     }
 }

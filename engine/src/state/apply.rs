@@ -3,22 +3,27 @@
 //! A command that is refused gets a reply with a status; that is not an error. An entry that cannot
 //! be decoded or that is out of order is an error, and changes nothing.
 
-use std::{cell::Cell, sync::atomic::Ordering};
+use std::{
+    cell::Cell,
+    sync::{Arc, atomic::Ordering},
+};
 
 use smallvec::SmallVec;
 use thiserror::Error;
 
 use super::{
-    ApplyContext, CommandHashes, ReplicatedState,
+    ApplyContext, ClusterInfo, CommandHashes, MetaState, ReplicatedState,
     messaging::{dedup::MessageIdHash, mailboxes::EnqueueChecks},
 };
 use crate::{
     DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, KeyRouting, LogId, META_GROUP, Position,
-    command::{Command, DecodedCommand, EntryReader, Init, RecordRef, Rules, ValueOperation},
+    command::{
+        Command, DecodedCommand, EntryReader, Init, InitCluster, RecordRef, Rules, ValueOperation,
+    },
     dates::{CorrectDate, subtract_offset},
     limits::{
         EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, GENERATION_MAX,
-        PREFETCH_COMMANDS,
+        PREFETCH_COMMANDS, SHARDS_MAX,
     },
     planted,
     reply::{CommandStatus, Reply},
@@ -99,8 +104,8 @@ impl ReplicatedState {
             (previous_ms, header.log_time_ms, header.rules, header.format)
         };
         self.dedup.lock().forget_old_slices(now_ms, &rules);
-        self.retire_revocations(now_ms, format);
-        self.drop_expired(previous_ms, now_ms, &rules, format);
+        self.logins().retire_revocations(now_ms, format, self.range());
+        self.mailboxes().drop_expired(previous_ms, now_ms, &rules, format);
         now_ms
     }
 
@@ -224,6 +229,7 @@ impl ReplicatedState {
             position: Position::NONE,
             rules: header.rules,
             format: header.format,
+            dedup_key: header.dedup_key,
             group: header.group,
             is_initialized: header.is_initialized,
             generation: header.generation,
@@ -272,33 +278,39 @@ impl ReplicatedState {
             Command::SetRules(c) => Reply::Done(self.set_rules(c)),
             Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(context, c.to)),
             Command::RequireFormat(c) => Reply::Done(self.raise_shard_format(context, c.format)),
-            Command::Claim(c) => Reply::Claimed(self.claim(context, c)),
-            Command::ClaimWithToken(c) => Reply::Claimed(self.claim_with_token(context, c)),
-            Command::Release(c) => Reply::Released(self.release(context, c)),
-            Command::Unregister(c) => Reply::Unregistered(self.unregister(c)),
-            Command::ForgetPushToken(c) => Reply::Done(self.forget_push_token(c)),
-            Command::Revoke(c) => Reply::Revoked(self.revoke(context, c)),
-            Command::Erase(c) => Reply::Erased(self.erase(context, c)),
-            Command::Sweep(c) => Reply::Swept(self.sweep(context, c)),
-            Command::Ack(c) => Reply::Acked(self.ack(context, c)),
-            Command::Purge(c) => Reply::Purged(self.purge(context, c)),
-            Command::ClaimKey(c) => Reply::KeyClaimed(self.claim_key(context, c)),
-            Command::SetDeviceList(c) => Reply::Done(self.set_device_list(c)),
-            Command::SetListedDevices(c) => Reply::Done(self.set_listed_devices(c)),
-            Command::Access(user, c) => Reply::Done(self.apply_access(context, user, c)),
-            Command::Enqueue(c) => self.enqueue(context, c, EnqueueChecks::default(), body),
+            Command::Claim(c) => Reply::Claimed(self.sessions().claim(context, c)),
+            Command::ClaimWithToken(c) => {
+                Reply::Claimed(self.logins().claim_with_token(context, c))
+            }
+            Command::Release(c) => Reply::Released(self.sessions().release(context, c)),
+            Command::Unregister(c) => Reply::Unregistered(self.sessions().unregister(c)),
+            Command::ForgetPushToken(c) => Reply::Done(self.sessions().forget_push_token(c)),
+            Command::Revoke(c) => Reply::Revoked(self.logins().revoke(context, c)),
+            Command::Erase(c) => Reply::Erased(self.logins().erase(context, c, &self.values)),
+            Command::Sweep(c) => Reply::Swept(self.sessions().sweep(context, c)),
+            Command::Ack(c) => Reply::Acked(self.mailboxes().ack(context, c)),
+            Command::Purge(c) => Reply::Purged(self.mailboxes().purge(context, c)),
+            Command::ClaimKey(c) => Reply::KeyClaimed(self.device_keys().claim_key(context, c)),
+            Command::SetDeviceList(c) => Reply::Done(self.device_keys().set_device_list(c)),
+            Command::SetListedDevices(c) => Reply::Done(self.device_keys().set_listed_devices(c)),
+            Command::Access(user, c) => Reply::Done(self.access.write().apply(context, user, c)),
+            Command::Enqueue(c) => {
+                self.mailboxes().enqueue(context, c, EnqueueChecks::default(), body)
+            }
             Command::EnqueueForDevices(c) => {
                 let device_list_version = Some(c.device_list_version);
                 let checks = EnqueueChecks { device_list_version, default_policy: None };
-                self.enqueue(context, &c.enqueue, checks, body)
+                self.mailboxes().enqueue(context, &c.enqueue, checks, body)
             }
             Command::EnqueueFromUser(c) => {
                 let device_list_version = c.device_list_version;
                 let policy = c.default_policy;
                 let checks = EnqueueChecks { device_list_version, default_policy: Some(policy) };
-                self.enqueue(context, &c.enqueue, checks, body)
+                self.mailboxes().enqueue(context, &c.enqueue, checks, body)
             }
-            Command::PublishKeys(c) => Reply::Done(self.publish_keys(context, c, body)),
+            Command::PublishKeys(c) => {
+                Reply::Done(self.device_keys().publish_keys(context, c, body))
+            }
             Command::WriteValue(c) => {
                 let mut reply = self.values.table.lock().apply(c, record, context);
                 if matches!(c.operation, ValueOperation::Flush) {
@@ -341,7 +353,41 @@ impl ReplicatedState {
     }
 
     #[inline(never)]
-    pub(super) fn correct_date(&self, now_ms: u64, command: CorrectDate) -> CommandStatus {
+    fn apply_meta(&self, context: &ApplyContext, command: &Command) -> Reply {
+        let mut meta = self.meta.write();
+        let mut next = Arc::unwrap_or_clone(Arc::clone(&meta));
+        let reply = match command {
+            Command::Tick => Reply::Done(CommandStatus::Ok),
+            Command::CorrectDate(c) => Reply::Done(self.correct_date(context.now_ms, *c)),
+            Command::InitCluster(c) => Reply::Done(self.init_cluster(&mut next, c)),
+            other => next.apply(context, other),
+        };
+        if next != **meta {
+            next.version = context.position.get();
+            if next.placement.invalidates_plans_for(&meta.placement) {
+                next.placement.version = next.version;
+            }
+            *meta = Arc::new(next);
+        }
+        reply
+    }
+
+    fn init_cluster(&self, meta: &mut MetaState, command: &InitCluster) -> CommandStatus {
+        let InitCluster { cluster_id, shards, generation } = *command;
+        if !shards.is_power_of_two() || shards > SHARDS_MAX || generation > GENERATION_MAX {
+            return CommandStatus::Invalid;
+        }
+        meta.cluster.get_or_insert(ClusterInfo { cluster_id, shards });
+        let mut header = self.header.write();
+        if !header.is_initialized || generation > header.generation {
+            header.is_initialized = true;
+            header.generation = generation;
+        }
+        CommandStatus::Ok
+    }
+
+    #[inline(never)]
+    fn correct_date(&self, now_ms: u64, command: CorrectDate) -> CommandStatus {
         self.header.write().calendar.correct(now_ms, command);
         self.values.set_date_offset(command.offset_ms);
         CommandStatus::Ok

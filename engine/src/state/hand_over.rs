@@ -23,10 +23,6 @@ impl ReplicatedState {
         ShardRange(self.range.load(Ordering::Acquire))
     }
 
-    pub(crate) fn key_routing(&self) -> KeyRouting {
-        self.header.read().key_routing
-    }
-
     pub(crate) fn owns_value(&self, key: &ValueKey) -> bool {
         let own = self.range();
         own == ShardRange::ALL
@@ -39,10 +35,6 @@ impl ReplicatedState {
 
     pub(crate) fn hand_over(&self) -> Option<HandOver> {
         self.header.read().hand_over
-    }
-
-    pub(crate) fn format(&self) -> u32 {
-        self.header.read().format.into()
     }
 
     pub(crate) fn has_small_trims(&self) -> bool {

@@ -1,12 +1,15 @@
 //! The messenger's part of the state.
 //!
+//! Sessions, logins, mailboxes and device keys share the records of the users. So each of these
+//! subjects has a type that borrows the fields it needs, such as `ShardSessions`.
+//!
 //! | module | content |
 //! |---|---|
-//! | `sessions` | claim, release, unregister, revoke and sweep; session look-ups |
+//! | `sessions` | claim, release, unregister and sweep; session look-ups |
+//! | `logins` | revoke and erase; checks whether a login token is revoked |
 //! | `revocations` | the recent revocations of login tokens |
-//! | `mailboxes` | enqueue, acknowledge and purge; mailbox reads |
+//! | `mailboxes` | enqueue, acknowledge and purge; expiry; mailbox reads |
 //! | `access` | who may write to a user; budgets, shares of a mailbox, reports and old revocations |
-//! | `expiry` | drops expired messages |
 //! | `dedup` | recognises repeated message ids |
 //! | `device_keys` | the public keys of devices |
 //! | `device_rules` | which devices a user has, and which of them get a message |
@@ -19,8 +22,8 @@ pub(super) mod bare_map;
 pub(super) mod dedup;
 pub(super) mod device_keys;
 mod device_rules;
-pub(super) mod expiry;
 pub(super) mod history;
+pub(super) mod logins;
 pub(super) mod mailboxes;
 pub(super) mod revocations;
 pub(super) mod sessions;

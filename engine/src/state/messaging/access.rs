@@ -26,14 +26,16 @@ use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::user_map::UserMap;
 use crate::{
     AccessCommand, CommandStatus, ShardRange,
     limits::{BUDGETS, USER_BUCKETS},
-    state::{ApplyContext, ReplicatedState},
+    state::ApplyContext,
 };
 
 pub use list::{AccessMarks, AccessStatus, SenderAccess};
 pub use reports::StoredReport;
+pub(super) use shares::reserve_share;
 
 type ByUser<T> = BTreeMap<Box<[u8]>, T>;
 
@@ -59,6 +61,41 @@ struct AccessBucket {
 }
 
 impl AccessTable {
+    #[inline(never)]
+    pub(in crate::state) fn apply(
+        &mut self,
+        context: &ApplyContext,
+        user: &Bytes,
+        command: &AccessCommand,
+    ) -> CommandStatus {
+        match command {
+            AccessCommand::Change(change) => self.change(user, change, context.position.get()),
+            AccessCommand::Charge(charge) => {
+                self.charge(&context.dedup_key, user, charge, context.now_ms)
+            }
+            AccessCommand::AddReport(id, report) => {
+                self.add_report(user, *id, report, context.unix_ms)
+            }
+            AccessCommand::RemoveReport(id) => self.remove_report(user, *id),
+        }
+    }
+
+    /// Frees the paid debts and the finished ledgers of one bucket.
+    pub(super) fn clean_bucket(&mut self, index: usize, now_ms: u64, users: &UserMap) {
+        let Some(bucket) = self.buckets.get_mut(index) else { return };
+        if bucket.paid_at_ns.is_empty() && bucket.ledgers.is_empty() {
+            return;
+        }
+        let bucket = Arc::make_mut(bucket);
+        bucket.forget_paid_debts(now_ms);
+        bucket.ledgers.retain(|name, ledgers| {
+            users.read(name, |user| {
+                ledgers.retain(|(device, _), ledger| ledger.has_messages_in(user.mailbox(*device)));
+            });
+            !ledgers.is_empty()
+        });
+    }
+
     pub(in crate::state) fn is_unused(&self) -> bool {
         self.buckets.is_empty() && self.reports.is_empty()
     }
@@ -92,7 +129,7 @@ impl AccessTable {
         Arc::make_mut(&mut self.reports).retain(|(reporter, _), _| own.contains(reporter));
     }
 
-    /// Reports stay, because they are the back end's.
+    /// Removes the records of `user`. The user's reports stay, because they belong to the back end.
     pub(in crate::state) fn erase(&mut self, user: &[u8]) {
         let AccessBucket { lists, recipients, paid_at_ns, ledgers, old_revocations } =
             self.bucket_mut(user);
@@ -104,7 +141,7 @@ impl AccessTable {
     }
 }
 
-/// The same on all replicas, because they clean up the buckets in order.
+/// A user must be in the same bucket on all replicas, because they clean up the buckets in order.
 fn bucket_of(user: &[u8]) -> usize {
     (xxh3_64(user) % USER_BUCKETS as u64) as usize
 }
@@ -117,48 +154,6 @@ fn hash_other_user(key: &[u8; 16], owner: &[u8], other: &[u8]) -> u32 {
     hasher.write(owner);
     hasher.write(other);
     hasher.finish() as u32 & !1
-}
-
-impl ReplicatedState {
-    #[inline(never)]
-    pub(in crate::state) fn apply_access(
-        &self,
-        context: &ApplyContext,
-        user: &Bytes,
-        command: &AccessCommand,
-    ) -> CommandStatus {
-        let key = self.header.read().dedup_key;
-        let mut table = self.access.write();
-        match command {
-            AccessCommand::Change(change) => table.change(user, change, context.position.get()),
-            AccessCommand::Charge(charge) => table.charge(&key, user, charge, context.now_ms),
-            AccessCommand::AddReport(id, report) => {
-                table.add_report(user, *id, report, context.unix_ms)
-            }
-            AccessCommand::RemoveReport(id) => table.remove_report(user, *id),
-        }
-    }
-
-    pub(crate) fn read_access<R>(&self, read: impl FnOnce(&AccessTable) -> R) -> R {
-        read(&self.access.read())
-    }
-
-    /// Frees the paid debts and the finished ledgers of one bucket.
-    pub(in crate::state) fn clean_access_bucket(&self, index: usize, now_ms: u64) {
-        let mut table = self.access.write();
-        let bucket = table.buckets.get_mut(index);
-        let Some(bucket) = bucket.filter(|it| it.paid_at_ns.len() + it.ledgers.len() > 0) else {
-            return;
-        };
-        let bucket = Arc::make_mut(bucket);
-        bucket.forget_paid_debts(now_ms);
-        bucket.ledgers.retain(|name, ledgers| {
-            self.users.read(name, |user| {
-                ledgers.retain(|(device, _), ledger| ledger.has_messages_in(user.mailbox(*device)));
-            });
-            !ledgers.is_empty()
-        });
-    }
 }
 
 impl AccessTable {

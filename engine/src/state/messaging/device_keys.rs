@@ -2,13 +2,19 @@
 //! messages for each other.
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 
-use super::users::{DeviceKeys, KeyClaim, MailboxHistory, QueuedMessage, StoredDeviceList};
+use super::{
+    access::AccessTable,
+    logins::ShardLogins,
+    user_map::UserMap,
+    users::{DeviceKeys, KeyClaim, MailboxHistory, QueuedMessage, StoredDeviceList},
+};
 use crate::{
     DeviceId, FORMAT_ACCESS,
     command::{ClaimKey, PublishKeys, RecordRef, SetDeviceList, SetListedDevices},
     reply::{ClaimedKey, CommandStatus, KeyClaimReply},
-    state::{ApplyContext, ReplicatedState},
+    state::ApplyContext,
 };
 
 /// What a device needs to know about the published keys when it connects.
@@ -30,7 +36,13 @@ pub struct LoginStatus {
     pub history: Option<MailboxHistory>,
 }
 
-impl ReplicatedState {
+/// The part of a shard's state that commands and reads of public keys use.
+pub(crate) struct ShardDeviceKeys<'a> {
+    pub(in crate::state) users: &'a UserMap,
+    pub(in crate::state) access: &'a RwLock<AccessTable>,
+}
+
+impl ShardDeviceKeys<'_> {
     #[inline(never)]
     pub(in crate::state) fn publish_keys(
         &self,
@@ -60,7 +72,7 @@ impl ReplicatedState {
         context: &ApplyContext,
         command: &ClaimKey,
     ) -> KeyClaimReply {
-        let secret = self.header.read().dedup_key;
+        let secret = context.dedup_key;
         let claim = KeyClaim::new(&secret, command);
         let is_stranger = context.has_format(FORMAT_ACCESS)
             && self.access.read().is_stranger(&secret, &command.device.user, &command.claimer.user);
@@ -126,7 +138,7 @@ impl ReplicatedState {
         self.users.read(user, |user| Some(user.device_list()?.devices.as_ref()?.to_vec()))
     }
 
-    pub(crate) fn removed_devices(&self, user: &[u8]) -> Vec<u16> {
+    pub(crate) fn removed_devices(&self, user: &[u8], logins: &ShardLogins<'_>) -> Vec<u16> {
         let absent = self.users.read(user, |user| {
             let list = user.device_list()?;
             let mut numbers = list.devices.as_ref()?.to_vec();
@@ -139,7 +151,7 @@ impl ReplicatedState {
         let (signed_at_ms, mut numbers) = absent.unwrap_or_default();
         let is_revoked = |number| {
             let device = DeviceId::new(Bytes::copy_from_slice(user), number);
-            self.is_revoked(&device, signed_at_ms)
+            logins.is_revoked(&device, signed_at_ms)
         };
         numbers.retain(|number| is_revoked(*number) && !is_revoked(crate::ALL_DEVICES));
         numbers
@@ -166,10 +178,6 @@ impl ReplicatedState {
             let list = user.device_list()?;
             Some((list.version, Bytes::copy_from_slice(&list.signed)))
         })
-    }
-
-    pub(crate) fn prefetch_names(&self, names: &[&[u8]]) {
-        self.users.prefetch_names(names);
     }
 
     pub(crate) fn login_status(&self, device: &DeviceId) -> LoginStatus {

@@ -3,16 +3,38 @@
 //! The queue itself is [`Mailbox`].
 //!
 //! `Ack` removes the messages that a device has received. `Purge` empties a mailbox.
+//!
+//! Expired messages are dropped without a timer:
+//!
+//! - A command drops the expired messages of each mailbox that it accesses. Reads skip expired
+//!   messages. So replies and reads never count an expired message.
+//! - To reach mailboxes that no command accesses, `apply` also scans the buckets round-robin. Log
+//!   time is divided into 32 ms slots, and each slot maps to one bucket. Applying an entry scans
+//!   the buckets of the slots that have passed since the previous entry.
+//!
+//! The visited buckets depend only on the timestamps of the entries, so all replicas drop the same
+//! messages at the same entry.
 
 mod enqueue;
 mod read;
 
-use super::{history, users::Mailbox};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+
+use super::{
+    access::AccessTable,
+    dedup::Dedup,
+    history,
+    user_map::{UserMap, UserView},
+    users::Mailbox,
+};
 use crate::{
-    AccessPolicy,
+    AccessPolicy, Rules,
     command::{Ack, Purge},
+    limits::{EXPIRY_SLOT_MS, USER_BUCKETS},
     reply::{AckReply, CommandStatus, PurgeReply},
-    state::{ApplyContext, ReplicatedState},
+    state::{ApplyContext, GroupHeader},
 };
 
 pub use read::MailboxStat;
@@ -26,7 +48,16 @@ pub(in crate::state) struct EnqueueChecks {
     pub(in crate::state) default_policy: Option<AccessPolicy>,
 }
 
-impl ReplicatedState {
+/// The part of a shard's state that mailbox commands and reads use.
+pub(crate) struct ShardMailboxes<'a> {
+    pub(in crate::state) header: &'a RwLock<GroupHeader>,
+    pub(in crate::state) users: &'a UserMap,
+    pub(in crate::state) dedup: &'a Mutex<Dedup>,
+    pub(in crate::state) access: &'a RwLock<AccessTable>,
+    pub(in crate::state) expired_messages: &'a AtomicU64,
+}
+
+impl ShardMailboxes<'_> {
     pub(in crate::state) fn ack(&self, context: &ApplyContext, command: &Ack) -> AckReply {
         self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
             let Some(mut device) = user.device(command.device.device) else {
@@ -71,5 +102,33 @@ impl ReplicatedState {
                 bytes: removed.bytes,
             }
         })
+    }
+
+    /// Drops expired messages from the buckets whose time slots have passed between `previous_ms`
+    /// and `now_ms`, and cleans up the same buckets of the access table.
+    pub(in crate::state) fn drop_expired(
+        &self,
+        previous_ms: u64,
+        now_ms: u64,
+        rules: &Rules,
+        format: u8,
+    ) {
+        let from = previous_ms / EXPIRY_SLOT_MS;
+        let to = now_ms / EXPIRY_SLOT_MS;
+        let buckets = USER_BUCKETS as u64;
+        // One round visits every bucket, so one round is enough even after a long pause.
+        for slot in to.saturating_sub(buckets).max(from)..to {
+            let index = usize::try_from((slot + 1) % buckets).unwrap_or(0);
+            self.access.write().clean_bucket(index, now_ms, self.users);
+            if self.users.may_have_expired(index, now_ms) {
+                let is_affected = |user: UserView<'_>| user.next_expiry_ms() <= now_ms;
+                self.users.write_bucket(index, is_affected, |_, user| {
+                    user.for_each_device(|device| {
+                        let expired = history::drop_expired(device, now_ms, rules, format);
+                        self.expired_messages.fetch_add(expired, Ordering::Relaxed);
+                    });
+                });
+            }
+        }
     }
 }

@@ -11,13 +11,11 @@
 //! Look-ups hide the sessions of an ended incarnation even before a sweep. A sweep frees their
 //! memory, some buckets at a time, so that no entry takes long to apply.
 
-mod inspect;
 mod locate;
-mod revoke;
 
 use super::{
     device_rules::DeviceRemovals,
-    user_map::{DeviceView, DeviceWriter, UserView, UserWriter},
+    user_map::{DeviceView, DeviceWriter, UserMap, UserView, UserWriter},
     users::{Mailbox, SessionRecord},
 };
 use crate::{
@@ -25,13 +23,17 @@ use crate::{
     command::{Claim, ForgetPushToken, Release, Sweep, Unregister},
     limits::{SWEEP_SESSIONS_MAX, USER_BUCKETS},
     reply::{ClaimReply, CommandStatus, ReleaseReply, SweepReply, UnregisterReply},
-    state::{ApplyContext, ReplicatedState},
+    state::ApplyContext,
 };
 
 pub use locate::{CompactUserPresence, UserPresence};
-pub use revoke::RevokedSessions;
 
-impl ReplicatedState {
+/// The part of a shard's state that session commands and look-ups use.
+pub(crate) struct ShardSessions<'a> {
+    pub(in crate::state) users: &'a UserMap,
+}
+
+impl ShardSessions<'_> {
     pub(in crate::state) fn claim(&self, context: &ApplyContext, command: &Claim) -> ClaimReply {
         let number = command.device.device;
         self.users.write_hashed(&command.device.user, context.hashes.user, |user| {

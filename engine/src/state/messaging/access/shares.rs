@@ -13,11 +13,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::hash_other_user;
+use parking_lot::RwLock;
+
+use super::{AccessTable, hash_other_user};
 use crate::{
     Enqueue, MessageKind,
     state::{
-        ApplyContext, ReplicatedState,
+        ApplyContext,
         messaging::users::{Mailbox, MailboxUsage},
     },
 };
@@ -111,50 +113,50 @@ impl SenderLedger {
     }
 }
 
-impl ReplicatedState {
-    /// Records a message against its sender's share. Returns whether the share has room, and how many
-    /// of the sender's own messages `Rules::drop_oldest` has dropped for it.
-    pub(in crate::state) fn reserve_share(
-        &self,
-        context: &ApplyContext,
-        command: &Enqueue,
-        device: u16,
-        mailbox: &mut Mailbox,
-    ) -> (bool, u32) {
-        let rules = &context.rules;
-        let kind = command.kind;
-        let user = &command.to_user[..];
-        let sender = &command.from.user[..];
-        let messages = rules.mailbox_messages_max.into();
-        let limit = MailboxUsage { messages, bytes: rules.mailbox_bytes_max };
-        let body_bytes = u32::try_from(command.body.len()).unwrap_or(u32::MAX);
-        let drops_oldest = rules.drop_oldest && kind == MessageKind::Content;
-        let used = mailbox.usage_of(kind);
-        let is_shallow = used.messages < limit.messages / 16
-            && used.bytes + u64::from(body_bytes) <= limit.bytes / 16;
-        if user == sender || (is_shallow && !drops_oldest) {
-            return (true, 0);
-        }
-        let key = self.header.read().dedup_key;
-        let mut table = self.access.write();
-        let is_stranger = table.is_stranger(&key, user, sender);
-        let sender = hash_other_user(&key, user, sender) | u32::from(is_stranger);
-        let entry = LedgerEntry { seq: context.position.get(), sender, body_bytes };
-        let ledgers = table.bucket_mut(user).ledgers.entry(user.into()).or_default();
-        let ledger = ledgers.entry((device, kind.to_u8())).or_default();
-        if !ledger.has_room(entry, used, limit) || ledger.entries.len() > 2 * mailbox.len() {
-            ledger.forget_removed_messages(mailbox);
-        }
-        let mut dropped = 0;
-        while !ledger.has_room(entry, mailbox.usage_of(kind), limit) {
-            let mut own = ledger.entries.iter().filter(|it| it.sender == sender);
-            let Some(oldest) = drops_oldest.then(|| own.next()).flatten() else {
-                return (false, dropped);
-            };
-            dropped += mailbox.ack(0, &[oldest.seq]);
-            ledger.forget_removed_messages(mailbox);
-        }
-        ledger.push(entry);
-        (true, dropped)
+/// Records a message against its sender's share. Returns whether the share has room, and how many
+/// of the sender's own messages `Rules::drop_oldest` has dropped for it.
+pub(in crate::state) fn reserve_share(
+    access: &RwLock<AccessTable>,
+    context: &ApplyContext,
+    command: &Enqueue,
+    device: u16,
+    mailbox: &mut Mailbox,
+) -> (bool, u32) {
+    let rules = &context.rules;
+    let kind = command.kind;
+    let user = &command.to_user[..];
+    let sender = &command.from.user[..];
+    let messages = rules.mailbox_messages_max.into();
+    let limit = MailboxUsage { messages, bytes: rules.mailbox_bytes_max };
+    let body_bytes = u32::try_from(command.body.len()).unwrap_or(u32::MAX);
+    let drops_oldest = rules.drop_oldest && kind == MessageKind::Content;
+    let used = mailbox.usage_of(kind);
+    let is_shallow = used.messages < limit.messages / 16
+        && used.bytes + u64::from(body_bytes) <= limit.bytes / 16;
+    if user == sender || (is_shallow && !drops_oldest) {
+        return (true, 0);
     }
+    let key = context.dedup_key;
+    let mut table = access.write();
+    let is_stranger = table.is_stranger(&key, user, sender);
+    let sender = hash_other_user(&key, user, sender) | u32::from(is_stranger);
+    let entry = LedgerEntry { seq: context.position.get(), sender, body_bytes };
+    let ledgers = table.bucket_mut(user).ledgers.entry(user.into()).or_default();
+    let ledger = ledgers.entry((device, kind.to_u8())).or_default();
+    if !ledger.has_room(entry, used, limit) || ledger.entries.len() > 2 * mailbox.len() {
+        ledger.forget_removed_messages(mailbox);
+    }
+    let mut dropped = 0;
+    while !ledger.has_room(entry, mailbox.usage_of(kind), limit) {
+        if !drops_oldest {
+            return (false, dropped);
+        }
+        let Some(oldest) = ledger.entries.iter().find(|entry| entry.sender == sender) else {
+            return (false, dropped);
+        };
+        dropped += mailbox.ack(0, &[oldest.seq]);
+        ledger.forget_removed_messages(mailbox);
+    }
+    ledger.push(entry);
+    (true, dropped)
 }

@@ -8,7 +8,7 @@
 
 use smallvec::SmallVec;
 
-use super::EnqueueChecks;
+use super::{EnqueueChecks, ShardMailboxes};
 use crate::{
     ALL_DEVICES, MessageKind, PRIMARY_DEVICE, Reply, SenderAccess,
     command::{Enqueue, RecordRef},
@@ -16,8 +16,9 @@ use crate::{
     limits::EXPIRY_MS_MAX,
     reply::{CommandStatus, DeviceEnqueueReply, EnqueueReply},
     state::{
-        ApplyContext, ReplicatedState,
+        ApplyContext,
         messaging::{
+            access::reserve_share,
             dedup::MessageIdHash,
             device_rules::is_receiver,
             history::{has_history, record_loss},
@@ -27,7 +28,7 @@ use crate::{
     },
 };
 
-impl ReplicatedState {
+impl ShardMailboxes<'_> {
     pub(in crate::state) fn enqueue(
         &self,
         context: &ApplyContext,
@@ -39,8 +40,7 @@ impl ReplicatedState {
         let policy =
             if command.kind == MessageKind::Content { checks.default_policy } else { None };
         let access = self.access.read().sender_access(&command.to_user, &command.from.user, policy);
-        let key = || self.header.read().dedup_key;
-        let hash = |format| MessageIdHash::of(&key(), command, format);
+        let hash = |format| MessageIdHash::of(&context.dedup_key, command, format);
         let id = context.hashes.message_id.unwrap_or_else(|| hash(context.format));
         let dedup = self.dedup.lock();
         let original_seq = dedup.seq_of(&id).or_else(|| {
@@ -67,7 +67,7 @@ impl ReplicatedState {
             {
                 return EnqueueReply::refused(CommandStatus::Fenced);
             }
-            enqueue_to_user(self, user, context, command, checks, access, record)
+            self.enqueue_to_user(user, context, command, checks, access, record)
         });
         // If no mailbox accepted the message, its id is not remembered, so that the sender can
         // retry with the same id.
@@ -111,118 +111,130 @@ impl ReplicatedState {
             reply
         })
     }
-}
 
-fn enqueue_to_user(
-    state: &ReplicatedState,
-    user: &mut UserWriter<'_>,
-    context: &ApplyContext,
-    command: &Enqueue,
-    checks: EnqueueChecks,
-    access: SenderAccess,
-    record: RecordRef,
-) -> EnqueueReply {
-    let is_for_list = checks.device_list_version.is_some();
-    let numbers: SmallVec<[u16; 16]> = if command.to_device == ALL_DEVICES {
-        // If nothing is stored in a new record, it is removed again after the command.
-        if user.view().has_device(PRIMARY_DEVICE) {
-            user.device_or_insert(PRIMARY_DEVICE);
-        }
-        let receivers = user.view().devices().filter(|it| is_receiver(*it, is_for_list));
-        receivers.map(|device| device.number()).collect()
-    } else if user.view().has_device(command.to_device) {
-        SmallVec::from_slice(&[command.to_device])
-    } else {
-        return EnqueueReply::refused(CommandStatus::Invalid);
-    };
-    let ttl_ms = match command.ttl_ms {
-        0 => context.rules.ttl_ms_max,
-        ttl_ms => ttl_ms.min(context.rules.ttl_ms_max),
-    };
-    let expires_at_ms = context.now_ms.saturating_add(ttl_ms).min(EXPIRY_MS_MAX);
-    let build_message = |prev_seq, shortening_ms: u64| {
-        let ttl_ms = u32::try_from(ttl_ms.saturating_sub(shortening_ms)).unwrap_or(u32::MAX);
-        let expires_at_ms = expires_at_ms.saturating_sub(shortening_ms);
-        let kind = command.kind;
-        let len = command.body.len();
-        QueuedMessage::in_log(context.position, prev_seq, expires_at_ms, ttl_ms, kind, record, len)
-    };
-    if numbers.is_empty() {
-        return EnqueueReply::refused(CommandStatus::Invalid);
-    }
-    let mut reply = EnqueueReply::refused(CommandStatus::MailboxFull);
-    if access == SenderAccess::Blocked {
-        state.access.write().record_discard(context);
-        let status = CommandStatus::Ok;
-        let enqueued_at_ms = context.now_ms;
-        return EnqueueReply { status, enqueued_at_ms, expires_at_ms, ..reply };
-    }
-    let has_shares = checks.default_policy.is_some();
-    for number in numbers {
-        let device = &mut user.device_or_insert(number);
-        let (device_reply, dropped) =
-            enqueue_to_device(state, device, context, command, has_shares, build_message);
-        reply.dropped = reply.dropped.saturating_add(dropped);
-        if device_reply.status == CommandStatus::Ok {
-            reply.status = CommandStatus::Ok;
-            reply.enqueued_at_ms = context.now_ms;
-            reply.expires_at_ms = expires_at_ms;
-        }
-        if let Some(session) = device.view().session() {
-            reply.sessions.push(session.to_session(&command.to_user, number));
-        }
-        reply.stored.push(device_reply);
-    }
-    reply
-}
-
-/// Enqueues the message for one device. Returns the device's reply and the number of older messages
-/// dropped to make room.
-fn enqueue_to_device(
-    state: &ReplicatedState,
-    device: &mut DeviceWriter<'_, '_>,
-    context: &ApplyContext,
-    command: &Enqueue,
-    has_shares: bool,
-    build_message: impl Fn(u64, u64) -> QueuedMessage,
-) -> (DeviceEnqueueReply, u32) {
-    let number = device.view().number();
-    let body_len = command.body.len();
-    context.drop_expired(device);
-    // A gateway acknowledges a device's own copy without delivering it. A ttl that is 1 ms shorter
-    // keeps such a message out of the history of the mailbox.
-    let is_own = has_history(device.view(), context.format)
-        && command.from.device == number
-        && command.from.user == command.to_user;
-    let status = CommandStatus::MailboxFull;
-    let mut reply = DeviceEnqueueReply { device: number, seq: 0, prev_seq: 0, status };
-    let dropped = device.change_mailbox(|mailbox| {
-        // Read the tail before dropping messages. Gateways compare `prev_seq` with the seq that they
-        // delivered last, even if that message is dropped now.
-        let prev_seq = mailbox.tail();
-        let (has_share, mut dropped) = if has_shares {
-            state.reserve_share(context, command, number, mailbox)
-        } else {
-            (true, 0)
-        };
-        if has_share && context.rules.drop_oldest && command.kind == MessageKind::Content {
-            dropped += mailbox.drop_oldest(body_len, &context.rules);
-        }
-        if has_share && mailbox.has_room(command.kind, body_len, &context.rules, context.format) {
-            let mut message = build_message(prev_seq, is_own.into());
-            if command.is_for_primary_alone() && context.has_format(FORMAT_MESSAGES_FOR_ONE_DEVICE)
-            {
-                message.mark_for_primary_alone();
+    fn enqueue_to_user(
+        &self,
+        user: &mut UserWriter<'_>,
+        context: &ApplyContext,
+        command: &Enqueue,
+        checks: EnqueueChecks,
+        access: SenderAccess,
+        record: RecordRef,
+    ) -> EnqueueReply {
+        let is_for_list = checks.device_list_version.is_some();
+        let numbers: SmallVec<[u16; 16]> = if command.to_device == ALL_DEVICES {
+            // If nothing is stored in a new record, it is removed again after the command.
+            if user.view().has_device(PRIMARY_DEVICE) {
+                user.device_or_insert(PRIMARY_DEVICE);
             }
-            mailbox.push(message);
-            reply.seq = context.position.get();
-            reply.prev_seq = prev_seq;
-            reply.status = CommandStatus::Ok;
+            let receivers = user.view().devices().filter(|it| is_receiver(*it, is_for_list));
+            receivers.map(|device| device.number()).collect()
+        } else if user.view().has_device(command.to_device) {
+            SmallVec::from_slice(&[command.to_device])
+        } else {
+            return EnqueueReply::refused(CommandStatus::Invalid);
+        };
+        let ttl_ms = match command.ttl_ms {
+            0 => context.rules.ttl_ms_max,
+            ttl_ms => ttl_ms.min(context.rules.ttl_ms_max),
+        };
+        let expires_at_ms = context.now_ms.saturating_add(ttl_ms).min(EXPIRY_MS_MAX);
+        let build_message = |prev_seq, shortening_ms: u64| {
+            let ttl_ms = u32::try_from(ttl_ms.saturating_sub(shortening_ms)).unwrap_or(u32::MAX);
+            let expires_at_ms = expires_at_ms.saturating_sub(shortening_ms);
+            let kind = command.kind;
+            let len = command.body.len();
+            QueuedMessage::in_log(
+                context.position,
+                prev_seq,
+                expires_at_ms,
+                ttl_ms,
+                kind,
+                record,
+                len,
+            )
+        };
+        if numbers.is_empty() {
+            return EnqueueReply::refused(CommandStatus::Invalid);
         }
-        dropped
-    });
-    if dropped > 0 || (reply.status != CommandStatus::Ok && command.kind == MessageKind::Content) {
-        record_loss(device, context.format);
+        let mut reply = EnqueueReply::refused(CommandStatus::MailboxFull);
+        if access == SenderAccess::Blocked {
+            self.access.write().record_discard(context);
+            let status = CommandStatus::Ok;
+            let enqueued_at_ms = context.now_ms;
+            return EnqueueReply { status, enqueued_at_ms, expires_at_ms, ..reply };
+        }
+        let has_shares = checks.default_policy.is_some();
+        for number in numbers {
+            let device = &mut user.device_or_insert(number);
+            let (device_reply, dropped) =
+                self.enqueue_to_device(device, context, command, has_shares, build_message);
+            reply.dropped = reply.dropped.saturating_add(dropped);
+            if device_reply.status == CommandStatus::Ok {
+                reply.status = CommandStatus::Ok;
+                reply.enqueued_at_ms = context.now_ms;
+                reply.expires_at_ms = expires_at_ms;
+            }
+            if let Some(session) = device.view().session() {
+                reply.sessions.push(session.to_session(&command.to_user, number));
+            }
+            reply.stored.push(device_reply);
+        }
+        reply
     }
-    (reply, dropped)
+
+    /// Enqueues the message for one device. Returns the device's reply and the number of older messages
+    /// dropped to make room.
+    fn enqueue_to_device(
+        &self,
+        device: &mut DeviceWriter<'_, '_>,
+        context: &ApplyContext,
+        command: &Enqueue,
+        has_shares: bool,
+        build_message: impl Fn(u64, u64) -> QueuedMessage,
+    ) -> (DeviceEnqueueReply, u32) {
+        let number = device.view().number();
+        let body_len = command.body.len();
+        context.drop_expired(device);
+        // A gateway acknowledges a device's own copy without delivering it. A ttl that is 1 ms shorter
+        // keeps such a message out of the history of the mailbox.
+        let is_own = has_history(device.view(), context.format)
+            && command.from.device == number
+            && command.from.user == command.to_user;
+        let status = CommandStatus::MailboxFull;
+        let mut reply = DeviceEnqueueReply { device: number, seq: 0, prev_seq: 0, status };
+        let dropped = device.change_mailbox(|mailbox| {
+            // Read the tail before dropping messages. Gateways compare `prev_seq` with the seq that they
+            // delivered last, even if that message is dropped now.
+            let prev_seq = mailbox.tail();
+            let (has_share, mut dropped) = if has_shares {
+                reserve_share(self.access, context, command, number, mailbox)
+            } else {
+                (true, 0)
+            };
+            if has_share && context.rules.drop_oldest && command.kind == MessageKind::Content {
+                dropped += mailbox.drop_oldest(body_len, &context.rules);
+            }
+            if has_share && mailbox.has_room(command.kind, body_len, &context.rules, context.format)
+            {
+                let mut message = build_message(prev_seq, is_own.into());
+                if command.is_for_primary_alone()
+                    && context.has_format(FORMAT_MESSAGES_FOR_ONE_DEVICE)
+                {
+                    message.mark_for_primary_alone();
+                }
+                mailbox.push(message);
+                reply.seq = context.position.get();
+                reply.prev_seq = prev_seq;
+                reply.status = CommandStatus::Ok;
+            }
+            dropped
+        });
+        if dropped > 0
+            || (reply.status != CommandStatus::Ok && command.kind == MessageKind::Content)
+        {
+            record_loss(device, context.format);
+        }
+        (reply, dropped)
+    }
 }

@@ -9,13 +9,11 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::ShardMailboxes;
 use crate::{
-    DeviceId, MessageKind,
+    Calendar, DeviceId, MessageKind,
     limits::USER_BUCKETS,
-    state::{
-        ReplicatedState,
-        messaging::users::{Mailbox, QueuedMessage},
-    },
+    state::messaging::users::{Mailbox, QueuedMessage},
 };
 
 /// Totals of a device's mailbox.
@@ -40,11 +38,19 @@ pub(crate) struct MailboxPage<P> {
     /// Whether the mailbox has messages after this page.
     pub(crate) more: bool,
     pub(crate) tail: u64,
-    /// See [`ReplicatedState::has_newly_expired_message`].
+    /// See [`ShardMailboxes::has_newly_expired_message`].
     pub(crate) has_newly_expired: bool,
 }
 
-impl ReplicatedState {
+impl ShardMailboxes<'_> {
+    fn log_time_ms(&self) -> u64 {
+        self.header.read().log_time_ms
+    }
+
+    fn calendar(&self) -> Calendar {
+        self.header.read().calendar.clone()
+    }
+
     /// True if a message of `device` expires after the last entry, and not after `now_ms`.
     pub(crate) fn has_newly_expired_message(&self, device: &DeviceId, now_ms: u64) -> bool {
         let logged_ms = self.log_time_ms();
@@ -53,7 +59,7 @@ impl ReplicatedState {
         })
     }
 
-    pub(crate) fn mailbox_stat(&self, device: &DeviceId, now_ms: u64) -> MailboxStat {
+    pub(crate) fn stat(&self, device: &DeviceId, now_ms: u64) -> MailboxStat {
         let now_ms = now_ms.max(self.log_time_ms());
         let stat = self.users.read(&device.user, |user| {
             let mut stat = MailboxStat::default();
@@ -102,12 +108,20 @@ impl ReplicatedState {
         }
         // The search has counted messages that have expired but are not dropped yet.
         let stats = deepest.into_iter().map(|(_, device)| {
-            let stat = self.mailbox_stat(&device, 0);
+            let stat = self.stat(&device, 0);
             (device, stat)
         });
         let mut stats: Vec<_> = stats.filter(|(_, stat)| stat.messages > 0).collect();
         stats.sort_by_key(|(_, stat)| Reverse(stat.messages));
         stats
+    }
+
+    pub(crate) fn newest_message_at_ms(&self, device: &DeviceId) -> u64 {
+        let at_ms = self.users.read(&device.user, |user| {
+            let newest = user.mailbox(device.device).iter().next_back()?;
+            Some(newest.enqueued_at_ms())
+        });
+        self.calendar().recorded_unix_ms(at_ms.unwrap_or(0))
     }
 
     pub(crate) fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {

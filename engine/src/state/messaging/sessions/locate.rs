@@ -5,16 +5,17 @@
 //!
 //! [session index]: crate::state::messaging::user_map::SessionIndex
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::ShardSessions;
 use crate::{
     DeviceId, PRIMARY_DEVICE, Session,
     command::NO_PUSH_TOKEN,
-    state::{
-        ReplicatedState,
-        messaging::{user_map::DeviceSessions, users::SessionRecord},
-    },
+    limits::USER_BUCKETS,
+    state::messaging::{user_map::DeviceSessions, users::SessionRecord},
 };
 
 /// Where a user is connected, and the devices of the user.
@@ -55,7 +56,7 @@ pub enum CompactUserPresence {
     Several(UserPresence),
 }
 
-impl ReplicatedState {
+impl ShardSessions<'_> {
     pub(crate) fn locate(&self, name: &[u8]) -> UserPresence {
         UserPresence::new(name, &self.locate_locked(name))
     }
@@ -119,5 +120,40 @@ impl ReplicatedState {
             let token = user.device(device.device)?.push_token()?;
             (token != NO_PUSH_TOKEN).then(|| Bytes::copy_from_slice(token))
         })
+    }
+
+    pub(crate) fn prefetch_names(&self, names: &[&[u8]]) {
+        self.users.prefetch_names(names);
+    }
+
+    pub(crate) fn session_gateways(&self) -> BTreeSet<(u32, u64)> {
+        self.users.session_gateways()
+    }
+
+    pub(crate) fn find_sessions(
+        &self,
+        gateways: &BTreeSet<(u32, u64)>,
+        cursor: usize,
+        count_min: usize,
+    ) -> (Vec<Session>, Option<usize>) {
+        let mut sessions = Vec::new();
+        for index in cursor..USER_BUCKETS {
+            if sessions.len() >= count_min {
+                return (sessions, Some(index));
+            }
+            self.users.read_bucket(index, |bucket| {
+                let Some(bucket) = bucket.filter(|it| it.totals().sessions > 0) else { return };
+                bucket.for_each(|name, user| {
+                    for device in user.devices() {
+                        let Some(session) = device.session() else { continue };
+                        if gateways.contains(&(session.gateway_id, session.incarnation)) {
+                            let name = Bytes::copy_from_slice(name);
+                            sessions.push(session.to_session(&name, device.number()));
+                        }
+                    }
+                });
+            });
+        }
+        (sessions, None)
     }
 }

@@ -1,26 +1,28 @@
-//! Applies `Revoke`, which invalidates login tokens, `Erase`, which removes a user, and
-//! `ClaimWithToken`, which is refused if its token was revoked.
+//! Decides which logins are valid. `Revoke` invalidates login tokens, `Erase` removes a user, and
+//! `ClaimWithToken` is refused if its token was revoked.
 //!
 //! Sessions that were claimed before a revocation stay until they are released. So even a new shard
 //! leader can tell which gateways must close these connections.
 
 use std::sync::Arc;
 
+use parking_lot::RwLock;
 use smallvec::SmallVec;
 
+use super::{
+    access::AccessTable,
+    mailboxes::ShardMailboxes,
+    revocations::{Revocation, Revocations},
+    sessions::ShardSessions,
+    user_map::{DeviceWriter, UserMap, UserView},
+    users::Mailbox,
+};
 use crate::{
-    ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ValueKey,
-    command::{ClaimWithToken, Erase, Revoke},
+    ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ShardRange, ValueKey,
+    command::{Claim, ClaimWithToken, Erase, Revoke},
     format::FORMAT_LASTING_REVOCATIONS,
     reply::{ClaimReply, CommandStatus, EraseReply, RevokeReply},
-    state::{
-        ApplyContext, ReplicatedState,
-        messaging::{
-            revocations::Revocation,
-            user_map::{DeviceWriter, UserView},
-            users::Mailbox,
-        },
-    },
+    state::{ApplyContext, GroupHeader, values::ValueState},
 };
 
 /// The result of [`Shard::revoked_sessions`](crate::Shard::revoked_sessions).
@@ -32,7 +34,19 @@ pub struct RevokedSessions {
     pub settled: u64,
 }
 
-impl ReplicatedState {
+/// The part of a shard's state that decides whether a login is valid.
+pub(crate) struct ShardLogins<'a> {
+    pub(in crate::state) header: &'a RwLock<GroupHeader>,
+    pub(in crate::state) users: &'a UserMap,
+    pub(in crate::state) revocations: &'a RwLock<Arc<Revocations>>,
+    pub(in crate::state) access: &'a RwLock<AccessTable>,
+}
+
+impl ShardLogins<'_> {
+    fn sessions(&self) -> ShardSessions<'_> {
+        ShardSessions { users: self.users }
+    }
+
     pub(in crate::state) fn claim_with_token(
         &self,
         context: &ApplyContext,
@@ -42,7 +56,35 @@ impl ReplicatedState {
         if self.is_revoked(&claim.device, *token_issued_at_ms) {
             return ClaimReply::refused(CommandStatus::Fenced);
         }
-        self.claim(context, claim)
+        self.sessions().claim(context, claim)
+    }
+
+    pub(crate) fn answer_repeated_claim(
+        &self,
+        claim: &Claim,
+        mailboxes: &ShardMailboxes<'_>,
+    ) -> Option<ClaimReply> {
+        let device = &claim.device;
+        let session = self.users.read(&device.user, |user| {
+            let known = user.device(device.device)?;
+            let keeps_token =
+                claim.push_token.is_empty() || known.push_token() == Some(&claim.push_token);
+            if keeps_token { known.session() } else { None }
+        })?;
+        let is_same_connection = session.connection_id == claim.connection_id
+            && session.gateway_id == claim.gateway_id
+            && session.incarnation == claim.incarnation;
+        if !is_same_connection || self.revocations.read().has_revoked_after(device, session.epoch) {
+            return None;
+        }
+        let mailbox = mailboxes.stat(device, 0);
+        Some(ClaimReply {
+            epoch: session.epoch,
+            connected_at_ms: session.connected_at_ms,
+            tail: mailbox.tail,
+            backlog: mailbox.messages,
+            ..ClaimReply::refused(CommandStatus::Ok)
+        })
     }
 
     #[inline(never)]
@@ -56,14 +98,19 @@ impl ReplicatedState {
     }
 
     #[inline(never)]
-    pub(in crate::state) fn erase(&self, context: &ApplyContext, command: &Erase) -> EraseReply {
+    pub(in crate::state) fn erase(
+        &self,
+        context: &ApplyContext,
+        command: &Erase,
+        values: &ValueState,
+    ) -> EraseReply {
         let user = DeviceId { user: command.user.clone(), device: ALL_DEVICES };
         if !self.add_revocation(context, &user, false) {
             return EraseReply::refused(CommandStatus::Overloaded);
         }
         let sessions = self.sessions_claimed_before(&user, context.position.get());
         self.access.write().erase(&command.user);
-        self.values.table.lock().remove_all(&ValueKey::of_user(&command.user), context.now_ms);
+        values.table.lock().remove_all(&ValueKey::of_user(&command.user), context.now_ms);
         self.users.write(&command.user, |user| {
             let mut reply = EraseReply { sessions, ..EraseReply::refused(CommandStatus::Ok) };
             user.for_each_device(|device| {
@@ -78,7 +125,7 @@ impl ReplicatedState {
 
     /// Whether a revocation covers what was issued to a device at the Unix time `issued_at_ms`.
     pub(in crate::state) fn is_revoked(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
-        // The table is read first, because revocations move from there to the access table.
+        // Read the recent revocations first, because they move from there to the access table.
         let is_recently_revoked = self.revocations.read().covers(device, |revoked_at_ms| {
             let header = self.header.read();
             header.calendar.may_precede(issued_at_ms, revoked_at_ms, header.log_time_ms)
@@ -92,17 +139,18 @@ impl ReplicatedState {
         Arc::make_mut(&mut self.revocations.write()).insert(device, revocation)
     }
 
-    /// Takes the revocations out of the table whose time there is over, and keeps their dates.
-    pub(in crate::state) fn retire_revocations(&self, now_ms: u64, format: u8) {
+    /// Removes the expired revocations from the table of recent ones, and keeps their dates in the
+    /// access table. `own` is the range of the shard.
+    pub(in crate::state) fn retire_revocations(&self, now_ms: u64, format: u8, own: ShardRange) {
         if !self.revocations.read().has_expired_revocation(now_ms) {
             return;
         }
         let keeps_dates = u32::from(format) >= FORMAT_LASTING_REVOCATIONS;
-        let calendar = self.calendar();
+        let calendar = self.header.read().calendar.clone();
         // The lock stays held, so that a reader finds each revocation in one of the two tables.
         let mut table = self.revocations.write();
         while let Some((revocation, device)) = Arc::make_mut(&mut table).pop_expired(now_ms) {
-            if keeps_dates && self.stays_with_user(revocation, &device) {
+            if keeps_dates && self.stays_with_user(revocation, &device, own) {
                 let date_ms = calendar.final_unix_ms(revocation.at_ms);
                 self.access.write().add_old_revocation(&device, date_ms);
             }
@@ -110,9 +158,9 @@ impl ReplicatedState {
     }
 
     /// False if keeping the revocation could keep the name of an erased user.
-    fn stays_with_user(&self, revocation: Revocation, device: &DeviceId) -> bool {
+    fn stays_with_user(&self, revocation: Revocation, device: &DeviceId, own: ShardRange) -> bool {
         // During a split, the trim may already have passed a user of the other half.
-        if !self.range().contains(&device.user) {
+        if !own.contains(&device.user) {
             return false;
         }
         let may_be_erasure = !revocation.is_lasting && device.device == ALL_DEVICES;
@@ -125,7 +173,7 @@ impl ReplicatedState {
     /// Returns the sessions claimed before a position, for one device or for all of a user's
     /// devices.
     fn sessions_claimed_before(&self, device: &DeviceId, position: u64) -> SmallVec<[Session; 1]> {
-        let mut sessions = self.locate(&device.user).sessions;
+        let mut sessions = self.sessions().locate(&device.user).sessions;
         sessions.retain(|session| {
             let is_addressed = [ALL_DEVICES, session.device.device].contains(&device.device);
             is_addressed && session.epoch < position
