@@ -9,27 +9,44 @@
 //! All jobs add their pauses to one schedule, so more jobs do not take more from the clients.
 //! Pauses never change a result, so replicas with different budgets stay equal.
 
-mod chores;
 mod job;
 mod load;
 #[cfg(test)]
 mod tests;
-mod watcher_lag;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::{
+    collections::VecDeque,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
+use self::load::{ClientLoad, LoadMeter};
+use crate::{
+    limits::{BACKGROUND_PAUSE_MAX, EXPIRY_HOLD, WATCHER_LAG_MAX},
+    os::monotonic_time,
+};
+
 pub use job::{JobGuard, exclude_wait, pause_if_due};
 pub(crate) use job::{count_record, disk_piece_bytes, is_job_urgent, is_job_yielding};
-pub use watcher_lag::WatcherLag;
 
-use self::load::{ClientLoad, LoadMeter};
-use crate::limits::{
-    BACKGROUND_PAUSE_MAX, BACKGROUND_PAUSE_MIN, CLIENT_CALL_BYTES, CLIENT_CALL_US, EMBEDDED_READ_US,
-};
-use crate::os::monotonic_time;
+/// Shorter pauses are collected, because a sleep would take much longer than they do.
+const BACKGROUND_PAUSE_MIN: Duration = Duration::from_micros(500);
+/// A call counts as a load of this many microseconds, which is about the length of a large piece. So the
+/// load is full when a call would wait behind each such piece.
+const CLIENT_CALL_US: u64 = 2_000;
+/// A read of an embedded store waits for no lock and no event loop. It only needs a core.
+const EMBEDDED_READ_US: u64 = 50;
+/// This many written bytes count as one more call.
+const CLIENT_CALL_BYTES: usize = 4 * 1024;
+/// Maximum number of chores that wait for their thread. A chore that frees a removed file takes a
+/// descriptor.
+const QUEUED_CHORES_MAX: usize = 128;
 
 /// When a job pauses between its pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +77,7 @@ pub struct BackgroundBudget {
     expiry_held_until_ms: AtomicU64,
     /// The lock is held for one calculation.
     schedule: Mutex<PauseSchedule>,
-    chores: chores::ChoreQueue,
+    chores: ChoreQueue,
 }
 
 #[derive(Debug, Default)]
@@ -178,5 +195,87 @@ pub struct HurryGuard<'a>(&'a BackgroundBudget);
 impl Drop for HurryGuard<'_> {
     fn drop(&mut self) {
         self.0.hurry_guards.fetch_sub(1, Relaxed);
+    }
+}
+
+type Chore = Box<dyn FnOnce(&Arc<BackgroundBudget>) + Send>;
+
+/// Work whose result no caller waits for. A thread runs one chore at a time, and ends after the last.
+///
+/// The queue is `Some` while the thread runs. The lock is not held during a chore.
+#[derive(Default)]
+struct ChoreQueue(Mutex<Option<VecDeque<Chore>>>);
+
+impl fmt::Debug for ChoreQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ChoreQueue")
+    }
+}
+
+impl ChoreQueue {
+    fn take_next(&self) -> Option<Chore> {
+        let mut queue = self.0.lock();
+        queue.take_if(|chores| chores.is_empty());
+        queue.as_mut()?.pop_front()
+    }
+}
+
+impl BackgroundBudget {
+    /// Drops the chore if there is no thread or no room for it.
+    pub(crate) fn queue_chore(self: &Arc<Self>, chore: Chore) {
+        let mut queue = self.chores.0.lock();
+        if queue.is_none() {
+            let budget = Arc::clone(self);
+            let thread = std::thread::Builder::new().name("chores".into());
+            *queue = thread.spawn(move || budget.run_chores()).ok().map(|_| VecDeque::new());
+        }
+        if let Some(chores) = queue.as_mut().filter(|chores| chores.len() < QUEUED_CHORES_MAX) {
+            chores.push_back(chore);
+        }
+    }
+
+    fn run_chores(self: Arc<Self>) {
+        while let Some(chore) = self.chores.take_next() {
+            chore(&self);
+        }
+    }
+}
+
+/// Lets a backlog of expired values wait for a watcher that is far behind, but keeps reading.
+///
+/// Each read of such a watcher holds the backlog for a moment. So a watcher that has stopped holds
+/// nothing, and writes never wait.
+#[derive(Debug, Default)]
+pub struct WatcherLag {
+    /// The monotonic time since which the watcher has been behind.
+    began_at: Option<Duration>,
+}
+
+impl WatcherLag {
+    /// Call it for each change that the watcher reads while it is far behind.
+    pub fn hold_expiry(&mut self, budget: &BackgroundBudget) {
+        self.hold_expiry_at(budget, monotonic_time());
+    }
+
+    fn hold_expiry_at(&mut self, budget: &BackgroundBudget, now: Duration) {
+        let began_at = *self.began_at.get_or_insert(now);
+        let until = (now + EXPIRY_HOLD).min(began_at + WATCHER_LAG_MAX);
+        budget.expiry_held_until_ms.fetch_max(until.as_millis() as u64, Relaxed);
+    }
+
+    /// Call it when the watcher has read all changes.
+    pub fn end(&mut self) {
+        self.began_at = None;
+    }
+}
+
+impl BackgroundBudget {
+    /// True while a backlog of expired values should wait for a watcher.
+    pub(crate) fn is_expiry_held(&self) -> bool {
+        self.is_expiry_held_at(monotonic_time())
+    }
+
+    fn is_expiry_held_at(&self, now: Duration) -> bool {
+        now < Duration::from_millis(self.expiry_held_until_ms.load(Relaxed))
     }
 }

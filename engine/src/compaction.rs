@@ -15,12 +15,16 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     Clock, Shard,
-    limits::{
-        COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL,
-        COMPACTION_PAUSE_FACTOR, COMPACTION_PAUSE_ROUNDS_MAX, COMPACTION_RETRY_ROUNDS_MAX,
-    },
+    limits::{COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL},
     log::{Log, SpaceLevel},
 };
+
+/// The pause after a compaction is this many times as long as the compaction.
+const COMPACTION_PAUSE_FACTOR: u64 = 10;
+/// Longest pause after a compaction, in rounds.
+const COMPACTION_PAUSE_ROUNDS_MAX: u64 = 3_600;
+/// The pause after a compaction doubles with each failure in a row, up to this many rounds.
+const COMPACTION_RETRY_ROUNDS_MAX: u64 = 600;
 
 /// Dead data below `checkpoint_bytes` divided by this number is left alone while there is space.
 const DEAD_BYTES_DIVISOR: u64 = 8;

@@ -5,8 +5,11 @@ use bytes::{BufMut, BytesMut};
 
 use crate::{
     codec::{ByteReader, DecodeError},
-    limits::{CLOCK_SKEW_MS_MAX, DATE_CORRECTIONS_MAX, LEAP_FOLLOWED_MS_MAX},
+    limits::{CLOCK_SKEW_MS_MAX, LEAP_FOLLOWED_MS_MAX},
 };
+
+/// Number of corrections of the date that a group remembers.
+const DATE_CORRECTIONS_MAX: usize = 16;
 
 /// Sets how far log time is ahead of the date. No time passes, so no lifetime changes. A cluster
 /// needs [`FORMAT_DATES`](crate::FORMAT_DATES).

@@ -19,22 +19,25 @@ mod held_dir;
 pub(crate) mod map;
 mod read_only;
 mod real;
-mod removed_files;
 pub mod sim;
-mod unlocked;
 
-use std::error::Error;
-use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::{
+    error::Error,
+    io::{self, Read, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
-pub(crate) use read_only::ReadOnlyFiles;
-pub use real::RealFiles;
-pub(crate) use unlocked::{UnlockedFiles, is_file_reused};
+use crate::{
+    budget::{BackgroundBudget, Urgency, disk_piece_bytes, pause_if_due},
+    limits::HURRIED_DISK_PIECE_BYTES,
+};
 
-use crate::budget::{disk_piece_bytes, pause_if_due};
+pub(crate) use read_only::ReadOnlyFiles;
+pub(crate) use read_only::{UnlockedFiles, is_file_reused};
+pub use real::RealFiles;
 
 #[allow(deprecated)]
 pub use crate::deprecated::fs::write_whole;
@@ -284,4 +287,38 @@ pub fn is_direct_aligned(bytes: &[u8], offset: u64) -> bool {
     bytes.as_ptr().addr().is_multiple_of(align)
         && bytes.len().is_multiple_of(align)
         && offset.is_multiple_of(align as u64)
+}
+
+/// An open file. Its space stays in use after its name is removed.
+type HeldFile = Arc<dyn FileHandle>;
+
+/// The space of removed files is freed in pieces. A disk that discards a GiB at once stalls the log
+/// for 100 ms or more.
+impl BackgroundBudget {
+    /// Opens a file that is about to be removed, if it should be [freed later](Self::free_later).
+    pub fn hold_file(&self, files: &dyn Files, path: &Path) -> Option<HeldFile> {
+        if !self.should_yield(Urgency::Low) {
+            return None;
+        }
+        files.open(path, OpenMode::Write).ok().filter(|file| self.frees_in_pieces(file))
+    }
+
+    /// False for a small file, and while its space is needed at once.
+    pub(crate) fn frees_in_pieces(&self, file: &HeldFile) -> bool {
+        self.should_yield(Urgency::Low)
+            && file.size().is_ok_and(|size| size > HURRIED_DISK_PIECE_BYTES)
+    }
+
+    /// Truncates a removed file on another thread. No part of the file may be mapped.
+    ///
+    /// Sync the directory first, if a start reads the file. Otherwise a crash could undo the removal and
+    /// leave a truncated file.
+    pub fn free_later(self: &Arc<Self>, file: HeldFile) {
+        // If the chore is dropped, the file is closed, which frees it at once.
+        self.queue_chore(Box::new(move |budget| {
+            let _job = budget.begin_job(Urgency::Low, file.size().unwrap_or(0));
+            // After an error, closing the file frees the rest.
+            let _ = free_paced(&*file);
+        }));
+    }
 }

@@ -1,4 +1,5 @@
-//! All limits of the engine. The relations between them are checked at compile time.
+//! The limits that users meet or that several modules share. The relations between them are checked
+//! at compile time. A limit that only one module needs stands in that module.
 //!
 //! Limits that an operator can change are replicated in the `Rules` of a shard. This file has their
 //! defaults and ranges.
@@ -174,9 +175,10 @@ pub const BATCH_BYTES_MAX: usize = VALUE_BYTES_MAX;
 pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 /// A paced entry frees nothing at its start, but this many expired values before each command.
 pub(crate) const EXPIRED_VALUES_PER_PACED_COMMAND: usize = 8;
-/// The ticks in one piece of a backlog of expired values, at full load.
+/// The ticks in one piece of a backlog of expired values, in an embedded store at full load.
 pub(crate) const STORE_EXPIRY_TICKS: usize = 4;
-/// A node takes more, because its entries cost more.
+/// The ticks in one piece of a backlog on a node. They are more than in an embedded store, because the
+/// entries of a node cost more.
 pub const NODE_EXPIRY_TICKS: usize = 16;
 /// The expired values in one piece of a backlog, without clients.
 pub(crate) const HURRIED_EXPIRY_PIECE_VALUES: u64 = 2_048;
@@ -189,30 +191,12 @@ pub(crate) const REPLACED_VALUES_DIVISOR: u64 = 16;
 /// Values are defragmented when their holes have this part of their memory. So at most this many
 /// bytes are copied for each freed one.
 pub(crate) const HOLES_DIVISOR: u64 = 4;
-/// The same part while the memory is almost full.
+/// Replaces [`HOLES_DIVISOR`] while the memory is almost full.
 pub(crate) const URGENT_HOLES_DIVISOR: u64 = 32;
 /// Fewer bytes of holes are left alone.
 pub(crate) const HOLE_BYTES_MIN: u64 = 4 << 20;
 /// Beyond [`HOLE_BYTES_MIN`], spare blocks take at most this part of the values' memory.
 pub(crate) const SPARE_BLOCKS_DIVISOR: u64 = 2;
-/// A new record tries this many spare blocks, which readers may still use.
-pub(crate) const SPARE_BLOCK_ATTEMPTS_MAX: usize = 4;
-/// One step of a defragmentation moves or frees this many blocks.
-pub(crate) const DEFRAGMENTED_VALUES_PER_STEP: u32 = 256;
-/// Before that, each step notes the addresses of this many blocks.
-pub(crate) const LISTED_BLOCKS_PER_STEP: usize = 2_048;
-/// A defragmentation empties the memory in regions of this size.
-pub(crate) const DEFRAGMENTED_REGION_BYTES: usize = 256 * 1024;
-/// A defragmentation gives memory back to the system at most this often.
-pub(crate) const MEMORY_RELEASES_MAX: u64 = 32;
-/// The fields of a long hash or set are kept in pages of about this length. A change copies one.
-pub(crate) const FIELD_PAGE_BYTES: usize = 16 * 1024;
-/// Maximum length of a leaf in the trees of a sorted set, unless it has only one member.
-pub(crate) const TREE_LEAF_BYTES: usize = 1_024;
-/// Maximum number of children of a branch in those trees.
-pub(crate) const TREE_CHILDREN_MAX: usize = 16;
-/// A replica notices writes to this many watched keys without a value. Then all these watches end.
-pub(crate) const ABSENCE_MARKS_MAX: usize = 100_000;
 /// Default limit for the memory of all values, if the system does not say how much memory it has.
 pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// The memory that the default limit leaves to the buffers and caches of a busy process.
@@ -236,38 +220,16 @@ pub const VALUE_PAGE_MAX: usize = 1_024;
 /// Clearing a namespace lists and deletes this many values in one step.
 pub(crate) const CLEARED_AT_ONCE: usize = 192;
 const _: () = assert!(CLEARED_AT_ONCE * VALUE_KEY_BYTES_MAX <= BATCH_BYTES_MAX);
-/// An update loses its turn after holding it for one or two of these intervals while others wait.
-pub(crate) const UPDATE_STALL_INTERVAL: Duration = Duration::from_secs(1);
-/// After this many conflicts, an update makes the other writes of its key wait.
-pub(crate) const UPDATE_CONFLICTS_MAX: u32 = 2;
-/// A sliding read renews at most this often while other writes keep shortening the lifetime.
-pub(crate) const SLIDING_RENEWALS_MAX: usize = 8;
-/// A client of a cluster remembers its abandoned writes for this many keys and users, or up to twice as
-/// many.
-pub(crate) const ABANDONED_KEYS_MAX: usize = 65_536;
-/// One call sends at most this many fences of abandoned writes at a time.
-pub(crate) const FENCES_IN_FLIGHT_MAX: usize = 256;
-/// An async read of a range begins with a page of this many values, because the range may end early.
-pub(crate) const RANGE_FIRST_PAGE: usize = 16;
-/// The deepest nesting of arrays and objects that `serde_json` reads.
-#[cfg(feature = "serde")]
-pub(crate) const JSON_DEPTH_MAX: usize = 127;
-/// An iterator reads at most this many values ahead.
-pub(crate) const ITERATOR_PAGE_MAX: usize = 256;
 /// A watch ends when its unread changes of one shard take more memory. Each takes 90 bytes and its name.
 #[doc(hidden)]
 pub const WATCH_BYTES_MAX: u64 = 64 << 20;
 /// A backlog of expired values waits for a watcher with more unread bytes.
 #[doc(hidden)]
 pub const WATCH_LAG_BYTES: u64 = WATCH_BYTES_MAX / 4;
-/// A watch of a node has this much room, even if other watches have taken all that they share.
-pub(crate) const WATCH_ASSURED_BYTES: u64 = 1 << 20;
 /// A change keeps its value in memory while fewer bytes are unread. That saves a copy of its key.
 pub(crate) const WATCH_DATA_BYTES: u64 = 64 << 10;
-/// The same for a [`ValueWatch`](crate::ValueWatch), whose reader can use the values.
+/// Replaces [`WATCH_DATA_BYTES`] for a [`ValueWatch`](crate::ValueWatch), whose reader can use the values.
 pub(crate) const VALUE_WATCH_DATA_BYTES: u64 = 72 << 20;
-/// An empty queue of changes keeps the memory for this many.
-pub(crate) const WATCH_SLOTS_KEPT: usize = 64;
 /// How long a backlog of expired values waits after each read of a watcher that is far behind.
 pub(crate) const EXPIRY_HOLD: Duration = Duration::from_secs(2);
 /// How long the backlog waits in all for a watcher that does not catch up.
@@ -275,20 +237,8 @@ pub(crate) const WATCHER_LAG_MAX: Duration = Duration::from_secs(30);
 const _: () = assert!(100_000 * (90 + 512) <= WATCH_BYTES_MAX - WATCH_DATA_BYTES);
 /// How often a waiting watch of the embedded store looks for expired values.
 pub(crate) const WATCH_EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
-/// A snapshot of a running store is read at most this often, while the writer keeps replacing its files.
-pub(crate) const SNAPSHOT_ATTEMPTS_MAX: u32 = 100;
 /// Size of the log's mapped tail. A power cut never loses more than this.
 pub(crate) const MAPPED_TAIL_BYTES: usize = 2 * 1024 * 1024;
-/// The size that release 0.3.0 gave the mapped tail.
-pub(crate) const OLD_MAPPED_TAIL_BYTES: usize = 4 * 1024 * 1024;
-/// Mapped writes share a log entry up to this length.
-pub(crate) const OPEN_ENTRY_BYTES_MAX: usize = 128 * 1024;
-/// A write joins a paced entry only while this much is left of its memory limit.
-pub(crate) const PACED_WRITE_MEMORY_MARGIN: u64 = 1024 * 1024;
-/// How long an open entry waits for further writes before the log syncs it.
-pub(crate) const OPEN_ENTRY_WAIT: Duration = Duration::from_millis(1);
-/// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
-pub(crate) const SPACE_CHECK_BYTES: usize = 256 * 1024;
 /// If a disk has at least this much free space, that figure is cached for [`AMPLE_SPACE_INTERVAL`].
 /// Without the cache, synced writes to a fast disk are about 5 % slower.
 #[cfg(unix)]
@@ -353,28 +303,13 @@ pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(12 * 60 * 60);
 /// While the disk has space, a compaction waits until it was worthwhile for this many
 /// [`UPKEEP_INTERVAL`]s in a row. More deletes are likely to follow.
 pub const COMPACTION_DELAY_ROUNDS: u32 = 5;
-/// The pause after a compaction is this many times as long as the compaction.
-pub(crate) const COMPACTION_PAUSE_FACTOR: u64 = 10;
-/// Longest pause after a compaction, in rounds.
-pub(crate) const COMPACTION_PAUSE_ROUNDS_MAX: u64 = 3_600;
-/// The pause after a compaction doubles with each failure in a row, up to this many rounds.
-pub(crate) const COMPACTION_RETRY_ROUNDS_MAX: u64 = 600;
-/// Maximum number of checkpoints in one compaction of a shard. A full disk needs several.
-pub(crate) const COMPACTION_PASSES_MAX: usize = 16;
-/// The bytes on disk that are assumed for a user, and for a message beyond its body.
-pub(crate) const STORED_RECORD_BYTES: u64 = 64;
 
 /// Maximum number of shards. The number is always a power of two.
 pub const SHARDS_MAX: u32 = 4_096;
 /// Cells that belong together. The id of a cell is one byte.
 pub const CELLS_MAX: usize = 256;
-/// Bytes of the map of cells, and of the list of one cell's gateways.
-pub(crate) const CELL_COMMAND_BYTES_MAX: usize = ENTRY_BYTES_MAX / 2;
 /// Before format 8, one step of a trim takes buckets until it has visited this many users and values.
 pub(crate) const TRIM_RECORDS_MAX: usize = 4_096;
-/// The users or values that one step of a trim visits at full load, and without clients.
-pub(crate) const TRIM_PIECE_RECORDS: u16 = 256;
-pub(crate) const HURRIED_TRIM_PIECE_RECORDS: u16 = 4_096;
 /// Maximum number of nodes.
 pub const NODES_MAX: usize = 256;
 /// Maximum length of a zone name.
@@ -403,13 +338,8 @@ pub const LEAP_FOLLOWED_MS_MAX: u64 = 7 * DAY_MS;
 /// A replica trusts received timestamps as the current time once they have kept pace with monotonic
 /// time for this long.
 pub const STAMP_PACE_MIN_MS: u64 = 10 * CLOCK_JUMP_MAX_MS;
-/// The longest pause of a move between cells that counts as passed time, if a restart has lost the
-/// old cell's time.
-pub(crate) const MOVE_PAUSE_MS_MAX: u64 = 5_000;
 /// How far the clock of a login service may be ahead of the store's date.
 pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 60_000;
-/// Number of corrections of the date that a group remembers.
-pub(crate) const DATE_CORRECTIONS_MAX: usize = 16;
 
 /// Maximum length of one section in a checkpoint or export. The largest user fits: 16 devices, each
 /// with a million messages and a million receipts of 44 bytes.
@@ -420,11 +350,6 @@ pub const SECTION_SPLIT_BYTES: usize = 1024 * 1024;
 pub const USERS_SECTION_BYTES: usize = 1024 * 1024;
 /// Target size of a section with values. A small one stays in the processor's cache.
 pub(crate) const VALUES_SECTION_BYTES: usize = 120 * 1024;
-/// A block of a body file with this many bytes receives no further records. Larger blocks compress
-/// better, but reading one message decompresses its whole block.
-pub(crate) const BODY_BLOCK_BYTES: usize = 16 * 1024;
-/// After a block that does not compress, this many blocks are not compressed either.
-pub(crate) const BODY_BLOCKS_SKIPPED: u32 = 15;
 /// A body file of this size or more, without compression, receives no further records.
 pub const BODY_FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Maximum number of threads that load a checkpoint.
@@ -445,37 +370,20 @@ pub const REPLAY_READ_BYTES: usize = 4 * 1024 * 1024;
 pub(crate) const BACKGROUND_PIECE: Duration = Duration::from_micros(200);
 /// At full load, a pause is this many times as long as the piece before it.
 pub(crate) const BACKGROUND_PAUSE_FACTOR: u32 = 3;
-/// Shorter pauses are collected, because a sleep would take much longer than they do.
-pub(crate) const BACKGROUND_PAUSE_MIN: Duration = Duration::from_micros(500);
 /// The longest pause for one piece. A longer piece has mostly waited.
 pub(crate) const BACKGROUND_PAUSE_MAX: Duration = Duration::from_millis(4);
 /// A job may pause at least until the log has grown by this much.
 pub(crate) const BACKGROUND_LOG_BYTES_MIN: u64 = 256 * 1024 * 1024;
 /// The load of the clients is measured over at least this time.
 pub(crate) const LOAD_PERIOD: Duration = Duration::from_millis(100);
-/// A call counts as a load of this many microseconds, which is about the length of a large piece. So the
-/// load is full when a call would wait behind each such piece.
-pub(crate) const CLIENT_CALL_US: u64 = 2_000;
-/// A read of an embedded store waits for no lock and no event loop. It only needs a core.
-pub(crate) const EMBEDDED_READ_US: u64 = 50;
-/// So many written bytes count as one more call.
-pub(crate) const CLIENT_CALL_BYTES: usize = 4 * 1024;
 /// With this many microseconds the load of a period is full, and clients stop counting.
 pub(crate) const COUNTED_CLIENT_US_MAX: u64 = 1_000_000;
-/// Background work hurries while less than this multiple of the disk's reserve is free.
-pub(crate) const FILLING_DISK_RESERVES: u64 = 2;
-/// A job reads the clock once for this many records.
-pub(crate) const RECORDS_PER_CLOCK_READ: u32 = 64;
 /// At full load, a job syncs or frees this many bytes at once, for each microsecond that a sync of the log
 /// takes. The log waits for all that the disk has been given, so a fast disk needs smaller pieces.
 pub(crate) const DISK_PIECE_BYTES_PER_US: u64 = 128;
 pub(crate) const DISK_PIECE_BYTES_MIN: u64 = 64 * 1024;
 pub(crate) const DISK_PIECE_BYTES_MAX: u64 = 256 * 1024;
 pub(crate) const HURRIED_DISK_PIECE_BYTES: u64 = 2 * 1024 * 1024;
-/// Chores that wait for their thread. One that frees a removed file takes a descriptor.
-pub(crate) const QUEUED_CHORES_MAX: usize = 128;
-/// An export pins this many entries under one lock of the log's index.
-pub(crate) const PINNED_ENTRIES_PER_PIECE: u64 = 1_024;
 
 const _: () = {
     assert!(VALUE_BYTES_MAX + COMMAND_BYTES_MAX < LONG_ENTRY_BYTES_MAX);

@@ -30,7 +30,7 @@
 //! | the path of an append | `append`, `group_commit`, `writer` |
 //! | how a log is opened, and where a torn last frame is cut off | `recovery` |
 //! | how purged entries leave the disk | `upkeep`, `segment_pool` |
-//! | how a stalled disk and damaged segments are noticed | `health` |
+//! | how a stalled disk and damaged segments are noticed | `upkeep` |
 //! | the format on disk | `frame`, `record`, `segment_header`, and `docs/file-format.md` |
 
 mod append;
@@ -43,7 +43,6 @@ mod format_tests;
 mod frame;
 mod group_commit;
 mod group_state;
-mod health;
 mod index;
 pub mod inspect;
 pub mod limits;
@@ -76,11 +75,11 @@ pub use deferred_write::DeferredWrite;
 pub use error::{AppendError, FileError, LogOpenError, ReadError};
 pub use frame::LogPlace;
 pub use group_state::GroupState;
-pub use health::WriteProgress;
 pub use options::{LogOptions, WriteMethod, WriterMode};
 pub use read::PinnedEntry;
 pub use record::Record;
 pub use stats::{LogStats, OldestSegment, Space, SpaceLevel};
+pub use upkeep::WriteProgress;
 pub use writer::LogStep;
 
 pub(crate) use options::LogUse;

@@ -20,27 +20,28 @@
 //! The location of a body in the log is a log index and an offset in that entry. A file offset
 //! would be unknown when a follower applies an entry that is not yet on its own disk.
 
-mod access;
 mod change_queue;
 mod checkpoint;
 mod compact;
 mod current_session_index;
 mod damage;
 mod error;
-mod expiry;
 mod export;
 mod fetch;
 mod import;
 mod mapped_tail;
 mod mapped_writes;
-mod open;
-mod sessions;
+mod messaging;
 mod snapshot_writer;
 mod values;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64},
+use std::{
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
 use arc_swap::ArcSwap;
@@ -51,18 +52,19 @@ use self::{
     current_session_index::CurrentSessionIndex, damage::LostBodies, mapped_writes::MappedWriter,
 };
 use crate::{
-    ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, FormatFeature,
-    GroupId, HandOver, HandOverCommand, LogId, META_GROUP, MailboxStat, MetaState,
-    PublishedKeyStatus, Reply, RevokedSessions, Rules, SessionRecord, ShardRange, ShardStats,
-    UserPresence,
+    ApplyError, CheckpointMeta, EntryPayload, FormatFeature, GroupId, HandOver, HandOverCommand,
+    LogId, META_GROUP, MetaState, Reply, Rules, ShardRange, ShardStats,
     budget::{BackgroundBudget, JobGuard, Urgency, is_job_urgent},
-    limits::{HURRIED_TRIM_PIECE_RECORDS, TRIM_PIECE_RECORDS, TRIM_RECORDS_MAX},
-    log::Log,
-    state::{DeviceSessions, ReplicatedState, StateSnapshot},
+    fs::{Files, ReadOnlyFiles},
+    limits::{REPLAY_READ_BYTES, TRIM_RECORDS_MAX},
+    log::{GroupState, Log},
+    planted,
+    state::{GroupHeader, ReplicatedState, StateSnapshot},
     storage::{
-        body_files::{BodyFileUsage, BodyFiles},
-        checkpoint::CheckpointFiles,
-        id_files::IdFiles,
+        body_files::{self, BodyFileUsage, BodyFiles},
+        checkpoint::{self, CheckpointFiles},
+        id_files::{self, IdFiles},
+        remove_files,
     },
 };
 
@@ -73,6 +75,11 @@ pub use error::{
 pub use fetch::{Page, PublishedKeys, StoredMessage};
 pub use import::{ExportHeader, Restoration};
 pub(crate) use mapped_tail::MappedTail;
+
+/// The users or values that one step of a trim visits at full load.
+const TRIM_PIECE_RECORDS: u16 = 256;
+/// The users or values that one step of a trim visits without clients.
+const HURRIED_TRIM_PIECE_RECORDS: u16 = 4_096;
 
 /// Options of [`Shard::open`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -228,176 +235,6 @@ impl Shard {
         feature.is_in(self.format())
     }
 
-    /// Returns the sessions that still exist although their login tokens have been revoked. `after`
-    /// is 0, or the value of `settled` from an earlier result. The caller closes the connections
-    /// and releases the sessions.
-    #[must_use]
-    pub fn revoked_sessions(&self, after: u64) -> RevokedSessions {
-        self.state().logins().revoked_sessions(after)
-    }
-
-    /// Number of revocations of the last 30 days.
-    #[must_use]
-    pub fn revocation_count(&self) -> usize {
-        self.state().revocation_count()
-    }
-
-    /// Number of remembered revocations of one user's logins.
-    #[must_use]
-    pub fn revocation_count_of(&self, user: &Bytes) -> usize {
-        self.state().revocation_count_of(user)
-    }
-
-    /// The sessions and devices of a user. Includes the sessions of ended gateway incarnations.
-    #[must_use]
-    pub fn locate(&self, user: &[u8]) -> UserPresence {
-        let found = self.session_index.read(|index| {
-            let mut devices = DeviceSessions::new();
-            index.devices(index.key(user), &mut devices).ok()?;
-            Some(devices)
-        });
-        found
-            .flatten()
-            .map_or_else(|| self.state().sessions().locate(user), |it| UserPresence::new(user, &it))
-    }
-
-    /// The sessions and devices of several users, in the same order. Faster than one call per user.
-    #[must_use]
-    pub fn locate_batch(&self, users: &[&[u8]]) -> Vec<UserPresence> {
-        self.state().sessions().locate_batch(users)
-    }
-
-    /// Like [`Self::locate_batch`], but calls `on_located` for each user instead of returning a
-    /// vector.
-    pub fn locate_each(&self, users: &[&[u8]], on_located: impl FnMut(CompactUserPresence)) {
-        self.state().sessions().locate_each(users, on_located);
-    }
-
-    /// Like [`Self::locate_each`], but allocates nothing for users with up to two devices.
-    pub fn locate_devices(&self, users: &[&[u8]], mut on_located: impl FnMut(DeviceSessions)) {
-        self.budget.note_reads(users.len());
-        self.state
-            .load()
-            .sessions()
-            .locate_devices(users, |_, devices| on_located(std::mem::take(devices)));
-    }
-
-    /// Like [`Self::locate_devices`], but lends one buffer for all users, with any number of devices.
-    pub fn locate_borrowed(
-        &self,
-        users: &[&[u8]],
-        mut on_located: impl FnMut(&mut DeviceSessions),
-    ) {
-        self.budget.note_reads(users.len());
-        self.state.load().sessions().locate_devices(users, |_, devices| on_located(devices));
-    }
-
-    /// The session of a device, even if the incarnation of its gateway has ended.
-    #[must_use]
-    #[inline]
-    pub fn session(&self, user: &[u8], device: u16) -> Option<SessionRecord> {
-        match self.session_index.read(|index| index.session(index.key(user), device)) {
-            Some(Ok(session)) => session,
-            _ => self.state().sessions().session_locked(user, device),
-        }
-    }
-
-    /// Appends the session of each user's primary device to `out`, in the order of `users`.
-    /// Includes sessions of ended incarnations. Faster than one call per user.
-    pub fn sessions_batch(&self, users: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
-        self.state().sessions().sessions_batch(users, out);
-    }
-
-    /// The push token of a device. `None` if the device has not registered a token or does not want
-    /// to be woken up.
-    #[must_use]
-    pub fn push_token(&self, device: &DeviceId) -> Option<Bytes> {
-        self.state().sessions().push_token(device)
-    }
-
-    /// The version and content of a user's signed device list; `None` if there is none.
-    #[must_use]
-    pub fn device_list(&self, user: &[u8]) -> Option<(u64, Bytes)> {
-        self.state().device_keys().device_list(user)
-    }
-
-    /// The devices that [`SetListedDevices`](crate::SetListedDevices) has named for the user's
-    /// current list.
-    #[must_use]
-    pub fn listed_devices(&self, user: &[u8]) -> Option<Vec<u16>> {
-        self.state().device_keys().listed_devices(user)
-    }
-
-    /// The listed devices that were revoked and unregistered after the list was signed.
-    #[must_use]
-    pub fn removed_devices(&self, user: &[u8]) -> Vec<u16> {
-        let state = self.state();
-        state.device_keys().removed_devices(user, &state.logins())
-    }
-
-    /// `None` if the device has published no keys.
-    #[must_use]
-    pub fn mailbox_history(&self, device: &DeviceId) -> Option<crate::MailboxHistory> {
-        self.login_status(device).history
-    }
-
-    /// How many one-time keys a device has left, and the version of the user's device list.
-    #[must_use]
-    pub fn key_status(&self, device: &DeviceId) -> PublishedKeyStatus {
-        self.login_status(device).keys
-    }
-
-    /// Loads users into the processor's cache, so that the misses of the following reads overlap.
-    pub fn prefetch_users(&self, users: &[&[u8]]) {
-        self.state.load().sessions().prefetch_names(users);
-    }
-
-    /// [`Self::key_status`] and [`Self::mailbox_history`] in one look-up.
-    #[must_use]
-    pub fn login_status(&self, device: &DeviceId) -> crate::LoginStatus {
-        self.state.load().device_keys().login_status(device)
-    }
-
-    /// The number and size of the messages in a device's mailbox.
-    #[must_use]
-    pub fn stat(&self, device: &DeviceId) -> MailboxStat {
-        self.stat_at(device, 0)
-    }
-
-    /// Like [`Self::stat`], without the messages that have expired by the log time `now_ms`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn stat_at(&self, device: &DeviceId, now_ms: u64) -> MailboxStat {
-        self.state().mailboxes().stat(device, now_ms)
-    }
-
-    /// True if a message of `device` expires after the last entry, and not after `now_ms`.
-    pub(crate) fn has_newly_expired_message(&self, device: &DeviceId, now_ms: u64) -> bool {
-        self.state.load().mailboxes().has_newly_expired_message(device, now_ms)
-    }
-
-    /// Up to `count` mailboxes with the most messages, the deepest first. May read every user, so
-    /// call it on a thread that may block. It locks one bucket of users at a time.
-    #[must_use]
-    pub fn deepest_mailboxes(&self, count: usize) -> Vec<(DeviceId, MailboxStat)> {
-        self.state().mailboxes().deepest_mailboxes(count)
-    }
-
-    /// The time at which the device was last connected or disconnected, Unix milliseconds. 0 if the
-    /// time is unknown, because the device has no record. A primary device has a record only while
-    /// it has a session, a push token, messages or public keys.
-    #[must_use]
-    pub fn last_seen_ms(&self, device: &DeviceId) -> u64 {
-        self.state().sessions().last_seen_ms(device)
-    }
-
-    /// The time by which all content messages in a device's mailbox have expired, in Unix
-    /// milliseconds; 0 if the mailbox has no content message.
-    #[must_use]
-    pub fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {
-        self.state().mailboxes().content_expires_at_ms(device)
-    }
-
     /// Reads the meta state, which is empty in all groups except the meta group.
     pub fn meta<R>(&self, read: impl FnOnce(&MetaState) -> R) -> R {
         let meta = self.state().meta();
@@ -504,5 +341,206 @@ impl Shard {
         let max = HURRIED_TRIM_PIECE_RECORDS.into();
         let records = self.budget.choose_piece(Urgency::Normal, min, max);
         (HandOverCommand::TrimPiece(id, records as u16), 1)
+    }
+}
+
+impl Shard {
+    /// Opens a shard in three steps. Blocks the calling thread.
+    ///
+    /// 1. Loads the newest checkpoint and checks that its body files are there, or begins with an
+    ///    empty state.
+    /// 2. Removes the files that this checkpoint does not refer to.
+    /// 3. Applies the committed log entries after the checkpoint.
+    ///
+    /// # Errors
+    /// See [`ShardOpenError`]. If a file is damaged, the error names the file and the offset.
+    /// Damaged files are not repaired.
+    pub fn open(
+        log: Log,
+        files: Arc<dyn Files>,
+        data_dir: &Path,
+        group: GroupId,
+        options: ShardOptions,
+    ) -> Result<Self, ShardOpenError> {
+        let directory = |source| ShardOpenError::Directory { dir: data_dir.to_owned(), source };
+        let checkpoint_files =
+            CheckpointFiles::open(files.clone(), data_dir, group).map_err(directory)?;
+        let id_files = IdFiles::open(files.clone(), data_dir, group).map_err(directory)?;
+        let body_files = BodyFiles::open(files, data_dir, group)?;
+
+        let newest = checkpoint_files.list_log_indexes().map_err(directory)?.last().copied();
+        let logged_checkpoint = log.group_state(group).checkpoint;
+        if let Some(at) =
+            logged_checkpoint.filter(|at| newest.is_none_or(|newest| newest < at.index))
+        {
+            let dir = data_dir.join("checkpoints");
+            return Err(ShardOpenError::CheckpointMissing { group, at, dir });
+        }
+        let (state, body_file_usage) = match newest {
+            None => (ReplicatedState::new(GroupHeader::new(group)), BodyFileUsage::default()),
+            Some(index) => checkpoint_files.load(index, &id_files).map_err(|error| {
+                let path = checkpoint_files.path(index);
+                ShardOpenError::Checkpoint { path, source: error.into() }
+            })?,
+        };
+        let body_file_sizes = body_files.check_complete(&body_file_usage)?;
+        let header = state.header();
+        let checkpoint_at = newest.and(header.applied);
+        let checkpoint_meta =
+            checkpoint_at.map(|at| CheckpointMeta { at, membership: header.membership });
+        let file_bytes = newest.map_or(Ok(0), |index| checkpoint_files.size(index));
+
+        let shard = Self {
+            group,
+            budget: log.budget().clone(),
+            log,
+            options,
+            checkpoint_live_bytes: state.stored_bytes().into(),
+            dead_body_bytes: body_file_usage.dead_bytes(&body_file_sizes).into(),
+            session_index: CurrentSessionIndex::new(Arc::clone(state.session_index())),
+            state: Arc::new(state).into(),
+            body_files,
+            id_files,
+            body_file_usage: Mutex::new(body_file_usage),
+            checkpoint_files,
+            apply_lock: Mutex::new(None),
+            checkpoint_lock: Mutex::new(()),
+            imports: 0.into(),
+            lost_bodies: Default::default(),
+            is_being_removed: AtomicBool::new(false),
+            checkpoint_meta: RwLock::new(checkpoint_meta),
+            checkpoint_file_bytes: file_bytes.map_err(directory)?.into(),
+        };
+        shard.remove_leftover_files(newest).map_err(directory)?;
+        let committed = shard.log.group_state(group).committed;
+        shard.state().values.replay(|| shard.replay_log(committed))?;
+        Ok(shard)
+    }
+
+    /// Like [`Self::open`], but changes no file, and applies all entries of the log. The commit mark is
+    /// saved late, so acknowledged entries may lie beyond it. The last ones may never have been
+    /// committed, so the shard must not serve.
+    ///
+    /// # Errors
+    /// See [`ShardOpenError`].
+    pub fn open_with_whole_log(
+        log: Log,
+        files: Arc<dyn Files>,
+        data_dir: &Path,
+        group: GroupId,
+    ) -> Result<Self, ShardOpenError> {
+        let files = Arc::new(ReadOnlyFiles(files));
+        let shard = Self::open(log, files, data_dir, group, ShardOptions::default())?;
+        let last = shard.log.group_state(group).last;
+        shard.state().values.replay(|| shard.replay_log(last))?;
+        Ok(shard)
+    }
+
+    /// Removes the files that an unfinished checkpoint or an interrupted removal has left behind.
+    fn remove_leftover_files(&self, newest: Option<u64>) -> io::Result<()> {
+        // A killed process may have renamed the newest checkpoint without syncing the directory. A
+        // power cut could still undo the rename, so the older checkpoint and its files must stay
+        // until the rename is durable.
+        if newest.is_some() && !planted::EARLY_REMOVAL.is_planted() {
+            self.checkpoint_files.sync_dir()?;
+        }
+        self.checkpoint_files.remove_below(newest.unwrap_or(0), &self.budget)?;
+        self.id_files.remove_unused(&self.budget)?;
+        self.body_files
+            .remove_unused(&self.body_file_usage.lock(), &self.budget)
+            .map_err(io::Error::other)
+    }
+
+    fn replay_log(&self, upto: Option<LogId>) -> Result<(), ShardOpenError> {
+        let log_state = self.log.group_state(self.group);
+        let Some(committed) = upto else { return Ok(()) };
+        let Some(mut next) = self.first_entry_to_replay(&log_state)? else { return Ok(()) };
+        let end = committed.index.saturating_add(1);
+        while next < end {
+            let entries = self.log.read(self.group, next..end, REPLAY_READ_BYTES)?;
+            if entries.is_empty() {
+                let group = self.group;
+                return Err(ShardOpenError::Missing { group, needed: next, committed });
+            }
+            for (at, payload) in entries {
+                self.apply(at, &payload)?;
+                next = at.index.saturating_add(1);
+            }
+        }
+        Ok(())
+    }
+
+    /// The index of the first entry after the checkpoint. `None` if the log has no entries.
+    fn first_entry_to_replay(&self, log_state: &GroupState) -> Result<Option<u64>, ShardOpenError> {
+        let Some(first) = log_state.first else { return Ok(None) };
+        let applied = self.applied();
+        if applied.is_none() && log_state.purged.is_none() {
+            return Ok(Some(first));
+        }
+        let needed = applied.map_or(0, |at| at.index.saturating_add(1));
+        if first > needed {
+            return Err(ShardOpenError::Gap { group: self.group, needed, first });
+        }
+        Ok(Some(needed))
+    }
+}
+
+impl Shard {
+    /// Waits for a running checkpoint or import, and refuses later checkpoints and imports. Call it
+    /// before the group is dropped from the log: a checkpoint record after the drop would belong to
+    /// the next replica of the group on this node. Blocks the calling thread.
+    pub fn begin_removal(&self) {
+        let _guard = self.checkpoint_lock.lock();
+        self.is_being_removed.store(true, Ordering::Release);
+    }
+
+    /// Like [`Self::begin_removal`], but lets a running checkpoint fail instead of waiting for it.
+    /// Call it before a shutdown, because the checkpoint of a large shard takes minutes.
+    pub fn cancel_checkpoints(&self) {
+        self.is_being_removed.store(true, Ordering::Release);
+    }
+
+    /// True after [`Self::begin_removal`] or [`Self::cancel_checkpoints`].
+    #[must_use]
+    pub fn is_closing(&self) -> bool {
+        self.is_being_removed.load(Ordering::Acquire)
+    }
+
+    /// Fails once `begin_removal` has been called. The caller must hold `checkpoint_lock`.
+    fn check_not_being_removed(&self) -> Result<(), CheckpointError> {
+        if self.is_closing() { Err(CheckpointError::Ended) } else { Ok(()) }
+    }
+
+    /// Like [`Self::remove_files`], for a shard that is still open. Their space, and later the shard's
+    /// memory, are freed within the budget.
+    ///
+    /// # Errors
+    ///
+    /// The system's error for the first file that cannot be removed.
+    pub fn remove_own_files(&self) -> io::Result<()> {
+        self.state().values.free_within(&self.budget);
+        self.body_files
+            .remove_unused(&BodyFileUsage::default(), &self.budget)
+            .map_err(io::Error::other)?;
+        self.id_files.set_in_use(Vec::new());
+        self.id_files.remove_unused(&self.budget)?;
+        self.checkpoint_files.remove_temporary();
+        self.checkpoint_files.remove_below(u64::MAX, &self.budget)
+    }
+
+    /// Removes all checkpoints, body files and id files of a group. First drop the group from the
+    /// log, durably: while the log contains the group, opening it needs these files.
+    ///
+    /// If a crash interrupts the removal, call this function again before the group returns to this
+    /// node.
+    ///
+    /// # Errors
+    /// The system's error for the first file that cannot be removed.
+    pub fn remove_files(files: &Arc<dyn Files>, data_dir: &Path, group: GroupId) -> io::Result<()> {
+        for (kind, suffix) in [("bodies", body_files::SUFFIX), ("ids", id_files::SUFFIX)] {
+            let dir = data_dir.join(kind).join(group.to_string());
+            remove_files(&**files, &dir, |name| name.ends_with(suffix))?;
+        }
+        checkpoint::remove_all(&**files, data_dir, group)
     }
 }

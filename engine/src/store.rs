@@ -24,7 +24,6 @@ pub mod directory;
 mod embedded_directory;
 mod error;
 mod fences;
-mod file_watch;
 mod formats;
 #[cfg(feature = "serde")]
 mod json;
@@ -32,10 +31,8 @@ mod maintenance;
 mod memory_limit;
 mod open;
 mod process;
-mod restore;
 mod scope;
 mod session_listeners;
-mod snapshot;
 mod threads;
 mod time;
 mod turns;
@@ -43,7 +40,7 @@ mod upkeep;
 mod values;
 mod watch;
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -59,15 +56,15 @@ pub use values::{ValueIter, Values};
 pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
 
 use self::{
-    committer::Committer, embedded_directory::EmbeddedDirectory, threads::StoreThreads,
-    upkeep::StoreUpkeep, watch::WatchedCommitter,
+    committer::Committer, embedded_directory::EmbeddedDirectory, scope::ValueScope,
+    threads::StoreThreads, upkeep::StoreUpkeep, watch::WatchedCommitter,
 };
 
 use crate::{
     Ack, AckReply, CheckpointError, Claim, ClaimReply, Clock, Command, CommandStatus, DeviceId,
-    Enqueue, EnqueueReply, FORMAT_ACCESS, LogId, MailboxStat, Page, Purge, PurgeReply, Release,
-    Reply, Rules, SessionRecord, Shard, ShardStats, SystemClock, Unregister, UnregisterReply,
-    UserPresence,
+    Enqueue, EnqueueReply, Expiry, FORMAT_ACCESS, LogId, MailboxStat, Page, Purge, PurgeReply,
+    Release, Reply, Rules, SessionRecord, Shard, ShardStats, SystemClock, Unregister,
+    UnregisterReply, UserPresence, Value, ValueInfo, ValueStats,
     fs::{Files, RealFiles},
     limits::STORE_CHECKPOINT_BYTES,
     log::LogOptions,
@@ -205,6 +202,55 @@ impl Store {
     fn check_space(&self) -> Result<(), StoreError> {
         self.committer.check_process()?;
         Ok(self.committer.check_space()?)
+    }
+
+    /// The values of the default namespace, with all operations.
+    #[must_use]
+    pub fn values(&self) -> Values<'_> {
+        Values { store: self, scope: ValueScope::default() }
+    }
+
+    /// See [`Values::get`].
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, ValueError> {
+        self.values().get(key)
+    }
+
+    /// See [`Values::put`].
+    pub fn put(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        expiry: impl Into<Expiry>,
+    ) -> Result<u64, ValueError> {
+        self.values().put(key, value, expiry)
+    }
+
+    /// See [`Values::delete`].
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, ValueError> {
+        self.values().delete(key)
+    }
+
+    /// Sets how much memory all values may take, until the store is closed.
+    pub fn set_value_memory_limit(&self, bytes: u64) {
+        if !self.is_forked() {
+            self.upkeep.memory_limit.set(bytes);
+        }
+    }
+
+    /// How much memory all values may take, in bytes.
+    ///
+    /// The default is two thirds of the memory beyond 128 MiB that the machine or the container has.
+    /// It follows a container that is resized. It is lower if the whole process would otherwise take more
+    /// than 90 % of that memory. Outside of Linux it is 4 GiB.
+    #[must_use]
+    pub fn value_memory_limit(&self) -> u64 {
+        self.upkeep.memory_limit.bytes()
+    }
+
+    /// The number of values and the memory that they take.
+    #[must_use]
+    pub fn value_stats(&self) -> ValueStats {
+        self.read_shard(Shard::value_stats).unwrap_or_default()
     }
 
     /// The session directory and the offline queue: connections, messages and presence. The calls on
@@ -404,6 +450,38 @@ impl Store {
             return None;
         }
         self.upkeep.file_watch.last_error().or_else(|| self.committer.checkpointer.last_error())
+    }
+
+    /// Fails in a forked child. Each call on values makes this check before it takes a lock.
+    #[inline]
+    fn check_process(&self) -> Result<(), ValueError> {
+        if self.is_forked() { Err(ValueError::Forked) } else { Ok(()) }
+    }
+
+    /// False if the value has expired, or if the date has to be corrected first.
+    #[inline]
+    fn is_live(&self, info: &ValueInfo) -> bool {
+        info.expires_at_log_time_ms().is_none_or(|at_ms| {
+            let reading = self.committer.time.read();
+            at_ms > reading.log_time_ms && reading.correction.is_none()
+        })
+    }
+
+    /// The time until a value expires. Zero if it has no expiry.
+    fn time_left(&self, value: &Value) -> Duration {
+        let end_ms = value.info().expires_at_log_time_ms().unwrap_or(0);
+        Duration::from_millis(end_ms.saturating_sub(self.committer.time.read().log_time_ms))
+    }
+
+    /// Puts a command under the memory limit, and returns that limit too.
+    fn prepare_write(&self, mut command: Command) -> Result<(Command, u64), ValueError> {
+        self.check_process()?;
+        if self.committer.mode == CommitMode::ReadOnly {
+            return Err(ValueError::ReadOnly);
+        }
+        let bytes_max = self.value_memory_limit();
+        command.value_writes_mut().iter_mut().for_each(|it| it.memory_bytes_max = bytes_max);
+        Ok((command, bytes_max))
     }
 
     fn commit_one(&self, command: Command) -> Result<Reply, StoreError> {

@@ -19,15 +19,16 @@ use std::time::Duration;
 
 use crate::{
     dates::{Calendar, CorrectDate},
-    limits::{
-        CLOCK_DRIFT_MAX_PART, CLOCK_JUMP_MAX_MS, LEAP_FOLLOWED_MS_MAX, MOVE_PAUSE_MS_MAX,
-        STAMP_PACE_MIN_MS,
-    },
+    limits::{CLOCK_DRIFT_MAX_PART, CLOCK_JUMP_MAX_MS, LEAP_FOLLOWED_MS_MAX, STAMP_PACE_MIN_MS},
     planted,
 };
 
 #[cfg(test)]
 mod tests;
+
+/// The longest pause of a move between cells that counts as passed time, if a restart has lost the
+/// old cell's time.
+const MOVE_PAUSE_MS_MAX: u64 = 5_000;
 
 /// The time of a clock, and how far it can be trusted.
 #[derive(Clone, Copy, Debug)]

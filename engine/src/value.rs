@@ -6,7 +6,6 @@ mod field_tree;
 mod fields;
 mod key;
 pub(crate) mod parallel;
-mod range;
 mod record;
 mod sorted_set;
 
@@ -18,9 +17,9 @@ pub(crate) use block::{
     BlockCell, BlockRef, EpochGuard, NAME_BYTES_MAX, RecordBlock, SIZE_CLASSES,
 };
 pub use fields::Fields;
+pub(crate) use key::NameRange;
 pub(crate) use key::bucket_of_name;
 pub use key::{KeyRouting, ValueKey, ValueLimitError};
-pub(crate) use range::NameRange;
 pub(crate) use record::{FileLocation, NEVER, RecordSize, ValueRecord};
 pub use sorted_set::SortedSet;
 

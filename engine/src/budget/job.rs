@@ -11,9 +11,12 @@ use std::time::Duration;
 use super::{BackgroundBudget, Urgency};
 use crate::limits::{
     BACKGROUND_LOG_BYTES_MIN, BACKGROUND_PIECE, DISK_PIECE_BYTES_MAX, DISK_PIECE_BYTES_MIN,
-    DISK_PIECE_BYTES_PER_US, HURRIED_DISK_PIECE_BYTES, RECORDS_PER_CLOCK_READ,
+    DISK_PIECE_BYTES_PER_US, HURRIED_DISK_PIECE_BYTES,
 };
 use crate::os::monotonic_time;
+
+/// A job reads the clock once for this many records.
+const RECORDS_PER_CLOCK_READ: u32 = 64;
 
 struct BackgroundJob {
     budget: Arc<BackgroundBudget>,

@@ -198,3 +198,21 @@ fn a_large_file_is_freed_later_unless_its_space_is_needed() {
         std::thread::yield_now();
     }
 }
+
+#[test]
+fn expiry_waits_for_a_watcher_only_while_it_reads_and_not_for_long() {
+    let budget = BackgroundBudget::default();
+    let mut lag = WatcherLag::default();
+    assert!(!budget.is_expiry_held_at(Duration::ZERO));
+    for now in (0..WATCHER_LAG_MAX.as_secs()).map(Duration::from_secs) {
+        lag.hold_expiry_at(&budget, now);
+        assert!(budget.is_expiry_held_at(now));
+        assert!(!budget.is_expiry_held_at(now + EXPIRY_HOLD));
+    }
+    lag.hold_expiry_at(&budget, WATCHER_LAG_MAX);
+    assert!(!budget.is_expiry_held_at(WATCHER_LAG_MAX));
+
+    lag.end();
+    lag.hold_expiry_at(&budget, WATCHER_LAG_MAX);
+    assert!(budget.is_expiry_held_at(WATCHER_LAG_MAX));
+}

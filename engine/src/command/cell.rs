@@ -8,8 +8,11 @@ use super::placement::{decode_nodes, encode_nodes};
 use crate::{
     CellId, CellMap,
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_count},
-    limits::{ADDRESS_BYTES_MAX, CELL_COMMAND_BYTES_MAX, NODES_MAX},
+    limits::{ADDRESS_BYTES_MAX, NODES_MAX},
 };
+
+/// Bytes of the map of cells, and of the list of one cell's gateways.
+const CELL_COMMAND_BYTES_MAX: usize = ENTRY_BYTES_MAX / 2;
 
 /// A change in the meta group. An outdated one is `Fenced`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::durable_groups::DurableGroups;
-use super::frame::buffer::FrameBuffer;
+use super::frame::FrameBuffer;
 use super::frame::scanner::{FrameScanner, NextFrame};
 use super::frame::{FrameBuilder, FrameHeader, FrameKind, HeaderProbe, LogPlace, crc_seed};
 use super::group_state::GroupState;

@@ -1,10 +1,9 @@
 //! Opens a log and recovers its state, in six steps:
 //!
 //! 1. [`directory`] locks the directory and reads its disk id. If the directory has no disk id,
-//!    [`new_log`] creates an empty log first.
+//!    it creates an empty log first.
 //! 2. [`segments`] finds the segment files that belong to the log, and reads their headers.
-//! 3. [`frames`] checks every frame of a segment. [`parallel_check`] checks several segments at a
-//!    time.
+//! 3. [`frames`] checks every frame, several segments at a time.
 //! 4. [`torn_tail`] finds the end of the log, and whether a crash has left a torn frame there.
 //! 5. [`replay`] rebuilds the index from the checked records, oldest segment first.
 //! 6. [`start`] makes the end of the log durable, cuts off a torn frame, and starts the writer.
@@ -15,8 +14,6 @@
 
 mod directory;
 mod frames;
-mod new_log;
-mod parallel_check;
 mod replay;
 mod segments;
 mod start;
@@ -26,13 +23,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+pub(crate) use directory::missing_disk_id;
 pub(super) use directory::{
     DISK_ID_NAME, LOCK_NAME, LogDirectory, is_unlocked, lock_for_reading, write_disk_id,
 };
 pub(crate) use directory::{create_and_lock, read_disk_id, remove_log};
-pub(crate) use new_log::missing_disk_id;
 
-use self::parallel_check::check_in_order;
+use self::frames::check_in_order;
 use self::replay::LogReplay;
 use self::segments::{FoundSegment, LogSegments, check_end_is_whole};
 use self::torn_tail::LogEnd;
@@ -111,7 +108,7 @@ pub(super) fn open<E: From<LogOpenError>>(
         Some(id) => id,
         None => {
             check(&GroupStates::new())?;
-            new_log::create(&*files, dir, &options, &segment_pool)?
+            directory::create(&*files, dir, &options, &segment_pool)?
         }
     };
     let mut directory = LogDirectory::new(&*files, dir, disk_id);

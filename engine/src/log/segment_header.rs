@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::error::FileError;
-use super::frame::buffer::FrameBuffer;
+use super::frame::FrameBuffer;
 use super::frame::{FrameBuilder, FrameKind, LogPlace, crc_seed};
 use super::group_state::GroupState;
 use super::limits::{BLOCK_BYTES, GROUPS_MAX, VOTE_BYTES_MAX};

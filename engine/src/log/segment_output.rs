@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::error::FileError;
-use super::frame::buffer::FrameBuffer;
+use super::frame::FrameBuffer;
 use super::limits::{
     METHOD_CONFIRMATION_FACTOR, METHOD_TRIAL_BYTES, METHOD_TRIAL_MS, METHOD_TRIALS,
 };

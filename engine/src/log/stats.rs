@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 use super::segment_pool::NextSegmentStatus;
 use super::shared::LogShared;
 use crate::GroupId;
-use crate::limits::FILLING_DISK_RESERVES;
+
+/// Background work hurries while less than this multiple of the disk's reserve is free.
+const FILLING_DISK_RESERVES: u64 = 2;
 
 /// How full the disk is, and therefore which writes are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -22,7 +22,7 @@ use parking_lot::MutexGuard;
 use super::append_queue::{AppendQueue, NextBatch, QueuedAppend, QueuedRecord};
 use super::durable_groups::DurableGroups;
 use super::error::FileError;
-use super::frame::buffer::FrameBuffer;
+use super::frame::FrameBuffer;
 use super::frame::{FRAME_HEADER_BYTES, FrameBuilder, FrameKind, LogPlace, crc_seed};
 use super::limits::{BLOCK_BYTES, FRAME_BYTES_MAX, frame_bytes_max};
 use super::newest_mark::NewestMark;

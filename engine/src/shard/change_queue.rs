@@ -21,10 +21,13 @@ use super::Shard;
 use crate::{
     ValueChange, ValueInfo, ValueKey, ValueSubscription,
     budget::{BackgroundBudget, WatcherLag},
-    limits::{
-        WATCH_ASSURED_BYTES, WATCH_BYTES_MAX, WATCH_DATA_BYTES, WATCH_LAG_BYTES, WATCH_SLOTS_KEPT,
-    },
+    limits::{WATCH_BYTES_MAX, WATCH_DATA_BYTES, WATCH_LAG_BYTES},
 };
+
+/// A watch of a node has this much room, even if other watches have taken all that they share.
+const WATCH_ASSURED_BYTES: u64 = 1 << 20;
+/// An empty queue of changes keeps the memory for this many.
+const WATCH_SLOTS_KEPT: usize = 64;
 
 type QueuedChange = (ValueChange, ValueInfo);
 

@@ -7,12 +7,10 @@
 use std::sync::atomic::Ordering;
 
 use super::{CheckpointError, Shard};
-use crate::{
-    budget::Urgency,
-    limits::{COMPACTION_PASSES_MAX, USER_BUCKETS},
-    planted,
-    storage::body_files::BodyFileUsage,
-};
+use crate::{budget::Urgency, limits::USER_BUCKETS, planted, storage::body_files::BodyFileUsage};
+
+/// Maximum number of checkpoints in one compaction of a shard. A full disk needs several.
+const COMPACTION_PASSES_MAX: usize = 16;
 
 impl Shard {
     /// Removes all that was deleted before this call from the shard's checkpoint and body files.

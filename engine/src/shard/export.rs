@@ -22,7 +22,7 @@ use super::{ExportError, FetchError, Shard, fetch::PinnedBody};
 use crate::{
     Position,
     budget::{Urgency, count_record, pause_if_due},
-    limits::{FILE_WRITE_BYTES, PINNED_ENTRIES_PER_PIECE, USER_BUCKETS, USERS_SECTION_BYTES},
+    limits::{FILE_WRITE_BYTES, USER_BUCKETS, USERS_SECTION_BYTES},
     state::{MessageLocation, QueuedMessage, StateSnapshot, encode_user},
     storage::{
         sections::{FileKind, SectionWriter},
@@ -31,6 +31,9 @@ use crate::{
     },
     value::{FileLocation, ValueRecord},
 };
+
+/// An export pins this many entries under one lock of the log's index.
+const PINNED_ENTRIES_PER_PIECE: u64 = 1_024;
 
 pub(super) const RECORDS: u8 = 5;
 pub(super) const FILE_KIND: FileKind =

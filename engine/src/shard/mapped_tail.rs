@@ -20,11 +20,14 @@ use crate::{
     codec::ByteReader,
     command::{EntryReader, set_command_count},
     fs::{FileHandle, Files, OpenMode, map::map_writable, read_whole},
-    limits::{MAPPED_TAIL_BYTES, OLD_MAPPED_TAIL_BYTES},
+    limits::MAPPED_TAIL_BYTES,
     log::{FileError, Log, LogOpenError},
     os,
     storage::owner::MAPPED_TAIL_FILE,
 };
+
+/// The size that release 0.3.0 gave the mapped tail.
+const OLD_MAPPED_TAIL_BYTES: usize = 4 * 1024 * 1024;
 
 const HEAD_BYTES: usize = 16;
 

@@ -18,9 +18,11 @@ use parking_lot::MutexGuard;
 use super::{Shard, mapped_tail::MappedTail};
 use crate::{
     ApplyError, Command, EntryBuilder, EntryPayload, LogId, Position, Reply,
-    limits::OPEN_ENTRY_BYTES_MAX,
     log::{AppendError, Record},
 };
+
+/// Mapped writes share a log entry up to this length.
+const OPEN_ENTRY_BYTES_MAX: usize = 128 * 1024;
 
 /// An embedded store has no elections, so all its entries have the same term.
 const TERM: u64 = 1;

@@ -1,26 +1,29 @@
-//! The state of the meta group: the cluster, its nodes, its gateway and chat processes, and the
-//! placement of replicas.
+//! The state of the meta group: the cluster, its nodes, its gateway and chat processes, the placement of
+//! replicas, and the API keys with which back ends call the HTTP API.
 
-mod api_keys;
-mod apply;
-mod cells;
 mod encode;
-mod gateways;
-mod moves;
-mod nodes;
+mod growth;
+mod members;
 mod placement;
-mod split;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
-use crate::{CellGateways, CellId, CellMap, FormatFeature, KeyRouting, command::ApiKeyId};
+use crate::{
+    CellGateways, CellId, CellMap, FORMAT_HASH_TAGS, FormatFeature, KeyRouting,
+    command::{AddApiKey, ApiKeyId, Command, RaiseFormat},
+    limits::API_KEYS_MAX,
+    redacted::redacted_debug,
+    reply::{CommandStatus, Reply},
+    state::ApplyContext,
+};
 
-pub use api_keys::ApiKeyInfo;
 pub(crate) use encode::{decode_meta, encode_meta};
-pub use gateways::GatewayInfo;
-pub use nodes::NodeInfo;
+pub use growth::ShardSplit;
+pub use members::GatewayInfo;
+pub use members::NodeInfo;
 pub use placement::{ActiveMove, NodeRole, Placement};
-pub use split::ShardSplit;
 
 /// The format of a cluster before any command raises it. It is also assumed when an encoded state
 /// has no format field, so the value must never change.
@@ -137,5 +140,134 @@ impl MetaState {
     }
 }
 
-#[cfg(test)]
-mod tests;
+impl MetaState {
+    /// Applies a command that changes only this state. The caller handles `Tick`, `CorrectDate` and
+    /// `InitCluster`, which concern the header of the group.
+    pub(in crate::state) fn apply(&mut self, context: &ApplyContext, command: &Command) -> Reply {
+        let position = context.position.get();
+        let now_ms = context.unix_ms;
+        match command {
+            command if self.cluster.is_none() => command.build_refusal(CommandStatus::Unavailable),
+            Command::SetNode(c) => Reply::Done(self.set_node(c)),
+            Command::RegisterGateway(c) => {
+                Reply::Registered(self.register_gateway(c, position, now_ms))
+            }
+            Command::RaiseFormat(c) => Reply::Done(self.raise_format(c)),
+            Command::EndIncarnation(c) => Reply::Ended(self.end_incarnation(c)),
+            Command::SetNodeState(c) => Reply::Done(self.set_node_state(c)),
+            Command::SetPlacement(c) => Reply::Done(self.set_placement(c)),
+            Command::BeginMoves(c) => Reply::Done(self.begin_moves(c, position, now_ms)),
+            Command::NoteMove(c) => Reply::Done(self.placement.note_move(c, now_ms)),
+            Command::ReadmitNode(c) => Reply::Done(self.readmit_node(c, position, now_ms)),
+            Command::AddApiKey(c) => Reply::Done(self.add_api_key(c, now_ms)),
+            Command::RemoveApiKey(c) => Reply::Done(self.remove_api_key(c.id)),
+            Command::EndMove(c) => Reply::Done(self.placement.end_move(c.shard, c.id, c.end)),
+            Command::Split(c) => Reply::Done(self.apply_split(*c)),
+            Command::Cell(c) => Reply::Done(self.apply_cell(c)),
+            Command::SetIntent(c) => Reply::Done(self.set_intent(c)),
+            Command::Tick
+            | Command::CorrectDate(_)
+            | Command::InitCluster(_)
+            | Command::Init(_)
+            | Command::HandOver(_)
+            | Command::SetRules(_)
+            | Command::Sweep(_)
+            | Command::Claim(_)
+            | Command::ClaimWithToken(_)
+            | Command::Release(_)
+            | Command::Unregister(_)
+            | Command::ForgetPushToken(_)
+            | Command::Revoke(_)
+            | Command::Erase(_)
+            | Command::PublishKeys(_)
+            | Command::ClaimKey(_)
+            | Command::SetDeviceList(_)
+            | Command::SetListedDevices(_)
+            | Command::Enqueue(_)
+            | Command::EnqueueForDevices(_)
+            | Command::EnqueueFromUser(_)
+            | Command::Access(..)
+            | Command::Ack(_)
+            | Command::Purge(_)
+            | Command::UseHashTags
+            | Command::RequireFormat(_)
+            | Command::StepEffects(_)
+            | Command::WriteValue(_)
+            | Command::WriteBatch(_) => command.build_refusal(CommandStatus::Invalid),
+        }
+    }
+
+    /// Raises the cluster's format. Does not check that this build supports the new format, because
+    /// `apply` must behave identically on every build. A node that cannot read the new format stops
+    /// itself.
+    fn raise_format(&mut self, command: &RaiseFormat) -> CommandStatus {
+        if command.to < self.format {
+            return CommandStatus::Invalid;
+        }
+        if command.to >= FORMAT_HASH_TAGS {
+            self.use_hash_tags();
+        }
+        self.format = command.to;
+        CommandStatus::Ok
+    }
+}
+
+/// An API key. The key itself is not stored, only its hash.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ApiKeyInfo {
+    /// The SHA-256 hash of the key.
+    pub sha256: [u8; 32],
+    /// What the key allows, one bit for each scope.
+    pub scopes: u32,
+    /// Log time at which the key was added, Unix milliseconds.
+    pub created_at_ms: u64,
+    /// A name for the key, chosen by the operator.
+    pub name: String,
+}
+
+redacted_debug!(ApiKeyInfo { scopes, created_at_ms, name } redacted { sha256 });
+
+impl ApiKeyInfo {
+    /// The id of the key with this hash.
+    #[must_use]
+    pub fn id_of(sha256: &[u8; 32]) -> ApiKeyId {
+        let [a, b, c, d, e, f, g, h, ..] = *sha256;
+        [a, b, c, d, e, f, g, h]
+    }
+
+    /// The public id of the key.
+    #[must_use]
+    pub fn id(&self) -> ApiKeyId {
+        Self::id_of(&self.sha256)
+    }
+}
+
+impl MetaState {
+    /// All API keys, by id.
+    pub fn api_keys(&self) -> impl Iterator<Item = &ApiKeyInfo> {
+        self.api_keys.values()
+    }
+
+    /// The API key with this id.
+    pub fn api_key(&self, id: &ApiKeyId) -> Option<&ApiKeyInfo> {
+        self.api_keys.get(id)
+    }
+
+    fn add_api_key(&mut self, command: &AddApiKey, now_ms: u64) -> CommandStatus {
+        let AddApiKey { sha256, scopes, name } = command.clone();
+        match self.api_key(&ApiKeyInfo::id_of(&sha256)) {
+            Some(known) if known.sha256 == sha256 => return CommandStatus::Duplicate,
+            Some(_) => return CommandStatus::Invalid,
+            None if self.api_keys.len() >= API_KEYS_MAX => return CommandStatus::Invalid,
+            None => {}
+        }
+        let key = ApiKeyInfo { sha256, scopes, created_at_ms: now_ms, name };
+        self.api_keys.insert(key.id(), key);
+        CommandStatus::Ok
+    }
+
+    fn remove_api_key(&mut self, id: ApiKeyId) -> CommandStatus {
+        self.api_keys.remove(&id);
+        CommandStatus::Ok
+    }
+}

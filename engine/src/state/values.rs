@@ -10,30 +10,21 @@
 //! of a known name changes only its cell, and a touch only its block. An expired record is hidden at
 //! once, and each log entry frees a bounded number of them.
 
-mod absences;
-mod batch;
 mod cells;
 mod counts;
-mod defragmentation;
+mod decide;
 mod draft;
-mod effects;
 mod expiry_tree;
-mod field_changes;
-mod flush_marks;
-mod flushes;
 mod holes;
 mod index;
 mod name_hashes;
 mod name_order;
-mod numbers;
-mod order_rebuild;
 mod replies;
 mod reply_block;
 mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
-mod trim;
 mod watchers;
 mod write;
 
@@ -51,14 +42,14 @@ use crate::{
     value::{NameRange, ValueInfo, ValueKey, ValueRecord},
 };
 
-pub(crate) use defragmentation::DefragmentationProgress;
+pub use decide::parse_integer;
+pub(crate) use decide::{decide, resolve_expiry};
 pub use draft::ValueDraft;
-pub use effects::StoredReplies;
+pub(crate) use holes::DefragmentationProgress;
 pub(crate) use name_order::ScanDirection;
-pub use numbers::parse_integer;
 pub(crate) use snapshot::ValueSnapshot;
 pub use watchers::ValueSubscription;
-pub(crate) use write::{decide, resolve_expiry};
+pub use write::StoredReplies;
 
 pub(crate) struct ValueState {
     pub(crate) index: Arc<ValueIndex>,

@@ -15,8 +15,11 @@ use super::{
 use crate::{
     Command, Expiry, UpdateAction, UpdateExpiry, Value, ValueKey, ValueOperation, ValueReply,
     WriteValue,
-    limits::{CLEARED_AT_ONCE, RANGE_FIRST_PAGE, VALUE_PAGE_MAX},
+    limits::{CLEARED_AT_ONCE, VALUE_PAGE_MAX},
 };
+
+/// An async read of a range begins with a page of this many values, because the range may end early.
+const RANGE_FIRST_PAGE: usize = 16;
 
 /// The values of one namespace, for async programs. [`AsyncStore`](crate::AsyncStore), the replicated
 /// store and a client of the SDK convert to it, so code that takes it works with all three.

@@ -32,9 +32,12 @@ use super::{
 };
 use crate::{
     Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard, ValueOperation,
-    limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
+    limits::ENTRY_HEAD_BYTES,
     log::{AppendError, Log, Record},
 };
+
+/// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
+const SPACE_CHECK_BYTES: usize = 256 * 1024;
 
 pub(super) struct Committer {
     pub(super) mode: CommitMode,

@@ -30,12 +30,9 @@ mod checks;
 mod connection;
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 mod connection_table;
-mod devices;
 mod error;
-mod gateway;
-mod mailbox_reader;
-mod message;
 mod presence;
+mod types;
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 mod watch_index;
 
@@ -50,12 +47,10 @@ use bytes::Bytes;
 
 use self::backend::{DirectoryBackend, EnqueueResult};
 pub use self::{
-    connection::Connection,
-    devices::{DeviceSession, DeviceStatus, Devices},
+    connection::{Connection, Gateway},
     error::{ConnectionEnd, DirectoryError},
-    gateway::Gateway,
-    message::{Message, SendOutcome, SenderRule},
     presence::{Presence, PresenceWatch},
+    types::{DeviceSession, DeviceStatus, Devices, Message, SendOutcome, SenderRule},
 };
 #[doc(inline)]
 pub use crate::command::AccessPolicy;
@@ -187,7 +182,7 @@ impl Directory {
     pub async fn revoke(&self, devices: impl Into<Devices>) -> Result<SystemTime, DirectoryError> {
         let devices = devices.into();
         checks::check_user(devices.user())?;
-        self.backend.revoke(devices.into_id()).await.map(message::to_system_time)
+        self.backend.revoke(devices.into_id()).await.map(types::to_system_time)
     }
 
     /// The devices of a user, by ascending number. Device 1 exists without a login. Sees every call

@@ -15,10 +15,13 @@ use futures_util::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
 
 use super::{BackendFuture, ValueBackend, ValueError, scope::allow_conflict};
-use crate::{
-    Command, Expiry, ValueKey, ValueOperation, ValueReply, WriteValue,
-    limits::{ABANDONED_KEYS_MAX, FENCES_IN_FLIGHT_MAX},
-};
+use crate::{Command, Expiry, ValueKey, ValueOperation, ValueReply, WriteValue};
+
+/// A client of a cluster remembers its abandoned writes for this many keys and users, or up to twice as
+/// many.
+const ABANDONED_KEYS_MAX: usize = 65_536;
+/// One call sends at most this many fences of abandoned writes at a time.
+const FENCES_IN_FLIGHT_MAX: usize = 256;
 
 /// No value has this version.
 const IMPOSSIBLE_VERSION: u64 = u64::MAX;

@@ -1,15 +1,31 @@
-//! Opens and closes an embedded store.
+//! Opens, restores and closes an embedded store.
+//!
+//! A *restore* makes a store of a backup.
+//! The file `store-restoring` is there from before the first other file until the restored state is
+//! durable. While it exists, only another restore accepts the directory.
+//!
+//! A *snapshot* opens a store beside the process that writes it, without a lock
+//! (`docs/design/storage.md`).
+//!
+//! ```text
+//!   a write moves      mapped tail ─▶ log ─▶ checkpoint
+//!   the reader reads   mapped tail ─▶ log ─▶ checkpoint
+//! ```
+//! A write leaves a place only after it has reached the next one. So the reader misses none. If the writer
+//! takes a file away meanwhile, the reader begins again.
 
 use std::{
+    io::{self, Read, Seek},
     mem,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{
-    CommitMode, Durability, GROUP, Options, Store, StoreError, StoreOpenError,
+    CommitMode, Durability, GROUP, Options, Store, StoreError, StoreOpenError, StoreRestoreError,
     checkpointer::StoreCheckpointer,
     committer::Committer,
     embedded_directory::EmbeddedDirectory,
@@ -17,15 +33,21 @@ use super::{
     threads::{StoreThreads, wake_channel},
     upkeep::StoreUpkeep,
 };
-use crate::fs::lacks_space;
 use crate::{
-    CheckpointError, Command, CommandStatus, Init, Reply, Rules, Shard, ShardOptions,
-    fs::{Files, ReadOnlyFiles},
+    CheckpointError, Command, CommandStatus, ExportHeader, ImportError, Init, Position, Reply,
+    Restoration, Rules, Shard, ShardOptions,
+    fs::{Files, OpenMode, ReadOnlyFiles, UnlockedFiles, lacks_space},
     hold_data_dir,
-    log::{FileError, Log, LogOpenError, LogUse, Record, WriterMode, read_disk_id},
+    log::{self, FileError, Log, LogOpenError, LogUse, Record, WriterMode, read_disk_id},
     shard::MappedTail,
-    storage::owner::{DirectoryKind, open_log},
+    storage::{
+        backup::BackupReader,
+        owner::{DirectoryKind, STORE_RESTORING_FILE, list_store_folders, open_log},
+    },
 };
+
+/// A snapshot of a running store is read at most this often, while the writer keeps replacing its files.
+const SNAPSHOT_ATTEMPTS_MAX: u32 = 100;
 
 impl Store {
     /// Opens the store in a directory, or creates a new store if there is none. Only one process
@@ -253,4 +275,148 @@ pub(super) fn load_shard(
         log.append_wait(vec![Record::Purge { group: GROUP, upto }])?;
     }
     Ok(Arc::new(shard))
+}
+
+impl Store {
+    /// Creates a store from a backup, in a directory that has none. New versions, epochs and seqs are
+    /// higher than all of the store that was backed up, and of the stores that were restored before.
+    /// This assumes correct clocks, and an average of less than 32,000 log entries a second.
+    ///
+    /// If the restore fails or is interrupted, [`Self::open`] refuses the directory. Call this
+    /// function again.
+    pub fn restore(
+        dir: impl AsRef<Path>,
+        options: Options,
+        mut backup: impl Read + Seek,
+    ) -> Result<Self, StoreRestoreError> {
+        let start = backup.stream_position()?;
+        if BackupReader::new(&mut backup).is_ok() {
+            return Err(StoreRestoreError::ClusterBackup);
+        }
+        backup.seek(io::SeekFrom::Start(start))?;
+        let ExportHeader { generation, at, .. } = Shard::read_export_header(&mut backup)?;
+        let last = Position::new(generation, at.map_or(0, |it| it.index), u16::MAX);
+        let next = last.and_then(|it| Position::after_restore(it, options.clock.unix_ms()));
+        let asked = generation.saturating_add(1);
+        let next = next.ok_or(ImportError::Generation { found: generation, asked })?;
+        backup.seek(io::SeekFrom::Start(start))?;
+        let created = options.files.create_marked_dir(dir.as_ref(), STORE_RESTORING_FILE);
+        created.map_err(describe_failure("create", dir.as_ref()))?;
+        let held = hold_data_dir(&options.files, dir.as_ref());
+        let (files, dir) = held.map_err(StoreOpenError::from)?;
+        let options = Options { files, ..options };
+        let accepted = [DirectoryKind::UnfinishedStoreRestore];
+        let opened = begin_restore(&options.files, &dir)
+            .and_then(|()| open_shard(&dir, &options, CommitMode::Synced, &accepted));
+        let (log, shard) = opened.map_err(|error| match error.wrong_directory() {
+            Some(wrong) if wrong.found == DirectoryKind::Store => {
+                StoreRestoreError::NotEmpty(dir.clone())
+            }
+            _ => error.into(),
+        })?;
+        let generation = next.generation();
+        let restoration = Restoration { generation, membership: Bytes::new(), cluster_id: [0; 16] };
+        shard.restore_at(&mut backup, &restoration, next.index())?;
+        finish_restore(&*options.files, &dir)?;
+        drop((log, shard));
+        Ok(Self::open(dir, options)?)
+    }
+}
+
+/// Marks the directory, or empties it if an earlier restore has marked it.
+fn begin_restore(files: &Arc<dyn Files>, dir: &Path) -> Result<(), StoreOpenError> {
+    let accepted = [DirectoryKind::Unused, DirectoryKind::UnfinishedStoreRestore];
+    // Locking creates a file, and a refusal must change nothing.
+    DirectoryKind::read(&**files, dir)?.require(dir, &accepted)?;
+    let _lock = log::create_and_lock(&**files, dir)?;
+    let kind = DirectoryKind::read_locked(&**files, dir)?;
+    kind.require(dir, &accepted)?;
+    if kind == DirectoryKind::Unused {
+        let created = files.open(&dir.join(STORE_RESTORING_FILE), OpenMode::CreateNew);
+        created.map_err(describe_failure("begin the restore in", dir))?;
+    }
+    files.sync_dir(dir).map_err(describe_failure("sync", dir))?;
+    // The log goes last, because a directory with a checkpoint and no log is refused.
+    Shard::remove_files(files, dir, GROUP).map_err(describe_failure("empty", dir))?;
+    Ok(log::remove_log(&**files, dir)?)
+}
+
+fn finish_restore(files: &dyn Files, dir: &Path) -> Result<(), StoreOpenError> {
+    let removed = files.remove(&dir.join(STORE_RESTORING_FILE)).and_then(|()| files.sync_dir(dir));
+    removed.map_err(describe_failure("finish the restore in", dir))
+}
+
+fn describe_failure(action: &'static str, dir: &Path) -> impl FnOnce(io::Error) -> StoreOpenError {
+    move |error| LogOpenError::from(FileError::new(action, dir, error)).into()
+}
+
+impl Store {
+    /// Opens a store that another process may be writing, as of one moment. It has all writes that
+    /// had returned before this call, and gets no later ones. Its values still expire.
+    ///
+    /// It takes no lock and changes no file, so the writer never waits for it. It needs as much memory as
+    /// the writer. Writes are refused as after [`Self::open_read_only`].
+    ///
+    /// Messages and values above 4 KiB are read from the files. If the writer has reused such a file,
+    /// the read fails with [`FetchError::SnapshotOutdated`](crate::FetchError::SnapshotOutdated): open
+    /// the snapshot again. Drop it soon, because it can keep removed files on the disk.
+    ///
+    /// ```
+    /// use switchboard_engine::{Options, Store};
+    ///
+    /// let dir = tempfile::tempdir()?;
+    /// let store = Store::open(&dir, Options::default())?;
+    /// store.put("cart", "tea", None)?;
+    /// let snapshot = Store::open_snapshot(&dir, Options::default())?;
+    /// store.delete("cart")?;
+    /// assert_eq!(snapshot.get("cart")?.as_deref(), Some(&b"tea"[..]));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn open_snapshot(
+        dir: impl AsRef<Path>,
+        mut options: Options,
+    ) -> Result<Self, StoreOpenError> {
+        let (files, dir) = hold_existing_dir(&options.files, dir.as_ref())?;
+        options.log.writer = WriterMode::Stepped;
+        let mut attempts = 0;
+        loop {
+            let names_before = list_replaceable_files(&*files, &dir);
+            let unlocked = Arc::new(UnlockedFiles::new(files.clone()));
+            options.files = unlocked.clone();
+            let error = match Self::try_open_snapshot(&dir, &options) {
+                Err(error) if error.wrong_directory().is_none() => error,
+                opened => return opened,
+            };
+            // Only an error that the writer cannot have caused is damage.
+            if !unlocked.has_met_reuse() && list_replaceable_files(&*files, &dir) == names_before {
+                return Err(error);
+            }
+            attempts += 1;
+            if attempts == SNAPSHOT_ATTEMPTS_MAX {
+                return Err(explain_busy_writer(dir));
+            }
+        }
+    }
+
+    fn try_open_snapshot(dir: &Path, options: &Options) -> Result<Self, StoreOpenError> {
+        let Options { files, log, .. } = options;
+        let mapped_tail = MappedTail::read(&**files, dir)?;
+        let accepted = [DirectoryKind::Store];
+        let log = open_log::<StoreOpenError>(LogUse::Snapshot, files, dir, log.clone(), &accepted)?;
+        let shard = load_shard(files, dir, &log, LogUse::Snapshot, mapped_tail)?;
+        Self::start(dir, options, CommitMode::ReadOnly, log, &shard)
+    }
+}
+
+/// The writer gives each new file a new name, so the result changes whenever it replaces one.
+fn list_replaceable_files(files: &dyn Files, dir: &Path) -> Vec<Vec<String>> {
+    list_store_folders(dir).iter().map(|folder| files.list(folder).unwrap_or_default()).collect()
+}
+
+fn explain_busy_writer(dir: PathBuf) -> StoreOpenError {
+    let reason = format!(
+        "the writer has replaced files during each of {SNAPSHOT_ATTEMPTS_MAX} attempts: try again"
+    );
+    let error = io::Error::new(io::ErrorKind::ResourceBusy, reason);
+    LogOpenError::from(FileError::new("open a snapshot of", dir, error)).into()
 }

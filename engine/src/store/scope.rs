@@ -7,9 +7,11 @@ use bytes::Bytes;
 use super::ValueError;
 use crate::{
     Expiry, UpdateAction, UpdateExpiry, Value, ValueCondition, ValueKey, ValueLimitError,
-    ValueOperation, ValueOutcome, ValueReply, WriteValue, limits::SLIDING_RENEWALS_MAX,
-    value::NameRange,
+    ValueOperation, ValueOutcome, ValueReply, WriteValue, value::NameRange,
 };
+
+/// A sliding read renews at most this often while other writes keep shortening the lifetime.
+const SLIDING_RENEWALS_MAX: usize = 8;
 
 /// A user, if any, and a namespace.
 #[derive(Clone, Copy, Debug, Default)]

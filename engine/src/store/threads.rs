@@ -11,10 +11,10 @@ use std::{
 };
 
 use super::{committer::Committer, upkeep::StoreUpkeep};
-use crate::{
-    Shard,
-    limits::{OPEN_ENTRY_WAIT, UPKEEP_INTERVAL},
-};
+use crate::{Shard, limits::UPKEEP_INTERVAL};
+
+/// How long an open entry waits for further writes before the log syncs it.
+const OPEN_ENTRY_WAIT: Duration = Duration::from_millis(1);
 
 /// Dropping it waits for the threads, because they keep the directory locked.
 #[derive(Debug, Default)]

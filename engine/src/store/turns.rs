@@ -19,10 +19,12 @@ use std::{
 use async_channel::{Receiver, Sender};
 use parking_lot::Mutex;
 
-use crate::{
-    Command, ValueKey, ValueOperation,
-    limits::{UPDATE_CONFLICTS_MAX, UPDATE_STALL_INTERVAL},
-};
+use crate::{Command, ValueKey, ValueOperation};
+
+/// An update loses its turn after holding it for one or two of these intervals while others wait.
+const UPDATE_STALL_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many conflicts, an update makes the other writes of its key wait.
+const UPDATE_CONFLICTS_MAX: u32 = 2;
 
 /// The queues of the keys that are being updated. Clones share them.
 #[doc(hidden)]

@@ -1,102 +1,19 @@
 //! Keys and values in an embedded store.
 
-mod iter;
+use std::{fmt, iter::FusedIterator, mem, ops::RangeBounds, time::Duration};
 
-use std::{ops::RangeBounds, time::Duration};
-
-pub use self::iter::ValueIter;
 use super::{
     Batch, CommitMode, Store, ValueError, ValueWatch, refused_error,
     scope::{SlidingRead, ValueScope, allow_conflict},
 };
 use crate::{
     Command, Expiry, Reply, Shard, StoreError, UpdateAction, UpdateExpiry, Value, ValueInfo,
-    ValueOperation, ValueReply, ValueStats, WriteValue, limits::CLEARED_AT_ONCE,
+    ValueOperation, ValuePage, ValueReply, ValueStats, WriteValue, limits::CLEARED_AT_ONCE,
     state::ScanDirection, value::NameRange,
 };
 
-impl Store {
-    /// The values of the default namespace, with all operations.
-    #[must_use]
-    pub fn values(&self) -> Values<'_> {
-        Values { store: self, scope: ValueScope::default() }
-    }
-
-    /// See [`Values::get`].
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, ValueError> {
-        self.values().get(key)
-    }
-
-    /// See [`Values::put`].
-    pub fn put(
-        &self,
-        key: impl AsRef<[u8]>,
-        value: impl AsRef<[u8]>,
-        expiry: impl Into<Expiry>,
-    ) -> Result<u64, ValueError> {
-        self.values().put(key, value, expiry)
-    }
-
-    /// See [`Values::delete`].
-    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, ValueError> {
-        self.values().delete(key)
-    }
-
-    /// Sets how much memory all values may take, until the store is closed.
-    pub fn set_value_memory_limit(&self, bytes: u64) {
-        if !self.is_forked() {
-            self.upkeep.memory_limit.set(bytes);
-        }
-    }
-
-    /// How much memory all values may take, in bytes.
-    ///
-    /// The default is two thirds of the memory beyond 128 MiB that the machine or the container has.
-    /// It follows a container that is resized. It is lower if the whole process would otherwise take more
-    /// than 90 % of that memory. Outside of Linux it is 4 GiB.
-    #[must_use]
-    pub fn value_memory_limit(&self) -> u64 {
-        self.upkeep.memory_limit.bytes()
-    }
-
-    /// The number of values and the memory that they take.
-    #[must_use]
-    pub fn value_stats(&self) -> ValueStats {
-        self.read_shard(Shard::value_stats).unwrap_or_default()
-    }
-
-    /// Fails in a forked child. Each call on values makes this check before it takes a lock.
-    #[inline]
-    pub(super) fn check_process(&self) -> Result<(), ValueError> {
-        if self.is_forked() { Err(ValueError::Forked) } else { Ok(()) }
-    }
-
-    /// False if the value has expired, or if the date has to be corrected first.
-    #[inline]
-    pub(super) fn is_live(&self, info: &ValueInfo) -> bool {
-        info.expires_at_log_time_ms().is_none_or(|at_ms| {
-            let reading = self.committer.time.read();
-            at_ms > reading.log_time_ms && reading.correction.is_none()
-        })
-    }
-
-    /// The time until a value expires. Zero if it has no expiry.
-    pub(super) fn time_left(&self, value: &Value) -> Duration {
-        let end_ms = value.info().expires_at_log_time_ms().unwrap_or(0);
-        Duration::from_millis(end_ms.saturating_sub(self.committer.time.read().log_time_ms))
-    }
-
-    /// Puts a command under the memory limit, and returns that limit too.
-    pub(super) fn prepare_write(&self, mut command: Command) -> Result<(Command, u64), ValueError> {
-        self.check_process()?;
-        if self.committer.mode == CommitMode::ReadOnly {
-            return Err(ValueError::ReadOnly);
-        }
-        let bytes_max = self.value_memory_limit();
-        command.value_writes_mut().iter_mut().for_each(|it| it.memory_bytes_max = bytes_max);
-        Ok((command, bytes_max))
-    }
-}
+/// An iterator reads at most this many values ahead.
+const ITERATOR_PAGE_MAX: usize = 256;
 
 pub(super) fn check_reply(reply: &Reply, memory_bytes_max: u64) -> Result<ValueReply, ValueError> {
     let &Reply::Value(reply) = reply else { return Err(refused_error(reply).into()) };
@@ -438,3 +355,117 @@ impl<'a> Values<'a> {
         check_reply(&self.store.committer.write(command)?, memory_bytes_max)
     }
 }
+
+/// The values of a prefix or a range, in the byte order of their keys. `rev` reverses that order.
+///
+/// It holds no lock, so any thread may write meanwhile, also its own. It is no snapshot: it yields each
+/// key that exists all the time, once, and no expired value. It reads up to 256 values ahead, so it may
+/// miss a later write of a single value. But after a batch, it yields nothing older.
+#[must_use = "an iterator reads nothing until it is used"]
+pub struct ValueIter<'a> {
+    values: Values<'a>,
+    /// The names that were left before `ahead` was read. An error is yielded once, and `Ok(None)` stands
+    /// for no names.
+    rest: Result<Option<NameRange>, ValueError>,
+    ahead: Option<ReadAhead>,
+}
+
+/// The records at one end of an iterator.
+struct ReadAhead {
+    page: ValuePage,
+    /// How many records of the page were yielded.
+    yielded: usize,
+    direction: ScanDirection,
+    /// The shard's count of batches before the records were read.
+    batch_version: u64,
+}
+
+impl fmt::Debug for ValueIter<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ValueIter")
+    }
+}
+
+impl<'a> ValueIter<'a> {
+    fn new(values: Values<'a>, range: Result<NameRange, ValueError>) -> Self {
+        Self { values, rest: range.map(Some), ahead: None }
+    }
+
+    /// The next record, which may have expired.
+    fn next_info(&mut self, to: ScanDirection) -> Result<Option<ValueInfo>, ValueError> {
+        if self.values.store.is_forked() {
+            let rest = mem::replace(&mut self.rest, Ok(None))?;
+            return rest.map_or(Ok(None), |_| Err(ValueError::Forked));
+        }
+        let batch_version = self.values.store.shard.value_batch_version();
+        // Pages grow, so that the first value is quick to get.
+        let mut page_max = 1;
+        if let Some(ahead) = &mut self.ahead
+            && ahead.direction == to
+            && ahead.batch_version == batch_version
+        {
+            if let Some(info) = ahead.page.values.get(ahead.yielded) {
+                ahead.yielded += 1;
+                return Ok(Some(info.clone()));
+            }
+            if !ahead.page.more {
+                self.rest = Ok(None);
+            }
+            page_max = (ahead.yielded * 4).min(ITERATOR_PAGE_MAX);
+        }
+        let Some(rest) = self.take_rest()? else { return Ok(None) };
+        let page = self.values.store.shard.scan_range(&rest, to, page_max);
+        let Some(first) = page.values.first().cloned() else { return Ok(None) };
+        self.rest = Ok(Some(rest));
+        self.ahead = Some(ReadAhead { page, yielded: 1, direction: to, batch_version });
+        Ok(Some(first))
+    }
+
+    /// Lists the values without their bytes, so it reads no file.
+    #[doc(hidden)]
+    pub fn into_infos(mut self) -> Result<Vec<ValueInfo>, ValueError> {
+        let mut infos = Vec::new();
+        while let Some(info) = self.next_info(ScanDirection::Forward)? {
+            infos.extend(self.values.keep_if_live(info));
+        }
+        Ok(infos)
+    }
+
+    /// Returns the names that were not yielded, and leaves the iterator at its end.
+    fn take_rest(&mut self) -> Result<Option<NameRange>, ValueError> {
+        let mut rest = mem::replace(&mut self.rest, Ok(None))?;
+        if let Some((rest, ahead)) = rest.as_mut().zip(self.ahead.take()) {
+            let last = &ahead.page.values[ahead.yielded - 1].0;
+            match ahead.direction {
+                ScanDirection::Forward => rest.start_after(last.name()),
+                ScanDirection::Backward => rest.end = Some(last.key()),
+            }
+        }
+        Ok(rest)
+    }
+
+    fn read_next(&mut self, direction: ScanDirection) -> Result<Option<Value>, ValueError> {
+        while let Some(info) = self.next_info(direction)? {
+            if let Some(value) = self.values.load_if_live(info)? {
+                return Ok(Some(value));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Iterator for ValueIter<'_> {
+    type Item = Result<Value, ValueError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.read_next(ScanDirection::Forward).transpose()
+    }
+}
+
+impl DoubleEndedIterator for ValueIter<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.read_next(ScanDirection::Backward).transpose()
+    }
+}
+
+impl FusedIterator for ValueIter<'_> {}

@@ -8,7 +8,6 @@ use std::{iter, sync::Arc};
 use bytes::BytesMut;
 
 use super::fields::{Field, encoded_len, first_name, put_field, read_page};
-use crate::limits::{TREE_CHILDREN_MAX, TREE_LEAF_BYTES};
 
 /// A name with its new value. `None` removes the field.
 pub(super) type FieldChange<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -228,3 +227,8 @@ fn push_branches(children: Vec<TreeNode>, out: &mut Vec<TreeNode>) {
 
 #[cfg(test)]
 mod tests;
+
+/// Maximum length of a leaf in the trees of a sorted set, unless it has only one member.
+const TREE_LEAF_BYTES: usize = 1_024;
+/// Maximum number of children of a branch in the trees of a sorted set.
+const TREE_CHILDREN_MAX: usize = 16;

@@ -8,10 +8,7 @@ use std::{borrow::Cow, cmp::Ordering, fmt, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 
-use crate::{
-    codec::{ByteReader, DecodeError, put_varint, varint_len},
-    limits::FIELD_PAGE_BYTES,
-};
+use crate::codec::{ByteReader, DecodeError, put_varint, varint_len};
 
 /// A name and its value.
 pub(super) type Field<'a> = (&'a [u8], &'a [u8]);
@@ -292,3 +289,6 @@ impl PageWriter {
 
 #[cfg(test)]
 mod tests;
+
+/// The fields of a long hash or set are kept in pages of about this length. A change copies one.
+const FIELD_PAGE_BYTES: usize = 16 * 1024;

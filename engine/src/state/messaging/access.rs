@@ -1,40 +1,46 @@
 //! The state that protects users from each other. It stands beside the user map, so that a user
 //! pays memory only for the parts in use.
 //!
-//! | module | a user has this part |
+//! | part | a user has it |
 //! |---|---|
-//! | `list` | with an entry, a policy or a budget factor |
-//! | `budgets` | recipients: after the first message; debts: until the budgets are full again |
-//! | `shares` | while a mailbox is deep |
-//! | `reports` | until the back end has removed them |
-//! | `old_revocations` | from 30 days after a revocation until the user is erased |
+//! | access list (`list`) | with an entry, a policy or a budget factor |
+//! | recipients | after the first message |
+//! | debts | until the budgets are full again |
+//! | ledgers of senders (`shares`) | while a mailbox is deep |
+//! | reports | until the back end has removed them; they never expire |
+//! | old revocations | from 30 days after a revocation until the user is erased |
+//!
+//! An *old revocation* is the date of a revocation that has left the table of recent ones. It keeps
+//! out a login token that lives longer than an entry of that table.
 
-mod budgets;
 mod encode;
 mod list;
-mod old_revocations;
-mod reports;
 mod shares;
 
 use std::{
     collections::{BTreeMap, VecDeque},
     hash::Hasher as _,
+    ops::Bound,
     sync::Arc,
 };
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes, BytesMut};
 use siphasher::sip::SipHasher13;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::user_map::UserMap;
 use crate::{
-    AccessCommand, CommandStatus, ShardRange,
-    limits::{BUDGETS, USER_BUCKETS},
+    ALL_DEVICES, AccessCommand, AccessMark, BudgetCharge, CommandStatus, DeviceId, ShardRange,
+    codec::{ByteReader, DecodeError, put_count},
+    limits::{
+        BUDGETS, DEBT_MS_MAX, NEW_RECIPIENTS_BUDGET, RECIPIENTS_MAX, USER_BUCKETS,
+        USER_REPORT_BYTES_MAX, USER_REPORTS_MAX,
+    },
+    redacted::redacted_debug,
     state::ApplyContext,
 };
 
 pub use list::{AccessMarks, AccessStatus, SenderAccess};
-pub use reports::StoredReport;
 pub(super) use shares::reserve_share;
 
 type ByUser<T> = BTreeMap<Box<[u8]>, T>;
@@ -44,7 +50,7 @@ type ByUser<T> = BTreeMap<Box<[u8]>, T>;
 pub(crate) struct AccessTable {
     /// Empty until the first change.
     buckets: Vec<Arc<AccessBucket>>,
-    reports: Arc<reports::ReportsByKey>,
+    reports: Arc<ReportsByKey>,
     /// For each millisecond with discarded messages, the first of their seqs and the log time.
     discard_times: Arc<VecDeque<(u64, u64)>>,
 }
@@ -52,12 +58,12 @@ pub(crate) struct AccessTable {
 #[derive(Clone, Debug, Default)]
 struct AccessBucket {
     lists: ByUser<Arc<list::AccessList>>,
-    recipients: ByUser<budgets::RecipientSet>,
+    recipients: ByUser<RecipientSet>,
     /// The log time at which each budget is full again.
     paid_at_ns: ByUser<[u64; BUDGETS]>,
     /// By device and kind of message.
     ledgers: ByUser<BTreeMap<(u16, u8), shares::SenderLedger>>,
-    old_revocations: ByUser<old_revocations::OldRevocations>,
+    old_revocations: ByUser<OldRevocations>,
 }
 
 impl AccessTable {
@@ -177,5 +183,231 @@ impl AccessTable {
     pub(in crate::state) fn discarded_at_ms(&self, seq: u64) -> u64 {
         let index = self.discard_times.partition_point(|(first, _)| *first <= seq).checked_sub(1);
         index.and_then(|index| self.discard_times.get(index)).map_or(0, |(_, at_ms)| *at_ms)
+    }
+}
+
+/// Hashes of users, ascending. The lowest bit is set if the owner has written to the user.
+#[derive(Clone, Debug, Default)]
+struct RecipientSet(Vec<u32>);
+
+impl RecipientSet {
+    /// Returns whether the recipient is new.
+    fn insert(&mut self, hash: u32, has_written: bool) -> bool {
+        let found = self.0.binary_search_by_key(&hash, |entry| entry & !1);
+        let entry = hash | u32::from(has_written);
+        let len = self.0.len();
+        match found {
+            Ok(index) => self.0[index] |= entry,
+            // Other users can cause automatic messages, so these never displace a recipient.
+            Err(_) if !has_written && len >= RECIPIENTS_MAX / 2 => {}
+            // The neighbour in the order of hashes is a random choice.
+            Err(index) if len >= RECIPIENTS_MAX => self.0[index.min(len - 1)] = entry,
+            Err(index) => self.0.insert(index, entry),
+        }
+        found.is_err()
+    }
+}
+
+impl AccessTable {
+    fn charge(
+        &mut self,
+        key: &[u8; 16],
+        user: &[u8],
+        charge: &BudgetCharge,
+        now_ms: u64,
+    ) -> CommandStatus {
+        let factor = self.list(user).map_or(1, |list| list.budget_factor.max(1));
+        let bucket = self.bucket_mut(user);
+        let mut new_recipients = 0;
+        if !charge.recipients.is_empty() {
+            let known = bucket.recipients.entry(user.into()).or_default();
+            for (recipient, has_written) in &charge.recipients {
+                let hash = hash_other_user(key, user, recipient);
+                new_recipients += u64::from(known.insert(hash, *has_written));
+            }
+        }
+        let mut costs_ns = charge.costs_ns;
+        let cost_ns = &mut costs_ns[NEW_RECIPIENTS_BUDGET];
+        *cost_ns = cost_ns.saturating_mul(new_recipients);
+        let now_ns = to_ns(now_ms);
+        let latest_ns = to_ns(now_ms.saturating_add(DEBT_MS_MAX));
+        let paid_at_ns = bucket.paid_at_ns.entry(user.into()).or_default();
+        for (at_ns, cost_ns) in paid_at_ns.iter_mut().zip(costs_ns).filter(|(_, cost)| *cost > 0) {
+            *at_ns = now_ns.max(*at_ns).saturating_add(cost_ns / u64::from(factor)).min(latest_ns);
+        }
+        CommandStatus::Ok
+    }
+
+    fn debts_ns(&self, user: &[u8], now_ms: u64) -> [u64; BUDGETS] {
+        let paid_at_ns = self.bucket(user).and_then(|bucket| bucket.paid_at_ns.get(user));
+        paid_at_ns.copied().unwrap_or_default().map(|at_ns| at_ns.saturating_sub(to_ns(now_ms)))
+    }
+
+    /// A stranger is a user whom `user` has neither allowed nor written to.
+    pub(in crate::state) fn is_stranger(&self, key: &[u8; 16], user: &[u8], other: &[u8]) -> bool {
+        let recipients = self.bucket(user).and_then(|bucket| bucket.recipients.get(user));
+        let entry = hash_other_user(key, user, other) | 1;
+        user != other
+            && recipients.is_none_or(|known| known.0.binary_search(&entry).is_err())
+            && self.list(user).is_none_or(|list| !list.marks(other).has(AccessMark::Allowed))
+    }
+}
+
+impl AccessBucket {
+    fn forget_paid_debts(&mut self, now_ms: u64) {
+        self.paid_at_ns.retain(|_, times| times.iter().any(|at_ns| *at_ns > to_ns(now_ms)));
+    }
+}
+
+fn to_ns(ms: u64) -> u64 {
+    ms.saturating_mul(1_000_000)
+}
+
+/// By reporter and id.
+type ReportsByKey = BTreeMap<(Bytes, [u8; 16]), StoredReport>;
+
+/// A report that waits for the back end.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredReport {
+    /// Log time, Unix milliseconds.
+    pub received_at_ms: u64,
+    /// The bytes of [`AccessCommand::AddReport`](crate::AccessCommand::AddReport).
+    pub content: Bytes,
+}
+
+redacted_debug!(StoredReport { received_at_ms } redacted { content });
+
+impl AccessTable {
+    fn add_report(
+        &mut self,
+        user: &[u8],
+        id: [u8; 16],
+        content: &[u8],
+        received_at_ms: u64,
+    ) -> CommandStatus {
+        // User and content are copied, so that they do not keep the whole log entry in memory.
+        let user = Bytes::copy_from_slice(user);
+        if self.reports.contains_key(&(user.clone(), id)) {
+            return CommandStatus::Ok;
+        }
+        let waiting = self.reports.range((user.clone(), [0; 16])..=(user.clone(), [u8::MAX; 16]));
+        let bytes: usize = waiting.clone().map(|(_, report)| report.content.len()).sum();
+        if waiting.count() >= USER_REPORTS_MAX || bytes + content.len() > USER_REPORT_BYTES_MAX {
+            return CommandStatus::MailboxFull;
+        }
+        let report = StoredReport { received_at_ms, content: Bytes::copy_from_slice(content) };
+        Arc::make_mut(&mut self.reports).insert((user, id), report);
+        CommandStatus::Ok
+    }
+
+    fn remove_report(&mut self, user: &Bytes, id: [u8; 16]) -> CommandStatus {
+        Arc::make_mut(&mut self.reports).remove(&(user.clone(), id));
+        CommandStatus::Ok
+    }
+
+    pub(crate) fn reports(
+        &self,
+        range: ShardRange,
+        after: (Bytes, [u8; 16]),
+        max: usize,
+    ) -> Vec<StoredReport> {
+        let later = self.reports.range((Bound::Excluded(after), Bound::Unbounded));
+        let of_range = later.filter(|((reporter, _), _)| range.contains(reporter));
+        of_range.take(max).map(|(_, report)| report.clone()).collect()
+    }
+
+    pub(crate) fn report_count(&self) -> usize {
+        self.reports.len()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct OldRevocation {
+    /// The number of a device, or [`ALL_DEVICES`].
+    device: u16,
+    /// Tokens that were issued at this Unix time or earlier are revoked.
+    date_ms: u64,
+}
+
+impl OldRevocation {
+    fn covers(self, device: u16, issued_at_ms: u64) -> bool {
+        let is_addressed = self.device == device || self.device == ALL_DEVICES;
+        is_addressed && issued_at_ms <= self.date_ms
+    }
+}
+
+/// The old revocations of one user: at most one for each device number, ascending.
+#[derive(Clone, Debug, Default)]
+struct OldRevocations(Vec<OldRevocation>);
+
+impl OldRevocations {
+    fn covers(&self, device: u16, issued_at_ms: u64) -> bool {
+        self.0.iter().any(|revocation| revocation.covers(device, issued_at_ms))
+    }
+
+    fn add(&mut self, new: OldRevocation) {
+        if self.covers(new.device, new.date_ms) {
+            return;
+        }
+        self.0.retain(|old| !new.covers(old.device, old.date_ms));
+        let index = self.0.partition_point(|old| old.device < new.device);
+        self.0.reserve_exact(1);
+        self.0.insert(index, new);
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        put_count(out, self.0.len());
+        for revocation in &self.0 {
+            out.put_u16_le(revocation.device);
+            out.put_u64_le(revocation.date_ms);
+        }
+    }
+
+    fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
+        let at = reader.offset();
+        let revocations = reader.list(2 + 8, |reader| {
+            Ok(OldRevocation { device: reader.u16()?, date_ms: reader.u64()? })
+        })?;
+        if !revocations.is_sorted_by(|a, b| a.device < b.device) {
+            return Err(DecodeError::Range { what: "old revocations", at });
+        }
+        Ok(Self(revocations))
+    }
+}
+
+impl AccessTable {
+    pub(in crate::state) fn add_old_revocation(&mut self, device: &DeviceId, date_ms: u64) {
+        let by_user = &mut self.bucket_mut(&device.user).old_revocations;
+        let revocations = by_user.entry(device.user[..].into()).or_default();
+        revocations.add(OldRevocation { device: device.device, date_ms });
+    }
+
+    /// True if an old revocation covers a token that was issued at the Unix time `issued_at_ms`.
+    pub(in crate::state) fn has_old_revocation(
+        &self,
+        device: &DeviceId,
+        issued_at_ms: u64,
+    ) -> bool {
+        let Some(bucket) = self.bucket(&device.user) else { return false };
+        let revocations = bucket.old_revocations.get(&device.user[..]);
+        revocations.is_some_and(|it| it.covers(device.device, issued_at_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn recipients_are_bounded_and_automatic_messages_displace_none() {
+        let mut set = RecipientSet::default();
+        let mut hashes = (0..2 * RECIPIENTS_MAX as u32).map(|n| n.wrapping_mul(0x9e37_79b1) << 2);
+        assert!(hashes.clone().all(|hash| set.insert(hash, true) && !set.insert(hash, false)));
+        assert!(set.0.len() == RECIPIENTS_MAX && set.0.is_sorted());
+        let before = set.0.clone();
+        assert!(hashes.all(|hash| set.insert(hash | 2, false)));
+        assert_eq!(set.0, before);
     }
 }

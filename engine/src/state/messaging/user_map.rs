@@ -16,14 +16,13 @@
 //! | module | content |
 //! |---|---|
 //! | `session_index` | the look-up without a lock |
-//! | `user_view`, `user_writer`, `bucket_view` | reads and changes under the lock |
+//! | `user_view`, `user_writer` | reads and changes under the lock |
 //! | `hashed_name`, `record_index` | the hashes of a name; the hash table of a bucket |
 //! | `hot_record`, `cold_record` | the layout of a user |
 //! | `gateway_table` | short numbers for gateway incarnations |
-//! | `bucket_contents`, `hot_space`, `cold_space`, `mailbox_table` | the memory of a bucket |
+//! | `bucket_contents` | the memory of a bucket |
 //! | `arena`, `mapped_words` | memory that readers may access at any time |
 //! | `bulk_load` | adds the users of a checkpoint |
-//! | `prefetch` | loads the memory of users before they are changed |
 //! | `active_snapshots` | copies users before they change |
 //!
 //! Limits:
@@ -34,39 +33,41 @@
 mod active_snapshots;
 mod arena;
 mod bucket_contents;
-mod bucket_view;
 mod bulk_load;
 mod cold_record;
-mod cold_space;
 mod gateway_table;
 mod hashed_name;
 mod hot_record;
-mod hot_space;
-mod mailbox_table;
 mod mapped_words;
-mod prefetch;
 mod record_index;
 mod session_index;
 mod user_view;
 mod user_writer;
 
-use std::collections::BTreeSet;
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::{
     active_snapshots::ActiveSnapshots,
     bucket_contents::{BucketContents, scan_records},
-    bucket_view::BucketView,
-    hot_record::{HotRecord, RecordName},
+    hashed_name::HashedName,
+    hot_record::{HotDevice, HotRecord, RecordName},
+    user_view::BucketView,
 };
 use super::users::{MailboxUsage, UserRecord, UserTotals};
-use crate::limits::USER_BUCKETS;
+use crate::{
+    limits::{PREFETCH_COMMANDS, USER_BUCKETS},
+    prefetch::prefetch,
+};
 
 pub(crate) use active_snapshots::SnapshotCopies;
 pub(crate) use bulk_load::BulkLoader;
@@ -310,3 +311,64 @@ impl SharedTotals {
 
 #[cfg(test)]
 mod tests;
+
+type PerUser<T> = SmallVec<[T; PREFETCH_COMMANDS]>;
+
+/// Prefetches the users of several commands, so that their cache misses overlap.
+///
+/// ```text
+///   index entry ─▶ hot record ─▶ mailbox ─▶ its messages
+///                           └──▶ cold record
+/// ```
+/// Each link is usually a cache miss, and its address is known only after the link before it. So each
+/// step has a loop of its own over all users.
+impl UserMap {
+    /// Hashes a name, and prefetches its index entry.
+    #[inline]
+    pub(crate) fn begin_prefetch<'a>(&self, name: &'a [u8]) -> HashedName<'a> {
+        let key = self.key(name);
+        self.session_index.prefetch_entry(key);
+        key
+    }
+
+    /// Prefetches these users, some at a time.
+    pub(crate) fn prefetch_names(&self, names: &[&[u8]]) {
+        for names in names.chunks(PREFETCH_COMMANDS) {
+            self.prefetch(&PerUser::from_iter(names.iter().map(|name| self.key(name))));
+        }
+    }
+
+    /// Prefetches what [`Self::write`] accesses for these users. Changes nothing.
+    pub(crate) fn prefetch(&self, keys: &[HashedName<'_>]) {
+        for key in keys {
+            self.session_index.prefetch_entry(*key);
+            prefetch(&self.buckets[key.hashes.bucket()]);
+        }
+        let mut records = PerUser::new();
+        for key in keys {
+            records.push(self.session_index.prefetch_record(*key));
+        }
+        let mut with_mail = PerUser::new();
+        for (key, words) in keys.iter().zip(&records) {
+            // A wrong record only wastes a prefetch.
+            let Some(record) = HotRecord::at(words) else { continue };
+            let has_mail = record.devices().any(|device| device.get(HotDevice::MAILBOX) != 0);
+            if !has_mail && record.get(HotRecord::COLD) == 0 {
+                continue;
+            }
+            // A bucket that is locked already is skipped, which rules out a deadlock.
+            let Some(guard) = self.buckets[key.hashes.bucket()].try_lock() else { continue };
+            let Some(contents) = guard.as_deref() else { continue };
+            contents.prefetch_parts(record);
+            if has_mail {
+                with_mail.push((guard, record));
+            }
+        }
+        for (guard, record) in &with_mail {
+            let Some(contents) = guard.as_deref() else { continue };
+            for device in record.devices() {
+                contents.mailboxes.get(device.get(HotDevice::MAILBOX)).prefetch();
+            }
+        }
+    }
+}

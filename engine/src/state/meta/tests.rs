@@ -1,17 +1,17 @@
-//! Gateways, replica moves, readmission of nodes, and the encoding of the placement.
+//! Gateways, replica moves, readmission of nodes, API keys, and the encoding of the placement.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::encode::{decode_placement, encode_placement};
 use super::*;
 use crate::{
     codec::ByteReader,
     command::{
-        EndIncarnation, GatewayKind, MoveEnd, MoveStep, NodeState, NoteMove, RegisterGateway,
-        ReplicaMove,
+        AddApiKey, EndIncarnation, GatewayKind, MoveEnd, MoveStep, NodeState, NoteMove,
+        RegisterGateway, ReplicaMove,
     },
     format::FORMAT_REMOVED_GATEWAYS,
-    limits::GATEWAYS_MAX,
+    limits::{API_KEYS_MAX, GATEWAYS_MAX},
     reply::{CommandStatus, RegisterReply},
 };
 
@@ -140,4 +140,36 @@ fn placement_round_trips_and_truncated_bytes_are_refused() {
     let mut nothing = BytesMut::new();
     encode_placement(&mut nothing, &Placement::default());
     assert!(nothing.is_empty());
+}
+
+fn encode_to_bytes(meta: &MetaState) -> Bytes {
+    let mut out = BytesMut::new();
+    encode_meta(&mut out, meta);
+    out.freeze()
+}
+
+#[test]
+fn keys_are_bounded_removable_and_survive_a_checkpoint() {
+    let mut meta = MetaState::default();
+    let without_keys = encode_to_bytes(&meta);
+    let key = |n: u64| {
+        let mut sha256 = [7; 32];
+        sha256[..8].copy_from_slice(&n.to_be_bytes());
+        AddApiKey { sha256, scopes: 5, name: format!("key {n}") }
+    };
+    let max = API_KEYS_MAX as u64;
+    for n in 0..max {
+        assert_eq!(meta.add_api_key(&key(n), 100), CommandStatus::Ok);
+    }
+    assert_eq!(meta.add_api_key(&key(max), 100), CommandStatus::Invalid, "too many");
+    assert_eq!(meta.add_api_key(&key(3), 200), CommandStatus::Duplicate);
+    let same_id = AddApiKey { sha256: [0; 32], ..key(0) };
+    assert_eq!(meta.add_api_key(&same_id, 200), CommandStatus::Invalid, "the hash differs");
+    assert_eq!(decode_meta(encode_to_bytes(&meta)).as_ref(), Ok(&meta));
+    let third = meta.api_key(&3_u64.to_be_bytes()).unwrap();
+    assert_eq!((third.name.as_str(), third.scopes, third.created_at_ms), ("key 3", 5, 100));
+    for n in 0..max {
+        assert_eq!(meta.remove_api_key(n.to_be_bytes()), CommandStatus::Ok);
+    }
+    assert_eq!(encode_to_bytes(&meta), without_keys, "older releases read a state without keys");
 }

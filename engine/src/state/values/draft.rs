@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::write::decide;
+use super::decide::decide;
 use crate::{
     command::{RecordRef, ValueOperation, WriteValue},
     reply::{ValueOutcome, ValueReply},

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    hash::BuildHasher as _,
     ops::Bound,
     sync::{
         Arc, Weak,
@@ -9,7 +10,12 @@ use std::{
     },
 };
 
+use foldhash::HashMap;
+
 use crate::value::{ValueChange, ValueInfo, ValueKey, ValueRecord};
+
+/// A replica notices writes to this many watched keys without a value. Then all these watches end.
+const ABSENCE_MARKS_MAX: usize = 100_000;
 
 type OnChange = Box<dyn Fn(ValueChange, ValueInfo) -> bool + Send>;
 
@@ -123,5 +129,36 @@ impl ValueWatchers {
             !watchers.is_empty()
         });
         self.watcher_count = self.by_prefix.values().map(Vec::len).sum();
+    }
+}
+
+/// Notices that a watched key without a value gets one, even if that value is soon deleted again.
+///
+/// The marks are no part of the replicated state. Another replica has other marks, so a watch ends with
+/// an election.
+#[derive(Default)]
+pub(crate) struct AbsenceMarks {
+    /// By the hash of the name.
+    marks: HashMap<u64, u64>,
+    created: u64,
+}
+
+impl AbsenceMarks {
+    /// Returns the same number until the name is written.
+    pub(crate) fn mark(&mut self, name: &[u8]) -> u64 {
+        if self.marks.len() == ABSENCE_MARKS_MAX {
+            self.marks.clear();
+        }
+        self.created += 1;
+        let new_mark = self.marks.hasher().hash_one(self.created);
+        let name_hash = self.marks.hasher().hash_one(name);
+        *self.marks.entry(name_hash).or_insert(new_mark)
+    }
+
+    pub(super) fn note_write(&mut self, name: &[u8]) {
+        if !self.marks.is_empty() {
+            let name_hash = self.marks.hasher().hash_one(name);
+            self.marks.remove(&name_hash);
+        }
     }
 }

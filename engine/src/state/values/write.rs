@@ -1,21 +1,24 @@
-//! Applies `WriteValue`.
+//! Applies the commands that change values.
+//!
+//! - `WriteValue` changes one value.
+//! - A `ValueBatch` decides all its writes first, and then makes all of them or none.
+//! - `StepEffects` stores what steps have changed, and their replies.
+//!
+//! The replies to an origin are a hash under a reserved name. So they are in checkpoints and in both
+//! halves of a split, and they expire. Each commit adds one field, which is named by its last ticket.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
-use super::{
-    cells::RecordId,
-    field_changes::{change_fields, change_members, remove_ranks},
-    numbers::add_to_number,
-    table::ValueTable,
-};
+use super::{cells::RecordId, decide::decide, table::ValueTable};
 use crate::{
-    command::{FieldAction, RecordRef, ValueCondition, ValueOperation, WriteValue},
+    command::{
+        RecordRef, StepEffects, ValueBatch, ValueOperation, WriteValue, locate_writes,
+        step_effects::NewStoredReplies,
+    },
+    limits::{ORIGIN_REPLIES_BYTES_MAX, PREFETCH_COMMANDS, VALUE_REPLY_LIFE_MS},
     reply::{ValueOutcome, ValueReply},
     state::ApplyContext,
-    value::{
-        EpochGuard, Expiry, FileLocation, NEVER, RecordSize, ValueChange, ValueKey, ValueKind,
-        ValueRecord,
-    },
+    value::{EpochGuard, Fields, RecordSize, ValueChange, ValueKey, ValueKind, ValueRecord},
 };
 
 impl ValueTable {
@@ -153,92 +156,216 @@ pub(super) fn is_within_limit(write: &WriteValue, before: RecordSize, after: Rec
     count(after) <= count(before).max(write.memory_bytes_max)
 }
 
-/// Returns what a write makes of `old`, and the number for the reply.
-pub(crate) fn decide(
-    write: &WriteValue,
-    old: Option<&ValueRecord>,
-    in_entry: Option<RecordRef>,
-    position: u64,
-    now_ms: u64,
-) -> Result<(Option<ValueRecord>, i64), ValueOutcome> {
-    let key = &write.key;
-    let old_expiry_ms = old.map(ValueRecord::expires_at_ms);
-    let expiry_ms = resolve_expiry(write.expiry, old_expiry_ms, now_ms);
-    let has_version = write.if_version.is_none_or(|it| it == old.map_or(0, |old| old.version()));
-    if !has_version || !holds(write.condition, old_expiry_ms, expiry_ms) {
-        return Err(ValueOutcome::ConditionFailed);
-    }
-    let existing = old.ok_or(ValueOutcome::NotFound);
-    let mut number = 0;
-    // Only a put gives existing fields a new expiry.
-    let expiry_after = |action| match action {
-        FieldAction::Put => expiry_ms,
-        _ => old_expiry_ms.unwrap_or(expiry_ms),
-    };
-    let new = match &write.operation {
-        ValueOperation::Delete
-        | ValueOperation::DeleteAll
-        | ValueOperation::Flush
-        | ValueOperation::DeleteRenamed
-        | ValueOperation::DeleteExpired => {
-            return existing.map(|_| (None, 0));
-        }
-        ValueOperation::Touch => existing?.with_expiry(expiry_ms),
-        ValueOperation::Put(data) => {
-            let locate = |RecordRef { offset, crc, .. }| FileLocation { crc, file: 0, offset };
-            ValueRecord::new(key, position, expiry_ms, data, in_entry.map(locate))
-        }
-        ValueOperation::Increment(_) if old.is_some_and(|it| it.kind() != ValueKind::String) => {
-            return Err(ValueOutcome::WrongKind);
-        }
-        ValueOperation::Increment(by) => {
-            number = add_to_number(old.map_or(b"0", |it| it.data().unwrap_or_default()), *by)?;
-            let expiry_ms = old_expiry_ms.unwrap_or(expiry_ms);
-            ValueRecord::new(key, position, expiry_ms, number.to_string().as_bytes(), None)
-        }
-        ValueOperation::Fields(ValueKind::SortedSet, action, given) => {
-            let members;
-            (members, number) = change_members(old, *action, given)?;
-            ValueRecord::with_sorted_set(key, position, expiry_after(*action), members)
-        }
-        ValueOperation::RemoveRanks(ranks) => {
-            let members;
-            (members, number) = remove_ranks(existing?, ranks)?;
-            ValueRecord::with_sorted_set(key, position, expiry_after(FieldAction::Remove), members)
-        }
-        ValueOperation::Fields(kind, action, given) => {
-            let fields;
-            (fields, number) = change_fields(old, *kind, *action, given)?;
-            ValueRecord::with_fields(key, position, expiry_after(*action), *kind, fields)
-        }
-    };
-    let has_no_fields = new.kind() != ValueKind::String && new.data_len() == 0;
-    Ok((Some(new).filter(|it| it.expires_at_ms() > now_ms && !has_no_fields), number))
+/// A value before the batch, and after the writes so far.
+struct StagedValue {
+    id: Option<RecordId>,
+    old: Option<ValueRecord>,
+    new: Option<ValueRecord>,
 }
 
-pub(crate) fn resolve_expiry(expiry: Expiry, old_ms: Option<u64>, now_ms: u64) -> u64 {
-    // An expiry fits the signed integers of other languages.
-    let latest_ms = i64::MAX as u64;
-    match expiry {
-        Expiry::Never => NEVER,
-        Expiry::Keep => old_ms.unwrap_or(NEVER),
-        Expiry::AfterMs(ttl_ms) => now_ms.saturating_add(ttl_ms).min(latest_ms),
-        Expiry::AtMs(at_ms) => at_ms.min(latest_ms),
+type StagedValues<'a> = BTreeMap<&'a ValueKey, StagedValue>;
+
+impl ValueTable {
+    /// `in_entry` says where the batch is, if it has a large value.
+    pub(in crate::state) fn apply_batch(
+        &mut self,
+        batch: &ValueBatch,
+        in_entry: Option<RecordRef>,
+        context: &ApplyContext,
+    ) -> ValueReply {
+        self.apply_once(batch.request, context, |table| {
+            match table.stage(batch, in_entry, context) {
+                Ok(staged) => {
+                    Arc::clone(&table.index).write_batch(|| {
+                        for (key, StagedValue { id, old, new }) in staged {
+                            if old != new {
+                                table.publish(key, id.zip(old.as_ref()), new);
+                            }
+                        }
+                    });
+                    ValueReply::new(ValueOutcome::Applied, context.position.get())
+                }
+                Err(refusal) => refusal,
+            }
+        })
+    }
+
+    fn stage<'a>(
+        &mut self,
+        batch: &'a ValueBatch,
+        in_entry: Option<RecordRef>,
+        context: &ApplyContext,
+    ) -> Result<StagedValues<'a>, ValueReply> {
+        let mut staged = StagedValues::new();
+        for (number, (write, in_entry)) in (0..).zip(locate_writes(&batch.writes, in_entry)) {
+            let value = staged.entry(&write.key).or_insert_with(|| {
+                let (id, old) = self.find_live(&write.key, context.now_ms).unzip();
+                StagedValue { id, new: old.clone(), old }
+            });
+            match decide(
+                write,
+                value.new.as_ref(),
+                in_entry,
+                context.position.get(),
+                context.now_ms,
+            ) {
+                Ok((new, _)) => value.new = new,
+                Err(ValueOutcome::NotFound) => {}
+                Err(outcome) => {
+                    let version = value.old.as_ref().map_or(0, |it| it.version());
+                    return Err(ValueReply { outcome, version, number });
+                }
+            }
+        }
+        self.check_room_for_batch(batch, &staged).map_err(|it| ValueReply::new(it, 0))?;
+        Ok(staged)
+    }
+
+    fn check_room_for_batch(
+        &self,
+        batch: &ValueBatch,
+        staged: &StagedValues<'_>,
+    ) -> Result<(), ValueOutcome> {
+        let mut size = self.size;
+        let mut added_by_scope = BTreeMap::new();
+        for (key, StagedValue { old, new, .. }) in staged {
+            size.subtract(old.as_ref().map(|it| it.size()).unwrap_or_default());
+            size.add(new.as_ref().map(|it| it.size()).unwrap_or_default());
+            added_by_scope.entry(key.scope()).or_insert((key, 0)).1 +=
+                i64::from(new.is_some()) - i64::from(old.is_some());
+        }
+        if !batch.writes.iter().all(|write| is_within_limit(write, self.size, size)) {
+            return Err(ValueOutcome::MemoryFull);
+        }
+        let has_room = |&(key, added): &(&&ValueKey, i64)| {
+            added <= 0 || self.has_room_for_user(key, added.unsigned_abs())
+        };
+        added_by_scope.values().all(has_room).then_some(()).ok_or(ValueOutcome::UserFull)
     }
 }
 
-fn holds(condition: ValueCondition, old_expiry_ms: Option<u64>, new_ms: u64) -> bool {
-    let Some(old_ms) = old_expiry_ms else { return condition == ValueCondition::Always };
-    match condition {
-        ValueCondition::Always | ValueCondition::Exists => true,
-        ValueCondition::Expires => old_ms != NEVER,
-        ValueCondition::NeverExpires => old_ms == NEVER,
-        ValueCondition::ExpiresEarlier => old_ms < new_ms,
-        ValueCondition::ExpiresLater => old_ms > new_ms && old_ms != NEVER,
-        ValueCondition::LivesLonger => old_ms > new_ms,
-        // Near the end of time, a date does not convert to log time and back exactly.
-        ValueCondition::ExpiresThen => {
-            old_ms == new_ms || (old_ms.min(new_ms) > NEVER / 4 && old_ms.max(new_ms) != NEVER)
+/// The name of the field with the two bounds of the tickets. It is the first field.
+const BOUNDS_FIELD: &[u8] = b"";
+
+/// What a shard remembers of the steps of one origin.
+#[derive(Debug, Default)]
+pub struct StoredReplies {
+    /// 0 if the shard remembers nothing.
+    pub version: u64,
+    /// See [`NewStoredReplies::answered_below`].
+    pub answered_below: u64,
+    /// Stored replies with lower tickets may have been dropped for lack of room.
+    pub forgotten_below: u64,
+    fields: Fields,
+}
+
+impl StoredReplies {
+    pub(crate) fn read(record: Option<&ValueRecord>) -> Self {
+        let Some(record) = record else { return Self::default() };
+        let fields = record.fields().unwrap_or_default().into_owned();
+        let mut bounds = fields.get(BOUNDS_FIELD).unwrap_or_default().chunks(8).map(read_ticket);
+        let answered_below = bounds.next().unwrap_or(0);
+        let forgotten_below = bounds.next().unwrap_or(0);
+        Self { version: record.version(), answered_below, forgotten_below, fields }
+    }
+
+    /// The [`NewStoredReplies::data`] that is still kept.
+    pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        self.fields.iter().skip(1).map(|(_, data)| data)
+    }
+
+    /// Returns the fields with `new`, and without the parts that are answered or too old.
+    fn add(&self, new: &NewStoredReplies) -> Fields {
+        let answered_below = self.answered_below.max(new.answered_below);
+        let mut forgotten_below = self.forgotten_below;
+        let mut bytes = self.fields.encoded_len() + new.data.len();
+        // An empty value removes its field.
+        let mut changes = Vec::<(&[u8], &[u8])>::new();
+        for (name, data) in self.fields.iter().skip(1) {
+            let last_ticket = read_ticket(name);
+            if last_ticket >= answered_below && bytes <= ORIGIN_REPLIES_BYTES_MAX {
+                break;
+            }
+            forgotten_below = forgotten_below.max(last_ticket.saturating_add(1));
+            bytes -= name.len() + data.len();
+            changes.push((name, &[]));
         }
+        let name = new.last_ticket.to_be_bytes();
+        let bounds = [answered_below, forgotten_below].map(u64::to_be_bytes);
+        changes.push((&name, &new.data));
+        changes.push((BOUNDS_FIELD, bounds.as_flattened()));
+        let changes = Fields::from_iter(changes);
+        self.fields.merge(&changes, |_, given| Some(given).filter(|data| !data.is_empty()))
+    }
+}
+
+fn read_ticket(bytes: &[u8]) -> u64 {
+    bytes.try_into().map_or(0, u64::from_be_bytes)
+}
+
+impl ValueTable {
+    /// `in_entry` says where the first large value is.
+    pub(in crate::state) fn apply_effects(
+        &mut self,
+        effects: &StepEffects,
+        in_entry: Option<RecordRef>,
+        context: &ApplyContext,
+    ) -> ValueReply {
+        for writes in effects.writes.chunks(PREFETCH_COMMANDS).filter(|writes| writes.len() > 1) {
+            self.index.prefetch(writes.iter().map(|write| &write.key));
+        }
+        if !self.is_unchanged(effects, context.now_ms) {
+            return ValueReply::new(ValueOutcome::ConditionFailed, 0);
+        }
+        Arc::clone(&self.index).write_batch(|| {
+            for (write, in_entry) in locate_writes(&effects.writes, in_entry) {
+                self.apply_effect(write, in_entry, context);
+            }
+            for new in &effects.stored_replies {
+                self.add_stored_replies(new, context);
+            }
+        });
+        // A short lifetime may have ended before the commit. No read would notice that value.
+        self.remove_expired(context.now_ms, effects.writes.len());
+        ValueReply::new(ValueOutcome::Applied, context.position.get())
+    }
+
+    fn is_unchanged(&mut self, effects: &StepEffects, now_ms: u64) -> bool {
+        let has_same_replies = effects.stored_replies.iter().all(|new| {
+            let record = self.get_live(&ValueKey::of_stored_replies(&new.origin), now_ms);
+            record.map_or(0, |record| record.version()) == new.if_version
+        });
+        has_same_replies
+            && effects.reads.iter().all(|read| {
+                let record = self.get_live(&read.key, now_ms);
+                read.holds(record.map(|record| (record.version(), record.expires_at_ms())))
+            })
+    }
+
+    fn apply_effect(
+        &mut self,
+        write: &WriteValue,
+        in_entry: Option<RecordRef>,
+        context: &ApplyContext,
+    ) {
+        // The steps had their own times, so nothing expires between two of their effects.
+        const NO_TIME_MS: u64 = 0;
+        let is_put = matches!(write.operation, ValueOperation::Put(_));
+        let now_ms = if is_put { context.now_ms } else { NO_TIME_MS };
+        let (id, old) = self.find_live(&write.key, now_ms).unzip();
+        // Only a removal can fail, if the value has expired by itself.
+        match decide(write, old.as_ref(), in_entry, context.position.get(), NO_TIME_MS) {
+            Ok((Some(new), _)) => self.publish(&write.key, id.zip(old.as_ref()), Some(new)),
+            Ok((None, _)) => self.remove(write.key.name(), write.cause_of_removal()),
+            Err(_) => {}
+        }
+    }
+
+    fn add_stored_replies(&mut self, new: &NewStoredReplies, context: &ApplyContext) {
+        let key = ValueKey::of_stored_replies(&new.origin);
+        let fields = StoredReplies::read(self.index.get(&key).as_ref()).add(new);
+        let version = context.position.get();
+        let until_ms = context.now_ms.saturating_add(VALUE_REPLY_LIFE_MS);
+        self.insert(ValueRecord::with_fields(&key, version, until_ms, ValueKind::Hash, fields));
     }
 }

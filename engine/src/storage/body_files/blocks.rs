@@ -20,8 +20,14 @@ use bytes::{BufMut, BytesMut};
 use super::format::{self, Damage, HEADER_BYTES};
 use crate::{
     fs::{FileHandle, map::FileMap},
-    limits::{BODY_BLOCK_BYTES, BODY_BLOCKS_SKIPPED, BODY_FILE_BYTES_MAX, VALUE_BYTES_MAX},
+    limits::{BODY_FILE_BYTES_MAX, VALUE_BYTES_MAX},
 };
+
+/// A block of a body file with this many bytes receives no further records. Larger blocks compress
+/// better, but reading one message decompresses its whole block.
+const BODY_BLOCK_BYTES: usize = 16 * 1024;
+/// After a block that does not compress, this many blocks are not compressed either.
+const BODY_BLOCKS_SKIPPED: u32 = 15;
 
 const BLOCK_HEAD_BYTES: usize = 12;
 const INDEX_ENTRY_BYTES: usize = 8;

@@ -13,9 +13,8 @@ pub use super::{
     watch_index::{WatchIndex, WatchedUser},
 };
 use super::{
-    devices::{DeviceSession, DeviceStatus},
     error::DirectoryError,
-    message::SenderRule,
+    types::{DeviceSession, DeviceStatus, SenderRule},
 };
 use crate::{AccessPolicy, DeviceId, Enqueue, Page, Session};
 

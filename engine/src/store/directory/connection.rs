@@ -1,6 +1,7 @@
-//! The connection of one device.
+//! A gateway and its connections. Each connection reads the mailbox of one device, page by page.
 
 use std::{
+    collections::VecDeque,
     fmt,
     pin::pin,
     sync::Arc,
@@ -15,15 +16,13 @@ use futures_util::{
 
 use super::{
     Directory,
-    backend::{ClaimResult, GatewayBackend},
+    backend::{ClaimResult, DirectoryBackend, DirectoryFuture, GatewayBackend},
     checks,
     connection_table::{ConnectionSignal, ConnectionTable},
-    devices::Devices,
     error::{ConnectionEnd, DirectoryError},
-    mailbox_reader::MailboxReader,
-    message::{Message, SendOutcome},
+    types::{Devices, Message, SendOutcome},
 };
-use crate::{DeviceId, Session};
+use crate::{DeviceId, Page, Session, StoredMessage};
 
 /// A gateway's table in its directory. Dropping it closes the table.
 pub(super) struct OpenTable {
@@ -267,5 +266,139 @@ impl Connection {
     pub async fn close(mut self) -> Result<(), DirectoryError> {
         self.entry.needs_release = false;
         self.entry.gateway.backend.release(self.session.clone()).await
+    }
+}
+
+/// All progress is kept in these fields, so the future of [`Self::read`] can be dropped at any await.
+#[derive(Default)]
+pub(super) struct MailboxReader {
+    /// The seq of the last message that was handed out.
+    last_seq: u64,
+    page: VecDeque<StoredMessage>,
+    fetch: Option<DirectoryFuture<'static, Page>>,
+}
+
+impl MailboxReader {
+    /// Waits for the next message, also through an outage of the store.
+    pub(super) async fn read(
+        &mut self,
+        backend: &Arc<dyn DirectoryBackend>,
+        device: &DeviceId,
+        signal: &ConnectionSignal,
+    ) -> Result<StoredMessage, DirectoryError> {
+        // The clocks may differ, so only the store decides whether a message has expired.
+        if self.page.front().is_some_and(|message| message.expires_at_ms <= backend.now_ms()) {
+            self.page.clear();
+            signal.note_mail(0);
+        }
+        loop {
+            if let Some(message) = self.take_message() {
+                return Ok(message);
+            }
+            let fetch = match &mut self.fetch {
+                Some(fetch) => fetch,
+                None => {
+                    let position = signal.take_mail_mark().await;
+                    let fetch = backend.clone().fetch(device.clone(), self.last_seq, position);
+                    self.fetch.insert(fetch)
+                }
+            };
+            let fetched = fetch.await;
+            self.fetch = None;
+            if !matches!(fetched, Ok(Page { more: false, .. })) {
+                signal.note_mail(0);
+            }
+            match fetched {
+                Ok(page) => self.page = page.messages.into(),
+                Err(DirectoryError::Unavailable { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn take_message(&mut self) -> Option<StoredMessage> {
+        let message = self.page.pop_front()?;
+        if self.page.is_empty() {
+            // An idle connection keeps no buffer.
+            self.page = VecDeque::new();
+        }
+        self.last_seq = message.seq;
+        Some(message)
+    }
+}
+
+/// Holds the connections of devices. It is registered until it is closed, or until all its clones and
+/// connections are dropped. If its process dies, its devices count as offline: in a cluster, after the
+/// lease of 10 s.
+///
+/// The lease is renewed in the background. If that fails for about 7 s, all connections end with
+/// [`LeaseLost`](super::ConnectionEnd::LeaseLost), and the gateway registers again.
+#[derive(Clone)]
+pub struct Gateway(Arc<RegisteredGateway>);
+
+impl fmt::Debug for Gateway {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Gateway({:?})", self.name())
+    }
+}
+
+impl Gateway {
+    pub(super) async fn open(directory: Directory, name: &str) -> Result<Self, DirectoryError> {
+        directory.check_process()?;
+        let open = OpenTable { table: directory.backend.gateways().add(name)?, directory };
+        let backend = open.directory.backend.clone().register(open.table.clone()).await?;
+        Ok(Self(Arc::new(RegisteredGateway { backend, open })))
+    }
+
+    /// The name that was given to [`Directory::gateway`].
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.0.open.table.name()
+    }
+
+    /// False while the gateway registers again, and after it was closed. Report it to your load
+    /// balancer.
+    #[must_use]
+    pub fn has_lease(&self) -> bool {
+        !self.0.open.table.is_closed() && self.0.backend.has_lease()
+    }
+
+    /// Records that a device, such as `("alice", 1)`, is connected here, and ends its older connection
+    /// at any gateway. The caller has checked the device's login.
+    ///
+    /// `issued_at` is the time at which that login was issued, such as the `iat` of a token. With the
+    /// present time in its place, no revocation would keep the device out.
+    ///
+    /// # Errors
+    /// [`DirectoryError::LoginRevoked`], or [`DirectoryError::InvalidLoginTime`] after 30 days.
+    pub async fn connect(
+        &self,
+        device: impl Into<DeviceId>,
+        issued_at: SystemTime,
+    ) -> Result<Connection, DirectoryError> {
+        Connection::open(&self.0, device.into(), issued_at, "").await
+    }
+
+    /// Like [`Self::connect`], and stores the token with which a cluster's chat processes wake the
+    /// device while it is offline. An empty token removes the stored one; `connect` keeps it.
+    ///
+    /// # Errors
+    /// Also [`DirectoryError::InvalidPushToken`].
+    pub async fn connect_with_push_token(
+        &self,
+        device: impl Into<DeviceId>,
+        issued_at: SystemTime,
+        push_token: &str,
+    ) -> Result<Connection, DirectoryError> {
+        let push_token = checks::convert_push_token(push_token)?;
+        Connection::open(&self.0, device.into(), issued_at, push_token).await
+    }
+
+    /// Ends all connections, also those made through clones. Their devices count as offline at once.
+    /// If a cluster does not answer within 3 s, they do so when the lease has ended.
+    pub async fn close(self) -> Result<(), DirectoryError> {
+        self.0.open.directory.check_process()?;
+        self.0.open.table.close();
+        self.0.backend.deregister().await
     }
 }

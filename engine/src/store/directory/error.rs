@@ -4,7 +4,7 @@ use std::fmt;
 
 use thiserror::Error;
 
-use super::{SYSTEM_USER, devices::Devices};
+use super::{SYSTEM_USER, types::Devices};
 use crate::{
     DeviceId,
     limits::{

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Directory, changed_users::ChangedUsers, checks, devices::DeviceSession, error::DirectoryError,
+    Directory, changed_users::ChangedUsers, checks, error::DirectoryError, types::DeviceSession,
 };
 use crate::limits::WATCHED_USERS_MAX;
 

@@ -3,7 +3,10 @@
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
 
-use crate::{ValueError, limits::JSON_DEPTH_MAX};
+use crate::ValueError;
+
+/// The deepest nesting of arrays and objects that `serde_json` reads.
+const JSON_DEPTH_MAX: usize = 127;
 
 pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, ValueError> {
     serde_json::to_vec(&JsonCheck { inner: value, depth: 0 })

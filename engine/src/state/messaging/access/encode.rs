@@ -6,10 +6,8 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    AccessBucket, AccessMarks, AccessTable,
-    budgets::RecipientSet,
+    AccessBucket, AccessMarks, AccessTable, OldRevocations, RecipientSet,
     list::AccessList,
-    old_revocations::OldRevocations,
     shares::{LedgerEntry, SenderLedger},
 };
 use crate::{

@@ -13,7 +13,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::{
-    cold_space::COLD_ADDRESS_BITS,
+    cold_record::COLD_ADDRESS_BITS,
     gateway_table::{GatewayTable, LOW_TIME_BITS},
     hashed_name::partial_word,
 };

@@ -1,20 +1,22 @@
-//! Reads a user in place, under the lock of its bucket. Each method touches only what it returns.
+//! Reads users in place, under the lock of their bucket. Each method touches only what it returns.
 
 use std::borrow::Cow;
 
 use super::{
-    bucket_contents::BucketContents,
+    bucket_contents::{BucketContents, SCAN_LOOKAHEAD, scan_records},
     cold_record::{
         LIST_FIELD, keys_field, read_field, signed_field, status_field, token_field, unpack_list,
     },
-    hot_record::{HotDevice, HotRecord},
+    hashed_name::sort_hash,
+    hot_record::{HotDevice, HotRecord, RecordName},
+    record_index::RecordEntry,
     session_index::{DeviceSessions, SessionIndex},
 };
 use crate::{
     PRIMARY_DEVICE, SessionRecord,
     state::messaging::users::{
         DeviceKeyStatus, DeviceKeys, DeviceRecord, Mailbox, StoredDeviceList, UserRecord,
-        take_number,
+        UserTotals, take_number,
     },
 };
 
@@ -223,5 +225,50 @@ impl<'a> DeviceView<'a> {
         }
         // Only being stored shows that an unlisted primary device has logged in.
         !self.is_unlisted() || self.last_seen_ms() == 0
+    }
+}
+
+/// Read access to a bucket that has users.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BucketView<'a> {
+    pub(super) index: &'a SessionIndex,
+    pub(super) number: usize,
+    pub(super) contents: &'a BucketContents,
+}
+
+impl<'a> BucketView<'a> {
+    pub(crate) fn totals(self) -> UserTotals {
+        self.contents.totals
+    }
+
+    /// Calls `visit` with every user, in the order of the fixed hash. So a checkpoint does not depend
+    /// on the layout of the memory.
+    pub(crate) fn for_each(self, mut visit: impl FnMut(&[u8], UserView<'a>)) {
+        let mut buffer = RecordName::default();
+        let entries = self.sorted_entries();
+        let has_parts = !self.contents.cold.is_empty() || !self.contents.mailboxes.is_empty();
+        for (position, entry) in entries.iter().enumerate() {
+            if has_parts && let Some(ahead) = entries.get(position + SCAN_LOOKAHEAD) {
+                self.contents.prefetch_parts(self.index.record_at(ahead.address()));
+            }
+            let record = self.index.record_at(entry.address());
+            let user = UserView { index: self.index, contents: Some(self.contents), record };
+            visit(record.name(&mut buffer), user);
+        }
+    }
+
+    fn sorted_entries(self) -> Vec<RecordEntry> {
+        let mut buffer = RecordName::default();
+        let mut entries = self.index.table(self.number).entries();
+        scan_records(self.index, &mut entries, |entry, record| {
+            *entry = RecordEntry::new(sort_hash(record.name(&mut buffer)), entry.address());
+        });
+        entries.sort_unstable();
+        for ties in entries.chunk_by_mut(|a, b| a.hash() == b.hash()).filter(|it| it.len() > 1) {
+            ties.sort_by_cached_key(|entry| {
+                self.index.record_at(entry.address()).name(&mut buffer).to_vec()
+            });
+        }
+        entries
     }
 }

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::usage::UsageByKind;
+use super::UsageByKind;
 use crate::{MessageKind, state::messaging::users::QueuedMessage};
 
 /// Bounds what a removal scans and shifts.

@@ -6,7 +6,7 @@ use std::{
     ops::RangeInclusive,
 };
 
-use super::{message_run::MessageRun, usage::UsageByKind};
+use super::{UsageByKind, message_run::MessageRun};
 use crate::state::messaging::users::QueuedMessage;
 
 #[derive(Clone, Debug, Default)]
