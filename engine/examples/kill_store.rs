@@ -256,6 +256,7 @@ fn check_user(store: &Store, thread: u64, expected: &mut ExpectedUser) -> Result
     if !is_right {
         return Err(format!("epoch is {epoch}, expected {}", expected.epoch).into());
     }
-    (expected.is_claiming, expected.epoch) = (false, epoch);
+    expected.is_claiming = false;
+    expected.epoch = epoch;
     Ok(unknown_calls.into_iter().map(u64::from).sum())
 }

@@ -143,7 +143,8 @@ impl BackgroundBudget {
         HurryGuard(self)
     }
 
-    /// True from half of the full load on. It decides for work that has only a gentle and a fast way.
+    /// True from half of the full load on. It is for work that cannot scale its pieces, and only
+    /// chooses between a gentle and a fast way.
     #[must_use]
     pub fn should_yield(&self, urgency: Urgency) -> bool {
         self.load_for(urgency, monotonic_time()) >= ClientLoad::HALF
@@ -227,9 +228,13 @@ impl BackgroundBudget {
         if queue.is_none() {
             let budget = Arc::clone(self);
             let thread = std::thread::Builder::new().name("chores".into());
-            *queue = thread.spawn(move || budget.run_chores()).ok().map(|_| VecDeque::new());
+            if thread.spawn(move || budget.run_chores()).is_ok() {
+                *queue = Some(VecDeque::new());
+            }
         }
-        if let Some(chores) = queue.as_mut().filter(|chores| chores.len() < QUEUED_CHORES_MAX) {
+        if let Some(chores) = queue.as_mut()
+            && chores.len() < QUEUED_CHORES_MAX
+        {
             chores.push_back(chore);
         }
     }

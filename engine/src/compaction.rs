@@ -106,7 +106,8 @@ impl CompactionSchedule {
     /// Notes the end of a compaction. An incomplete one is repeated after a pause.
     pub fn finish(&mut self, is_complete: bool) {
         if is_complete {
-            (self.compacted, self.retry_rounds) = (Some(self.applied), 0);
+            self.compacted = Some(self.applied);
+            self.retry_rounds = 0;
             self.deadline = self.round_at.saturating_add(COMPACTION_INTERVAL);
         } else {
             self.retry_rounds = (2 * self.retry_rounds).clamp(1, COMPACTION_RETRY_ROUNDS_MAX);

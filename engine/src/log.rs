@@ -241,18 +241,16 @@ impl Log {
         }
     }
 
-    /// Like [`Self::append`], but returns a refusal. If the write fails, later calls get its error.
+    /// Like [`Self::append`], but has no callback, and returns a refusal at once. If the write fails, later calls get its error.
     pub(crate) fn append_in_background(&self, records: Vec<Record>) -> Result<(), AppendError> {
-        let known = append::append(self.shared(), records, Box::new(drop));
-        self.shared().queue_changed.notify_all();
-        known.map_or(Ok(()), |(_, result)| result)
+        self.append_without_callback(records, append::check_room)
     }
 
     /// If the log has room for an entry of about `wanted` bytes, returns how many it may have. The
     /// caller can then [append it](Self::append_admitted) later, before any other entry.
     pub(crate) fn admit_entry(&self, wanted: usize) -> Option<usize> {
         let shared = self.shared();
-        let queue = self.shared().queue.lock();
+        let queue = shared.queue.lock();
         let bytes = wanted.min(limits::payload_bytes_max(shared.options.segment_bytes) / 4);
         let has_room = append::check_room(shared, &queue, bytes as u64, true).is_ok();
         (has_room && queue.closed.is_none()).then_some(bytes)
@@ -261,10 +259,20 @@ impl Log {
     /// Like [`Self::append_in_background`], for records that callers already rely on. A full disk
     /// does not refuse them.
     pub(crate) fn append_admitted(&self, records: Vec<Record>) -> Result<(), AppendError> {
-        let known =
-            append::append_checked(self.shared(), records, Box::new(drop), |_, _, _, _| Ok(()));
+        self.append_without_callback(records, |_, _, _, _| Ok(()))
+    }
+
+    fn append_without_callback(
+        &self,
+        records: Vec<Record>,
+        check_room: append::RoomCheck,
+    ) -> Result<(), AppendError> {
+        let finished = append::append_checked(self.shared(), records, Box::new(drop), check_room);
         self.shared().queue_changed.notify_all();
-        known.map_or(Ok(()), |(_, result)| result)
+        match finished {
+            Some((_, result)) => result,
+            None => Ok(()),
+        }
     }
 
     /// From now on, the newest entries stay in memory. A node's log always does that.

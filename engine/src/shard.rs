@@ -62,7 +62,7 @@ use crate::{
     state::{GroupHeader, ReplicatedState, StateSnapshot},
     storage::{
         body_files::{self, BodyFileUsage, BodyFiles},
-        checkpoint::{self, CheckpointFiles},
+        checkpoint::{CheckpointFiles, remove_all as remove_checkpoints},
         id_files::{self, IdFiles},
         remove_files,
     },
@@ -96,7 +96,7 @@ pub struct ShardOptions {
 pub struct Shard {
     group: GroupId,
     log: Log,
-    /// That of `log`. Each read uses it.
+    /// The budget of `log`. It is kept here because each read uses it.
     budget: Arc<BackgroundBudget>,
     options: ShardOptions,
     /// An import replaces the state.
@@ -320,7 +320,7 @@ impl Shard {
         self.state.load().hand_over()
     }
 
-    /// Returns what [`Self::state_hash`] of a true copy in the group `successor` returns.
+    /// The [`Self::state_hash`] that an exact copy of this shard has in the group `successor`.
     #[must_use]
     pub fn state_hash_for(&self, successor: GroupId) -> (LogId, u128) {
         let mut pending = self.begin_state_hash();
@@ -541,6 +541,6 @@ impl Shard {
             let dir = data_dir.join(kind).join(group.to_string());
             remove_files(&**files, &dir, |name| name.ends_with(suffix))?;
         }
-        checkpoint::remove_all(&**files, data_dir, group)
+        remove_checkpoints(&**files, data_dir, group)
     }
 }

@@ -80,22 +80,24 @@ use parking_lot::{Mutex, RwLock};
 
 use self::{
     messaging::{
-        dedup::{Dedup, MessageIdHash},
+        dedup::MessageIdHash,
         device_keys::ShardDeviceKeys,
         history,
         logins::ShardLogins,
         mailboxes::ShardMailboxes,
         sessions::ShardSessions,
-        user_map::{BulkLoader, DeviceWriter, UserHashes, UserMap, UserView},
-        users::{MessageLocation, QueuedMessage},
+        user_map::{DeviceWriter, UserHashes, UserMap, UserView},
     },
-    meta::MetaState,
     values::ValueState,
 };
-use crate::{GroupId, LogId, Position, ValueKey, command::Rules, planted};
+use crate::{GroupId, KeyRouting, LogId, Position, ValueKey, command::Rules, planted};
 
 /// The bytes on disk that are assumed for a user, and for a message beyond its body.
 const STORED_RECORD_BYTES: u64 = 64;
+
+/// The values in this namespace say which cluster owns the storage of files. A restored copy must
+/// not inherit them.
+const STORAGE_NAMESPACE: &[u8] = b"switchboard.storage";
 
 /// The hashes of a command that its prefetch has computed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -240,7 +242,7 @@ impl ReplicatedState {
         self.header.read().clone()
     }
 
-    pub(crate) fn applied(&self) -> Option<crate::LogId> {
+    pub(crate) fn applied(&self) -> Option<LogId> {
         self.header.read().applied
     }
 
@@ -269,7 +271,7 @@ impl ReplicatedState {
         self.revocations.read().len()
     }
 
-    pub(crate) fn revocation_count_of(&self, user: &bytes::Bytes) -> usize {
+    pub(crate) fn revocation_count_of(&self, user: &Bytes) -> usize {
         self.revocations.read().count_of(user)
     }
 
@@ -312,10 +314,7 @@ impl ReplicatedState {
     }
 }
 
-/// The values in this namespace say which cluster owns the storage of files. A restored copy must
-/// not inherit them.
-const STORAGE_NAMESPACE: &[u8] = b"switchboard.storage";
-
+/// Builds a state from a checkpoint or an export, and updates the locations of moved messages.
 impl ReplicatedState {
     /// Returns a loader that adds users in the order of a checkpoint, bucket by bucket.
     pub(crate) fn bulk_load(&self) -> BulkLoader<'_> {

@@ -75,7 +75,7 @@ use crate::{
 enum CommitMode {
     Synced,
     Mapped,
-    /// Only time passes, and only in memory.
+    /// No command changes data. Time still passes, but only in memory.
     ReadOnly,
 }
 
@@ -158,7 +158,7 @@ impl std::fmt::Debug for Options {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Store {
-    /// There are none with `WriterMode::Stepped`.
+    /// A store with `WriterMode::Stepped` has no threads.
     threads: StoreThreads,
     upkeep: Arc<StoreUpkeep>,
     shard: Arc<Shard>,
@@ -193,8 +193,10 @@ impl Store {
 
     fn check_writable(&self) -> Result<(), StoreError> {
         self.committer.check_process()?;
-        let refusal = StoreError::Refused { status: CommandStatus::Invalid };
-        if self.committer.mode == CommitMode::ReadOnly { Err(refusal) } else { Ok(()) }
+        if self.committer.mode == CommitMode::ReadOnly {
+            return Err(StoreError::Refused { status: CommandStatus::Invalid });
+        }
+        Ok(())
     }
 
     /// Fails if the free disk space is less than the log's reserve. Methods that need disk space
@@ -253,8 +255,9 @@ impl Store {
         self.read_shard(Shard::value_stats).unwrap_or_default()
     }
 
-    /// The session directory and the offline queue: connections, messages and presence. The calls on
-    /// sessions and mailboxes below are its parts, and leave epochs, paging and waiting to the caller.
+    /// The session directory and the offline queue: connections, messages and presence. It is built
+    /// from the calls on sessions and mailboxes below, which leave epochs, paging and waiting to the
+    /// caller.
     #[must_use]
     pub fn directory(&self) -> directory::blocking::Directory {
         directory::blocking::Directory(directory::Directory::new(self.directory.clone()))
@@ -473,14 +476,16 @@ impl Store {
         Duration::from_millis(end_ms.saturating_sub(self.committer.time.read().log_time_ms))
     }
 
-    /// Puts a command under the memory limit, and returns that limit too.
+    /// Gives each write of a command the current memory limit. Returns the command and the limit.
     fn prepare_write(&self, mut command: Command) -> Result<(Command, u64), ValueError> {
         self.check_process()?;
         if self.committer.mode == CommitMode::ReadOnly {
             return Err(ValueError::ReadOnly);
         }
         let bytes_max = self.value_memory_limit();
-        command.value_writes_mut().iter_mut().for_each(|it| it.memory_bytes_max = bytes_max);
+        for write in command.value_writes_mut() {
+            write.memory_bytes_max = bytes_max;
+        }
         Ok((command, bytes_max))
     }
 
@@ -498,16 +503,25 @@ impl Store {
         convert: impl Fn(Reply) -> Result<T, StoreError>,
     ) -> Result<Vec<T>, StoreError> {
         let checks: Vec<_> = commands.iter().map(Command::check).collect();
-        let valid = commands.into_iter().zip(&checks).filter(|(_, check)| check.is_ok());
-        let mut replies = self.commit(valid.map(|(command, _)| command).collect())?.into_iter();
-        let result = |check: &Result<(), CommandStatus>| match check {
-            Err(status) => Ok(refuse(*status)),
-            Ok(()) => match replies.next() {
-                Some(reply) => convert(reply),
-                None => Ok(refuse(CommandStatus::Overloaded)),
-            },
-        };
-        checks.iter().map(result).collect()
+        let mut valid = Vec::with_capacity(commands.len());
+        for (command, check) in commands.into_iter().zip(&checks) {
+            if check.is_ok() {
+                valid.push(command);
+            }
+        }
+        let mut replies = self.commit(valid)?.into_iter();
+        let mut results = Vec::with_capacity(checks.len());
+        for check in checks {
+            let result = if let Err(status) = check {
+                refuse(status)
+            } else if let Some(reply) = replies.next() {
+                convert(reply)?
+            } else {
+                refuse(CommandStatus::Overloaded)
+            };
+            results.push(result);
+        }
+        Ok(results)
     }
 
     fn commit(&self, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {

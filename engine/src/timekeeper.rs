@@ -136,14 +136,17 @@ impl Timekeeper {
 
     /// Continues from `log_time_ms`, which was current at the monotonic time `at`.
     pub fn set_pace(&mut self, log_time_ms: u64, at: Duration) {
-        (self.last_ms, self.origin_ms, self.unconfirmed) = (self.logged_ms, 0, None);
+        self.last_ms = self.logged_ms;
+        self.origin_ms = 0;
+        self.unconfirmed = None;
         self.confirmed = Some(ObservedLogTime { ms: log_time_ms, at });
     }
 
     /// Forgets the pace if it is a guess.
     pub fn withdraw_guess(&mut self) {
         if !self.is_settled() {
-            (self.last_ms, self.confirmed) = (self.logged_ms, None);
+            self.last_ms = self.logged_ms;
+            self.confirmed = None;
         }
     }
 
@@ -199,7 +202,8 @@ impl Timekeeper {
         // A new offset refers to this reading, which may be ahead of the old pace.
         let pace =
             if correction.is_some() { ObservedLogTime { ms: paced_ms, at: now } } else { pace };
-        (self.last_ms, self.confirmed) = (paced_ms, Some(pace));
+        self.last_ms = paced_ms;
+        self.confirmed = Some(pace);
         TimeReading { is_doubtful: true, correction, ..TimeReading::regular(paced_ms) }
     }
 

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Bytes of the map of cells, and of the list of one cell's gateways.
-const CELL_COMMAND_BYTES_MAX: usize = ENTRY_BYTES_MAX / 2;
+const CELL_COMMAND_BYTES_MAX: usize = crate::limits::ENTRY_BYTES_MAX / 2;
 
 /// A change in the meta group. An outdated one is `Fenced`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,8 @@ use super::segment_pool::NextSegmentStatus;
 use super::shared::LogShared;
 use crate::GroupId;
 
-/// Gets the bytes of the records, and whether there are entries among them.
+/// Decides whether the log has room for an append. The last two arguments are the bytes of its records,
+/// and whether there are entries among them.
 pub(super) type RoomCheck = fn(&LogShared, &AppendQueue, u64, bool) -> Result<(), AppendError>;
 
 /// Queues `records`. Returns `None` if they have to be written first; the caller must then wake or
@@ -48,12 +49,14 @@ pub(super) fn append_checked(
     if let Err(error) = check_append(shared, &index, &queue, &prepared, check_room) {
         return Some((callback, Err(error)));
     }
-    let records = prepared.into_iter().map(|record| add_to_index(&mut index, record));
     if all_lazy {
-        records.for_each(|record| queue.push_lazy(record));
+        for record in prepared {
+            queue.push_lazy(add_to_index(&mut index, record));
+        }
         return Some((callback, Ok(())));
     }
-    let records: Vec<QueuedRecord> = records.collect();
+    let records: Vec<_> =
+        prepared.into_iter().map(|record| add_to_index(&mut index, record)).collect();
     drop(index);
     for record in &records {
         if matches!(record.change, GroupChange::Committed(_) | GroupChange::Drop) {
@@ -79,7 +82,8 @@ fn check_append(
     }
     let has_entries =
         records.iter().any(|record| matches!(record.change, GroupChange::Entry { .. }));
-    check_room(shared, queue, records.iter().map(PreparedRecord::encoded_len).sum(), has_entries)?;
+    let bytes = records.iter().map(PreparedRecord::encoded_len).sum();
+    check_room(shared, queue, bytes, has_entries)?;
     check_order(index, records, groups_max(shared.options.segment_bytes))
 }
 
@@ -120,13 +124,17 @@ fn check_order(
     let mut states: SmallVec<[(GroupId, GroupState); 4]> = SmallVec::new();
     let mut group_count = index.group_count();
     for PreparedRecord { group, change, .. } in records {
-        let known = states.iter().position(|(id, _)| id == group);
-        let position = known.unwrap_or_else(|| {
-            let state = index.group(*group).map(|group| group.state.clone());
-            group_count += usize::from(state.is_none());
-            states.push((*group, state.unwrap_or_else(GroupState::empty)));
-            states.len() - 1
-        });
+        let position = match states.iter().position(|(id, _)| id == group) {
+            Some(position) => position,
+            None => {
+                let state = index.group(*group).map(|group| group.state.clone());
+                if state.is_none() {
+                    group_count += 1;
+                }
+                states.push((*group, state.unwrap_or_else(GroupState::empty)));
+                states.len() - 1
+            }
+        };
         let Some((_, state)) = states.get_mut(position) else { continue };
         if group_count > groups_max {
             return Err(AppendError::TooManyGroups { group: *group, groups_max });

@@ -1,4 +1,4 @@
-//! Lets an event loop write its own appends, which saves two changes of thread.
+//! Lets an event loop write its own appends, which saves two context switches.
 
 use std::sync::atomic::Ordering;
 
@@ -31,7 +31,9 @@ impl Log {
             callback(result);
             return None;
         }
-        Some(DeferredWrite(self.clone())).filter(DeferredWrite::is_quick)
+        let write = DeferredWrite(self.clone());
+        // Dropping the write wakes the writer's thread.
+        if write.is_quick() { Some(write) } else { None }
     }
 }
 

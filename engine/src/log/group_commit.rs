@@ -8,8 +8,10 @@
 //! ```
 //!
 //! A caller that waits for its append therefore usually writes the records itself, which avoids a
-//! context switch. So may an event loop, with `append_deferred`. No append is missed: a caller queues its records before it tries to lock the
-//! writer, and a thread that unlocks the writer checks the queue again.
+//! context switch. An event loop can do the same with `append_deferred`.
+//!
+//! No append is missed: a caller queues its records before it tries to lock the writer, and a thread
+//! that unlocks the writer checks the queue again.
 
 use std::sync::mpsc;
 

@@ -71,9 +71,10 @@ impl SegmentOutput {
         offset: u64,
     ) -> Result<Duration, FileError> {
         let started = now();
-        let written = match planted::SKIPPED_SYNC.is_planted() {
-            true => self.handle.write_at(frame.bytes(), offset),
-            false => self.handle.write_durable(frame.bytes(), offset),
+        let written = if planted::SKIPPED_SYNC.is_planted() {
+            self.handle.write_at(frame.bytes(), offset)
+        } else {
+            self.handle.write_durable(frame.bytes(), offset)
         };
         written.map_err(|e| FileError::new("write or sync", &segment.path, e))?;
         Ok(elapsed(started))

@@ -232,7 +232,8 @@ impl SegmentPool {
         let wiped = self.fill(&file).ok().map(|()| file.sequence);
         let mut state = self.state.lock();
         state.renewed_from = wiped.unwrap_or(state.renewed_from);
-        (state.is_wiping, state.ready) = (false, Some(file));
+        state.is_wiping = false;
+        state.ready = Some(file);
         wiped
     }
 
@@ -306,7 +307,8 @@ impl SegmentPool {
     pub(super) fn run_once(&self) {
         let requested = {
             let mut state = self.state.lock();
-            (state.has_new_retired, state.is_running) = (false, true);
+            state.has_new_retired = false;
+            state.is_running = true;
             if state.error.is_none() { state.requested } else { None }
         };
         if let Some(sequence) = requested {

@@ -103,18 +103,20 @@ impl Log {
         Ok(())
     }
 
-    /// The lock of a removed file keeps no other process out.
+    /// Creates and locks a new lock file. The lock of a removed file keeps no other process out.
     fn lock_again(&self) -> Result<(), FileError> {
         let shared = self.shared();
         let path = shared.dir.join(LOCK_NAME);
         let mut lock = shared.lock.lock();
         *lock = None;
         let locked = shared.files.lock(&path).map_err(|e| FileError::new("lock", path, e));
-        *lock = Some(locked.inspect_err(|fault| {
-            if fault.error.kind() == io::ErrorKind::WouldBlock {
-                shared.poison(fault.clone(), Vec::new());
-            }
-        })?);
+        if let Err(fault) = &locked
+            && fault.error.kind() == io::ErrorKind::WouldBlock
+        {
+            // Another process has taken the lock.
+            shared.poison(fault.clone(), Vec::new());
+        }
+        *lock = Some(locked?);
         Ok(())
     }
 
@@ -254,7 +256,8 @@ pub struct WriteProgress {
 }
 
 impl Log {
-    /// Never waits for the disk, so it also answers while the disk hangs.
+    /// Reports how far the writes have come. Never waits for the disk, so it also answers
+    /// while the disk hangs.
     #[must_use]
     pub fn write_progress(&self) -> WriteProgress {
         let shared = self.shared();

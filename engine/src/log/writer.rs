@@ -249,9 +249,10 @@ impl FrameWriter {
     pub(super) fn retire_segments(&self, shared: &LogShared) {
         let active = self.sequence();
         let mut index = shared.index.write();
-        let oldest_needed = match planted::EARLY_RECYCLE.is_planted() {
-            true => index.oldest_segment().map(|(segment, _)| segment),
-            false => self.durable_groups.oldest_segment(),
+        let oldest_needed = if planted::EARLY_RECYCLE.is_planted() {
+            index.oldest_segment().map(|(segment, _)| segment)
+        } else {
+            self.durable_groups.oldest_segment()
         };
         let oldest_needed = oldest_needed.map_or(active, |segment| segment.min(active));
         let needed = index.segments.split_off(&oldest_needed);

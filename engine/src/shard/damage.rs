@@ -96,9 +96,8 @@ impl Shard {
 
     /// Errors other than a missing file prove nothing, and are ignored.
     fn list_lost_files(&self) -> Vec<PathBuf> {
-        let is_lost = |path: &Path, bytes| match self
-            .body_files
-            .files()
+        let files = self.body_files.files();
+        let is_lost = |path: &Path, bytes| match files
             .open(path, OpenMode::Read)
             .and_then(|file| file.size())
         {

@@ -32,7 +32,7 @@ pub(super) struct MappedWriter {
     open: Option<OpenEntry>,
     /// The commands of the open entry.
     builder: EntryBuilder,
-    /// Tells the thread that closes entries of a new one.
+    /// Wakes the thread that closes entries, when an entry is opened.
     on_open: Option<SyncSender<()>>,
 }
 
@@ -75,11 +75,13 @@ impl Shard {
     /// Gives the open entry to the log, and keeps further commands from being applied.
     pub(super) fn lock_between_entries(&self) -> MutexGuard<'_, Option<MappedWriter>> {
         let mut guard = self.apply_lock.lock();
-        guard.iter_mut().for_each(|writer| self.close_entry(writer));
+        if let Some(writer) = guard.as_mut() {
+            self.close_entry(writer);
+        }
         guard
     }
 
-    /// Afterwards, a flush of the log makes all earlier writes durable.
+    /// Gives the open entry to the log. Afterwards, a flush of the log makes all earlier writes durable.
     pub(crate) fn close_open_entry(&self) {
         drop(self.lock_between_entries());
     }
@@ -90,9 +92,9 @@ impl Shard {
             return;
         }
         let payload = Bytes::copy_from_slice(writer.builder.encoded());
+        let entry = Self::build_entry(self.group, open.at.index, payload);
         // Only a closed log refuses the entry. It stays in the tail, and later calls get the error.
-        let _ =
-            self.log.append_admitted(vec![Self::build_entry(self.group, open.at.index, payload)]);
+        let _ = self.log.append_admitted(vec![entry]);
     }
 
     /// Applies a tick or the write of a small value without waiting for the disk. Returns the command if
@@ -112,7 +114,7 @@ impl Shard {
             return Err(command);
         };
         let (reply, may_grow) =
-            self.state.load().apply_next((open.at, place), open.stamp_ms, open.is_paced, command);
+            self.state.load().apply_next(open.at, place, open.stamp_ms, open.is_paced, command);
         if !may_grow {
             self.close_entry(writer);
         }
@@ -150,7 +152,9 @@ impl Shard {
         let place = writer.builder.len();
         let offset = writer.builder.bytes();
         writer.builder.push(command).ok()?;
-        let record = &writer.builder.encoded()[if place == 0 { 0 } else { offset }..];
+        // The record of the first command includes the head of the entry.
+        let start = if place == 0 { 0 } else { offset };
+        let record = &writer.builder.encoded()[start..];
         if !writer.tail.has_room_for(record) || writer.tail.append(open.at.index, record).is_err() {
             writer.builder.pop(offset);
             self.close_entry(writer);
@@ -167,12 +171,18 @@ impl Shard {
         len: usize,
     ) -> Option<OpenEntry> {
         self.close_entry(writer);
-        let at = Some(self.next_log_id()).filter(|it| Position::new(0, it.index, 0).is_some())?;
-        let room = self.log.admit_entry(OPEN_ENTRY_BYTES_MAX);
-        let bytes_max = room.filter(|it| len <= *it && !self.log.is_short_of_descriptors())?;
+        let at = self.next_log_id();
+        // The index must fit into a position.
+        Position::new(0, at.index, 0)?;
+        let bytes_max = self.log.admit_entry(OPEN_ENTRY_BYTES_MAX)?;
+        if len > bytes_max || self.log.is_short_of_descriptors() {
+            return None;
+        }
         writer.builder.restart(stamp_ms, is_paced);
-        // A full channel has the news already.
-        writer.on_open.iter().for_each(|thread| _ = thread.try_send(()));
+        if let Some(thread) = &writer.on_open {
+            // If the channel is full, the thread is already about to wake.
+            let _ = thread.try_send(());
+        }
         Some(*writer.open.insert(OpenEntry { at, stamp_ms, bytes_max, is_paced }))
     }
 
@@ -185,11 +195,8 @@ impl Shard {
         let tail = &mut guard.as_mut().ok_or(AppendError::Closed)?.tail;
         let at = self.next_log_id();
         let has_room = tail.has_room_for(&payload);
-        self.log.append_in_background(vec![Self::build_entry(
-            self.group,
-            at.index,
-            payload.clone(),
-        )])?;
+        let entry = Self::build_entry(self.group, at.index, payload.clone());
+        self.log.append_in_background(vec![entry])?;
         if !has_room || tail.append(at.index, &payload).is_err() {
             // The log has the entry already. So the call succeeds or fails with the log's sync.
             self.log.append_wait(Vec::new())?;
@@ -212,11 +219,12 @@ impl Shard {
 
     /// Overwrites the tail with zeros. Returns whether that has succeeded.
     pub(crate) fn wipe_mapped_tail(&self) -> bool {
-        self.lock_between_entries().as_mut().is_none_or(|writer| {
-            self.log.flush().is_ok_and(|()| {
-                writer.tail.rewind();
-                writer.tail.wipe().is_ok()
-            })
-        })
+        let mut guard = self.lock_between_entries();
+        let Some(writer) = guard.as_mut() else { return true };
+        if self.log.flush().is_err() {
+            return false;
+        }
+        writer.tail.rewind();
+        writer.tail.wipe().is_ok()
     }
 }

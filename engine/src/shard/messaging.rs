@@ -41,9 +41,10 @@ impl Shard {
             index.devices(index.key(user), &mut devices).ok()?;
             Some(devices)
         });
-        found
-            .flatten()
-            .map_or_else(|| self.state().sessions().locate(user), |it| UserPresence::new(user, &it))
+        match found.flatten() {
+            Some(devices) => UserPresence::new(user, &devices),
+            None => self.state().sessions().locate(user),
+        }
     }
 
     /// The sessions and devices of several users, in the same order. Faster than one call per user.

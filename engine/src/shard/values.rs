@@ -122,9 +122,10 @@ impl Shard {
     #[must_use]
     pub fn count_values(&self, key: &ValueKey) -> u64 {
         let values = &self.state().values;
-        match key.has_user() {
-            true => values.index.count(&NameRange::with_prefix(key.scope())),
-            false => self.namespace_stats(key).values,
+        if key.has_user() {
+            values.index.count(&NameRange::with_prefix(key.scope()))
+        } else {
+            self.namespace_stats(key).values
         }
     }
 

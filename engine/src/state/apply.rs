@@ -64,7 +64,9 @@ impl ReplicatedState {
         at: LogId,
         payload: &EntryPayload,
     ) -> Result<Vec<Reply>, ApplyError> {
-        if let Some(applied) = self.header.read().applied.filter(|applied| at <= *applied) {
+        if let Some(applied) = self.applied()
+            && at <= applied
+        {
             return Err(ApplyError::OutOfOrder { at, applied });
         }
         let mut replies = Vec::new();
@@ -109,20 +111,22 @@ impl ReplicatedState {
         now_ms
     }
 
-    /// Frees more expired values than single writes can add: each adds a value and a reply. Returns
-    /// whether all are freed.
+    /// Frees more expired values than the entry's `writes` can add: each write adds a value and a reply.
+    /// Returns true if no expired value is left.
     fn free_values_for_entry(&self, now_ms: u64, writes: usize) -> bool {
         self.values.advance(now_ms, EXPIRED_VALUES_PER_ENTRY + 2 * writes)
     }
 
-    /// Applies the command at `place` of an entry that is still being written. It must be a tick, or
-    /// a write of a small value without a request id.
+    /// Applies the command at `place` of an entry that is still being written. The command must be a
+    /// tick, or a write of a small value without a request id.
     ///
-    /// Also returns whether the entry may get more commands. Unless it is paced, a longer entry would
-    /// free more expired values at its start, so a replay ends in the same state only if none is left.
+    /// Also returns whether the entry may get more commands. In a replay, a longer entry frees more
+    /// expired values at its start. So an entry may grow only if it is paced, or if no expired value is
+    /// left. Otherwise the replay would end in another state.
     pub(crate) fn apply_next(
         &self,
-        (at, place): (LogId, u16),
+        at: LogId,
+        place: u16,
         stamp_ms: u64,
         is_paced: bool,
         command: Command,
@@ -147,7 +151,8 @@ impl ReplicatedState {
         is_paced: bool,
         mut commands: Vec<DecodedCommand>,
     ) -> Vec<Reply> {
-        let writes = commands.iter().map(|it| it.command.value_writes().len().max(1)).sum();
+        let writes =
+            commands.iter().map(|decoded| decoded.command.value_writes().len().max(1)).sum();
         let now_ms = self.begin_entry(stamp_ms);
         if !is_paced {
             self.free_values_for_entry(now_ms, writes);
@@ -155,12 +160,13 @@ impl ReplicatedState {
         let mut replies = Vec::with_capacity(commands.len());
         let was_copy = self.is_unsealed_copy();
         let mut context = self.build_context(now_ms);
-        for commands in commands.chunks_mut(PREFETCH_COMMANDS) {
-            let hashes = self.prefetch(commands);
-            for (decoded, hashes) in commands.iter_mut().zip(&hashes) {
-                // The callers get the predecessor's replies to a sealing entry, and it refuses the
-                // rest.
-                if was_copy && !self.is_unsealed_copy() && decoded.command.routing_key().is_some() {
+        for chunk in commands.chunks_mut(PREFETCH_COMMANDS) {
+            let chunk_hashes = self.prefetch(chunk);
+            for (decoded, hashes) in chunk.iter_mut().zip(&chunk_hashes) {
+                // The predecessor answers the entry that seals a hand-over, and refuses the commands for
+                // the successor after the seal. So the successor must not apply them either.
+                let is_after_seal = was_copy && !self.is_unsealed_copy();
+                if is_after_seal && decoded.command.routing_key().is_some() {
                     replies.push(decoded.command.build_refusal(CommandStatus::Unavailable));
                     continue;
                 }
@@ -170,7 +176,7 @@ impl ReplicatedState {
                 let place = u16::try_from(replies.len()).unwrap_or(u16::MAX);
                 context.hashes = *hashes;
                 replies.push(self.apply_command(at, place, &mut context, decoded));
-                // The commands that are prefetched leave the header alone. Any other may change it.
+                // A command with a prefetched user never changes the header. Any other command may.
                 if hashes.user.is_none() {
                     context = self.build_context(now_ms);
                 }
@@ -208,11 +214,15 @@ impl ReplicatedState {
             hashes.user = Some(user.hashes);
             users.push(user);
             hashes.message_id =
-                decoded.command.message().map(|it| MessageIdHash::of(&key, it, format));
+                decoded.command.message().map(|message| MessageIdHash::of(&key, message, format));
         }
         if users.len() > 1 {
             let dedup = self.dedup.lock();
-            hashes.iter().filter_map(|it| it.message_id.as_ref()).for_each(|id| dedup.prefetch(id));
+            for command_hashes in &hashes {
+                if let Some(id) = &command_hashes.message_id {
+                    dedup.prefetch(id);
+                }
+            }
             drop(dedup);
             self.users.prefetch(&users);
         }
@@ -240,8 +250,7 @@ impl ReplicatedState {
         }
     }
 
-    /// The functions of rare commands are `#[inline(never)]`. Otherwise they all become part of
-    /// this function, which then takes long to optimize.
+    /// Checks and applies one command, and converts the times in it between dates and log time.
     fn apply_command(
         &self,
         at: LogId,
@@ -249,8 +258,8 @@ impl ReplicatedState {
         context: &mut ApplyContext,
         decoded: &mut DecodedCommand,
     ) -> Reply {
-        let position = Position::new(context.generation, at.index, place).unwrap_or(Position::NONE);
-        context.position = position;
+        context.position =
+            Position::new(context.generation, at.index, place).unwrap_or(Position::NONE);
         let context = &*context;
         let DecodedCommand { ref mut command, record } = *decoded;
         // `EntryBuilder` has checked the command, but another program may have written the log.
@@ -261,16 +270,39 @@ impl ReplicatedState {
             return self.apply_meta(context, command);
         }
         command.shift_expiry_dates(context.offset_ms);
+        let mut reply = self.dispatch(context, command, record);
+        if context.has_date_corrections
+            && let Reply::Enqueued(enqueued) = &mut reply
+        {
+            let calendar = &self.header.read().calendar;
+            calendar.convert_message(&mut enqueued.enqueued_at_ms, &mut enqueued.expires_at_ms);
+        }
+        if context.expired_messages.get() > 0 {
+            self.expired_messages.fetch_add(context.expired_messages.take(), Ordering::Relaxed);
+        }
+        reply
+    }
+
+    /// Calls the function of a command for a shard.
+    ///
+    /// The functions of rare commands are `#[inline(never)]`. Otherwise they all become part of
+    /// this function, which then takes long to optimize.
+    fn dispatch(
+        &self,
+        context: &ApplyContext,
+        command: &Command,
+        record: Option<RecordRef>,
+    ) -> Reply {
         // The decoder has found the record of each command that has a body.
         let body = record.unwrap_or(RecordRef { offset: 0, len: 0, crc: 0 });
-        let mut reply = match &*command {
+        match command {
             Command::Init(c) => Reply::Done(self.init(c)),
             Command::Tick => Reply::Done(CommandStatus::Ok),
             Command::CorrectDate(c) => Reply::Done(self.correct_date(context.now_ms, *c)),
             command if !context.is_initialized || !self.owns(context, command) => {
                 command.build_refusal(CommandStatus::Unavailable)
             }
-            Command::HandOver(c) => Reply::Done(self.apply_hand_over(*c, position.get())),
+            Command::HandOver(c) => Reply::Done(self.apply_hand_over(*c, context.position.get())),
             Command::UseHashTags => {
                 self.header.write().key_routing = KeyRouting::HashTag;
                 Reply::Done(CommandStatus::Ok)
@@ -304,8 +336,8 @@ impl ReplicatedState {
             }
             Command::EnqueueFromUser(c) => {
                 let device_list_version = c.device_list_version;
-                let policy = c.default_policy;
-                let checks = EnqueueChecks { device_list_version, default_policy: Some(policy) };
+                let default_policy = Some(c.default_policy);
+                let checks = EnqueueChecks { device_list_version, default_policy };
                 self.mailboxes().enqueue(context, &c.enqueue, checks, body)
             }
             Command::PublishKeys(c) => {
@@ -339,17 +371,7 @@ impl ReplicatedState {
             | Command::Cell(_)
             | Command::SetIntent(_)
             | Command::RemoveApiKey(_) => command.build_refusal(CommandStatus::Invalid),
-        };
-        if context.has_date_corrections
-            && let Reply::Enqueued(it) = &mut reply
-        {
-            let calendar = &self.header.read().calendar;
-            calendar.convert_message(&mut it.enqueued_at_ms, &mut it.expires_at_ms);
         }
-        if context.expired_messages.get() > 0 {
-            self.expired_messages.fetch_add(context.expired_messages.take(), Ordering::Relaxed);
-        }
-        reply
     }
 
     #[inline(never)]
@@ -363,10 +385,7 @@ impl ReplicatedState {
             other => next.apply(context, other),
         };
         if next != **meta {
-            next.version = context.position.get();
-            if next.placement.invalidates_plans_for(&meta.placement) {
-                next.placement.version = next.version;
-            }
+            next.set_version(context.position.get(), &meta);
             *meta = Arc::new(next);
         }
         reply
@@ -393,14 +412,17 @@ impl ReplicatedState {
         CommandStatus::Ok
     }
 
+    /// True if the user or the keys of `command` lie in the range of this shard.
     fn owns(&self, context: &ApplyContext, command: &Command) -> bool {
-        let owns_all = match (command, command.value_writes()) {
-            (Command::StepEffects(effects), _) => effects.keys().all(|key| self.owns_value(key)),
-            (_, []) => match context.hashes.user {
-                Some(hashes) => self.range().contains_hash(|| hashes.fixed),
-                None => command.routing_key().is_none_or(|user| self.range().contains(user)),
-            },
-            (_, writes) => writes.iter().all(|write| self.owns_value(&write.key)),
+        let writes = command.value_writes();
+        let owns_all = if let Command::StepEffects(effects) = command {
+            effects.keys().all(|key| self.owns_value(key))
+        } else if !writes.is_empty() {
+            writes.iter().all(|write| self.owns_value(&write.key))
+        } else if let Some(hashes) = context.hashes.user {
+            self.range().contains_hash(|| hashes.fixed)
+        } else {
+            command.routing_key().is_none_or(|user| self.range().contains(user))
         };
         owns_all || planted::WRITE_AFTER_SEAL.is_planted()
     }
@@ -434,9 +456,10 @@ impl ReplicatedState {
     }
 
     fn raise_shard_format(&self, context: &ApplyContext, to: u32) -> CommandStatus {
-        let Some(format) = u8::try_from(to).ok().filter(|it| *it >= context.format) else {
+        let Ok(format) = u8::try_from(to) else { return CommandStatus::Invalid };
+        if format < context.format {
             return CommandStatus::Invalid;
-        };
+        }
         self.header.write().format = format;
         if !context.has_format(FORMAT_LISTED_DEVICES) && to >= FORMAT_LISTED_DEVICES {
             let seq = context.position.get();

@@ -61,7 +61,8 @@ impl ReplicatedState {
             && it.is_move()
             && it.phase == HandOverPhase::Sealed
         {
-            (header.range, header.generation) = (it.range, header.generation.max(generation));
+            header.range = it.range;
+            header.generation = header.generation.max(generation);
             self.range.store(it.range.0, Ordering::Release);
             return true;
         }
@@ -120,7 +121,8 @@ impl ReplicatedState {
             _ => return CommandStatus::Fenced,
         };
         let mut header = self.header.write();
-        (header.range, header.hand_over) = (own, next);
+        header.range = own;
+        header.hand_over = next;
         self.range.store(own.0, Ordering::Release);
         CommandStatus::Ok
     }

@@ -197,6 +197,14 @@ impl MetaState {
         }
     }
 
+    /// Records that the command at `position` has made this state from `previous`.
+    pub(in crate::state) fn set_version(&mut self, position: u64, previous: &Self) {
+        self.version = position;
+        if self.placement.invalidates_plans_for(&previous.placement) {
+            self.placement.version = position;
+        }
+    }
+
     /// Raises the cluster's format. Does not check that this build supports the new format, because
     /// `apply` must behave identically on every build. A node that cannot read the new format stops
     /// itself.

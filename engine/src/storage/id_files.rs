@@ -136,7 +136,8 @@ impl IdFiles {
             return Err(StateLoadError::Inconsistent { at: 0, reason });
         }
         let mut catalog = self.catalog.lock();
-        (catalog.in_use, catalog.may_reuse) = (files, true);
+        catalog.in_use = files;
+        catalog.may_reuse = true;
         Ok(dedup)
     }
 
@@ -227,7 +228,8 @@ impl IdFiles {
     /// Records which files the newest durable checkpoint refers to.
     pub(crate) fn set_in_use(&self, files: Vec<IdFile>) {
         let mut catalog = self.catalog.lock();
-        (catalog.in_use, catalog.may_reuse) = (files, true);
+        catalog.in_use = files;
+        catalog.may_reuse = true;
     }
 
     /// Removes the files that the newest checkpoint does not refer to.

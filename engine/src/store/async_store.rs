@@ -28,7 +28,7 @@ pub struct AsyncStore {
 impl From<Store> for AsyncStore {
     fn from(store: Store) -> Self {
         let store = Arc::new(store);
-        let backend = Arc::new(EmbeddedBackend(store.clone()));
+        let backend = Arc::new(EmbeddedBackend { store: store.clone() });
         Self { values: AsyncValues::embedded(backend, store.update_turns.clone()), store }
     }
 }
@@ -152,28 +152,35 @@ impl AsyncStore {
                 return Arc::into_inner(store).map_or(synced, Store::close);
             }
             let _no_read_runs = pooled_reads.write();
-            Arc::try_unwrap(store).map_or_else(|shared| shared.sync(), Store::close)
+            match Arc::try_unwrap(store) {
+                Ok(store) => store.close(),
+                Err(shared) => shared.sync(),
+            }
         };
         unblock(close).await
     }
 }
 
-struct EmbeddedBackend(Arc<Store>);
+struct EmbeddedBackend {
+    store: Arc<Store>,
+}
 
 impl EmbeddedBackend {
-    /// Makes a call that may wait for the disk, with the key alone.
+    /// Runs a call that may wait for the disk, on a pool of threads. `call` gets the values in the scope
+    /// of `name`, and its key.
     fn unblock<T: Send + 'static>(
         &self,
         name: ValueKey,
         call: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
     ) -> BackendFuture<'_, T> {
-        let store = Arc::downgrade(&self.0);
-        let pooled_reads = self.0.pooled_reads.clone();
+        let store = Arc::downgrade(&self.store);
+        let pooled_reads = self.store.pooled_reads.clone();
         Box::pin(unblock(move || {
             let _running = pooled_reads.read();
             let store = store.upgrade().ok_or(StoreError::Closed)?;
             let (user, namespace, key) = name.parts();
-            let scope = ValueScope { user: Some(user).filter(|it| !it.is_empty()), namespace };
+            let user = if user.is_empty() { None } else { Some(user) };
+            let scope = ValueScope { user, namespace };
             call(Values { store: &store, scope }, key)
         }))
     }
@@ -185,8 +192,8 @@ impl EmbeddedBackend {
         call: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
     ) -> BackendFuture<'_, T> {
         Box::pin(async move {
-            self.0.check_process()?;
-            self.0.committer.dropped_writes.wait(None).await;
+            self.store.check_process()?;
+            self.store.committer.dropped_writes.wait(None).await;
             self.unblock(name, call).await
         })
     }
@@ -194,21 +201,25 @@ impl EmbeddedBackend {
 
 impl ValueBackend for EmbeddedBackend {
     fn check_process(&self) -> Result<(), ValueError> {
-        self.0.check_process()
+        self.store.check_process()
     }
 
     fn get_now(&self, key: &ValueKey) -> Option<Option<Value>> {
-        if self.0.is_forked() || self.0.committer.dropped_writes.may_change(key) {
+        if self.store.is_forked() || self.store.committer.dropped_writes.may_change(key) {
             return None;
         }
-        let Some(info) = self.0.shard.find_value(key) else { return Some(None) };
-        self.0.is_live(&info).then(|| info.into_small_value().ok()).flatten().map(Some)
+        let Some(info) = self.store.shard.find_value(key) else { return Some(None) };
+        if !self.store.is_live(&info) {
+            return None;
+        }
+        let value = info.into_small_value().ok()?;
+        Some(Some(value))
     }
 
     fn get(&self, key: ValueKey) -> BackendFuture<'_, Option<Value>> {
         Box::pin(async move {
-            self.0.check_process()?;
-            self.0.committer.dropped_writes.wait(Some(&key)).await;
+            self.store.check_process()?;
+            self.store.committer.dropped_writes.wait(Some(&key)).await;
             match self.get_now(&key) {
                 Some(found) => Ok(found),
                 None => self.unblock(key, |values, key| values.get(key)).await,
@@ -219,7 +230,7 @@ impl ValueBackend for EmbeddedBackend {
     fn get_with_ttl(&self, key: ValueKey) -> BackendFuture<'_, Option<(Value, Duration)>> {
         Box::pin(async move {
             let Some(value) = self.get(key).await? else { return Ok(None) };
-            let left = self.0.time_left(&value);
+            let left = self.store.time_left(&value);
             Ok(Some((value, left)))
         })
     }
@@ -230,8 +241,8 @@ impl ValueBackend for EmbeddedBackend {
 
     fn write(&self, command: Command) -> BackendFuture<'_, ValueReply> {
         Box::pin(async move {
-            let (command, memory_bytes_max) = self.0.prepare_write(command)?;
-            check_reply(&self.0.committer.write_async(command).await?, memory_bytes_max)
+            let (command, memory_bytes_max) = self.store.prepare_write(command)?;
+            check_reply(&self.store.committer.write_async(command).await?, memory_bytes_max)
         })
     }
 
@@ -254,9 +265,9 @@ impl ValueBackend for EmbeddedBackend {
 
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {
         Box::pin(async move {
-            self.0.check_process()?;
-            self.0.committer.dropped_writes.wait(None).await;
-            Ok(AsyncValueWatch::of_store(&self.0, prefix))
+            self.store.check_process()?;
+            self.store.committer.dropped_writes.wait(None).await;
+            Ok(AsyncValueWatch::of_store(&self.store, prefix))
         })
     }
 }

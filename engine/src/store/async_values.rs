@@ -223,7 +223,9 @@ impl AsyncValues {
         self.backend.check_process()?;
         let name = self.scope().key(key)?;
         // An abandoned write must not take effect after a decision to keep the value.
-        if let Some(fences) = self.fences.as_ref().filter(|fences| fences.is_due(&name)) {
+        if let Some(fences) = &self.fences
+            && fences.is_due(&name)
+        {
             fences.commit_for_key(&*self.backend, &name).await?;
         }
         let mut turn = self.turns.take(&name).await;
@@ -321,7 +323,10 @@ impl AsyncValues {
         after: Option<&[u8]>,
         max: usize,
     ) -> Result<Vec<Value>, ValueError> {
-        after.map(|key| self.scope().key(key)).transpose()?;
+        if let Some(key) = after {
+            // Refuses a key that is too long.
+            self.scope().key(key)?;
+        }
         let prefix = self.fence_prefix(prefix.as_ref()).await?;
         self.backend.scan(prefix, after.map(<[u8]>::to_vec), max).await
     }

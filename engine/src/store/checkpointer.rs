@@ -22,7 +22,8 @@ use crate::{
 const LOW_SPACE_DIVISOR: u64 = 8;
 /// From this log size on, a synced store also writes its checkpoints in the background.
 const BACKGROUND_LOG_BYTES_MIN: u64 = 16 << 20;
-/// A smaller checkpoint takes a fraction of a second.
+/// Closing a store cancels only checkpoints of this size or more. A smaller one takes a fraction of a
+/// second.
 const CANCELLED_BYTES_MIN: u64 = 64 << 20;
 /// Pause after a failed checkpoint. The cause may be temporary.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -94,12 +95,13 @@ impl StoreCheckpointer {
         // If disk space is low, a synced store writes the checkpoint on the caller's thread, so that
         // the space is free before the next write.
         let is_long = log_bytes >= BACKGROUND_LOG_BYTES_MIN && self.check_reserve().is_ok();
-        if !((self.runs_in_background || is_long) && self.start_thread()) {
-            // A caller waits for this checkpoint.
-            let _job = self.job.shard.begin_job(Urgency::High);
-            self.job.run();
-            self.update_reserve();
+        if (self.runs_in_background || is_long) && self.start_thread() {
+            return;
         }
+        // A caller waits for this checkpoint.
+        let _job = self.job.shard.begin_job(Urgency::High);
+        self.job.run();
+        self.update_reserve();
     }
 
     fn due_bytes(&self) -> u64 {
@@ -125,7 +127,7 @@ impl StoreCheckpointer {
         }
     }
 
-    /// True if a checkpoint is large, and the log has less than twice the length for it.
+    /// True if a checkpoint is large, and the log is shorter than twice the length at which it is due.
     fn may_postpone(&self) -> bool {
         let is_large = self.job.shard.live_bytes() >= CANCELLED_BYTES_MIN;
         is_large && self.log.retained_bytes(GROUP) / 2 < self.due_bytes()
@@ -138,7 +140,9 @@ impl StoreCheckpointer {
     fn start_thread(&self) -> bool {
         let job = Arc::clone(&self.job);
         let mut thread = self.thread.lock();
-        drop(thread.take().map(JoinHandle::join));
+        if let Some(previous) = thread.take() {
+            let _ = previous.join();
+        }
         *thread = thread::Builder::new().name("checkpoint".into()).spawn(move || job.run()).ok();
         thread.is_some()
     }
@@ -162,10 +166,11 @@ impl StoreCheckpointer {
     /// Fails if free disk space is below the reserve. Before failing, tries to free space by taking
     /// a checkpoint, if one is due. That must happen here, because a refused call commits nothing.
     pub(super) fn check_space(&self) -> Result<(), AppendError> {
-        self.check_reserve().or_else(|_| {
-            self.checkpoint_if_due();
-            self.check_reserve()
-        })
+        if self.check_reserve().is_ok() {
+            return Ok(());
+        }
+        self.checkpoint_if_due();
+        self.check_reserve()
     }
 
     /// Fails if less than the reserve is free. The reserve is for commands that free space.
@@ -182,6 +187,8 @@ impl Drop for StoreCheckpointer {
     fn drop(&mut self) {
         let _hurry = self.log.budget().hurry();
         // The thread keeps the directory locked.
-        drop(self.thread.get_mut().take().map(JoinHandle::join));
+        if let Some(thread) = self.thread.get_mut().take() {
+            let _ = thread.join();
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Group commit: the calls that arrive during one sync share the next log entry.
 //!
 //! ```text
-//!   a call ─ nobody commits ─────────────────▶ its own thread ─┐
-//!          ├ another call commits, or async ─▶ queue ─▶ the commit thread ─┴─▶ entry, sync, apply
+//!   a call ┬ no other call commits ──────────────────────▶ its own thread ─┬─▶ entry, sync, apply
+//!          ├ another call commits, or async ─▶ queue ─▶ the commit thread ─┘
 //!          └ a mapped write of a small value ─▶ the shard's open entry
 //! ```
 //! A queued call waits for its replies, either on its thread or as a future.
@@ -15,7 +15,7 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
-        mpsc::SyncSender,
+        mpsc::{SyncSender, TrySendError},
     },
     time::Duration,
 };
@@ -75,12 +75,14 @@ impl QueuedCall {
         Self { commands: commands.into_iter(), replies, needs_space: false, caller: None }
     }
 
-    /// Sends the result to the caller, or puts it into `own`.
+    /// Sends the result to the caller, or puts it into `own` for the thread that commits.
     fn finish(self, error: Option<StoreError>, own: &mut Option<CallResult>) {
-        let is_refusal =
-            |it: &_| matches!(it, StoreError::Append(it) if has_left_log_unchanged(it));
-        let error = error.filter(|error| self.replies.is_empty() || !is_refusal(error));
-        let result = error.map_or(Ok(self.replies), Err);
+        let result = match error {
+            None => Ok(self.replies),
+            // The call is committed up to the refused entry, so it gets the replies of that prefix.
+            Some(error) if is_refusal(&error) && !self.replies.is_empty() => Ok(self.replies),
+            Some(error) => Err(error),
+        };
         match self.caller {
             // Sending fails if the caller has dropped its future.
             Some(caller) => _ = caller.try_send(result),
@@ -97,7 +99,8 @@ impl std::fmt::Debug for Committer {
 
 impl Committer {
     pub(super) fn new(
-        (log, shard): (Log, Arc<Shard>),
+        log: Log,
+        shard: Arc<Shard>,
         mode: CommitMode,
         owner: OwnerProcess,
         clock: Arc<dyn Clock>,
@@ -159,7 +162,11 @@ impl Committer {
         self.check_room_for_touch(&command)?;
         let needs_space = command.stores_data();
         if needs_space || self.mode == CommitMode::Mapped {
-            self.check_space().or_else(|error| if needs_space { Err(error) } else { Ok(()) })?;
+            // A mapped store checks for all writes, because the check also starts due checkpoints.
+            let checked = self.check_space();
+            if needs_space {
+                checked?;
+            }
         }
         self.commit(vec![command])?.pop().ok_or(StoreError::Closed)
     }
@@ -178,7 +185,7 @@ impl Committer {
         self.dropped_writes.track(command, enqueue).await?.pop().ok_or(StoreError::Closed)
     }
 
-    /// On a full disk, new lifetimes must not use up the room that is left for removals.
+    /// Refuses a touch on a full disk. New lifetimes must not use up the room that is left for removals.
     fn check_room_for_touch(&self, command: &Command) -> Result<(), AppendError> {
         let writes = command.value_writes();
         let is_touch =
@@ -212,7 +219,8 @@ impl Committer {
         self.enqueue(QueuedCall { needs_space, ..QueuedCall::new(commands) })
     }
 
-    /// A device has to connect before it can acknowledge its messages, which frees space.
+    /// True for the login of a device with waiting messages. The device must connect before it can
+    /// acknowledge them, which frees space.
     fn may_use_reserve(&self, command: &Command) -> bool {
         let Command::ClaimWithToken(login) = command else { return false };
         self.shard.stat(&login.claim.device).messages > 0 && self.log.check_spare_room().is_ok()
@@ -227,10 +235,10 @@ impl Committer {
         result
     }
 
-    /// Returns false if there is no such thread.
+    /// Returns false if the store has no commit thread.
     pub(super) fn wake_commit_thread(&self) -> bool {
-        let is_gone = |error| matches!(error, std::sync::mpsc::TrySendError::Disconnected(()));
-        self.on_queued.as_ref().is_some_and(|thread| !thread.try_send(()).is_err_and(is_gone))
+        let Some(thread) = &self.on_queued else { return false };
+        !matches!(thread.try_send(()), Err(TrySendError::Disconnected(())))
     }
 
     /// Commits until the queue is empty.
@@ -253,9 +261,9 @@ impl Committer {
         if checks_space && let Err(error) = self.check_space() {
             let refused: VecDeque<_>;
             (refused, calls) = calls.into_iter().partition(|call| call.needs_space);
-            refused
-                .into_iter()
-                .for_each(|it| it.finish(Some(error.clone().into()), &mut own_result));
+            for call in refused {
+                call.finish(Some(error.clone().into()), &mut own_result);
+            }
         }
         while !calls.is_empty() {
             let mut counts = Vec::new();
@@ -275,10 +283,10 @@ impl Committer {
                     }
                 }
                 Err(error) => {
-                    let others: Vec<_> = calls.drain(1..counts.len().max(1)).collect();
-                    others
-                        .into_iter()
-                        .for_each(|it| it.finish(Some(share(&error)), &mut own_result));
+                    // Each call with commands in the entry fails. The first one gets the original error.
+                    for call in calls.drain(1..counts.len().max(1)) {
+                        call.finish(Some(copy_error(&error)), &mut own_result);
+                    }
                     calls.pop_front()?.finish(Some(error), &mut own_result);
                 }
             }
@@ -317,31 +325,32 @@ impl Committer {
         if self.mode != CommitMode::ReadOnly && self.log.lacks_descriptor_for(payload.len()) {
             return Err(StoreError::Refused { status: CommandStatus::Overloaded });
         }
-        let apply_after = |append: &dyn Fn(Vec<Record>) -> Result<(), AppendError>| {
-            let log_id = self.shard.next_log_id();
-            let entry = Shard::build_entry(GROUP, log_id.index, payload.clone());
-            append(vec![entry, Record::Committed { group: GROUP, log_id }])?;
-            Ok(self.shard.apply(log_id, &EntryPayload::Commands(payload.clone()))?)
+        let applied = if self.mode == CommitMode::Mapped {
+            self.unchecked_bytes.fetch_add(payload.len(), Ordering::Relaxed);
+            self.shard.apply_mapped_entry(payload.clone())
+        } else {
+            self.sync_and_apply(payload)
         };
-        let applied = match self.mode {
-            CommitMode::Synced => apply_after(&|records| self.log.append_wait(records)),
-            CommitMode::ReadOnly => apply_after(&|_| Ok(())),
-            CommitMode::Mapped => {
-                self.unchecked_bytes.fetch_add(payload.len(), Ordering::Relaxed);
-                self.shard.apply_mapped_entry(payload.clone())
-            }
-        };
-        if let Ok(replies) = &applied {
-            self.listeners.note_entry(payload, replies);
+        match &applied {
+            Ok(replies) => self.listeners.note_entry(payload, replies),
+            Err(error) if is_refusal(error) => {}
+            Err(_) => self.is_closed.store(true, Ordering::Relaxed),
         }
-        applied.inspect_err(|error| {
-            if !matches!(error, StoreError::Append(error) if has_left_log_unchanged(error)) {
-                self.is_closed.store(true, Ordering::Relaxed);
-            }
-        })
+        applied
     }
 
-    /// Whether to look at the length of the log and at the free space. Beside a sync that costs little.
+    /// Makes an entry durable, and applies it. A read-only store only applies it.
+    fn sync_and_apply(&self, payload: &Bytes) -> CallResult {
+        let log_id = self.shard.next_log_id();
+        if self.mode != CommitMode::ReadOnly {
+            let entry = Shard::build_entry(GROUP, log_id.index, payload.clone());
+            self.log.append_wait(vec![entry, Record::Committed { group: GROUP, log_id }])?;
+        }
+        Ok(self.shard.apply(log_id, &EntryPayload::Commands(payload.clone()))?)
+    }
+
+    /// True if the length of the log and the free space should be checked now. A synced store checks at
+    /// each call, because a sync costs far more.
     fn is_check_due(&self) -> bool {
         self.mode != CommitMode::Mapped
             || self.unchecked_bytes.load(Ordering::Relaxed) >= SPACE_CHECK_BYTES
@@ -384,12 +393,19 @@ fn take_entry(
     let capacity = ENTRY_HEAD_BYTES + first.map_or(0, Command::encoded_len);
     let mut builder = EntryBuilder::with_capacity(now_ms, capacity);
     for call in calls {
-        let count =
-            call.commands.as_slice().iter().take_while(|it| builder.push(it).is_ok()).count();
-        if call.commands.by_ref().take(count).fold(false, |any, it| any | is_read_later(&it)) {
-            log.keep_recent_entries();
+        let mut count = 0;
+        while let Some(command) = call.commands.as_slice().first()
+            && builder.push(command).is_ok()
+        {
+            if is_read_later(command) {
+                log.keep_recent_entries();
+            }
+            call.commands.next();
+            count += 1;
         }
-        counts.extend((count > 0).then_some(count));
+        if count > 0 {
+            counts.push(count);
+        }
         if call.commands.len() > 0 {
             break;
         }
@@ -403,8 +419,13 @@ fn is_read_later(command: &Command) -> bool {
         || command.value_writes().iter().any(|write| write.large_value().is_some())
 }
 
-/// The error for the further calls of a failed entry.
-fn share(error: &StoreError) -> StoreError {
+/// True if the log has refused an entry and is unchanged, so that the store can go on.
+fn is_refusal(error: &StoreError) -> bool {
+    matches!(error, StoreError::Append(error) if has_left_log_unchanged(error))
+}
+
+/// The error for the further calls of a failed entry. An error that cannot be cloned becomes `Closed`.
+fn copy_error(error: &StoreError) -> StoreError {
     match error {
         StoreError::Append(error) => error.clone().into(),
         StoreError::Refused { status } => StoreError::Refused { status: *status },

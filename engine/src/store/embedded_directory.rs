@@ -38,12 +38,13 @@ use crate::{
 const INCARNATION: u64 = 1;
 
 pub(super) struct EmbeddedDirectory {
-    /// `None` once the store is closed. The lock makes that wait for calls that are using the files.
+    /// `None` once the store is closed. Closing takes the lock, and so waits for calls that are using
+    /// the files.
     committer: RwLock<Option<Arc<Committer>>>,
     owner: OwnerProcess,
     listeners: Arc<SessionListeners>,
     clock: Arc<dyn Clock>,
-    /// True once the sessions of earlier runs are removed. The lock is held while they are.
+    /// True once the sessions of earlier runs are removed. The lock is held during the removal.
     is_swept: Mutex<bool>,
 }
 

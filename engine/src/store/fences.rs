@@ -29,7 +29,7 @@ const IMPOSSIBLE_VERSION: u64 = u64::MAX;
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct WriteId {
     id: u128,
-    /// Even. The next number is that of the write's fence.
+    /// An even number. The fence of the write has the next one.
     sequence: u64,
 }
 
@@ -45,7 +45,10 @@ impl WriteIdPool {
         if let Some(free) = self.free.pop() {
             return Ok(free);
         }
-        let id = self.newest.map_or_else(draw_random_id, |id| Ok(id.wrapping_add(1)))?;
+        let id = match self.newest {
+            Some(newest) => newest.wrapping_add(1),
+            None => draw_random_id()?,
+        };
         self.newest = Some(id);
         Ok(WriteId { id, sequence: 0 })
     }
@@ -165,7 +168,9 @@ impl WriteFences {
                           the call was not sent";
             return Err(ValueError::Cluster(reason.into()));
         }
-        result.map(|_| self.remove(fence))
+        result?;
+        self.remove(fence);
+        Ok(())
     }
 
     fn add(&self, fence: Fence) {
@@ -192,10 +197,13 @@ impl WriteFences {
 
 /// The key of the first write, if all writes have its routing key.
 fn find_common_key(writes: &[WriteValue]) -> Result<&ValueKey, ValueError> {
-    let mut keys = writes.iter().map(|write| &write.key);
-    let first = keys.next();
-    let common = first.filter(|first| keys.all(|key| key.routing_key() == first.routing_key()));
-    common.ok_or(ValueError::ScatteredBatch)
+    let Some((first, others)) = writes.split_first() else {
+        return Err(ValueError::ScatteredBatch);
+    };
+    if others.iter().any(|other| other.key.routing_key() != first.key.routing_key()) {
+        return Err(ValueError::ScatteredBatch);
+    }
+    Ok(&first.key)
 }
 
 struct WriteInFlight<'a> {

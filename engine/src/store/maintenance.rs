@@ -1,4 +1,4 @@
-//! What operators do with the servers, for an embedded store.
+//! The calls that maintain an embedded store: usage, erasure, compaction and backups.
 
 use std::io::{self, Write};
 
@@ -49,9 +49,12 @@ impl Store {
         let mut ended = 0;
         let mut next_cursor = Some(0);
         while let Some(cursor) = next_cursor {
-            let gateway_id = gateway;
-            let sessions_max = SWEEP_SESSIONS_MAX;
-            let sweep = Sweep { gateway_id, up_to_incarnation: 0, cursor, sessions_max };
+            let sweep = Sweep {
+                gateway_id: gateway,
+                up_to_incarnation: 0,
+                cursor,
+                sessions_max: SWEEP_SESSIONS_MAX,
+            };
             match self.commit_one(Command::Sweep(sweep))? {
                 Reply::Swept(swept) if swept.status == CommandStatus::Ok => {
                     ended += u64::from(swept.sessions);

@@ -85,7 +85,8 @@ impl Store {
         mut options: Options,
     ) -> Result<Self, StoreOpenError> {
         let (files, dir) = hold_existing_dir(&options.files, dir.as_ref())?;
-        (options.files, options.log.writer) = (Arc::new(ReadOnlyFiles(files)), WriterMode::Stepped);
+        options.files = Arc::new(ReadOnlyFiles(files));
+        options.log.writer = WriterMode::Stepped;
         Self::open_held(&dir, &options, CommitMode::ReadOnly)
     }
 
@@ -116,9 +117,9 @@ impl Store {
         let commits = has_threads.then(wake_channel);
         let checkpointer = StoreCheckpointer::new(log.clone(), shard.clone(), options, mode);
         let clock = options.clock.clone();
-        let on_queued = commits.as_ref().map(|it| it.0.clone());
+        let on_queued = commits.as_ref().map(|(wake, _)| wake.clone());
         let committer =
-            Committer::new((log, shard.clone()), mode, owner, clock, checkpointer, on_queued);
+            Committer::new(log, shard.clone(), mode, owner, clock, checkpointer, on_queued);
         let committer = Arc::new(committer);
         let mut store = Self {
             threads: StoreThreads::default(),
@@ -134,8 +135,12 @@ impl Store {
         };
         let no_thread = |e| LogOpenError::from(FileError::new("start a thread for", dir, e));
         if let Some(tail) = tail {
-            let on_open = has_threads.then(|| store.threads.start_closing_entries(shard.clone()));
-            shard.start_mapped_writes(tail, on_open.transpose().map_err(no_thread)?);
+            let on_open = if has_threads {
+                Some(store.threads.start_closing_entries(shard.clone()).map_err(no_thread)?)
+            } else {
+                None
+            };
+            shard.start_mapped_writes(tail, on_open);
         }
         if !shard.is_initialized() {
             store.initialize(&*options.files, options.rules)?;
@@ -191,7 +196,7 @@ impl Store {
         let repaired = self.upkeep.file_watch.repair();
         self.committer.checkpointer.cancel_unless_overdue();
         self.threads.stop();
-        // The futures of these calls were dropped.
+        // Calls can still be queued if their futures were dropped.
         self.committer.commit_queued();
         self.shard.end_mapped_writes();
         repaired
@@ -262,7 +267,9 @@ pub(super) fn load_shard(
     // After a crash, the `Committed` record of the last entry may be missing. Every durable entry is
     // committed, because no other process writes this log.
     let state = log.group_state(GROUP);
-    if let Some(log_id) = state.last.filter(|last| state.committed < Some(*last)) {
+    if state.committed < state.last
+        && let Some(log_id) = state.last
+    {
         log.append_wait(vec![Record::Committed { group: GROUP, log_id }])?;
     }
     let shard_options = ShardOptions { purge_after_checkpoint: true };

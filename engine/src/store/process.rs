@@ -43,7 +43,11 @@ pub(super) async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send +
     let (sender, result) = async_channel::bounded(1);
     let job = move || drop(sender.try_send(panic::catch_unwind(AssertUnwindSafe(call))));
     let job = Arc::new(Mutex::new(Some(job)));
-    let run_once = move || job.lock().take().into_iter().for_each(|job| job());
+    let run_once = move || {
+        if let Some(job) = job.lock().take() {
+            job();
+        }
+    };
     if thread::Builder::new().name("store-call".into()).spawn(run_once.clone()).is_err() {
         run_once();
     }

@@ -22,7 +22,7 @@ pub(super) struct SessionListeners {
     pub(super) gateways: LocalGateways,
     /// The watches of each user. The lock is not held while a watch is woken.
     watches: Mutex<WatchIndex<Arc<ChangedUsers>>>,
-    /// False until the first gateway or watch. It saves other programs all work here.
+    /// False until the first gateway or watch. Until then, entries are not examined.
     is_used: AtomicBool,
 }
 
@@ -57,7 +57,7 @@ impl SessionListeners {
         }
     }
 
-    /// The replies to claims and sweeps name no user.
+    /// Finds the users of claims and sweeps in the entry, because their replies name no user.
     fn mark_users_of_commands(&self, payload: &Bytes) {
         if self.watches.lock().is_empty() {
             return;

@@ -8,6 +8,7 @@ use std::{
         mpsc::{self, Receiver, SyncSender},
     },
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
 use super::{committer::Committer, upkeep::StoreUpkeep};
@@ -20,7 +21,7 @@ const OPEN_ENTRY_WAIT: Duration = Duration::from_millis(1);
 #[derive(Debug, Default)]
 pub(super) struct StoreThreads {
     is_stopping: Arc<AtomicBool>,
-    /// Each with the sender that wakes it.
+    /// Each thread, with the sender that wakes it.
     threads: Vec<(SyncSender<()>, JoinHandle<()>)>,
 }
 
@@ -67,8 +68,8 @@ impl StoreThreads {
         })
     }
 
-    /// Gives each open entry to the log, if no later write has done that. Returns the sender for the
-    /// news of such an entry.
+    /// Gives each open entry to the log, if no later write has done that. Returns the sender that
+    /// announces an open entry.
     pub(super) fn start_closing_entries(
         &mut self,
         shard: Arc<Shard>,

@@ -14,6 +14,7 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use async_channel::{Receiver, Sender};
@@ -108,11 +109,16 @@ impl UpdateTurns {
     #[cold]
     pub(super) fn list_reservations(&self, command: &Command) -> Vec<Receiver<()>> {
         let mut queues = self.queues.lock();
-        // A touch keeps the version, so it causes no conflict.
-        let writes =
-            command.value_writes().iter().filter(|it| it.operation != ValueOperation::Touch);
-        let reservations = writes.filter_map(|it| queues.by_key.get(&it.key)?.reservation.as_ref());
-        let ends: Vec<_> = reservations.map(|it| it.end.clone()).collect();
+        let mut ends = Vec::new();
+        for write in command.value_writes() {
+            // A touch keeps the version, so it causes no conflict.
+            if write.operation != ValueOperation::Touch
+                && let Some(queue) = queues.by_key.get(&write.key)
+                && let Some(reservation) = &queue.reservation
+            {
+                ends.push(reservation.end.clone());
+            }
+        }
         if !ends.is_empty() {
             queues.has_watchdog = queues.has_watchdog || self.start_watchdog();
         }
@@ -159,8 +165,8 @@ impl UpdateTurns {
         thread::Builder::new().name("store-turns".into()).spawn(watch).is_ok()
     }
 
-    /// Releases all waiters of the holders that the last call has seen too. Returns false if the
-    /// watchdog is no longer needed.
+    /// Revokes each turn whose holder is the same as at the last call, and releases its waiters. Returns
+    /// false if the watchdog is no longer needed.
     fn revoke_stalled(&self) -> bool {
         let is_stalled = |_: &ValueKey, queue: &mut TurnQueue| {
             queue.watched_holder.replace(queue.holder) == Some(queue.holder)
@@ -215,7 +221,8 @@ impl UpdateTurn {
             return;
         }
         let mut queues = self.turns.queues.lock();
-        if let Some(queue) = queues.by_key.get_mut(&self.key).filter(|it| it.holder == self.ticket)
+        if let Some(queue) = queues.by_key.get_mut(&self.key)
+            && queue.holder == self.ticket
         {
             queue.reservation.get_or_insert_with(|| KeyReservation::new(&self.turns.reservations));
         }

@@ -124,7 +124,7 @@ impl StoreUpkeep {
         Ok(is_complete)
     }
 
-    /// If a tick fails, so do the callers' writes, and they get the error.
+    /// Ignores a failed tick. The writes of the callers then fail too, and report the error.
     fn free_expired(&self, is_stopping: impl Fn() -> bool) {
         if self.committer.has_expiry_backlog() {
             let _ = self.free_backlog(is_stopping);
@@ -133,7 +133,7 @@ impl StoreUpkeep {
         }
     }
 
-    /// Waits for slow watchers, where a round leaves the rest to the next one.
+    /// Frees all expired data. Unlike a round, this waits for slow watchers.
     #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
     fn free_all_expired(&self) {
         while self.committer.has_expiry_backlog() && self.free_backlog(|| false).is_ok() {
@@ -191,7 +191,7 @@ impl StoreUpkeep {
     }
 }
 
-/// A job can take minutes while it yields to clients, so it repeats the checks of a round.
+/// True if a job should repeat the checks of a round. It can take minutes while it yields to clients.
 fn is_check_due(checked_at: &mut Duration) -> bool {
     let now = monotonic_time();
     let is_due = now >= *checked_at + UPKEEP_INTERVAL && is_job_yielding();

@@ -3,12 +3,12 @@
 use std::{fmt, iter::FusedIterator, mem, ops::RangeBounds, time::Duration};
 
 use super::{
-    Batch, CommitMode, Store, ValueError, ValueWatch, refused_error,
+    Batch, Store, ValueError, ValueWatch, refused_error,
     scope::{SlidingRead, ValueScope, allow_conflict},
 };
 use crate::{
-    Command, Expiry, Reply, Shard, StoreError, UpdateAction, UpdateExpiry, Value, ValueInfo,
-    ValueOperation, ValuePage, ValueReply, ValueStats, WriteValue, limits::CLEARED_AT_ONCE,
+    Command, Expiry, Reply, StoreError, UpdateAction, UpdateExpiry, Value, ValueInfo,
+    ValueOperation, ValuePage, ValueReply, WriteValue, limits::CLEARED_AT_ONCE,
     state::ScanDirection, value::NameRange,
 };
 
@@ -17,7 +17,8 @@ const ITERATOR_PAGE_MAX: usize = 256;
 
 pub(super) fn check_reply(reply: &Reply, memory_bytes_max: u64) -> Result<ValueReply, ValueError> {
     let &Reply::Value(reply) = reply else { return Err(refused_error(reply).into()) };
-    ValueError::check_outcome(reply.outcome, reply.version, memory_bytes_max).map(|()| reply)
+    ValueError::check_outcome(reply.outcome, reply.version, memory_bytes_max)?;
+    Ok(reply)
 }
 
 /// The values of one namespace: those of one user, or those that belong to no user.
@@ -86,7 +87,8 @@ impl<'a> Values<'a> {
         value: impl AsRef<[u8]>,
         expiry: impl Into<Expiry>,
     ) -> Result<u64, ValueError> {
-        Ok(self.write(self.scope.put(key.as_ref(), value.as_ref(), expiry.into(), None)?)?.version)
+        let put = self.scope.put(key.as_ref(), value.as_ref(), expiry.into(), None)?;
+        Ok(self.write(put)?.version)
     }
 
     /// Like [`Self::put`], but fails with [`ValueError::Conflict`] if the key has a value.
@@ -112,8 +114,8 @@ impl<'a> Values<'a> {
         Ok(self.write(put)?.version)
     }
 
-    /// Replaces a value by what `change` makes of it, and returns that. `None` stands for no value,
-    /// so returning it deletes. To leave a value as it is, use [`Self::modify`].
+    /// Replaces a value by what `change` makes of it, and returns that. `None` means that there is
+    /// no value, so returning `None` deletes it. To leave a value as it is, use [`Self::modify`].
     ///
     /// The updates of one key take turns. If another write comes between, `change` is called again with
     /// the newer value. If that happens twice, further writes of the key wait for the update.
@@ -308,7 +310,8 @@ impl<'a> Values<'a> {
     fn read(self, key: &[u8]) -> Result<Option<Value>, ValueError> {
         self.store.check_process()?;
         let found = self.store.shard.find_value(&self.scope.key(key)?);
-        found.map_or(Ok(None), |info| self.load_if_live(info))
+        let Some(info) = found else { return Ok(None) };
+        self.load_if_live(info)
     }
 
     #[inline]
@@ -318,13 +321,15 @@ impl<'a> Values<'a> {
 
     #[inline]
     pub(super) fn load_if_live(self, info: ValueInfo) -> Result<Option<Value>, ValueError> {
-        match self.keep_if_live(info).map(ValueInfo::into_small_value).transpose() {
-            Ok(value) => Ok(value),
+        let Some(info) = self.keep_if_live(info) else { return Ok(None) };
+        match info.into_small_value() {
+            Ok(value) => Ok(Some(value)),
             Err(info) => Ok(self.store.shard.load_value(info).map_err(StoreError::from)?),
         }
     }
 
-    /// Lets the log pass the expiry of a value. A touch may have come before that.
+    /// Records the time in the log, so that the expiry of a value is final, and looks its key up again.
+    /// A concurrent touch may have renewed the value.
     #[cold]
     fn find_again(self, expired: &ValueInfo) -> Option<ValueInfo> {
         let Store { shard, committer, .. } = self.store;

@@ -21,7 +21,8 @@ use crate::{
     limits::{VALUE_WATCH_DATA_BYTES, WATCH_EXPIRY_INTERVAL},
 };
 
-/// Empty once the store is dropped. The lock makes that wait for a watch that is using the files.
+/// `None` once the store is closed. Closing takes the lock, and so waits for a watch that is using the
+/// files.
 pub(super) type WatchedCommitter = Arc<Mutex<Option<Arc<Committer>>>>;
 
 /// The changes under a prefix, in the order of the writes. It does not keep its store open.

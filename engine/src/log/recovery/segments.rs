@@ -95,10 +95,13 @@ pub(super) fn check_end_is_whole(
         return Err(directory.corrupt_error(path, *bytes, what));
     }
     // A program that sets the size of a copy first leaves zeros if it is interrupted.
-    closed_at.filter(|closed_at| *closed_at > end.offset).map_or(Ok(()), |closed_at| {
+    if let Some(closed_at) = closed_at
+        && closed_at > end.offset
+    {
         let what = format!("there is no valid frame, but the log was closed at offset {closed_at}");
-        Err(directory.corrupt_error(path, end.offset, what))
-    })
+        return Err(directory.corrupt_error(path, end.offset, what));
+    }
+    Ok(())
 }
 
 /// Finds the newest segment and the prepared file after it, and removes both from `sequences`.

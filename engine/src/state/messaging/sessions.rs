@@ -45,7 +45,9 @@ impl ShardSessions<'_> {
                 },
                 None => ClaimReply::refused(CommandStatus::Invalid),
             };
-            removals.numbers.iter().for_each(|number| user.remove_device(*number));
+            for removed in &removals.numbers {
+                user.remove_device(*removed);
+            }
             reply
         })
     }
@@ -68,12 +70,14 @@ impl ShardSessions<'_> {
         let name = &command.device.user;
         let number = command.device.device;
         self.users.write_hashed(name, context.hashes.user, |user| {
-            let is_addressed = |epoch| command.epoch == 0 || command.epoch == epoch;
-            let ended = user
-                .device(number)
-                .filter(|device| device.view().session().is_some_and(|s| is_addressed(s.epoch)))
-                .and_then(|mut device| end_session(&mut device, context.unix_ms));
-            let session = ended.map(|ended| ended.to_session(name, number));
+            let mut session = None;
+            if let Some(mut device) = user.device(number)
+                && let Some(current) = device.view().session()
+                && (command.epoch == 0 || command.epoch == current.epoch)
+            {
+                end_session(&mut device, context.unix_ms);
+                session = Some(current.to_session(name, number));
+            }
             let is_fenced = session.is_none() && command.epoch != 0;
             ReleaseReply {
                 status: if is_fenced { CommandStatus::Fenced } else { CommandStatus::Ok },
@@ -174,12 +178,11 @@ fn begin_session(
     }
 }
 
-fn end_session(device: &mut DeviceWriter<'_, '_>, now_ms: u64) -> Option<SessionRecord> {
-    let ended = device.view().session()?;
+/// The device must have a session.
+fn end_session(device: &mut DeviceWriter<'_, '_>, now_ms: u64) {
     device.set_offline(now_ms);
     if device.view().is_erased() {
         // Removes the messages that arrived after the user was erased.
         device.change_mailbox(Mailbox::clear);
     }
-    Some(ended)
 }

@@ -59,7 +59,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::{
     active_snapshots::ActiveSnapshots,
     bucket_contents::{BucketContents, scan_records},
-    hashed_name::HashedName,
     hot_record::{HotDevice, HotRecord, RecordName},
     user_view::BucketView,
 };

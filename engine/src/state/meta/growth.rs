@@ -303,7 +303,8 @@ impl MetaState {
         let shards = map.shards.len() as u32;
         if self.cells.is_none() && map.phase == CellPhase::Joining {
             self.cluster.iter_mut().for_each(|cluster| cluster.shards = shards);
-            (self.doublings, self.split) = (shards.ilog2() as u8, None);
+            self.doublings = shards.ilog2() as u8;
+            self.split = None;
             self.key_routing = map.key_routing;
             self.placement.replicas.clear();
             self.placement.moves.clear();
@@ -335,12 +336,15 @@ impl MetaState {
             [*lower, ShardOwner { group, ..*lower }]
         });
         map.shards = halves.collect();
-        (map.departure, map.arrival) = (None, None);
+        map.departure = None;
+        map.arrival = None;
     }
 
     pub(super) fn reset_cell_after_restore(&mut self) {
         let Some(map) = &mut self.cells else { return };
-        (map.phase, map.departure, map.arrival) = (CellPhase::Restored, None, None);
+        map.phase = CellPhase::Restored;
+        map.departure = None;
+        map.arrival = None;
         // The first report of a cell brings its entry back, and so shows that it has been heard.
         self.other_gateways.retain(|cell, _| map.cell(*cell).is_removed);
         for (shard, owner) in (0..).zip(&mut map.shards) {
@@ -369,7 +373,8 @@ impl MetaState {
         }
         let gateways =
             reader.list(1 + 8 + 8 + 4, |it| Ok((it.u8()?, CellGateways::decode(it)?)))?;
-        (self.cells, self.other_gateways) = (Some(map), gateways.into_iter().collect());
+        self.cells = Some(map);
+        self.other_gateways = gateways.into_iter().collect();
         Ok(())
     }
 }

@@ -69,7 +69,10 @@ pub(crate) fn decide(
         }
     };
     let has_no_fields = new.kind() != ValueKind::String && new.data_len() == 0;
-    Ok((Some(new).filter(|it| it.expires_at_ms() > now_ms && !has_no_fields), number))
+    if has_no_fields || new.expires_at_ms() <= now_ms {
+        return Ok((None, number));
+    }
+    Ok((Some(new), number))
 }
 
 pub(crate) fn resolve_expiry(expiry: Expiry, old_ms: Option<u64>, now_ms: u64) -> u64 {

@@ -73,7 +73,10 @@ impl ExpiryTree {
             if old == earliest && new > old {
                 new = self.children(level, node, rank_of).fold(new, |min, it| min.min(it.1));
             }
-            (old, new) = (earliest, if old == earliest { new } else { new.min(earliest) });
+            if old != earliest {
+                new = new.min(earliest);
+            }
+            old = earliest;
             self.0[level][node] = new;
         }
     }

@@ -197,9 +197,10 @@ impl SharedFlushMarks {
     /// Call it before a record is read: afterwards, the mark that hid the record may be gone.
     #[inline]
     pub(super) fn load(&self) -> FlushMarks {
-        match self.has_marks.load(Ordering::Acquire) {
-            true => self.marks.read().clone(),
-            false => FlushMarks::default(),
+        if self.has_marks.load(Ordering::Acquire) {
+            self.marks.read().clone()
+        } else {
+            FlushMarks::default()
         }
     }
 }

@@ -200,7 +200,8 @@ impl ValueTable {
                 return false;
             }
             self.remove_id(id, ValueChange::Expired, guard);
-            (removed, last) = (removed + 1, rank);
+            removed += 1;
+            last = rank;
         }
         true
     }

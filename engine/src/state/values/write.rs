@@ -32,7 +32,7 @@ impl ValueTable {
         self.apply_once(write.request, context, |table| table.execute(write, in_entry, context))
     }
 
-    /// Calls `execute`, unless the request has been answered.
+    /// Calls `execute`, unless the reply to this request, or to a later one with its id, is remembered.
     pub(super) fn apply_once(
         &mut self,
         request: Option<([u8; 16], u64)>,
@@ -56,7 +56,7 @@ impl ValueTable {
         self.find_live(key, now_ms).map(|(_, record)| record)
     }
 
-    /// Removes a record that has expired. So after `None`, the key has no id.
+    /// Finds the record of `key`, and removes it if it has expired. So after `None`, the key has no id.
     pub(super) fn find_live(
         &mut self,
         key: &ValueKey,
@@ -95,7 +95,9 @@ impl ValueTable {
         }
         let decided =
             decide(write, old.as_ref(), in_entry, position, now_ms).and_then(|(new, number)| {
-                new.iter().try_for_each(|new| self.check_room(write, old.as_ref(), new))?;
+                if let Some(new) = &new {
+                    self.check_room(write, old.as_ref(), new)?;
+                }
                 Ok((new, number))
             });
         match decided {
@@ -231,16 +233,18 @@ impl ValueTable {
         for (key, StagedValue { old, new, .. }) in staged {
             size.subtract(old.as_ref().map(|it| it.size()).unwrap_or_default());
             size.add(new.as_ref().map(|it| it.size()).unwrap_or_default());
-            added_by_scope.entry(key.scope()).or_insert((key, 0)).1 +=
-                i64::from(new.is_some()) - i64::from(old.is_some());
+            let (_, added) = added_by_scope.entry(key.scope()).or_insert((key, 0));
+            *added += i64::from(new.is_some()) - i64::from(old.is_some());
         }
         if !batch.writes.iter().all(|write| is_within_limit(write, self.size, size)) {
             return Err(ValueOutcome::MemoryFull);
         }
-        let has_room = |&(key, added): &(&&ValueKey, i64)| {
-            added <= 0 || self.has_room_for_user(key, added.unsigned_abs())
-        };
-        added_by_scope.values().all(has_room).then_some(()).ok_or(ValueOutcome::UserFull)
+        for (key, added) in added_by_scope.into_values() {
+            if added > 0 && !self.has_room_for_user(key, added.unsigned_abs()) {
+                return Err(ValueOutcome::UserFull);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -61,7 +61,8 @@ impl Committer {
         Ok(now_ms)
     }
 
-    /// A slow disk allows few entries, and ticks in an entry of their own would cost a writer a sync.
+    /// Adds ticks to the entry of a writer, if the disk is slow and there is a backlog. Ticks in an entry
+    /// of their own would make the writer wait for one more sync.
     pub(super) fn add_expiry_piece(&self, entry: &mut EntryBuilder, now_ms: u64) {
         if self.disk_wait() > FREQUENT_WRITE_INTERVAL
             && self.log.budget().should_yield(Urgency::Normal)

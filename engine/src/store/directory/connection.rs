@@ -24,10 +24,86 @@ use super::{
 };
 use crate::{DeviceId, Page, Session, StoredMessage};
 
+/// Holds the connections of devices. It is registered until it is closed, or until all its clones and
+/// connections are dropped. If its process dies, its devices count as offline: in a cluster, after the
+/// lease of 10 s.
+///
+/// The lease is renewed in the background. If that fails for about 7 s, all connections end with
+/// [`LeaseLost`](ConnectionEnd::LeaseLost), and the gateway registers again.
+#[derive(Clone)]
+pub struct Gateway(Arc<RegisteredGateway>);
+
+impl fmt::Debug for Gateway {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Gateway({:?})", self.name())
+    }
+}
+
+impl Gateway {
+    pub(super) async fn open(directory: Directory, name: &str) -> Result<Self, DirectoryError> {
+        directory.check_process()?;
+        let open = OpenTable { table: directory.backend.gateways().add(name)?, directory };
+        let backend = open.directory.backend.clone().register(open.table.clone()).await?;
+        Ok(Self(Arc::new(RegisteredGateway { backend, open })))
+    }
+
+    /// The name that was given to [`Directory::gateway`].
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.0.open.table.name()
+    }
+
+    /// False while the gateway registers again, and after it was closed. Report it to your load
+    /// balancer.
+    #[must_use]
+    pub fn has_lease(&self) -> bool {
+        !self.0.open.table.is_closed() && self.0.backend.has_lease()
+    }
+
+    /// Records that a device, such as `("alice", 1)`, is connected here, and ends its older connection
+    /// at any gateway. The caller has checked the device's login.
+    ///
+    /// `issued_at` is the time at which that login was issued, such as the `iat` of a token. With the
+    /// present time in its place, no revocation would keep the device out.
+    ///
+    /// # Errors
+    /// [`DirectoryError::LoginRevoked`], or [`DirectoryError::InvalidLoginTime`] after 30 days.
+    pub async fn connect(
+        &self,
+        device: impl Into<DeviceId>,
+        issued_at: SystemTime,
+    ) -> Result<Connection, DirectoryError> {
+        Connection::open(&self.0, device.into(), issued_at, "").await
+    }
+
+    /// Like [`Self::connect`], and stores the token with which a cluster's chat processes wake the
+    /// device while it is offline. An empty token removes the stored one; `connect` keeps it.
+    ///
+    /// # Errors
+    /// Also [`DirectoryError::InvalidPushToken`].
+    pub async fn connect_with_push_token(
+        &self,
+        device: impl Into<DeviceId>,
+        issued_at: SystemTime,
+        push_token: &str,
+    ) -> Result<Connection, DirectoryError> {
+        let push_token = checks::convert_push_token(push_token)?;
+        Connection::open(&self.0, device.into(), issued_at, push_token).await
+    }
+
+    /// Ends all connections, also those made through clones. Their devices count as offline at once.
+    /// If a cluster does not answer within 3 s, they do so when the lease has ended.
+    pub async fn close(self) -> Result<(), DirectoryError> {
+        self.0.open.directory.check_process()?;
+        self.0.open.table.close();
+        self.0.backend.deregister().await
+    }
+}
+
 /// A gateway's table in its directory. Dropping it closes the table.
-pub(super) struct OpenTable {
-    pub(super) table: Arc<ConnectionTable>,
-    pub(super) directory: Directory,
+struct OpenTable {
+    table: Arc<ConnectionTable>,
+    directory: Directory,
 }
 
 impl Drop for OpenTable {
@@ -39,9 +115,9 @@ impl Drop for OpenTable {
 }
 
 /// What the clones of a gateway and its connections share.
-pub(super) struct RegisteredGateway {
-    pub(super) backend: Box<dyn GatewayBackend>,
-    pub(super) open: OpenTable,
+struct RegisteredGateway {
+    backend: Box<dyn GatewayBackend>,
+    open: OpenTable,
 }
 
 /// A place in the gateway's table. Dropping it releases its session.
@@ -70,7 +146,7 @@ impl Drop for TableEntry {
     }
 }
 
-/// The session of a device at a [`Gateway`](super::Gateway). Dropping it releases the session in the
+/// The session of a device at a [`Gateway`]. Dropping it releases the session in the
 /// background. Several tasks can use it at once, for example through an `Arc`.
 pub struct Connection {
     entry: TableEntry,
@@ -86,7 +162,7 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(
+    async fn open(
         gateway: &Arc<RegisteredGateway>,
         device: DeviceId,
         issued_at: SystemTime,
@@ -269,9 +345,11 @@ impl Connection {
     }
 }
 
+/// Reads the mailbox of one connection, page by page.
+///
 /// All progress is kept in these fields, so the future of [`Self::read`] can be dropped at any await.
 #[derive(Default)]
-pub(super) struct MailboxReader {
+struct MailboxReader {
     /// The seq of the last message that was handed out.
     last_seq: u64,
     page: VecDeque<StoredMessage>,
@@ -280,7 +358,7 @@ pub(super) struct MailboxReader {
 
 impl MailboxReader {
     /// Waits for the next message, also through an outage of the store.
-    pub(super) async fn read(
+    async fn read(
         &mut self,
         backend: &Arc<dyn DirectoryBackend>,
         device: &DeviceId,
@@ -324,81 +402,5 @@ impl MailboxReader {
         }
         self.last_seq = message.seq;
         Some(message)
-    }
-}
-
-/// Holds the connections of devices. It is registered until it is closed, or until all its clones and
-/// connections are dropped. If its process dies, its devices count as offline: in a cluster, after the
-/// lease of 10 s.
-///
-/// The lease is renewed in the background. If that fails for about 7 s, all connections end with
-/// [`LeaseLost`](super::ConnectionEnd::LeaseLost), and the gateway registers again.
-#[derive(Clone)]
-pub struct Gateway(Arc<RegisteredGateway>);
-
-impl fmt::Debug for Gateway {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Gateway({:?})", self.name())
-    }
-}
-
-impl Gateway {
-    pub(super) async fn open(directory: Directory, name: &str) -> Result<Self, DirectoryError> {
-        directory.check_process()?;
-        let open = OpenTable { table: directory.backend.gateways().add(name)?, directory };
-        let backend = open.directory.backend.clone().register(open.table.clone()).await?;
-        Ok(Self(Arc::new(RegisteredGateway { backend, open })))
-    }
-
-    /// The name that was given to [`Directory::gateway`].
-    #[must_use]
-    pub fn name(&self) -> &str {
-        self.0.open.table.name()
-    }
-
-    /// False while the gateway registers again, and after it was closed. Report it to your load
-    /// balancer.
-    #[must_use]
-    pub fn has_lease(&self) -> bool {
-        !self.0.open.table.is_closed() && self.0.backend.has_lease()
-    }
-
-    /// Records that a device, such as `("alice", 1)`, is connected here, and ends its older connection
-    /// at any gateway. The caller has checked the device's login.
-    ///
-    /// `issued_at` is the time at which that login was issued, such as the `iat` of a token. With the
-    /// present time in its place, no revocation would keep the device out.
-    ///
-    /// # Errors
-    /// [`DirectoryError::LoginRevoked`], or [`DirectoryError::InvalidLoginTime`] after 30 days.
-    pub async fn connect(
-        &self,
-        device: impl Into<DeviceId>,
-        issued_at: SystemTime,
-    ) -> Result<Connection, DirectoryError> {
-        Connection::open(&self.0, device.into(), issued_at, "").await
-    }
-
-    /// Like [`Self::connect`], and stores the token with which a cluster's chat processes wake the
-    /// device while it is offline. An empty token removes the stored one; `connect` keeps it.
-    ///
-    /// # Errors
-    /// Also [`DirectoryError::InvalidPushToken`].
-    pub async fn connect_with_push_token(
-        &self,
-        device: impl Into<DeviceId>,
-        issued_at: SystemTime,
-        push_token: &str,
-    ) -> Result<Connection, DirectoryError> {
-        let push_token = checks::convert_push_token(push_token)?;
-        Connection::open(&self.0, device.into(), issued_at, push_token).await
-    }
-
-    /// Ends all connections, also those made through clones. Their devices count as offline at once.
-    /// If a cluster does not answer within 3 s, they do so when the lease has ended.
-    pub async fn close(self) -> Result<(), DirectoryError> {
-        self.0.open.directory.check_process()?;
-        self.0.open.table.close();
-        self.0.backend.deregister().await
     }
 }

@@ -1,7 +1,7 @@
 //! Follows who is online.
 //!
 //! The store only says whose sessions may have changed, and the watch then reads the present ones.
-//! So after a gap it needs no other means than at its start.
+//! So a watch recovers from a gap in the same way as it starts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

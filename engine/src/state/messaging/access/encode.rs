@@ -150,7 +150,8 @@ impl AccessBucket {
 
 fn decode_list(reader: &mut ByteReader) -> Result<AccessList, DecodeError> {
     let mut list = AccessList::default();
-    (list.version, list.policy) = (reader.u64()?, AccessPolicy::decode(reader)?);
+    list.version = reader.u64()?;
+    list.policy = AccessPolicy::decode(reader)?;
     list.budget_factor = reader.u32()?;
     for _ in 0..reader.count(2)? {
         list.set_marks(&reader.bytes_with_u8_len()?, AccessMarks(reader.u8()?));

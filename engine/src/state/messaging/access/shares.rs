@@ -94,7 +94,8 @@ impl SenderLedger {
             }
             is_waiting
         });
-        (self.entries, self.compared_with) = (entries, (mailbox.len(), mailbox.tail()));
+        self.entries = entries;
+        self.compared_with = (mailbox.len(), mailbox.tail());
     }
 
     fn has_room(&self, entry: LedgerEntry, used: MailboxUsage, limit: MailboxUsage) -> bool {

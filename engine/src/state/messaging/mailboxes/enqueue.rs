@@ -36,7 +36,7 @@ impl ShardMailboxes<'_> {
         checks: EnqueueChecks,
         record: RecordRef,
     ) -> Reply {
-        // No policy applies to receipts, because a user may write to somebody who cannot answer.
+        // No policy applies to receipts, because a user may write to a user who may not answer.
         let policy =
             if command.kind == MessageKind::Content { checks.default_policy } else { None };
         let access = self.access.read().sender_access(&command.to_user, &command.from.user, policy);
@@ -44,6 +44,7 @@ impl ShardMailboxes<'_> {
         let id = context.hashes.message_id.unwrap_or_else(|| hash(context.format));
         let dedup = self.dedup.lock();
         let original_seq = dedup.seq_of(&id).or_else(|| {
+            // While the window has the mark of a format change, it may have ids as format 1 hashed them.
             dedup.seq_of(&MessageIdHash::FORMAT_CHANGE)?;
             dedup.seq_of(&hash(1))
         });

@@ -31,18 +31,16 @@ pub struct UserPresence {
 
 impl UserPresence {
     pub(crate) fn new(name: &[u8], devices: &DeviceSessions) -> Self {
+        // The name is copied once, and only for a user who has a session.
         let mut user = None;
-        let sessions = devices.iter().filter_map(|(number, session)| {
-            let session = session.as_ref()?;
-            Some(
-                session
-                    .to_session(user.get_or_insert_with(|| Bytes::copy_from_slice(name)), *number),
-            )
-        });
-        Self {
-            sessions: sessions.collect(),
-            devices: devices.iter().map(|(number, _)| *number).collect(),
+        let mut sessions = SmallVec::new();
+        for (number, session) in devices {
+            if let Some(session) = session {
+                let user = user.get_or_insert_with(|| Bytes::copy_from_slice(name));
+                sessions.push(session.to_session(user, *number));
+            }
         }
+        Self { sessions, devices: devices.iter().map(|(number, _)| *number).collect() }
     }
 }
 

@@ -125,7 +125,7 @@ impl BucketContents {
 }
 
 /// A new block adds this part of the space, within the two limits below.
-const GROWTH_DIVISOR: usize = 16;
+const SPACE_GROWTH_DIVISOR: usize = 16;
 const BLOCK_WORDS_MAX: usize = 2_048;
 const BLOCK_RECORDS_MIN: usize = 6;
 /// Holes of this total size are never worth a compaction.
@@ -173,8 +173,8 @@ impl HotSpace {
             return std::mem::replace(&mut list.first, next);
         }
         if self.unused.start + words as u64 > self.unused.end {
-            let growth =
-                (self.live_words.max(self.expected_words) / GROWTH_DIVISOR).min(BLOCK_WORDS_MAX);
+            let growth = (self.live_words.max(self.expected_words) / SPACE_GROWTH_DIVISOR)
+                .min(BLOCK_WORDS_MAX);
             let block = arena.take(growth.max(BLOCK_RECORDS_MIN * words));
             self.blocks.push(block);
             self.unused = block.address..block.end();
@@ -211,8 +211,8 @@ impl HotSpace {
 }
 
 /// A full table grows by this part.
-const GROWTH_DIVISOR: usize = 8;
-const GROWTH_MIN: usize = 4;
+const TABLE_GROWTH_DIVISOR: usize = 8;
+const TABLE_GROWTH_MIN: usize = 4;
 
 /// Number 0 stands for an empty mailbox.
 ///
@@ -254,7 +254,8 @@ impl MailboxTable {
             return number;
         }
         if self.mailboxes.len() == self.mailboxes.capacity() {
-            self.mailboxes.reserve_exact((self.mailboxes.len() / GROWTH_DIVISOR).max(GROWTH_MIN));
+            self.mailboxes
+                .reserve_exact((self.mailboxes.len() / TABLE_GROWTH_DIVISOR).max(TABLE_GROWTH_MIN));
         }
         self.mailboxes.push(mailbox);
         u32::try_from(self.mailboxes.len()).expect("a bucket has fewer than 2^32 mailboxes")
@@ -265,7 +266,7 @@ impl MailboxTable {
     pub(super) fn remove(&mut self, number: u64) -> Mailbox {
         let Some(mailbox) = self.get_mut(number).map(std::mem::take) else { return Mailbox::Empty };
         self.free_numbers.push(number as u32);
-        if self.is_empty() && self.mailboxes.len() > GROWTH_MIN {
+        if self.is_empty() && self.mailboxes.len() > TABLE_GROWTH_MIN {
             *self = Self::default();
         }
         mailbox

@@ -202,7 +202,8 @@ impl QueuedMessage {
     /// (`IN_LOG` or `EXPIRED`).
     pub(crate) fn set_location(&mut self, location: MessageLocation) {
         if let Some((file, offset)) = pack_location(location) {
-            (self.file, self.offset) = (file, offset);
+            self.file = file;
+            self.offset = offset;
         }
     }
 
